@@ -457,6 +457,19 @@ fn a_server_that_forgets_all_the_time_is_not_flooded_with_lists() {
 }
 
 #[test]
+fn what_the_server_forgets_at_once_is_known_all_the_same() {
+    runtime().block_on(async {
+        let (store, _server, mut reader, _folder) = settled(TIMING).await;
+        for number in 4..24 {
+            let known = reader.state.services().count();
+            store.set("services", &sent(&written("services", number, 0)));
+            store.forget();
+            reader.until("it is told", |reader| reader.state.services().count() > known).await;
+        }
+    });
+}
+
+#[test]
 fn a_list_in_chunks_is_whole_before_anything_is_missed() {
     let runtime = runtime();
     runtime.block_on(async {

@@ -173,11 +173,13 @@ impl Store {
         of_kind.map(|(_, object)| object.clone()).collect()
     }
 
-    /// Forgets what happened so far, as etcd does when it is compacted.
+    /// Forgets what happened so far, as etcd does when it is compacted: no watch begins before now any more. One that
+    /// is open is still told all of it, as no server leaves out an event in silence.
     pub(crate) fn forget(&self) {
         let mut world = self.lock();
+        // So that the next list's version is not that of two events that were swapped, whose watches begin earlier.
+        world.version += 1;
         world.forgotten = world.version;
-        world.history.clear();
     }
 
     /// Every request so far.
