@@ -28,6 +28,15 @@ pub enum Strictness {
 /// What a list is called that is for the network of the node, whatever that is called.
 pub const DEFAULT_NAME: &str = "weft";
 
+/// What a pod's interface is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeviceKind {
+    /// A TAP: the shortest way to the switch.
+    Tap,
+    /// One end of a veth pair, for plugins that look for the other end on the host: see [`crate::link::Pair`].
+    Veth,
+}
+
 /// A configuration that was read and understood.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetConf {
@@ -39,6 +48,8 @@ pub struct NetConf {
     pub network: Option<String>,
     /// `socket`: where the daemon listens.
     pub socket: PathBuf,
+    /// `device`: what the pod's interface is.
+    pub device: DeviceKind,
     /// `prevResult`: what the plugins before us in the chain did; for CHECK, what ADD promised.
     pub previous: Option<CniResult>,
     /// `args.cni.labels`: the pod's labels, if the runtime tells them (CONVENTIONS.md of the
@@ -78,13 +89,14 @@ pub const CAPABILITIES: [&str; 5] = ["ips", "mac", "dns", "bandwidth", PORT_MAPP
 pub const PORT_MAPPINGS: &str = "portMappings";
 
 /// Keys that are read, below. Of `args`, what is not known is to be ignored.
-const READ: [&str; 10] = [
+const READ: [&str; 11] = [
     "cniVersion",
     "name",
     "type",
     "prevResult",
     "socket",
     "network",
+    "device",
     "ipam",
     "runtimeConfig",
     "args",
@@ -131,6 +143,7 @@ impl NetConf {
             name: name.to_owned(),
             network: None,
             socket: socket.into(),
+            device: DeviceKind::Tap,
             previous,
             labels: BTreeMap::new(),
             ips: Vec::new(),
@@ -158,6 +171,7 @@ impl NetConf {
             if !conf.is_ipam {
                 // Otherwise they are for the plugin that makes the interface.
                 conf.port_mappings = port_mappings_of(object)?;
+                conf.device = device_of(object)?;
             }
             conf.dns = dns_of(object)?;
             conf.routes = routes_of(object)?;
@@ -260,6 +274,14 @@ fn ips_of(object: &Map<String, Value>) -> Result<Vec<IpAddr>, CniError> {
         }
     }
     Ok(ips)
+}
+
+fn device_of(object: &Map<String, Value>) -> Result<DeviceKind, CniError> {
+    match text(object, "device")? {
+        None | Some("tap") => Ok(DeviceKind::Tap),
+        Some("veth") => Ok(DeviceKind::Veth),
+        Some(other) => Err(invalid(format!("`device` is {other:.64?}: write \"tap\" or \"veth\""))),
+    }
 }
 
 fn mac_of(object: &Map<String, Value>) -> Result<Option<Mac>, CniError> {

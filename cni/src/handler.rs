@@ -105,6 +105,8 @@ pub struct Assigned {
     pub addresses: Vec<IpAddr>,
     /// The gateways, at most one per family.
     pub gateways: Vec<IpAddr>,
+    /// The name of the host's end, where the interface is one of a veth pair.
+    pub host_end: Option<String>,
 }
 
 /// Interprets a request.
@@ -172,14 +174,16 @@ pub fn add_result_via(
     let gateway_for = |address: &IpAddr| {
         assigned.gateways.iter().copied().find(|gateway| gateway.is_ipv4() == address.is_ipv4())
     };
+    let inside = Interface {
+        name: attach.ifname.clone(),
+        mac: mac_text(assigned.mac),
+        mtu: Some(assigned.mtu),
+        sandbox: attach.netns.display().to_string(),
+        ..Interface::default()
+    };
+    let outside = assigned.host_end.clone().map(|name| Interface { name, ..Interface::default() });
     let ours = CniResult {
-        interfaces: vec![Interface {
-            name: attach.ifname.clone(),
-            mac: mac_text(assigned.mac),
-            mtu: Some(assigned.mtu),
-            sandbox: attach.netns.display().to_string(),
-            ..Interface::default()
-        }],
+        interfaces: [inside].into_iter().chain(outside).collect(),
         ips: assigned
             .addresses
             .iter()
@@ -429,6 +433,7 @@ mod tests {
             mtu: 1450,
             addresses: vec!["10.244.1.5".parse().unwrap(), "fd00:10:244:1::5".parse().unwrap()],
             gateways: vec!["10.244.1.1".parse().unwrap(), "fd00:10:244:1::1".parse().unwrap()],
+            host_end: None,
         }
     }
 

@@ -139,6 +139,7 @@ fn the_examples_check_compares_with_what_the_whole_list_promised() {
             mtu: 1450,
             addresses: vec!["10.1.0.5".parse().unwrap()],
             gateways: vec!["10.1.0.1".parse().unwrap()],
+            host_end: None,
         };
         assert_eq!(handler::broken_promises(&check, &assigned), Vec::<String>::new());
         // The one that `bridge` had told, before `tuning`.

@@ -56,6 +56,11 @@ pub enum PortKind {
         /// The pod's namespace.
         netns: Netns,
     },
+    /// One end of a veth pair inside the pod's namespace, whose other end leads to a TAP on the host.
+    Pair {
+        /// The pod's namespace.
+        netns: Netns,
+    },
     /// An existing device on the host, such as a VM's tap or one end of a veth pair.
     AfPacket {
         /// The host's device.
@@ -76,7 +81,7 @@ impl PortKind {
     /// The Ethernet address that the other end already has, if it is not ours to choose.
     pub fn mac(&self) -> Option<Mac> {
         match self {
-            Self::Tap { .. } | Self::Foreign { .. } => None,
+            Self::Tap { .. } | Self::Pair { .. } | Self::Foreign { .. } => None,
             Self::AfPacket { mac, .. } => Some(*mac),
         }
     }
@@ -84,7 +89,7 @@ impl PortKind {
     /// The pod's namespace; a device of the host has none.
     pub fn netns(&self) -> Option<&Netns> {
         match self {
-            Self::Tap { netns } | Self::Foreign { netns } => Some(netns),
+            Self::Tap { netns } | Self::Pair { netns } | Self::Foreign { netns } => Some(netns),
             Self::AfPacket { .. } => None,
         }
     }

@@ -5,12 +5,14 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use cni::config::DeviceKind;
 use cni::link::{self, LinkError, PodInterface};
 use ipam::{Allocation, Attachment, Bandwidth, Extras, PortKind, Record, Wish};
 use ipnetwork::IpNetwork;
 use overlay::pods::PodError;
 use vswitch::engine::EngineError;
 use vswitch::mac::Mac;
+use vswitch::offload::LongFrames;
 use vswitch::port::PortIx;
 use vswitch::shape::{Limits, Rate, Shaper};
 
@@ -151,7 +153,7 @@ impl Control {
     pub(super) fn attach(
         &mut self,
         attachment: &Attachment,
-        netns_path: &Path,
+        (netns_path, kind): (&Path, DeviceKind),
         network: &str,
         (pod, labels): (Option<ipam::Pod>, BTreeMap<String, String>),
         (wish, extras): (&Wish, Extras),
@@ -160,11 +162,15 @@ impl Control {
         if let Some(mac) = wish.mac {
             check_mac(Mac(mac.0))?;
         }
+        let netns = device::identify(netns_path)?;
         let record = Record {
             network: network.to_owned(),
             pod,
             labels,
-            port: PortKind::Tap { netns: device::identify(netns_path)? },
+            port: match kind {
+                DeviceKind::Tap => PortKind::Tap { netns },
+                DeviceKind::Veth => PortKind::Pair { netns },
+            },
             extras,
             created_unix_s: now_unix_s(),
             boot_id: self.identity.boot_id.clone(),
@@ -172,14 +178,14 @@ impl Control {
         self.check_told(attachment, &record)?;
         self.check_host_ports(attachment, &record)?;
         let known = self.ipam.get(attachment).cloned();
-        let moved = known.as_ref().is_some_and(|known| known.record.port != record.port);
-        if moved {
+        if let Some(moved) = known.as_ref().filter(|known| known.record.port != record.port) {
             // The runtime made a new sandbox under the old id: the old device is of no use.
             self.drop_port(attachment)?;
-        }
-        if moved && known.as_ref().is_some_and(|known| known.outside_lease) {
-            // A new pod gets an address that other nodes can reach.
-            self.ipam.release(attachment, now_unix_s())?;
+            device::remove_leftover(moved)?;
+            if moved.outside_lease {
+                // A new pod gets an address that other nodes can reach.
+                self.ipam.release(attachment, now_unix_s())?;
+            }
         }
         let avoid = match known {
             None => link::addresses_beside(netns_path, &attachment.ifname)?,
@@ -309,7 +315,11 @@ impl Control {
     pub fn take_stock(&mut self) -> Result<(), AttachError> {
         self.take_up_deletions();
         let boot_id = self.identity.boot_id.clone();
-        for gone in self.ipam.reconcile(&boot_id, now_unix_s(), device::may_be_alive)? {
+        // The host's TAP does not go with the pod's namespace, and its record stays as long as it does.
+        let stays = |held: &Allocation| {
+            device::may_be_alive(held) || device::remove_leftover(held).is_err()
+        };
+        for gone in self.ipam.reconcile(&boot_id, now_unix_s(), stays)? {
             self.tell_gone(&gone.attachment);
         }
         self.resume_host_ports();
@@ -491,11 +501,15 @@ impl Control {
             }
         };
         let limits = limits_of(allocation.record.extras.bandwidth);
-        let halves =
-            device.port(port, self.engine.workers(), self.capabilities.long_frames.allowed());
+        let long = match device::pair_of(allocation) {
+            // A veth would cut them into single packets.
+            Some(_) => LongFrames::NONE,
+            None => self.capabilities.long_frames.allowed(),
+        };
+        let halves = device.port(port, self.engine.workers(), long);
         let shaped = match limits.is_none() {
             true => Ok((halves, None)),
-            false => device.shaped(port, halves, limits, self.capabilities.long_frames.allowed()),
+            false => device.shaped(port, halves, limits, long),
         };
         let (halves, shaper) = match shaped {
             Ok(shaped) => shaped,
@@ -562,6 +576,9 @@ impl Control {
         let Some(netns) = allocation.record.port.netns() else {
             return Ok(Vec::new());
         };
+        if let Some(pair) = device::pair_of(allocation) {
+            pair.connect(&netns.path, &allocation.attachment.ifname)?;
+        }
         let interface = PodInterface {
             mac: allocation.mac.0,
             mtu: u32::from(self.pod_mtu()),

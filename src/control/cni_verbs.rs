@@ -6,14 +6,14 @@ use cni::args::Command;
 use cni::config::NetConf;
 use cni::error::{CniError, Code};
 use cni::handler::{self, Assigned, Attach, Check, Collect, Detach, Verb};
-use cni::link::{self, Difference, PodInterface};
+use cni::link::{self, Difference, LinkError, PodInterface};
 use cni::rpc::{CniRequest, CniResponse};
 use conf::ObjectSource;
 use ipam::{Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind, Wish};
 
-use super::Control;
 use super::attach::AttachError;
 use super::host_ports::HostPortError;
+use super::{Control, device};
 use crate::events::Code as EventCode;
 
 /// Why there are no pods before the first lists are complete.
@@ -88,7 +88,7 @@ impl Control {
         let (allocation, routes) = self
             .attach(
                 &attachment,
-                &attach.netns,
+                (&attach.netns, attach.conf.device),
                 &attach.conf.name,
                 (pod, attach.conf.labels.clone()),
                 (&wish, extras),
@@ -181,8 +181,12 @@ impl Control {
             ranges: handler::promised_ranges(check),
             is_secondary: self.config.secondary,
         };
-        let found = link::check_pod(&check.attach.netns, &attachment.ifname, &interface)
-            .map_err(|error| CniError::new(Code::CHECK_FAILED, error.to_string()))?;
+        let failed = |error: LinkError| CniError::new(Code::CHECK_FAILED, error.to_string());
+        let mut found =
+            link::check_pod(&check.attach.netns, &attachment.ifname, &interface).map_err(failed)?;
+        if let Some(pair) = device::pair_of(&allocation) {
+            found.extend(pair.check().map_err(failed)?);
+        }
         // A plugin behind us may have given it another MTU, which it promised; and the underlay's may have changed.
         // Before 1.1.0 results have no MTU: then a lower one, which does no harm, may be such a plugin's.
         let promised_mtu = handler::promised_mtu(check);
@@ -230,6 +234,7 @@ impl Control {
             mtu: u32::from(self.pod_mtu()),
             addresses: allocation.addresses().collect(),
             gateways: self.gateways_of(allocation),
+            host_end: device::pair_of(allocation).map(|pair| pair.veth),
         }
     }
 }

@@ -56,8 +56,10 @@ impl Control {
     /// daemon does not run.
     pub(super) fn mark_pods(&mut self) {
         let marker = self.config.paths.socket().with_file_name(PODS_MARKER);
-        let has_pods =
-            self.ipam.iter().any(|held| matches!(held.record.port, PortKind::Tap { .. }));
+        let has_pods = self
+            .ipam
+            .iter()
+            .any(|held| matches!(held.record.port, PortKind::Tap { .. } | PortKind::Pair { .. }));
         let marked = match (has_pods, marker.exists()) {
             (true, false) => fs::write(&marker, ""),
             (false, true) => fs::remove_file(&marker),

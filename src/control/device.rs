@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Instant;
 
-use cni::link::{self, LinkError, Netlink, Sysctl};
+use aws_lc_rs::digest::{SHA256, digest};
+use cni::link::{LinkError, Netlink, Pair, keep_host_off, set_ipv6};
 use cni::netns::{self, NetnsError};
 use ipam::{Allocation, Attachment, Netns, PortKind};
 use vswitch::engine::Port;
@@ -24,7 +25,7 @@ use super::kernel_drops::{self, TxDrops};
 /// The device at the other end of a port.
 #[derive(Debug)]
 pub(super) enum Device {
-    /// A pod's interface.
+    /// A pod's interface, or what its veth pair leads to.
     Tap {
         /// The open device.
         tap: Tap,
@@ -57,6 +58,9 @@ pub enum DeviceError {
         /// What failed.
         cause: TapError,
     },
+    /// The TAP behind a veth pair could not be made.
+    #[error(transparent)]
+    HostTap(TapError),
     /// The pod shares the network of the node.
     #[error("{} is the node's own network namespace: a pod there has the node's network", .0.display())]
     OwnNetns(PathBuf),
@@ -85,7 +89,7 @@ pub enum DeviceError {
 }
 
 impl Device {
-    /// Opens the device of `attachment`, making the pod's if it is not there.
+    /// Opens the device of `attachment`, making a TAP if it is not there.
     pub(super) fn open(attachment: &Attachment, port: &PortKind) -> Result<Self, DeviceError> {
         match port {
             PortKind::Tap { netns } => {
@@ -97,10 +101,16 @@ impl Device {
                 .map_err(|cause| DeviceError::Tap { netns: netns.path.clone(), cause })?;
                 Ok(Self::Tap { tap, drops: kernel_drops::found(ifname, drops), connections })
             }
+            PortKind::Pair { netns } => {
+                let pair = pair(attachment);
+                let tap = Tap::open(&pair.tap).map_err(DeviceError::HostTap)?;
+                let drops = kernel_drops::found(&pair.tap, TxDrops::open(&pair.tap));
+                let connections = netns::run_in(&netns.path, Connections::open)?;
+                Ok(Self::Tap { tap, drops, connections })
+            }
             PortKind::AfPacket { device, had_ipv6, .. } => {
                 let veth = Veth::open(device)?;
-                // The host must not answer there: the device belongs to the switch now.
-                set_ipv6(device, false)?;
+                keep_host_off(device)?;
                 Ok(Self::Veth { veth, had_ipv6: *had_ipv6 })
             }
             PortKind::Foreign { .. } => Err(DeviceError::Foreign(attachment.clone())),
@@ -197,8 +207,11 @@ impl Device {
 /// Removes the device of an allocation that has no port, as far as it is there.
 pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError> {
     let ifname = &allocation.attachment.ifname;
+    if let Some(pair) = pair_of(allocation) {
+        pair.remove()?;
+    }
     match &allocation.record.port {
-        PortKind::Tap { netns } if is_same(netns) => {
+        PortKind::Tap { netns } | PortKind::Pair { netns } if is_same(netns) => {
             let mut netlink = Netlink::open_in(&netns.path)?;
             // Only ours: another interface may have the name by now.
             let found = netlink.find_link(ifname)?;
@@ -211,9 +224,20 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
             }
             Ok(())
         }
-        PortKind::Tap { .. } | PortKind::Foreign { .. } => Ok(()),
+        PortKind::Tap { .. } | PortKind::Pair { .. } | PortKind::Foreign { .. } => Ok(()),
         PortKind::AfPacket { device, had_ipv6, .. } => Ok(set_ipv6(device, *had_ipv6)?),
     }
+}
+
+/// The host's interfaces for an allocation, if it has a veth pair.
+pub(super) fn pair_of(allocation: &Allocation) -> Option<Pair> {
+    matches!(allocation.record.port, PortKind::Pair { .. }).then(|| pair(&allocation.attachment))
+}
+
+/// The names follow from the attachment alone, so that the daemons of several networks need not agree on them.
+fn pair(attachment: &Attachment) -> Pair {
+    let hash = digest(&SHA256, attachment.to_string().as_bytes());
+    Pair::new(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 /// Which namespace is at `path` now.
@@ -275,15 +299,6 @@ pub(super) fn check_host_device(device: &str, own: &[&str]) -> Result<bool, Devi
     }
     let path = format!("/proc/sys/net/ipv6/conf/{device}/disable_ipv6");
     Ok(fs::read_to_string(path).is_ok_and(|value| value.trim() == "0"))
-}
-
-/// Switches IPv6 on `device` on or off; in a kernel without IPv6 there is nothing to do.
-fn set_ipv6(device: &str, on: bool) -> Result<(), LinkError> {
-    if !Path::new("/proc/sys/net/ipv6").exists() {
-        return Ok(());
-    }
-    let setting = Sysctl::Ipv6 { ifname: device, key: "disable_ipv6" };
-    link::set_sysctl(setting, if on { "0" } else { "1" })
 }
 
 fn is_link_local(address: IpAddr) -> bool {

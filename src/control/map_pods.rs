@@ -185,7 +185,7 @@ fn identity<'a>(
 ) -> (&'a str, &'a str, Option<&'a str>) {
     match (&record.pod, &record.port) {
         (Some(pod), _) => (&pod.namespace, &pod.name, pod.uid.as_deref()),
-        (None, PortKind::Tap { .. } | PortKind::Foreign { .. }) => {
+        (None, PortKind::Tap { .. } | PortKind::Pair { .. } | PortKind::Foreign { .. }) => {
             ("", &attachment.container_id, None)
         }
         (None, PortKind::AfPacket { device, .. }) => ("", device, None),

@@ -233,9 +233,9 @@ impl Control {
             container_id: allocation.attachment.container_id.clone(),
             ifname: allocation.attachment.ifname.clone(),
             netns: match &allocation.record.port {
-                PortKind::Tap { netns } | PortKind::Foreign { netns } => {
-                    Some(netns.path.display().to_string())
-                }
+                PortKind::Tap { netns }
+                | PortKind::Pair { netns }
+                | PortKind::Foreign { netns } => Some(netns.path.display().to_string()),
                 PortKind::AfPacket { .. } => None,
             },
             mac: Mac(allocation.mac.0),

@@ -9,6 +9,8 @@ use cni::link::Netlink;
 use serde_json::{Value, json};
 use weft::lab::{Lab, Namespace, socket};
 
+use super::traffic::End;
+
 /// An interface of a container, as a runtime knows it.
 #[derive(Clone)]
 pub(crate) struct Container {
@@ -53,6 +55,21 @@ impl Container {
     pub(crate) fn has_interface(&self, name: &str) -> bool {
         let mut netlink = Netlink::open_in(self.namespace.path()).unwrap();
         netlink.find_link(name).unwrap().is_some()
+    }
+
+    /// The names of all interfaces that its node has.
+    pub(crate) fn interfaces_of_node(&self) -> Vec<String> {
+        let links = Netlink::open_in(self.on.path()).unwrap().links().unwrap();
+        links.into_iter().map(|link| link.name).collect()
+    }
+
+    /// As an end of traffic, with the addresses of a result.
+    pub(crate) fn end(&self, result: &Value) -> End {
+        End {
+            name: self.id.clone(),
+            namespace: self.namespace.clone(),
+            addresses: addresses(result),
+        }
     }
 
     pub(crate) fn config(&self) -> Value {

@@ -10,12 +10,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use crate::common::container::{Container, addresses, call, text};
 use crate::common::service::{serve_in, tcp};
-use crate::common::{TestLab, eventually, find, has_programs, may_make_labs, run, skip};
+use crate::common::{TestLab, eventually, find, has_programs, may_make_labs, place, run, skip};
 use serde_json::{Value, json};
-use weft::lab::probe::Ping;
+use weft::lab::probe::{Amount, Ping, Transfer};
 use weft::lab::{LabConfig, WORLD};
 
 const PLUGINS: &str = "/usr/lib/cni";
@@ -110,33 +111,40 @@ fn ours_works_behind_a_reference_plugin() {
 }
 
 #[test]
-fn the_reference_plugin_for_rates_finds_nothing_to_limit() {
+fn the_reference_plugin_for_rates_limits_a_pod_with_a_veth_pair() {
+    const RATE_BPS: u32 = 4_000_000;
     if !has_plugins(&["bandwidth"]) || !may_make_labs() {
         return;
     }
-    let lab = TestLab::up(config("chained-rates"));
+    let mut lab = TestLab::up(config("chained-rates"));
     let pod = Container::new(&lab, NODE, "limited");
-    let rates = json!({ "bandwidth": { "ingressRate": 8_000_000, "ingressBurst": 80_000 } });
-    let ours = json!({ "type": "weft-cni", "socket": pod.socket });
-    let chain = [ours.clone(), json!({ "type": "bandwidth", "runtimeConfig": rates })];
+    let before = pod.interfaces_of_node();
+    let rates = json!({ "type": "bandwidth", "runtimeConfig": { "bandwidth": {
+        "ingressRate": RATE_BPS, "ingressBurst": 200_000, "egressRate": RATE_BPS, "egressBurst": 200_000,
+    } } });
+    let mut chain = [json!({ "type": "weft-cni", "socket": pod.socket }), rates];
     let error = add(&pod, &chain).unwrap_err();
     assert!(text(&error).contains("eth0 has no veth peer"), "docs/cni.md says so: {error}");
-    del(&pod, &chain[..1], &Value::Null).unwrap();
+    del(&pod, &chain, &Value::Null).unwrap();
 
-    // Who asks for no rates is let through, and only its CHECK misses the pair.
-    let chain = [ours.clone(), json!({ "type": "bandwidth" })];
+    chain[0]["device"] = json!("veth");
     let result = add(&pod, &chain).unwrap();
-    assert_eq!(addresses(&result).len(), 1, "{result}");
-    let error = check(&pod, &chain, &result).unwrap_err();
-    assert!(text(&error).contains("eth0 has no veth peer"), "{error}");
+    // What the other plugin has set is none of the next daemon's business.
+    lab.kill(NODE).unwrap();
+    lab.start(NODE).unwrap();
+    check(&pod, &chain, &result).unwrap();
+    let (near, limited) = (place::pod(&lab, "n1-p1"), pod.end(&result));
+    for (from, to) in [(&near, &limited), (&limited, &near)] {
+        let two_seconds = Amount::Bytes((RATE_BPS / 4).into());
+        let transfer = Transfer { amount: two_seconds, verify: true };
+        let start = Instant::now();
+        transfer.run(&from.namespace, &to.namespace, to.addresses[0]).unwrap();
+        // A busy machine only makes it longer.
+        let took = start.elapsed();
+        assert!(took > Duration::from_millis(1900), "{} to {}: {took:?}", from.name, to.name);
+    }
     del(&pod, &chain, &result).unwrap();
-
-    // It is not needed.
-    let mut own = ours;
-    own["runtimeConfig"] = rates;
-    let result = add(&pod, &[own.clone()]).unwrap();
-    check(&pod, &[own.clone()], &result).unwrap();
-    del(&pod, &[own], &result).unwrap();
+    assert_eq!(pod.interfaces_of_node(), before);
     lab.finish();
 }
 

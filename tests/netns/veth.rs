@@ -1,19 +1,21 @@
 //! A machine behind one end of a veth pair, with the kernel's own stack and all its offloads; the other end is
-//! a port of the switch.
+//! a port of the switch. And pods that get such a pair from the plugin.
 
 // Clippy takes only functions marked `#[test]` for tests, not what they call.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
+use crate::common::container::{Container, text};
 use crate::common::place::{node, pod};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
 use cni::link::{Netlink, PodInterface, configure_pod};
 use cni::netns::Netns;
+use serde_json::{Value, json};
 use vswitch::mac::Mac;
 use weft::admin::api::PodStatus;
 use weft::lab::probe::Ping;
@@ -119,7 +121,99 @@ fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
         other.addresses.retain(IpAddr::is_ipv4);
         assert!(reaches(&machine, &other) && reaches(&other, &machine), "{}", other.name);
     }
+    assert_no_way_past_the_switch(&lab, &machine, DEVICE);
     lab.finish();
+}
+
+#[test]
+fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
+    if !may_make_labs() || !has_programs(&[("ip", "iproute2"), ("tc", "iproute2")]) {
+        return;
+    }
+    let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("pair") });
+    let paired = Container::new(&lab, NODE, "paired");
+    let result = add_with(&paired, "veth").unwrap();
+    let end = paired.end(&result);
+    for other in [pod(&lab, "n1-p1"), pod(&lab, "n2-p1"), node(&lab, NODE)] {
+        both_ways(&end, &other, STREAM_LEN / 8);
+    }
+
+    let host_end = result["interfaces"][1]["name"].as_str().unwrap();
+    let tap = host_end.replace("weftv", "weftt");
+    for (harm, told) in [
+        (format!("ip link set {host_end} down"), format!("{host_end}: expected up, found down")),
+        (format!("tc qdisc del dev {tap} ingress"), format!("{tap}: expected an ingress filter")),
+        (format!("ip link del {host_end}"), format!("{host_end}: expected present")),
+    ] {
+        paired.check(&result).unwrap();
+        run(&paired.on, &harm);
+        let error = paired.check(&result).unwrap_err();
+        assert!(text(&error).contains(&told), "{error}");
+        assert_eq!(add_with(&paired, "veth").unwrap(), result);
+        eventually("ADD has mended it", || reaches(&end, &pod(&lab, "n2-p1")));
+    }
+    assert_no_way_past_the_switch(&lab, &end, host_end);
+    lab.finish();
+}
+
+#[test]
+fn nothing_of_a_veth_pair_is_left_on_the_node() {
+    if !may_make_labs() {
+        return;
+    }
+    let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("pairs") });
+    let paired = Container::new(&lab, NODE, "paired");
+    let before = paired.interfaces_of_node();
+    let error = add_with(&paired, "wire").unwrap_err();
+    assert!(text(&error).contains("`device` is \"wire\""), "{error}");
+
+    for (device, on_node) in [("veth", 3), ("tap", 0), ("veth", 3)] {
+        paired.check(&add_with(&paired, device).unwrap()).unwrap();
+        assert_eq!(paired.interfaces_of_node().len(), before.len() + on_node, "{device}");
+    }
+    paired.del();
+    assert!(!paired.has_interface("eth0"));
+    assert_eq!(paired.interfaces_of_node(), before, "after DEL");
+
+    add_with(&paired.clone().with_interface("lo"), "veth").unwrap_err();
+    assert_eq!(paired.interfaces_of_node(), before, "after an ADD that failed");
+
+    add_with(&paired, "veth").unwrap();
+    lab.kill(NODE).unwrap();
+    paired.remove();
+    lab.start(NODE).unwrap();
+    assert_eq!(paired.interfaces_of_node(), before, "after an end that no daemon saw");
+    lab.finish();
+}
+
+fn add_with(container: &Container, device: &str) -> Result<Value, Value> {
+    let mut config = container.config();
+    config["device"] = json!(device);
+    container.call("ADD", &config)
+}
+
+/// Frames for the node's own end of the pair, or for everybody, do not reach the node with a forged source.
+#[track_caller]
+fn assert_no_way_past_the_switch(lab: &TestLab, sender: &End, host_end: &str) {
+    const FORGED: &str = "192.168.77.2";
+    let on = lab.namespace(NODE).unwrap();
+    let listener = on.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))).unwrap().unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let target = ("192.168.77.1", listener.local_addr().unwrap().port());
+    let send = |source: &str, mac: &str| {
+        run(&sender.namespace, &format!("ip neighbor replace {} lladdr {mac} dev eth0", target.0));
+        let send = || UdpSocket::bind((source, 0))?.send_to(mac.as_bytes(), target);
+        sender.namespace.run(send).unwrap().unwrap();
+    };
+    run(&sender.namespace, &format!("ip address add {FORGED}/24 dev eth0"));
+    let own = Netlink::open_in(on.path()).unwrap().link(host_end).unwrap().mac.unwrap();
+    send(FORGED, &Mac(own).to_string());
+    send(FORGED, "ff:ff:ff:ff:ff:ff");
+    // The honest one takes the longer way, and is the first all the same.
+    send(&sender.addresses[0].to_string(), &Mac::ROUTER.to_string());
+    let mut first = [0; 17];
+    eventually("a datagram arrives", || listener.recv(&mut first).is_ok());
+    assert_eq!(String::from_utf8_lossy(&first), Mac::ROUTER.to_string());
 }
 
 fn reaches(from: &End, to: &End) -> bool {

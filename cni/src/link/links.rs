@@ -7,10 +7,10 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, MacVlanMode,
 };
 use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
-use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
+use rtnetlink::{LinkBridge, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
 
 use super::error::unless;
 use super::{LinkError, Netlink};
@@ -193,6 +193,12 @@ impl Netlink {
             .name(name)
             .set_info_data(InfoData::Veth(InfoVeth::Peer(other.build())));
         self.create(pair, || format!("create the veth pair {name} and {peer}"))
+    }
+
+    /// Makes a macvlan that gets every frame of interface `lower`, whomever it is for.
+    pub(super) fn create_passthru(&mut self, name: &str, lower: u32) -> Result<(), LinkError> {
+        let macvlan = LinkMacVlan::new(name, lower, MacVlanMode::Passthrough).promiscuous(true);
+        self.create(macvlan, || format!("create {name}, which takes the module macvlan"))
     }
 
     /// Makes a bridge, set up.

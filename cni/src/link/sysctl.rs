@@ -1,7 +1,7 @@
 //! Kernel settings of an interface. `/proc/sys/net` shows the namespace of the thread that looks.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::LinkError;
 
@@ -50,6 +50,27 @@ pub fn set_sysctl(sysctl: Sysctl<'_>, value: &str) -> Result<(), LinkError> {
         std::fs::write(path, value)
     };
     change(&path).map_err(|cause| LinkError::Sysctl { path, value: value.to_owned(), cause })
+}
+
+/// Keeps the host's own stack from taking packets that arrive at an interface without addresses: they would pass by the
+/// switch and its policies. IPv4 cannot be switched off, but no source has its way back there (RFC 3704, 2.2).
+///
+/// # Errors
+/// As [`set_sysctl`].
+pub fn keep_host_off(ifname: &str) -> Result<(), LinkError> {
+    set_sysctl(Sysctl::Ipv4 { ifname, key: "rp_filter" }, "1")?;
+    set_ipv6(ifname, false)
+}
+
+/// Switches IPv6 on an interface on or off; in a kernel without IPv6 there is nothing to do.
+///
+/// # Errors
+/// As [`set_sysctl`].
+pub fn set_ipv6(ifname: &str, on: bool) -> Result<(), LinkError> {
+    if !Path::new("/proc/sys/net/ipv6").exists() {
+        return Ok(());
+    }
+    set_sysctl(Sysctl::Ipv6 { ifname, key: "disable_ipv6" }, if on { "0" } else { "1" })
 }
 
 /// Makes an interface take its IPv6 configuration from us alone, and use addresses at once: no
