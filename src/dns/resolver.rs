@@ -22,7 +22,7 @@ use super::directory::Directory;
 use super::exchange;
 use super::message::Request;
 use super::records::StaticZones;
-use super::seats::{Limits, Seats};
+use super::seats::{Limits, Seat, Seats};
 use super::stats::{CountedZone, Part, QueryLine, Stats, code_name, count};
 use super::upstream::{ServerStatus, Upstreams};
 
@@ -34,6 +34,9 @@ const WAITING: Limits = Limits { all: 1000, each: 1000 };
 
 /// How long a question may take in all; clients give up after five seconds.
 const ANSWER_MAX: Duration = Duration::from_millis(4500);
+
+/// How long a pod's search path is walked for it. What was asked of other servers until then goes on, for its next question.
+const WALK_MAX: Duration = Duration::from_secs(1);
 
 /// After this long without an answer, one that has ended is told (RFC 8767 §5).
 const STALE_AFTER: Duration = Duration::from_millis(1800);
@@ -174,7 +177,7 @@ impl Resolver {
                 if renew && let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     let resolver = Arc::clone(self);
                     count(&self.stats.prefetches);
-                    runtime.spawn(async move { resolver.fetch(&key).await });
+                    runtime.spawn(async move { resolver.fetch(&key, None).await });
                 }
                 Some((answer, Part::Forward))
             }
@@ -205,12 +208,13 @@ impl Resolver {
                 let Some((base, path)) = self.search_path(&request.name, client) else {
                     return (answer, part);
                 };
-                match self.walk(request, client, &base, &path).await {
-                    Some(found) => {
+                match timeout(WALK_MAX, self.walk(request, client, &base, &path)).await {
+                    Ok(Some(found)) => {
                         count(&self.stats.autopath);
                         (found, Part::Forward)
                     }
-                    None => (answer, part),
+                    // That the asked name does not exist is true whatever others say, and the pod walks on by itself.
+                    Ok(None) | Err(_) => (answer, part),
                 }
             }
         }
@@ -421,7 +425,7 @@ impl Resolver {
             }
             if answer.rcode != ResponseCode::NXDomain {
                 // Nobody knows whether the name exists there, so nothing behind it may be told.
-                return Some(Answer::failure(ResponseCode::ServFail));
+                return None;
             }
         }
         None
@@ -443,8 +447,8 @@ impl Resolver {
         };
         count(&self.stats.cache_misses);
         let fetched = match (self.waiting.take(client), &stale) {
-            (Some(_seat), Some(_)) => timeout(STALE_AFTER, self.fetch(key)).await.ok(),
-            (Some(_seat), None) => Some(self.fetch(key).await),
+            (Some(seat), Some(_)) => timeout(STALE_AFTER, self.fetch(key, Some(seat))).await.ok(),
+            (Some(seat), None) => Some(self.fetch(key, Some(seat)).await),
             (None, _) => {
                 count(&self.stats.overload);
                 None
@@ -461,8 +465,8 @@ impl Resolver {
         }
     }
 
-    /// Asks other servers, once for all who want to know the same.
-    async fn fetch(self: &Arc<Self>, key: &Key) -> Answer {
+    /// Asks other servers, once for all who want to know the same. The first one's seat is taken for as long as they are asked.
+    async fn fetch(self: &Arc<Self>, key: &Key, mut seat: Option<Seat>) -> Answer {
         let mut news = {
             let mut under_way = lock(&self.under_way);
             match under_way.get(key) {
@@ -470,10 +474,11 @@ impl Resolver {
                 None => {
                     let (tell, news) = watch::channel(None);
                     under_way.insert(key.clone(), news.clone());
-                    let (resolver, key) = (Arc::clone(self), key.clone());
+                    let (resolver, key, seat) = (Arc::clone(self), key.clone(), seat.take());
                     // On its own, so that it ends although the first one to ask may give up.
                     tokio::spawn(async move {
                         let answer = resolver.ask_others(&key).await;
+                        drop(seat);
                         lock(&resolver.cache).put(key.clone(), &answer, Instant::now());
                         lock(&resolver.under_way).remove(&key);
                         tell.send_replace(Some(answer));

@@ -226,6 +226,14 @@ async fn without_other_servers_a_name_that_is_nowhere_does_not_exist() {
     }
 }
 
+#[tokio::test]
+async fn a_service_that_is_not_there_does_not_exist_although_other_servers_are_silent() {
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let resolver = resolver();
+    resolver.set_upstreams(vec![(Name::root(), vec![silent.local_addr().unwrap()])], Vec::new());
+    assert_eq!(shown(&resolver, "nothing.default.svc.cluster.local.", CLIENT).await, "NXDOMAIN");
+}
+
 #[test]
 fn alone_it_answers_what_it_knows_and_follows_what_stays_here() {
     let resolver = resolver();
@@ -308,10 +316,10 @@ async fn an_external_name_costs_a_pod_one_question() {
         shown(&resolver, "none.example.org.default.svc.cluster.local.", CLIENT).await,
         "NXDOMAIN"
     );
-    // What is not known may be there.
+    // Where a server fails, the pod goes on by itself, and is told so at that name.
     assert_eq!(
         shown(&resolver, "broken.example.org.default.svc.cluster.local.", CLIENT).await,
-        "SERVFAIL"
+        "NXDOMAIN"
     );
     // A name of another namespace is found on the way, too.
     assert_eq!(
