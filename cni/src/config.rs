@@ -585,6 +585,7 @@ mod tests {
         assert_eq!(
             conf.unwrap(),
             NetConf {
+                device: DeviceKind::Tap,
                 version: Version::V1_0_0,
                 name: "weft".into(),
                 network: None,
