@@ -384,7 +384,13 @@ impl Control {
         self.set_problem(Topic::Services("ranges"), problem);
         if let Some(table) = table {
             let pods = &self.config.lease.ranges;
-            tracing::info!(services = ?ranges, ?pods, "addresses are of these ranges now");
+            let text =
+                |all: &[_]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+            tracing::info!(
+                services = text(&ranges),
+                pods = text(pods),
+                "addresses are of these ranges now"
+            );
             if let Some(resolver) = &self.dns.resolver {
                 resolver.set_ranges(pods.iter().chain(&ranges).copied());
             }
