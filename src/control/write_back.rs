@@ -52,11 +52,15 @@ impl Control {
         if !is_candidate {
             return all;
         }
-        all.ingress = ingress(&state);
-        for (id, text) in self.objects.table_problems() {
-            let (kind, note) = (ObjectKind::Service.as_str().to_owned(), text.to_owned());
+        let (writes, pending) = ingress(&state);
+        all.ingress = writes;
+        let pending = pending.into_iter().map(|(id, why)| (id, "NoAddress", why));
+        let conflicts = self.objects.table_problems();
+        let conflicts = conflicts.map(|(id, text)| (id, "AddressConflict", text.to_owned()));
+        for (id, reason, note) in conflicts.chain(pending) {
+            let kind = ObjectKind::Service.as_str().to_owned();
             let (namespace, name) = (id.namespace.to_string(), id.name.to_string());
-            let (uid, reason) = (self.uid_of(ObjectKind::Service, id), "AddressConflict");
+            let uid = self.uid_of(ObjectKind::Service, id);
             all.of_all.push(Notice { kind, namespace, name, uid, reason, note });
         }
         let refused = self.objects.source().map(|source| source.refused(&state));

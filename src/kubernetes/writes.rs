@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use conf::cluster::{
-    Authority, Change, ClusterState, Object, ObjectKind, ObjectName, ServiceConfig,
-};
+use conf::cluster::{ClusterState, Grant, ObjectKind, ObjectName, grant_load_balancers};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -122,28 +120,28 @@ fn cut(text: &str, len_max: usize) -> &str {
     &text[..text.floor_char_boundary(len_max)]
 }
 
-/// Which Services of type LoadBalancer are to have which addresses, and have others.
-///
-/// The addresses come from the pool, as without a control plane: who asks for one gets it, who has one keeps
-/// it, and all others get what is free, in the order of names.
-pub fn ingress(state: &ClusterState) -> Vec<Write> {
-    let config = state.config();
-    if config.load_balancer_pool.is_empty() {
-        return Vec::new();
+/// What gives Services of type LoadBalancer the addresses that they are to have and have not; and who gets none, with the reason.
+pub fn ingress(state: &ClusterState) -> (Vec<Write>, Vec<(&ObjectName, String)>) {
+    let (mut writes, mut pending) = (Vec::new(), Vec::new());
+    let pool = &state.config().load_balancer_pool;
+    // They are somebody else's then.
+    if pool.is_empty() {
+        return (writes, pending);
     }
-    let mut pool =
-        ClusterState::new(ServiceConfig { authority: Authority::Weft, ..config.clone() });
-    let wanting = state.services().filter(|view| view.service.wants_load_balancer());
-    pool.apply(wanting.map(|view| Change::Set(Object::Service(view.service.clone()))));
-    let mut writes = Vec::new();
-    for view in pool.services().filter(|view| view.refused.is_none()) {
-        let have: BTreeSet<IpAddr> = view.service.load_balancer.ingress.iter().copied().collect();
-        let want: BTreeSet<IpAddr> = view.load_balancer_ips.iter().copied().collect();
-        if have != want {
-            writes.push(set_ingress(&view.service.id, &view.load_balancer_ips));
+    for Grant { service, addresses, problems } in
+        grant_load_balancers(pool, state.services().map(AsRef::as_ref))
+    {
+        if BTreeSet::from_iter(&service.load_balancer.ingress) != BTreeSet::from_iter(&addresses) {
+            writes.push(set_ingress(&service.id, &addresses));
         }
+        if addresses.is_empty() && problems.is_empty() {
+            let why = "spec.ipFamilies: [services] load_balancer_pool has no range of this family: add one";
+            pending.push((&service.id, why.to_owned()));
+        }
+        let whys = problems.iter().map(|problem| format!("{}: {}", problem.field, problem.reason));
+        pending.extend(whys.map(|why| (&service.id, why)));
     }
-    writes
+    (writes, pending)
 }
 
 fn set_ingress(id: &ObjectName, addresses: &[IpAddr]) -> Write {
@@ -162,6 +160,7 @@ fn set_ingress(id: &ObjectName, addresses: &[IpAddr]) -> Write {
 #[cfg(test)]
 mod tests {
     use conf::cluster::parse::parse;
+    use conf::cluster::{Authority, Change, ServiceConfig};
 
     use super::*;
 
@@ -190,11 +189,47 @@ mod tests {
     fn load_balancers_get_addresses_once() {
         let given = "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}\n";
         let state = state(&(service("a", 20, "") + &service("b", 21, given)));
-        let writes = ingress(&state);
+        let (writes, _) = ingress(&state);
         assert_eq!(writes.len(), 1, "{writes:?}");
         assert_eq!(writes[0].path, "/api/v1/namespaces/default/services/a/status");
         let ip = &writes[0].body["status"]["loadBalancer"]["ingress"][0]["ip"];
         assert!(ip.as_str().is_some_and(|ip| ip.starts_with("192.0.2.") && ip != "192.0.2.1"));
+    }
+
+    #[test]
+    fn what_the_control_plane_has_given_need_not_be_in_the_ranges_of_the_file() {
+        for (usual, other) in [
+            ("10.96.0.20", "10.43.0.20"),
+            ("30020", "8080"),
+            (
+                "ports:",
+                "ipFamilyPolicy: RequireDualStack, clusterIPs: [10.96.0.20, 'fd00::20'], ports:",
+            ),
+        ] {
+            let state = state(&service("a", 20, "").replace(usual, other));
+            let (writes, pending) = ingress(&state);
+            assert_eq!((writes.len(), pending), (1, vec![]), "{other}");
+        }
+    }
+
+    #[test]
+    fn who_gets_no_address_is_told_why_and_takes_nobody_s() {
+        let holder = service("b", 21, "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}\n");
+        for (usual, other, why) in [
+            ("ports:", "loadBalancerIP: 192.0.2.1, ports:", "default/b has this address"),
+            ("ports:", "loadBalancerIP: 192.0.2.99, ports:", "is not in the pool"),
+            ("10.96.0.20", "'fd00::20'", "has no range of this family"),
+        ] {
+            let state = state(&(service("a", 20, "").replace(usual, other) + &holder));
+            let (writes, pending) = ingress(&state);
+            assert_eq!(writes, [], "{other}");
+            let [(id, told)] = &pending[..] else { panic!("{pending:?}") };
+            assert!(&*id.name == "a" && told.contains(why), "{id}: {told}");
+        }
+        let nine: String = (20..29).map(|ip| service(&format!("s{ip}"), ip, "")).collect();
+        let state = state(&nine);
+        let (writes, pending) = ingress(&state);
+        assert_eq!((writes.len(), pending.len()), (8, 1), "{pending:?}");
     }
 
     #[test]
@@ -205,7 +240,7 @@ mod tests {
         });
         let parsed = parse(&service("a", 20, ""));
         state.apply(parsed.accepted.into_iter().map(|found| Change::Set(found.object)));
-        assert!(ingress(&state).is_empty());
+        assert_eq!(ingress(&state), (vec![], vec![]));
     }
 
     #[test]

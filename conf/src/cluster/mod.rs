@@ -27,7 +27,9 @@ pub use self::endpoints::{Endpoint, EndpointPort, ServiceEndpoints};
 pub use self::fact::{NodeFact, PodFact, PodView};
 pub use self::labels::{LabelSelector, Labels, Operator, Requirement};
 pub use self::object::*;
-pub use self::service_map::{Authority, ServiceConfig, ServiceProblem, ServiceView, Used};
+pub use self::service_map::{
+    Authority, Grant, ServiceConfig, ServiceProblem, ServiceView, Used, grant_load_balancers,
+};
 pub use self::state::{Change, ClusterState, Delta, KnownNode};
 
 #[cfg(test)]

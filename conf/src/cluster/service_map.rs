@@ -94,6 +94,10 @@ impl ServiceProblem {
     fn new(field: impl Into<String>, reason: impl Into<String>) -> Self {
         Self { field: field.into(), reason: reason.into() }
     }
+
+    fn address_taken(by: &ObjectName) -> Self {
+        Self::new("spec.loadBalancerIP", format!("the Service {by} has this address"))
+    }
 }
 
 /// A Service's addresses and ports, without its endpoints.
@@ -156,7 +160,8 @@ impl Allocations {
         service: Option<&Service>,
     ) -> BTreeSet<ObjectName> {
         if self.config.authority == Authority::Weft {
-            self.ask_for_addresses(id, service);
+            let families = service.and_then(|service| self.families(service).ok());
+            self.ask_for_addresses(id, service, &families.unwrap_or_default());
             self.ask_for_node_ports(id, service);
         }
         let mut changed = BTreeSet::from([id.clone()]);
@@ -167,9 +172,12 @@ impl Allocations {
         changed
     }
 
-    fn ask_for_addresses(&mut self, id: &ObjectName, service: Option<&Service>) {
-        let families = service.map(|service| self.families(service));
-        let families = families.and_then(Result::ok).unwrap_or_default();
+    fn ask_for_addresses(
+        &mut self,
+        id: &ObjectName,
+        service: Option<&Service>,
+        families: &[IpFamily],
+    ) {
         for (ix, family) in [IpFamily::V4, IpFamily::V6].into_iter().enumerate() {
             let of_family = |address: &&IpAddr| IpFamily::of(**address) == family;
             if let Some(pool) = &mut self.cluster[ix] {
@@ -352,9 +360,7 @@ impl Allocations {
                 found.load_balancer_ips.extend(pool.address(number));
                 return;
             }
-            Some(Outcome::Taken { by }) => {
-                ServiceProblem::new(field, format!("the Service {by} has this address"))
-            }
+            Some(Outcome::Taken { by }) => ServiceProblem::address_taken(&by),
             Some(Outcome::Exhausted) => {
                 let reason = format!("no address of the pool {} is free: widen it", pool.text());
                 ServiceProblem::new("spec.type", reason)
@@ -480,6 +486,56 @@ impl Allocations {
             node_ports: self.node_ports.used(),
         }
     }
+}
+
+/// What a Service of type LoadBalancer is to have of the pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Grant<'a> {
+    /// The Service.
+    pub service: &'a Service,
+    /// Its addresses for the world, at most one of each family.
+    pub addresses: Vec<IpAddr>,
+    /// Why one is missing.
+    pub problems: Vec<ServiceProblem>,
+}
+
+/// Shares out `pool` among the Services of a control plane, whose cluster IPs and node ports are not looked at.
+///
+/// Who has an address in its status keeps it, who asks for one gets it if nobody has it, and all others get what is free.
+pub fn grant_load_balancers<'a>(
+    pool: &[IpNetwork],
+    services: impl Iterator<Item = &'a ServiceView>,
+) -> Vec<Grant<'a>> {
+    let mut allocations = Allocations::new(ServiceConfig {
+        authority: Authority::Kubernetes,
+        ranges: Vec::new(),
+        load_balancer_pool: pool.to_vec(),
+        ..ServiceConfig::default()
+    });
+    let wanting: Vec<_> = services.filter(|view| view.service.wants_load_balancer()).collect();
+    let holders: BTreeMap<IpAddr, &ObjectName> = (wanting.iter())
+        .flat_map(|view| view.load_balancer_ips.iter().map(|address| (*address, &view.service.id)))
+        .collect();
+    // The pool itself would decide by name, and a newcomer would take an address from under its clients.
+    let rival = |service: &Service, family| {
+        let LoadBalancerWants { given, requested } = lb_wants(service, family);
+        holders.get(&requested.filter(|_| given.is_none())?).copied()
+    };
+    for ServiceView { service, families, .. } in &wanting {
+        let open = families.iter().copied().filter(|family| rival(service, *family).is_none());
+        allocations.ask_for_addresses(&service.id, Some(service), &open.collect::<Vec<_>>());
+    }
+    let grant = |ServiceView { service, families, .. }: &'a ServiceView| {
+        let mut found = Addresses::default();
+        for family in families {
+            match rival(service, *family) {
+                Some(holder) => found.problems.push(ServiceProblem::address_taken(holder)),
+                None => allocations.load_balancer_address(service, *family, &mut found),
+            }
+        }
+        Grant { service, addresses: found.load_balancer_ips, problems: found.problems }
+    };
+    wanting.into_iter().map(grant).collect()
 }
 
 /// How much of the pools is in use.
