@@ -56,6 +56,32 @@ fn services() {
     assert_eq!(service.distribution, Some(TrafficDistribution::PreferSameNode));
 }
 
+/// But for the distribution, which a later one may know, an API server of 1.34 takes all of this.
+#[test]
+fn an_oddity_that_the_server_takes_does_not_cost_the_whole_object() {
+    let noted = |kind, mut sent: Value| {
+        sent["metadata"] = meta("odd", &json!({}));
+        let object: ApiObject = serde_json::from_str(&sent.to_string()).unwrap();
+        let notes = parse_api(kind, &object).unwrap().notes;
+        notes.into_iter().map(|note| note.field).collect::<Vec<_>>()
+    };
+    let service = json!({"spec": {
+        "type": "LoadBalancer", "loadBalancerIP": "0.0.0.0", "trafficDistribution": "PreferSameRack",
+        "ports": [{"port": 10250}]
+    }});
+    assert_eq!(
+        noted(ObjectKind::Service, service),
+        ["spec.loadBalancerIP", "spec.trafficDistribution"]
+    );
+    let slice = json!({"addressType": "IPv4", "ports": [{"port": 0}], "endpoints": [
+        {"addresses": ["10.244.1.2"], "zone": "Rack_A", "hints": {"forZones": [{"name": "Rack_A"}]}},
+        {"addresses": ["10.244.1.3"], "zone": "the cellar"}
+    ]});
+    assert_eq!(noted(ObjectKind::EndpointSlice, slice), ["endpoints[1].zone", "ports[0].port"]);
+    let pod = json!({"spec": {"containers": [{"ports": [{"containerPort": 80, "hostIP": "localhost"}]}]}});
+    assert_eq!(noted(ObjectKind::Pod, pod), ["spec.containers[0].ports[0].hostIP"]);
+}
+
 #[test]
 fn endpoint_slices() {
     let pod = json!({"kind": "Pod", "namespace": "default", "name": "web-0", "uid": "1"});

@@ -106,7 +106,8 @@ fn container_ports(container: &mut Fields<'_>, ports: &mut Vec<ContainerPort>) {
             .and_then(|item| item.whole(0, 65_535, "port"))
             .and_then(|port| u16::try_from(port).ok().filter(|port| *port != 0));
         let host_ip = fields.get("hostIP").filter(|item| item.text() != Some(""));
-        let host_ip = host_ip.and_then(|item| item.address(names::address));
+        let host_ip =
+            host_ip.and_then(|item| item.dispensable(|item| item.address(names::address)));
         fields.finish();
         if let (Some(name), Some(protocol), Some(port)) = (name, protocol, port) {
             ports.push(ContainerPort { name, protocol, port, host_port, host_ip });

@@ -93,6 +93,20 @@ impl<'n> Item<'n> {
         report.finish().problems.is_empty().then_some(found)
     }
 
+    /// Reads a field in which an API server may let anything stand, and without which the rest is still right. From there,
+    /// what cannot be read is noted and left out: refusing the object would cut off what kube-proxy serves.
+    pub(crate) fn dispensable<T>(&self, read: impl FnOnce(&Item<'_>) -> Option<T>) -> Option<T> {
+        if self.report.origin == Origin::File {
+            return read(self);
+        }
+        let report = Report::new(Origin::Api);
+        let found = read(&report.root(self.node));
+        for problem in report.finish().problems {
+            self.note(problem.reason);
+        }
+        found
+    }
+
     pub(crate) fn origin(&self) -> Origin {
         self.report.origin
     }

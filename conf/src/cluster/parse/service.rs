@@ -26,9 +26,6 @@ const AFFINITY_DEFAULT_S: u32 = 10_800;
 /// Most ports of a Service. Kubernetes sets no bound but the object's size.
 const PORTS_MAX: usize = 1000;
 
-/// The port of the kubelet, which Kubernetes lets no load balancer have.
-const KUBELET_PORT: u16 = 10_250;
-
 pub(super) const PROTOCOLS: [(&str, Protocol); 3] =
     [("TCP", Protocol::Tcp), ("UDP", Protocol::Udp), ("SCTP", Protocol::Sctp)];
 
@@ -36,6 +33,12 @@ const FAMILIES: [(&str, IpFamily); 2] = [("IPv4", IpFamily::V4), ("IPv6", IpFami
 
 const POLICIES: [(&str, TrafficPolicy); 2] =
     [("Cluster", TrafficPolicy::Cluster), ("Local", TrafficPolicy::Local)];
+
+const DISTRIBUTIONS: [(&str, TrafficDistribution); 3] = [
+    ("PreferClose", TrafficDistribution::PreferSameZone),
+    ("PreferSameZone", TrafficDistribution::PreferSameZone),
+    ("PreferSameNode", TrafficDistribution::PreferSameNode),
+];
 
 pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Service>> {
     let name_check = match root.origin() {
@@ -81,13 +84,9 @@ pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Se
     let internal_policy = spec.get("internalTrafficPolicy").and_then(|item| item.one_of(&POLICIES));
     let affinity_s = affinity(&mut spec);
     let publish_not_ready = spec.get("publishNotReadyAddresses").and_then(|item| item.yes());
-    let distribution = spec.get("trafficDistribution").and_then(|item| {
-        item.one_of(&[
-            ("PreferClose", TrafficDistribution::PreferSameZone),
-            ("PreferSameZone", TrafficDistribution::PreferSameZone),
-            ("PreferSameNode", TrafficDistribution::PreferSameNode),
-        ])
-    });
+    let distribution = spec
+        .get("trafficDistribution")
+        .and_then(|item| item.dispensable(|item| item.one_of(&DISTRIBUTIONS)));
     let load_balancer = load_balancer(&mut spec, kind, status);
     let health_check_node_port = health_check_node_port(&mut spec, kind, external_policy, &ports);
     spec.finish();
@@ -255,9 +254,6 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
             fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
         let port = fields.need("port").and_then(|item| {
             let port = item.port()?;
-            if kind == ServiceType::LoadBalancer && port == KUBELET_PORT {
-                item.refuse(format!("{KUBELET_PORT} is the kubelet's port on every node"));
-            }
             if let Some(protocol) = protocol
                 && !ports_seen.insert((protocol, port))
             {
@@ -371,7 +367,7 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
     let requested = spec.get("loadBalancerIP").filter(|item| item.text() != Some(""));
     let requested = requested.and_then(|item| {
         item.place();
-        item.address(names::reachable_address)
+        item.dispensable(|item| item.address(names::reachable_address))
     });
     let ranges = spec.get("loadBalancerSourceRanges").map(|item| {
         let items = item.list(PORTS_MAX);

@@ -100,11 +100,12 @@ fn endpoint(
     let hostname = fields.get("hostname").filter(|item| item.text() != Some(""));
     let hostname = hostname.and_then(|item| item.name(names::dns1123_label));
     let node = fields.get("nodeName").and_then(|item| item.name(names::dns1123_subdomain));
-    let zone = fields.get("zone").and_then(|item| item.name(names::label_value));
+    let zone =
+        fields.get("zone").and_then(|item| item.dispensable(|item| item.name(names::label_value)));
     let mut hints = Hints::default();
     if let Some(mut given) = fields.map("hints") {
-        hints.zones = places(&mut given, "forZones");
-        hints.nodes = places(&mut given, "forNodes");
+        hints.zones = places(&mut given, "forZones", names::label_value);
+        hints.nodes = places(&mut given, "forNodes", names::dns1123_subdomain);
         given.finish();
     }
     let pod = fields.get("targetRef").and_then(|item| target(&item, namespace));
@@ -123,12 +124,16 @@ fn endpoint(
 }
 
 /// The names in a list of hints.
-fn places(hints: &mut Fields<'_>, field: &'static str) -> Box<[Arc<str>]> {
+fn places(
+    hints: &mut Fields<'_>,
+    field: &'static str,
+    check: fn(&str) -> Result<(), String>,
+) -> Box<[Arc<str>]> {
     let mut places = BTreeSet::new();
     for item in hints.list(field, HINTS_MAX) {
         let Some(mut fields) = item.fields() else { continue };
         if let Some(item) = fields.need("name")
-            && let Some(name) = item.name(names::dns1123_subdomain)
+            && let Some(name) = item.name(check)
             && !places.insert(Arc::clone(&name))
         {
             item.refuse(format!("{name:?} is there twice"));
@@ -164,7 +169,7 @@ fn ports(object: &mut Fields<'_>) -> Vec<SlicePort> {
         };
         let protocol =
             fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
-        let port = fields.get("port").map(|item| item.port());
+        let port = fields.get("port").and_then(|item| item.dispensable(|item| item.port()));
         let app_protocol =
             fields.get("appProtocol").and_then(|item| item.name(names::qualified_name));
         if let Some(name) = &name
@@ -174,7 +179,7 @@ fn ports(object: &mut Fields<'_>) -> Vec<SlicePort> {
         }
         fields.finish();
         if let (Some(name), Some(protocol)) = (name, protocol) {
-            ports.push(SlicePort { name, protocol, port: port.flatten(), app_protocol });
+            ports.push(SlicePort { name, protocol, port, app_protocol });
         }
     }
     ports

@@ -339,10 +339,6 @@ fn services_that_cannot_be_honoured() {
             ],
         ),
         (
-            "ports: [{port: 10250}]\ntype: LoadBalancer",
-            &["6: {web}: spec.ports[0].port: 10250 is the kubelet's port on every node"],
-        ),
-        (
             "ports: [{port: 80}]\ntype: LoadBalancer\nhealthCheckNodePort: 30000",
             &[
                 "8: {web}: spec.healthCheckNodePort: is only for type LoadBalancer with externalTrafficPolicy Local",
@@ -378,9 +374,7 @@ fn services_that_cannot_be_honoured() {
             found.iter().map(|line| line.replace("\"10.0.0._1\" ", "")).collect();
         assert!(expected.iter().all(|line| relevant.contains(line)), "{lines}\n{found:#?}");
         assert!(parse(&spec(lines)).accepted.is_empty(), "{lines}");
-        if !lines.contains("10250") {
-            assert_eq!(relevant.len(), expected.len(), "{lines}\n{found:#?}");
-        }
+        assert_eq!(relevant.len(), expected.len(), "{lines}\n{found:#?}");
     }
 }
 
