@@ -35,8 +35,8 @@ const WAITING: Limits = Limits { all: 1000, each: 1000 };
 /// How long a question may take in all; clients give up after five seconds.
 const ANSWER_MAX: Duration = Duration::from_millis(4500);
 
-/// How long a pod's search path is walked for it. What was asked of other servers until then goes on, for its next question.
-const WALK_MAX: Duration = Duration::from_secs(1);
+/// How long a pod's search path is walked for it. As long as can be: a client that is led on for AAAA, and not for A, asks no further.
+const WALK_MAX: Duration = Duration::from_secs(4);
 
 /// After this long without an answer, one that has ended is told (RFC 8767 §5).
 const STALE_AFTER: Duration = Duration::from_millis(1800);
