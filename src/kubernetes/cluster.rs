@@ -178,7 +178,8 @@ impl Cluster {
                 topic,
                 format!(
                     "the Node object's podCIDRs are {now} now, and were {before} before: pods here have addresses \
-                     of these, which stay. Drain the node, and it takes up the new ones"
+                     of these, which stay. Drain the node, also of the pods of DaemonSets (by a taint with NoExecute), and it \
+                     takes up the new ones"
                 ),
             );
         }

@@ -19,6 +19,9 @@ use crate::control::{SharedControl, WriteBack};
 /// How often the node says that its network is up: the condition's heartbeat.
 const HEARTBEAT_PAUSE: Duration = Duration::from_secs(300);
 
+/// The same while its Node object does not say so, as one that was made anew: in a cloud it gets no pods until then.
+const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
+
 /// How often the same is said of the same object.
 const REPEAT_PAUSE: Duration = Duration::from_secs(3600);
 
@@ -59,7 +62,8 @@ struct Writer {
 impl Writer {
     async fn turn(&mut self, gathered: WriteBack) {
         let now = Instant::now();
-        if gathered.ready && self.heartbeat_at.is_none_or(|at| at.elapsed() >= HEARTBEAT_PAUSE) {
+        let pause = if gathered.is_known { HEARTBEAT_PAUSE } else { UNKNOWN_PAUSE };
+        if gathered.ready && self.heartbeat_at.is_none_or(|at| at.elapsed() >= pause) {
             let write = writes::network_available(&self.node, Timestamp::now(), gathered.is_known);
             if self.write(&write).await {
                 self.heartbeat_at = Some(now);
