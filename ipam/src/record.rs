@@ -60,6 +60,8 @@ pub enum PortKind {
     Pair {
         /// The pod's namespace.
         netns: Netns,
+        /// What the host's interfaces are named by.
+        id: [u8; 5],
     },
     /// An existing device on the host, such as a VM's tap or one end of a veth pair.
     AfPacket {
@@ -89,7 +91,7 @@ impl PortKind {
     /// The pod's namespace; a device of the host has none.
     pub fn netns(&self) -> Option<&Netns> {
         match self {
-            Self::Tap { netns } | Self::Pair { netns } | Self::Foreign { netns } => Some(netns),
+            Self::Tap { netns } | Self::Pair { netns, .. } | Self::Foreign { netns } => Some(netns),
             Self::AfPacket { .. } => None,
         }
     }

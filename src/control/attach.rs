@@ -169,7 +169,9 @@ impl Control {
             labels,
             port: match kind {
                 DeviceKind::Tap => PortKind::Tap { netns },
-                DeviceKind::Veth => PortKind::Pair { netns },
+                DeviceKind::Veth => {
+                    PortKind::Pair { netns, id: device::pair_id(&self.config.network, attachment) }
+                }
             },
             extras,
             created_unix_s: now_unix_s(),
@@ -263,6 +265,19 @@ impl Control {
     pub(super) fn look_for_gone(&mut self) {
         if self.gone_looked.elapsed() >= GONE_LOOK && self.release_gone() == 0 {
             self.gone_looked = Instant::now();
+        }
+    }
+
+    /// Gives up the ports whose veth pair is gone: the TAP behind it does not notice.
+    pub(super) fn look_for_pairs(&mut self) {
+        let lost = self.ipam.iter().filter_map(|held| {
+            let port =
+                self.attached.get(&held.attachment).filter(|it| it.configure_at.is_none())?;
+            // Where the kernel does not say, it is asked again the next time.
+            device::pair_of(held)?.is_gone().ok()?.then_some(port.port)
+        });
+        for port in lost.collect::<Vec<_>>() {
+            self.lose_port(port, "its veth pair was deleted");
         }
     }
 

@@ -101,10 +101,10 @@ impl Device {
                 .map_err(|cause| DeviceError::Tap { netns: netns.path.clone(), cause })?;
                 Ok(Self::Tap { tap, drops: kernel_drops::found(ifname, drops), connections })
             }
-            PortKind::Pair { netns } => {
-                let pair = pair(attachment);
+            PortKind::Pair { netns, id } => {
+                let pair = Pair::new(*id);
                 let tap = Tap::open(&pair.tap).map_err(DeviceError::HostTap)?;
-                let drops = kernel_drops::found(&pair.tap, TxDrops::open(&pair.tap));
+                let drops = kernel_drops::found(&pair.tap, TxDrops::of_host(&pair.tap));
                 let connections = netns::run_in(&netns.path, Connections::open)?;
                 Ok(Self::Tap { tap, drops, connections })
             }
@@ -211,7 +211,7 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
         pair.remove()?;
     }
     match &allocation.record.port {
-        PortKind::Tap { netns } | PortKind::Pair { netns } if is_same(netns) => {
+        PortKind::Tap { netns } | PortKind::Pair { netns, .. } if is_same(netns) => {
             let mut netlink = Netlink::open_in(&netns.path)?;
             // Only ours: another interface may have the name by now.
             let found = netlink.find_link(ifname)?;
@@ -231,13 +231,14 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
 
 /// The host's interfaces for an allocation, if it has a veth pair.
 pub(super) fn pair_of(allocation: &Allocation) -> Option<Pair> {
-    matches!(allocation.record.port, PortKind::Pair { .. }).then(|| pair(&allocation.attachment))
+    let PortKind::Pair { id, .. } = allocation.record.port else { return None };
+    Some(Pair::new(id))
 }
 
-/// The names follow from the attachment alone, so that the daemons of several networks need not agree on them.
-fn pair(attachment: &Attachment) -> Pair {
-    let hash = digest(&SHA256, attachment.to_string().as_bytes());
-    Pair::new(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+/// What a pair is named by: a hash, so that the daemons of several networks need not agree on it.
+pub(super) fn pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
+    let hash = digest(&SHA256, format!("{network}/{attachment}").as_bytes());
+    *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
 }
 
 /// Which namespace is at `path` now.
@@ -291,7 +292,7 @@ pub(super) fn check_host_device(device: &str, own: &[&str]) -> Result<bool, Devi
     let mut netlink = Netlink::open()?;
     let found = netlink.link(device)?;
     let addresses = netlink.addresses(Some(found.index))?;
-    if let Some(held) = addresses.iter().find(|held| !is_link_local(held.address.ip())) {
+    if let Some(held) = addresses.iter().find(|held| !is_automatic(held.address.ip())) {
         return Err(in_use(format!("the node has the address {} on it", held.address)));
     }
     if let Some(master) = found.master {
@@ -301,9 +302,7 @@ pub(super) fn check_host_device(device: &str, own: &[&str]) -> Result<bool, Devi
     Ok(fs::read_to_string(path).is_ok_and(|value| value.trim() == "0"))
 }
 
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    }
+/// Whether an address goes when IPv6 is switched off, and comes back by itself. Any of IPv4 would let the host take packets.
+fn is_automatic(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }

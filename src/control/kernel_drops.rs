@@ -4,6 +4,8 @@
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 
+use cni::link::Netlink;
+
 use super::device::Device;
 use super::{Control, capabilities};
 
@@ -31,9 +33,17 @@ pub(super) struct KernelDrops {
 /// `net/dev` of proc(5) costs the least: neither a thread to enter the namespace nor the lock of rtnetlink.
 #[derive(Debug)]
 pub(crate) struct TxDrops {
-    list: File,
+    counter: Counter,
     interface: String,
     told: u64,
+}
+
+/// Who tells the counter.
+#[derive(Debug)]
+enum Counter {
+    List(File),
+    /// On the host, whose list has three interfaces for each pod with a veth pair.
+    Netlink(Netlink),
 }
 
 impl TxDrops {
@@ -42,8 +52,16 @@ impl TxDrops {
     /// # Errors
     /// When /proc does not tell.
     pub(crate) fn open(interface: &str) -> io::Result<Self> {
-        let list = File::open("/proc/thread-self/net/dev")?;
-        let mut drops = Self { list, interface: interface.to_owned(), told: 0 };
+        Self::begin(Counter::List(File::open("/proc/thread-self/net/dev")?), interface)
+    }
+
+    /// The same, for one of the host's many.
+    pub(super) fn of_host(interface: &str) -> io::Result<Self> {
+        Self::begin(Counter::Netlink(Netlink::open().map_err(io::Error::other)?), interface)
+    }
+
+    fn begin(counter: Counter, interface: &str) -> io::Result<Self> {
+        let mut drops = Self { counter, interface: interface.to_owned(), told: 0 };
         drops.take()?;
         Ok(drops)
     }
@@ -53,11 +71,19 @@ impl TxDrops {
     /// # Errors
     /// When /proc does not tell.
     pub(crate) fn take(&mut self) -> io::Result<u64> {
-        self.list.rewind()?;
-        let mut text = String::new();
-        (&self.list).take(LIST_MAX).read_to_string(&mut text)?;
+        let count = match &mut self.counter {
+            Counter::List(list) => {
+                list.rewind()?;
+                let mut text = String::new();
+                list.take(LIST_MAX).read_to_string(&mut text)?;
+                tx_dropped(&text, &self.interface)
+            }
+            Counter::Netlink(netlink) => {
+                netlink.tx_dropped(&self.interface).map_err(io::Error::other)?
+            }
+        };
         // Whoever owns the namespace may have renamed the interface, or made it anew: then nothing is known.
-        let Some(count) = tx_dropped(&text, &self.interface) else { return Ok(0) };
+        let Some(count) = count else { return Ok(0) };
         let new = count.checked_sub(self.told).unwrap_or(count);
         self.told = count;
         Ok(new)
@@ -78,7 +104,7 @@ pub(crate) fn found(interface: &str, drops: io::Result<TxDrops>) -> Option<TxDro
         .inspect_err(|error| {
             tracing::warn!(
                 interface,
-                "packets that the kernel drops before the switch are not counted here: /proc/net/dev: {error}"
+                "packets that the kernel drops before the switch are not counted here: {error}"
             );
         })
         .ok()

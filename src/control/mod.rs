@@ -322,6 +322,7 @@ impl Control {
         }
         self.take_up_deletions();
         self.look_for_gone();
+        self.look_for_pairs();
         self.plug_missing();
         self.look_for_refused();
     }

@@ -234,7 +234,7 @@ impl Control {
             ifname: allocation.attachment.ifname.clone(),
             netns: match &allocation.record.port {
                 PortKind::Tap { netns }
-                | PortKind::Pair { netns }
+                | PortKind::Pair { netns, .. }
                 | PortKind::Foreign { netns } => Some(netns.path.display().to_string()),
                 PortKind::AfPacket { .. } => None,
             },

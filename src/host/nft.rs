@@ -140,7 +140,7 @@ impl Ruleset<'_> {
             );
             // A pod's broadcasts are shown to the host's end of its pair, too, and `rp_filter` lets those from 0.0.0.0 in.
             if hook == "prerouting" {
-                let _ = writeln!(text, "\t\tiifname \"{}*\" drop", Pair::VETH_PREFIX);
+                let _ = writeln!(text, "\t\tiifname \"{}*\" counter drop", Pair::VETH_PREFIX);
             }
             for port in *untracked {
                 let _ = writeln!(text, "\t\tudp dport {port} notrack");
@@ -263,7 +263,7 @@ mod tests {
              \t}\n\
              \tchain untracked_in {\n\
              \t\ttype filter hook prerouting priority raw; policy accept;\n\
-             \t\tiifname \"weftv*\" drop\n\
+             \t\tiifname \"weftV*\" counter drop\n\
              \t\tudp dport 4789 notrack\n\
              \t\tip daddr 10.96.0.10 udp dport 53 notrack\n\
              \t\tip daddr 10.96.0.10 meta l4proto sctp counter drop\n\
@@ -291,7 +291,7 @@ mod tests {
              table inet weft-blue {\n\
              \tchain untracked_in {\n\
              \t\ttype filter hook prerouting priority raw; policy accept;\n\
-             \t\tiifname \"weftv*\" drop\n\
+             \t\tiifname \"weftV*\" counter drop\n\
              \t\tudp dport 20004 notrack\n\
              \t\tudp dport 20005 notrack\n\
              \t}\n\

@@ -63,6 +63,16 @@ impl Container {
         links.into_iter().map(|link| link.name).collect()
     }
 
+    /// Whether the kernel has the modules for a veth pair; says so if not.
+    pub(crate) fn can_be_paired(&self) -> bool {
+        let mut config = self.config();
+        config["device"] = json!("veth");
+        let refusal = self.call("ADD", &config).err().map(|error| text(&error));
+        self.del();
+        let missing = refusal.filter(|why| why.contains("takes the module"));
+        missing.inspect(|why| super::skip("WEFT_REQUIRE_KERNEL_TESTS", why)).is_none()
+    }
+
     /// As an end of traffic, with the addresses of a result.
     pub(crate) fn end(&self, result: &Value) -> End {
         End {

@@ -13,7 +13,7 @@ use crate::common::container::{Container, text};
 use crate::common::place::{node, pod};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
-use cni::link::{Netlink, PodInterface, configure_pod};
+use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
@@ -94,6 +94,11 @@ fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
     netlink.create_veth(DEVICE, "eth0", Some(&inside)).unwrap();
     let index = netlink.link(DEVICE).unwrap().index;
     netlink.set_up(index).unwrap();
+    // As the kernel has it, whatever this machine's settings are.
+    for ifname in ["all", DEVICE] {
+        let unfilter = || set_sysctl(Sysctl::Ipv4 { ifname, key: "rp_filter" }, "0");
+        lab.namespace(NODE).unwrap().run(unfilter).unwrap().unwrap();
+    }
     run(&machine, &format!("ip link set eth0 address {MAC} up"));
     let port = add_port(&lab);
 
@@ -127,11 +132,16 @@ fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
 
 #[test]
 fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
-    if !may_make_labs() || !has_programs(&[("ip", "iproute2"), ("tc", "iproute2")]) {
+    if !may_make_labs()
+        || !has_programs(&[("ip", "iproute2"), ("tc", "iproute2"), ("nft", "nftables")])
+    {
         return;
     }
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("pair") });
     let paired = Container::new(&lab, NODE, "paired");
+    if !paired.can_be_paired() {
+        return lab.finish();
+    }
     let result = add_with(&paired, "veth").unwrap();
     let end = paired.end(&result);
     for other in [pod(&lab, "n1-p1"), pod(&lab, "n2-p1"), node(&lab, NODE)] {
@@ -139,11 +149,10 @@ fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
     }
 
     let host_end = result["interfaces"][1]["name"].as_str().unwrap();
-    let tap = host_end.replace("weftv", "weftt");
+    let tap = host_end.replace("weftV", "weftT");
     for (harm, told) in [
         (format!("ip link set {host_end} down"), format!("{host_end}: expected up, found down")),
         (format!("tc qdisc del dev {tap} ingress"), format!("{tap}: expected an ingress filter")),
-        (format!("ip link del {host_end}"), format!("{host_end}: expected present")),
     ] {
         paired.check(&result).unwrap();
         run(&paired.on, &harm);
@@ -152,7 +161,12 @@ fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
         assert_eq!(add_with(&paired, "veth").unwrap(), result);
         eventually("ADD has mended it", || reaches(&end, &pod(&lab, "n2-p1")));
     }
+    run(&paired.namespace, "ip link del eth0");
+    eventually("the pair is made again", || paired.check(&result).is_ok());
     assert_no_way_past_the_switch(&lab, &end, host_end);
+    let rules = run(&paired.on, "nft list chain inet weft untracked_in");
+    let rule = rules.lines().find(|rule| rule.contains("weftV")).unwrap();
+    assert!(!rule.contains("packets 0 "), "broadcasts end before `rp_filter` is asked: {rule}");
     lab.finish();
 }
 
@@ -164,6 +178,9 @@ fn nothing_of_a_veth_pair_is_left_on_the_node() {
     let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("pairs") });
     let paired = Container::new(&lab, NODE, "paired");
     let before = paired.interfaces_of_node();
+    if !paired.can_be_paired() {
+        return lab.finish();
+    }
     let error = add_with(&paired, "wire").unwrap_err();
     assert!(text(&error).contains("`device` is \"wire\""), "{error}");
 

@@ -59,12 +59,28 @@ impl Netlink {
     /// # Errors
     /// When the kernel does not say.
     pub fn find_link(&mut self, name: &str) -> Result<Option<Link>, LinkError> {
+        Ok(self.ask_for_link(name)?.as_ref().map(read_link))
+    }
+
+    /// How many packets the interface of that name was to send and has dropped, if there is one.
+    ///
+    /// # Errors
+    /// When the kernel does not say.
+    pub fn tx_dropped(&mut self, name: &str) -> Result<Option<u64>, LinkError> {
+        let mut attributes = self.ask_for_link(name)?.into_iter().flat_map(|link| link.attributes);
+        Ok(attributes.find_map(|attribute| match attribute {
+            LinkAttribute::Stats64(counters) => Some(counters.tx_dropped),
+            _ => None,
+        }))
+    }
+
+    fn ask_for_link(&mut self, name: &str) -> Result<Option<LinkMessage>, LinkError> {
         let request = LinkMessageBuilder::<LinkUnspec>::new().name(name).build();
         let answer = self.ask(RouteNetlinkMessage::GetLink(request), || {
             format!("look at the interface {name}")
         })?;
         Ok(match answer {
-            Some(RouteNetlinkMessage::NewLink(link)) => Some(read_link(&link)),
+            Some(RouteNetlinkMessage::NewLink(link)) => Some(link),
             _ => None,
         })
     }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  pod  │ host
-//!       │         ┌─▶ weftm… ─▶─┐
-//! eth0 ═╪═ weftv… ┤   macvlan   ├ weftt… ═ the switch
+//!       │         ┌─▶ weftM… ─▶─┐
+//! eth0 ═╪═ weftV… ┤   macvlan   ├ weftT… ═ the switch
 //!       │  veth   └──────◀──────┘ TAP
 //! ```
 //!
@@ -30,16 +30,16 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// How the name of the host's end begins.
-    pub const VETH_PREFIX: &str = "weftv";
+    /// How the name of the host's end begins: with a capital, as none that people choose.
+    pub const VETH_PREFIX: &str = "weftV";
 
     /// The names that go with `id`, which no other pair of the host may have.
     pub fn new(id: [u8; 5]) -> Self {
         let id = id.map(|byte| format!("{byte:02x}")).concat();
         Self {
             veth: format!("{}{id}", Self::VETH_PREFIX),
-            macvlan: format!("weftm{id}"),
-            tap: format!("weftt{id}"),
+            macvlan: format!("weftM{id}"),
+            tap: format!("weftT{id}"),
         }
     }
 
@@ -84,6 +84,14 @@ impl Pair {
             differences.push(Difference { what, expected: expected.into(), found: found.into() });
         }
         Ok(differences)
+    }
+
+    /// Whether somebody has deleted either end, which takes the macvlan with it.
+    ///
+    /// # Errors
+    /// When the kernel does not say.
+    pub fn is_gone(&self) -> Result<bool, LinkError> {
+        Ok(Netlink::open()?.find_link(&self.macvlan)?.is_none())
     }
 
     /// Deletes all of it that is there. The macvlan and the pod's end go with the host's.
