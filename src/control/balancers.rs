@@ -177,7 +177,7 @@ impl Control {
         for (address, holder) in &report.holders {
             if self.balancers.announced.holders.get(address) != Some(holder) {
                 let holder = self.holder_name(*holder);
-                tracing::info!(%address, holder, "an address for the world is announced by another node");
+                tracing::info!(%address, holder, "who announces an address for the world has changed");
             }
         }
         self.balancers.announced = report;
