@@ -398,11 +398,13 @@ impl Control {
         Ok(())
     }
 
-    /// Takes the data path down. Pods keep their interfaces and addresses.
+    /// Takes the data path down. Pods keep their interfaces and addresses. Returns what holds the lock that the next daemon
+    /// waits for.
     ///
     /// # Errors
     /// When a worker does not stop.
-    pub fn stop(self) -> anyhow::Result<()> {
-        Ok(self.engine.stop()?)
+    pub fn stop(self) -> anyhow::Result<Ipam> {
+        self.engine.stop()?;
+        Ok(self.ipam)
     }
 }

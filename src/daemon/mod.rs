@@ -2,6 +2,7 @@
 
 mod gossip;
 mod health_file;
+mod names;
 mod run;
 mod servers;
 mod services;

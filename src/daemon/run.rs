@@ -23,8 +23,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
+use super::STOP_TIMEOUT;
 use super::gossip::{Gossip, next_news};
 use super::health_file::{Health, HealthFile};
+use super::names::Names;
 use super::servers::Servers;
 use super::services;
 use super::succession::{self, Succession};
@@ -121,6 +123,7 @@ struct Daemon {
     /// What runs beside all this, for as long as the daemon does.
     parts: JoinSet<Result<()>>,
     flows: SavedFlows,
+    names: Option<Names>,
     servers: Servers,
 }
 
@@ -155,6 +158,7 @@ impl Daemon {
             }
         };
         control.with(|control| control.resume_flows()).await?;
+        let names = Names::start(&config.dns, &control).await?;
         control.with(Control::reattach).await?;
 
         let mut parts = JoinSet::new();
@@ -199,6 +203,7 @@ impl Daemon {
             findings,
             parts,
             flows,
+            names,
             servers,
         })
     }
@@ -329,6 +334,14 @@ impl Daemon {
         self.events.emit(Code::DaemonHandsOver, "another daemon takes over", &[]);
         // The one who asks gets its answer while pods still have a network.
         self.servers.stop().await;
+        if let Some(cluster) = self.cluster {
+            let kept = tokio::task::spawn_blocking(move || cluster.finish());
+            if !matches!(timeout(STOP_TIMEOUT, kept).await, Ok(Ok(Ok(())))) {
+                tracing::warn!(
+                    "the cluster's objects are not written down in time: the next daemon begins with older ones"
+                );
+            }
+        }
         self.parts.abort_all();
         let flows = self.flows;
         tokio::task::spawn_blocking(move || flows.finish())
@@ -343,16 +356,21 @@ impl Daemon {
         self.events.emit(Code::DaemonStopping, text, &[]);
         sd_notify::notify(&[NotifyState::Stopping])
             .context("cannot tell systemd that weftd stops")?;
-        self.parts.abort_all();
+        self.parts.shutdown().await;
         self.leave().await;
         self.servers.stop().await;
         drop(self.cluster);
         // Its thread may be handing over a change just now.
         let watcher = self.watcher;
         tokio::task::spawn_blocking(move || drop(watcher)).await.context("the watcher panicked")?;
+        let dns = match self.names {
+            Some(names) => Some(names.detach().await?),
+            None => None,
+        };
         // If an answer is still being made, the end of the process stops the workers.
-        if let Some(control) = self.control.into_inner() {
-            control.stop()?;
+        let _lock = self.control.into_inner().map(Control::stop).transpose()?;
+        if let Some(dns) = dns {
+            dns.stopped().await;
         }
         let flows = self.flows;
         tokio::task::spawn_blocking(move || flows.finish())

@@ -1,26 +1,19 @@
-//! What is answered to others: the admin socket, metrics, and names for pods.
+//! What is answered to others: the admin socket, and metrics.
 
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use conf::{DnsConfig, MetricsListen, NodeConfig};
+use conf::{MetricsListen, NodeConfig};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::STOP_TIMEOUT;
 use crate::admin;
-use crate::admin::api::ProblemTopic;
-use crate::control::{SharedControl, Topic};
-use crate::dns::resolver::Resolver;
-use crate::dns::{self, Dns};
+use crate::control::SharedControl;
 use crate::networks::Footprint;
-
-/// How often it is tried again to listen where somebody else does.
-const RETRY: Duration = Duration::from_secs(2);
 
 /// The servers that run.
 pub(super) struct Servers {
@@ -48,12 +41,8 @@ impl Servers {
                     "cannot serve metrics on {address}: set listen under [metrics] to a free address, or to \"off\""
                 )
             })?;
-            let metrics = admin::serve_metrics(listener, control.clone(), stopped.clone());
+            let metrics = admin::serve_metrics(listener, control.clone(), stopped);
             running.push(tokio::spawn(metrics));
-        }
-        if let Some(resolver) = control.with(|control| control.dns().cloned()).await? {
-            let names = serve_names(config.dns.clone(), resolver, control.clone(), stopped);
-            running.push(tokio::spawn(names));
         }
         Ok(Self { socket, stop, hand_over, running })
     }
@@ -81,39 +70,4 @@ impl Servers {
         // One that stays is replaced at the next start.
         let _ = fs::remove_file(self.socket);
     }
-}
-
-/// Serves names where they are to be served, until `stopped` says so. While an address is taken, it tries again:
-/// pods have a network without it, too.
-async fn serve_names(
-    config: DnsConfig,
-    resolver: Arc<Resolver>,
-    control: SharedControl,
-    mut stopped: watch::Receiver<bool>,
-) -> std::io::Result<()> {
-    let places = control.with(|control| control.dns_addresses()).await;
-    let mut places = places.map_err(std::io::Error::other)?;
-    let mut dns = Dns::start(&config, &resolver, dns::PORT, &stopped);
-    loop {
-        let addresses = places.borrow_and_update().clone();
-        let problem = dns.listen(&addresses).err().map(|error| {
-            format!(
-                "pods' names are not answered, since port {} of {} cannot be listened on: {error}. Stop what has \
-                 it (`ss -lpn sport = :53`), choose other addresses under [dns], or set enabled = false",
-                dns::PORT,
-                addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
-            )
-        });
-        let is_well = problem.is_none();
-        let topic = Topic::Node(ProblemTopic::Dns);
-        let told = control.with(move |control| control.set_problem(topic, problem)).await;
-        told.map_err(std::io::Error::other)?;
-        tokio::select! {
-            _ = stopped.wait_for(|stop| *stop) => break,
-            changed = places.changed() => if changed.is_err() { break },
-            () = tokio::time::sleep(RETRY), if !is_well => {}
-        }
-    }
-    dns.stopped().await;
-    Ok(())
 }

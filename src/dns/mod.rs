@@ -172,7 +172,7 @@ impl Dns {
         stop: &watch::Receiver<bool>,
     ) -> Self {
         let own = watch::Sender::new(config.addresses.clone());
-        let upstreams = Others {
+        let mut upstreams = Others {
             path: config.resolv_conf.clone(),
             fixed: config.upstreams.iter().map(|upstream| upstream.address()).collect(),
             stubs: config
@@ -186,6 +186,8 @@ impl Dns {
             own: own.subscribe(),
             seen: None,
         };
+        // Before the first question.
+        upstreams.take_up(resolver, true);
         let upstreams = tokio::spawn(upstreams.keep(Arc::clone(resolver), stop.clone()));
         Self { resolver: Arc::clone(resolver), port, servers: BTreeMap::new(), own, upstreams }
     }
@@ -223,8 +225,10 @@ impl Dns {
         Ok(())
     }
 
-    /// Ends all servers and waits for their end, and for that of everything else once it was told to stop.
+    /// Ends all servers and waits for their end, and for that of everything else.
     pub async fn stopped(self) {
+        // It may be waiting for a server that is silent.
+        self.upstreams.abort();
         for server in self.servers.values() {
             server.stop.send_replace(true);
         }
@@ -252,7 +256,6 @@ impl Others {
     async fn keep(mut self, resolver: Arc<Resolver>, mut stop: watch::Receiver<bool>) {
         let mut look = interval(LOOK);
         let mut next_loop_look = Instant::now() + LOOK;
-        self.take_up(&resolver, true);
         loop {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,

@@ -159,6 +159,13 @@ impl Ruleset<'_> {
                         text,
                         "\t\t{family} daddr {address} meta l4proto sctp counter drop"
                     );
+                } else {
+                    // Between two daemons nobody listens. The node's own resolvers ask again, unless they are told so.
+                    let icmp = if address.is_ipv4() { "icmp" } else { "icmpv6" };
+                    let _ = writeln!(
+                        text,
+                        "\t\t{family} saddr {address} {icmp} type destination-unreachable {icmp} code port-unreachable counter drop"
+                    );
                 }
             }
             text.push_str("\t}\n");
@@ -274,7 +281,9 @@ mod tests {
              \t\ttype filter hook output priority raw; policy accept;\n\
              \t\tudp dport 4789 notrack\n\
              \t\tip saddr 10.96.0.10 udp sport 53 notrack\n\
+             \t\tip saddr 10.96.0.10 icmp type destination-unreachable icmp code port-unreachable counter drop\n\
              \t\tip6 saddr fd00:10:96::a udp sport 53 notrack\n\
+             \t\tip6 saddr fd00:10:96::a icmpv6 type destination-unreachable icmpv6 code port-unreachable counter drop\n\
              \t}\n"
         );
         let plain = HostRules { masqueraded: &[], ..host };

@@ -121,10 +121,25 @@ impl Cluster {
         update
     }
 
+    /// Writes down what is known for a daemon that takes over: it serves that until it has its own lists. Blocks.
+    ///
+    /// # Errors
+    /// Why the file is not written.
+    pub fn finish(self) -> Result<(), String> {
+        if !self.is_up_to_date() {
+            return Ok(());
+        }
+        self.memory.finish(&self.objects, now_unix_s())
+    }
+
+    fn is_up_to_date(&self) -> bool {
+        let health = self.objects.health();
+        health.complete && health.stale_since.is_none()
+    }
+
     /// Keeps what is known on disk, while that is what the server has.
     fn keep_memory(&mut self, control: &SharedControl, now: Instant) {
-        let health = self.objects.health();
-        if !health.complete || health.stale_since.is_some() {
+        if !self.is_up_to_date() {
             return;
         }
         let Some(outcome) = self.memory.keep(&self.objects, now, now_unix_s()) else { return };

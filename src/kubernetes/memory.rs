@@ -127,12 +127,7 @@ impl Memory {
         }
         self.pace.begin(now);
         let (objects, path, network) = (objects.clone(), self.path.clone(), self.network.clone());
-        let write = move || {
-            let objects = objects.in_force();
-            let bytes = Snapshot { network, taken_unix_s: now_unix_s, objects }.encode()?;
-            state_file::write_with_mode(&path, &bytes, MODE).map_err(|error| error.to_string())?;
-            Ok(bytes.len())
-        };
+        let write = move || write(&path, network, &objects, now_unix_s);
         match std::thread::Builder::new().name("objects".to_owned()).spawn(write) {
             Ok(writing) => self.writing = Some(writing),
             Err(error) => {
@@ -141,6 +136,16 @@ impl Memory {
             }
         }
         outcome
+    }
+
+    /// Writes the file a last time, due or not. Blocks.
+    ///
+    /// # Errors
+    /// Why it is not written.
+    pub fn finish(self, objects: &SharedObjects, now_unix_s: u64) -> Result<(), String> {
+        // Whatever becomes of the one before, it must not come after this one.
+        drop(self.writing.map(JoinHandle::join));
+        write(&self.path, self.network, objects, now_unix_s).map(drop)
     }
 
     fn take_up(&mut self, writing: JoinHandle<Result<usize, String>>) -> Result<(), String> {
@@ -156,6 +161,18 @@ impl Memory {
             }
         }
     }
+}
+
+/// Returns the file's length in bytes.
+fn write(
+    path: &Path,
+    network: String,
+    objects: &SharedObjects,
+    taken_unix_s: u64,
+) -> Result<usize, String> {
+    let bytes = Snapshot { network, taken_unix_s, objects: objects.in_force() }.encode()?;
+    state_file::write_with_mode(path, &bytes, MODE).map_err(|error| error.to_string())?;
+    Ok(bytes.len())
 }
 
 #[cfg(test)]

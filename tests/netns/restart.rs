@@ -5,15 +5,16 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{IpAddr, TcpListener, TcpStream};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::common::place::{leases, node, pod};
 use crate::common::traffic::End;
-use crate::common::{TestLab, daemon, eventually, find, may_make_labs, run};
+use crate::common::{TestLab, daemon, eventually, find, has_programs, may_make_labs, run};
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
 use overlay::subnet::MemberState;
@@ -88,6 +89,49 @@ fn pods_outlive_a_killed_daemon() {
     for name in ["n1-p1", "n1-p2"] {
         lab.check_pod(name).unwrap();
     }
+    lab.finish();
+}
+
+/// A resolver asks again after silence, and gives up at once when it is refused.
+#[test]
+fn no_question_for_a_name_is_refused_between_two_daemons() {
+    if !may_make_labs() || !has_programs(&[("nft", "nftables")]) {
+        return;
+    }
+    let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("asked") });
+    let [in_pod, on_node] = ["n1-p1", "n1"].map(|name| lab.namespace(name).unwrap());
+    let (server, patience) = (SocketAddr::from(([10, 96, 0, 10], 53)), Duration::from_millis(5));
+    let by_tcp = || in_pod.run(|| TcpStream::connect_timeout(&server, patience)).unwrap().map(drop);
+    eventually("the name server is there", || by_tcp().is_ok());
+    let by_udp = on_node.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+    by_udp.connect(server).unwrap();
+    by_udp.set_read_timeout(Some(patience)).unwrap();
+    let mut refused = [0, 0];
+    std::thread::scope(|scope| {
+        // Also a panic ends the questions.
+        let scene = Arc::new(());
+        let (goes_on, refused) = (Arc::downgrade(&scene), &mut refused);
+        scope.spawn(move || {
+            while goes_on.strong_count() > 0 {
+                // Too short to be answered, so that this waits.
+                let heard = by_udp.send(b"?").and_then(|_| by_udp.recv(&mut [0])).map(drop);
+                for (count, outcome) in refused.iter_mut().zip([by_tcp(), heard]) {
+                    *count += u32::from(
+                        outcome.is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused),
+                    );
+                }
+            }
+        });
+        lab.stop("n1").unwrap();
+        lab.start("n1").unwrap();
+        let health = lab.dir().join("next-health");
+        let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
+        let next = daemon::start(&lab, "n1", &arguments, |text| text);
+        eventually("it has the node", || fs::read(&health).is_ok_and(|it| it == b"ready\n"));
+        daemon::stop(next);
+        eventually("the former one has it again", || lab.admin("n1").unwrap().status().is_ok());
+    });
+    assert_eq!(refused, [0, 0], "of the pod, and of the node");
     lab.finish();
 }
 

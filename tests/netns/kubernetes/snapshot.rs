@@ -15,7 +15,7 @@ use super::dns::asked;
 use super::{CLUSTER_IP, Cluster, is_served, service, slice};
 use crate::common::place::pod;
 use crate::common::traffic::End;
-use crate::common::{eventually, may_make_labs};
+use crate::common::{daemon, eventually, may_make_labs};
 
 /// The namespace of a lab's pods.
 const NAMESPACE: &str = "lab";
@@ -189,5 +189,36 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
         weft::lab::probe::tcp_seen_as(&setting.client.namespace, at).is_ok()
     });
     let Setting { cluster, .. } = setting;
+    cluster.lab.finish();
+}
+
+#[test]
+fn a_daemon_that_takes_over_begins_with_all_that_the_former_one_knew() {
+    if !may_make_labs() {
+        return;
+    }
+    let mut cluster = Cluster::new("handed", 1, "");
+    cluster.lab.add_nodes(1).unwrap();
+    let dir = cluster.lab.dir().to_owned();
+    eventually("a first file is written", || dir.join("nodes/n1/state").join(FILE).exists());
+    let spec = json!({"clusterIP": "10.96.0.77", "ports": [{"port": 80}]});
+    cluster.store.set(
+        "services",
+        &json!({"metadata": {"namespace": NAMESPACE, "name": "late"}, "spec": spec}),
+    );
+    let admin = cluster.lab.admin("n1").unwrap();
+    let is_known = || admin.services().is_ok_and(|all| all.iter().any(|it| it.name == "late"));
+    eventually("the Service is known", is_known);
+
+    cluster.store.hold(&["services"]);
+    let next = daemon::start(&cluster.lab, "n1", &["--take-over"], |text| text);
+    let log = daemon::log(&cluster.lab, "n1");
+    eventually("the next one runs", || {
+        fs::read_to_string(&log).unwrap().contains("daemon-started")
+    });
+    let was_known = is_known();
+    daemon::stop(next);
+    assert!(was_known, "before its own list has come");
+    eventually("the former one has the node again", is_known);
     cluster.lab.finish();
 }
