@@ -214,7 +214,6 @@ impl Dns {
         if let Some(error) = first_error {
             return Err(error);
         }
-        // The sockets close within the pause of their threads.
         self.servers.retain(|address, server| {
             let stays = addresses.contains(address);
             if !stays {

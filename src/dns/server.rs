@@ -1,7 +1,7 @@
 //! The sockets of the name server.
 
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Shutdown, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,9 +26,6 @@ const REQUEST_MAX: usize = 4096;
 /// What the kernel may keep of requests that wait, in bytes: a burst of ten thousand.
 const RECEIVE_BUFFER: usize = 8 << 20;
 
-/// How often the thread looks whether it should end.
-const LOOK: Duration = Duration::from_millis(250);
-
 /// How long a connection may be silent (RFC 7766 §6.2.3 leaves that to the server).
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
@@ -45,9 +42,24 @@ pub(super) fn serve(
     let listener = bind_tcp(at)?;
     let runtime = Handle::current();
     let (answering, ending) = (Arc::clone(resolver), stop.clone());
+    let alarm = Alarm(Arc::clone(&udp));
     let udp = tokio::task::spawn_blocking(move || serve_udp(&udp, &answering, &runtime, &ending));
-    let tcp = tokio::spawn(serve_tcp(listener, Arc::clone(resolver), stop.clone()));
+    let tcp = serve_tcp(listener, Arc::clone(resolver), stop.clone());
+    let tcp = tokio::spawn(async move {
+        tcp.await;
+        drop(alarm);
+    });
     Ok(vec![udp, tcp])
+}
+
+/// Wakes the thread that reads a socket when it is dropped: the next daemon waits for the port.
+struct Alarm(Arc<UdpSocket>);
+
+impl Drop for Alarm {
+    fn drop(&mut self) {
+        // It says ENOTCONN, and wakes all the same (`inet_shutdown`, net/ipv4/af_inet.c).
+        let _not_connected = socket2::SockRef::from(&*self.0).shutdown(Shutdown::Read);
+    }
 }
 
 /// A socket that may be bound before its address is on an interface.
@@ -71,7 +83,6 @@ fn bind_udp(at: SocketAddr) -> io::Result<UdpSocket> {
     if socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER).is_err() {
         tracing::debug!(%at, "the name server's receive buffer stays as it is");
     }
-    socket.set_read_timeout(Some(LOOK))?;
     Ok(socket.into())
 }
 
@@ -95,7 +106,6 @@ fn serve_udp(
     while !*stop.borrow() && stop.has_changed().is_ok() {
         let (len, client) = match socket.recv_from(&mut buffer) {
             Ok(received) => received,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             // An ICMP error about an earlier answer: that client has gone.
             Err(error) => {
