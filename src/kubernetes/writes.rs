@@ -233,6 +233,17 @@ mod tests {
     }
 
     #[test]
+    fn a_service_moves_to_the_free_address_that_it_asks_for() {
+        let has = service("a", 20, "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}\n");
+        let (writes, _) =
+            ingress(&state(&has.replace("ports:", "loadBalancerIP: 192.0.2.5, ports:")));
+        assert_eq!(
+            writes,
+            [set_ingress(&ObjectName::new("default", "a"), &[[192, 0, 2, 5].into()])]
+        );
+    }
+
+    #[test]
     fn nobody_gets_anything_without_a_pool() {
         let mut state = ClusterState::new(ServiceConfig {
             authority: Authority::Kubernetes,

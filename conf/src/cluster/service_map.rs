@@ -501,7 +501,7 @@ pub struct Grant<'a> {
 
 /// Shares out `pool` among the Services of a control plane, whose cluster IPs and node ports are not looked at.
 ///
-/// Who has an address in its status keeps it, who asks for one gets it if nobody has it, and all others get what is free.
+/// Who asks for an address gets it if nobody has it, who has one in its status keeps it otherwise, and all others get what is free.
 pub fn grant_load_balancers<'a>(
     pool: &[IpNetwork],
     services: impl Iterator<Item = &'a ServiceView>,
@@ -521,21 +521,37 @@ pub fn grant_load_balancers<'a>(
         let LoadBalancerWants { given, requested } = lb_wants(service, family);
         holders.get(&requested.filter(|_| given.is_none())?).copied()
     };
-    for ServiceView { service, families, .. } in &wanting {
+    let as_asking = |view: &'a ServiceView| {
+        let mut service = Service::clone(&view.service);
+        let balancer = &mut service.load_balancer;
+        if let Some(asked) = balancer.requested.filter(|asked| !holders.contains_key(asked))
+            && pool.iter().any(|range| range.contains(asked))
+        {
+            let others = balancer.ingress.iter().filter(|had| had.is_ipv4() != asked.is_ipv4());
+            balancer.ingress = others.copied().collect();
+        }
+        (view, service)
+    };
+    let wanting: Vec<_> = wanting.into_iter().map(as_asking).collect();
+    for (ServiceView { families, .. }, service) in &wanting {
         let open = families.iter().copied().filter(|family| rival(service, *family).is_none());
         allocations.ask_for_addresses(&service.id, Some(service), &open.collect::<Vec<_>>());
     }
-    let grant = |ServiceView { service, families, .. }: &'a ServiceView| {
+    let grant = |(view, service): &(&'a ServiceView, Service)| {
         let mut found = Addresses::default();
-        for family in families {
+        for family in &view.families {
             match rival(service, *family) {
                 Some(holder) => found.problems.push(ServiceProblem::address_taken(holder)),
                 None => allocations.load_balancer_address(service, *family, &mut found),
             }
         }
-        Grant { service, addresses: found.load_balancer_ips, problems: found.problems }
+        Grant {
+            service: &view.service,
+            addresses: found.load_balancer_ips,
+            problems: found.problems,
+        }
     };
-    wanting.into_iter().map(grant).collect()
+    wanting.iter().map(grant).collect()
 }
 
 /// How much of the pools is in use.
