@@ -334,14 +334,7 @@ impl Daemon {
         self.events.emit(Code::DaemonHandsOver, "another daemon takes over", &[]);
         // The one who asks gets its answer while pods still have a network.
         self.servers.stop().await;
-        if let Some(cluster) = self.cluster {
-            let kept = tokio::task::spawn_blocking(move || cluster.finish());
-            if !matches!(timeout(STOP_TIMEOUT, kept).await, Ok(Ok(Ok(())))) {
-                tracing::warn!(
-                    "the cluster's objects are not written down in time: the next daemon begins with older ones"
-                );
-            }
-        }
+        keep_objects(self.cluster).await;
         self.parts.abort_all();
         let flows = self.flows;
         tokio::task::spawn_blocking(move || flows.finish())
@@ -356,10 +349,10 @@ impl Daemon {
         self.events.emit(Code::DaemonStopping, text, &[]);
         sd_notify::notify(&[NotifyState::Stopping])
             .context("cannot tell systemd that weftd stops")?;
+        keep_objects(self.cluster.take()).await;
         self.parts.shutdown().await;
         self.leave().await;
         self.servers.stop().await;
-        drop(self.cluster);
         // Its thread may be handing over a change just now.
         let watcher = self.watcher;
         tokio::task::spawn_blocking(move || drop(watcher)).await.context("the watcher panicked")?;
@@ -377,6 +370,18 @@ impl Daemon {
             .await
             .context("who writes the flows down panicked")
     }
+}
+
+/// Writes down the cluster's objects for the next daemon, unless the disk hangs.
+async fn keep_objects(cluster: Option<Cluster>) {
+    let Some(cluster) = cluster else { return };
+    let why = match timeout(STOP_TIMEOUT, tokio::task::spawn_blocking(|| cluster.finish())).await {
+        Ok(Ok(Ok(()))) => return,
+        Ok(Ok(Err(why))) => why,
+        Ok(Err(panic)) => panic.to_string(),
+        Err(_late) => "the disk takes too long".to_owned(),
+    };
+    tracing::warn!("the next daemon begins with older objects, as these are not written: {why}");
 }
 
 /// What the daemon is told from outside.

@@ -121,25 +121,23 @@ impl Cluster {
         update
     }
 
-    /// Writes down what is known for a daemon that takes over: it serves that until it has its own lists. Blocks.
+    /// Writes down what is known for the next daemon: it serves that until it has its own lists. Blocks.
     ///
     /// # Errors
     /// Why the file is not written.
     pub fn finish(self) -> Result<(), String> {
-        if !self.is_up_to_date() {
+        let health = self.objects.health();
+        if !health.complete {
             return Ok(());
         }
-        self.memory.finish(&self.objects, now_unix_s())
-    }
-
-    fn is_up_to_date(&self) -> bool {
-        let health = self.objects.health();
-        health.complete && health.stale_since.is_none()
+        let age_s = health.stale_since.map_or(0, |since| since.elapsed().as_secs());
+        self.memory.finish(&self.objects, now_unix_s().saturating_sub(age_s))
     }
 
     /// Keeps what is known on disk, while that is what the server has.
     fn keep_memory(&mut self, control: &SharedControl, now: Instant) {
-        if !self.is_up_to_date() {
+        let health = self.objects.health();
+        if !health.complete || health.stale_since.is_some() {
             return;
         }
         let Some(outcome) = self.memory.keep(&self.objects, now, now_unix_s()) else { return };

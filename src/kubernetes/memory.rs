@@ -142,10 +142,10 @@ impl Memory {
     ///
     /// # Errors
     /// Why it is not written.
-    pub fn finish(self, objects: &SharedObjects, now_unix_s: u64) -> Result<(), String> {
+    pub fn finish(self, objects: &SharedObjects, taken_unix_s: u64) -> Result<(), String> {
         // Whatever becomes of the one before, it must not come after this one.
         drop(self.writing.map(JoinHandle::join));
-        write(&self.path, self.network, objects, now_unix_s).map(drop)
+        write(&self.path, self.network, objects, taken_unix_s).map(drop)
     }
 
     fn take_up(&mut self, writing: JoinHandle<Result<usize, String>>) -> Result<(), String> {
