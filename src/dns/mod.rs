@@ -198,7 +198,9 @@ impl Dns {
     /// # Errors
     /// When an address cannot be listened on; the others are served then, and those of before as well.
     pub fn listen(&mut self, addresses: &[IpAddr]) -> io::Result<()> {
-        self.own.send_replace(addresses.to_vec());
+        if *self.own.borrow() != addresses {
+            self.own.send_replace(addresses.to_vec());
+        }
         let mut first_error = None;
         for address in addresses {
             if self.servers.contains_key(address) {

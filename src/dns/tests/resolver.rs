@@ -404,11 +404,7 @@ async fn a_server_that_leads_back_here_is_found_out() {
     let mut dns = crate::dns::Dns::start(&config, &resolver, 5300, &stopped);
     dns.listen(&config.addresses).unwrap();
     let itself: SocketAddr = "127.53.1.1:5300".parse().unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while resolver.upstreams().is_empty() {
-        assert!(Instant::now() < deadline, "the configuration is not taken up");
-        tokio::task::yield_now().await;
-    }
+    assert_eq!(resolver.upstreams().len(), 1, "known before the first question");
     // In the configuration its own address would be left out; a proxy in between would hide it.
     resolver.set_upstreams(vec![(Name::root(), vec![itself])], Vec::new());
     assert_eq!(resolver.look_for_loops().await, [(itself, true)]);
