@@ -3,6 +3,7 @@
 //! An id is made once, kept in a file and never derived from an address: machines whose addresses
 //! change, or who all believe to be `10.0.2.15`, stay apart.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::fs;
 use std::io;
@@ -18,7 +19,7 @@ use crate::error::Error;
 use crate::state_file;
 
 /// A node's identity: 16 random bytes, written as 32 hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId(pub [u8; 16]);
 
 impl NodeId {
@@ -73,6 +74,21 @@ impl NodeId {
         let mut text = self.to_string();
         text.truncate(8);
         text
+    }
+}
+
+/// The order of the bytes, without a call of `memcmp` at each step through a map.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -3,13 +3,14 @@
 //! It is an immutable snapshot made out of the replicated records and of who is alive. Whatever is
 //! derived from it (routes, peers, tables) is derived anew from the whole map, never patched.
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
+use foldhash::{HashSet, HashSetExt};
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::tables::Peer;
@@ -203,6 +204,24 @@ pub fn judge(mut bids: Vec<Bid>) -> Vec<(Bid, Option<NodeId>)> {
     judged.collect()
 }
 
+/// Those of `bids` that overlap with another one: mostly none.
+fn overlapping(bids: Vec<Bid>) -> Vec<Bid> {
+    let spans = bids.iter().map(|bid| (bid.prefix.is_ipv6(), Span::of(bid.prefix), bid));
+    let mut spans: Vec<_> = spans.collect();
+    // Subnets are disjoint, or one is inside the other: in this order each is followed by those inside it.
+    spans.sort_unstable_by_key(|(v6, span, _)| (*v6, span.first, Reverse(span.last)));
+    let (mut rest, mut found) = (spans.as_slice(), Vec::new());
+    while let Some((v6, outer, _)) = rest.first() {
+        let inside = rest.iter().take_while(|(its, span, _)| its == v6 && span.overlaps(*outer));
+        let (group, after) = rest.split_at(inside.count());
+        if group.len() > 1 {
+            found.extend(group.iter().map(|(_, _, bid)| **bid));
+        }
+        rest = after;
+    }
+    found
+}
+
 /// Something that should be unique is not.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Conflict {
@@ -394,6 +413,15 @@ impl SubnetMap {
             .collect()
     }
 
+    /// The members that `other` does not have, or not as they are here.
+    pub(crate) fn changed_since<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Member> {
+        let mut others = other.members.iter().peekable();
+        self.members.iter().filter_map(move |(id, member)| {
+            while others.next_if(|(other, _)| *other < id).is_some() {}
+            (others.peek() != Some(&(id, member))).then_some(member)
+        })
+    }
+
     /// Marks the claims that lose and the nodes that cannot be told apart, and collects the leases that
     /// two nodes hold.
     pub(crate) fn settle(&mut self) {
@@ -414,12 +442,13 @@ impl SubnetMap {
             self.conflicts.push(Conflict::Lease { prefix, winner, loser });
         }
 
-        let mut first: BTreeMap<IpAddr, NodeId> = BTreeMap::new();
+        let mut addresses = HashSet::with_capacity(self.members.len());
         for member in self.members.values_mut().filter(|member| member.state.is_active()) {
-            let owner = *first.entry(member.underlay).or_insert(member.id);
-            member.shadowed = owner != member.id;
+            member.shadowed = !addresses.insert(member.underlay);
         }
-        self.settle_exceptions();
+        if self.members.values().any(|member| !member.asked.is_empty()) {
+            self.settle_exceptions();
+        }
     }
 
     /// Decides which exceptions stand, so that no address leads to two nodes.
@@ -485,7 +514,7 @@ impl SubnetMap {
                 .iter()
                 .map(|lease| Bid { prefix: lease.prefix, standing: lease.standing(member.id) })
         });
-        let judged = judge(bids.collect());
+        let judged = judge(overlapping(bids.collect()));
         let losers = judged
             .into_iter()
             .filter_map(|(bid, winner)| winner.map(|winner| (bid.standing.id, bid.prefix, winner)));

@@ -28,7 +28,7 @@ use ipnetwork::IpNetwork;
 use super::identity::COUNTER_MAX;
 use super::record::{LeaseRecord, stir};
 use super::slots::{Slots, Taken};
-use super::store::Store;
+use super::store::{Store, Stored};
 use crate::config::{LeaseConfig, overlaps};
 use crate::node_id::NodeId;
 use crate::subnet::{Bid, Claim, Standing, judge, rank};
@@ -398,9 +398,22 @@ impl Claims {
     }
 
     /// What the own record says.
-    pub(super) fn records(&self) -> Vec<LeaseRecord> {
+    pub(super) fn records(&self) -> impl Iterator<Item = LeaseRecord> {
         let bids = self.families.iter().filter_map(|family| family.bid(self.own));
-        bids.map(|bid| LeaseRecord::new(bid.prefix, bid.standing)).collect()
+        bids.map(|bid| LeaseRecord::new(bid.prefix, bid.standing))
+    }
+
+    /// Whether a subnet is this node's, and in use.
+    pub(super) fn uses(&self, subnet: IpNetwork) -> bool {
+        let mut steps = self.families.iter().map(|family| family.step);
+        steps.any(|step| matches!(step, Step::Held { prefix, .. } if prefix == subnet))
+    }
+
+    /// Whether another node's record has a part of what this one holds or wants.
+    pub(super) fn is_rival(&self, other: &Stored) -> bool {
+        let mut own = self.families.iter().filter_map(|family| family.step.lease());
+        own.any(|(own, _, _)| other.leases.iter().any(|lease| overlaps(lease.prefix, own)))
+            && other.record.id != self.own
     }
 
     pub(super) fn summary(&self) -> Summary {
@@ -646,7 +659,7 @@ mod tests {
         assert_eq!(claims.tick(&store, true, true, now + Duration::from_millis(1499)), []);
         let later = now + Duration::from_millis(1500);
         assert_eq!(claims.tick(&store, true, true, later), [Change::Save, Change::Save]);
-        assert!(claims.records().iter().all(|lease| !lease.held));
+        assert!(claims.records().all(|lease| !lease.held));
         assert!(claims.saved(&store).iter().all(|change| matches!(change, Change::Held(_))));
         assert!(claims.is_complete());
         let held = claims.summary().held;
@@ -754,7 +767,7 @@ mod tests {
         claims.remember(RememberedLease { prefix, epoch: 5 });
         assert_eq!(claims.tick(&store(&[]), false, false, now), []);
         assert!(claims.summary().held.is_empty());
-        assert!(claims.records()[0].held, "others see that it is still claimed");
+        assert!(claims.records().next().unwrap().held, "others see that it is still claimed");
         // Somebody else is about to take it, or has it: he gives up as soon as he hears of this node.
         for (held, epoch) in [(false, 6), (false, 5), (false, 4), (true, 4)] {
             let sought = store(&[(4, "10.244.1.0/25", held, epoch, None)]);
@@ -793,13 +806,13 @@ mod tests {
         let mut claims = Claims::new(NodeId([9; 16]), config.clone());
         assert_eq!(settle(&mut claims, &others, now), [], "not before that one has let go");
         assert_eq!(claims.summary().claiming, [fixed]);
-        assert!(claims.records()[0].held, "so that it does");
+        assert!(claims.records().next().unwrap().held, "so that it does");
         assert_eq!(claims.tick(&store(&[]), true, true, now), [Change::Held(fixed)]);
         // And the one who chose it gives way already to the claim.
         let mut claims = Claims::new(NodeId([9; 16]), config.clone());
         claims.tick(&others, true, true, now);
         let mut announced = record(9, 1);
-        announced.leases = claims.records();
+        announced.leases = claims.records().collect();
         let mut seen = Store::new(10);
         seen.offer(announced, None);
         let mut chooser = Claims::new(NodeId([2; 16]), LeaseConfig::default());

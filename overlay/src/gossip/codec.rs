@@ -56,7 +56,13 @@ pub(super) enum Message {
     /// The answer: what is known of the asker, and the keys again.
     Welcome { you: Option<View>, keys: Vec<KeyId> },
     /// "Here is what I know, in 64 numbers for records and 64 for pods."
-    Digest { session: u32, buckets: Vec<u8>, pods: Vec<u8> },
+    Digest {
+        session: u32,
+        #[serde(with = "serde_bytes")]
+        buckets: Vec<u8>,
+        #[serde(with = "serde_bytes")]
+        pods: Vec<u8>,
+    },
     /// "The same records as I do."
     InSync { session: u32, informed: bool },
     /// "In these buckets we differ: this is my list of them." All ids from `low` to `high` in the
@@ -210,7 +216,7 @@ impl Codec<Identity> for SwimCodec {
         header: &Header<Identity>,
         buf: impl BufMut,
     ) -> postcard::Result<()> {
-        PostcardCodec.encode_header(header, buf)
+        put(header, buf)
     }
 
     fn decode_header(&mut self, buf: impl Buf) -> postcard::Result<Header<Identity>> {
@@ -242,7 +248,7 @@ impl Codec<Identity> for SwimCodec {
         member: &foca::Member<Identity>,
         buf: impl BufMut,
     ) -> postcard::Result<()> {
-        PostcardCodec.encode_member(member, buf)
+        put(member, buf)
     }
 
     fn decode_member(&mut self, buf: impl Buf) -> postcard::Result<foca::Member<Identity>> {
@@ -253,6 +259,15 @@ impl Codec<Identity> for SwimCodec {
             Err(postcard::Error::DeserializeBadEncoding)
         }
     }
+}
+
+/// Appends a header or a member in one piece, which is several times as fast as byte by byte.
+fn put(value: &impl Serialize, mut buf: impl BufMut) -> postcard::Result<()> {
+    // The longest header has three identities of at most 46 bytes each.
+    let mut room = [0; 160];
+    let len = room.len().min(buf.remaining_mut());
+    buf.put_slice(postcard::to_slice(value, &mut room[..len])?);
+    Ok(())
 }
 
 #[cfg(test)]

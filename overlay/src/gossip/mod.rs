@@ -172,6 +172,8 @@ pub struct Gossip {
     retained: Vec<IpNetwork>,
     /// How many addresses found no place in the own record.
     left_out: usize,
+    /// Whether keys, ranges or holdings have changed since the own record was written.
+    unpublished: bool,
     /// Whether the own record has said in this life that it holds a lease.
     has_held: bool,
     seeds: Seeds,
@@ -198,8 +200,8 @@ pub struct Gossip {
     asking_since: Instant,
     /// Whether something could have been claimed when this was last decided.
     claims_looked: (bool, bool),
-    /// The state of the records at which that was.
-    claims_seen: u64,
+    /// Whether any record had a part of the own subnets then.
+    has_rivals: bool,
     replies: Limiter,
     rumors: BTreeSet<NodeId>,
     rumor_at: Option<Instant>,
@@ -314,6 +316,7 @@ impl Gossip {
             holdings: Holdings::default(),
             retained: local.memory.retained.clone(),
             left_out: 0,
+            unpublished: true,
             has_held: false,
             seeds: Seeds::default(),
             counters: Counters::default(),
@@ -329,7 +332,7 @@ impl Gossip {
             begins: false,
             asking_since: now,
             claims_looked: (false, false),
-            claims_seen: 0,
+            has_rivals: false,
             replies: Limiter::new(sync::ANSWERS_PER_S, now),
             rumors: BTreeSet::new(),
             rumor_at: None,
@@ -391,6 +394,7 @@ impl Gossip {
     pub fn configure(&mut self, lease: LeaseConfig, now: Instant) {
         self.advance(now);
         self.config.lease = lease.clone();
+        self.unpublished = true;
         let changes = self.claims.configure(lease);
         self.unsaved |= !changes.is_empty();
         self.apply_changes(changes);
@@ -432,6 +436,7 @@ impl Gossip {
         self.retained.retain(is_in);
         self.unsaved |= self.retained.len() != former;
         self.holdings = holdings;
+        self.unpublished = true;
         self.settle();
     }
 
@@ -439,6 +444,7 @@ impl Gossip {
     fn retain(&mut self, prefix: IpNetwork) {
         if !self.retained.contains(&prefix) {
             self.retained.push(prefix);
+            self.unpublished = true;
             if self.retained.len() > RETAINED_MAX {
                 self.retained.remove(0);
             }
@@ -485,6 +491,7 @@ impl Gossip {
         self.advance(now);
         if let Envelopes::Sealed(sessions) = &mut self.envelopes {
             sessions.set_keys(keys, now);
+            self.unpublished = true;
             self.settle();
         }
     }
@@ -715,8 +722,9 @@ impl Gossip {
         if self.departure.is_none() {
             self.follow_news();
             self.resume_if_alone();
+            let changed = self.store.take_changed();
             if !self.suspended {
-                self.tend_claims();
+                self.tend_claims(&changed);
             }
             self.publish();
             self.publish_pods();
@@ -732,24 +740,35 @@ impl Gossip {
     }
 
     /// Decides on leases, if anything that decides has changed.
-    fn tend_claims(&mut self) {
+    fn tend_claims(&mut self, changed: &BTreeSet<NodeId>) {
         // Who joins later changes nothing about that.
         self.begins |= !self.newcomers.is_empty() && self.now >= self.claim_deadline();
         let is_informed = self.is_informed();
         // What cannot be saved could not be held either.
         let may_claim = is_informed && self.disk_trouble.is_none();
         let looked = (is_informed, may_claim);
-        let changed = self.store.changes() != self.claims_seen || looked != self.claims_looked;
+        let changed = looked != self.claims_looked || changed.iter().any(|id| self.matters(*id));
         let due = self.claims.poll_timeout().is_some_and(|at| at <= self.now);
         if changed {
             self.follow_origin(is_informed);
         }
         if changed || due || (may_claim && self.claims.is_seeking()) {
             self.claims_looked = looked;
-            self.claims_seen = self.store.changes();
             let changes = self.claims.tick(&self.store, is_informed, may_claim, self.now);
+            self.has_rivals = self.store.iter().any(|other| self.claims.is_rival(other));
             self.apply_changes(changes);
         }
+    }
+
+    /// Whether news of a node can change the own leases or origin: to decide takes a look at all records, and most news
+    /// cannot. With a rival any can, as it may win or lose against a third.
+    fn matters(&self, id: NodeId) -> bool {
+        id == self.local.id
+            || self.has_rivals
+            || self.store.get(id).is_some_and(|other| {
+                let origin = other.record.origin;
+                self.claims.is_rival(other) || (origin.is_some() && origin < self.origin.get())
+            })
     }
 
     fn follow_news(&mut self) {

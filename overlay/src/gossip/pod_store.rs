@@ -372,7 +372,7 @@ impl PodStore {
 
     /// The buckets' sums, as they are sent.
     pub(super) fn sums(&self) -> Vec<u8> {
-        self.sums.iter().flat_map(|sum| sum.to_be_bytes()).collect()
+        self.sums.map(u64::to_be_bytes).as_flattened().to_vec()
     }
 
     /// Which buckets differ from somebody else's sums: bit n for bucket n. `None` if those are not sums.

@@ -489,15 +489,16 @@ impl Gossip {
     pub(super) fn note_members(&mut self, former: &SubnetMap, map: &SubnetMap) {
         let shows =
             |member: &Member| (member.state.is_active(), member.prefixes().collect::<Vec<_>>());
-        for (id, member) in &map.members {
-            let before = former.members.get(id);
+        for member in map.changed_since(former) {
+            let before = former.members.get(&member.id);
             if before.is_none_or(|before| {
                 before.underlay != member.underlay || shows(before) != shows(member)
             }) {
-                self.pod_sync.dirty.insert(*id);
+                self.pod_sync.dirty.insert(member.id);
             }
         }
-        let gone = former.members.keys().filter(|id| !map.members.contains_key(*id));
+        let gone = former.changed_since(map).map(|member| member.id);
+        let gone = gone.filter(|id| !map.members.contains_key(id));
         self.pod_sync.dirty.extend(gone);
     }
 

@@ -32,7 +32,7 @@ impl Gossip {
     /// Writes the own record anew if anything about it has changed.
     pub(super) fn publish(&mut self) {
         self.reserve(self.version);
-        if self.suspended {
+        if self.suspended || self.is_published() {
             return;
         }
         let id = self.local.id;
@@ -50,7 +50,7 @@ impl Gossip {
             left: self.departure.is_some(),
             software: self.local.software.clone(),
             keys: self.envelopes.keys(),
-            leases: self.claims.records(),
+            leases: self.claims.records().collect(),
             ranges: self.announced_ranges(),
             reserved: self.config.lease.reserved.iter().map(|net| Prefix::new(*net)).collect(),
             exceptions: Addresses::default(),
@@ -65,7 +65,10 @@ impl Gossip {
             }
         }
         match self.store.get(id) {
-            Some(stored) if *stored.record == record => return,
+            Some(stored) if *stored.record == record => {
+                self.unpublished = false;
+                return;
+            }
             Some(_) => record.version += 1,
             None => {}
         }
@@ -75,10 +78,23 @@ impl Gossip {
             return;
         }
         self.version = record.version;
+        self.unpublished = false;
         self.has_held |= record.leases.iter().any(|lease| lease.held);
         self.store.replace(record);
         self.dirty = true;
         self.spread(id);
+    }
+
+    /// Whether the own record says what there is to say. This is asked after every datagram.
+    fn is_published(&self) -> bool {
+        let own = self.store.get(self.local.id).filter(|_| !self.unpublished);
+        own.map(|own| &own.record).is_some_and(|record| {
+            record.version == self.version
+                && record.incarnation == self.swim.identity().incarnation
+                && record.left == self.departure.is_some()
+                && record.origin == self.origin.get()
+                && record.leases.iter().copied().eq(self.claims.records())
+        })
     }
 
     /// The configured ranges, and what pods still have addresses of, though it is in none of them.

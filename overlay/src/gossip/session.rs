@@ -403,12 +403,12 @@ impl Sessions {
         let peer = self.peer(from, now);
         peer.owed = Some(Box::new(Owed { echo, until: now + OWED }));
         peer.unproven = (!is_proven).then_some(session);
-        let (repeated, kept) = std::mem::take(&mut self.recent)
-            .into_iter()
-            .partition::<VecDeque<_>, _>(|recent| recent.to == from);
-        self.recent = kept;
-        let fresh = repeated.into_iter().filter(|recent| now < recent.sent + RECENT);
-        opened.answers.extend(fresh.map(|recent| Outgoing::Repeated(recent.body)));
+        self.recent.retain_mut(|recent| {
+            if recent.to == from && now < recent.sent + RECENT {
+                opened.answers.push(Outgoing::Repeated(std::mem::take(&mut recent.body)));
+            }
+            recent.to != from
+        });
         // Whoever is believed and has said something gets the cookie with the answer.
         if opened.answers.is_empty() && opened.body.is_none() {
             opened.answers.push(Outgoing::Proof);

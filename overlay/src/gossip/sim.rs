@@ -586,13 +586,14 @@ impl Network {
             self.nodes[*ix].gossip.is_some() && packet.sender.is_none_or(sent)
         };
         let there = self.bound.get(&packet.to).into_iter().flatten();
-        let receivers: Vec<_> = there.copied().filter(reaches).collect();
-        if receivers.is_empty() {
+        let mut receivers = there.copied().filter(reaches);
+        let count = receivers.clone().count();
+        if count == 0 {
             self.note(&packet, Fate::CutOff);
             return None;
         }
         // Of several nodes with one address, anyone may get it.
-        let ix = receivers[self.rng.random_range(0..receivers.len())];
+        let ix = receivers.nth(self.rng.random_range(0..count))?;
         self.note(&packet, Fate::Arrives(ix));
         if let Some(inbox) = &mut self.nodes[ix].asleep {
             if inbox.len() < INBOX_MAX {
@@ -654,16 +655,16 @@ impl Network {
 
     fn reschedule(&mut self, ix: usize) {
         let node = &mut self.nodes[ix];
-        if let Some(wake) = node.wake {
-            self.wakes.remove(&(wake, ix));
-        }
         let due = node.gossip.as_ref().and_then(Gossip::poll_timeout);
         let due = due.map(|at| node.clock.when(at));
         let written = node.writing.as_ref().map(|(done, _)| *done);
         let wake = [due, written].into_iter().flatten().min();
-        node.wake = wake.filter(|_| node.asleep.is_none());
-        if let Some(wake) = node.wake {
-            self.wakes.insert((wake, ix));
+        let wake = wake.filter(|_| node.asleep.is_none());
+        if wake != node.wake {
+            if let Some(former) = std::mem::replace(&mut node.wake, wake) {
+                self.wakes.remove(&(former, ix));
+            }
+            self.wakes.extend(wake.map(|wake| (wake, ix)));
         }
     }
 

@@ -1,7 +1,7 @@
 //! All records, and sums over them by which two nodes find out quickly where they differ.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -53,7 +53,8 @@ pub(super) struct Store {
     records: BTreeMap<NodeId, Stored>,
     sums: [u64; BUCKETS],
     nodes_max: usize,
-    changes: u64,
+    /// Whose records or lives have changed since that was asked last.
+    changed: BTreeSet<NodeId>,
     /// The versions of records that were forgotten: what others still have of them is not news. With the
     /// number of each burial, so that the oldest graves make room.
     graves: BTreeMap<NodeId, (u64, u64)>,
@@ -66,7 +67,7 @@ impl Store {
             records: BTreeMap::new(),
             sums: [0; BUCKETS],
             nodes_max,
-            changes: 0,
+            changed: BTreeSet::new(),
             graves: BTreeMap::new(),
             burials: 0,
         }
@@ -105,9 +106,9 @@ impl Store {
         self.put(Stored::new(Arc::new(record), digest, None));
     }
 
-    /// Counts everything that has changed in here.
-    pub(super) fn changes(&self) -> u64 {
-        self.changes
+    /// Whose records have come, gone or changed since the last call, and who has died or returned.
+    pub(super) fn take_changed(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.changed)
     }
 
     /// Packs the records densely, each exchanged for an equal one.
@@ -117,8 +118,8 @@ impl Store {
     }
 
     pub(super) fn put(&mut self, stored: Stored) {
-        self.changes += 1;
         let id = stored.record.id;
+        self.changed.insert(id);
         self.graves.remove(&id);
         let sum = &mut self.sums[bucket(id)];
         *sum = sum.wrapping_add(weight(&stored));
@@ -129,7 +130,7 @@ impl Store {
 
     pub(super) fn remove(&mut self, id: NodeId) -> Option<Arc<Record>> {
         let old = self.records.remove(&id)?;
-        self.changes += 1;
+        self.changed.insert(id);
         let sum = &mut self.sums[bucket(id)];
         *sum = sum.wrapping_sub(weight(&old));
         Some(old.record)
@@ -164,13 +165,13 @@ impl Store {
     pub(super) fn set_dead_since(&mut self, id: NodeId, dead_since: Option<Instant>) {
         if let Some(stored) = self.records.get_mut(&id) {
             stored.dead_since = dead_since;
-            self.changes += 1;
+            self.changed.insert(id);
         }
     }
 
     /// The buckets' sums, as they are sent.
     pub(super) fn sums(&self) -> Vec<u8> {
-        self.sums.iter().flat_map(|sum| sum.to_be_bytes()).collect()
+        self.sums.map(u64::to_be_bytes).as_flattened().to_vec()
     }
 
     /// Which buckets differ from somebody else's sums: bit n for bucket n. `None` if those are not sums.

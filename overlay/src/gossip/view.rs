@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use foldhash::{HashMap, HashSet, HashSetExt};
+
 use super::Gossip;
 use super::event::Event;
 use super::store::Stored;
@@ -57,7 +59,7 @@ impl Gossip {
 
     fn view_nodes(&mut self) {
         self.tune();
-        let states: BTreeMap<(NodeId, SocketAddr), foca::State> = self
+        let states: HashMap<(NodeId, SocketAddr), foca::State> = self
             .swim
             .states()
             .map(|(member, state)| ((member.id, member.address), state))
@@ -73,8 +75,8 @@ impl Gossip {
                 self.store.set_dead_since(*id, since);
             }
         }
-        let states = found.into_iter().map(|(id, state, _)| (id, state)).collect();
-        let mut map = SubnetMap { members: self.members(&states), ..SubnetMap::default() };
+        let states = found.into_iter().map(|(_, state, _)| state);
+        let mut map = SubnetMap { members: self.members(states), ..SubnetMap::default() };
         map.settle();
         let conflicts = self.lasting_conflicts(&map);
         map.conflicts.extend(conflicts);
@@ -92,7 +94,7 @@ impl Gossip {
     fn member_state(
         &self,
         stored: &Stored,
-        states: &BTreeMap<(NodeId, SocketAddr), foca::State>,
+        states: &HashMap<(NodeId, SocketAddr), foca::State>,
     ) -> MemberState {
         let record = &stored.record;
         if record.left {
@@ -111,10 +113,10 @@ impl Gossip {
         }
     }
 
-    fn members(&self, states: &BTreeMap<NodeId, MemberState>) -> BTreeMap<NodeId, Member> {
-        let members = self.store.iter().filter_map(|stored| {
+    /// `states` are those of the records' owners, in the records' order.
+    fn members(&self, states: impl Iterator<Item = MemberState>) -> BTreeMap<NodeId, Member> {
+        let members = self.store.iter().zip(states).map(|(stored, state)| {
             let record = &stored.record;
-            let state = *states.get(&record.id)?;
             let former = self.map.members.get(&record.id).filter(|former| former.state == state);
             let member = Member {
                 profile: Arc::clone(&stored.profile),
@@ -125,7 +127,7 @@ impl Gossip {
                     .map_or_else(|| stored.dead_since.unwrap_or(self.now), |former| former.since),
                 shadowed: false,
             };
-            Some((record.id, member))
+            (record.id, member)
         });
         members.collect()
     }
@@ -156,6 +158,10 @@ impl Gossip {
     }
 
     fn shared_ids(&self) -> Vec<Conflict> {
+        let mut ids = HashSet::with_capacity(self.swim.len());
+        if self.swim.active().all(|member| ids.insert(member.id)) {
+            return Vec::new();
+        }
         let mut active: Vec<_> =
             self.swim.active().map(|member| (member.id, member.address)).collect();
         active.sort_unstable();
@@ -167,7 +173,7 @@ impl Gossip {
 
     fn tell_changes(&mut self, map: &SubnetMap) {
         let (former, own) = (Arc::clone(&self.map), self.local.id);
-        for member in map.members.values().filter(|member| member.id != own) {
+        for member in map.changed_since(&former).filter(|member| member.id != own) {
             let before = former.members.get(&member.id).map(|former| former.state);
             let was_active = before.is_some_and(MemberState::is_active);
             let (id, name) = (member.id, member.name.clone());
@@ -230,7 +236,10 @@ fn refused_exceptions(map: &SubnetMap) -> impl Iterator<Item = Conflict> {
 }
 
 fn shared_addresses(map: &SubnetMap) -> BTreeSet<Conflict> {
+    let shadowed = map.members.values().filter(|member| member.shadowed);
+    let shared: BTreeSet<_> = shadowed.map(|member| member.underlay).collect();
     let active = map.members.values().filter(|member| member.state.is_active());
+    let active = active.filter(|member| shared.contains(&member.underlay));
     let mut by_address: Vec<_> =
         active.map(|member| (member.underlay, member.id, &member.name)).collect();
     by_address.sort_unstable();

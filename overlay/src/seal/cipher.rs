@@ -124,11 +124,12 @@ impl SessionKey {
 
     /// Seals what stands behind the header in `datagram`, and adds the tag.
     pub(crate) fn seal(&self, counter: u64, datagram: &mut Vec<u8>) {
-        let mut body = datagram.split_off(HEADER_LEN);
-        self.cipher()
-            .seal_in_place_append_tag(nonce(counter), Aad::from(&*datagram), &mut body)
+        let (header, body) = datagram.split_at_mut(HEADER_LEN);
+        let tag = self
+            .cipher()
+            .seal_in_place_separate_tag(nonce(counter), Aad::from(&*header), body)
             .expect("a datagram is far shorter than the cipher's limit");
-        datagram.append(&mut body);
+        datagram.extend_from_slice(tag.as_ref());
     }
 
     /// What stands behind the header, if it is genuine.

@@ -54,7 +54,8 @@ impl Window {
         if counter >= self.next {
             self.next = counter + 1;
             let oldest = self.next.saturating_sub(WINDOW) / 64;
-            self.seen.retain(|(word, _)| *word >= oldest);
+            let old = self.seen.iter().take_while(|(word, _)| *word < oldest).count();
+            self.seen.drain(..old);
         }
         let bit = 1 << (counter % 64);
         match self.place(counter) {

@@ -214,7 +214,7 @@ impl World {
 
     fn announce(&mut self, ix: usize) {
         let Some(process) = &self.nodes[ix].process else { return };
-        let leases = process.claims.records();
+        let leases: Vec<_> = process.claims.records().collect();
         let is_first = self.written[ix].len() == self.born[ix];
         if is_first || self.written[ix].last().is_none_or(|last| last.leases != leases) {
             let version = self.written[ix].len() as u64 + 1;

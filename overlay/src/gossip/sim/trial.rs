@@ -112,9 +112,12 @@ impl Trial {
 
     /// Starts `count` nodes that have the first one as their seed.
     pub fn start(&mut self, count: usize) {
+        let doors = self.doors.clone();
         for _ in 0..count {
-            self.join();
+            let local = self.network.next_local();
+            self.boot(local, &doors);
         }
+        self.changed();
     }
 
     /// Starts one more node.
@@ -131,6 +134,12 @@ impl Trial {
 
     /// Starts a certain node whose seeds are `doors`.
     pub fn join_as(&mut self, local: LocalNode, doors: &[usize]) -> usize {
+        let ix = self.boot(local, doors);
+        self.changed();
+        ix
+    }
+
+    fn boot(&mut self, local: LocalNode, doors: &[usize]) -> usize {
         let ix = self.network.nodes.len();
         let seeds: Vec<SocketAddr> = doors
             .iter()
@@ -155,7 +164,6 @@ impl Trial {
         if !self.is_over() {
             self.network.start(ix);
         }
-        self.changed();
         ix
     }
 

@@ -226,7 +226,9 @@ impl Watch {
         self.follow_pods(network, ix)?;
         if self.nodes[ix].pods_due.is_some_and(|due| due <= network.now) {
             self.attach_pods(network, ix)?;
-            self.find_doubles(network);
+            if self.nodes[ix].pods_changed {
+                self.find_doubles(network);
+            }
         }
         if self.next_due.is_some_and(|due| network.now >= due) {
             self.check_doubles(network)?;

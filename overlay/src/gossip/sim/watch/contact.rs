@@ -75,7 +75,9 @@ impl Watch {
                 let is_new = started.contains(one) || started.contains(other);
                 let since = Since { at: network.now, by_start: is_new };
                 direct.insert(pair, *self.direct.get(&pair).filter(|_| !is_new).unwrap_or(&since));
-                if knows(network, *one, *other) || knows(network, *other, *one) {
+                if group[*one] != group[*other]
+                    && (knows(network, *one, *other) || knows(network, *other, *one))
+                {
                     let (from, to) = (group[*other], group[*one]);
                     group.iter_mut().filter(|group| **group == from).for_each(|group| *group = to);
                 }

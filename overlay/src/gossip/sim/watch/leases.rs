@@ -15,6 +15,15 @@ impl Watch {
     pub(super) fn follow_leases(&mut self, network: &Network, ix: usize) -> Result<(), Violation> {
         let node = &network.nodes[ix];
         let Some(gossip) = &node.gossip else { return Ok(()) };
+        let seen = &self.nodes[ix];
+        let leases = gossip.claims.records().map(|lease| {
+            let used = lease.prefix().filter(|prefix| gossip.claims.uses(*prefix));
+            used.map(|prefix| (prefix, lease.epoch))
+        });
+        let is_quiet = seen.events_read == node.events.len() && seen.claims.is_empty();
+        if is_quiet && leases.eq(seen.held.iter().copied().map(Some)) {
+            return Ok(());
+        }
         let mut lost: Vec<(IpNetwork, NodeId)> = Vec::new();
         let mut released = Vec::new();
         for (_, event) in &node.events[self.nodes[ix].events_read..] {
@@ -30,13 +39,12 @@ impl Watch {
         self.nodes[ix].events_read = node.events.len();
         let mut held = Vec::new();
         let mut claims = Vec::new();
-        let used = gossip.claims.summary().held;
         for lease in gossip.claims.records() {
             let Some(prefix) = lease.prefix() else { continue };
             if lease.held {
                 self.grants.insert((prefix, node.local.id, lease.epoch));
             }
-            if used.contains(&prefix) {
+            if gossip.claims.uses(prefix) {
                 held.push((prefix, lease.epoch));
             } else {
                 let known = self.nodes[ix].claims.iter().find(|(claim, _)| *claim == prefix);

@@ -15,13 +15,13 @@ impl Watch {
     pub(super) fn follow_map(&mut self, network: &Network, ix: usize) -> Result<(), Violation> {
         let Some(gossip) = &network.nodes[ix].gossip else { return Ok(()) };
         let map = gossip.map();
-        let former = self.nodes[ix].map.clone();
-        if former.as_ref().is_some_and(|former| Arc::ptr_eq(former, map)) {
+        if self.nodes[ix].map.as_ref().is_some_and(|former| Arc::ptr_eq(former, map)) {
             return Ok(());
         }
+        let former = self.nodes[ix].map.clone();
         let own = network.nodes[ix].local.id;
         if let Some(former) = &former {
-            for member in former.members.values().filter(|member| member.id != own) {
+            for member in former.changed_since(map).filter(|member| member.id != own) {
                 let now = map.members.get(&member.id);
                 if let Some(now) = now.filter(|now| now.version < member.version) {
                     let what = format!(
@@ -40,7 +40,9 @@ impl Watch {
                 }
             }
         }
-        for member in map.members.values().filter(|member| member.id != own) {
+        let ended = network.nodes.iter().zip(&self.nodes).filter(|(_, seen)| !seen.is_running);
+        let ended: Vec<_> = ended.map(|(node, _)| node.local.id).collect();
+        for member in ended.iter().filter_map(|id| map.members.get(id)) {
             // At its address another one answers.
             let address = member.underlay;
             let is_replaced = (0..self.nodes.len()).any(|other| {

@@ -107,12 +107,12 @@ impl Watch {
     /// What a node's daemon tells its gossip of pods, if that has changed since it was asked last.
     pub(in super::super) fn take_pods(&mut self, ix: usize) -> Option<(Vec<LocalPod>, Holdings)> {
         let seen = self.nodes.get_mut(ix)?;
-        let holdings =
-            Holdings { pods: seen.pods.keys().copied().collect(), grants: seen.lent.clone() };
-        let changed = std::mem::take(&mut seen.pods_changed);
-        if !changed && seen.told.as_ref() == Some(&holdings) {
+        let is_told = seen.told.as_ref().is_some_and(|told| told.grants == seen.lent);
+        if !std::mem::take(&mut seen.pods_changed) && is_told {
             return None;
         }
+        let holdings =
+            Holdings { pods: seen.pods.keys().copied().collect(), grants: seen.lent.clone() };
         seen.told = Some(holdings.clone());
         let pods = seen.pods.iter().map(|(address, Attached { number, .. })| {
             let pod = Pod {
@@ -131,8 +131,12 @@ impl Watch {
     pub(super) fn follow_pods(&mut self, network: &Network, ix: usize) -> Result<(), Violation> {
         let Some(gossip) = &network.nodes[ix].gossip else { return Ok(()) };
         let map = gossip.pods();
-        let former = self.nodes[ix].pod_map.clone();
-        if former.as_ref().is_some_and(|former| Arc::ptr_eq(former, map)) {
+        if self.nodes[ix].pod_map.as_ref().is_some_and(|former| Arc::ptr_eq(former, map)) {
+            return Ok(());
+        }
+        let former = self.nodes[ix].pod_map.replace(Arc::clone(map));
+        // None can come back before one has ended.
+        if self.pods.len() as u64 == self.pods_made {
             return Ok(());
         }
         let now = numbers(map);
@@ -158,7 +162,6 @@ impl Watch {
             return self.broken(network, "I6", what);
         }
         seen.buried_pods.extend(gone);
-        seen.pod_map = Some(Arc::clone(map));
         Ok(())
     }
 }
