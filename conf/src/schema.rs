@@ -241,9 +241,17 @@ const OVERLAY: Section = Section {
             kind: Kind::Choice(&["auto", "small", "medium", "large"]),
             default: Default::Fixed,
             doc: "For how many nodes the clockwork of gossip is set: `small` up to 256, `medium` up to 1500, \
-                  `large` beyond. `auto` follows the number of live nodes. In larger clusters a suspected node \
-                  has longer to contradict, and news are gathered for longer before they are passed on. Nodes \
-                  may differ.",
+                  `large` beyond. `auto` follows the number of live nodes. In larger clusters nodes probe each \
+                  other more often, and news are gathered for longer before they are passed on. With `large` a \
+                  suspected node has 5 s to contradict, not 3 s. Nodes may differ.",
+        },
+        Field {
+            name: "idle_probes_per_s",
+            kind: Kind::Whole { min: 1, max: 4000, unit: "probes a second" },
+            default: Default::Fixed,
+            doc: "Most probes of the tunnel to nodes that no pod here sends to; each is as long as the MTU. With at \
+                  least as many as there are other nodes, every path that breaks or shrinks is noticed within \
+                  3 s. With fewer, unused paths take turns, and are looked at as soon as a pod sends.",
         },
     ],
 };

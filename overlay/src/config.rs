@@ -40,10 +40,14 @@ pub struct Config {
 
     /// For how many nodes the clockwork of gossip is set. Default [`Preset::Auto`].
     pub preset: Preset,
+
+    /// Most probes a second of the tunnel to nodes that no pod sends to. Default 25, which is 38 kB/s at an MTU of 1500;
+    /// bounds 1 to 4000. With more nodes than that they take turns.
+    pub idle_probes_per_s: u32,
 }
 
 /// For how many nodes the clockwork of gossip is set. In a larger cluster news take more steps, and there
-/// are more of them: a suspect has longer to contradict, and news are gathered for longer before they are
+/// are more of them: nodes probe each other more often, and news are gathered for longer before they are
 /// passed on. Nodes may differ.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -70,6 +74,7 @@ impl Default for Config {
             insecure: false,
             pods_max: 250_000,
             preset: Preset::Auto,
+            idle_probes_per_s: 25,
         }
     }
 }
@@ -104,6 +109,10 @@ impl Config {
         if !(1000..=10_000_000).contains(&self.pods_max) {
             let text = format!("{} is out of bounds: write 1000 to 10000000", self.pods_max);
             problems.push(("pods_max", text));
+        }
+        if !(1..=4000).contains(&self.idle_probes_per_s) {
+            let text = format!("{} is out of bounds: write 1 to 4000", self.idle_probes_per_s);
+            problems.push(("idle_probes_per_s", text));
         }
         problems
     }
@@ -339,6 +348,7 @@ mod tests {
             insecure: false,
             pods_max: 1,
             preset: Preset::Auto,
+            idle_probes_per_s: 0,
         };
         let fields: Vec<_> = config.validate().into_iter().map(|(field, _)| field).collect();
         assert_eq!(
@@ -350,7 +360,8 @@ mod tests {
                 "vni",
                 "nodes_max",
                 "key_file",
-                "pods_max"
+                "pods_max",
+                "idle_probes_per_s"
             ]
         );
 

@@ -195,8 +195,12 @@ impl Control {
         let started = Instant::now();
         let objects = Objects::new(&config, &identity.name, started);
         let seed = SysRng.try_next_u64().context("the kernel gives no random number")?;
-        let (paths, findings) =
-            PathMonitor::new(identity.id.vtep_mac(), engine.prober_counters(), seed);
+        let (paths, findings) = PathMonitor::new(
+            identity.id.vtep_mac(),
+            engine.prober_counters(),
+            config.overlay.idle_probes_per_s,
+            seed,
+        );
         // What asks for loops must not be guessed.
         let secret = SysRng.try_next_u64().context("the kernel gives no random number")?;
         let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();

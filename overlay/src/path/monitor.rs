@@ -82,16 +82,17 @@ impl fmt::Debug for PathMonitor {
 
 impl PathMonitor {
     /// Makes one for the tunnel endpoint `own_mac`, and gives what it will find out. It counts what it sends in
-    /// `counters`, of which nobody else is a writer. [`PathMonitor::run`] does the work.
+    /// `counters`, of which nobody else is a writer; for the rest see [`Paths::new`]. [`PathMonitor::run`] does the work.
     pub fn new(
         own_mac: Mac,
         counters: Arc<CachePadded<WorkerCounters>>,
+        idle_per_s: u32,
         seed: u64,
     ) -> (Self, mpsc::Receiver<(NodeId, Finding)>) {
         let now = Instant::now();
         let (findings, found) = mpsc::channel(FINDINGS_MAX);
         let state = State {
-            paths: Paths::new(seed, now),
+            paths: Paths::new(idle_per_s, seed, now),
             own_mac,
             port: None,
             counters,

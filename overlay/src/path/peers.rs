@@ -1,5 +1,5 @@
 //! The paths to all nodes, taking turns: a node that is sent to is looked at twice a second. The others share out a fixed
-//! number of probes, so that a thousand of them cost no more than 25.
+//! number of probes, so that a thousand of them cost no more than a few.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -21,12 +21,8 @@ use crate::subnet::inner_mtu;
 /// within three seconds there, too.
 pub const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// At most this many such nodes are probed each second, which is 38 kB/s of Ethernet's packets: with more nodes the pause
-/// grows.
-pub const IDLE_PER_S: u32 = 25;
-
 /// At most this many probes go each second to nodes that are sent to, apart from searches: with more than 250 of them
-/// the pause grows.
+/// the pause grows. Where more is allowed for nodes that are not sent to, as much is for these.
 pub const ACTIVE_PER_S: u32 = 500;
 
 /// How long a node counts as sent to.
@@ -82,6 +78,7 @@ pub struct ProbeCounters {
 /// The paths.
 #[derive(Debug)]
 pub struct Paths {
+    idle_per_s: u32,
     rng: StdRng,
     /// As the switch's tables number them.
     order: Vec<NodeId>,
@@ -100,9 +97,11 @@ struct Path {
 }
 
 impl Paths {
-    /// No paths yet. `seed` decides on every nonce.
-    pub fn new(seed: u64, now: Instant) -> Self {
+    /// No paths yet. At most `idle_per_s` nodes that nothing is sent to are probed each second, and at least one: with more
+    /// nodes the pause grows. `seed` decides on every nonce.
+    pub fn new(idle_per_s: u32, seed: u64, now: Instant) -> Self {
         Self {
+            idle_per_s: idle_per_s.max(1),
             rng: StdRng::seed_from_u64(seed),
             order: Vec::new(),
             paths: BTreeMap::new(),
@@ -116,7 +115,8 @@ impl Paths {
     /// Takes up all nodes that can be sent to, in the order in which the switch's tables have them. What is known of
     /// those that stay, stays.
     pub fn set_targets(&mut self, targets: Vec<PathTarget>, now: Instant) {
-        let idle = idle_pause(targets.len());
+        let nodes = u32::try_from(targets.len()).unwrap_or(u32::MAX);
+        let idle = IDLE_PAUSE.max(Duration::from_secs(1) * nodes / self.idle_per_s);
         let mut former = std::mem::take(&mut self.paths);
         self.order.clear();
         self.by_address.clear();
@@ -248,17 +248,11 @@ impl Paths {
             active += u32::from(is_active);
             path.probe.set_active(is_active, now);
         }
-        let pause = BEAT.max(Duration::from_secs(1) * active / ACTIVE_PER_S);
+        let pause = BEAT.max(Duration::from_secs(1) * active / ACTIVE_PER_S.max(self.idle_per_s));
         for path in self.paths.values_mut() {
             path.probe.set_active_pause(pause);
         }
     }
-}
-
-/// How often each of so many nodes is probed while nothing is sent to it.
-pub fn idle_pause(nodes: usize) -> Duration {
-    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-    IDLE_PAUSE.max(Duration::from_secs(1) * nodes / IDLE_PER_S)
 }
 
 /// The length of the frame inside an outer packet of this length.
@@ -279,6 +273,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::path::probe::PathState;
+
+    const IDLE_PER_S: u32 = 25;
 
     fn target(number: u16) -> PathTarget {
         let [high, low] = number.to_be_bytes();
@@ -295,6 +292,17 @@ mod tests {
 
     /// Runs for a time in which `active` nodes are sent to and every probe is answered. Returns probes and their bytes.
     fn run(paths: &mut Paths, now: &mut Instant, time: Duration, active: u16) -> (u64, u64) {
+        run_narrow(paths, now, time, active, |_| 1500)
+    }
+
+    /// The same where only packets get to a node that are no longer than its path `carries`.
+    fn run_narrow(
+        paths: &mut Paths,
+        now: &mut Instant,
+        time: Duration,
+        active: u16,
+        carries: impl Fn(NodeId) -> u16,
+    ) -> (u64, u64) {
         let end = *now + time;
         let (mut sent, mut bytes) = (0, 0);
         while *now < end {
@@ -306,7 +314,9 @@ mod tests {
                     sent += 1;
                     bytes += u64::from(message.len);
                     let from = target.to.ip();
-                    replies.push(Reply { from, nonce: message.nonce, mtu: 1450, at: *now });
+                    if outer_len(message.len.into(), from) <= carries(target.id) {
+                        replies.push(Reply { from, nonce: message.nonce, mtu: 1450, at: *now });
+                    }
                     Outcome::Sent
                 },
             );
@@ -320,10 +330,9 @@ mod tests {
 
     #[test]
     fn idle_nodes_take_turns_so_that_many_cost_no_more_than_few() {
-        assert_eq!(idle_pause(5000), Duration::from_secs(200));
         for (nodes, pause_s) in [(2, 1), (25, 1), (100, 4), (500, 20)] {
             let mut now = Instant::now();
-            let mut paths = Paths::new(1, now);
+            let mut paths = Paths::new(IDLE_PER_S, 1, now);
             paths.set_targets((0..nodes).map(target).collect(), now);
             run(&mut paths, &mut now, Duration::from_secs(60), 0);
             let time = Duration::from_secs(6 * pause_s);
@@ -341,7 +350,7 @@ mod tests {
     fn a_node_that_is_cut_off_notices_within_three_seconds_in_a_cluster_of_any_size() {
         for nodes in [2, 25, 100, 1000, 5000] {
             let mut now = Instant::now();
-            let mut paths = Paths::new(1, now);
+            let mut paths = Paths::new(IDLE_PER_S, 1, now);
             paths.set_targets((0..nodes).map(target).collect(), now);
             run(&mut paths, &mut now, Duration::from_secs(300), 0);
             while paths.poll_finding().is_some() {}
@@ -359,10 +368,28 @@ mod tests {
     }
 
     #[test]
+    fn with_a_probe_a_second_for_each_of_a_thousand_nodes_any_path_is_known_within_three() {
+        for active in [0, 1000] {
+            let mut now = Instant::now();
+            let mut paths = Paths::new(1000, 1, now);
+            paths.set_targets((0..1000).map(target).collect(), now);
+            run(&mut paths, &mut now, Duration::from_secs(15), active);
+            // Of each ten paths one carries nothing from now on, and one less than before.
+            let carries =
+                |id: NodeId| [0, 1400].get(usize::from(id.0[1] % 10)).map_or(1500, |mtu| *mtu);
+            run_narrow(&mut paths, &mut now, Duration::from_secs(3), active, carries);
+            for (id, report) in paths.reports() {
+                let known = if report.state == PathState::Down { 0 } else { report.mtu };
+                assert_eq!(known, carries(id), "{id}, {active} in use");
+            }
+        }
+    }
+
+    #[test]
     fn nodes_that_are_sent_to_are_looked_at_twice_a_second_within_limits() {
         for (active, per_s) in [(1, 2), (100, 200), (250, 500), (1000, 500)] {
             let mut now = Instant::now();
-            let mut paths = Paths::new(1, now);
+            let mut paths = Paths::new(IDLE_PER_S, 1, now);
             paths.set_targets((0..1000).map(target).collect(), now);
             run(&mut paths, &mut now, Duration::from_secs(30), active);
             let (sent, _) = run(&mut paths, &mut now, Duration::from_secs(20), active);
@@ -378,7 +405,7 @@ mod tests {
     #[test]
     fn what_is_known_stays_with_who_stays() {
         let mut now = Instant::now();
-        let mut paths = Paths::new(1, now);
+        let mut paths = Paths::new(IDLE_PER_S, 1, now);
         paths.set_targets((0..3).map(target).collect(), now);
         run(&mut paths, &mut now, Duration::from_secs(10), 0);
         paths.handle_kernel(target(1).to.ip(), 1400, now);
@@ -396,7 +423,7 @@ mod tests {
     #[test]
     fn who_does_not_answer_is_not_asked_and_held_to_what_the_kernel_knows() {
         let mut now = Instant::now();
-        let mut paths = Paths::new(1, now);
+        let mut paths = Paths::new(IDLE_PER_S, 1, now);
         paths.set_targets(vec![PathTarget { answers: false, ..target(1) }], now);
         assert_eq!(paths.poll_timeout(), None);
         for _ in 0..100 {
