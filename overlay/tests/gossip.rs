@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay::config::LeaseConfig;
+use overlay::config::{LeaseConfig, Preset};
 use overlay::gossip::sim::{Faults, Network};
 use overlay::gossip::{Event, GossipConfig, LeaseState, Refused, RememberedLease};
 use overlay::subnet::{Conflict, MemberState};
@@ -310,6 +310,44 @@ fn a_hundred_nodes_notice_a_death_in_time() {
         let time = reach(&mut network, 7, 10, |network| is_gone(network, 50 + round));
         println!("hundred nodes noticed a death after {time:?}");
     }
+}
+
+/// A cluster that has stood for long, with the clockwork of hundreds of nodes.
+fn crowd(nodes: usize) -> Network {
+    let mut network = Network::new(7);
+    network.config.preset = Preset::Medium;
+    network.faults.loss = 0.01;
+    network.add_cluster(nodes);
+    network.run_for(secs(1));
+    network
+}
+
+#[test]
+fn a_crowd_knows_of_a_death_within_five_seconds_and_waits_for_who_stands_still_for_three() {
+    let mut network = crowd(100);
+    network.freeze(0);
+    network.run_for(secs(3));
+    network.thaw(0);
+    network.run_for(secs(3));
+    let is_death = |event: &Event| matches!(event, Event::MemberDown { .. });
+    assert!(network.running().all(|ix| !has_event(&network, ix, is_death)));
+    for ix in 0..3 {
+        network.kill(ix);
+        reach(&mut network, 7, 5, |network| is_gone(network, ix));
+    }
+}
+
+#[test]
+fn a_suspicion_that_was_contradicted_changes_no_record() {
+    let mut network = crowd(40);
+    let versions = |network: &Network| -> Vec<u64> {
+        network.map(0).unwrap().members.values().map(|member| member.version).collect()
+    };
+    let before = versions(&network);
+    network.faults.loss = 0.3;
+    network.faults.delay = Duration::ZERO..Duration::from_millis(200);
+    network.run_for(secs(20));
+    assert_eq!(versions(&network), before);
 }
 
 #[test]

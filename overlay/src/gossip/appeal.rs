@@ -2,7 +2,8 @@
 //!
 //! Whoever was cut off from everybody declares everybody dead, and says so to the first one that it meets
 //! again. To believe it at once would stop traffic between two nodes that were never apart. So a node whose
-//! death is hearsay is asked itself, and keeps its routes for the moment that an answer takes.
+//! death is hearsay is asked itself, and keeps its routes for the moment that an answer takes. Questions that it
+//! has left without one while it was [suspect](super::suspects) count, so a true death is mostly believed at once.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,15 +26,25 @@ struct Appeal {
 }
 
 /// How often one is asked.
-const QUESTIONS: u32 = 4;
+pub(super) const QUESTIONS: u32 = 4;
 
 impl Appeals {
-    /// Gives somebody `time` to show that it lives; `false` if it has been given that already.
-    pub(super) fn open(&mut self, accused: Accused, time: Duration, now: Instant) -> bool {
-        let known = self.pending.contains_key(&accused);
-        let appeal = Appeal { until: now + time, next: now + time / QUESTIONS };
-        self.pending.entry(accused).or_insert(appeal);
-        !known
+    /// Gives somebody `time` to show that it lives, less that of the questions which it was `asked` in vain; `false` if it has
+    /// been given all that already.
+    pub(super) fn open(
+        &mut self,
+        accused: Accused,
+        time: Duration,
+        asked: u32,
+        now: Instant,
+    ) -> bool {
+        if asked >= QUESTIONS || self.is_open(accused) {
+            return false;
+        }
+        let pause = time / QUESTIONS;
+        let appeal = Appeal { until: now + pause * (QUESTIONS - asked), next: now + pause };
+        self.pending.insert(accused, appeal);
+        true
     }
 
     /// Whether it is still to be heard.
@@ -75,8 +86,11 @@ mod tests {
         let second = Duration::from_secs(1);
         let accused = (NodeId([1; 16]), "192.0.2.1:7946".parse().unwrap());
         let mut appeals = Appeals::default();
-        assert!(appeals.open(accused, second, start));
-        assert!(!appeals.open(accused, second, start + second / 2), "its time does not begin anew");
+        assert!(appeals.open(accused, second, 0, start));
+        assert!(
+            !appeals.open(accused, second, 0, start + second / 2),
+            "its time does not begin anew"
+        );
         let mut asked = Vec::new();
         while let Some(now) = appeals.poll_timeout() {
             assert!(appeals.is_open(accused));
@@ -86,7 +100,7 @@ mod tests {
         }
         assert_eq!(asked, [250, 500, 750]);
 
-        appeals.open(accused, second, start);
+        appeals.open(accused, second, 0, start);
         assert_eq!(appeals.tend(second, start, |_| true), (Vec::new(), true));
         assert!(!appeals.is_open(accused));
     }

@@ -206,6 +206,19 @@ impl SwimCodec {
             (0..u16::from_be_bytes(*count)).map_while(|_| Self.decode_member(&mut rest).ok());
         decoded.collect()
     }
+
+    /// Writes what [`SwimCodec::peek`] and [`SwimCodec::members`] read.
+    pub(super) fn body(header: &Header<Identity>, news: &[foca::Member<Identity>]) -> Vec<u8> {
+        let mut body = Vec::with_capacity(128);
+        put(header, &mut body).expect("memory takes whatever is encoded");
+        if let Ok(count @ 1..) = u16::try_from(news.len()) {
+            body.put_u16(count);
+            for member in news {
+                put(member, &mut body).expect("memory takes whatever is encoded");
+            }
+        }
+        body
+    }
 }
 
 impl Codec<Identity> for SwimCodec {

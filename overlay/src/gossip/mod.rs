@@ -37,6 +37,7 @@ pub mod sim;
 mod slots;
 mod store;
 mod strangers;
+mod suspects;
 mod swim;
 mod sync;
 mod timing;
@@ -85,7 +86,7 @@ use self::view::Candidate;
 use crate::config::{LeaseConfig, Preset};
 use crate::node_id::NodeId;
 use crate::seal::{KeyId, KeyRing, Secrets};
-use crate::subnet::{Conflict, MemberState, SubnetMap};
+use crate::subnet::{Conflict, SubnetMap};
 
 /// What all nodes of a network have in common.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -206,6 +207,8 @@ pub struct Gossip {
     rumors: BTreeSet<NodeId>,
     rumor_at: Option<Instant>,
     next_sync: Instant,
+    /// Until when records are compared more often, because there were news.
+    hurry_until: Instant,
     next_dial: Instant,
 
     /// Another node with this one's id, and when it was heard last.
@@ -295,7 +298,7 @@ impl Gossip {
             incarnation: version,
         };
         let timing = config.timing.clone();
-        let swim = Swim::new(identity, timing, config.nodes_max, rng.random());
+        let swim = Swim::new(identity, timing, config.nodes_max, rng.random(), now);
         let mut claims = Claims::new(local.id, config.lease.clone());
         claims.witness(local.memory.clock);
         let remembered: Vec<_> =
@@ -337,6 +340,7 @@ impl Gossip {
             rumors: BTreeSet::new(),
             rumor_at: None,
             next_sync: now + rng.random_range(Duration::ZERO..config.timing.sync),
+            hurry_until: now,
             next_dial: now + config.timing.dead_dial,
             duplicate: None,
             suspended: false,
@@ -776,8 +780,8 @@ impl Gossip {
             self.dirty = true;
             let member = match news {
                 News::Changed(member) => member,
-                News::Accused(member) => {
-                    self.hear(member);
+                News::Accused(member, asked) => {
+                    self.hear(member, asked);
                     continue;
                 }
                 News::Renewed => continue,
@@ -793,14 +797,14 @@ impl Gossip {
         }
     }
 
-    /// Asks a node that others declared dead, and that routes lead to, whether it is.
-    fn hear(&mut self, member: Identity) {
+    /// Asks a node that others declared dead, and that routes lead to, whether it is; it was `asked` so often already.
+    fn hear(&mut self, member: Identity, asked: u32) {
         let (id, address) = (member.id, member.address);
         let is_routed = self.map.members.get(&id).is_some_and(|known| {
             known.state.is_active() && SocketAddr::new(known.underlay, known.gossip_port) == address
         });
         let time = self.config.timing.appeal;
-        if is_routed && self.appeals.open((id, address), time, self.now) {
+        if is_routed && self.appeals.open((id, address), time, asked, self.now) {
             let view = self.view_of(id, address);
             let hello = self.hello(Some(view));
             self.send(address, hello);
@@ -907,8 +911,7 @@ impl Gossip {
     fn dial_dead(&mut self) {
         let own = self.local.id;
         let dead = self.store.iter().filter(|stored| {
-            let is_dead = stored.dead_since.is_some() && !stored.record.left;
-            (is_dead || self.is_forgotten_suspect(stored.record.id)) && stored.record.id != own
+            stored.dead_since.is_some() && !stored.record.left && stored.record.id != own
         });
         let dead: Vec<_> = dead.map(|dead| (dead.record.id, dead.record.address())).collect();
         let chosen = dead.into_iter().choose(&mut self.rng);
@@ -926,25 +929,11 @@ impl Gossip {
     /// What is known of a node at an address.
     fn view_of(&self, id: NodeId, address: SocketAddr) -> View {
         let state = self.swim.state(id, address);
-        let must_renew = |state| match state {
-            foca::State::Down => true,
-            foca::State::Suspect => self.is_forgotten_suspect(id),
-            foca::State::Alive => false,
-        };
-        let incarnation = state.map(|(known, state)| (known.incarnation, must_renew(state)));
+        let incarnation =
+            state.map(|(known, state)| (known.incarnation, state == foca::State::Down));
         let known = self.store.get(id).map(|stored| stored.record.version);
         let version = known.or_else(|| self.store.grave(id));
         View { id, incarnation, version, buried: known.is_none() && version.is_some() }
-    }
-
-    /// Whether a node has been suspect for longer than suspicions last. Whoever suspected it has begun a
-    /// new life since, and the suspicion's end was lost with the old one; nor does the suspect know of it.
-    /// Only a new life of its own clears it then.
-    fn is_forgotten_suspect(&self, id: NodeId) -> bool {
-        self.map.members.get(&id).is_some_and(|member| {
-            member.state == MemberState::Suspect
-                && self.now >= member.since + 2 * self.config.timing.suspect
-        })
     }
 
     fn send(&mut self, to: SocketAddr, message: Message) {

@@ -71,7 +71,7 @@ impl Gossip {
         if !self.swim.has_room() && self.swim.state(header.src.id, header.src.address).is_none() {
             return Err(Refused::TooManyNodes);
         }
-        self.swim.handle(body, header_len, header.src, self.now)
+        self.swim.handle(body, &header, header_len, self.now)
     }
 
     fn receive_message(&mut self, envelope: Envelope) -> Result<(), Refused> {

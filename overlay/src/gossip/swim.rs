@@ -6,16 +6,19 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use foca::{
-    AccumulatingRuntime, Foca, Identity as _, Member, NoCustomBroadcast, OwnedNotification, State,
-    Timer,
+    AccumulatingRuntime, Foca, Header, Identity as _, Member, Message, NoCustomBroadcast,
+    OwnedNotification, State, Timer,
 };
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use super::appeal::QUESTIONS;
 use super::codec::{self, DATAGRAM_MAX, ENVELOPE_LEN, SwimCodec};
 use super::counters::Refused;
 use super::identity::Identity;
 use super::record::stir;
+use super::suspects::Suspects;
+use super::sync::Limiter;
 use super::timing::Timing;
 use crate::node_id::NodeId;
 
@@ -27,21 +30,41 @@ pub(super) struct Swim {
     tuned_for: usize,
     timers: BTreeMap<(Instant, u64), Timer<Identity>>,
     timers_made: u64,
-    /// Members with a suspicion that may end their lives here, and when they were heard last since it began. At most
-    /// as many as there are members.
-    suspects: BTreeMap<Identity, Option<Instant>>,
+    probe: Option<Probe>,
+    suspects: Suspects,
+    contradictions: Limiter,
     runtime: AccumulatingRuntime<Identity>,
     outbox: VecDeque<(SocketAddr, Vec<u8>)>,
     news: Vec<News>,
 }
+
+/// A probe that has not been answered yet.
+#[derive(Debug)]
+struct Probe {
+    ping: Header<Identity>,
+    sent: Instant,
+    repeat_at: Instant,
+}
+
+/// How often an unanswered ping is sent again. That costs one datagram, and a suspicion some of every node.
+const REPEATS: u32 = 5;
+
+/// What a suspect is sent together with the suspicion.
+const QUESTION: Message<Identity> = Message::Ping(0);
+
+/// For how many questions a second this node tells three others, too, that it lives. After a stall all nodes have asked.
+const CONTRADICTIONS_PER_S: u32 = 10;
+
+/// Bytes of the count of news, which follows a header.
+const COUNT_LEN: usize = 2;
 
 /// What happened in the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum News {
     /// Somebody came up, went down or returned in a new life.
     Changed(Identity),
-    /// Others say of somebody that it is dead.
-    Accused(Identity),
+    /// Others say of somebody that it is dead; it has left so many of this node's questions without an answer.
+    Accused(Identity, u32),
     /// This node was declared dead, and lives on in a new life.
     Renewed,
 }
@@ -56,7 +79,13 @@ impl fmt::Debug for Swim {
 }
 
 impl Swim {
-    pub(super) fn new(identity: Identity, timing: Timing, nodes_max: usize, seed: u64) -> Self {
+    pub(super) fn new(
+        identity: Identity,
+        timing: Timing,
+        nodes_max: usize,
+        seed: u64,
+        now: Instant,
+    ) -> Self {
         let config = timing.swim(1, DATAGRAM_MAX - ENVELOPE_LEN);
         Self {
             foca: Foca::new(identity, config, StdRng::seed_from_u64(seed), SwimCodec),
@@ -65,7 +94,9 @@ impl Swim {
             tuned_for: 1,
             timers: BTreeMap::new(),
             timers_made: 0,
-            suspects: BTreeMap::new(),
+            probe: None,
+            suspects: Suspects::new(now),
+            contradictions: Limiter::new(CONTRADICTIONS_PER_S, now),
             runtime: AccumulatingRuntime::new(),
             outbox: VecDeque::new(),
             news: Vec::new(),
@@ -107,31 +138,25 @@ impl Swim {
         self.state(member.id, member.address).is_some_and(|(_, state)| state == State::Down)
     }
 
-    /// Takes a datagram's body, sent by `from`, of `header_len` bytes of header and a tail of news.
+    /// Takes a datagram's body: `header_len` bytes of `header`, and a tail of news.
     pub(super) fn handle(
         &mut self,
         body: &[u8],
+        header: &Header<Identity>,
         header_len: usize,
-        from: Identity,
         now: Instant,
     ) -> Result<(), Refused> {
-        // Once there is no more room for members, news about others stay outside.
-        let full = self.foca.iter_membership_state().len() >= self.nodes_max;
-        let body = if full { body.get(..header_len).unwrap_or(body) } else { body };
-        if let Some(heard) = self.suspects.get_mut(&from) {
-            *heard = Some(now);
-        }
+        let sifted = self.sift(header, body.get(header_len..).unwrap_or_default(), now);
+        let body = sifted.as_deref().unwrap_or(body);
+        let is_suspect = self.suspects.hear(header.src, now);
+        self.note_answer(header, now);
         let result = self.foca.handle_data(body, &mut self.runtime);
         let known = self.news.len();
         self.collect(now);
-        // What somebody says of itself is no hearsay.
-        let told = self.news[known..].iter().filter_map(|news| match news {
-            News::Changed(member) if member.addr() != from.addr() => Some(*member),
-            News::Changed(_) | News::Accused(_) | News::Renewed => None,
-        });
-        let accused = told.filter(|member| self.is_down(*member)).map(News::Accused);
-        let accused: Vec<_> = accused.collect();
-        self.news.extend(accused);
+        if is_suspect || body.len() > header_len + COUNT_LEN {
+            self.note_accusations(known, header.src, now);
+            self.review(now);
+        }
         result.map_err(|error| match error {
             foca::Error::Decode(_)
             | foca::Error::MalformedPacket
@@ -146,6 +171,75 @@ impl Swim {
             | foca::Error::Encode(_)
             | foca::Error::InvalidConfig => Refused::Protocol,
         })
+    }
+
+    /// A datagram's body without the news that foca is to be spared; `None` if there can be none such.
+    fn sift(&mut self, header: &Header<Identity>, tail: &[u8], now: Instant) -> Option<Vec<u8>> {
+        if self.has_room() && header.message != QUESTION {
+            return None;
+        }
+        let mut news = SwimCodec::members(tail);
+        news.retain(|news| match *news.id() {
+            own if own == self.identity() => {
+                news.state() != State::Suspect || self.contradictions.take(1, now)
+            }
+            other => self.has_room() || self.state(other.id, other.address).is_some(),
+        });
+        Some(SwimCodec::body(header, &news))
+    }
+
+    /// Ends the probe that this answers, and brings the next one forward.
+    fn note_answer(&mut self, header: &Header<Identity>, now: Instant) {
+        // foca does not take the word of the dead.
+        if matches!(header.message, Message::ForwardedAck { .. })
+            && self
+                .state(header.src.id, header.src.address)
+                .is_some_and(|(known, state)| known != header.src || state == State::Down)
+        {
+            return;
+        }
+        let answered = self.probe.take_if(|Probe { ping, .. }| {
+            let Message::Ping(probe_number) = ping.message else { return false };
+            (header.src == ping.dst && header.message == Message::Ack(probe_number))
+                || header.message == Message::ForwardedAck { origin: ping.dst, probe_number }
+        });
+        let Some(Probe { sent, .. }) = answered else { return };
+        let end = sent + self.timing.probe_period;
+        let is_next = |_: &_, timer: &mut _| matches!(timer, Timer::ProbeRandomMember(_));
+        let next = self.timers.extract_if((end, 0)..=(end, u64::MAX), is_next).next();
+        if let Some((_, next)) = next {
+            self.schedule(now.max(sent + self.timing.probe_pause), next);
+        }
+    }
+
+    /// Finds the deaths among the news after the first `known`, which `from` has told.
+    fn note_accusations(&mut self, known: usize, from: Identity, now: Instant) {
+        let mut is_certain = false;
+        for ix in known..self.news.len() {
+            // What somebody says of itself is no hearsay.
+            if let News::Changed(member) = self.news[ix]
+                && member.addr() != from.addr()
+                && self.is_down(member)
+            {
+                let asked = self.suspects.asked_in_vain(member);
+                is_certain |= asked >= QUESTIONS;
+                self.news.push(News::Accused(member, asked));
+            }
+        }
+        if is_certain {
+            self.tell_at_once(now);
+        }
+    }
+
+    /// Passes news on without waiting for their turn.
+    fn tell_at_once(&mut self, now: Instant) {
+        let _encoded = self.foca.gossip(&mut self.runtime);
+        self.collect(now);
+    }
+
+    /// Looks who is suspect: foca does not tell.
+    fn review(&mut self, now: Instant) {
+        self.suspects.review(self.foca.iter_membership_state(), &self.timing, now);
     }
 
     /// Whether there is room for one more member.
@@ -207,13 +301,11 @@ impl Swim {
     pub(super) fn leave(&mut self, now: Instant) {
         let _encoded = self.foca.leave_cluster(&mut self.runtime);
         self.timers.clear();
-        self.suspects.clear();
         self.collect(now);
     }
 
     /// Forgets a dead member.
     pub(super) fn forget(&mut self, member: Identity, now: Instant) {
-        self.suspects.remove(&member);
         let _nothing = self.foca.handle_timer(Timer::RemoveDown(member), &mut self.runtime);
         self.collect(now);
     }
@@ -239,36 +331,62 @@ impl Swim {
             && entry.key().0 <= now
         {
             let timer = entry.remove();
-            let mut suspect = None;
-            if let Timer::ChangeSuspectToDown { member_id, .. } = &timer {
-                suspect = Some(*member_id);
+            if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer {
+                self.review(now);
+                // foca would tell one that has contradicted that it is dead, and so make it begin a new life.
+                if self.suspects.stands(member_id, incarnation) {
+                    self.judge(member_id, timer, now);
+                }
+            } else {
+                self.fire(timer, now);
             }
-            if let Some(later) = suspect.and_then(|suspect| self.reprieve(suspect, now)) {
-                self.schedule(later, timer);
-                continue;
-            }
-            // An error tells that a late timer found another state than it was made for; foca has
-            // already recovered then.
-            let _recovered = self.foca.handle_timer(timer, &mut self.runtime);
-            self.collect(now);
-            // There may be several timers for one suspect, and of former suspicions.
-            if let Some(suspect) = suspect.filter(|suspect| !self.is_suspect(*suspect)) {
-                self.suspects.remove(&suspect);
+        }
+        self.repeat_ping(now);
+        self.ask_suspects(now);
+    }
+
+    fn fire(&mut self, timer: Timer<Identity>, now: Instant) {
+        // An error tells that a late timer found another state than it was made for; foca has
+        // already recovered then.
+        let _recovered = self.foca.handle_timer(timer, &mut self.runtime);
+        self.collect(now);
+    }
+
+    /// Ends a suspect's life, once nothing has been heard of it for as long as a suspicion lasts. Where much is lost, its
+    /// contradiction may be, while its other words come through.
+    fn judge(&mut self, suspect: Identity, verdict: Timer<Identity>, now: Instant) {
+        match self.suspects.heard(suspect).map(|heard| heard + self.timing.suspect) {
+            Some(later) if later > now => self.schedule(later, verdict),
+            Some(_) | None => {
+                self.fire(verdict, now);
+                self.tell_at_once(now);
             }
         }
     }
 
-    /// Until when a suspicion that would end a life now has to wait: nobody dies of whom something was heard while the
-    /// suspicion lasted, before nothing has been heard for as long as a suspicion lasts. Where much is lost, the suspect's
-    /// own contradiction may be, while its other words come through.
-    fn reprieve(&self, suspect: Identity, now: Instant) -> Option<Instant> {
-        let heard = (*self.suspects.get(&suspect)?)?;
-        let until = heard + self.timing.suspect;
-        (until > now && self.is_suspect(suspect)).then_some(until)
+    fn repeat_ping(&mut self, now: Instant) {
+        let Timing { probe_period, probe_rtt, .. } = self.timing;
+        self.probe.take_if(|probe| now >= probe.sent + probe_period);
+        if let Some(probe) = self.probe.as_mut().filter(|probe| probe.repeat_at <= now) {
+            probe.repeat_at = now + probe_period.saturating_sub(probe_rtt) / REPEATS;
+            let body = SwimCodec::body(&probe.ping, &[]);
+            self.outbox.push_back((probe.ping.dst.address, codec::encode_swim(&body)));
+        }
     }
 
-    fn is_suspect(&self, member: Identity) -> bool {
-        self.state(member.id, member.address) == Some((member, State::Suspect))
+    /// Sends suspects a ping that tells them so. The header of the answer is the contradiction.
+    fn ask_suspects(&mut self, now: Instant) {
+        if self.suspects.poll_timeout().is_none_or(|at| at > now) {
+            return;
+        }
+        self.review(now);
+        for suspect in self.suspects.due(&self.timing, now) {
+            let (src, dst) = (self.identity(), *suspect.id());
+            // foca keeps its own incarnation to itself; the lowest says nothing.
+            let ping = Header { src, src_incarnation: 0, dst, message: QUESTION };
+            let body = SwimCodec::body(&ping, &[suspect]);
+            self.outbox.push_back((dst.address, codec::encode_swim(&body)));
+        }
     }
 
     fn schedule(&mut self, at: Instant, timer: Timer<Identity>) {
@@ -277,7 +395,9 @@ impl Swim {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.timers.keys().next().map(|(at, _)| *at)
+        let timer = self.timers.first_key_value().map(|((at, _), _)| *at);
+        let repeat = self.probe.as_ref().map(|probe| probe.repeat_at);
+        timer.into_iter().chain(repeat).chain(self.suspects.poll_timeout()).min()
     }
 
     pub(super) fn poll_transmit(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
@@ -289,12 +409,20 @@ impl Swim {
     }
 
     fn collect(&mut self, now: Instant) {
+        let mut last = None;
         while let Some((to, body)) = self.runtime.to_send() {
             self.outbox.push_back((to.address, codec::encode_swim(&body)));
+            last = Some(body);
         }
         while let Some((after, timer)) = self.runtime.to_schedule() {
             if let Timer::ChangeSuspectToDown { member_id, .. } = &timer {
-                self.suspects.entry(*member_id).or_default();
+                self.review(now);
+                self.suspects.confirm(*member_id, now);
+            } else if matches!(timer, Timer::SendIndirectProbe { .. }) {
+                // A probe begins, with the ping that was just sent.
+                let ping = last.as_ref().and_then(|body| SwimCodec::peek(body).ok());
+                self.probe =
+                    ping.map(|(ping, _)| Probe { ping, sent: now, repeat_at: now + after });
             }
             self.schedule(now + after, timer);
         }
@@ -321,7 +449,7 @@ mod tests {
     fn swim(number: u8) -> Swim {
         let address = SocketAddr::from(([192, 0, 2, number], 7946));
         let identity = Identity { id: NodeId([number; 16]), address, incarnation: 1 };
-        Swim::new(identity, Timing::default(), 10, number.into())
+        Swim::new(identity, Timing::default(), 10, number.into(), Instant::now())
     }
 
     /// A node that judges another one, to which nothing gets, so that it cannot contradict.
@@ -345,7 +473,7 @@ mod tests {
                     let body = &datagram[1..];
                     let (header, header_len) = SwimCodec::peek(body).unwrap();
                     if self.is_heard {
-                        self.judge.handle(body, header_len, header.src, self.now).unwrap();
+                        self.judge.handle(body, &header, header_len, self.now).unwrap();
                     }
                 }
                 let Identity { id, address, .. } = self.suspect.identity();
@@ -368,6 +496,28 @@ mod tests {
         let (state, after) = pair.until(State::Down);
         assert_eq!(state, State::Down);
         assert!(after <= Timing::default().suspect + Duration::from_millis(200), "{after:?}");
-        assert!(pair.judge.suspects.is_empty());
+        pair.judge.handle_timeout(pair.now + Duration::from_secs(1));
+        assert_eq!(pair.judge.suspects.poll_timeout(), None, "the dead are not asked");
+    }
+
+    /// Asks a node as a suspect. Returns the headers of all that it sends then.
+    fn ask(suspect: &mut Swim, now: Instant) -> Vec<Header<Identity>> {
+        let (src, dst) = (swim(2).identity(), suspect.identity());
+        let ping = Header { src, src_incarnation: 0, dst, message: QUESTION };
+        let body = SwimCodec::body(&ping, &[Member::new(dst, 0, State::Suspect)]);
+        suspect.handle(&body, &ping, SwimCodec::peek(&body).unwrap().1, now).unwrap();
+        let sent = std::iter::from_fn(|| suspect.poll_transmit());
+        sent.map(|(_, datagram)| SwimCodec::peek(&datagram[1..]).unwrap().0).collect()
+    }
+
+    #[test]
+    fn a_suspect_contradicts_with_one_datagram_for_each_of_many_also_with_a_full_table() {
+        for members in [5, 10] {
+            let (now, mut suspect) = (Instant::now(), swim(1));
+            suspect.introduce_all((2..2 + members).map(|number| swim(number).identity()), now);
+            let sent: Vec<_> = (0..1000).flat_map(|_| ask(&mut suspect, now)).collect();
+            assert!(sent.iter().all(|header| header.src_incarnation == 1));
+            assert!((1000..1100).contains(&sent.len()), "{}", sent.len());
+        }
     }
 }

@@ -228,6 +228,7 @@ impl Gossip {
             self.send(from, message);
         }
         self.check_pull();
+        self.hurry();
         Ok(())
     }
 
@@ -254,6 +255,7 @@ impl Gossip {
             Some(pull) if pull.from == from && pull.session == session => {
                 self.pull = None;
                 self.mark_synced(from, informed);
+                self.hurry();
                 Ok(())
             }
             Some(_) | None => Err(Refused::Unsolicited),
@@ -277,7 +279,8 @@ impl Gossip {
                 Ok(Outcome::Stale) => outdated.push(id),
                 Ok(Outcome::Buried) => buried.push((id, address)),
                 Ok(Outcome::Full) => self.counters.refuse(Refused::TooManyNodes),
-                Ok(Outcome::News | Outcome::Known) => {}
+                Ok(Outcome::News) => self.hurry_until = self.now + self.config.timing.sync,
+                Ok(Outcome::Known) => {}
                 Err(reason) => {
                     if let Some(earlier) = refused.replace(reason) {
                         self.counters.refuse(earlier);
@@ -299,6 +302,7 @@ impl Gossip {
             self.send(from, message);
         }
         self.check_pull();
+        self.hurry();
         refused.map_or(Ok(()), Err)
     }
 
@@ -334,6 +338,14 @@ impl Gossip {
             }
         }
         Ok(outcome)
+    }
+
+    /// Brings the next comparison forward for a while after news, unless one is under way. A rumor misses one node in fifty:
+    /// where there are news, some were missed, here or next door.
+    fn hurry(&mut self) {
+        if self.now < self.hurry_until && self.synced && self.pull.is_none() {
+            self.next_sync = self.next_sync.min(self.now + self.config.timing.sync / 4);
+        }
     }
 
     fn check_pull(&mut self) {

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use crate::config::Preset;
 
-/// The clockwork of gossip, for up to 256 nodes on a local network; for more, some of it goes slower, see
+/// The clockwork of gossip, for up to 256 nodes on a local network; for more, some of it differs, see
 /// [`Preset`]. With the defaults a node that dies is noticed within 10 seconds even when one datagram in ten is lost, and nobody is declared
 /// dead by such losses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// How often each node asks another one, chosen in random turns, whether it is alive. Default 700 ms.
+    /// How often each node asks another one, chosen in random turns, whether it is alive, as long as they answer. Default
+    /// 700 ms; from `probe_rtt` to `probe_period`.
+    pub probe_pause: Duration,
+    /// After how long without an answer that one is suspect. Default 700 ms.
     pub probe_period: Duration,
     /// How long to wait for the answer before three others are asked to try. Default 250 ms; less than
     /// half of `probe_period`.
@@ -42,6 +45,7 @@ pub struct Timing {
 impl Default for Timing {
     fn default() -> Self {
         Self {
+            probe_pause: Duration::from_millis(700),
             probe_period: Duration::from_millis(700),
             probe_rtt: Duration::from_millis(250),
             suspect: Duration::from_secs(3),
@@ -98,15 +102,16 @@ impl Size {
 }
 
 impl Timing {
-    /// This clockwork for a cluster of another size: news of a suspicion and the suspect's answer to it
-    /// take more steps, and the more news there are, the more of them go into one datagram and one map.
+    /// This clockwork for a cluster of another size. Among many it is chance how soon anybody probes a node that has died,
+    /// so each probes more often; and the more news there are, the more of them go into one datagram and one map.
     pub(super) fn scaled(&self, size: Size) -> Self {
-        let (suspect, rumor, view) = match size {
-            Size::Small => (1.0, 1, 1),
-            Size::Medium => (4.0 / 3.0, 2, 3),
-            Size::Large => (5.0 / 3.0, 4, 10),
+        let (probe_pause, suspect, rumor, view) = match size {
+            Size::Small => (self.probe_pause, 1.0, 1, 1),
+            Size::Medium => (self.probe_rtt, 1.0, 2, 3),
+            Size::Large => (self.probe_rtt, 5.0 / 3.0, 4, 10),
         };
         Self {
+            probe_pause,
             suspect: self.suspect.mul_f64(suspect),
             rumor: self.rumor * rumor,
             view: self.view * view,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Faults;
 use super::trial::Trial;
+use crate::config::Preset;
 use crate::gossip::Event;
 
 /// Something that happens to clusters.
@@ -312,9 +313,14 @@ pub const CASES: &[Case] = &[
         costs: 60,
         script: |t| losses(t, 3600),
     },
-    case("minute_of_losses", "the same for a minute, and nodes come and restart in it", |t| {
-        losses(t, 60);
-    }),
+    case(
+        "minute_of_losses",
+        "the same for a minute, with the clockwork of hundreds of nodes",
+        |t| {
+            t.network.config.preset = Preset::Medium;
+            losses(t, 60);
+        },
+    ),
     case("storm", "half of all datagrams arrive twice, and up to half a second late", |t| {
         t.start(4);
         t.agree();
@@ -560,16 +566,20 @@ pub const CASES: &[Case] = &[
     }),
     // Everything.
     case("anything", "thirty things by chance", anything),
+    case("anything_medium", "the same with the clockwork of hundreds of nodes", |t| {
+        t.network.config.preset = Preset::Medium;
+        anything(t);
+    }),
     Case {
         name: "five_hundred",
-        about: "500 nodes start at once and agree within 5 s",
+        about: "500 nodes start at once, and each has a route to each within 5 s",
         costs: 500,
         script: |t| {
             t.range_of(1024);
             t.heal_within(5);
             t.start(500);
             t.wait(5);
-            t.agree();
+            t.expect(t.network.agrees_on(500), "all hold a subnet, and have all routes");
         },
     },
 ];

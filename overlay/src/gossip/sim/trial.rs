@@ -183,6 +183,7 @@ impl Trial {
     pub fn slow_motion(&mut self, times: u32) {
         let timing = &mut self.network.config.timing;
         for pause in [
+            &mut timing.probe_pause,
             &mut timing.probe_period,
             &mut timing.probe_rtt,
             &mut timing.suspect,
