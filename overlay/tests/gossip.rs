@@ -338,6 +338,18 @@ fn a_crowd_knows_of_a_death_within_five_seconds_and_waits_for_who_stands_still_f
 }
 
 #[test]
+fn a_crowd_that_was_split_leaves_nobody_behind_once_two_have_met() {
+    let mut network = crowd(100);
+    network.isolate(&(0..40).collect::<Vec<_>>());
+    network.run_for(secs(15));
+    network.heal();
+    reach(&mut network, 7, 6, |network| {
+        network.map(0).unwrap().reachable(network.id(0)).count() >= 40
+    });
+    reach(&mut network, 7, 3, |network| network.agrees_on(100));
+}
+
+#[test]
 fn a_suspicion_that_was_contradicted_changes_no_record() {
     let mut network = crowd(40);
     let versions = |network: &Network| -> Vec<u64> {

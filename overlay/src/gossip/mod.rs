@@ -209,7 +209,9 @@ pub struct Gossip {
     next_sync: Instant,
     /// Until when records are compared more often, because there were news.
     hurry_until: Instant,
+    /// When one of the dead is dialled next, and after how long a pause that is.
     next_dial: Instant,
+    dial_pause: Duration,
 
     /// Another node with this one's id, and when it was heard last.
     duplicate: Option<(SocketAddr, Instant)>,
@@ -259,6 +261,9 @@ const EVENTS_MAX: usize = 1024;
 
 /// Most former subnets that are kept in mind.
 const RETAINED_MAX: usize = 4;
+
+/// The pause between two dials while the dead keep coming back.
+const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// A gap in the clock that is worth mentioning.
 const SLEEP_MIN: Duration = Duration::from_secs(5);
@@ -342,6 +347,7 @@ impl Gossip {
             next_sync: now + rng.random_range(Duration::ZERO..config.timing.sync),
             hurry_until: now,
             next_dial: now + config.timing.dead_dial,
+            dial_pause: config.timing.dead_dial,
             duplicate: None,
             suspended: false,
             probed_twin: None,
@@ -534,7 +540,8 @@ impl Gossip {
         self.swim.handle_timeout(now);
         self.dial_seeds();
         if self.next_dial <= now {
-            self.next_dial = now + self.config.timing.dead_dial;
+            self.dial_pause = (self.dial_pause * 2).min(self.config.timing.dead_dial);
+            self.next_dial = now + self.dial_pause;
             self.dial_dead();
         }
         if self.next_sync <= now {
@@ -905,6 +912,12 @@ impl Gossip {
             let hello = self.hello(None);
             self.send(address, hello);
         }
+    }
+
+    /// Where one of the dead lives, there may be more: they are dialled at once, and then more and more slowly again.
+    fn expect_returns(&mut self) {
+        self.dial_pause = DIAL_PAUSE_MIN;
+        self.next_dial = self.next_dial.min(self.now + DIAL_PAUSE_MIN);
     }
 
     /// Tries one of the dead again: perhaps it was not dead, but cut off.

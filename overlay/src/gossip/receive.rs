@@ -130,8 +130,7 @@ impl Gossip {
         let alive = known.is_some_and(|(_, state)| state != foca::State::Down);
         if !alive {
             self.swim.announce(sender, self.now);
-            // Where one of the dead lives, there may be more.
-            self.next_dial = self.next_dial.min(self.now + Duration::from_millis(100));
+            self.expect_returns();
         }
         // An answer that is on its way may be the one that tells more.
         if !self.synced && self.pull.is_none() && !self.newcomers.contains(&sender.address) {

@@ -73,6 +73,9 @@ impl Gossip {
             if state.is_active() == dead_since.is_some() {
                 let since = (!state.is_active()).then_some(self.now);
                 self.store.set_dead_since(*id, since);
+                if state.is_active() {
+                    self.expect_returns();
+                }
             }
         }
         let states = found.into_iter().map(|(_, state, _)| state);
