@@ -545,7 +545,7 @@ impl Gossip {
             self.dial_dead();
         }
         if self.next_sync <= now {
-            let pause = self.config.timing.sync;
+            let pause = self.sync_pause();
             self.next_sync = now + pause.mul_f64(self.rng.random_range(0.9..1.1));
             self.forget_expired();
             self.remember_peers();

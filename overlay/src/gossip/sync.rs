@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use foca::Identity as _;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use serde::Serialize;
@@ -330,7 +331,7 @@ impl Gossip {
             self.dirty = true;
             self.spread(id);
             self.envelopes.note_keys(owner.address, &keys, self.now);
-            if !left && owner.address != self.swim.identity().address {
+            if !left && owner.addr() != self.swim.identity().addr() {
                 match dead_for {
                     None => self.swim.introduce(owner, self.now),
                     Some(_) => self.swim.note_dead(owner, self.now),
@@ -338,6 +339,13 @@ impl Gossip {
             }
         }
         Ok(outcome)
+    }
+
+    /// How long a comparison is given until the next. Pods wait for the first one, so a lost one is soon made up for; but not for
+    /// ever, as the answers may just be slow.
+    pub(super) fn sync_pause(&self) -> Duration {
+        let pause = self.config.timing.sync;
+        if !self.synced && self.now < self.asking_since + 3 * pause { pause / 2 } else { pause }
     }
 
     /// Brings the next comparison forward for a while after news, unless one is under way. A rumor misses one node in fifty:
