@@ -62,6 +62,8 @@ fn what_was_broken_once_stays_mended() {
         ("lost_disk", 7282),
         // Its record was not asked for, as it had counted as far, and was overwritten.
         ("lost_disk", 8655),
+        // A new life made it count beyond that record before it had read it.
+        ("lost_disk", 3736),
         // Only three dials in the first five seconds, and all were lost: it went on alone.
         ("garbage", 92),
         ("garbage", 1695),

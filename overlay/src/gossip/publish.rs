@@ -32,7 +32,7 @@ impl Gossip {
     /// Writes the own record anew if anything about it has changed.
     pub(super) fn publish(&mut self) {
         self.reserve(self.version);
-        if self.suspended || self.is_published() {
+        if self.suspended || self.is_published() || self.may_have_a_past() {
             return;
         }
         let id = self.local.id;
@@ -83,6 +83,16 @@ impl Gossip {
         self.store.replace(record);
         self.dirty = true;
         self.spread(id);
+    }
+
+    /// Whether the cluster may remember a lease of this node that it has not heard of yet. Its first record stays for so long:
+    /// that is older than any with a lease, and a further one could replace the only copy.
+    fn may_have_a_past(&self) -> bool {
+        self.origin.get().is_none()
+            && self.has_forgotten()
+            && self.departure.is_none()
+            && self.claims.records().next().is_none()
+            && self.store.get(self.local.id).is_some()
     }
 
     /// Whether the own record says what there is to say. This is asked after every datagram.

@@ -199,6 +199,8 @@ pub const CASES: &[Case] = &[
         t.agree();
         let order = t.shuffled(5);
         let subnets = [t.held(order[0]), t.held(order[1])];
+        let leases = |t: &mut Trial| [0, 1].map(|ix| t.network.disk(order[ix]).leases.clone());
+        let before = leases(t);
         t.kill(&order[..2]);
         t.wait_about(0..15);
         t.wipe(&order[..2]);
@@ -206,6 +208,9 @@ pub const CASES: &[Case] = &[
         t.agree();
         let again = [t.held(order[0]), t.held(order[1])];
         t.expect(again == subnets, "they have their subnets back");
+        // A new claim mostly falls on the same subnet, too. Without the seed's memory there is nobody to ask.
+        let is_kept = leases(t) == before || order[..2].contains(&0);
+        t.expect(is_kept, "with their epochs: they were told, and did not claim anew");
     }),
     case(
         "long_gone",
