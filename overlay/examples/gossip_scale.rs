@@ -38,7 +38,7 @@ struct Extent {
 impl Extent {
     /// A second of the largest clusters takes many real ones.
     fn of(nodes: usize) -> Self {
-        let (changes, pause, measured) = if nodes > 1000 { (2, 5, 10) } else { (5, 60, 30) };
+        let (changes, pause, measured) = if nodes > 1000 { (2, 2, 3) } else { (6, 20, 10) };
         let [pause, measured] = [pause, measured].map(Duration::from_secs);
         Self { changes, pause, measured }
     }

@@ -33,7 +33,7 @@ struct Options {
     cases: Vec<String>,
 
     /// How many seeds each case is run with. Cases of many nodes or hours are run with fewer, as the table
-    /// says.
+    /// says, unless they are named in full with --case.
     #[arg(long, default_value_t = 10_000)]
     seeds: u64,
 
@@ -95,7 +95,8 @@ fn names() -> String {
 /// Runs a case, and tells how far it is.
 fn run(case: &Case, options: &Options, jobs: usize) -> (Sum, Duration) {
     let begun = Instant::now();
-    let seeds = case.seeds(options.seeds);
+    let is_named = options.cases.iter().any(|name| name == case.name);
+    let seeds = if is_named { options.seeds } else { case.seeds(options.seeds) };
     let mut told = begun;
     let progress = |done| {
         let shown = std::io::stderr().is_terminal();
@@ -104,6 +105,9 @@ fn run(case: &Case, options: &Options, jobs: usize) -> (Sum, Duration) {
             eprint!("\r{:20} {done} of {seeds}", case.name);
             // A terminal that is gone is no reason to stop.
             let _shown = std::io::stderr().flush();
+        } else if told.elapsed() >= Duration::from_secs(60) {
+            told = Instant::now();
+            eprintln!("{:20} {done} of {seeds}", case.name);
         }
     };
     let sum = sweep(case, options.from..options.from + seeds, jobs, progress);
