@@ -1,4 +1,13 @@
 //! The failure detector: foca, with a clock and an outbox.
+//!
+//! ```text
+//!  0 s      0.25 s                     0.7 s                              3.7 s
+//!  ping ──► three others try, and ───► suspect: all are told, and ──────► dead: told at once
+//!           the ping is repeated       it is asked (`suspects`)
+//! ```
+//!
+//! foca knows the states and spreads them. Repeats and questions are added here, in its own messages
+//! (docs/decisions/0018-suspects-are-asked-directly.md).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -45,18 +54,6 @@ struct Probe {
     sent: Instant,
     repeat_at: Instant,
 }
-
-/// How often an unanswered ping is sent again. That costs one datagram, and a suspicion some of every node.
-const REPEATS: u32 = 5;
-
-/// What a suspect is sent together with the suspicion.
-const QUESTION: Message<Identity> = Message::Ping(0);
-
-/// For how many questions a second this node tells three others, too, that it lives. After a stall all nodes have asked.
-const CONTRADICTIONS_PER_S: u32 = 10;
-
-/// Bytes of the count of news, which follows a header.
-const COUNT_LEN: usize = 2;
 
 /// What happened in the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +143,7 @@ impl Swim {
         header_len: usize,
         now: Instant,
     ) -> Result<(), Refused> {
-        let sifted = self.sift(header, body.get(header_len..).unwrap_or_default(), now);
+        let sifted = self.sift(header, body.get(header_len..).unwrap_or_default(), now)?;
         let body = sifted.as_deref().unwrap_or(body);
         let is_suspect = self.suspects.hear(header.src, now);
         self.note_answer(header, now);
@@ -174,18 +171,28 @@ impl Swim {
     }
 
     /// A datagram's body without the news that foca is to be spared; `None` if there can be none such.
-    fn sift(&mut self, header: &Header<Identity>, tail: &[u8], now: Instant) -> Option<Vec<u8>> {
+    fn sift(
+        &mut self,
+        header: &Header<Identity>,
+        tail: &[u8],
+        now: Instant,
+    ) -> Result<Option<Vec<u8>>, Refused> {
         if self.has_room() && header.message != QUESTION {
-            return None;
+            return Ok(None);
         }
         let mut news = SwimCodec::members(tail);
+        if !tail.is_empty()
+            && tail.len() != COUNT_LEN + news.iter().map(codec::encoded_len).sum::<usize>()
+        {
+            return Err(Refused::Malformed);
+        }
         news.retain(|news| match *news.id() {
             own if own == self.identity() => {
                 news.state() != State::Suspect || self.contradictions.take(1, now)
             }
             other => self.has_room() || self.state(other.id, other.address).is_some(),
         });
-        Some(SwimCodec::body(header, &news))
+        Ok(Some(SwimCodec::body(header, &news)))
     }
 
     /// Ends the probe that this answers, and brings the next one forward.
@@ -439,6 +446,19 @@ impl Swim {
         }
     }
 }
+
+/// How often an unanswered ping is sent again. That is far cheaper than a suspicion, which every node passes on.
+const REPEATS: u32 = 5;
+
+/// What a suspect is sent together with the suspicion.
+const QUESTION: Message<Identity> = Message::Ping(0);
+
+/// Most questions a second whose suspicion gets to foca, which sends three more datagrams for each. The others are only
+/// answered: after a stall, all nodes have asked.
+const CONTRADICTIONS_PER_S: u32 = 10;
+
+/// Bytes of the count of news, which follows a header.
+const COUNT_LEN: usize = 2;
 
 #[cfg(test)]
 mod tests {
