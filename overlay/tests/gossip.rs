@@ -104,7 +104,7 @@ fn three_nodes_agree() {
 fn fifty_nodes_agree() {
     for seed in seeds(2) {
         let mut network = cluster(seed, 50);
-        let time = reach(&mut network, seed, 10, |network| network.agrees_on(50));
+        let time = reach(&mut network, seed, 4, |network| network.agrees_on(50));
         println!("fifty nodes agree after {time:?}");
     }
 }
@@ -668,6 +668,20 @@ fn two_nodes_with_one_address_are_named_everywhere() {
             let undisturbed = sees(&network, 0, ix).unwrap().is_active();
             assert!(undisturbed && network.held(ix).len() == 1, "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn a_seed_names_the_address_that_all_newcomers_have() {
+    for seed in seeds(20) {
+        let mut network = agreed(seed, 1);
+        for _ in 0..3 {
+            let mut local = network.next_local();
+            local.underlay = [10, 0, 2, 15].into();
+            network.add(local, vec![network.address(0)]);
+        }
+        let is_named = |event: &Event| matches!(event, Event::Conflict(Conflict::Address { .. }));
+        reach(&mut network, seed, 60, |network| has_event(network, 0, is_named));
     }
 }
 

@@ -49,6 +49,7 @@ fn a_firewall_against_vxlan_alone_is_noticed_without_any_traffic() {
     );
     assert!(line.rtt.ends_with('s') && line.loss.ends_with('%'), "{line:?}");
     assert_eq!(line.version, env!("CARGO_PKG_VERSION"));
+    assert!(metric(&lab, "up") > 0.0 && metric(&lab, "rtt_seconds") > 0.0);
 
     let mut watch = Watch::start(&lab, "n1");
     drop_at(&lab, "n2", "udp dport 4789");
@@ -57,6 +58,7 @@ fn a_firewall_against_vxlan_alone_is_noticed_without_any_traffic() {
     assert!(start.elapsed() < NOTICED_MAX, "after {:?}", start.elapsed());
     let line = shown(&lab, "n1", "n2");
     assert_eq!(line.state, "alive", "gossip passes");
+    assert!(metric(&lab, "up") < 1.0 && metric(&lab, "loss_ratio") > 0.0);
     let status = lab.admin("n1").unwrap().status().unwrap();
     let problem = status.problems.iter().find(|problem| problem.text.contains("no data passes"));
     assert!(problem.is_some_and(|problem| problem.text.contains("n2")), "{:?}", status.problems);
@@ -107,6 +109,7 @@ fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
     assert!(start.elapsed() < NOTICED_MAX, "after {:?}", start.elapsed());
     let line = shown(&lab, "n1", "n2");
     assert_eq!((line.data.as_str(), line.mtu.as_str()), ("narrow", "1400/1500"));
+    assert_eq!((metric(&lab, "narrow"), metric(&lab, "mtu_bytes")), (1.0, NARROW.into()));
     assert_eq!(path(&lab, "n2", "n1").mtu, 1500, "the way back is as it was");
     eventually("the other end is told", || {
         path(&lab, "n2", "n1").pod_mtu_back == Some(NARROW_INNER)
@@ -126,6 +129,14 @@ fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
     let report = stream.join().unwrap();
     assert!(report.bytes > 1_000_000, "the stream went on: {report:?}");
     lab.finish();
+}
+
+/// What the metrics of the first node say of its path to the second.
+fn metric(lab: &TestLab, name: &str) -> f64 {
+    let (_, _, text) = crate::ports::get(lab, "n1", "/metrics");
+    let series = format!("weft_path_{name}{{node=\"n2\"");
+    let line = text.lines().find(|line| line.starts_with(&series)).expect(&series);
+    line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 /// Sends a stream of which each byte is compared, in the background.

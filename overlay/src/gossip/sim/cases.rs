@@ -368,7 +368,8 @@ pub const CASES: &[Case] = &[
         t.leave(&order[..1]);
         t.wait_ms(0..1000);
         let heir = t.join_by(&order[1..2]);
-        t.agree();
+        // One round of gossip, and the quiet time of its claim.
+        t.wait_ms(2500..2501);
         t.expect(t.held(heir) == subnet, "the newcomer has the leaver's subnet");
     }),
     case("exhausted", "more nodes than subnets, in a partition", |t| {
@@ -531,12 +532,18 @@ pub const CASES: &[Case] = &[
     ),
     case(
         "rotate_sleeper",
-        "a node sleeps while the others change their keys as far as they can",
+        "a node sleeps until its subnet is another's, while the keys are changed",
         |t| {
+            t.range_of(8);
             rotating(t, |t, order| {
+                let subnet = t.held(order[0]);
                 t.sleep(&order[..1]);
-                t.wait_about(5..40);
+                t.wait_about(12..25);
+                let heirs = [1, 2, 3, 4].map(|door| t.join_by(&[order[door]]));
+                t.agree();
                 t.wake(&order[..1]);
+                t.wait(3);
+                t.expect(heirs.iter().any(|heir| t.held(*heir) == subnet), "a newcomer keeps it");
             });
         },
     ),
