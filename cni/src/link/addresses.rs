@@ -42,7 +42,10 @@ impl Netlink {
             .collect())
     }
 
-    /// Gives an interface an address, usable at once. One that it has already is not an error.
+    /// Gives an interface an address. One that it has already is not an error.
+    ///
+    /// Sockets can bind to it at once. Packets to an IPv6 address are taken only a moment later: see
+    /// [`Self::is_local`].
     ///
     /// # Errors
     /// When the kernel refuses.
