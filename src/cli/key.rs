@@ -195,12 +195,9 @@ fn generate(path: &Path, comment: Option<&str>, out: &mut impl Write) -> Result<
 }
 
 fn write_rotation(id: KeyId, out: &mut impl Write) -> io::Result<()> {
-    writeln!(
-        out,
-        "  1. weft key list --secret {id} | ssh NODE weft key add     to each other node"
-    )?;
-    writeln!(out, "  2. weft key use {id}                                   on each node")?;
-    writeln!(out, "  3. weft key remove FORMER_KEY                                    on each node")
+    writeln!(out, "  1. to each other node:  weft key list --secret {id} | ssh NODE weft key add")?;
+    writeln!(out, "  2. on each node:        weft key use {id}")?;
+    writeln!(out, "  3. on each node:        weft key remove FORMER_KEY")
 }
 
 fn reveal(file: &KeyFile, key: Option<&str>, out: &mut impl Write) -> Result<()> {
