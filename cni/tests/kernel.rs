@@ -11,7 +11,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cni::link::{
     HostInterface, Link, LinkError, Netlink, PodInterface, Route, Sysctl, check_pod,
@@ -531,11 +531,13 @@ fn a_forgotten_neighbour_is_asked_for_at_once() {
     for (own, other) in [("192.0.2.1/24", "192.0.2.2/24"), ("fd00::1/64", "fd00::2/64")] {
         let (own, other) = (net(own), net(other));
         near.forget_neighbor(index, other.ip()).unwrap();
-        add_local_address(&mut near, index, own);
+        near.add_address(index, own).unwrap();
+        near.wait_until_local("eth0", own.ip()).unwrap();
         let sender = left.netns.run(|| UdpSocket::bind((own.ip(), 0)).unwrap()).unwrap();
         sender.send_to(b"lost", (other.ip(), 7000)).unwrap();
 
-        add_local_address(&mut far, far_index, other);
+        far.add_address(far_index, other).unwrap();
+        far.wait_until_local("eth0", other.ip()).unwrap();
         near.forget_neighbor(index, other.ip()).unwrap();
         let receiver = right.netns.run(|| UdpSocket::bind((other.ip(), 7000)).unwrap()).unwrap();
         receiver.set_read_timeout(Some(soon)).unwrap();
@@ -545,16 +547,6 @@ fn a_forgotten_neighbour_is_asked_for_at_once() {
         assert_eq!(&buffer[..len], b"found");
     }
     assert!(near.forget_neighbor(u32::MAX >> 1, ip("192.0.2.2")).is_err(), "no such interface");
-}
-
-/// Adds an address, and waits until the kernel answers for it.
-fn add_local_address(netlink: &mut Netlink, index: u32, address: IpNetwork) {
-    netlink.add_address(index, address).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while !netlink.is_local(address.ip()).unwrap() {
-        assert!(Instant::now() < deadline, "{address} does not become local");
-        std::thread::yield_now();
-    }
 }
 
 fn links_can_be_changed_and_deleted() {

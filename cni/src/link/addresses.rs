@@ -2,6 +2,9 @@
 // The kernel has many more kinds of everything than concern us.
 #![allow(clippy::wildcard_enum_match_arm)]
 
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
 use ipnetwork::IpNetwork;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{
@@ -12,6 +15,13 @@ use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use super::error::unless;
 use super::netlink::family;
 use super::{LinkError, Netlink};
+
+/// How long the kernel may take to route an address to its interface. It takes a few milliseconds on a
+/// busy machine.
+const LOCAL_LIMIT: Duration = Duration::from_secs(1);
+
+/// How often it is looked at.
+const LOCAL_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An address of an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +55,7 @@ impl Netlink {
     /// Gives an interface an address. One that it has already is not an error.
     ///
     /// Sockets can bind to it at once. Packets to an IPv6 address are taken only a moment later: see
-    /// [`Self::is_local`].
+    /// [`Self::wait_until_local`].
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -55,6 +65,26 @@ impl Netlink {
             format!("give interface {index} the address {address}")
         });
         unless(done, libc::EEXIST)
+    }
+
+    /// Waits until `ifname` takes what is sent to `address`. The kernel routes an IPv6 address to its interface
+    /// only some time after it was added and the interface set up, in work of its own (`addrconf_dad_work`,
+    /// net/ipv6/addrconf.c); a packet that came before would be lost.
+    ///
+    /// # Errors
+    /// When that takes more than a second, or the kernel refuses to tell.
+    pub fn wait_until_local(&mut self, ifname: &str, address: IpAddr) -> Result<(), LinkError> {
+        let start = Instant::now();
+        while !self.is_local(address)? {
+            let waited = start.elapsed();
+            if waited >= LOCAL_LIMIT {
+                return Err(LinkError::NotLocal { ifname: ifname.to_owned(), address, waited });
+            }
+            // Looking again is simpler than a subscription, whose messages may be lost.
+            #[allow(clippy::disallowed_methods)]
+            std::thread::sleep(LOCAL_CHECK_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Takes an address from an interface. One that it does not have is not an error.
