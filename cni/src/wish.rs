@@ -114,7 +114,7 @@ pub struct Bandwidth {
     pub egress_burst: u64,
 }
 
-/// Lowest rate, in bits per second: the switch's own bound (`vswitch::shape::RATE_MIN_BPS`).
+/// Lowest rate, in bits per second: the switch's own bound (`vswitch::device::shape::RATE_MIN_BPS`).
 const RATE_MIN_BPS: u64 = 8_000;
 
 /// Reads `bandwidth`.

@@ -26,9 +26,9 @@ use overlay::tunnel::{
 use overlay::udp::{self, Capabilities, ReceiveSocket, SOURCE_PORT_MIN, SendSocket, Sent};
 use overlay::vxlan::{self, Vni};
 use vswitch::config::Config;
-use vswitch::engine::{Engine, TunnelPort};
+use vswitch::device::tap::Tap;
 use vswitch::port::{Source, Uplink};
-use vswitch::tap::Tap;
+use vswitch::runtime::engine::{Engine, TunnelPort};
 use vswitch::verdict::Reason;
 
 const TESTS: [Test; 10] = [

@@ -10,11 +10,11 @@ use cni::link::{self, LinkError, PodInterface};
 use ipam::{Allocation, Attachment, Bandwidth, Extras, PortKind, Record, Wish};
 use ipnetwork::IpNetwork;
 use overlay::pods::PodError;
-use vswitch::engine::EngineError;
+use vswitch::device::shape::{Limits, Rate, Shaper};
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
 use vswitch::port::PortIx;
-use vswitch::shape::{Limits, Rate, Shaper};
+use vswitch::runtime::engine::EngineError;
 
 use super::compile;
 use super::device::{self, Device, DeviceError};

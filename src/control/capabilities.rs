@@ -16,10 +16,10 @@ use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
 use overlay::send_offload::Fallback;
 use overlay::tunnel::TunnelStatus;
 use overlay::udp::SEGMENTS_MAX;
+use vswitch::device::tap::Tap;
+use vswitch::device::veth::{self, Veth};
 use vswitch::frame::GsoKind;
 use vswitch::port::GsoFallback;
-use vswitch::tap::Tap;
-use vswitch::veth::{self, Veth};
 
 use super::device::Device;
 use super::{Control, attach::Attached};

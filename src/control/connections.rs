@@ -9,8 +9,8 @@ use std::io::{self, BufRead as _, BufReader, Seek as _};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use vswitch::connections;
 use vswitch::flows::{FlowProtocol, Tuple};
+use vswitch::pipeline::connections;
 use vswitch::policy::Subject;
 use vswitch::tables::Tables;
 

@@ -11,13 +11,13 @@ use aws_lc_rs::digest::{SHA256, digest};
 use cni::link::{LinkError, Netlink, Pair, keep_host_off, set_ipv6};
 use cni::netns::{self, NetnsError};
 use ipam::{Allocation, Attachment, Netns, PortKind};
-use vswitch::engine::Port;
+use vswitch::device::shape::{Limits, Shaper};
+use vswitch::device::tap::{Tap, TapError};
+use vswitch::device::veth::{Veth, VethError};
 use vswitch::flows::Tuple;
 use vswitch::offload::LongFrames;
 use vswitch::port::{PortIx, Sink};
-use vswitch::shape::{Limits, Shaper};
-use vswitch::tap::{Tap, TapError};
-use vswitch::veth::{Veth, VethError};
+use vswitch::runtime::engine::Port;
 
 use super::connections::Connections;
 use super::kernel_drops::{self, TxDrops};

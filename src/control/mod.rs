@@ -66,8 +66,8 @@ use overlay::underlay::Underlay;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
-use vswitch::engine::Engine;
 use vswitch::policy::PolicyTable;
+use vswitch::runtime::engine::Engine;
 use vswitch::service::ServiceTable;
 use vswitch::tables::{Node, TablesBuilder};
 
@@ -394,7 +394,7 @@ impl Control {
                     "the workers cannot have short time slices and priority: {why}; packets wait longer \
                      while the CPUs are busy. Allow weftd a nice value of {} (`LimitNICE=` of systemd, or the \
                      capability CAP_SYS_NICE), and `sched_setattr` where a seccomp filter forbids it",
-                    vswitch::slice::URGENT_NICE
+                    vswitch::runtime::slice::URGENT_NICE
                 );
                 self.raise(Topic::Priority, problem);
             }

@@ -9,7 +9,7 @@ use overlay::subnet::inner_mtu;
 use overlay::tunnel::{Tunnel, TunnelConfig};
 use overlay::underlay::Underlay;
 use overlay::vxlan::Vni;
-use vswitch::engine::TunnelPort;
+use vswitch::runtime::engine::TunnelPort;
 
 use super::{Control, Topic};
 use crate::admin::api::ProblemTopic;

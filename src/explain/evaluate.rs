@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use conf::NodeConfig;
 use conf::cluster::{ClusterState, Protocol, ServicePort, ServiceType, ServiceView};
-use vswitch::explain::{Explanation, Outcome, Question, explain as ask_switch};
+use vswitch::pipeline::explain::{Explanation, Outcome, Question, explain as ask_switch};
 use vswitch::service::{
     self, Class, Decision, EndpointState, Family, FrontendKind, Target, TrafficPolicy, decide,
 };

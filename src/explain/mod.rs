@@ -4,7 +4,7 @@
 //!   Query (names) ── ends ──► addresses, whose node decides
 //!                                   │            world: the nodes, from the map or from manifests
 //!                                   ▼               │
-//!          vswitch::explain ◄── Tables of that node ◄── the same compile, the same decide as the switch's
+//!          vswitch::pipeline::explain ◄── Tables of that node ◄── the same compile, the same decide as the switch's
 //!                │
 //!                ▼
 //!            Explained: the answer, and what it was made of

@@ -12,8 +12,8 @@ use etherparse::{PacketBuilder, TcpHeader};
 use vswitch::counters::Counters;
 use vswitch::frame::{Ingress, Pool};
 use vswitch::mac::Mac;
+use vswitch::pipeline::switch::Switch;
 use vswitch::port::{Context, PortIx};
-use vswitch::switch::Switch;
 use vswitch::tables::Tables;
 
 use super::world::World;

@@ -34,12 +34,12 @@ use smoltcp::wire::{
     TcpPacket, TcpRepr, TcpSeqNumber,
 };
 use vswitch::counters::WorkerCounters;
+use vswitch::device::tap::Tap;
 use vswitch::frame::{Batch, Checksum, Frame, Gso, GsoKind, Pool};
 use vswitch::mac::Mac;
 use vswitch::offload::{CHAIN_MAX, LongFrames};
 use vswitch::port::{Context, PortIx, Sink, Source};
 use vswitch::tables::{Node, Tables, TablesBuilder};
-use vswitch::tap::Tap;
 use vswitch::wire::tcp::flag::RST;
 use vswitch::wire::{self, ETHERNET_LEN, Network, checksum, tcp};
 

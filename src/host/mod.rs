@@ -11,12 +11,12 @@ use std::time::Instant;
 use cni::link::{self, HostInterface, LinkError};
 use conf::NodeConfig;
 use ipnetwork::IpNetwork;
-use vswitch::engine::Port;
+use vswitch::device::tap::{Tap, TapError};
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
 use vswitch::port::PortIx;
+use vswitch::runtime::engine::Port;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
-use vswitch::tap::{Tap, TapError};
 
 use crate::control::kernel_drops::{self, TxDrops};
 

@@ -12,10 +12,10 @@ use common::*;
 use etherparse::{Icmpv4Type, IpNumber, TcpHeader};
 use ipnetwork::IpNetwork;
 use proptest::prelude::*;
-use vswitch::connections::take_up;
 use vswitch::flows::{FlowProtocol, Tuple};
 use vswitch::frame::Ingress;
 use vswitch::mac::Mac;
+use vswitch::pipeline::connections::take_up;
 use vswitch::policy::{
     Action, BitSet, Block, Direction, Enforcement, Established, Isolation, Peers, PolicyName,
     PolicyTable, PolicyTableBuilder, PortMatch, Question, Rule, RuleName, RuleSet, RuleSetSpec,

@@ -19,13 +19,13 @@ use std::time::Instant;
 
 use kernel::*;
 use vswitch::config::Config;
-use vswitch::engine::{Engine, LostSource};
+use vswitch::device::tap::{Offloads, Tap, TapError};
+use vswitch::device::veth::{self, Veth, VethError};
 use vswitch::frame::GsoKind;
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
-use vswitch::tap::{Offloads, Tap, TapError};
+use vswitch::runtime::engine::{Engine, LostSource};
 use vswitch::verdict::Reason;
-use vswitch::veth::{self, Veth, VethError};
 
 const TESTS: [Test; 12] = [
     ("a_tap_outlives_its_process_until_it_is_deleted", a_tap_outlives_its_process),

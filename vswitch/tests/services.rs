@@ -13,9 +13,9 @@ use std::time::Duration;
 use common::*;
 use etherparse::icmpv4::DestUnreachableHeader;
 use etherparse::{Icmpv4Type, Icmpv6Type, TcpHeader, TransportHeader};
-use vswitch::explain::{Outcome, Question, explain};
 use vswitch::frame::{Checksum, Gso, GsoKind, Ingress};
 use vswitch::mac::Mac;
+use vswitch::pipeline::explain::{Outcome, Question, explain};
 use vswitch::port::PortIx;
 use vswitch::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort,

@@ -19,7 +19,7 @@ use etherparse::{Icmpv4Type, TcpHeader, TransportHeader};
 use proptest::prelude::*;
 use vswitch::frame::Ingress;
 use vswitch::mac::Mac;
-use vswitch::nat;
+use vswitch::pipeline::nat;
 use vswitch::port::PortIx;
 use vswitch::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort,

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crossbeam::queue::ArrayQueue;
 use tokio::sync::Notify;
-use vswitch::icmp_error::RateLimit;
+use vswitch::pipeline::icmp_error::RateLimit;
 use vswitch::port::NodeIx;
 use vswitch::tables::Tables;
 use vswitch::verdict::Reason;

@@ -17,12 +17,12 @@ use overlay::send_offload::SendOffload;
 use overlay::udp::{self, ReceiveSocket, SendSocket};
 use overlay::vxlan::{self, Vni};
 use vswitch::counters::Counters;
+use vswitch::device::tap::Tap;
 use vswitch::frame::{Batch, Frame, Pool};
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
 use vswitch::port::{Context, PortIx, Sink, Source};
 use vswitch::tables::{Node, Peer, Tables, TablesBuilder};
-use vswitch::tap::Tap;
 use vswitch::wire;
 use weft::lab::Namespace;
 

@@ -9,12 +9,12 @@ use vswitch::counters::Counters;
 use vswitch::frame::{Batch, Frame, Ingress, Pool};
 use vswitch::mac::Mac;
 use vswitch::offload::{self, Coalescer, Cut, Options, VnetHeader};
+use vswitch::pipeline::switch::Switch;
 use vswitch::port::{Context, NodeIx, PortIx};
 use vswitch::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort, ServiceTable,
     ServiceTableBuilder, TrafficPolicy,
 };
-use vswitch::switch::Switch;
 use vswitch::tables::{Masquerade, Node, Peer, PortEntry, PortKind, Tables, TablesBuilder};
 use vswitch::verdict::Egress;
 use vswitch::wire::checksum::{self, Verification};

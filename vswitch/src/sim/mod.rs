@@ -8,7 +8,7 @@
 //! | [`Clock`] | time, which moves only when it is told to |
 //! | [`Net`] | the network between nodes: loss, delay, reorder, duplication, partition |
 //! | [`Host`] | a pod or a machine, with a TCP/IP stack of its own (smoltcp) |
-//! | [`SwitchSim`] | a node: the real [`crate::switch::Switch`] with a host on each port |
+//! | [`SwitchSim`] | a node: the real [`crate::pipeline::switch::Switch`] with a host on each port |
 //!
 //! Two pods on one node, one of which pings the other:
 //!

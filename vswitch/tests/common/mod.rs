@@ -10,8 +10,8 @@ use vswitch::config::Config;
 use vswitch::counters::{Counters, Totals};
 use vswitch::frame::{Frame, Ingress, Pool};
 use vswitch::mac::Mac;
+use vswitch::pipeline::switch::Switch;
 use vswitch::port::{Context, NodeIx, PortIx};
-use vswitch::switch::Switch;
 use vswitch::tables::{Node, Peer, PortEntry, PortKind, Tables, TablesBuilder};
 use vswitch::verdict::{Egress, Reason};
 

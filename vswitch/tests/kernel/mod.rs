@@ -17,14 +17,14 @@ use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
 use ipnetwork::IpNetwork;
 use vswitch::counters::Totals;
-use vswitch::engine::{Engine, Port};
+use vswitch::device::tap::Tap;
+use vswitch::device::veth::Veth;
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
 use vswitch::port::{PortIx, Sink};
+use vswitch::runtime::engine::{Engine, Port};
 use vswitch::tables::{Node, Peer, PortEntry, PortKind, Tables, TablesBuilder};
-use vswitch::tap::Tap;
 use vswitch::verdict::Reason;
-use vswitch::veth::Veth;
 
 /// Longest that anything here may take.
 pub const DEADLINE: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! The sources of one worker, which the keeper may serve in its place: see [`crate::load`].
+//! The sources of one worker, which the keeper may serve in its place: see [`crate::runtime::load`].
 //!
 //! Whoever serves a source holds the lock of its home for the batch, and sends what the batch brought before
 //! the sources change hands. So a flow keeps its order. Nobody else wants the lock but for a change of

@@ -21,16 +21,16 @@ use std::time::Instant;
 use crate::config::Config;
 use crate::flows::{self, Entrance, FlowTable, Hit, Ticks};
 use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress, Meta};
-use crate::icmp_error::{self, Ends, Error, RateLimit};
 use crate::mac::Mac;
+use crate::pipeline::icmp_error::{self, Ends, Error, RateLimit};
+use crate::pipeline::service::{Served, Stage, Translated, Turned};
+use crate::pipeline::{dhcp, fragment, nat, neighbor, policy, reset};
 use crate::port::{Context, NodeIx, PortIx};
-use crate::serve::{Served, Stage, Translated, Turned};
 use crate::tables::{
     Awaited, Gate, Port, PortEntry, PortKind, ROUTER_V4, ROUTER_V6, Route, Tables,
 };
 use crate::verdict::{Egress, Reason, Verdict};
 use crate::wire::{self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport, checksum, udp};
-use crate::{dhcp, fragment, gate, nat, neighbor, reset};
 
 /// The switch of one worker.
 #[derive(Debug)]
@@ -207,7 +207,7 @@ impl Switch {
         let of_service = translated.map_or(Gate::OPEN, |_| tables.gate_of_translated());
         let gate = sender.gate().and(next.gate).and(of_service);
         if !gate.is_open() {
-            let packet = gate::Packet { frame, ip, translated, hit };
+            let packet = policy::Packet { frame, ip, translated, hit };
             if let Err(reason) = self.pass(round, gate, &packet) {
                 return Verdict::Drop(reason);
             }
@@ -303,7 +303,7 @@ impl Switch {
         hit: &Hit,
     ) {
         let tables = round.context.tables;
-        let stage = gate::Stage { tables, flows: &self.flows, now: round.ticks };
+        let stage = policy::Stage { tables, flows: &self.flows, now: round.ticks };
         // Nobody notes the packets of a flow that is neither translated nor judged any more.
         let stays = if gate.is_open() { !hit.is_plain() } else { stage.stays(hit) };
         if let Some(entrance) = Entrance::new(tables.stamp(), ingress).filter(|_| stays) {
@@ -340,13 +340,13 @@ impl Switch {
         &self,
         round: &Round<'_, '_>,
         gate: Gate,
-        packet: &gate::Packet<'_>,
+        packet: &policy::Packet<'_>,
     ) -> Result<(), Reason> {
         if gate.is_shut() {
             return Err(Reason::PolicyPending);
         }
         let stage =
-            gate::Stage { tables: round.context.tables, flows: &self.flows, now: round.ticks };
+            policy::Stage { tables: round.context.tables, flows: &self.flows, now: round.ticks };
         stage.admit(packet)
     }
 

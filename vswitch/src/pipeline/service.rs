@@ -31,7 +31,7 @@
 //! too, and whichever is the later one has a port of its own towards the endpoint. If that is the one through the Service, the
 //! earlier one is found out by the endpoint's answer, which is none to a request ([`Stage::make_way`]).
 //!
-//! Policies on who may reach whom are asked behind this stage, about who really sends and receives ([`crate::gate`]).
+//! Policies on who may reach whom are asked behind this stage, about who really sends and receives ([`crate::pipeline::policy`]).
 //! The flows that they follow are in the same table, so what is found here is handed on.
 
 use std::net::IpAddr;
@@ -41,7 +41,7 @@ use crate::flows::{
     Packed, Refused, Ticks, Tuple,
 };
 use crate::frame::Frame;
-use crate::nat::{self, Quoted};
+use crate::pipeline::nat::{self, Quoted};
 use crate::service::{
     Choice, Class, Decision, EndpointState, Pick, Refusal, Service, Target, TrafficPolicy, decide,
     is_handed_on, must_masquerade,

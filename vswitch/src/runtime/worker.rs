@@ -3,10 +3,10 @@
 //! A breath, which is also the order in which to read:
 //!
 //! 1. wait until a source is readable, an order has come, or a second has passed;
-//! 2. per readable source, those with little first ([`crate::queue`]): take a batch, let the [`Switch`]
+//! 2. per readable source, those with little first ([`crate::runtime::queue`]): take a batch, let the [`Switch`]
 //!    decide, hand each frame to its sink or the uplink;
 //! 3. flush the sinks that were used, and the uplink;
-//! 4. hand sources to or from another worker, as [`crate::load`] demands;
+//! 4. hand sources to or from another worker, as [`crate::runtime::load`] demands;
 //! 5. once a second, look for devices that have vanished in silence;
 //! 6. carry out the orders.
 //!
@@ -25,18 +25,18 @@ use rustix::io::Errno;
 
 use crate::config::Config;
 use crate::counters::WorkerCounters;
-use crate::engine::Status;
 use crate::flows::FlowTable;
 use crate::frame::{Batch, Frame, Pool};
-use crate::home::{Home, Place};
-use crate::load::{self, Load};
 use crate::offload::{Coalescer, Options};
+use crate::pipeline::switch::Switch;
 use crate::port::{Context, PortIx, Sink, Source, Uplink};
-use crate::published::Reader;
-use crate::queue::{self, Urgency};
-use crate::slice::Turn;
-use crate::spin::{Idle, Spin};
-use crate::switch::Switch;
+use crate::runtime::engine::Status;
+use crate::runtime::home::{Home, Place};
+use crate::runtime::load::{self, Load};
+use crate::runtime::published::Reader;
+use crate::runtime::queue::{self, Urgency};
+use crate::runtime::slice::Turn;
+use crate::runtime::spin::{Idle, Spin};
 use crate::tables::Tables;
 use crate::verdict::{Egress, Reason};
 
@@ -322,7 +322,7 @@ impl Worker {
         self.dispatch.flush(&mut context);
     }
 
-    /// Hands sources from worker to worker: see [`crate::load`]. Everything that they brought has been sent.
+    /// Hands sources from worker to worker: see [`crate::runtime::load`]. Everything that they brought has been sent.
     fn share_work(&mut self, now: Instant) -> io::Result<()> {
         if self.ix == KEEPER {
             if self.load.is_saturated(now) {

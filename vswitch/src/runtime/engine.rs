@@ -6,7 +6,7 @@
 //!          + eventfd └─ worker 2 ──── the last: reads the tunnel
 //! ```
 //!
-//! While there is little to do, worker 0 reads everything: see [`crate::load`]. Every worker can send to every
+//! While there is little to do, worker 0 reads everything: see [`crate::runtime::load`]. Every worker can send to every
 //! port and every node, by sinks and an uplink of its own. Every change is acknowledged: when a method
 //! returns, the workers have done it. So after [`Engine::remove_port`] no worker holds the port's file
 //! descriptor.
@@ -28,12 +28,12 @@ use crossbeam::utils::CachePadded;
 use crate::config::Config;
 use crate::counters::{Counters, WorkerCounters};
 use crate::flows::FlowTable;
-use crate::home::Home;
 use crate::port::{PortIx, Sink, Source, Uplink};
-use crate::published::Published;
-use crate::slice::Turn;
+use crate::runtime::home::Home;
+use crate::runtime::published::Published;
+use crate::runtime::slice::Turn;
+use crate::runtime::worker::{Command, Order, Worker, WorkerParts};
 use crate::tables::Tables;
-use crate::worker::{Command, Order, Worker, WorkerParts};
 
 /// How long a worker may take to carry out a change. A batch is a few milliseconds at the very worst,
 /// so one that takes this long hangs.
@@ -118,11 +118,11 @@ pub enum EngineError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerHealth {
     /// The time since its last breath. A healthy worker breathes at least every
-    /// [`crate::worker::IDLE_MAX`].
+    /// [`crate::runtime::worker::IDLE_MAX`].
     pub last_breath: Duration,
     /// Why the worker has ended, if it has.
     pub ended: Option<String>,
-    /// Why the worker has no short time slices or cannot be urgent ([`crate::slice`]), if that is so: it then
+    /// Why the worker has no short time slices or cannot be urgent ([`crate::runtime::slice`]), if that is so: it then
     /// waits longer for a busy CPU.
     pub slice_refused: Option<String>,
 }
@@ -844,7 +844,7 @@ mod tests {
 
     #[test]
     fn an_idle_worker_breathes_by_itself_once_a_second_and_no_more() {
-        const IDLE: Duration = crate::worker::IDLE_MAX;
+        const IDLE: Duration = crate::runtime::worker::IDLE_MAX;
         let engine = start(1);
         let breath = || Instant::now() - engine.health()[0].last_breath;
         let next = |last| eventually(|| Some(breath()).filter(|breath| *breath > last + IDLE / 4));

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use crate::pipeline::switch::{Foreseen, foresee};
 use crate::service::{
     Choice, Class, Decision, Endpoint, EndpointState, FrontendKind, Protocol, Service, Target,
     TrafficPolicy, decide, must_masquerade,
 };
-use crate::switch::{Foreseen, foresee};
 use crate::tables::{PortKind, Tables};
 use crate::verdict::Reason;
 use crate::wire::{Fragment, Ip, Transport};

@@ -29,19 +29,19 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-#[cfg(doc)]
-use crate::connections;
 use crate::flows::{
     self, Direction as Way, FlowProtocol, FlowTable, Hit, NewFlow, Refused, Ticks, Tuple,
 };
 use crate::frame::Frame;
-use crate::nat;
+#[cfg(doc)]
+use crate::pipeline::connections;
+use crate::pipeline::nat;
+use crate::pipeline::service::{Translated, fragment_key};
 use crate::policy::denial::Denial;
 use crate::policy::{
     Direction, Established, PolicyTable, Question, Ruling, Traffic, Why, judge_egress,
     judge_ingress,
 };
-use crate::serve::{Translated, fragment_key};
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
 use crate::wire::{Fragment, Ip, Transport, icmp, sctp, tcp, udp};

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::frame::{Gso, GsoKind};
-use crate::icmp_error::{self, Ends, Error};
 use crate::offload::Cut;
+use crate::pipeline::icmp_error::{self, Ends, Error};
 use crate::wire::{self, Network, checksum};
 
 fn ip_of(frame: &Frame) -> Ip {
@@ -321,7 +321,7 @@ fn fragments_make_the_translated_packet() {
     let ip = ip_of(&first);
     let mut later = Vec::new();
     let mut pool = crate::frame::Pool::new(8);
-    crate::fragment::fragment(&mut first, &ip, 1400, &mut pool, &mut later).unwrap();
+    crate::pipeline::fragment::fragment(&mut first, &ip, 1400, &mut pool, &mut later).unwrap();
     let mut together = Vec::new();
     for fragment in std::iter::once(&mut first).chain(&mut later) {
         let ip = ip_of(fragment);

@@ -21,10 +21,10 @@ use libc::{c_int, c_short, c_ushort, c_void, socklen_t};
 use rustix::io::Errno;
 use zerocopy::FromBytes;
 
+use crate::device::port_io::{self, GsoRefusals, Received};
+use crate::device::tap::interface_request;
 use crate::frame::{Batch, Frame};
 use crate::port::{Context, GsoFallback, PortIx, Sink, Source};
-use crate::port_io::{self, GsoRefusals, Received};
-use crate::tap::interface_request;
 
 // `linux/if_packet.h`
 const PACKET_ADD_MEMBERSHIP: c_int = 1;

@@ -4,7 +4,7 @@
 //! acknowledgment. It takes next to no time and is waited for, so it comes before those with large batches.
 //! Nobody starves: every source that is ready is served once a breath.
 //!
-//! A worker is urgent ([`crate::slice`]) while somebody waits for it that keeps nobody waiting: when both kinds are
+//! A worker is urgent ([`crate::runtime::slice`]) while somebody waits for it that keeps nobody waiting: when both kinds are
 //! ready together, and when a worker that has small batches only does not get the CPU. Those with large batches
 //! alone are not: what runs later finds more to do at once.
 //!

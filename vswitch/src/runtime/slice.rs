@@ -5,7 +5,7 @@
 //! lets a worker that has just woken run first, and still gives it no more than its share (EEVDF with custom
 //! slices, Linux 6.12; `sched_setattr(2)`).
 //!
-//! While small batches wait behind large ones ([`crate::queue`]) a share is not enough: then the worker is
+//! While small batches wait behind large ones ([`crate::runtime::queue`]) a share is not enough: then the worker is
 //! *urgent*, and has a larger one.
 
 // rustix has no sched_setattr.

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use libc::{c_int, c_short, c_uint, c_ulong};
 use rustix::fs::{Mode, OFlags};
 
+use crate::device::port_io::{self, GsoRefusals, Received};
 use crate::frame::{Batch, Frame, GsoKind};
 use crate::offload::{Chain, LongFrames, VnetHeader};
 use crate::port::{Context, GsoFallback, PortIx, Sink, Source};
-use crate::port_io::{self, GsoRefusals, Received};
 
 /// The character device that TAPs are made through.
 const DEVICE: &str = "/dev/net/tun";

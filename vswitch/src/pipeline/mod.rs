@@ -1,0 +1,16 @@
+//! The packet pipeline and its stages. No I/O; the time is an argument.
+
+pub mod connections;
+#[doc(hidden)]
+pub mod dhcp;
+pub mod explain;
+#[doc(hidden)]
+pub mod fragment;
+pub mod icmp_error;
+pub mod nat;
+#[doc(hidden)]
+pub mod neighbor;
+mod policy;
+mod reset;
+mod service;
+pub mod switch;
