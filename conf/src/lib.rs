@@ -12,25 +12,21 @@
 //! documentation cannot differ from what is accepted.
 
 pub mod cluster;
-mod dns;
-mod document;
 mod error;
 mod node;
-pub mod reference;
-mod relations;
-pub mod schema;
 pub mod source;
 mod suggest;
 
 use std::path::Path;
 
-pub use dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
 pub use error::{Errors, Problem};
+pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,
     MetricsListen, NodeConfig, NodeName, ObjectSource, ObjectsConfig, PathsConfig, PodCidrs,
     PolicyConfig, PortRange, Seed, ServicesConfig, UnderlayConfig,
 };
+pub use node::{reference, schema};
 
 /// Where the daemon looks for its file when it is told nothing else.
 pub const DEFAULT_PATH: &str = "/etc/weft/weft.toml";
@@ -53,7 +49,7 @@ pub fn load(path: &Path) -> Result<NodeConfig, Errors> {
 /// # Errors
 /// Everything that is wrong with the text, at once.
 pub fn parse(path: &Path, text: &str) -> Result<NodeConfig, Errors> {
-    document::parse(text).map_err(|problems| Errors::new(path, problems))
+    node::document::parse(text).map_err(|problems| Errors::new(path, problems))
 }
 
 fn read(path: &Path) -> Result<String, Problem> {

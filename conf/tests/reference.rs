@@ -12,7 +12,7 @@ fn assert_file_is(path: &str, expected: &str) {
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == expected,
-        "{} is not what conf/src/schema.rs says: run\n\
+        "{} is not what conf/src/node/schema.rs says: run\n\
          WEFT_WRITE_DOCS=1 cargo test -p conf --test reference\nand commit the result",
         path.display()
     );

@@ -9,8 +9,8 @@ use toml::de::{DeArray, DeInteger, DeTable, DeValue};
 
 use crate::error::Problem;
 use crate::node::NodeConfig;
-use crate::relations;
-use crate::schema::{Check, Default, Field, Kind, SECTIONS, Section, TWO_LINES};
+use crate::node::relations;
+use crate::node::schema::{Check, Default, Field, Kind, SECTIONS, Section, TWO_LINES};
 use crate::suggest::nearest;
 
 /// Most problems that are told. A file with more is the wrong file.
@@ -503,7 +503,7 @@ mod tests {
         fn no_mutation_of_a_good_file_makes_it_panic(
             cuts in prop::collection::vec((any::<prop::sample::Index>(), 0_usize..30, "[\\[\\]{}=\"'.,#a-z0-9 \n-]{0,8}"), 1..8),
         ) {
-            let mut text: Vec<char> = crate::reference::full_example().chars().collect();
+            let mut text: Vec<char> = crate::node::reference::full_example().chars().collect();
             for (at, len, put) in cuts {
                 let start = at.index(text.len());
                 let end = (start + len).min(text.len());

@@ -12,7 +12,7 @@ use overlay::underlay::UnderlaySelector;
 use self::check::{
     check_path, check_pool, check_range, check_reserved, check_service_range, parses,
 };
-use crate::dns::{DomainName, StaticRecord, Stub, Upstream};
+use crate::node::dns::{DomainName, StaticRecord, Stub, Upstream};
 use crate::node::{self, ApiServer, MetricsListen, NodeName, PortRange, Seed};
 
 /// The smallest file, as the fix for a missing one.

@@ -3,13 +3,13 @@
 use std::fmt::Write as _;
 
 use crate::node::NodeConfig;
-use crate::schema::{Default, Field, Kind, SECTIONS, Section, TWO_LINES};
+use crate::node::schema::{Default, Field, Kind, SECTIONS, Section, TWO_LINES};
 
 /// `docs/configuration.md`.
 pub fn markdown() -> String {
     let mut out = String::from(
         "# The node file\n\n\
-         <!-- Made from conf/src/schema.rs. To change it, change that table, then run\n     \
+         <!-- Made from conf/src/node/schema.rs. To change it, change that table, then run\n     \
          WEFT_WRITE_DOCS=1 cargo test -p conf --test reference -->\n\n\
          `weftd --config FILE` reads one TOML file, by default `/etc/weft/weft.toml`. Two lines are enough \
          on a real host:\n\n\
@@ -144,7 +144,7 @@ mod tests {
                         section.path(field.name)
                     );
                     if field.name != "prefix_len_v6" {
-                        assert!(crate::document::parse(&text).is_ok(), "{text}");
+                        assert!(crate::node::document::parse(&text).is_ok(), "{text}");
                     }
                 }
             }
@@ -162,7 +162,7 @@ mod tests {
                 // An IPv6 range needs a larger MTU than the smallest.
                 let ranges = if path == "underlay.mtu" { "" } else { ranges };
                 let parse = |value: u64| {
-                    crate::document::parse(&format!(
+                    crate::node::document::parse(&format!(
                         "network = \"a\"\nseeds = []\n{ranges}{path} = {value}\n"
                     ))
                 };

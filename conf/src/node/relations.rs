@@ -6,9 +6,9 @@ use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 use overlay::underlay::UnderlaySelector;
 
-use crate::document::Findings;
+use crate::node::document::Findings;
+use crate::node::schema::Section;
 use crate::node::{NodeConfig, ObjectSource};
-use crate::schema::Section;
 
 pub(crate) fn check(config: &NodeConfig, findings: &mut Findings) {
     ports(config, findings);
@@ -290,7 +290,7 @@ mod tests {
     /// The line and the text of the only problem.
     #[track_caller]
     fn only(text: &str) -> (Option<usize>, String) {
-        let problems = crate::document::parse(text).unwrap_err();
+        let problems = crate::node::document::parse(text).unwrap_err();
         assert_eq!(problems.len(), 1, "{problems:?}");
         (problems[0].line, problems[0].what.clone())
     }
@@ -368,13 +368,13 @@ mod tests {
         let text = "underlay.mtu = 1279\nunderlay.address = \"2001:db8::/64\"\n";
         assert_told(text, 4, "underlay.mtu = 1279 is too small for an IPv6 underlay");
         let right = format!("network = \"a\"\nseeds = []\n{v6}underlay.mtu = 1330\n");
-        assert!(crate::document::parse(&right).is_ok());
+        assert!(crate::node::document::parse(&right).is_ok());
     }
 
     #[test]
     fn a_secondary_network_shares_nothing_with_others_and_has_no_part_in_the_node() {
         let start = "network = \"blue\"\nsecondary = true\nseeds = []\n";
-        let parse = |rest: &str| crate::document::parse(&format!("{start}{rest}"));
+        let parse = |rest: &str| crate::node::document::parse(&format!("{start}{rest}"));
         let blue = parse("overlay.vni = 7\n").unwrap();
         assert_eq!((blue.overlay.vxlan_port, blue.overlay.gossip_port), (20_014, 20_015));
         assert_eq!(blue.metrics.listen, "127.0.0.1:20015".parse().unwrap());

@@ -1,5 +1,11 @@
 //! The node file as types that cannot hold a wrong value.
 
+pub(crate) mod dns;
+pub(crate) mod document;
+pub mod reference;
+mod relations;
+pub mod schema;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use vswitch::policy::Established;
 
 use crate::cluster::{Authority, ServiceConfig};
-use crate::dns::DnsConfig;
+use crate::node::dns::DnsConfig;
 
-/// `weft.toml`. The meaning, default and bounds of each field are in [`crate::schema`].
+/// `weft.toml`. The meaning, default and bounds of each field are in [`crate::node::schema`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
