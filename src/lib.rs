@@ -17,8 +17,10 @@
 
 pub mod admin;
 pub mod announce;
+pub mod api;
 pub mod bench;
 pub mod cli;
+pub mod compile;
 pub mod control;
 pub mod daemon;
 pub mod dns;

@@ -9,11 +9,13 @@ use conf::NodeConfig;
 use ipam::Ipam;
 
 use crate::control::{device, now_unix_s};
-use crate::daemon::FORMER_CONFIG;
 use crate::host;
 
 /// Name of the file with the pods' addresses, in the state directory.
 pub const ALLOCATIONS: &str = "pods.json";
+
+/// Name of the file with the configuration of a daemon on standby, in the run directory.
+pub const FORMER_CONFIG: &str = "former.json";
 
 /// Removes the pods' interfaces, `weft0`, its routes and the nftables table, and with `files` the node's
 /// identity, lease and allocations. The daemon must not run. What belongs to the node's other networks stays, and so

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use vswitch::verdict::Reason;
-use weft::admin::capability::CapabilityName;
+use weft::api::capability::CapabilityName;
 use weft::events::Code;
 
 /// Parts of `docs/operations.md`, between marks, are made from the code. To write them anew:

@@ -25,9 +25,9 @@ use vswitch::mac::Mac;
 use vswitch::policy::{Established, PolicyTable};
 use vswitch::service::{Family, ServiceTable};
 use vswitch::tables::{Awaited, Node, Tables};
-use weft::control::compile::{self, Inputs};
-use weft::control::endpoints::Place;
-use weft::control::services::ServiceTables;
+use weft::compile::endpoints::Place;
+use weft::compile::services::ServiceTables;
+use weft::compile::{self, Inputs};
 use weft::dns::directory::Directory;
 use weft::dns::names;
 

@@ -18,36 +18,16 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use vswitch::verdict::Reason;
 
-use super::api::{
+use crate::api::capability::{CapabilityName, Place};
+use crate::api::ipam::{IpamPool, IpamReport};
+use crate::api::{
     CountersReport, KernelDropped, NodeStatus, PathStatus, PodStatus, PoliciesReport, PolicyCounts,
     ProbesReport, Status,
 };
-use super::capability::{CapabilityName, Place};
-use super::ipam::{IpamPool, IpamReport};
+pub use crate::control::Report;
 use crate::control::{PodNumbers, is_up};
 use crate::dns::report::DnsStatus;
 use crate::dns::stats::LATENCY_BOUNDS_US;
-
-/// Everything that is told about a node, read at one moment.
-#[derive(Debug, Clone)]
-pub struct Report {
-    /// The node.
-    pub status: Status,
-    /// The map.
-    pub nodes: Vec<NodeStatus>,
-    /// The pods on this node.
-    pub pods: Vec<PodStatus>,
-    /// The counters.
-    pub counters: CountersReport,
-    /// The pods of all nodes, in numbers.
-    pub pod_numbers: PodNumbers,
-    /// The name server, if there is one.
-    pub dns: Option<DnsStatus>,
-    /// The policies.
-    pub policies: PoliciesReport,
-    /// The addresses.
-    pub ipam: IpamReport,
-}
 
 /// Writes the report as OpenMetrics text.
 ///

@@ -1,10 +1,7 @@
 //! What the node tells and is told: the admin socket, and the metrics and health port.
 
-pub mod api;
-pub mod capability;
-pub mod ipam;
+pub mod client;
 pub mod metrics;
-pub mod services;
 
 use std::fs;
 use std::io;
@@ -27,20 +24,23 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 use vswitch::service::Protocol;
 
-use self::api::{ErrorBody, PortRequest};
-use self::ipam::ReleaseRequest;
-use self::services::{FlowsQuery, FlowsReport};
-use crate::control::policies::Scope;
+use crate::api::HAND_OVER_PATH;
+use crate::api::ipam::ReleaseRequest;
+use crate::api::services::{FlowsQuery, FlowsReport};
+use crate::api::{ErrorBody, PortRequest};
+use crate::compile::policies::Scope;
 use crate::control::{Control, ServiceViews, SharedControl};
-use crate::daemon::HAND_OVER_PATH;
 use crate::dns;
+// Paths of release 0.1.0.
+use crate::api::policy::PolicyStatus;
+#[doc(hidden)]
+pub use crate::api::{self, capability, ipam, services};
 use crate::dns::report::DnsAnswer;
 use crate::dns::resolver::Resolver;
 use crate::dns::stats::{LogLine, QueryLine};
 use crate::explain::{self, Explained};
 use crate::networks::Footprint;
 use crate::policy::Evaluator;
-use crate::policy::list::PolicyStatus;
 use crate::policy::matrix::{Matrix, Probe, ProbePort};
 
 /// Opens the admin socket, readable and writable by its owner alone.

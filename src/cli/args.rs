@@ -8,7 +8,8 @@ use clap::{Args, ValueEnum};
 use conf::PathsConfig;
 use serde::Serialize;
 
-use crate::lab::{self, Admin, Labs};
+use crate::admin::client::Admin;
+use crate::lab::{self, Labs};
 
 /// A question to a daemon, and nothing besides.
 #[derive(Debug, Args)]

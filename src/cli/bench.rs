@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::join;
-use crate::admin::api::NodeStatus;
+use crate::api::NodeStatus;
 use crate::bench::{self, DEFAULT_PORT, Direction, Outcome, Plan, Protocol, Server, Test};
 use crate::lab::{self, Labs};
 

@@ -13,8 +13,8 @@ use cni::config::{CAPABILITIES, DEFAULT_NAME, PLUGIN, PORT_MAPPINGS};
 use serde_json::{Value, json};
 
 use super::args::TargetArgs;
-use crate::admin::api::Status;
-use crate::lab::Admin;
+use crate::admin::client::Admin;
+use crate::api::Status;
 
 /// How often a node that is not ready yet is looked at again.
 const LOOK: Duration = Duration::from_millis(200);

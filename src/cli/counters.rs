@@ -8,8 +8,8 @@ use vswitch::verdict::Reason;
 
 use super::args::ViewArgs;
 use super::table::Table;
-use crate::admin::api::{CountersReport, FallbackCount, KernelDropped};
-use crate::admin::capability::Place;
+use crate::api::capability::Place;
+use crate::api::{CountersReport, FallbackCount, KernelDropped};
 
 /// Shows what became of every packet: delivered, or dropped and why
 #[derive(Debug, Args)]
@@ -109,8 +109,8 @@ fn print_counters(counters: &CountersReport, out: &mut impl Write) -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api::ProbesReport;
-    use crate::admin::capability::CapabilityName;
+    use crate::api::ProbesReport;
+    use crate::api::capability::CapabilityName;
 
     #[test]
     fn counters_show_the_law_and_explain_each_drop() {

@@ -9,9 +9,10 @@ use clap::Args;
 use super::args::{OutputArgs, admin_of};
 use super::offline::{configuration, warn_of_refused};
 use super::table::{Table, sanitize};
+use crate::admin::client::Admin;
 use crate::explain::world::World;
 use crate::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
-use crate::lab::{self, Admin, Labs};
+use crate::lab::{self, Labs};
 use crate::policy::{Manifests, Pods, read_manifests};
 
 /// Says what becomes of a connection before anybody makes it, and why

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::{duration, join};
-use crate::admin::ipam::{IpamReport, ReleaseRequest};
+use crate::api::ipam::{IpamReport, ReleaseRequest};
 
 /// Shows the node's addresses: who has which, since when, and which rest
 ///
@@ -139,7 +139,7 @@ fn show(report: &IpamReport, out: &mut impl Write) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::ipam::{HeldAddress, IpamPool, KeptAddress, RestingAddress};
+    use crate::api::ipam::{HeldAddress, IpamPool, KeptAddress, RestingAddress};
 
     #[test]
     fn every_address_is_shown_with_who_and_since_when() {

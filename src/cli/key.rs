@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::join;
-use crate::admin::api::NodeStatus;
+use crate::api::NodeStatus;
 use crate::lab::{self, Interrupt, Wait};
 
 /// How long the own daemon may take to see a change of the file, or to hear of all nodes.

@@ -8,7 +8,7 @@ use clap::Args;
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::{duration, join};
-use crate::admin::api::{ExceptionStatus, LeaseStatus, LeasesReport};
+use crate::api::{ExceptionStatus, LeaseStatus, LeasesReport};
 
 /// Lists who has which subnet, what is reserved for whom, and conflicts
 #[derive(Debug, Args)]
@@ -86,7 +86,7 @@ mod tests {
     use overlay::subnet::MemberState;
 
     use super::*;
-    use crate::admin::api::{ConflictStatus, LeaseHolding};
+    use crate::api::{ConflictStatus, LeaseHolding};
 
     #[test]
     fn leases_say_who_keeps_what_and_for_how_long() {

@@ -10,7 +10,7 @@ use overlay::seal::KeyId;
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::short_duration;
-use crate::admin::api::{NodeStatus, PathStatus};
+use crate::api::{NodeStatus, PathStatus};
 
 /// Lists the nodes that the node knows, with their leases
 #[derive(Debug, Args)]

@@ -9,7 +9,7 @@ use clap::Args;
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::{duration, join};
-use crate::admin::api::{HostPortStatus, MapPod, PodStatus};
+use crate::api::{HostPortStatus, MapPod, PodStatus};
 
 /// Lists the pods of all nodes, as the node knows them
 ///

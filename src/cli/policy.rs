@@ -12,10 +12,10 @@ use vswitch::service::Protocol;
 use super::args::{OutputArgs, TargetArgs};
 use super::offline::{OfflineArgs, configuration, warn_of_refused};
 use super::table::Table;
-use crate::control::policies::Scope;
+use crate::api::policy::{DirectionStatus, PolicyStatus};
+use crate::compile::policies::Scope;
 use crate::policy::diff::{self, Difference};
 use crate::policy::expect::{self, Report};
-use crate::policy::list::{DirectionStatus, PolicyStatus};
 use crate::policy::matrix::{Matrix, Probe, ProbePort};
 use crate::policy::{Evaluator, Manifests, Pods, read_manifests};
 

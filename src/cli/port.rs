@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use vswitch::mac::Mac;
 
 use super::args::{OutputArgs, TargetArgs};
-use crate::admin::api::PortRequest;
+use crate::api::PortRequest;
 
 /// Makes existing interfaces of the host ports of the switch: virtual machines, other runtimes
 #[derive(Debug, Args)]

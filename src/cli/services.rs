@@ -9,7 +9,7 @@ use conf::cluster::ServiceType;
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::{join, short_duration};
-use crate::admin::services::{EndpointStatus, FlowStatus, FlowsQuery, ServiceStatus};
+use crate::api::services::{EndpointStatus, FlowStatus, FlowsQuery, ServiceStatus};
 
 /// Lists the Services that the node knows, with their addresses, ports and endpoints
 #[derive(Debug, Args)]
@@ -246,7 +246,7 @@ mod tests {
     use conf::cluster::Protocol;
 
     use super::*;
-    use crate::admin::services::ServicePortStatus;
+    use crate::api::services::ServicePortStatus;
 
     #[test]
     fn services_are_a_line_each() {

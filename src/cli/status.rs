@@ -10,8 +10,8 @@ use conf::source::manifests::Counts;
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::{duration, join};
-use crate::admin::api::{ProblemTopic, Status};
-use crate::admin::capability::Capability;
+use crate::api::capability::Capability;
+use crate::api::{ProblemTopic, Status};
 
 /// Shows the health of a node: lease, addresses, problems and what to do about them
 #[derive(Debug, Args)]
@@ -159,8 +159,8 @@ mod tests {
     use vswitch::mac::Mac;
 
     use super::*;
-    use crate::admin::api::{LeasePhase, PoolStatus, Problem};
-    use crate::admin::capability::{CapabilityName, Place};
+    use crate::api::capability::{CapabilityName, Place};
+    use crate::api::{LeasePhase, PoolStatus, Problem};
 
     #[test]
     fn a_status_ends_with_the_problems() {

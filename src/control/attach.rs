@@ -16,11 +16,11 @@ use vswitch::offload::LongFrames;
 use vswitch::port::PortIx;
 use vswitch::runtime::engine::EngineError;
 
-use super::compile;
 use super::device::{self, Device, DeviceError};
-use super::host_ports::HostPortError;
 use super::{Control, Topic};
-use crate::admin::api::{LeasePhase, PodStatus, ProblemTopic};
+use crate::api::{LeasePhase, PodStatus, ProblemTopic};
+use crate::compile;
+use crate::compile::host_ports::HostPortError;
 use crate::events::Code as EventCode;
 
 /// How long after a failure a pod's interface is configured again: at first, and at last. Each trial may take a second.

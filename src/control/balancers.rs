@@ -12,8 +12,8 @@ use overlay::node_id::NodeId;
 use tokio::sync::watch;
 
 use super::{Control, Topic};
-use crate::admin::api::LeasePhase;
 use crate::announce::{Plan, Report, Wanted};
+use crate::api::LeasePhase;
 use crate::health_check::{HealthCheck, HealthChecks, NodeHealth};
 
 /// Label of a node that is to announce nothing, whatever its value (Kubernetes, "Well-Known Labels").

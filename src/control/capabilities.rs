@@ -5,7 +5,7 @@
 //! | the kernel does not have it, as asked when the tunnel or port was opened | with another kernel |
 //! | it granted less memory | asked again every minute |
 //! | a route refused merged datagrams | by a trial after 10 s to 10 min, see [`overlay::send_offload`] |
-//! | it dropped what it was given when the daemon was started, see [`crate::host::long_frames`] | with another kernel |
+//! | it dropped what it was given when the daemon was started, see [`crate::host::big_tcp`] | with another kernel |
 //! | an interface refused a super-frame, or several as one | by a trial after 100 ms |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +23,9 @@ use vswitch::port::GsoFallback;
 
 use super::device::Device;
 use super::{Control, attach::Attached};
-use crate::admin::api::FallbackCount;
-use crate::admin::capability::{Capability, CapabilityName, Place};
-use crate::host::long_frames::{self, NotTaken, Probed};
+use crate::api::FallbackCount;
+use crate::api::capability::{Capability, CapabilityName, Place};
+use crate::host::big_tcp::{self, NotTaken, Probed};
 
 /// How often the kernel is asked again for what it did not grant in full.
 const GROWTH: Duration = Duration::from_secs(60);
@@ -57,7 +57,7 @@ pub(super) struct Capabilities {
 impl Capabilities {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            long_frames: long_frames::probe(),
+            long_frames: big_tcp::probe(),
             past_fallbacks: FallbackCounts::default(),
             next_growth: now,
         }
@@ -407,7 +407,7 @@ fn bytes(count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::long_frames::Family;
+    use crate::host::big_tcp::Family;
 
     fn to(number: u8) -> SocketAddr {
         SocketAddr::from(([192, 0, 2, number], 4789))

@@ -12,8 +12,8 @@ use conf::ObjectSource;
 use ipam::{Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind, Wish};
 
 use super::attach::AttachError;
-use super::host_ports::HostPortError;
 use super::{Control, device};
+use crate::compile::host_ports::HostPortError;
 use crate::events::Code as EventCode;
 
 /// Why there are no pods before the first lists are complete.

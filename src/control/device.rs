@@ -20,7 +20,7 @@ use vswitch::port::{PortIx, Sink};
 use vswitch::runtime::engine::Port;
 
 use super::connections::Connections;
-use super::kernel_drops::{self, TxDrops};
+use crate::host::tx_drops::{self, TxDrops};
 
 /// The device at the other end of a port.
 #[derive(Debug)]
@@ -99,12 +99,12 @@ impl Device {
                     Ok((tap, TxDrops::open(ifname), Connections::open()))
                 })?
                 .map_err(|cause| DeviceError::Tap { netns: netns.path.clone(), cause })?;
-                Ok(Self::Tap { tap, drops: kernel_drops::found(ifname, drops), connections })
+                Ok(Self::Tap { tap, drops: tx_drops::found(ifname, drops), connections })
             }
             PortKind::Pair { netns, id } => {
                 let pair = Pair::new(*id);
                 let tap = Tap::open(&pair.tap).map_err(DeviceError::HostTap)?;
-                let drops = kernel_drops::found(&pair.tap, TxDrops::of_host(&pair.tap));
+                let drops = tx_drops::found(&pair.tap, TxDrops::of_host(&pair.tap));
                 let connections = netns::run_in(&netns.path, Connections::open)?;
                 Ok(Self::Tap { tap, drops, connections })
             }
@@ -157,7 +157,7 @@ impl Device {
             Self::Tap { tap, drops, .. } => (tap.name(), drops.as_mut().map(TxDrops::take)),
             Self::Veth { veth, .. } => (veth.name(), Some(veth.take_drops())),
         };
-        kernel_drops::counted(name, drops)
+        tx_drops::counted(name, drops)
     }
 
     /// The TCP connections of the pod, if its kernel lists them until `deadline`; `None` for an interface of the host, behind which anything may be.

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
 
-use conf::PolicyConfig;
 use vswitch::policy::denial::Denial;
 use vswitch::policy::{Direction, Enforcement, Policy, PolicyTable, PolicyTableBuilder, RuleName};
 
 use super::Control;
-use super::policies::Mode;
-use crate::admin::api::{PoliciesReport, PolicyCounts, PolicyEnforcement, PolicyRuleCounts};
+use crate::api::{PoliciesReport, PolicyCounts, PolicyEnforcement, PolicyRuleCounts};
 use crate::events::Code;
 
 /// Denials that are told one by one, each time that reports are collected.
@@ -22,15 +20,6 @@ const POLICIES_NAMED: usize = 8;
 /// What is in force before all policies are known: no pod sends or is sent anything.
 pub(super) fn shut() -> PolicyTable {
     PolicyTableBuilder::new(Enforcement::On).build(u64::MAX)
-}
-
-/// What policies do by the configuration.
-pub(crate) fn mode(config: &PolicyConfig) -> Mode {
-    let enforcement = if config.audit { Enforcement::Audit } else { Enforcement::On };
-    Mode {
-        enforcement,
-        audited: config.audit_namespaces.iter().map(|name| name.as_str().into()).collect(),
-    }
 }
 
 impl Control {

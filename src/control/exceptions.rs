@@ -12,7 +12,7 @@ use overlay::gossip::Holdings;
 use overlay::node_id::NodeId;
 
 use super::{Control, Topic};
-use crate::admin::api::LeasePhase;
+use crate::api::LeasePhase;
 
 /// What is known of them.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use conf::NodeConfig;
 use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 
 use super::{Control, Topic};
-use crate::admin::api::{LeasePhase, ProblemTopic};
+use crate::api::{LeasePhase, ProblemTopic};
 use crate::events::Code;
 
 /// The node's share of the cluster ranges.

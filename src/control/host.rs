@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use vswitch::port::PortIx;
 
-use super::{Control, Topic, ranges};
-use crate::admin::api::ProblemTopic;
-use crate::host::ways::Ways;
+use super::{Control, Topic};
+use crate::api::ProblemTopic;
+use crate::compile::ranges;
+use crate::host::steering::Ways;
 use crate::host::{Host, nft, sysctl};
 
 /// The host's own table (nftables).

@@ -6,10 +6,8 @@ use ipam::PortKind;
 
 use super::attach::now_unix_s;
 use super::{AttachError, Control, Topic, device};
-use crate::admin::api::ProblemTopic;
-use crate::admin::ipam::{
-    HeldAddress, IpamPool, IpamReport, KeptAddress, Released, RestingAddress,
-};
+use crate::api::ProblemTopic;
+use crate::api::ipam::{HeldAddress, IpamPool, IpamReport, KeptAddress, Released, RestingAddress};
 
 /// Why an address is not released.
 #[derive(Debug, thiserror::Error)]

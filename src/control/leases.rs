@@ -6,7 +6,7 @@ use std::time::Instant;
 use overlay::subnet::{Claim, Conflict, Lease, Member};
 
 use super::Control;
-use crate::admin::api::{ConflictStatus, ExceptionStatus, LeaseHolding, LeaseStatus, LeasesReport};
+use crate::api::{ConflictStatus, ExceptionStatus, LeaseHolding, LeaseStatus, LeasesReport};
 
 impl Control {
     /// All leases of the map, in the order of their addresses, and what is wrong with them.

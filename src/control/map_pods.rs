@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::attach::now_unix_s;
 use super::{Control, Topic};
-use crate::admin::api::MapPod;
+use crate::api::MapPod;
 
 /// What is known of pods beyond this node's own.
 #[derive(Debug, Default)]

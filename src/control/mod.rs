@@ -16,35 +16,29 @@ mod attach;
 mod balancers;
 mod capabilities;
 mod cni_verbs;
-pub mod compile;
 mod connections;
 mod deletions;
 pub mod device;
-pub mod endpoints;
 mod enforce;
 mod exceptions;
-pub mod exposure;
-pub mod facts;
 mod held_lease;
 mod host;
-pub mod host_ports;
 pub mod ipam_report;
-pub(crate) mod kernel_drops;
+mod kernel_drops;
 mod leases;
 mod map_pods;
 mod name_server;
-pub(crate) mod objects;
+mod objects;
 mod paths;
-pub mod policies;
+#[path = "host_ports.rs"]
+mod pod_host_ports;
 mod ports;
 mod problems;
-pub mod ranges;
 mod refused;
 mod report;
 mod returning;
 mod saved_flows;
 mod service_views;
-pub mod services;
 mod services_host;
 mod shared;
 mod underlay;
@@ -76,7 +70,6 @@ use self::attach::Attached;
 pub(crate) use self::attach::now_unix_s;
 use self::balancers::Balancers;
 use self::capabilities::Capabilities;
-pub(crate) use self::enforce::mode as policy_mode;
 use self::exceptions::Exceptions;
 pub use self::held_lease::HeldLease;
 use self::held_lease::{OwnLease, gateway_v4, gateway_v6};
@@ -91,13 +84,19 @@ pub(crate) use self::paths::is_up;
 use self::ports::PortNumbers;
 pub use self::problems::Topic;
 use self::refused::Refused;
+pub use self::report::Report;
 use self::returning::Returning;
 pub use self::saved_flows::SavedFlows;
 pub use self::service_views::ServiceViews;
 pub use self::shared::SharedControl;
 pub use self::write_back::WriteBack;
-use crate::admin::api::ProblemTopic;
+use crate::api::ProblemTopic;
 use crate::dns;
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use crate::compile::{
+    self, endpoints, exposure, facts, host_ports, policies, ranges, services,
+};
 use crate::events::EventLog;
 use crate::host::Host;
 

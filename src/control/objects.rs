@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
+use crate::compile::{policy_mode, primary_addresses};
 use conf::cluster::{Change, ClusterState, Delta, Object, ObjectName};
 use conf::source::kubernetes::snapshot::Snapshot;
 use conf::source::kubernetes::{Health, SharedObjects};
@@ -16,18 +17,19 @@ use conf::{MetricsListen, NodeConfig, ObjectSource};
 use ipnetwork::IpNetwork;
 use overlay::pods::{LocalPod, PodMap};
 use vswitch::policy::PolicyTable;
-use vswitch::service::{LOOPBACKS, Protocol};
+use vswitch::service::Protocol;
 
-use super::endpoints::Place;
-use super::facts::Facts;
-use super::policies::{PolicyTables, Scope};
-use super::services::ServiceTables;
-use super::{Control, Topic, enforce, now_unix_s, ranges};
-use crate::admin::api::ProblemTopic;
+use super::{Control, Topic, now_unix_s};
+use crate::api::ProblemTopic;
+use crate::api::policy::PolicyStatus;
+use crate::compile::endpoints::Place;
+use crate::compile::facts::Facts;
+use crate::compile::policies::{PolicyTables, Scope};
+use crate::compile::ranges;
+use crate::compile::services::ServiceTables;
 use crate::dns::{names, place as dns_place};
 use crate::explain::{self, Explained, Known, Query, world::World};
 use crate::health_check::{NODE_HEALTH_PORT, NODE_STATUS_PORT};
-use crate::policy::list::PolicyStatus;
 
 /// The state of the cluster, which one writes and many read.
 #[derive(Debug, Clone)]
@@ -125,7 +127,7 @@ impl Objects {
             source: None,
             facts: Facts::new(node, now),
             tables,
-            policies: PolicyTables::new(Scope::All, enforce::mode(&config.policy)),
+            policies: PolicyTables::new(Scope::All, policy_mode(&config.policy)),
             node_addresses: Vec::new(),
             told: Vec::new(),
             told_at: None,
@@ -134,17 +136,6 @@ impl Objects {
             remembered_unix_s: None,
         }
     }
-}
-
-/// The addresses of a node that have node ports: its underlay address, and the first of each family that its
-/// object names, as with kube-proxy's `--nodeport-addresses primary`; for the node itself its loopback addresses, too.
-pub(crate) fn primary_addresses(underlay: Option<IpAddr>, declared: &[IpAddr]) -> Vec<IpAddr> {
-    let first = |is_ipv4| declared.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
-    let mut addresses: Vec<IpAddr> = underlay.into_iter().collect();
-    let primary = [first(true), first(false)].into_iter().flatten();
-    addresses.extend(primary.filter(|address| Some(*address) != underlay));
-    addresses.extend(LOOPBACKS.map(|loopback| loopback.address));
-    addresses
 }
 
 /// How often what is refused in a cluster is looked for: there, something changes all the time.

@@ -13,7 +13,7 @@ use overlay::subnet::{Member, Profile, inner_mtu};
 use vswitch::tables::Peer;
 
 use super::{Control, Topic};
-use crate::admin::api::PathStatus;
+use crate::api::PathStatus;
 use crate::events::Code;
 
 impl Control {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipam::Attachment;
 
 use super::Control;
-use crate::admin::api::ProblemTopic;
+use crate::api::ProblemTopic;
 use crate::events::Code;
 
 /// What may be wrong with the node, one problem at a time for each.

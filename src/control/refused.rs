@@ -6,7 +6,7 @@ use overlay::decap::Offence;
 use overlay::gossip::Stranger;
 
 use super::Control;
-use crate::admin::api::Offender;
+use crate::api::Offender;
 use crate::events::{Code, EventLog};
 
 /// Senders of refused tunnel packets that are remembered.

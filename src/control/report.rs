@@ -12,13 +12,16 @@ use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 use vswitch::verdict::Reason;
 
+use super::PodNumbers;
 use super::attach::now_unix_s;
 use super::{Control, Topic};
-use crate::admin::api::{
+use crate::api::PoliciesReport;
+use crate::api::ipam::IpamReport;
+use crate::api::{
     ApiServerStatus, CountersReport, INSECURE, KernelDropped, LeasePhase, NodeStatus, PodStatus,
     PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
 };
-use crate::admin::metrics::Report;
+use crate::dns::report::DnsStatus;
 
 /// Senders with a wrong seal that are listed as problems.
 const STRANGERS_SHOWN: usize = 8;
@@ -28,6 +31,27 @@ const DAMAGED_MIN: u64 = 10;
 
 /// Log lines about new senders of refused tunnel packets, each time that reports are collected.
 const OFFENCE_LINES: u32 = 3;
+
+/// Everything that is told about a node, read at one moment.
+#[derive(Debug, Clone)]
+pub struct Report {
+    /// The node.
+    pub status: Status,
+    /// The map.
+    pub nodes: Vec<NodeStatus>,
+    /// The pods on this node.
+    pub pods: Vec<PodStatus>,
+    /// The counters.
+    pub counters: CountersReport,
+    /// The pods of all nodes, in numbers.
+    pub pod_numbers: PodNumbers,
+    /// The name server, if there is one.
+    pub dns: Option<DnsStatus>,
+    /// The policies.
+    pub policies: PoliciesReport,
+    /// The addresses.
+    pub ipam: IpamReport,
+}
 
 impl Control {
     /// The node and its health.

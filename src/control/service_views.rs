@@ -10,11 +10,11 @@ use vswitch::flows::{FlowTable, FlowView};
 use vswitch::service;
 use vswitch::tables::Tables;
 
-use super::endpoints::port_name;
 use super::{Control, SharedCluster};
-use crate::admin::services::{
+use crate::api::services::{
     EndpointStatus, FlowStatus, FlowsQuery, FlowsReport, ServicePortStatus, ServiceStatus,
 };
+use crate::compile::endpoints::port_name;
 use crate::explain::world::pod_at;
 
 /// Most flows that one answer tells: some ten megabytes.

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use super::exposure::Exposed;
 use super::{Control, Topic};
+use crate::compile::exposure::Exposed;
 use crate::host::nft;
 
 /// Addresses of load balancers that could not be routed to the switch.

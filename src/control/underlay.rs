@@ -12,7 +12,7 @@ use overlay::vxlan::Vni;
 use vswitch::runtime::engine::TunnelPort;
 
 use super::{Control, Topic};
-use crate::admin::api::ProblemTopic;
+use crate::api::ProblemTopic;
 
 impl Control {
     /// Takes up the underlay address: opens the tunnel there and gives every interface the right MTU.

@@ -14,7 +14,7 @@ use overlay::underlay::Underlay;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use crate::admin::api::{LeasePhase, ProblemTopic};
+use crate::api::{LeasePhase, ProblemTopic};
 use crate::control::{Control, HeldLease, SharedControl, Topic};
 use crate::events::log_gossip;
 

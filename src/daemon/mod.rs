@@ -1,5 +1,6 @@
 //! The program `weftd`: its arguments, its log, how it ends. What it does while it runs is in [`run`].
 
+pub mod cluster;
 mod gossip;
 mod health_file;
 mod names;
@@ -9,6 +10,7 @@ mod services;
 mod succession;
 mod underlay;
 mod watchdog;
+pub mod writer;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -23,11 +25,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
 use self::succession::Succession;
-pub use self::succession::{CONFIG as FORMER_CONFIG, HAND_OVER_PATH};
-use crate::admin;
+use crate::api;
 use crate::networks::Collision;
 use crate::reload::Origin;
 use crate::uninstall;
+#[doc(hidden)]
+pub use crate::{api::HAND_OVER_PATH, uninstall::FORMER_CONFIG};
 
 /// How long a stop may take for the servers to finish what they answer.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -135,7 +138,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Says what is to be said of a file without errors: the seal is not only a matter of it.
 fn check(config: &NodeConfig, file: &Path) -> ExitCode {
     let warning = match KeyFile::load(&config.overlay.key_file) {
-        _ if config.overlay.insecure => Some(admin::api::INSECURE.to_owned()),
+        _ if config.overlay.insecure => Some(api::INSECURE.to_owned()),
         Ok(_) => None,
         // The keys may be of another machine, or of another user.
         Err(error) if error.is_out_of_sight() => Some(error.to_string()),

@@ -9,7 +9,7 @@ use conf::DnsConfig;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::admin::api::ProblemTopic;
+use crate::api::ProblemTopic;
 use crate::control::{SharedControl, Topic};
 use crate::dns::{self, Dns};
 

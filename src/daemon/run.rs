@@ -32,11 +32,11 @@ use super::services;
 use super::succession::{self, Succession};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
-use crate::admin;
+use crate::api;
 use crate::control::{Control, Identity, SavedFlows, SharedControl};
+use crate::daemon::cluster::{Cluster, Place};
+use crate::daemon::writer;
 use crate::events::{Code, EventLog};
-use crate::kubernetes::cluster::{Cluster, Place};
-use crate::kubernetes::writer;
 use crate::networks;
 use crate::reload::{Origin, Reload};
 
@@ -91,7 +91,7 @@ enum End {
 /// Nothing is started without the keys that gossip needs, nor is it silent where none are wanted.
 fn check_seal(config: &NodeConfig) -> Result<()> {
     if config.overlay.insecure {
-        tracing::warn!("{}", admin::api::INSECURE);
+        tracing::warn!("{}", api::INSECURE);
         return Ok(());
     }
     let file = KeyFile::load(&config.overlay.key_file)

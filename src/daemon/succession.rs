@@ -26,14 +26,9 @@ use ipam::{Ipam, StoreError};
 use overlay::state_file;
 use tokio::time::{Instant, sleep};
 
+use crate::api::HAND_OVER_PATH;
 use crate::reload::Origin;
-use crate::uninstall::ALLOCATIONS;
-
-/// Where a daemon is asked to hand over.
-pub const HAND_OVER_PATH: &str = "/v1/hand-over";
-
-/// What a daemon that stands by goes on with, in the run directory.
-pub const CONFIG: &str = "former.json";
+use crate::uninstall::{ALLOCATIONS, FORMER_CONFIG};
 
 /// How often one who is to take over looks whether it is its turn: pods wait.
 const LOOK: Duration = Duration::from_millis(20);
@@ -122,7 +117,7 @@ pub(super) fn stand_by(
     origin: &Origin,
     health_file: Option<&Path>,
 ) -> Result<()> {
-    let in_force = config.paths.run.join(CONFIG);
+    let in_force = config.paths.run.join(FORMER_CONFIG);
     state_file::write_with_mode(&in_force, &serde_json::to_vec(config)?, 0o600)?;
     // Also when an update has replaced the program's file.
     let mut command = Command::new("/proc/self/exe");

@@ -10,7 +10,7 @@ use overlay::underlay::{self, Underlay, UnderlaySelector};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::admin::api::ProblemTopic;
+use crate::api::ProblemTopic;
 use crate::control::{Control, SharedControl, Topic};
 use crate::events::Code;
 

@@ -17,7 +17,7 @@ use super::ends::{self, Caller, Destination};
 use super::policies;
 use super::world::World;
 use super::{Answer, Candidate, Details, Explained, Query, Verdict};
-use crate::control::endpoints::port_name;
+use crate::compile::endpoints::port_name;
 
 /// Most nodes that are asked when none is named.
 const NODES_MAX: usize = 64;

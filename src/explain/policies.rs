@@ -13,8 +13,8 @@ use super::ends::node_at;
 use super::evaluate::Known;
 use super::world::pod_at;
 use super::{Explained, Verdict};
-use crate::control::policies::Scope;
-use crate::control::policy_mode;
+use crate::compile::policies::Scope;
+use crate::compile::policy_mode;
 use crate::policy::Evaluator;
 use crate::policy::explain::PolicyAnswer;
 

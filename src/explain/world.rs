@@ -15,11 +15,11 @@ use vswitch::policy::{Established, PolicyTable};
 use vswitch::port::PortIx;
 use vswitch::tables::{Awaited, Node, Peer, Tables};
 
-use crate::control::compile::{self, Inputs, Pod};
-use crate::control::endpoints::Place;
-use crate::control::objects::primary_addresses;
-use crate::control::ranges;
-use crate::control::services::ServiceTables;
+use crate::compile::endpoints::Place;
+use crate::compile::primary_addresses;
+use crate::compile::ranges;
+use crate::compile::services::ServiceTables;
+use crate::compile::{self, Inputs, Pod};
 use crate::dns::place;
 
 /// No question depends on the length of a packet.

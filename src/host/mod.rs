@@ -1,9 +1,10 @@
 //! The node's own place in the network: `weft0`, its addresses and routes, and masquerading.
 
-pub mod long_frames;
+pub mod big_tcp;
 pub mod nft;
+pub mod steering;
 pub mod sysctl;
-pub mod ways;
+pub(crate) mod tx_drops;
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -18,7 +19,10 @@ use vswitch::port::PortIx;
 use vswitch::runtime::engine::Port;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
 
-use crate::control::kernel_drops::{self, TxDrops};
+use self::tx_drops::TxDrops;
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use self::{big_tcp as long_frames, steering as ways};
 
 /// The node's own interface.
 #[derive(Debug)]
@@ -47,7 +51,7 @@ impl Host {
     /// When the kernel refuses the device.
     pub fn open(interface: &str) -> Result<Self, HostError> {
         let tap = Tap::open(interface)?;
-        let drops = kernel_drops::found(interface, TxDrops::open(interface));
+        let drops = tx_drops::found(interface, TxDrops::open(interface));
         Ok(Self { tap, opened: Instant::now(), drops })
     }
 
@@ -63,7 +67,7 @@ impl Host {
 
     /// Packets that the kernel dropped since the last call, before the switch saw them.
     pub fn take_kernel_drops(&mut self) -> u64 {
-        kernel_drops::counted(self.tap.name(), self.drops.as_mut().map(TxDrops::take))
+        tx_drops::counted(self.tap.name(), self.drops.as_mut().map(TxDrops::take))
     }
 
     /// The interface as a port for an engine with `workers` workers.
@@ -79,7 +83,7 @@ impl Host {
 
     /// Gives the interface its addresses, MTU and routes. May be repeated with others. The first address of
     /// each family is the node's own, which it speaks from. `has_ways` says whether there is the table that leads to the
-    /// [`ways`], and keeps others out of them. Routes to single addresses are left as they are.
+    /// [`steering`] addresses, and keeps others out of them. Routes to single addresses are left as they are.
     ///
     /// # Errors
     /// When the kernel refuses, or somebody else has a route to the cluster range.
@@ -92,7 +96,7 @@ impl Host {
     ) -> Result<(), HostError> {
         let is_spoken =
             |way: &IpNetwork| addresses.iter().any(|own| own.is_ipv4() == way.is_ipv4());
-        let ways = ways::ranges().into_iter().filter(|way| has_ways && is_spoken(way));
+        let ways = steering::ranges().into_iter().filter(|way| has_ways && is_spoken(way));
         let wanted = HostInterface {
             mac: Mac::HOST.0,
             mtu: u32::from(mtu),

@@ -1,5 +1,5 @@
 //! The one nftables table that a network owns: pods' traffic to the world leaves under the node's address, and what is
-//! for a Service finds its way to the switch ([`super::ways`]). The tunnel's own datagrams and questions to the name
+//! for a Service finds its way to the switch ([`super::steering`]). The tunnel's own datagrams and questions to the name
 //! server are not tracked, since nothing is ever decided by their connections.
 //!
 //! What is not tracked is not masqueraded, either. So nothing that the node sends on for others gets its address on the
@@ -14,7 +14,7 @@ use cni::link::Pair;
 use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 
-use super::ways::Ways;
+use super::steering::Ways;
 
 /// Name of the table of the node's own network, family `inet`.
 pub const TABLE: &str = "weft";

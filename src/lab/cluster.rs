@@ -12,7 +12,6 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use overlay::seal::{ClusterKey, KeyFile};
 use rustix::process::Signal;
 
-use super::admin::Admin;
 use super::config::{Family, LabConfig, NODES_MAX, Plan};
 use super::namespace::{self, Namespace};
 use super::netlink::{self, End};
@@ -20,6 +19,7 @@ use super::process::{self, ProcessId};
 use super::state::{self, LabState, Labs, NodeState, PodState};
 use super::wait::{Interrupt, Interrupted, Wait};
 use super::{daemon, hosts, plugin};
+use crate::admin::client::Admin;
 
 /// Name of the namespace with the bridge between the nodes.
 pub const UNDERLAY: &str = "underlay";

@@ -30,7 +30,6 @@
 //! # }
 //! ```
 
-mod admin;
 mod cluster;
 mod config;
 mod daemon;
@@ -44,7 +43,8 @@ pub mod sandbox;
 mod state;
 mod wait;
 
-pub use admin::Admin;
+#[doc(hidden)]
+pub use crate::admin::client::Admin;
 pub use cluster::{Lab, UNDERLAY, WORLD, address_of, namespace_in};
 pub use config::{Family, LabConfig, NODES_MAX, Plan};
 pub use daemon::{key_file, socket};

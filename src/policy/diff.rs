@@ -15,7 +15,7 @@ use vswitch::policy::Traffic;
 use vswitch::service::Protocol;
 
 use super::{Evaluator, addresses_of, family};
-use crate::control::policies::protocol_of;
+use crate::compile::policies::protocol_of;
 
 /// Most questions of one comparison, in each family of addresses.
 const QUESTIONS_MAX: usize = 50_000_000;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use vswitch::policy::{Direction, PolicyTable, Question, RuleName, Ruling, Traffic, Why, judge};
 
 use super::{Evaluator, is_own_node};
-use crate::control::policies::Miss;
+use crate::compile::policies::Miss;
 
 /// What the rules of both sides say.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -63,7 +63,7 @@ impl Probe {
             ProbePort::Name(name) => {
                 let ports = to.ports().iter().filter(|port| {
                     port.name.as_ref() == name.as_str()
-                        && crate::control::policies::protocol_of(port.protocol) == protocol
+                        && crate::compile::policies::protocol_of(port.protocol) == protocol
                 });
                 ports.map(|port| Traffic::Port { protocol, port: port.port }).collect()
             }

@@ -6,7 +6,6 @@
 pub mod diff;
 pub mod expect;
 pub mod explain;
-pub mod list;
 pub mod matrix;
 
 use std::collections::BTreeSet;
@@ -20,7 +19,9 @@ use conf::source::{self, Directory, Listing};
 use ipnetwork::IpNetwork;
 use vswitch::policy::{Judgement, Question, Traffic, judge};
 
-use crate::control::policies::{Mode, PolicyTables, Scope};
+#[doc(hidden)]
+pub use crate::api::policy as list;
+use crate::compile::policies::{Mode, PolicyTables, Scope};
 
 /// A state of the cluster with the rules for its pods.
 #[derive(Debug)]

@@ -38,8 +38,8 @@ use vswitch::wire;
 use super::place::Node;
 use super::trace::TraceEvent;
 use super::underlay::{Datagram, Underlay, packet_len};
+use crate::compile::{self, Inputs};
 use crate::control::HeldLease;
-use crate::control::compile::{self, Inputs};
 
 /// The first of the UDP ports that VXLAN is sent from, and how many there are.
 const SOURCE_PORT: u16 = 49_152;

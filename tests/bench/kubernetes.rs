@@ -14,8 +14,8 @@ use conf::source::kubernetes::reflector::{CHUNK_LEN, Reflector, Step, Timing};
 use conf::source::kubernetes::resource::WATCHED;
 use conf::source::kubernetes::wire;
 use serde_json::{Value, json};
-use weft::control::endpoints::Place;
-use weft::control::services::ServiceTables;
+use weft::compile::endpoints::Place;
+use weft::compile::services::ServiceTables;
 use weft::dns::directory::Directory;
 use weft::dns::names;
 

@@ -11,7 +11,7 @@ use overlay::gossip::{GossipConfig, LeaseState, LocalNode, Memory};
 use overlay::node_id::NodeId;
 use tokio::sync::oneshot;
 use vswitch::mac::Mac;
-use weft::admin::api::NodeStatus;
+use weft::api::NodeStatus;
 use weft::lab::{Lab, Namespace};
 
 use super::place::skip_duplicate_detection;

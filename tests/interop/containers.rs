@@ -13,7 +13,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use crate::common::{TestLab, eventually, find, has_programs, may_make_labs, skip};
 use serde_json::{Value, json};
-use weft::admin::api::PodStatus;
+use weft::api::PodStatus;
 use weft::lab::{Lab, LabConfig, Namespace, WORLD, socket};
 
 const PLUGINS: &str = "/usr/lib/cni";

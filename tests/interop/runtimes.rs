@@ -12,7 +12,7 @@ use std::process::Command;
 use crate::common::container::Container;
 use crate::common::{TestLab, eventually, has_programs, may_make_labs, skip};
 use serde_json::{Value, json};
-use weft::admin::api::PodStatus;
+use weft::api::PodStatus;
 use weft::lab::{Lab, LabConfig, socket};
 
 use super::containers::{

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 
 use crate::common::{TestLab, eventually, has_programs, may_make_labs, skip};
 use serde_json::json;
-use weft::admin::api::PodStatus;
+use weft::api::PodStatus;
 use weft::lab::{Lab, WORLD, socket};
 
 use super::containers::{

@@ -14,7 +14,7 @@ use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use overlay::subnet::MemberState;
 use rustix::process::Signal;
-use weft::admin::api::LeasePhase;
+use weft::api::LeasePhase;
 use weft::lab::probe::Ping;
 use weft::lab::{LabConfig, Namespace};
 

@@ -13,7 +13,7 @@ use crate::common::{TestLab, eventually, find, may_make_labs, run, skip};
 use cni::link::{Netlink, Route};
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
-use weft::admin::api::{LeasePhase, ProblemTopic};
+use weft::api::{LeasePhase, ProblemTopic};
 use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, Namespace, socket};
 

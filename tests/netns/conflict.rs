@@ -13,7 +13,7 @@ use crate::common::traffic::both_ways;
 use crate::common::{TestLab, daemon, eventually, may_make_labs};
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
-use weft::admin::api::{LeasePhase, ProblemTopic};
+use weft::api::{LeasePhase, ProblemTopic};
 use weft::lab::probe::Ping;
 use weft::lab::{LabConfig, Namespace};
 

@@ -21,8 +21,9 @@ use conf::cluster::{ClusterState, ServiceConfig, ServiceView};
 use conf::source::kubernetes::resource::WATCHED;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft::admin::api::MapPod;
-use weft::lab::{Admin, LabConfig, UNDERLAY, socket};
+use weft::admin::client::Admin;
+use weft::api::MapPod;
+use weft::lab::{LabConfig, UNDERLAY, socket};
 
 use crate::apiserver::{ApiServer, Store};
 use crate::common::TestLab;

@@ -8,7 +8,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::common::{TestLab, eventually, may_make_labs};
-use weft::admin::services::FlowsQuery;
+use weft::api::services::FlowsQuery;
 use weft::explain::{Answer, Query, Verdict};
 use weft::lab::probe::{EchoServer, tcp_seen_as};
 use weft::lab::{Family, Lab, LabConfig, address_of};

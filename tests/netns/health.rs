@@ -15,7 +15,7 @@ use crate::common::place::{gateways, pod, same_family};
 use crate::common::traffic::End;
 use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
 use overlay::path::probe::PathState;
-use weft::admin::api::{NodeStatus, PathStatus};
+use weft::api::{NodeStatus, PathStatus};
 use weft::events::{EventRecord, Level};
 use weft::lab::LabConfig;
 use weft::lab::probe::{Amount, Ping, Transfer, TransferReport};

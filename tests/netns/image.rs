@@ -11,8 +11,9 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
-use weft::admin::api::ProblemTopic;
-use weft::lab::{Admin, LabConfig, Namespace, WORLD};
+use weft::admin::client::Admin;
+use weft::api::ProblemTopic;
+use weft::lab::{LabConfig, Namespace, WORLD};
 
 use crate::apiserver::{ApiServer, Store};
 use crate::certificates::Authority;

@@ -18,9 +18,9 @@ use rustix::process::Signal;
 use rustix::thread::{CapabilitySet, CapabilitySets};
 use vswitch::offload::LongFrames;
 use vswitch::verdict::Reason;
-use weft::admin::api::{CountersReport, KernelDropped, ProblemTopic, Status};
-use weft::admin::capability::{Capability, CapabilityName, Place};
-use weft::host::long_frames::{self, NotTaken, Probed};
+use weft::api::capability::{Capability, CapabilityName, Place};
+use weft::api::{CountersReport, KernelDropped, ProblemTopic, Status};
+use weft::host::big_tcp::{self, NotTaken, Probed};
 use weft::lab::LabConfig;
 use weft::lab::probe::Ping;
 

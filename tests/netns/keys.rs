@@ -17,7 +17,7 @@ use overlay::node_id::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Protocol, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::admin::api::ProblemTopic;
+use weft::api::ProblemTopic;
 use weft::lab::probe::{Amount, Ping, Transfer};
 use weft::lab::{LabConfig, Namespace, UNDERLAY};
 

@@ -15,8 +15,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use socket2::{Domain, SockAddr, Socket, Type};
 use vswitch::verdict::Reason;
+use weft::admin::client::Admin;
 use weft::lab::probe::{EchoServer, Ping};
-use weft::lab::{Admin, Lab, LabConfig, Namespace, UNDERLAY};
+use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY};
 
 use crate::common::capture::{self, Capture};
 use crate::common::container::{Container, addresses, text};

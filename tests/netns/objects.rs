@@ -6,7 +6,7 @@
 use std::fs;
 
 use crate::common::{TestLab, eventually, may_make_labs};
-use weft::admin::api::ProblemTopic;
+use weft::api::ProblemTopic;
 use weft::lab::LabConfig;
 
 const SERVICE: &str = "\

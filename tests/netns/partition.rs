@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::common::place::pod;
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, eventually, may_make_labs};
-use weft::admin::api::MapPod;
+use weft::api::MapPod;
 use weft::lab::LabConfig;
 
 /// How long it may take until a pod is known everywhere, or gone.

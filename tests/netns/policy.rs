@@ -13,7 +13,7 @@ use crate::common::{eventually, may_make_labs};
 use crate::control_plane::{Source, SourcedLab};
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
-use weft::admin::api::PolicyEnforcement;
+use weft::api::PolicyEnforcement;
 use weft::lab::probe::{Reach, ReachServer, protocols, reach};
 use weft::lab::{LabConfig, Namespace};
 

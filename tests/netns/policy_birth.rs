@@ -18,7 +18,7 @@ use etherparse::TcpHeader;
 use ipnetwork::IpNetwork;
 use socket2::{Domain, Protocol, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::admin::api::PolicyEnforcement;
+use weft::api::PolicyEnforcement;
 
 use weft::lab::{Interrupt, LabConfig, Namespace};
 

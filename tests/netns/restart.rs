@@ -20,7 +20,7 @@ use ipnetwork::IpNetwork;
 use overlay::subnet::MemberState;
 use rustix::process::Signal;
 use vswitch::verdict::Reason;
-use weft::admin::api::PoolStatus;
+use weft::api::PoolStatus;
 use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, Namespace};
 

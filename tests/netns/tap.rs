@@ -23,7 +23,7 @@ use vswitch::mac::Mac;
 use vswitch::sim::{Host, HostConfig};
 use vswitch::wire::checksum::{self, Verification};
 use vswitch::wire::{self, ETHERNET_LEN, Network};
-use weft::admin::api::PodStatus;
+use weft::api::PodStatus;
 use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, Namespace};
 

@@ -13,7 +13,7 @@ use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::admin::api::ProblemTopic;
+use weft::api::ProblemTopic;
 use weft::lab::probe::{Amount, EchoServer, Ping, SeenAs, Transfer, tcp_seen_as, udp_seen_as};
 use weft::lab::{Family, LabConfig, Plan, WORLD};
 

@@ -17,7 +17,7 @@ use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
-use weft::admin::api::PodStatus;
+use weft::api::PodStatus;
 use weft::lab::probe::Ping;
 use weft::lab::{LabConfig, Namespace};
 

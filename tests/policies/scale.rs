@@ -12,7 +12,7 @@ use crate::cpu_time::CpuTime;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName};
 use vswitch::policy::Enforcement;
-use weft::control::policies::{Mode, PolicyTables, Scope};
+use weft::compile::policies::{Mode, PolicyTables, Scope};
 
 /// All of it where it is fast enough.
 const NAMESPACES: usize = if cfg!(debug_assertions) { 50 } else { 1000 };

@@ -15,7 +15,7 @@ use conf::source::Directory;
 use serde_json::Value;
 use vswitch::policy::{Enforcement, Question, Traffic, judge};
 use vswitch::service::Protocol;
-use weft::control::policies::{Mode, PolicyTables, Scope};
+use weft::compile::policies::{Mode, PolicyTables, Scope};
 use weft::policy::is_own_node;
 
 /// How many random clusters, unless `WEFT_POLICY_SEEDS` says.

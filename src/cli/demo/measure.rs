@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use crate::admin::api::CountersReport;
+use crate::api::CountersReport;
 use crate::lab::probe::{
     Amount, EchoServer, Ping, PingReport, Transfer, TransferReport, tcp_seen_as,
 };

@@ -15,7 +15,7 @@ use clap::Args;
 
 use super::args::OutputArgs;
 use super::{lab, signals};
-use crate::admin::api::ProblemTopic;
+use crate::api::ProblemTopic;
 use crate::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, sandbox};
 use measure::Endpoint;
 use progress::{Outcome, Progress};

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::measure::{Account, Pair, Seen, Speed};
 use super::policy::Denied;
 use super::service::ServiceShown;
-use crate::admin::api::NodeStatus;
+use crate::api::NodeStatus;
 use crate::cli::nodes::nodes_table;
 use crate::cli::table::Table;
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::measure::Endpoint;
 use super::progress::Outcome;
-use crate::admin::services::FlowsQuery;
+use crate::api::services::FlowsQuery;
 use crate::lab::probe::{EchoServer, tcp_seen_as};
 use crate::lab::{Family, Interrupt, Lab, Namespace, Wait, address_of};
 

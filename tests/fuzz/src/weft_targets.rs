@@ -8,7 +8,7 @@ use conf::cluster::parse::parse;
 use conf::source::Directory;
 use vswitch::policy::{Question, Traffic, judge};
 use vswitch::service::Protocol;
-use weft::control::policies::{Mode, PolicyTables, Scope};
+use weft::compile::policies::{Mode, PolicyTables, Scope};
 use weft::policy::{add_addresses, is_own_node};
 
 /// Addresses that are asked about.

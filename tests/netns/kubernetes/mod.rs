@@ -20,7 +20,7 @@ use crate::common::TestLab;
 use crate::common::traffic::End;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft::admin::api::ApiServerStatus;
+use weft::api::ApiServerStatus;
 use weft::lab::probe::tcp_seen_as;
 use weft::lab::{LabConfig, UNDERLAY};
 

@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft::admin::api::ProblemTopic;
+use weft::api::ProblemTopic;
 use weft::lab::Namespace;
 use weft::lab::probe::{EchoServer, Ping};
 

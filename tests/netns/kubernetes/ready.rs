@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use conf::source::kubernetes::{Access, Api};
 use serde_json::json;
-use weft::admin::api::LeasePhase;
+use weft::api::LeasePhase;
 use weft::lab::probe::EchoServer;
 
 use super::{CLUSTER_IP, Cluster, SERVER, SERVER_SERVICE, is_served, service, slice};

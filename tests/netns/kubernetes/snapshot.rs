@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use serde_json::{Value, json};
-use weft::admin::api::{PolicyEnforcement, ProblemTopic};
+use weft::api::{PolicyEnforcement, ProblemTopic};
 use weft::kubernetes::memory::FILE;
 use weft::lab::probe::EchoServer;
 

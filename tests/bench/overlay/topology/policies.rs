@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use ::weft::admin::api::PolicyEnforcement;
+use ::weft::api::PolicyEnforcement;
 use ::weft::lab::{Interrupt, Wait};
 use anyhow::{Context, Result};
 

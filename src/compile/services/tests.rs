@@ -4,7 +4,7 @@ use conf::source::Directory;
 use vswitch::service::EndpointState;
 
 use super::*;
-use crate::control::exposure::Exposed;
+use crate::compile::exposure::Exposed;
 
 struct Node {
     state: ClusterState,

@@ -9,24 +9,29 @@
 //! | GET | `/v1/watch` | | [`crate::events::EventRecord`]s without end, one to a line |
 //! | GET | `/v1/pods` | | list of [`PodStatus`] |
 //! | GET | `/v1/map/pods` | | list of [`MapPod`] |
-//! | GET | `/v1/ipam` | | [`IpamReport`](super::ipam::IpamReport) |
-//! | POST | `/v1/ipam/release` | [`ReleaseRequest`](super::ipam::ReleaseRequest) | [`Released`](super::ipam::Released) |
+//! | GET | `/v1/ipam` | | [`IpamReport`](ipam::IpamReport) |
+//! | POST | `/v1/ipam/release` | [`ReleaseRequest`](ipam::ReleaseRequest) | [`Released`](ipam::Released) |
 //! | GET | `/v1/counters` | | [`CountersReport`] |
 //! | GET | `/v1/dns` | | [`DnsStatus`](crate::dns::report::DnsStatus), or null without a name server |
 //! | GET | `/v1/dns/log?client=` | | [`crate::dns::stats::LogLine`]s without end, one to a line |
 //! | GET | `/v1/dns/query?name=&type=&from=` | | [`DnsAnswer`](crate::dns::report::DnsAnswer) |
 //! | GET | `/v1/explain?from=&to=&port=&protocol=&node=` | | [`Explained`](crate::explain::Explained) |
-//! | GET | `/v1/services` | | list of [`ServiceStatus`](super::services::ServiceStatus) |
-//! | GET | `/v1/endpoints` | | list of [`EndpointStatus`](super::services::EndpointStatus) |
-//! | GET | `/v1/flows?max=&service=&client=` | | [`FlowsReport`](super::services::FlowsReport) |
+//! | GET | `/v1/services` | | list of [`ServiceStatus`](services::ServiceStatus) |
+//! | GET | `/v1/endpoints` | | list of [`EndpointStatus`](services::EndpointStatus) |
+//! | GET | `/v1/flows?max=&service=&client=` | | [`FlowsReport`](services::FlowsReport) |
 //! | GET | `/v1/objects` | | [`conf::source::Listing`] |
-//! | GET | `/v1/policy/list` | | list of [`PolicyStatus`](crate::policy::list::PolicyStatus) |
+//! | GET | `/v1/policy/list` | | list of [`PolicyStatus`](crate::api::policy::PolicyStatus) |
 //! | GET | `/v1/policy/matrix?protocol=&port=` | | [`Matrix`](crate::policy::matrix::Matrix) |
 //! | POST | `/v1/ports` | [`PortRequest`] | [`PodStatus`] |
 //! | DELETE | `/v1/ports/NAME` | | |
 //! | POST | `/v1/cni` | `cni::rpc::CniRequest` | `cni::rpc::CniResponse` |
 //!
 //! An error is answered with a status of 400 or above; when the request was understood, with an [`ErrorBody`].
+
+pub mod capability;
+pub mod ipam;
+pub mod policy;
+pub mod services;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -41,7 +46,10 @@ use serde::{Deserialize, Serialize};
 use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
 
-use super::capability::{Capability, CapabilityName, Place};
+use self::capability::{Capability, CapabilityName, Place};
+
+/// The route that asks a daemon to hand the node over to its successor.
+pub const HAND_OVER_PATH: &str = "/v1/hand-over";
 
 /// The node and its health.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use vswitch::policy::{Action, BitSet, Direction, Peers, PortMatch, Tier, Traffic
 use super::rules::{Compiled, Source};
 use super::selectors::selects_namespace;
 use super::{PolicyTables, of_namespace};
-use crate::policy::list::{DirectionStatus, PolicyStatus, RuleStatus};
+use crate::api::policy::{DirectionStatus, PolicyStatus, RuleStatus};
 
 /// A rule that does not match, and what of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,16 +1,27 @@
-//! What is declared and known, made into the switch's tables. Pure: same inputs, same tables.
+//! Compilation of the cluster state into the switch's tables. No I/O: the same inputs give the same tables.
+
+pub mod endpoints;
+pub mod exposure;
+pub mod facts;
+pub mod host_ports;
+pub mod policies;
+pub mod ranges;
+pub mod services;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use conf::PolicyConfig;
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
-use vswitch::policy::{Established, PolicyTable};
+use vswitch::policy::{Enforcement, Established, PolicyTable};
 use vswitch::port::PortIx;
-use vswitch::service::ServiceTable;
+use vswitch::service::{LOOPBACKS, ServiceTable};
 use vswitch::tables::{
     Awaited, Masquerade, Node, Peer, PortEntry, PortKind, Tables, TablesBuilder,
 };
+
+use self::policies::Mode;
 
 /// Everything that the tables are made from.
 #[derive(Debug)]
@@ -78,6 +89,26 @@ pub fn compile(inputs: Inputs) -> (Tables, usize) {
     });
     let left_out = left_out.count();
     (builder.build(), left_out)
+}
+
+/// The addresses of a node that have node ports: its underlay address, and the first of each family that its
+/// object names, as with kube-proxy's `--nodeport-addresses primary`; for the node itself its loopback addresses, too.
+pub(crate) fn primary_addresses(underlay: Option<IpAddr>, declared: &[IpAddr]) -> Vec<IpAddr> {
+    let first = |is_ipv4| declared.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
+    let mut addresses: Vec<IpAddr> = underlay.into_iter().collect();
+    let primary = [first(true), first(false)].into_iter().flatten();
+    addresses.extend(primary.filter(|address| Some(*address) != underlay));
+    addresses.extend(LOOPBACKS.map(|loopback| loopback.address));
+    addresses
+}
+
+/// What policies do by the configuration.
+pub(crate) fn policy_mode(config: &PolicyConfig) -> Mode {
+    let enforcement = if config.audit { Enforcement::Audit } else { Enforcement::On };
+    Mode {
+        enforcement,
+        audited: config.audit_namespaces.iter().map(|name| name.as_str().into()).collect(),
+    }
 }
 
 /// The address right before the gateway's, which is the lease's network address: no pod is ever given it.

@@ -279,7 +279,7 @@ impl ServiceTables {
     }
 
     /// What is exposed of a pod's host ports.
-    pub(super) fn exposed_host_ports(&self, id: &str) -> Vec<Exposed> {
+    pub(crate) fn exposed_host_ports(&self, id: &str) -> Vec<Exposed> {
         let made = self.made_host_ports.get(id).into_iter().flatten();
         let made = made.filter_map(|(name, family)| self.table.service(name, *family));
         made.flat_map(|service| exposed_by(service.spec())).collect()

@@ -3,8 +3,6 @@
 //! They are in the same table as Services, each as a Service with one endpoint. A host port comes before a node port
 //! of the same number: it is the more specific of the two.
 
-mod attach;
-
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -215,7 +213,7 @@ impl HostPort {
     }
 
     /// The one address that it is at, if it is not at all.
-    pub(super) fn only(&self) -> Option<IpAddr> {
+    pub(crate) fn only(&self) -> Option<IpAddr> {
         self.address.filter(|address| !address.is_unspecified())
     }
 
@@ -225,7 +223,7 @@ impl HostPort {
     }
 
     /// Whether one packet could be for both.
-    pub(super) fn meets(&self, other: &Self) -> bool {
+    pub(crate) fn meets(&self, other: &Self) -> bool {
         self.protocol == other.protocol
             && self.port == other.port
             && self.target.0.is_ipv4() == other.target.0.is_ipv4()

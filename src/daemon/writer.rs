@@ -12,9 +12,9 @@ use http::Method;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::election::{Election, RENEW_PAUSE, Turn};
-use super::writes::{self, LEASE, Notice, Write};
 use crate::control::{SharedControl, WriteBack};
+use crate::kubernetes::election::{Election, RENEW_PAUSE, Turn};
+use crate::kubernetes::writes::{self, LEASE, Notice, Write};
 
 /// How often the node says that its network is up: the condition's heartbeat.
 const HEARTBEAT_PAUSE: Duration = Duration::from_secs(300);

@@ -11,9 +11,9 @@ use conf::source::kubernetes::{Access, Api, SharedObjects, Source, Timing};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
-use super::memory::{self, Memory};
-use super::placement::{Decision, Placement, decide};
 use crate::control::{Control, SharedControl, Topic, now_unix_s};
+use crate::kubernetes::memory::{self, Memory};
+use crate::kubernetes::placement::{Decision, Placement, decide};
 
 /// A cluster whose objects are kept in step.
 #[derive(Debug)]
@@ -69,7 +69,10 @@ impl Cluster {
         let objects = SharedObjects::new(api, Timing::default(), seed);
         let state = &config.paths.state;
         let placement = Placement::load(state).with_context(|| {
-            format!("cannot read {}: remove it", state.join(super::placement::FILE).display())
+            format!(
+                "cannot read {}: remove it",
+                state.join(crate::kubernetes::placement::FILE).display()
+            )
         })?;
         let for_control = objects.clone();
         let name = control

@@ -8,8 +8,8 @@ use ipam::{Allocation, Attachment, Record, Wish};
 use overlay::interfaces::interfaces;
 use vswitch::service::Protocol;
 
-use super::{HostPort, HostPortError, Owner};
-use crate::admin::api::HostPortStatus;
+use crate::api::HostPortStatus;
+use crate::compile::host_ports::{HostPort, HostPortError, Owner};
 use crate::control::{AttachError, Control, device};
 use crate::host::nft;
 

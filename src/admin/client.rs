@@ -8,17 +8,17 @@ use anyhow::Result;
 use cni::rpc::{Client, ClientError};
 use conf::source::Listing;
 
-use crate::admin::api::{
+use crate::api::ipam::{IpamReport, ReleaseRequest, Released};
+use crate::api::policy::PolicyStatus;
+use crate::api::services::{EndpointStatus, FlowsQuery, FlowsReport, ServiceStatus};
+use crate::api::{
     CountersReport, LeasesReport, MapPod, NodeStatus, PodStatus, PoliciesReport, PortRequest,
     Status,
 };
-use crate::admin::ipam::{IpamReport, ReleaseRequest, Released};
-use crate::admin::services::{EndpointStatus, FlowsQuery, FlowsReport, ServiceStatus};
 use crate::dns::report::{DnsAnswer, DnsStatus};
 use crate::dns::stats::LogLine;
 use crate::events::EventRecord;
 use crate::explain::{Explained, Query};
-use crate::policy::list::PolicyStatus;
 use crate::policy::matrix::{Matrix, Probe};
 
 /// How long an answer may take. The daemon has every answer at hand; a command line should not hang.

@@ -26,7 +26,7 @@ use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
 
 use super::nft::TABLE;
-use crate::control::exposure::Exposed;
+use crate::compile::exposure::Exposed;
 
 /// Where ways are, IPv4: a part of the range that nobody uses on a network (RFC 1112 §4, "Class E"). No packet leaves
 /// the host with such an address.
