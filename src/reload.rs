@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use conf::{NodeConfig, NodeName};
+use conf::{NodeConfig, NodeName, Settings};
 use serde_json::{Map, Value};
 
 /// Where the configuration comes from, now and whenever it is read again.
@@ -22,11 +22,16 @@ impl Origin {
     /// # Errors
     /// Everything that is wrong with the file, at once.
     pub fn load(&self) -> Result<NodeConfig, conf::Errors> {
-        let mut config = conf::load(&self.file)?;
+        self.load_settings().map(|settings| settings.node)
+    }
+
+    /// Reads every section of the file.
+    pub(crate) fn load_settings(&self) -> Result<Settings, conf::Errors> {
+        let mut settings = conf::load_settings(&self.file)?;
         if let Some(name) = &self.node_name {
-            config.name = Some(name.clone());
+            settings.node.name = Some(name.clone());
         }
-        Ok(config)
+        Ok(settings)
     }
 }
 
@@ -44,15 +49,21 @@ pub struct Reload {
 impl Reload {
     /// Compares what is in force with what the file says.
     pub fn new(current: &NodeConfig, file: NodeConfig) -> Self {
-        let config = NodeConfig { lease: file.lease.clone(), ..current.clone() };
-        let (before, now) = (parts(&config), parts(&file));
+        Self::of_settings(&current.clone().into(), &file.into())
+    }
+
+    /// Compares every section of the active configuration with the file.
+    pub(crate) fn of_settings(current: &Settings, file: &Settings) -> Self {
+        let mut next = current.clone();
+        next.node.lease = file.lease.clone();
+        let (before, now) = (parts(&next), parts(file));
         let keys: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
         let waiting = keys.into_iter().filter(|key| before.get(*key) != now.get(*key));
         let waiting = waiting.map(|key| match now.get(key).or_else(|| before.get(key)) {
             Some(Value::Object(_)) => format!("[{key}]"),
             Some(_) | None => key.clone(),
         });
-        Self { is_new: config.lease != current.lease, waiting: waiting.collect(), config }
+        Self { is_new: next.lease != current.lease, waiting: waiting.collect(), config: next.node }
     }
 
     /// What was done about the file, in words.
@@ -72,7 +83,7 @@ impl Reload {
 }
 
 /// The parts of a configuration, by their names in the file.
-fn parts(config: &NodeConfig) -> Map<String, Value> {
+fn parts(config: &Settings) -> Map<String, Value> {
     match serde_json::to_value(config) {
         Ok(Value::Object(parts)) => parts,
         other => unreachable!("a configuration is a table of tables: {other:?}"),

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use vswitch::verdict::Reason;
 use weft::api::capability::CapabilityName;
-use weft::events::Code;
+use weft::events::{Code, ExtraCode};
 
 /// Parts of `docs/operations.md`, between marks, are made from the code. To write them anew:
 /// `WEFT_WRITE_DOCS=1 cargo test --test docs`.
@@ -29,8 +29,11 @@ fn every_drop_reason_capability_and_event_is_explained() {
     let expected = replace(&found, "reasons", &reasons);
     let expected = replace(&expected, "capabilities", &capabilities);
     let mut events = String::from("\n| code | level | meaning | what to do |\n|---|---|---|---|\n");
-    for code in Code::ALL {
-        let (level, meaning, remedy) = (code.level().name(), code.meaning(), code.remedy());
+    let codes = Code::ALL.iter().map(|it| (it.as_str(), it.level(), it.meaning(), it.remedy()));
+    let extra =
+        ExtraCode::ALL.iter().map(|it| (it.as_str(), it.level(), it.meaning(), it.remedy()));
+    for (code, level, meaning, remedy) in codes.chain(extra) {
+        let level = level.name();
         writeln!(events, "| `{code}` | {level} | {meaning} | {remedy} |").unwrap();
     }
     let expected = replace(&expected, "events", &events);

@@ -21,6 +21,7 @@ use std::path::Path;
 
 pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
+pub use node::settings::{FirewallConfig, Settings};
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,
     MetricsListen, NodeConfig, NodeName, ObjectSource, ObjectsConfig, PathsConfig, PodCidrs,
@@ -35,21 +36,37 @@ pub const DEFAULT_PATH: &str = "/etc/weft/weft.toml";
 /// is some other file.
 pub const FILE_LEN_MAX: u64 = 1 << 20;
 
-/// Reads and checks a node file.
+/// Reads and validates a configuration file.
 ///
 /// # Errors
-/// Everything that is wrong with the file, at once.
-pub fn load(path: &Path) -> Result<NodeConfig, Errors> {
+/// Returns every error in the file.
+pub fn load_settings(path: &Path) -> Result<Settings, Errors> {
     let text = read(path).map_err(|problem| Errors::new(path, vec![problem]))?;
-    parse(path, &text)
+    parse_settings(path, &text)
 }
 
-/// Checks the text of a node file. `path` is only used in messages.
+/// Validates the text of a configuration file. `path` is used only in messages.
 ///
 /// # Errors
-/// Everything that is wrong with the text, at once.
-pub fn parse(path: &Path, text: &str) -> Result<NodeConfig, Errors> {
+/// Returns every error in the text.
+pub fn parse_settings(path: &Path, text: &str) -> Result<Settings, Errors> {
     node::document::parse(text).map_err(|problems| Errors::new(path, problems))
+}
+
+/// Like [`load_settings`], but returns only the core sections.
+///
+/// # Errors
+/// Returns every error in the file.
+pub fn load(path: &Path) -> Result<NodeConfig, Errors> {
+    load_settings(path).map(|settings| settings.node)
+}
+
+/// Like [`parse_settings`], but returns only the core sections.
+///
+/// # Errors
+/// Returns every error in the text.
+pub fn parse(path: &Path, text: &str) -> Result<NodeConfig, Errors> {
+    parse_settings(path, text).map(|settings| settings.node)
 }
 
 fn read(path: &Path) -> Result<String, Problem> {

@@ -19,11 +19,8 @@ use prometheus_client::registry::Registry;
 use vswitch::verdict::Reason;
 
 use crate::api::capability::{CapabilityName, Place};
-use crate::api::ipam::{IpamPool, IpamReport};
-use crate::api::{
-    CountersReport, KernelDropped, NodeStatus, PathStatus, PodStatus, PoliciesReport, PolicyCounts,
-    ProbesReport, Status,
-};
+use crate::api::ipam::IpamPool;
+use crate::api::{KernelDropped, PathStatus, PodStatus, PolicyCounts, ProbesReport};
 pub use crate::control::Report;
 use crate::control::{PodNumbers, is_up};
 use crate::dns::report::DnsStatus;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
-use conf::{NodeConfig, NodeName};
+use conf::{NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
@@ -105,7 +105,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let origin = Origin { file: options.config, node_name: options.node_name };
     let loaded = match &options.in_force {
         Some(file) => succession::in_force(file),
-        None => origin.load().map_err(anyhow::Error::from),
+        None => origin.load_settings().map_err(anyhow::Error::from),
     };
     let config = match loaded {
         Ok(config) => config,
@@ -202,7 +202,7 @@ fn start_logging(config: &NodeConfig) {
 }
 
 fn serve(
-    config: NodeConfig,
+    config: Settings,
     origin: Origin,
     succession: Succession,
     health_file: Option<PathBuf>,

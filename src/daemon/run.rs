@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use conf::source::{Update, Watcher};
-use conf::{NodeConfig, ObjectSource};
+use conf::{NodeConfig, ObjectSource, Settings};
 use ipam::Ipam;
 use overlay::node_id::NodeId;
 use overlay::path::probe::Finding;
@@ -51,7 +51,7 @@ const UNDERLAY_WAIT: Duration = Duration::from_millis(200);
 
 /// Runs a daemon until it is told to stop. `config` is what it begins with, and `origin` where that is read again.
 pub(super) async fn run(
-    config: NodeConfig,
+    config: Settings,
     origin: Origin,
     succession: Succession,
     health_file: Option<PathBuf>,
@@ -105,7 +105,7 @@ fn check_seal(config: &NodeConfig) -> Result<()> {
 struct Daemon {
     origin: Arc<Origin>,
     /// What it says, as far as it is in force.
-    config: Arc<NodeConfig>,
+    settings: Settings,
     control: SharedControl,
     events: EventLog,
     /// Who follows the manifests, where objects come from files.
@@ -128,9 +128,9 @@ struct Daemon {
 }
 
 impl Daemon {
-    async fn start(config: NodeConfig, origin: Origin, ipam: Ipam) -> Result<Self> {
-        let config = Arc::new(config);
-        let control = SharedControl::new(build(&config, ipam)?);
+    async fn start(settings: Settings, origin: Origin, ipam: Ipam) -> Result<Self> {
+        let config = Arc::new(settings.node.clone());
+        let control = SharedControl::new(build(&settings, ipam)?);
         let mut cluster = match config.objects.source {
             ObjectSource::Manifests => None,
             ObjectSource::Kubernetes => Some(Cluster::open(&config, &control).await?),
@@ -192,7 +192,7 @@ impl Daemon {
         }
         Ok(Self {
             origin: Arc::new(origin),
-            config,
+            settings,
             control,
             events,
             watcher,
@@ -258,14 +258,14 @@ impl Daemon {
 
     /// Reads the file again, and takes up what it says of leases.
     async fn reload(&mut self) -> Result<()> {
-        let (origin, current) = (Arc::clone(&self.origin), Arc::clone(&self.config));
+        let (origin, current) = (Arc::clone(&self.origin), self.settings.clone());
         let changed = self.control.with(move |control| reload(control, &origin, &current)).await?;
         let Some(config) = changed else { return Ok(()) };
         self.placed = match &mut self.cluster {
             None => Some(Arc::clone(&config)),
             Some(cluster) => cluster.set_config(&config),
         };
-        self.config = config;
+        self.settings.node = NodeConfig::clone(&config);
         if let (Some(gossip), Some(placed)) = (&self.gossip, &self.placed) {
             gossip.configure(placed.lease.clone()).await;
         }
@@ -340,7 +340,7 @@ impl Daemon {
         tokio::task::spawn_blocking(move || flows.finish())
             .await
             .context("who writes the flows down panicked")?;
-        succession::stand_by(&self.config, &self.origin, health_file)
+        succession::stand_by(&self.settings, &self.origin, health_file)
             .context("cannot stand by for the next daemon")
     }
 
@@ -422,7 +422,7 @@ pub(super) async fn endless(does: &str, part: impl Future<Output = ()>) -> Resul
 }
 
 /// Opens the rest of the last run's state and starts the switch.
-fn build(config: &Arc<NodeConfig>, ipam: Ipam) -> Result<Control> {
+fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
     let paths = &config.paths;
     fs::create_dir_all(&paths.run)
         .with_context(|| format!("cannot make the directory {}", paths.run.display()))?;
@@ -432,7 +432,7 @@ fn build(config: &Arc<NodeConfig>, ipam: Ipam) -> Result<Control> {
         boot_id: boot_id()?,
     };
     tracing::info!(version = env!("CARGO_PKG_VERSION"), name = identity.name, id = %identity.id, "weftd starts");
-    Control::new(Arc::clone(config), identity, ipam)
+    Control::new(Arc::new(config.node.clone()), identity, ipam)
 }
 
 fn boot_id() -> Result<String> {
@@ -465,8 +465,8 @@ async fn next_update(cluster: &mut Option<Cluster>) -> Update {
 }
 
 /// Reads the file again. What it says of leases is taken up here, and returned if it is new.
-fn reload(control: &mut Control, origin: &Origin, current: &NodeConfig) -> Option<Arc<NodeConfig>> {
-    let read = match origin.load() {
+fn reload(control: &mut Control, origin: &Origin, current: &Settings) -> Option<Arc<NodeConfig>> {
+    let read = match origin.load_settings() {
         Ok(read) => read,
         Err(errors) => {
             let text = format!(
@@ -476,7 +476,7 @@ fn reload(control: &mut Control, origin: &Origin, current: &NodeConfig) -> Optio
             return None;
         }
     };
-    let reload = Reload::new(current, read);
+    let reload = Reload::of_settings(current, &read);
     control.events().emit(Code::ConfigRead, reload.describe(), &[]);
     reload.is_new.then(|| {
         let config = Arc::new(reload.config);

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use cni::rpc::Client;
-use conf::NodeConfig;
+use conf::{NodeConfig, Settings};
 use ipam::{Ipam, StoreError};
 use overlay::state_file;
 use tokio::time::{Instant, sleep};
@@ -113,7 +113,7 @@ impl Request {
 /// # Errors
 /// When that fails. Otherwise this does not return.
 pub(super) fn stand_by(
-    config: &NodeConfig,
+    config: &Settings,
     origin: &Origin,
     health_file: Option<&Path>,
 ) -> Result<()> {
@@ -136,7 +136,7 @@ pub(super) fn stand_by(
 ///
 /// # Errors
 /// When the file is not as [`stand_by`] has written it.
-pub(super) fn in_force(file: &Path) -> Result<NodeConfig> {
+pub(super) fn in_force(file: &Path) -> Result<Settings> {
     let text = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     serde_json::from_slice(&text).with_context(|| format!("{} is damaged", file.display()))
 }

@@ -29,14 +29,17 @@ impl Level {
 }
 
 macro_rules! codes {
-    ($($name:ident = $code:literal, $level:ident: $meaning:literal => $remedy:literal;)+) => {
-        /// What happened.
+    (
+        $(#[$attribute:meta])* enum $table:ident;
+        $($name:ident = $code:literal, $level:ident: $meaning:literal => $remedy:literal;)+
+    ) => {
+        $(#[$attribute])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Code {
+        pub enum $table {
             $(#[doc = $meaning] $name,)+
         }
 
-        impl Code {
+        impl $table {
             /// All codes.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
@@ -72,6 +75,19 @@ macro_rules! codes {
 }
 
 codes! {
+    /// Further event codes. [`Code`] is exhaustive, so new codes are added here.
+    #[non_exhaustive]
+    enum ExtraCode;
+
+    HostRepaired = "host-repaired", Warn:
+        "Another program changed a device, route, sysctl or firewall rule that Weft needs, and Weft restored it." =>
+        "If this repeats, exclude Weft's devices and tables from the program that changes them.";
+}
+
+codes! {
+    /// The kind of an event.
+    enum Code;
+
     DaemonStarted = "daemon-started", Info:
         "`weftd` runs." => "";
     DaemonStopping = "daemon-stopping", Info:

@@ -12,7 +12,7 @@ use jiff::{Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 
-pub use self::codes::{Code, Level};
+pub use self::codes::{Code, ExtraCode, Level};
 pub(crate) use self::gossip::log_gossip;
 
 /// Events that wait for a slow watcher; when there are more, it misses the oldest and is told how many.
@@ -55,12 +55,19 @@ impl EventLog {
 
     /// Tells that something happened, and what it is about.
     pub fn emit(&self, code: Code, text: impl Into<String>, about: &[(&str, &dyn ToString)]) {
-        let text = text.into();
+        self.record(code.as_str(), code.level(), text.into(), about);
+    }
+
+    /// Like [`EventLog::emit`], for an [`ExtraCode`].
+    pub fn emit_extra(&self, code: ExtraCode, text: String, about: &[(&str, &dyn ToString)]) {
+        self.record(code.as_str(), code.level(), text, about);
+    }
+
+    fn record(&self, name: &str, level: Level, text: String, about: &[(&str, &dyn ToString)]) {
         let about: BTreeMap<_, _> =
             about.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect();
         let named: String = about.iter().map(|(name, value)| format!(" {name}={value}")).collect();
-        let name = code.as_str();
-        match code.level() {
+        match level {
             Level::Info => tracing::info!(code = name, "{text}{named}"),
             Level::Warn => tracing::warn!(code = name, "{text}{named}"),
             Level::Error => tracing::error!(code = name, "{text}{named}"),
@@ -70,7 +77,7 @@ impl EventLog {
             time: now(),
             node: self.node.to_string(),
             code: name.to_owned(),
-            level: code.level(),
+            level,
             text,
             about,
         };

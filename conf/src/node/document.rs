@@ -1,4 +1,4 @@
-//! From text to [`NodeConfig`], gathering every problem on the way.
+//! From text to [`Settings`], gathering every problem on the way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -8,16 +8,16 @@ use toml::Spanned;
 use toml::de::{DeArray, DeInteger, DeTable, DeValue};
 
 use crate::error::Problem;
-use crate::node::NodeConfig;
 use crate::node::relations;
 use crate::node::schema::{Check, Default, Field, Kind, SECTIONS, Section, TWO_LINES};
+use crate::node::settings::Settings;
 use crate::suggest::nearest;
 
 /// Most problems that are told. A file with more is the wrong file.
 const PROBLEMS_MAX: usize = 100;
 
 /// Checks a text and builds the configuration.
-pub(crate) fn parse(text: &str) -> Result<NodeConfig, Vec<Problem>> {
+pub(crate) fn parse(text: &str) -> Result<Settings, Vec<Problem>> {
     let lines = Lines::of(text);
     let (mut document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
@@ -26,7 +26,7 @@ pub(crate) fn parse(text: &str) -> Result<NodeConfig, Vec<Problem>> {
     }
     let mut findings = Findings::new(lines);
     walk(document.get_mut(), &mut findings);
-    let mut config = match NodeConfig::deserialize(toml::Deserializer::from(document)) {
+    let mut config = match Settings::deserialize(toml::Deserializer::from(document)) {
         Ok(config) => config,
         Err(error) => {
             findings.problems.push(syntax(&findings.lines, &error));
@@ -34,7 +34,7 @@ pub(crate) fn parse(text: &str) -> Result<NodeConfig, Vec<Problem>> {
         }
     };
     if config.secondary {
-        config.set_apart(|path| findings.is_set(path));
+        config.node.set_apart(|path| findings.is_set(path));
     }
     relations::check(&config, &mut findings);
     if findings.problems.is_empty() { Ok(config) } else { Err(findings.into_problems()) }

@@ -5,6 +5,7 @@ pub(crate) mod document;
 pub mod reference;
 mod relations;
 pub mod schema;
+pub(crate) mod settings;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

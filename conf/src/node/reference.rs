@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use crate::node::NodeConfig;
 use crate::node::schema::{Default, Field, Kind, SECTIONS, Section, TWO_LINES};
+use crate::node::settings::Settings;
 
 /// `docs/configuration.md`.
 pub fn markdown() -> String {
@@ -86,7 +87,7 @@ enum Shown {
 
 /// The defaults as they are in the program.
 fn defaults() -> toml::Table {
-    toml::Table::try_from(NodeConfig::new("", Vec::new()))
+    toml::Table::try_from(Settings::from(NodeConfig::new("", Vec::new())))
         .expect("a configuration without a value that TOML lacks")
 }
 

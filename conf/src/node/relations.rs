@@ -43,7 +43,7 @@ fn secondary(config: &NodeConfig, findings: &mut Findings) {
             "write a number that no other network has, such as overlay.vni = 2",
         );
     }
-    let of_host = ["host", "dns"].into_iter().filter_map(Section::find);
+    let of_host = ["host", "firewall", "dns"].into_iter().filter_map(Section::find);
     let of_host = of_host.flat_map(|section| {
         section.fields.iter().map(|field| section.path(field.name)).collect::<Vec<_>>()
     });

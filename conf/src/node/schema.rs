@@ -95,8 +95,8 @@ pub enum Default {
 
 /// All sections.
 pub static SECTIONS: &[Section] = &[
-    TOP, UNDERLAY, OVERLAY, LEASE, IPAM, SWITCH, HOST, OBJECTS, SERVICES, POLICY, DNS, PATHS,
-    METRICS, LOG,
+    TOP, UNDERLAY, OVERLAY, LEASE, IPAM, SWITCH, HOST, FIREWALL, OBJECTS, SERVICES, POLICY, DNS,
+    PATHS, METRICS, LOG,
 ];
 
 const TOP: Section = Section {
@@ -446,6 +446,20 @@ const HOST: Section = Section {
                   have routes back to the pods.",
         },
     ],
+};
+
+const FIREWALL: Section = Section {
+    name: "firewall",
+    doc: "Interaction with the host's firewall.",
+    fields: &[Field {
+        name: "accept_rules",
+        kind: Kind::Switch,
+        default: Default::Fixed,
+        doc: "Add accept rules for pod egress, NodePorts and cluster DNS to the iptables `FORWARD` and `INPUT` \
+              chains when those drop by default, as with Docker and ufw. The rules carry the comment `weft` and \
+              are removed by `weft uninstall`. With `false`, Weft removes its rules, and `weft status` reports \
+              the chains that block traffic.",
+    }],
 };
 
 const OBJECTS: Section = Section {

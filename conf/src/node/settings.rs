@@ -1,0 +1,52 @@
+//! The complete configuration file.
+//!
+//! [`NodeConfig`] and its sections have only public fields, so adding a key to them would break
+//! callers. New keys go into new `#[non_exhaustive]` sections of [`Settings`].
+
+use std::ops::Deref;
+
+use serde::{Deserialize, Serialize};
+
+use super::NodeConfig;
+
+/// Every section of `weft.toml`. Dereferences to the sections in [`NodeConfig`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The top-level keys and the core sections.
+    #[serde(flatten)]
+    pub node: NodeConfig,
+    /// Interaction with the host's firewall.
+    #[serde(default)]
+    pub firewall: FirewallConfig,
+}
+
+impl From<NodeConfig> for Settings {
+    /// Uses the defaults for all other sections.
+    fn from(node: NodeConfig) -> Self {
+        Self { node, firewall: FirewallConfig::default() }
+    }
+}
+
+impl Deref for Settings {
+    type Target = NodeConfig;
+
+    fn deref(&self) -> &NodeConfig {
+        &self.node
+    }
+}
+
+/// The `[firewall]` section.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct FirewallConfig {
+    /// Whether Weft adds accept rules for its traffic to iptables chains that drop by default.
+    pub accept_rules: bool,
+}
+
+impl Default for FirewallConfig {
+    fn default() -> Self {
+        Self { accept_rules: true }
+    }
+}
