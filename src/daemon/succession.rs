@@ -148,9 +148,9 @@ mod tests {
     #[test]
     fn a_daemon_goes_on_with_the_configuration_that_it_had() {
         let place = tempfile::tempdir().unwrap();
-        let file = place.path().join(CONFIG);
+        let file = place.path().join(FORMER_CONFIG);
         for sample in ["conf/examples/minimal.toml", "conf/examples/full.toml"] {
-            let config = conf::load(Path::new(sample)).unwrap();
+            let config = conf::load_settings(Path::new(sample)).unwrap();
             fs::write(&file, serde_json::to_vec(&config).unwrap()).unwrap();
             assert_eq!(in_force(&file).unwrap(), config, "{sample}");
         }

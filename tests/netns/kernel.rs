@@ -71,7 +71,7 @@ fn whether_long_super_frames_are_taken_is_found_out_soon_and_without_a_trace() {
     let mut fastest = Duration::MAX;
     for _ in 0..3 {
         let began = Instant::now();
-        let Probed { tcp4, tcp6 } = long_frames::probe();
+        let Probed { tcp4, tcp6 } = big_tcp::probe();
         fastest = fastest.min(began.elapsed());
         if kernel() >= (6, 6) {
             assert_eq!(tcp4, Ok(()));
@@ -98,7 +98,7 @@ fn why_long_super_frames_are_not_taken_is_told_per_protocol() {
             format!("table inet t {{ chain c {{ type filter hook input priority 0; {rule}; }}; }}");
         let done = netns.run(|| Command::new("nft").arg(rules).status().unwrap()).unwrap();
         assert!(done.success(), "{rule}");
-        long_frames::probe_in(netns)
+        big_tcp::probe_in(netns)
     };
     let text = |tried: Result<(), NotTaken>| tried.unwrap_err().to_string();
 
@@ -108,13 +108,13 @@ fn why_long_super_frames_are_not_taken_is_told_per_protocol() {
     assert!(text(tcp6.clone()).contains(&format!("{told} IPv6; Linux 5.19 ")), "{tcp6:?}");
 
     let Probed { tcp4, tcp6 } = refusing("meta nfproto ipv4 meta length < 65536 drop");
-    assert_eq!(tcp6.is_ok(), long_frames::probe().tcp6.is_ok(), "one does not depend on the other");
+    assert_eq!(tcp6.is_ok(), big_tcp::probe().tcp6.is_ok(), "one does not depend on the other");
     assert!(text(tcp4).contains("over IPv4 could not be found out: the kernel did not answer"));
 
     let without = Netns::create().unwrap();
     let off = || fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
     without.run(off).unwrap().unwrap();
-    let Probed { tcp4, tcp6 } = long_frames::probe_in(without);
+    let Probed { tcp4, tcp6 } = big_tcp::probe_in(without);
     assert_eq!(tcp4.is_ok(), kernel() >= (6, 6), "{tcp4:?}");
     let told = text(tcp6);
     assert!(told.contains("over IPv6 could not be found out: cannot give interface"), "{told}");
@@ -133,7 +133,7 @@ fn without_the_right_to_make_a_namespace_long_super_frames_are_off() {
             inheritable: CapabilitySet::empty(),
         };
         rustix::thread::set_capabilities(None, held).unwrap();
-        long_frames::probe()
+        big_tcp::probe()
     };
     let probed = thread::spawn(unprivileged).join().unwrap();
     assert_eq!(probed.allowed(), LongFrames::NONE);
