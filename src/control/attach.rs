@@ -1,153 +1,29 @@
-//! Ports for pods: address, device, port in the switch, in this order; and back in the reverse order.
+//! The sequence of attaching a pod (address, device, switch port) and of detaching it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use cni::config::DeviceKind;
-use cni::link::{self, LinkError, PodInterface};
-use ipam::{Allocation, Attachment, Bandwidth, Extras, PortKind, Record, Wish};
+use cni::journal::Journal;
+use cni::link;
+use ipam::{Allocation, Attachment, Extras, PortKind, Record, Wish};
 use ipnetwork::IpNetwork;
-use overlay::pods::PodError;
-use vswitch::device::shape::{Limits, Rate, Shaper};
 use vswitch::mac::Mac;
-use vswitch::offload::LongFrames;
 use vswitch::port::PortIx;
-use vswitch::runtime::engine::EngineError;
 
-use super::device::{self, Device, DeviceError};
+use super::context::now_unix_s;
+use super::pods::device::{self, Device};
+use super::pods::{AttachError, LocalPods, ReleaseError, host_ports};
 use super::{Control, Topic};
+use crate::api::ipam::Released;
 use crate::api::{LeasePhase, PodStatus, ProblemTopic};
-use crate::compile;
-use crate::compile::host_ports::HostPortError;
-use crate::events::Code as EventCode;
+use crate::events::Code;
 
-/// How long after a failure a pod's interface is configured again: at first, and at last. Each trial may take a second.
-const PAUSE_MIN: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(600);
-
-/// How many of them may fail in a row, while all else waits.
-const FAILURES_MAX: u32 = 2;
-
-/// How often it is looked for pods that are gone although nobody has called DEL.
-const GONE_LOOK: Duration = Duration::from_secs(15);
-
-/// How many of them are released in a row, while all else waits.
-const GONE_MAX: usize = 10;
-
-/// What `container_id` is for the port of a device of the host: `ifname` names the device.
-pub(super) const DEVICE_CONTAINER: &str = "host-device";
-
-/// Why a pod could not be attached or detached. Nothing of it is left behind then.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum AttachError {
-    /// There is no address for it, or the allocation could not be stored.
-    #[error(transparent)]
-    Ipam(#[from] ipam::Error),
-    /// The number of ports is limited.
-    #[error("this node has {0} ports, the most it may have: raise ports_max under [switch]")]
-    TooManyPorts(u16),
-    /// The node holds no subnet at present.
-    #[error("this node has no subnet: {0}")]
-    NoLease(String),
-    /// Every subnet of the cluster range is some other node's.
-    #[error("this node has no subnet: {0}")]
-    RangeExhausted(String),
-    /// The underlay is not known, so neither is the MTU.
-    #[error("the underlay address is not known yet, and so neither is the MTU; try again later")]
-    NoUnderlay,
-    /// The device could not be opened or removed.
-    #[error(transparent)]
-    Device(#[from] DeviceError),
-    /// Addresses, routes or MTU could not be set.
-    #[error(transparent)]
-    Link(#[from] LinkError),
-    /// Other nodes could not be told of it.
-    #[error(transparent)]
-    Told(#[from] PodError),
-    /// A port of the node cannot lead to it.
-    #[error(transparent)]
-    HostPort(#[from] HostPortError),
-    /// Which addresses the node has cannot be told.
-    #[error(transparent)]
-    Addresses(#[from] overlay::error::Error),
-    /// The switch did not take the port.
-    #[error("the switch did not take the port: {0}")]
-    Engine(#[from] EngineError),
-    /// There is no such port.
-    #[error("device {0} is not a port of this switch: `weft pods --local` lists those that are")]
-    UnknownDevice(String),
-    /// The interface is ours, and another plugin asks for its addresses.
-    #[error("{0} is an interface of this plugin already: remove it first (DEL)")]
-    IsPod(Attachment),
-    /// The address cannot be an interface's.
-    #[error("{0} cannot be the address of an interface: give the MAC address behind the device")]
-    NotUnicast(Mac),
-    /// The address is the switch's, or the node's.
-    #[error("the MAC address {0} is Weft's own on this node: ask for another one")]
-    OwnMac(Mac),
-    /// The device already is the port of an interface with another address.
-    #[error(
-        "device {device} already is a port for {mac}: remove that first (`weft port remove {device}`)"
-    )]
-    OtherMac {
-        /// The device.
-        device: String,
-        /// The address it was attached with.
-        mac: Mac,
-    },
-}
-
-/// An attached pod or device.
-#[derive(Debug)]
-pub(super) struct Attached {
-    pub(super) port: PortIx,
-    pub(super) mtu: u16,
-    pub(super) device: Device,
-    pub(super) opened: Instant,
-    /// What limits its rates, if anything does.
-    shaper: Option<Shaper>,
-    /// Packets of the pod that the kernel dropped before the switch saw them.
-    pub(super) kernel_dropped: u64,
-    mac: Mac,
-    pub(super) addresses: Vec<IpAddr>,
-    is_pod: bool,
-    /// Whether policies say anything about it.
-    pub(super) is_judged: bool,
-    /// When its interface is to be configured, if it is not as it is to be.
-    configure_at: Option<Instant>,
-    /// How long to wait after that has failed.
-    pause: Duration,
-}
-
-impl Attached {
-    /// The rate limits in force.
-    fn limits(&self) -> Limits {
-        self.shaper.as_ref().map(Shaper::limits).unwrap_or_default()
-    }
-
-    /// As it stands in the tables, without the addresses that other nodes' pods have.
-    pub(super) fn to_table(&self, cut_off: &BTreeSet<IpAddr>) -> compile::Pod {
-        let addresses = self.addresses.iter().copied();
-        let addresses = addresses.filter(|address| !cut_off.contains(address)).collect();
-        let Self { port, mac, mtu, is_pod, .. } = *self;
-        compile::Pod { port, mac, mtu, addresses, is_pod }
-    }
-}
+/// The `container_id` of a host device's attachment, whose `ifname` names the device.
+const DEVICE_CONTAINER: &str = "host-device";
 
 impl Control {
-    /// What an attachment holds.
-    pub(super) fn allocation(&self, attachment: &Attachment) -> Option<&Allocation> {
-        self.ipam.get(attachment)
-    }
-
-    /// Whether an attachment has its port in the switch.
-    pub(super) fn is_plugged(&self, attachment: &Attachment) -> bool {
-        self.attached.contains_key(attachment)
-    }
-
     /// Attaches a pod, or says how it is attached already: repeating it gives the same answer. Also tells where the
     /// interface leads, and through which gateways: see [`link::configure_pod`].
     pub(super) fn attach(
@@ -169,24 +45,33 @@ impl Control {
             labels,
             port: match kind {
                 DeviceKind::Tap => PortKind::Tap { netns },
-                DeviceKind::Veth => {
-                    PortKind::Pair { netns, id: device::pair_id(&self.config.network, attachment) }
-                }
+                DeviceKind::Veth => PortKind::Pair {
+                    netns,
+                    id: device::pair_id(&self.cx.config.network, attachment),
+                },
             },
             extras,
             created_unix_s: now_unix_s(),
-            boot_id: self.identity.boot_id.clone(),
+            boot_id: self.cx.identity.boot_id.clone(),
         };
-        self.check_told(attachment, &record)?;
-        self.check_host_ports(attachment, &record)?;
-        let known = self.ipam.get(attachment).cloned();
+        self.pods.check_advertisable(&self.node, attachment, &record)?;
+        let checked = self.pods.check_host_ports(
+            &mut self.cx,
+            &self.node,
+            &mut self.cluster,
+            attachment,
+            &record,
+        );
+        self.reconcile();
+        checked?;
+        let known = self.pods.ipam().get(attachment).cloned();
         if let Some(moved) = known.as_ref().filter(|known| known.record.port != record.port) {
             // The runtime made a new sandbox under the old id: the old device is of no use.
             self.drop_port(attachment)?;
             device::remove_leftover(moved)?;
             if moved.outside_lease {
                 // A new pod gets an address that other nodes can reach.
-                self.ipam.release(attachment, now_unix_s())?;
+                self.pods.ipam_mut().release(attachment, now_unix_s())?;
             }
         }
         let avoid = match known {
@@ -195,25 +80,32 @@ impl Control {
         };
         let wish = Wish { avoid, ..wish.clone() };
         let allocation = self.allocate(attachment, record, &wish)?;
-        if let Err(error) = self.give_host_ports(&allocation) {
+        if let Err(error) = host_ports::apply(&mut self.cx, &mut self.cluster, &allocation) {
             match known {
                 None => self.detach(attachment)?,
                 Some(known) => {
-                    self.ipam.allocate(attachment, known.record, &Wish::default())?;
+                    self.pods.ipam_mut().allocate(attachment, known.record, &Wish::default())?;
                 }
             }
             return Err(error.into());
+        }
+        if known.is_some() && self.host.missing_host_ports(&self.cluster, attachment).is_some() {
+            self.cx.dirty.host = true;
         }
         // Before the port is there: from its first frame on it has its policies, or is shut.
         if known.is_none()
             && let Some(pod) = &allocation.record.pod
         {
-            self.forget_remembered_pod(pod);
+            self.cluster.forget_remembered_pod(&mut self.cx, pod);
         }
         self.tell_pods();
         let routes = self.plug_or_release(known.is_none(), &allocation)?;
-        self.limit(&allocation)?;
-        self.watch_addresses();
+        if !self.pods.apply_limits(&allocation)? {
+            // Reopen the port with a shaper. The device stays.
+            self.unplug(attachment)?;
+            self.plug(&allocation)?;
+        }
+        self.pods.report_free_addresses(&mut self.cx);
         Ok((allocation, routes))
     }
 
@@ -234,13 +126,13 @@ impl Control {
             port: PortKind::Foreign { netns: device::identify(netns_path)? },
             extras: Extras::default(),
             created_unix_s: now_unix_s(),
-            boot_id: self.identity.boot_id.clone(),
+            boot_id: self.cx.identity.boot_id.clone(),
         };
-        if self.is_plugged(attachment) {
+        if self.pods.attached().contains_key(attachment) {
             return Err(AttachError::IsPod(attachment.clone()));
         }
         let allocation = self.allocate(attachment, record, wish)?;
-        self.watch_addresses();
+        self.pods.report_free_addresses(&mut self.cx);
         Ok(allocation)
     }
 
@@ -251,46 +143,32 @@ impl Control {
         record: Record,
         wish: &Wish,
     ) -> Result<Allocation, AttachError> {
-        match self.ipam.allocate(attachment, record.clone(), wish) {
+        match self.pods.ipam_mut().allocate(attachment, record.clone(), wish) {
             Err(ipam::Error::Exhausted { .. } | ipam::Error::TooMany)
                 if self.release_gone() > 0 =>
             {
-                Ok(self.ipam.allocate(attachment, record, wish)?)
+                Ok(self.pods.ipam_mut().allocate(attachment, record, wish)?)
             }
             allocated => Ok(allocated?),
         }
     }
 
-    /// Releases, now and then, what is held by pods that are gone. While there are any, it goes on the next time.
-    pub(super) fn look_for_gone(&mut self) {
-        if self.gone_looked.elapsed() >= GONE_LOOK && self.release_gone() == 0 {
-            self.gone_looked = Instant::now();
-        }
-    }
-
-    /// Gives up the ports whose veth pair is gone: the TAP behind it does not notice.
-    pub(super) fn look_for_pairs(&mut self) {
-        let lost = self.ipam.iter().filter_map(|held| {
-            let port =
-                self.attached.get(&held.attachment).filter(|it| it.configure_at.is_none())?;
-            // Where the kernel does not say, it is asked again the next time.
-            device::pair_of(held)?.is_gone().ok()?.then_some(port.port)
-        });
-        for port in lost.collect::<Vec<_>>() {
-            self.lose_port(port, "its veth pair was deleted");
+    /// Releases the pods that disappeared without a DEL, if a scan is due. While a scan finds
+    /// any, the next one is due at once.
+    pub(super) fn scan_for_gone_pods(&mut self) {
+        if self.pods.is_scan_due() && self.release_gone() == 0 {
+            self.pods.finish_scan();
         }
     }
 
     /// Detaches pods whose namespace is gone: not every runtime calls DEL for each. Returns how many.
     fn release_gone(&mut self) -> usize {
-        let gone = self.ipam.iter().filter(|held| !device::may_be_alive(held));
-        let gone = gone.map(|held| held.attachment.clone()).take(GONE_MAX);
         let mut released = 0;
-        for attachment in gone.collect::<Vec<_>>() {
+        for attachment in self.pods.gone() {
             match self.detach(&attachment) {
                 Ok(()) => {
                     released += 1;
-                    self.tell_gone(&attachment);
+                    self.log_gone(&attachment);
                 }
                 // It is gone all the same, and has its turn again.
                 Err(error) => {
@@ -301,121 +179,143 @@ impl Control {
         released
     }
 
-    fn tell_gone(&self, attachment: &Attachment) {
+    fn log_gone(&self, attachment: &Attachment) {
         let text = "pod is gone, its addresses are free again";
-        self.events().emit(EventCode::PodGone, text, &[("attachment", attachment)]);
+        self.cx.diagnostics.events.emit(Code::PodGone, text, &[("attachment", attachment)]);
     }
 
     /// Detaches a pod. That it is not attached, or that its namespace is gone, is no error.
     pub(super) fn detach(&mut self, attachment: &Attachment) -> Result<(), AttachError> {
         let dropped = self.unplug(attachment).map(|device| device.map(Device::remove_aside));
-        if let Some(allocation) = self.ipam.get(attachment) {
+        if let Some(allocation) = self.pods.ipam().get(attachment) {
             device::remove_leftover(allocation)?;
         }
         dropped?;
-        self.ipam.release(attachment, now_unix_s())?;
-        self.end_host_ports(attachment);
+        self.pods.ipam_mut().release(attachment, now_unix_s())?;
+        host_ports::remove(&mut self.cx, &mut self.cluster, attachment);
         self.clear(&Topic::Pod(attachment.clone()));
         self.clear(&Topic::Told(attachment.clone()));
         self.tell_pods();
-        self.watch_addresses();
+        self.pods.report_free_addresses(&mut self.cx);
         Ok(())
     }
 
-    /// Finds out, after a start, which pods of the last run are still there. What is gone is released, and what leads to the
-    /// others is known before the host's table is made anew.
+    /// Carries out the deletions that were noted. What does not work is a problem, and is tried again.
+    pub(super) fn apply_deletions(&mut self) {
+        let journal = Journal::beside(&self.cx.config.paths.socket());
+        let (deletions, faults) = match journal.read() {
+            Ok(read) => read,
+            Err(error) => return self.raise(Topic::Deletions, error.to_string()),
+        };
+        let mut texts: Vec<String> = faults.iter().map(ToString::to_string).collect();
+        for deletion in deletions {
+            let attachment = Attachment {
+                container_id: deletion.container_id.clone(),
+                ifname: deletion.ifname.clone(),
+            };
+            let known = self.pods.is_container(&attachment);
+            // Only what is removed is forgotten: a kill in between has it removed again, which is no error.
+            let carried_out = match known {
+                true => self.detach(&attachment).map_err(|error| error.to_string()),
+                false => Ok(()),
+            };
+            match carried_out.and_then(|()| journal.done(&deletion).map_err(|e| e.to_string())) {
+                Ok(()) if known => {
+                    let text = "pod detached: it was deleted while weftd did not run";
+                    self.cx.diagnostics.events.emit(
+                        Code::PodDetached,
+                        text,
+                        &[("attachment", &attachment)],
+                    );
+                }
+                Ok(()) => {}
+                Err(why) => texts.push(format!("pod {attachment} cannot be removed: {why}")),
+            }
+        }
+        if texts.is_empty() {
+            self.clear(&Topic::Deletions);
+        } else {
+            self.raise(Topic::Deletions, texts.join("; "));
+        }
+    }
+
+    /// Takes an address back whose container is gone, or ends its rest. With `force` also from a container that is
+    /// there, which loses its network.
     ///
     /// # Errors
-    /// When the released addresses cannot be stored.
-    pub fn take_stock(&mut self) -> Result<(), AttachError> {
-        self.take_up_deletions();
-        let boot_id = self.identity.boot_id.clone();
-        // The host's TAP does not go with the pod's namespace, and its record stays as long as it does.
-        let stays = |held: &Allocation| {
-            device::may_be_alive(held) || device::remove_leftover(held).is_err()
+    /// When there is nothing to release, or it must not be.
+    pub fn release_address(
+        &mut self,
+        address: IpAddr,
+        force: bool,
+    ) -> Result<Released, ReleaseError> {
+        let Some(holder) = self.pods.ipam().holder(address).cloned() else {
+            return match self.pods.ipam_mut().wake(address).map_err(AttachError::from)? {
+                true => Ok(Released { address, holder: None }),
+                false => Err(ReleaseError::Free(address)),
+            };
         };
-        for gone in self.ipam.reconcile(&boot_id, now_unix_s(), stays)? {
-            self.tell_gone(&gone.attachment);
+        if let PortKind::AfPacket { device, .. } = &holder.record.port {
+            return Err(ReleaseError::Port { address, device: device.clone() });
         }
-        self.resume_host_ports();
+        let attachment = holder.attachment.clone();
+        if !force && device::may_be_alive(&holder) {
+            return Err(ReleaseError::InUse { address, holder: attachment.to_string() });
+        }
+        self.detach(&attachment)?;
+        Ok(Released { address, holder: Some(attachment.to_string()) })
+    }
+
+    /// Releases the pods of the previous run that no longer exist, and restores the host ports of
+    /// the others. Call this before the objects are loaded, which rebuilds the nftables table.
+    ///
+    /// # Errors
+    /// Fails if the released addresses cannot be saved.
+    pub fn take_stock(&mut self) -> Result<(), AttachError> {
+        self.apply_deletions();
+        for gone in self.pods.recover_allocations(&self.cx.identity.boot_id)? {
+            self.log_gone(&gone.attachment);
+        }
+        self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);
+        self.reconcile();
         Ok(())
     }
 
-    /// Attaches the pods of the last run again.
+    /// Reattaches the pods of the previous run.
     pub fn reattach(&mut self) {
         self.tell_pods();
         self.plug_missing();
-        self.watch_addresses();
+        self.pods.report_free_addresses(&mut self.cx);
     }
 
-    /// Makes the ports that are not there, of all that hold addresses, and configures what is due.
+    /// Opens the ports that are missing and configures the interfaces that are due.
     pub(super) fn plug_missing(&mut self) {
-        let missing = self.ipam.iter().filter(|held| {
-            let is_foreign = matches!(held.record.port, PortKind::Foreign { .. });
-            !is_foreign && !self.attached.contains_key(&held.attachment)
-        });
-        for allocation in missing.cloned().collect::<Vec<_>>() {
+        for allocation in self.pods.unplugged() {
             let plugged = self.plug(&allocation);
             let attachment = allocation.attachment;
-            match self.attached.get_mut(&attachment) {
-                Some(port) => port.configure_at = Some(Instant::now()),
-                None => {
-                    if let Err(error) = plugged {
-                        let problem = format!(
-                            "pod {attachment} has no network: {error}. It is tried again; if its container is gone, let \
+            match plugged {
+                Ok(()) => self.pods.schedule(&attachment),
+                Err(error) => {
+                    let problem = format!(
+                        "pod {attachment} has no network: {error}. It is tried again; if its container is gone, let \
                              the runtime call DEL"
-                        );
-                        self.raise(Topic::Pod(attachment), problem);
-                    }
+                    );
+                    self.raise(Topic::Pod(attachment), problem);
                 }
             }
         }
-        self.configure_due();
+        self.pods.configure_due(&mut self.cx, &self.node);
     }
 
-    /// Configures the interfaces for which it is time.
-    fn configure_due(&mut self) {
-        let now = Instant::now();
-        let due = self.attached.iter().filter_map(|(attachment, port)| {
-            let at = port.configure_at.filter(|at| *at <= now)?;
-            Some((at, attachment.clone()))
-        });
-        // Who has waited longest comes first, so that those that fail again and again hold up nobody.
-        let mut due: Vec<(Instant, Attachment)> = due.collect();
-        due.sort_unstable();
-        let mut failures = 0;
-        for (_, attachment) in due {
-            // Each may have waited for a pod's kernel for a second. The others have their turn next time.
-            if failures == FAILURES_MAX {
-                break;
-            }
-            let Some(allocation) = self.ipam.get(&attachment) else { continue };
-            let configured = self.configure(allocation);
-            let Some(port) = self.attached.get_mut(&attachment) else { continue };
-            if let Err(error) = configured {
-                failures += 1;
-                port.configure_at = Some(Instant::now() + port.pause);
-                port.pause = (port.pause * 2).min(PAUSE_MAX);
-                let problem = format!(
-                    "pod {attachment} may lack addresses or routes, or have an old MTU: {error}. It is tried again"
-                );
-                self.raise(Topic::Pod(attachment), problem);
-            } else {
-                (port.configure_at, port.pause) = (None, PAUSE_MIN);
-                self.clear(&Topic::Pod(attachment));
-            }
-        }
-    }
-
-    /// Takes a port whose interface vanished out of the switch; it is made anew by
-    /// [`Control::plug_missing`].
+    /// Removes a port whose device disappeared. [`Control::plug_missing`] recreates it.
     pub(super) fn lose_port(&mut self, port: PortIx, why: &str) {
-        let found = self.attached.iter().find(|(_, attached)| attached.port == port);
-        let Some(attachment) = found.map(|(attachment, _)| attachment.clone()) else {
-            return;
-        };
+        let Some(attachment) = self.pods.attachment_at(port) else { return };
         let text = format!("the pod's interface vanished: {why}");
-        self.events().emit(EventCode::PodInterfaceLost, text, &[("attachment", &attachment)]);
+        self.cx.diagnostics.events.emit(
+            Code::PodInterfaceLost,
+            text,
+            &[("attachment", &attachment)],
+        );
         if let Err(error) = self.drop_port(&attachment) {
             self.raise(Topic::Pod(attachment), error.to_string());
         }
@@ -429,32 +329,32 @@ impl Control {
         self.check_ready()?;
         check_mac(mac)?;
         let attachment = device_attachment(device);
-        if let Some(known) = self.ipam.get(&attachment).cloned() {
+        if let Some(known) = self.pods.ipam().get(&attachment).cloned() {
             if known.mac.0 != mac.0 {
                 let mac = Mac(known.mac.0);
                 return Err(AttachError::OtherMac { device: device.to_owned(), mac });
             }
             self.plug_or_release(false, &known)?;
-            return Ok(self.pod(&known));
+            return Ok(self.view().pod(&known));
         }
-        let underlay = self.underlay.iter().map(|underlay| underlay.interface.as_str());
-        let own: Vec<_> = underlay.chain([self.config.host.interface.as_str()]).collect();
+        let underlay = self.node.underlay().into_iter().map(|underlay| underlay.interface.as_str());
+        let own: Vec<_> = underlay.chain([self.cx.config.host.interface.as_str()]).collect();
         let had_ipv6 = device::check_host_device(device, &own)?;
         let (name, mac) = (device.to_owned(), ipam::Mac(mac.0));
         let record = Record {
-            network: self.config.network.clone(),
+            network: self.cx.config.network.clone(),
             pod: None,
             labels: BTreeMap::new(),
             port: PortKind::AfPacket { device: name, mac, had_ipv6 },
             extras: Extras::default(),
             created_unix_s: now_unix_s(),
-            boot_id: self.identity.boot_id.clone(),
+            boot_id: self.cx.identity.boot_id.clone(),
         };
-        let allocation = self.ipam.allocate(&attachment, record, &Wish::default())?;
+        let allocation = self.pods.ipam_mut().allocate(&attachment, record, &Wish::default())?;
         self.plug_or_release(true, &allocation)?;
         self.tell_pods();
-        self.watch_addresses();
-        Ok(self.pod(&allocation))
+        self.pods.report_free_addresses(&mut self.cx);
+        Ok(self.view().pod(&allocation))
     }
 
     /// Takes a device of the host out of the switch.
@@ -463,31 +363,22 @@ impl Control {
     /// When it is no port.
     pub fn detach_device(&mut self, device: &str) -> Result<(), AttachError> {
         let attachment = device_attachment(device);
-        if self.ipam.get(&attachment).is_none() {
+        if self.pods.ipam().get(&attachment).is_none() {
             return Err(AttachError::UnknownDevice(device.to_owned()));
         }
         self.detach(&attachment)
     }
 
-    /// Sets all pods' interfaces to the MTU that the underlay allows, and to the gateways of the lease.
-    pub(super) fn configure_all(&mut self) {
-        let (mtu, now) = (self.pod_mtu(), Instant::now());
-        for port in self.attached.values_mut() {
-            (port.mtu, port.configure_at) = (mtu, Some(now));
-        }
-        self.configure_due();
-    }
-
     /// Whether addresses can be handed out: a lease that was lost must not be used for new pods.
     fn check_ready(&self) -> Result<(), AttachError> {
-        if self.underlay.is_none() {
+        if self.node.underlay().is_none() {
             return Err(AttachError::NoUnderlay);
         }
-        let why = || match self.problems.get(&Topic::Node(ProblemTopic::Lease)) {
+        let why = || match self.cx.diagnostics.problems.get(&Topic::Node(ProblemTopic::Lease)) {
             Some(problem) => problem.clone(),
-            None => format!("its lease is {}; try again later", self.lease.phase.name()),
+            None => format!("its lease is {}; try again later", self.node.phase().name()),
         };
-        match self.lease.phase {
+        match self.node.phase() {
             LeasePhase::Held => Ok(()),
             LeasePhase::Exhausted => Err(AttachError::RangeExhausted(why())),
             LeasePhase::Waiting
@@ -499,78 +390,21 @@ impl Control {
         }
     }
 
-    /// Makes the device and the port of an allocation, unless they are there.
+    /// Opens the device and the switch port of an allocation, unless it has them.
     fn plug(&mut self, allocation: &Allocation) -> Result<(), AttachError> {
-        let attachment = &allocation.attachment;
-        if self.attached.contains_key(attachment) {
+        if self.pods.attached().contains_key(&allocation.attachment) {
             return Ok(());
         }
-        // Before the device is made, so that nothing is left when there is none.
-        let port = self.numbers.take();
-        let port = port.ok_or(AttachError::TooManyPorts(self.config.switch.ports_max))?;
-        let device = match Device::open(attachment, &allocation.record.port) {
-            Ok(device) => device,
-            Err(error) => {
-                self.numbers.put(port);
-                return Err(error.into());
-            }
-        };
-        let limits = limits_of(allocation.record.extras.bandwidth);
-        let long = match device::pair_of(allocation) {
-            // A veth would cut them into single packets.
-            Some(_) => LongFrames::NONE,
-            None => self.capabilities.long_frames.allowed(),
-        };
-        let halves = device.port(port, self.engine.workers(), long);
-        let shaped = match limits.is_none() {
-            true => Ok((halves, None)),
-            false => device.shaped(port, halves, limits, long),
-        };
-        let (halves, shaper) = match shaped {
-            Ok(shaped) => shaped,
-            Err(error) => {
-                self.numbers.put(port);
-                return Err(error.into());
-            }
-        };
-        let attached = Attached {
-            port,
-            mtu: self.pod_mtu(),
-            mac: Mac(allocation.mac.0),
-            addresses: allocation.addresses().collect(),
-            is_pod: allocation.record.pod.is_some(),
-            is_judged: false,
-            configure_at: None,
-            pause: PAUSE_MIN,
-            device,
-            opened: Instant::now(),
-            shaper,
-            kernel_dropped: 0,
-        };
-        // The tables first: from its first frame on, the port is known and held to its own addresses.
-        self.attached.insert(attachment.clone(), attached);
-        self.publish();
-        if let Err(error) = self.engine.add_port(port, halves) {
-            // Only closed: what a running pod has must not be removed.
-            self.unplug(attachment)?;
+        let (mtu, workers) = (self.node.pod_mtu(), self.engine.workers());
+        let (ix, port) = self.pods.open_port(&mut self.cx, allocation, mtu, workers)?;
+        // Publish first, so that source validation and policies apply to the first frame.
+        self.reconcile();
+        if let Err(error) = self.engine.add_port(ix, port) {
+            // Only close the device: it may belong to a running pod.
+            self.unplug(&allocation.attachment)?;
             return Err(error.into());
         }
         Ok(())
-    }
-
-    /// Puts the rate limits of an attachment in force, also if its port is there already.
-    fn limit(&mut self, allocation: &Allocation) -> Result<(), AttachError> {
-        let limits = limits_of(allocation.record.extras.bandwidth);
-        let attached = self.attached.get(&allocation.attachment);
-        let Some(attached) = attached.filter(|attached| attached.limits() != limits) else {
-            return Ok(());
-        };
-        if let Some(shaper) = &attached.shaper {
-            return Ok(shaper.set(limits).map_err(DeviceError::Shape)?);
-        }
-        // The port is made anew, with something in it that limits. The device stays.
-        self.unplug(&allocation.attachment)?;
-        self.plug(allocation)
     }
 
     /// Plugs and configures, and takes back what was allocated if that fails.
@@ -579,40 +413,13 @@ impl Control {
         is_new: bool,
         allocation: &Allocation,
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
-        let done = self.plug(allocation).and_then(|()| self.configure(allocation));
+        let done = self
+            .plug(allocation)
+            .and_then(|()| LocalPods::configure(&self.cx, &self.node, allocation));
         if done.is_err() && is_new {
             self.detach(&allocation.attachment)?;
         }
         done
-    }
-
-    /// Gives a pod's interface its addresses, routes and MTU. Returns where it leads.
-    fn configure(&self, allocation: &Allocation) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
-        let Some(netns) = allocation.record.port.netns() else {
-            return Ok(Vec::new());
-        };
-        if let Some(pair) = device::pair_of(allocation) {
-            pair.connect(&netns.path, &allocation.attachment.ifname)?;
-        }
-        let interface = PodInterface {
-            mac: allocation.mac.0,
-            mtu: u32::from(self.pod_mtu()),
-            addresses: allocation.addresses().collect(),
-            gateways: self.gateways_of(allocation),
-            ranges: self.config.lease.ranges.clone(),
-            is_secondary: self.config.secondary,
-        };
-        Ok(link::configure_pod(&netns.path, &allocation.attachment.ifname, &interface)?)
-    }
-
-    /// The gateways of the families that the pod has an address of.
-    pub(super) fn gateways_of(&self, allocation: &Allocation) -> Vec<IpAddr> {
-        let mut gateways = self.gateways();
-        gateways.retain(|gateway| match gateway {
-            IpAddr::V4(_) => allocation.v4.is_some(),
-            IpAddr::V6(_) => allocation.v6.is_some(),
-        });
-        gateways
     }
 
     /// Takes a port out of the switch and removes its device.
@@ -623,19 +430,15 @@ impl Control {
         Ok(())
     }
 
-    /// Takes a port out of the switch.
+    /// Removes a port from the tables and then from the engine. Returns its device.
     fn unplug(&mut self, attachment: &Attachment) -> Result<Option<Device>, AttachError> {
-        let Some(attached) = self.attached.remove(attachment) else {
+        let Some(attached) = self.pods.take_port(&mut self.cx, attachment)? else {
             return Ok(None);
         };
-        if let Some(shaper) = &attached.shaper {
-            shaper.release().map_err(DeviceError::Shape)?;
-        }
-        self.publish();
-        // A worker that hangs may still use the number; then it is not given out again.
+        self.reconcile();
+        // If this fails, a hung worker may still use the port number, so it is not freed.
         self.engine.remove_port(attached.port)?;
-        self.numbers.put(attached.port);
-        Ok(Some(self.retire(attached.device)))
+        Ok(Some(self.pods.retire_port(attached)))
     }
 }
 
@@ -648,21 +451,6 @@ fn check_mac(mac: Mac) -> Result<(), AttachError> {
     }
 }
 
-fn limits_of(bandwidth: Option<Bandwidth>) -> Limits {
-    let rate = |rate_bps, burst_bits| (rate_bps > 0).then_some(Rate { rate_bps, burst_bits });
-    let Bandwidth { ingress_rate_bps, ingress_burst_bits, egress_rate_bps, egress_burst_bits } =
-        bandwidth.unwrap_or_default();
-    Limits {
-        to_pod: rate(ingress_rate_bps, ingress_burst_bits),
-        from_pod: rate(egress_rate_bps, egress_burst_bits),
-    }
-}
-
 fn device_attachment(device: &str) -> Attachment {
     Attachment { container_id: DEVICE_CONTAINER.to_owned(), ifname: device.to_owned() }
-}
-
-/// Seconds since 1970 (UTC).
-pub(crate) fn now_unix_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

@@ -11,8 +11,8 @@ use cni::rpc::{CniRequest, CniResponse};
 use conf::ObjectSource;
 use ipam::{Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind, Wish};
 
-use super::attach::AttachError;
-use super::{Control, device};
+use super::Control;
+use super::pods::{self, AttachError, device, gateways_of};
 use crate::compile::host_ports::HostPortError;
 use crate::events::Code as EventCode;
 
@@ -24,7 +24,7 @@ impl Control {
     /// Carries out a CNI request.
     pub fn cni(&mut self, request: &CniRequest) -> CniResponse {
         // What was deleted before this must not be taken for what is asked for now.
-        self.take_up_deletions();
+        self.apply_deletions();
         let done = handler::interpret(request).and_then(|verb| match verb {
             Verb::Add(attach) => self.add(&attach).map(Some),
             Verb::Del(detach) => self.del(&detach).map(|()| None),
@@ -45,7 +45,7 @@ impl Control {
                     ("container", &environment.container_id),
                     ("interface", &environment.ifname),
                 ];
-                self.events().emit(
+                self.cx.diagnostics.events.emit(
                     EventCode::CniFailed,
                     format!("CNI request failed: {error}"),
                     &about,
@@ -80,7 +80,7 @@ impl Control {
         if attach.conf.is_ipam {
             return self.add_addresses(attach, &attachment, pod, &wish);
         }
-        attach.conf.check_network(&self.config.network)?;
+        attach.conf.check_network(&self.cx.config.network)?;
         // Its first connections would lead nowhere.
         if !self.cluster().is_synced() {
             return Err(CniError::new(Code::TRY_AGAIN_LATER, UNKNOWN_OBJECTS));
@@ -99,7 +99,7 @@ impl Control {
         let (name, addresses) = (name.unwrap_or_default(), addresses.join(" "));
         let about: [(&str, &dyn ToString); 3] =
             [("attachment", &attachment), ("pod", &name), ("addresses", &addresses)];
-        self.events().emit(EventCode::PodAttached, "pod attached", &about);
+        self.cx.diagnostics.events.emit(EventCode::PodAttached, "pod attached", &about);
         let assigned = self.assigned(&allocation);
         let result = handler::add_result_via(attach, &assigned, &routes);
         Ok(result.to_json(attach.conf.version))
@@ -117,17 +117,18 @@ impl Control {
             .allocate_only(attachment, &attach.netns, &attach.conf.name, pod, wish)
             .map_err(|error| attach_error(&error))?;
         let assigned = self.assigned(&allocation);
-        Ok(handler::ipam_result(attach, &assigned, &self.leases()).to_json(attach.conf.version))
+        Ok(handler::ipam_result(attach, &assigned, &self.node.leases())
+            .to_json(attach.conf.version))
     }
 
     fn del(&mut self, detach: &Detach) -> Result<(), CniError> {
         let attachment =
             Attachment { container_id: detach.container_id.clone(), ifname: detach.ifname.clone() };
         // What is not there is removed, and a device of the host is no runtime's.
-        if self.is_containers(&attachment) {
+        if self.pods.is_container(&attachment) {
             self.detach(&attachment).map_err(|error| attach_error(&error))?;
             let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
-            self.events().emit(EventCode::PodDetached, "pod detached", &about);
+            self.cx.diagnostics.events.emit(EventCode::PodDetached, "pod detached", &about);
         }
         Ok(())
     }
@@ -138,7 +139,7 @@ impl Control {
         let valid: BTreeSet<Attachment> = (collect.valid.iter().cloned())
             .map(|(container_id, ifname)| Attachment { container_id, ifname })
             .collect();
-        let gone = self.ipam.iter().filter(|held| {
+        let gone = self.pods.ipam().iter().filter(|held| {
             held.record.network == collect.network
                 && !matches!(held.record.port, PortKind::AfPacket { .. })
                 && !valid.contains(&held.attachment)
@@ -150,7 +151,7 @@ impl Control {
                 Ok(()) => {
                     let text = "pod detached: the runtime does not know it any more";
                     let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
-                    self.events().emit(EventCode::PodDetached, text, &about);
+                    self.cx.diagnostics.events.emit(EventCode::PodDetached, text, &about);
                 }
                 Err(error) => faults.push(format!("{attachment}: {error}")),
             }
@@ -164,7 +165,7 @@ impl Control {
 
     fn check(&mut self, check: &Check) -> Result<(), CniError> {
         let attachment = attachment(&check.attach);
-        let Some(allocation) = self.allocation(&attachment).cloned() else {
+        let Some(allocation) = self.pods.ipam().get(&attachment).cloned() else {
             return Err(CniError::new(Code::UNKNOWN_CONTAINER, "unknown container")
                 .with_details(format!("{attachment} holds no address on this node: call ADD")));
         };
@@ -179,7 +180,7 @@ impl Control {
             addresses: assigned.addresses,
             gateways: assigned.gateways,
             ranges: handler::promised_ranges(check),
-            is_secondary: self.config.secondary,
+            is_secondary: self.cx.config.secondary,
         };
         let failed = |error: LinkError| CniError::new(Code::CHECK_FAILED, error.to_string());
         let mut found =
@@ -196,8 +197,13 @@ impl Control {
                 && found.is_some_and(|mtu| promised_mtu.map_or(mtu < assigned.mtu, |it| it == mtu))
         };
         broken.extend(found.iter().filter(|one| !is_promised(one)).map(ToString::to_string));
-        broken.extend(self.broken_host_ports(&allocation, &host_ports(&check.attach)));
-        if !self.is_plugged(&attachment) {
+        broken.extend(pods::host_ports::differences(
+            &self.cluster,
+            &allocation,
+            &host_ports(&check.attach),
+        ));
+        broken.extend(self.host.missing_host_ports(&self.cluster, &attachment));
+        if !self.pods.attached().contains_key(&attachment) {
             broken.push("port: expected in the switch, found none".to_owned());
         }
         as_promised(&broken)
@@ -206,13 +212,13 @@ impl Control {
     /// Whether pods can be attached with this configuration.
     fn available(&self, conf: &NetConf) -> Result<(), CniError> {
         if !conf.is_ipam {
-            conf.check_network(&self.config.network)?;
+            conf.check_network(&self.cx.config.network)?;
         }
         let status = self.status();
-        let is_full = conf.delegate.is_none() && self.is_full();
+        let is_full = conf.delegate.is_none() && self.pods.is_full();
         // A kubelet takes an error here for one of the whole node, whose pods then are taken out of Services, and evicted
         // at last.
-        let asks_api_server = self.config.objects.source == ObjectSource::Kubernetes;
+        let asks_api_server = self.cx.config.objects.source == ObjectSource::Kubernetes;
         if status.ready && (!is_full || asks_api_server) {
             return Ok(());
         }
@@ -231,9 +237,9 @@ impl Control {
     fn assigned(&self, allocation: &Allocation) -> Assigned {
         Assigned {
             mac: allocation.mac.0,
-            mtu: u32::from(self.pod_mtu()),
+            mtu: u32::from(self.node.pod_mtu()),
             addresses: allocation.addresses().collect(),
-            gateways: self.gateways_of(allocation),
+            gateways: gateways_of(&self.node, allocation),
             host_end: device::pair_of(allocation).map(|pair| pair.veth),
         }
     }

@@ -1,176 +1,132 @@
-//! The node's control side: it knows what is declared, what the cluster says and which pods are here, and
-//! from all that it makes the switch's tables.
+//! The node's control plane.
 //!
-//! ```text
-//!   set_lease ─┐
-//!   set_map ───┤                    publish
-//!   set_underlay ─► Control (fields) ──────► compile (pure) ─► Arc<Tables> ─► Engine
-//!   cni ───────┤
-//!   add_device ┘
-//! ```
+//! [`Control`] consists of four parts, none of which has access to it:
 //!
-//! Every change ends in [`Control::publish`], which makes the tables whole again. Methods may block for
-//! milliseconds (they sync files and talk to the kernel); they are called from blocking threads.
+//! | part | state |
+//! | --- | --- |
+//! | `NodeState` | lease, underlay, tunnel, peers |
+//! | `ClusterView` | objects, and the DNS records, policies and Services compiled from them |
+//! | `LocalPods` | addresses, devices and switch ports of the local pods |
+//! | `HostNetwork` | `weft0`, routes, sysctls, nftables |
+//!
+//! A method that changes something updates one part, which records the consequences in a `Dirty`
+//! value, and then calls `reconcile`. Only `reconcile` publishes tables and configures the host.
+//!
+//! Methods sync files and call the kernel, so they must run on threads that may block.
 
 mod attach;
-mod balancers;
-mod capabilities;
+mod cluster;
 mod cni_verbs;
-mod connections;
-mod deletions;
-pub mod device;
-mod enforce;
-mod exceptions;
-mod held_lease;
+mod context;
 mod host;
-pub mod ipam_report;
-mod kernel_drops;
-mod leases;
-mod map_pods;
-mod name_server;
-mod objects;
-mod paths;
-#[path = "host_ports.rs"]
-mod pod_host_ports;
-mod ports;
+mod node;
+mod pods;
 mod problems;
+mod reconcile;
 mod refused;
 mod report;
-mod returning;
 mod saved_flows;
-mod service_views;
-mod services_host;
 mod shared;
-mod underlay;
-mod write_back;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use conf::NodeConfig;
-use ipam::{Attachment, Ipam, Policy};
+use conf::source::kubernetes::SharedObjects;
+use conf::source::kubernetes::snapshot::Snapshot;
+use conf::source::{Listing, SharedDirectory, Update};
+use conf::{NodeConfig, Settings};
+use ipam::{Ipam, Policy};
+use overlay::gossip::{Ages, Holdings, Stranger};
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
 use overlay::path::probe::Finding;
+use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
-use overlay::tunnel::TunnelStatus;
 use overlay::underlay::Underlay;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
-use vswitch::policy::PolicyTable;
 use vswitch::runtime::engine::Engine;
 use vswitch::service::ServiceTable;
 use vswitch::tables::{Node, TablesBuilder};
 
-pub use self::attach::AttachError;
-use self::attach::Attached;
-pub(crate) use self::attach::now_unix_s;
-use self::balancers::Balancers;
-use self::capabilities::Capabilities;
-use self::exceptions::Exceptions;
-pub use self::held_lease::HeldLease;
-use self::held_lease::{OwnLease, gateway_v4, gateway_v6};
-use self::host::HostTable;
-use self::kernel_drops::KernelDrops;
-use self::map_pods::KnownPods;
-pub use self::map_pods::{MapPods, PodNumbers};
-use self::name_server::NameServer;
-use self::objects::Objects;
-pub use self::objects::SharedCluster;
-pub(crate) use self::paths::is_up;
-use self::ports::PortNumbers;
+use self::cluster::ClusterView;
+pub use self::cluster::{SharedCluster, WriteBack};
+use self::context::Context;
+pub use self::context::Identity;
+pub(crate) use self::context::now_unix_s;
+use self::host::HostNetwork;
+pub use self::node::HeldLease;
+use self::node::NodeState;
+pub(crate) use self::node::is_up;
+use self::pods::LocalPods;
+pub use self::pods::{AttachError, MapPods, PodNumbers, ReleaseError, device};
 pub use self::problems::Topic;
-use self::refused::Refused;
-pub use self::report::Report;
-use self::returning::Returning;
+use self::report::View;
+pub use self::report::{Report, ServiceViews};
 pub use self::saved_flows::SavedFlows;
-pub use self::service_views::ServiceViews;
 pub use self::shared::SharedControl;
-pub use self::write_back::WriteBack;
-use crate::api::ProblemTopic;
-use crate::dns;
+use crate::announce;
+use crate::api::ipam::IpamReport;
+use crate::api::policy::PolicyStatus;
+use crate::api::{
+    CountersReport, LeasePhase, LeasesReport, NodeStatus, PodStatus, PoliciesReport, ProblemTopic,
+    Status,
+};
 // Paths of release 0.1.0.
 #[doc(hidden)]
 pub use crate::compile::{
     self, endpoints, exposure, facts, host_ports, policies, ranges, services,
 };
+use crate::dns::report::DnsStatus;
+use crate::dns::resolver::Resolver;
 use crate::events::EventLog;
-use crate::host::Host;
+use crate::explain::{Explained, Query};
+use crate::health_check::HealthChecks;
 
-/// A worker that has not breathed for this long hangs: idle ones breathe every second.
-const BREATH_MAX: Duration = Duration::from_secs(10);
-
-/// Who this node is, fixed for the life of the daemon.
-#[derive(Debug, Clone)]
-pub struct Identity {
-    /// Identity, kept across restarts.
-    pub id: NodeId,
-    /// Name for people.
-    pub name: String,
-    /// The kernel's boot id: namespaces do not outlive a boot.
-    pub boot_id: String,
+#[doc(hidden)]
+pub mod ipam_report {
+    pub use super::ReleaseError;
 }
 
-/// The control side of one node.
+/// A worker without a heartbeat for this long is hung. Idle workers send one every second.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The control plane of one node.
 #[derive(Debug)]
 pub struct Control {
-    // Who this is.
-    config: Arc<NodeConfig>,
-    identity: Identity,
-    started: Instant,
-
-    // What is known, from which the tables are made.
-    lease: OwnLease,
-    exceptions: Exceptions,
-    map: Arc<SubnetMap>,
-    known_pods: KnownPods,
-    objects: Objects,
-    services: Arc<ServiceTable>,
-    policies: Arc<PolicyTable>,
-    returning: Returning,
-    /// Of the tables in force; each has another.
-    generation: u64,
-
-    // The data path, and what is attached to it.
+    cx: Context,
     engine: Engine,
-    ipam: Ipam,
-    attached: BTreeMap<Attachment, Attached>,
-    /// When it was last looked for pods that are gone.
-    gone_looked: Instant,
-    numbers: PortNumbers,
-    underlay: Option<Underlay>,
-    tunnel: Option<TunnelStatus>,
-    host: Option<Host>,
-    host_table: HostTable,
-    capabilities: Capabilities,
-
-    // What runs beside it.
-    dns: NameServer,
-    balancers: Balancers,
-    paths: PathMonitor,
-    /// What the paths' monitor finds out, until somebody takes it.
-    findings: Option<mpsc::Receiver<(NodeId, Finding)>>,
-
-    // What is told to people.
-    events: EventLog,
-    problems: BTreeMap<Topic, String>,
-    refused: Refused,
-    /// Denials that nobody was told of in detail.
-    denials_untold: u64,
-    kernel_drops: KernelDrops,
+    node: NodeState,
+    cluster: ClusterView,
+    pods: LocalPods,
+    host: HostNetwork,
+    started: Instant,
+    /// The generation of the published tables.
+    generation: u64,
+    /// When socket buffers that are too small are next resized.
+    next_growth: Instant,
 }
 
+/// Lifecycle.
 impl Control {
-    /// Starts the switch with no ports; what the last run remembers of lease and pods is taken up by
-    /// [`Control::reattach`].
+    /// Like [`Control::with_settings`], with defaults for the sections outside [`NodeConfig`].
     ///
     /// # Errors
-    /// When the workers cannot be started.
-    pub fn new(
-        config: Arc<NodeConfig>,
+    /// Fails if the workers cannot be started.
+    pub fn new(config: Arc<NodeConfig>, identity: Identity, ipam: Ipam) -> anyhow::Result<Self> {
+        Self::with_settings(Arc::unwrap_or_clone(config).into(), identity, ipam)
+    }
+
+    /// Starts the switch without ports. [`Control::reattach`] restores the previous run's pods.
+    ///
+    /// # Errors
+    /// Fails if the workers cannot be started.
+    pub fn with_settings(
+        config: Settings,
         identity: Identity,
         mut ipam: Ipam,
     ) -> anyhow::Result<Self> {
@@ -192,91 +148,36 @@ impl Control {
         let empty = TablesBuilder::new(0, node, &config.lease.ranges).build();
         let engine = Engine::start(&config.switch, Arc::new(empty))?;
         let started = Instant::now();
-        let objects = Objects::new(&config, &identity.name, started);
-        let seed = SysRng.try_next_u64().context("the kernel gives no random number")?;
-        let (paths, findings) = PathMonitor::new(
+        let random = || SysRng.try_next_u64().context("cannot get a random number from the kernel");
+        let paths = PathMonitor::new(
             identity.id.vtep_mac(),
             engine.prober_counters(),
             config.overlay.idle_probes_per_s,
-            seed,
+            random()?,
         );
-        // What asks for loops must not be guessed.
-        let secret = SysRng.try_next_u64().context("the kernel gives no random number")?;
-        let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();
-        let resolver = || Arc::new(dns::resolver(&config.dns, &ranges, secret));
-        let dns = NameServer {
-            resolver: config.dns.enabled.then(resolver),
-            addresses: watch::Sender::new(objects.tables().names().to_vec()),
-        };
+        let cx = Context::new(config, identity);
         Ok(Self {
-            events: EventLog::new(&identity.name),
-            numbers: PortNumbers::new(config.switch.ports_max),
-            config,
-            identity,
-            started,
-            lease: OwnLease::of_last_run(held),
-            exceptions: Exceptions::default(),
-            map: Arc::default(),
-            known_pods: KnownPods::default(),
-            objects,
-            services: Arc::new(ServiceTable::empty()),
-            // Shut until all policies are known.
-            policies: Arc::new(enforce::shut()),
-            returning: Returning::new(held != HeldLease::default(), started),
-            generation: 0,
+            node: NodeState::new(held, paths, started),
+            cluster: ClusterView::new(&cx, random()?, started),
+            pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
+            host: HostNetwork::default(),
+            cx,
             engine,
-            ipam,
-            attached: BTreeMap::new(),
-            gone_looked: started,
-            underlay: None,
-            tunnel: None,
-            host: None,
-            host_table: HostTable::default(),
-            capabilities: Capabilities::new(started),
-            dns,
-            balancers: Balancers::default(),
-            paths,
-            findings: Some(findings),
-            problems: BTreeMap::new(),
-            refused: Refused::default(),
-            denials_untold: 0,
-            kernel_drops: KernelDrops::default(),
+            started,
+            generation: 0,
+            next_growth: started,
         })
     }
 
-    /// Who this node is.
-    pub fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
-    /// Who probes the paths to the other nodes, and what it finds out. For whoever runs it, once.
+    /// Returns the path monitor and its events, for the task that runs it. Succeeds once.
     pub fn take_paths(&mut self) -> Option<(PathMonitor, mpsc::Receiver<(NodeId, Finding)>)> {
-        Some((self.paths.clone(), self.findings.take()?))
-    }
-
-    /// How many pods are attached here.
-    pub fn pod_count(&self) -> usize {
-        self.attached.len()
-    }
-
-    /// Where all that happens is told.
-    pub fn events(&self) -> &EventLog {
-        &self.events
-    }
-
-    /// Takes up a new view of the cluster.
-    pub fn set_map(&mut self, map: Arc<SubnetMap>) {
-        self.map = map;
-        self.follow_exceptions();
-        self.set_node_facts();
-        self.follow_balancers(&BTreeSet::new());
-        self.publish();
+        self.node.take_paths()
     }
 
     /// The copy of all flows, for who keeps it up to date.
     pub fn saved_flows(&self) -> SavedFlows {
         let flows = Arc::clone(self.engine.flows());
-        SavedFlows::new(flows, &self.config.paths.run, &self.identity.boot_id)
+        SavedFlows::new(flows, &self.cx.config.paths.run, &self.cx.identity.boot_id)
     }
 
     /// Goes on with the flows of the last process. To be called before pods have their ports, once the Services are known.
@@ -293,89 +194,6 @@ impl Control {
         self.engine.flows().tidy(Instant::now());
     }
 
-    /// Takes up all Services. The table's generation must differ from that of every other one before it.
-    pub fn set_services(&mut self, services: Arc<ServiceTable>) {
-        self.services = services;
-        self.publish();
-        self.follow_exposure();
-    }
-
-    /// Tries again what did not work, and makes anew what vanished. Called once a second.
-    pub fn repair(&mut self) {
-        if let Some(lease) = self.lease.unsaved {
-            self.set_lease(lease);
-        }
-        if let (None, Some(underlay)) = (&self.tunnel, &self.underlay) {
-            let address = underlay.address;
-            if let Err(error) = self.open_tunnel(address) {
-                tracing::debug!("the tunnel is still closed: {error:#}");
-            }
-        }
-        let is_of_host = |topic: &Topic| {
-            use ProblemTopic::{Host, Masquerade};
-            matches!(topic, Topic::Node(Host | Masquerade) | Topic::Sysctl(_))
-        };
-        if !self.has_host() || self.problems.keys().any(is_of_host) {
-            self.set_up_host();
-        } else if self.problems.contains_key(&services_host::ROUTES) {
-            self.route_balancers();
-        }
-        if self.returning.ends(Instant::now()) {
-            self.publish();
-        }
-        self.take_up_deletions();
-        self.look_for_gone();
-        self.look_for_pairs();
-        self.plug_missing();
-        self.look_for_refused();
-    }
-
-    /// Makes the tables anew and puts them in force.
-    fn publish(&mut self) {
-        self.generation += 1;
-        let own_mtu = self.underlay.as_ref().map_or(0, |underlay| underlay.mtu);
-        let peers = match &self.underlay {
-            Some(_) if self.lease.phase.is_at_home() => self.map.peers(self.identity.id, own_mtu),
-            Some(_) | None => Vec::new(),
-        };
-        let peers = self.follow_paths(peers, own_mtu);
-        let now = Instant::now();
-        self.returning.set_peers(peers.len(), now);
-        let inputs = compile::Inputs {
-            generation: self.generation,
-            node: Node {
-                vtep_mac: self.identity.id.vtep_mac(),
-                gateway_v4: self.lease.held.v4.map(gateway_v4),
-                gateway_v6: self.lease.held.v6.map(gateway_v6),
-                underlay: self.underlay.as_ref().map(|underlay| underlay.address),
-                vxlan_port: self.config.overlay.vxlan_port,
-                gossip_port: self.config.overlay.gossip_port,
-            },
-            ranges: self.config.lease.ranges.clone(),
-            awaited: self.returning.awaited(self.lease.phase.is_at_home(), now),
-            host_mtu: self.host.as_ref().map(|_| self.pod_mtu()),
-            pods: self
-                .attached
-                .values()
-                .map(|pod| pod.to_table(&self.exceptions.cut_off))
-                .collect(),
-            peers,
-            services: Arc::clone(&self.services),
-            policies: Arc::clone(&self.policies),
-            established: self.config.policy.established,
-        };
-        let (tables, left_out) = compile::compile(inputs);
-        self.follow_connections(&tables);
-        self.engine.publish(Arc::new(tables));
-        match left_out {
-            0 => self.clear(&Topic::Node(ProblemTopic::Tables)),
-            n => self.raise(
-                Topic::Node(ProblemTopic::Tables),
-                format!("{n} nodes do not fit the tables (65536 do)"),
-            ),
-        }
-    }
-
     /// Whether the data path is alive.
     ///
     /// # Errors
@@ -385,7 +203,7 @@ impl Control {
             if let Some(why) = worker.ended {
                 return Err(format!("worker {ix} has ended: {why}"));
             }
-            if worker.last_breath > BREATH_MAX {
+            if worker.last_breath > HEARTBEAT_TIMEOUT {
                 return Err(format!("worker {ix} has hung for {:?}", worker.last_breath));
             }
             if let Some(why) = worker.slice_refused {
@@ -408,6 +226,296 @@ impl Control {
     /// When a worker does not stop.
     pub fn stop(self) -> anyhow::Result<Ipam> {
         self.engine.stop()?;
-        Ok(self.ipam)
+        Ok(self.pods.into_ipam())
+    }
+}
+
+/// Inputs.
+impl Control {
+    /// Applies a new view of the nodes and their subnets.
+    pub fn set_map(&mut self, map: Arc<SubnetMap>) {
+        self.cluster.set_nodes(&mut self.cx, &map);
+        self.node.set_map(&mut self.cx, map, self.pods.ipam());
+        self.reconcile();
+    }
+
+    /// Applies a lease that this node holds. Pods keep addresses from an earlier lease.
+    pub fn set_lease(&mut self, lease: HeldLease) {
+        let changed = self.node.set_lease(&mut self.cx, lease, self.pods.ipam_mut());
+        self.pods.report_free_addresses(&mut self.cx);
+        if changed {
+            self.pods.configure_all(&mut self.cx, &self.node);
+        }
+        self.reconcile();
+    }
+
+    /// Records that the node holds no lease, and why. The previous lease keeps serving existing
+    /// pods, but no new addresses are allocated.
+    ///
+    /// In [`LeasePhase::Returning`] and [`LeasePhase::Suspended`] the node exchanges no traffic with
+    /// its peers. In the latter, its pods are also disconnected.
+    pub fn set_no_lease(&mut self, phase: LeasePhase, problem: Option<String>) {
+        self.node.set_no_lease(&mut self.cx, phase, self.pods.ipam());
+        self.set_problem(Topic::Node(ProblemTopic::Lease), problem);
+        self.reconcile();
+    }
+
+    /// Applies a configuration with a changed `[lease]` section.
+    pub fn set_lease_config(&mut self, config: Arc<NodeConfig>) {
+        Arc::make_mut(&mut self.cx.config).node = Arc::unwrap_or_clone(config);
+        self.cx.dirty.ranges = true;
+        self.cx.dirty.tables = true;
+        self.cx.dirty.host = true;
+        self.reconcile();
+    }
+
+    /// Opens the tunnel on `underlay` and applies its MTU to all interfaces.
+    ///
+    /// # Errors
+    /// Fails if the tunnel's sockets cannot be opened.
+    pub fn set_underlay(&mut self, underlay: Underlay) -> anyhow::Result<()> {
+        let opened = self.node.set_underlay(&mut self.cx, &self.engine, underlay);
+        self.pods.configure_all(&mut self.cx, &self.node);
+        self.reconcile();
+        opened
+    }
+
+    /// Applies an event of the path monitor.
+    pub fn take_up_finding(&mut self, id: NodeId, finding: Finding) {
+        self.node.apply_path_event(&mut self.cx, id, finding);
+        self.reconcile();
+    }
+
+    /// Returns the pod addresses and address grants for gossip to advertise. Call this after the
+    /// map or the lease changes, and periodically.
+    pub fn holdings(&mut self) -> Holdings {
+        self.node.holdings(&mut self.cx, self.pods.ipam_mut())
+    }
+
+    /// Replaces the Service table. Its generation must differ from that of every earlier one.
+    pub fn set_services(&mut self, services: Arc<ServiceTable>) {
+        self.cluster.set_services(&mut self.cx, services);
+        self.reconcile();
+    }
+
+    /// Sets a manifest directory as the source of objects and applies its initial contents.
+    pub fn set_directory(&mut self, directory: SharedDirectory, first: Update) {
+        self.cluster.set_directory(&mut self.cx, directory, first);
+        self.reconcile();
+    }
+
+    /// Applies changes in the manifest directory.
+    pub fn update_objects(&mut self, update: Update) {
+        self.cluster.update_objects(&mut self.cx, update);
+        self.reconcile();
+    }
+
+    /// Sets the Kubernetes API server as the source of objects.
+    pub fn set_kubernetes(&mut self, objects: SharedObjects) {
+        self.cluster.set_kubernetes(objects);
+    }
+
+    /// Applies changes in the Kubernetes objects or in the API server's health.
+    pub fn update_kubernetes(&mut self, update: Update) {
+        self.cluster.update_kubernetes(&mut self.cx, update);
+        self.reconcile();
+    }
+
+    /// Applies the objects that the previous run cached on disk, until the API server lists them.
+    pub fn restore_kubernetes(&mut self, snapshot: Snapshot) {
+        self.cluster.restore_kubernetes(&mut self.cx, snapshot, self.pods.ipam());
+        self.reconcile();
+    }
+
+    /// Applies the pods of all nodes, and keeps them for [`Control::map_pods`].
+    pub fn set_pods(&mut self, pods: Arc<PodMap>) {
+        self.pods.set_pods(Arc::clone(&pods));
+        self.set_pod_map(pods);
+    }
+
+    /// Applies the pods of all nodes to DNS, policies and Services.
+    pub fn set_pod_map(&mut self, pods: Arc<PodMap>) {
+        self.cluster.set_pod_map(&mut self.cx, pods);
+        self.reconcile();
+    }
+
+    /// Applies the local pods to DNS, policies and Services, and passes them to gossip.
+    pub fn tell_pods(&mut self) {
+        self.pods.advertise(&mut self.cx, &mut self.cluster);
+        self.reconcile();
+    }
+
+    /// Records how long new pods took to propagate by gossip.
+    pub fn set_pods_learned(&mut self, learned: Ages) {
+        self.pods.set_pods_learned(learned);
+    }
+
+    /// Records the rejected gossip messages by reason, and their unauthenticated senders.
+    pub fn set_gossip_refused(&mut self, refused: BTreeMap<String, u64>, strangers: Vec<Stranger>) {
+        self.cx.diagnostics.refused.gossip = refused;
+        self.cx.diagnostics.refused.strangers = strangers;
+    }
+
+    /// Records which node announces each LoadBalancer IP.
+    pub fn set_announced(&mut self, report: announce::Report) {
+        self.cluster.set_announced(&mut self.cx, self.node.map(), report);
+    }
+
+    /// Records a problem and logs it once.
+    pub fn raise(&mut self, topic: Topic, problem: String) {
+        self.cx.diagnostics.raise(topic, problem);
+    }
+
+    /// Closes the problem with this topic, if there is one.
+    pub fn clear(&mut self, topic: &Topic) {
+        self.cx.diagnostics.clear(topic);
+    }
+
+    /// Raises `problem`, or clears the topic if it is `None`.
+    pub fn set_problem(&mut self, topic: Topic, problem: Option<String>) {
+        self.cx.diagnostics.set_problem(topic, problem);
+    }
+}
+
+/// Queries.
+impl Control {
+    /// Returns the identity of this node.
+    pub fn identity(&self) -> &Identity {
+        &self.cx.identity
+    }
+
+    /// Returns the event log.
+    pub fn events(&self) -> &EventLog {
+        &self.cx.diagnostics.events
+    }
+
+    /// Returns a handle to the cluster state.
+    pub fn cluster(&self) -> SharedCluster {
+        self.cluster.shared().clone()
+    }
+
+    /// Returns the DNS resolver, unless cluster DNS is disabled.
+    pub fn dns(&self) -> Option<&Arc<Resolver>> {
+        self.cluster.resolver()
+    }
+
+    /// Subscribes to the addresses on which the DNS server has to listen.
+    pub fn dns_addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
+        self.cluster.dns_addresses()
+    }
+
+    /// Subscribes to the LoadBalancer IPs to announce.
+    pub fn plans(&self) -> watch::Receiver<Arc<announce::Plan>> {
+        self.cluster.balancers().plans()
+    }
+
+    /// Subscribes to the Service health checks to serve.
+    pub fn health_checks(&self) -> watch::Receiver<HealthChecks> {
+        self.cluster.balancers().health_checks()
+    }
+
+    /// Subscribes to the local pods that gossip has to advertise.
+    pub fn told_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
+        self.pods.advertised()
+    }
+
+    /// Returns the number of pods that are attached to this node.
+    pub fn pod_count(&self) -> usize {
+        self.pods.attached().len()
+    }
+
+    /// Returns a snapshot of the pods of all nodes.
+    pub fn map_pods(&self) -> MapPods {
+        self.pods.map_pods(self.node.map())
+    }
+
+    /// Returns statistics of the pods of all nodes.
+    pub fn pod_numbers(&self) -> PodNumbers {
+        self.pods.pod_numbers()
+    }
+
+    /// Returns all objects, and whether each was accepted.
+    pub fn objects(&self) -> Listing {
+        self.cluster.listing(&self.cx, self.node.map())
+    }
+
+    /// Returns all policies with the pods that they select and their counters.
+    pub fn policy_list(&self) -> Vec<PolicyStatus> {
+        self.cluster.policy_tables().list(&self.cluster.shared().read())
+    }
+
+    /// Returns the statuses and Events to write to the API server.
+    pub fn write_back(&self) -> WriteBack {
+        self.cluster.write_back(&self.cx, self.node.map(), self.is_ready())
+    }
+
+    /// Traces a connection without sending a packet. Uses the active tables for this node, and
+    /// tables compiled from the cluster state for other nodes.
+    ///
+    /// # Errors
+    /// Fails if the query is invalid.
+    pub fn explain(&self, query: &Query) -> Result<Explained, String> {
+        self.view().explain(query)
+    }
+
+    /// Returns the status of this node.
+    pub fn status(&self) -> Status {
+        self.view().status()
+    }
+
+    /// Returns whether new pods can be attached.
+    pub fn is_ready(&self) -> bool {
+        self.view().is_ready()
+    }
+
+    /// Returns all known nodes.
+    pub fn nodes(&self) -> Vec<NodeStatus> {
+        self.view().nodes()
+    }
+
+    /// Returns the local pods.
+    pub fn pods(&self) -> Vec<PodStatus> {
+        self.view().pods()
+    }
+
+    /// Returns the packet counters.
+    pub fn counters(&self) -> CountersReport {
+        self.view().counters()
+    }
+
+    /// Returns all leases in address order, and their conflicts.
+    pub fn leases_report(&self) -> LeasesReport {
+        self.view().leases_report()
+    }
+
+    /// Returns the pod addresses that are not free.
+    pub fn ipam(&self) -> IpamReport {
+        self.view().ipam()
+    }
+
+    /// Returns the active policies and their counters.
+    pub fn policies(&self) -> PoliciesReport {
+        self.view().policies()
+    }
+
+    /// Returns the status of the DNS server, unless it is disabled.
+    pub fn dns_status(&self) -> Option<DnsStatus> {
+        self.view().dns_status()
+    }
+
+    /// Returns a handle for listing Services, endpoints and flows without the control lock.
+    pub fn service_views(&self) -> ServiceViews {
+        self.view().service_views()
+    }
+
+    /// Returns the inputs of the metrics.
+    pub fn report(&self) -> Report {
+        self.view().report()
+    }
+
+    fn view(&self) -> View<'_> {
+        let Self { cx, engine, node, cluster, pods, host, .. } = self;
+        let Self { started, generation, next_growth, .. } = *self;
+        View { cx, node, cluster, pods, host, engine, started, generation, next_growth }
     }
 }

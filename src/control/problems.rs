@@ -1,12 +1,13 @@
 //! What is wrong with the node, told once when it begins and once when it is over.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipam::Attachment;
 
-use super::Control;
+use super::refused::Refused;
 use crate::api::ProblemTopic;
-use crate::events::Code;
+use crate::events::{Code, EventLog};
 
 /// What may be wrong with the node, one problem at a time for each.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,24 +91,43 @@ impl Topic {
     }
 }
 
-impl Control {
-    /// Notes a problem, and logs it once.
-    pub fn raise(&mut self, topic: Topic, problem: String) {
+/// The node's events, open problems and rejected traffic.
+#[derive(Debug)]
+pub(super) struct Diagnostics {
+    pub(super) events: EventLog,
+    pub(super) problems: BTreeMap<Topic, String>,
+    pub(super) refused: Refused,
+    /// Policy denials that were counted but not logged individually.
+    pub(super) denials_suppressed: u64,
+}
+
+impl Diagnostics {
+    pub(super) fn new(node: &str) -> Self {
+        Self {
+            events: EventLog::new(node),
+            problems: BTreeMap::new(),
+            refused: Refused::default(),
+            denials_suppressed: 0,
+        }
+    }
+
+    /// Records a problem and logs it, unless it is already open with the same text.
+    pub(super) fn raise(&mut self, topic: Topic, problem: String) {
         if self.problems.get(&topic) != Some(&problem) {
             self.events.emit(topic.codes().0, problem.as_str(), &[]);
             self.problems.insert(topic, problem);
         }
     }
 
-    /// Notes that there is no such problem, or no more.
-    pub fn clear(&mut self, topic: &Topic) {
+    /// Closes the problem with this topic, if there is one.
+    pub(super) fn clear(&mut self, topic: &Topic) {
         if let Some(problem) = self.problems.remove(topic) {
             self.events.emit(topic.codes().1, format!("solved: {problem}"), &[]);
         }
     }
 
-    /// Notes what is wrong, or that nothing is.
-    pub fn set_problem(&mut self, topic: Topic, problem: Option<String>) {
+    /// Raises `problem`, or clears the topic if it is `None`.
+    pub(super) fn set_problem(&mut self, topic: Topic, problem: Option<String>) {
         match problem {
             Some(problem) => self.raise(topic, problem),
             None => self.clear(&topic),

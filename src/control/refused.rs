@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use overlay::decap::Offence;
 use overlay::gossip::Stranger;
 
-use super::Control;
 use crate::api::Offender;
 use crate::events::{Code, EventLog};
 
@@ -40,12 +39,5 @@ impl Refused {
         let reports = known.map_or(1, |offender| offender.reports.saturating_add(1));
         self.offenders.push_front(Offender { address, reason, reports });
         self.offenders.truncate(OFFENDERS_MAX);
-    }
-}
-
-impl Control {
-    /// Takes up what gossip refused so far, by reason, and who speaks with a wrong seal or none.
-    pub fn set_gossip_refused(&mut self, refused: BTreeMap<String, u64>, strangers: Vec<Stranger>) {
-        (self.refused.gossip, self.refused.strangers) = (refused, strangers);
     }
 }

@@ -432,7 +432,7 @@ fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
         boot_id: boot_id()?,
     };
     tracing::info!(version = env!("CARGO_PKG_VERSION"), name = identity.name, id = %identity.id, "weftd starts");
-    Control::new(Arc::new(config.node.clone()), identity, ipam)
+    Control::with_settings(config.clone(), identity, ipam)
 }
 
 fn boot_id() -> Result<String> {

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
 use overlay::send_offload::Fallback;
@@ -21,65 +21,19 @@ use vswitch::device::veth::{self, Veth};
 use vswitch::frame::GsoKind;
 use vswitch::port::GsoFallback;
 
-use super::device::Device;
-use super::{Control, attach::Attached};
+use super::View;
 use crate::api::FallbackCount;
 use crate::api::capability::{Capability, CapabilityName, Place};
-use crate::host::big_tcp::{self, NotTaken, Probed};
-
-/// How often the kernel is asked again for what it did not grant in full.
-const GROWTH: Duration = Duration::from_secs(60);
+use crate::control::pods::device::Device;
+use crate::control::pods::{Attached, PortCounts};
+use crate::host::big_tcp::{NotTaken, Probed};
 
 /// Destinations that are named; there may be thousands.
 const NAMED_MAX: usize = 3;
 
-/// How often capabilities were lost, at what is closed by now.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct FallbackCounts {
-    pub(super) tunnel: u64,
-    pub(super) host: u64,
-    pub(super) ports: u64,
-    /// Writes of several super-frames as one: TCP over IPv4 and IPv6.
-    pub(super) chains: [u64; 2],
-}
-
-/// What was found out of the kernel, and is not to be asked of a device or the tunnel.
-#[derive(Debug)]
-pub(super) struct Capabilities {
-    /// What it takes of super-frames longer than a packet can say.
-    pub(super) long_frames: Probed,
-    /// What was counted of tunnels and ports that are closed.
-    pub(super) past_fallbacks: FallbackCounts,
-    /// When it is asked again for what it did not grant in full.
-    next_growth: Instant,
-}
-
-impl Capabilities {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            long_frames: big_tcp::probe(),
-            past_fallbacks: FallbackCounts::default(),
-            next_growth: now,
-        }
-    }
-}
-
 /// What may be written as one where the kernel takes long super-frames, and what that is called.
 const LONG_FRAMES: [(GsoKind, CapabilityName); 2] =
     [(GsoKind::Tcp4, CapabilityName::BigTcpV4), (GsoKind::Tcp6, CapabilityName::BigTcpV6)];
-
-/// How often several super-frames were refused as one, as in [`FallbackCounts::chains`].
-pub(super) fn chains_refused(device: &Device) -> [u64; 2] {
-    match device {
-        Device::Tap { tap, .. } => LONG_FRAMES.map(|(kind, _)| tap.chains_refused(kind)),
-        Device::Veth { .. } => [0; 2],
-    }
-}
-
-/// How often sends were not merged although the kernel can.
-pub(super) fn fallbacks_of(tunnel: &TunnelStatus) -> u64 {
-    tunnel.fallbacks().iter().map(|worker| worker.count()).sum()
-}
 
 /// Why something is off.
 struct Off {
@@ -131,36 +85,32 @@ impl List<'_> {
     }
 }
 
-impl Control {
+impl View<'_> {
     /// All capabilities, on and off: the tunnel's first, the ports' last.
     pub(super) fn capabilities(&self, now: Instant) -> Vec<Capability> {
         let mut list = Vec::new();
-        if let Some(tunnel) = &self.tunnel {
+        if let Some(tunnel) = self.node.tunnel() {
             let opened = tunnel.opened();
             let mut list = List { list: &mut list, at: Place::Tunnel, port: None, opened, now };
             self.add_tunnel(tunnel, &mut list);
         }
-        if let Some(host) = &self.host {
+        if let Some(host) = self.host.device() {
             let opened = host.opened();
             let mut list = List { list: &mut list, at: Place::Host, port: None, opened, now };
             add_tap(host.tap(), &mut list);
         }
-        for allocation in self.ipam.iter() {
-            let Some(attached) = self.attached.get(&allocation.attachment) else { continue };
+        for allocation in self.pods.ipam().iter() {
+            let Some(attached) = self.pods.attached().get(&allocation.attachment) else { continue };
             let port = Some(self.pod(allocation).title());
             let Attached { opened, device, .. } = attached;
             let mut list = List { list: &mut list, at: Place::Port, port, opened: *opened, now };
             match device {
                 Device::Tap { tap, .. } => {
                     add_tap(tap, &mut list);
-                    add_long_frames(
-                        &tap.chain_fallbacks(),
-                        &self.capabilities.long_frames,
-                        &mut list,
-                    );
+                    add_long_frames(&tap.chain_fallbacks(), self.pods.big_tcp(), &mut list);
                 }
                 Device::Veth { veth, .. } => {
-                    add_veth(veth, self.capabilities.next_growth, &mut list);
+                    add_veth(veth, self.next_growth, &mut list);
                 }
             }
         }
@@ -169,44 +119,16 @@ impl Control {
 
     /// How often capabilities were lost since the daemon was started.
     pub(super) fn fallbacks(&self) -> Vec<FallbackCount> {
-        let FallbackCounts { tunnel, host, ports, chains } = self.capabilities.past_fallbacks;
-        let open = self.tunnel.as_ref().map_or(0, fallbacks_of);
-        let own = self.host.as_ref().map_or(0, |host| host.tap().gso_refused());
-        let attached = self.attached.values().map(|attached| attached.device.gso_refused());
+        let PortCounts { gso_fallbacks, big_tcp_fallbacks: chains, .. } = self.pods.counts();
         let counts = [
-            (CapabilityName::UdpGso, Place::Tunnel, tunnel + open),
-            (CapabilityName::GsoWrite, Place::Host, host + own),
-            (CapabilityName::GsoWrite, Place::Port, ports + attached.sum::<u64>()),
+            (CapabilityName::UdpGso, Place::Tunnel, self.node.gso_fallbacks()),
+            (CapabilityName::GsoWrite, Place::Host, self.host.gso_fallbacks()),
+            (CapabilityName::GsoWrite, Place::Port, gso_fallbacks),
         ];
-        let chains = (self.attached.values())
-            .map(|attached| chains_refused(&attached.device))
-            .fold(chains, |[v4, v6], [more_v4, more_v6]| [v4 + more_v4, v6 + more_v6]);
         let chains = LONG_FRAMES.iter().zip(chains).map(|((_, name), n)| (*name, Place::Port, n));
         (counts.into_iter().chain(chains))
             .map(|(name, at, count)| FallbackCount { name, at, count })
             .collect()
-    }
-
-    /// Asks the kernel again, every minute, for what it did not grant in full.
-    pub(super) fn ask_again(&mut self, now: Instant) {
-        if now < self.capabilities.next_growth {
-            return;
-        }
-        self.capabilities.next_growth = now + GROWTH;
-        if let Some(tunnel) = &self.tunnel {
-            let buffers = tunnel.buffers();
-            if buffers.receive() < RECEIVE_BUFFER || buffers.send() < SEND_BUFFER {
-                buffers.grow();
-            }
-        }
-        for attached in self.attached.values() {
-            if let Device::Veth { veth, .. } = &attached.device
-                && veth.receive_buffer().is_ok_and(|granted| granted < veth::RECEIVE_BUFFER)
-                && let Err(error) = veth.grow_receive_buffer()
-            {
-                tracing::debug!(device = veth.name(), %error, "the receive buffer does not grow");
-            }
-        }
     }
 
     fn add_tunnel(&self, tunnel: &TunnelStatus, list: &mut List<'_>) {
@@ -244,7 +166,7 @@ impl Control {
         list.add(CapabilityName::UdpGso128, None, off);
 
         let buffers = tunnel.buffers();
-        let next = self.capabilities.next_growth;
+        let next = self.next_growth;
         for (name, granted, asked, sysctl) in [
             (CapabilityName::ReceiveBuffer, buffers.receive(), RECEIVE_BUFFER, "net.core.rmem_max"),
             (CapabilityName::SendBuffer, buffers.send(), SEND_BUFFER, "net.core.wmem_max"),
@@ -255,7 +177,7 @@ impl Control {
 
     /// The destinations that datagrams go to one by one, if there are any that are nodes.
     fn lost_offload(&self, tunnel: &TunnelStatus) -> Option<Off> {
-        let names: BTreeMap<SocketAddr, &str> = (self.map.members.values())
+        let names: BTreeMap<SocketAddr, &str> = (self.node.map().members.values())
             .filter(|member| member.state.is_active())
             .map(|member| {
                 (SocketAddr::new(member.underlay, member.vxlan_port), member.name.as_str())
@@ -406,6 +328,8 @@ fn bytes(count: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::host::big_tcp::Family;
 

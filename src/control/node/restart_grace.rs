@@ -10,7 +10,7 @@ const RETURN: Duration = Duration::from_secs(5);
 
 /// What is known of that.
 #[derive(Debug)]
-pub(super) struct Returning {
+pub(super) struct RestartGrace {
     /// When this daemon was started.
     started: Instant,
     /// Until when somebody is awaited, if anybody is.
@@ -19,7 +19,7 @@ pub(super) struct Returning {
     peers: usize,
 }
 
-impl Returning {
+impl RestartGrace {
     /// Begins with a start of the daemon; `has_been_here` says whether it is a restart.
     pub(super) fn new(has_been_here: bool, now: Instant) -> Self {
         Self { started: now, until: has_been_here.then(|| now + RETURN), peers: 0 }
@@ -59,10 +59,10 @@ mod tests {
     fn pods_are_awaited_after_a_restart_and_nodes_when_one_is_gone() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(Returning::new(false, start).awaited(true, start), Awaited::Nobody);
-        assert_eq!(Returning::new(false, start).awaited(false, start), Awaited::Nodes);
+        assert_eq!(RestartGrace::new(false, start).awaited(true, start), Awaited::Nobody);
+        assert_eq!(RestartGrace::new(false, start).awaited(false, start), Awaited::Nodes);
 
-        let mut returning = Returning::new(true, start);
+        let mut returning = RestartGrace::new(true, start);
         returning.set_peers(3, at(1));
         assert_eq!(returning.awaited(true, at(4)), Awaited::All);
         assert!(!returning.ends(at(4)) && returning.ends(at(5)) && !returning.ends(at(6)));

@@ -15,6 +15,7 @@ use vswitch::device::shape::{Limits, Shaper};
 use vswitch::device::tap::{Tap, TapError};
 use vswitch::device::veth::{Veth, VethError};
 use vswitch::flows::Tuple;
+use vswitch::frame::GsoKind;
 use vswitch::offload::LongFrames;
 use vswitch::port::{PortIx, Sink};
 use vswitch::runtime::engine::Port;
@@ -24,7 +25,7 @@ use crate::host::tx_drops::{self, TxDrops};
 
 /// The device at the other end of a port.
 #[derive(Debug)]
-pub(super) enum Device {
+pub(in crate::control) enum Device {
     /// A pod's interface, or what its veth pair leads to.
     Tap {
         /// The open device.
@@ -90,7 +91,10 @@ pub enum DeviceError {
 
 impl Device {
     /// Opens the device of `attachment`, making a TAP if it is not there.
-    pub(super) fn open(attachment: &Attachment, port: &PortKind) -> Result<Self, DeviceError> {
+    pub(in crate::control) fn open(
+        attachment: &Attachment,
+        port: &PortKind,
+    ) -> Result<Self, DeviceError> {
         match port {
             PortKind::Tap { netns } => {
                 let ifname = &attachment.ifname;
@@ -119,7 +123,7 @@ impl Device {
 
     /// The device as a port for an engine with `workers` workers. `long` is what the kernel takes of long
     /// super-frames.
-    pub(super) fn port(&self, port: PortIx, workers: usize, long: LongFrames) -> Port {
+    pub(in crate::control) fn port(&self, port: PortIx, workers: usize, long: LongFrames) -> Port {
         match self {
             Self::Tap { tap, .. } => Port {
                 source: Box::new(tap.source(port)),
@@ -133,7 +137,7 @@ impl Device {
     }
 
     /// The halves of a port with limits around them, and what they can be changed with.
-    pub(super) fn shaped(
+    pub(in crate::control) fn shaped(
         &self,
         port: PortIx,
         halves: Port,
@@ -152,7 +156,7 @@ impl Device {
     }
 
     /// Packets that the kernel dropped since the last call, before the switch saw them.
-    pub(super) fn take_kernel_drops(&mut self) -> u64 {
+    pub(in crate::control) fn take_kernel_drops(&mut self) -> u64 {
         let (name, drops) = match self {
             Self::Tap { tap, drops, .. } => (tap.name(), drops.as_mut().map(TxDrops::take)),
             Self::Veth { veth, .. } => (veth.name(), Some(veth.take_drops())),
@@ -161,7 +165,10 @@ impl Device {
     }
 
     /// The TCP connections of the pod, if its kernel lists them until `deadline`; `None` for an interface of the host, behind which anything may be.
-    pub(super) fn connections(&self, deadline: Instant) -> Option<io::Result<Vec<Tuple>>> {
+    pub(in crate::control) fn connections(
+        &self,
+        deadline: Instant,
+    ) -> Option<io::Result<Vec<Tuple>>> {
         match self {
             Self::Tap { connections: Ok(connections), .. } => Some(connections.read(deadline)),
             Self::Tap { connections: Err(error), .. } => {
@@ -172,15 +179,25 @@ impl Device {
     }
 
     /// How many super-frames the device has refused to take whole.
-    pub(super) fn gso_refused(&self) -> u64 {
+    pub(in crate::control) fn gso_refused(&self) -> u64 {
         match self {
             Self::Tap { tap, .. } => tap.gso_refused(),
             Self::Veth { veth, .. } => veth.gso_refused(),
         }
     }
 
+    /// Returns how many BIG TCP writes the device rejected, for IPv4 and IPv6.
+    pub(super) fn chains_refused(&self) -> [u64; 2] {
+        match self {
+            Self::Tap { tap, .. } => {
+                [GsoKind::Tcp4, GsoKind::Tcp6].map(|kind| tap.chains_refused(kind))
+            }
+            Self::Veth { .. } => [0; 2],
+        }
+    }
+
     /// Removes a pod's interface; gives one of the host back to it. One that went before is no matter.
-    pub(super) fn remove(self) {
+    pub(in crate::control) fn remove(self) {
         let removed = match self {
             Self::Tap { tap, .. } => tap.delete().map_err(|error| error.to_string()),
             Self::Veth { veth, had_ipv6 } => {
@@ -195,7 +212,7 @@ impl Device {
     /// As [`Device::remove`], for whoever calls [`remove_leftover`] next, which sees to it that the interface is gone.
     /// The kernel has taken it away long before it has closed the TAP: a thread waits for that, some 15 ms, and nobody
     /// else.
-    pub(super) fn remove_aside(self) {
+    pub(in crate::control) fn remove_aside(self) {
         match self {
             // Without a thread it is left over.
             Self::Tap { .. } => drop(thread::Builder::new().spawn(move || self.remove())),
@@ -230,13 +247,13 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
 }
 
 /// The host's interfaces for an allocation, if it has a veth pair.
-pub(super) fn pair_of(allocation: &Allocation) -> Option<Pair> {
+pub(in crate::control) fn pair_of(allocation: &Allocation) -> Option<Pair> {
     let PortKind::Pair { id, .. } = allocation.record.port else { return None };
     Some(Pair::new(id))
 }
 
 /// What a pair is named by: a hash, so that the daemons of several networks need not agree on it.
-pub(super) fn pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
+pub(in crate::control) fn pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
     let hash = digest(&SHA256, format!("{network}/{attachment}").as_bytes());
     *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
 }
@@ -245,7 +262,7 @@ pub(super) fn pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
 ///
 /// # Errors
 /// When there is none, or it is the node's own.
-pub(super) fn identify(path: &Path) -> Result<Netns, DeviceError> {
+pub(in crate::control) fn identify(path: &Path) -> Result<Netns, DeviceError> {
     let netns::Identity { device, inode } = netns::identity(path)?;
     let own = netns::identity(Path::new("/proc/self/ns/net"))?;
     if (own.device, own.inode) == (device, inode) {
@@ -256,7 +273,7 @@ pub(super) fn identify(path: &Path) -> Result<Netns, DeviceError> {
 
 /// Whether the namespace of an allocation may still be the one that it was made in: unless it is known to
 /// be gone, its pod keeps its addresses.
-pub(super) fn may_be_alive(allocation: &Allocation) -> bool {
+pub(in crate::control) fn may_be_alive(allocation: &Allocation) -> bool {
     let Some(netns) = allocation.record.port.netns() else {
         return true;
     };
@@ -284,7 +301,10 @@ fn is_same(netns: &Netns) -> bool {
 ///
 /// # Errors
 /// [`DeviceError::InUse`] when it is one that the node itself lives on.
-pub(super) fn check_host_device(device: &str, own: &[&str]) -> Result<bool, DeviceError> {
+pub(in crate::control) fn check_host_device(
+    device: &str,
+    own: &[&str],
+) -> Result<bool, DeviceError> {
     let in_use = |why: String| DeviceError::InUse { device: device.to_owned(), why };
     if device == "lo" || own.contains(&device) {
         return Err(in_use("the node itself needs it".to_owned()));

@@ -1,20 +1,28 @@
 //! What the node tells about itself.
 
-use std::iter;
+mod capabilities;
+mod ipam;
+mod leases;
+mod policies;
+mod services;
+
 use std::time::Instant;
 
-use ipam::{Allocation, PortKind};
-use overlay::decap::Offence;
+use ::ipam::{Allocation, PortKind};
 use overlay::gossip::{Refused, Stranger};
 use overlay::path::peers::ProbeCounters;
 use overlay::subnet::{Claim, MemberState};
 use vswitch::mac::Mac;
-use vswitch::port::PortIx;
+use vswitch::runtime::engine::Engine;
 use vswitch::verdict::Reason;
 
-use super::PodNumbers;
-use super::attach::now_unix_s;
-use super::{Control, Topic};
+pub use self::services::ServiceViews;
+use super::cluster::ClusterView;
+use super::context::{Context, now_unix_s};
+use super::host::HostNetwork;
+use super::node::{NodeState, path_status};
+use super::pods::{LocalPods, PodNumbers, gateways_of, host_ports};
+use super::problems::Topic;
 use crate::api::PoliciesReport;
 use crate::api::ipam::IpamReport;
 use crate::api::{
@@ -22,15 +30,14 @@ use crate::api::{
     PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
 };
 use crate::dns::report::DnsStatus;
+use crate::explain::world::World;
+use crate::explain::{self, Explained, Known, Query};
 
 /// Senders with a wrong seal that are listed as problems.
 const STRANGERS_SHOWN: usize = 8;
 
 /// Datagrams with a broken seal, of one sender within a minute, that are no accident any more.
 const DAMAGED_MIN: u64 = 10;
-
-/// Log lines about new senders of refused tunnel packets, each time that reports are collected.
-const OFFENCE_LINES: u32 = 3;
 
 /// Everything that is told about a node, read at one moment.
 #[derive(Debug, Clone)]
@@ -53,45 +60,62 @@ pub struct Report {
     pub ipam: IpamReport,
 }
 
-impl Control {
+/// Read-only access to all parts of the control plane.
+pub(super) struct View<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) node: &'a NodeState,
+    pub(super) cluster: &'a ClusterView,
+    pub(super) pods: &'a LocalPods,
+    pub(super) host: &'a HostNetwork,
+    pub(super) engine: &'a Engine,
+    pub(super) started: Instant,
+    pub(super) generation: u64,
+    /// When socket buffers that are too small are next resized.
+    pub(super) next_growth: Instant,
+}
+
+impl View<'_> {
     /// The node and its health.
-    pub fn status(&self) -> Status {
-        let held = self.lease.phase == LeasePhase::Held;
-        let alive = self.map.members.values().filter(|member| member.state.is_active()).count();
-        let own = self.problems.iter().map(|(topic, text)| (topic.kind(), text.clone()));
-        let conflicts = self.map.conflicts.iter();
+    pub(super) fn status(&self) -> Status {
+        let held = self.node.phase() == LeasePhase::Held;
+        let alive =
+            self.node.map().members.values().filter(|member| member.state.is_active()).count();
+        let own =
+            self.cx.diagnostics.problems.iter().map(|(topic, text)| (topic.kind(), text.clone()));
+        let conflicts = self.node.map().conflicts.iter();
         let conflicts =
-            conflicts.map(|conflict| (ProblemTopic::Conflict, self.map.describe(conflict)));
+            conflicts.map(|conflict| (ProblemTopic::Conflict, self.node.map().describe(conflict)));
         Status {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            network: self.config.network.clone(),
-            secondary: self.config.secondary,
-            name: self.identity.name.clone(),
-            node_id: self.identity.id.to_string(),
-            underlay: self.underlay.as_ref().map(|underlay| underlay.address),
-            underlay_mtu: self.underlay.as_ref().map(|underlay| underlay.mtu),
-            pod_mtu: self.underlay.as_ref().map(|_| self.pod_mtu()),
-            vtep_mac: self.identity.id.vtep_mac(),
-            leases: if held { self.leases() } else { Vec::new() },
-            lease_state: self.lease.phase,
+            network: self.cx.config.network.clone(),
+            secondary: self.cx.config.secondary,
+            name: self.cx.identity.name.clone(),
+            node_id: self.cx.identity.id.to_string(),
+            underlay: self.node.underlay().map(|underlay| underlay.address),
+            underlay_mtu: self.node.underlay().map(|underlay| underlay.mtu),
+            pod_mtu: self.node.underlay().map(|_| self.node.pod_mtu()),
+            vtep_mac: self.cx.identity.id.vtep_mac(),
+            leases: if held { self.node.leases() } else { Vec::new() },
+            lease_state: self.node.phase(),
             addresses: self.pools(),
-            insecure: self.config.overlay.insecure,
-            keys: (self.map.members.get(&self.identity.id))
+            insecure: self.cx.config.overlay.insecure,
+            keys: (self.node.map().members.get(&self.cx.identity.id))
                 .map(|own| own.keys.clone())
                 .unwrap_or_default(),
             nodes_alive: alive,
-            map_generation: self.map.generation,
+            map_generation: self.node.map().generation,
             tables_generation: self.generation,
-            pods: self.attached.len(),
-            objects: self.object_counts(),
-            api_server: self.api_health().map(|health| ApiServerStatus {
+            pods: self.pods.attached().len(),
+            objects: self.cluster.object_counts(),
+            api_server: self.cluster.api_health().map(|health| ApiServerStatus {
                 server: health.server,
                 synced: health.complete,
                 // What is remembered is as old as it is, whatever the server does now.
                 stale_s: self
+                    .cluster
                     .remembered_s()
                     .or_else(|| health.stale_since.map(|since| since.elapsed().as_secs())),
-                remembered: self.remembered_s().is_some(),
+                remembered: self.cluster.remembered_s().is_some(),
                 reason: health.reason,
             }),
             uptime_s: self.started.elapsed().as_secs(),
@@ -104,32 +128,34 @@ impl Control {
     }
 
     /// Whether pods can be attached.
-    pub fn is_ready(&self) -> bool {
-        self.lease.phase == LeasePhase::Held
-            && self.tunnel.is_some()
-            && self.has_host()
-            && self.cluster().is_synced()
-            && !self.problems.contains_key(&Topic::Node(ProblemTopic::Underlay))
+    pub(super) fn is_ready(&self) -> bool {
+        self.node.phase() == LeasePhase::Held
+            && self.node.tunnel().is_some()
+            && self.host.is_ready(self.cx)
+            && self.cluster.is_synced()
+            && !self.cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay))
     }
 
     /// What is wrong with the seal: there is none, or others have another.
     fn seal_problems(&self) -> impl Iterator<Item = (ProblemTopic, String)> {
-        let insecure = self.config.overlay.insecure.then(|| INSECURE.to_owned());
+        let insecure = self.cx.config.overlay.insecure.then(|| INSECURE.to_owned());
         // Damage happens; somebody who cannot do it right does not stop.
         let lasting = |stranger: &&Stranger| {
             stranger.reason != Refused::Unauthentic || stranger.count >= DAMAGED_MIN
         };
-        let strangers = self.refused.strangers.iter().filter(lasting).take(STRANGERS_SHOWN);
+        let strangers =
+            self.cx.diagnostics.refused.strangers.iter().filter(lasting).take(STRANGERS_SHOWN);
         let texts = insecure.into_iter().chain(strangers.map(ToString::to_string));
         texts.map(|text| (ProblemTopic::Keys, text))
     }
 
     /// A node that knows others and hears none of them.
     fn isolation(&self) -> Option<(ProblemTopic, String)> {
-        let others = self.map.members.values().filter(|member| member.id != self.identity.id);
+        let others =
+            self.node.map().members.values().filter(|member| member.id != self.cx.identity.id);
         let mut others = others.filter(|member| member.state != MemberState::Left).peekable();
         others.peek()?;
-        let port = self.config.overlay.gossip_port;
+        let port = self.cx.config.overlay.gossip_port;
         (!others.any(|member| member.state.is_active())).then(|| {
             let text = format!(
                 "no other node answers: check the cable, and that UDP port {port} is open between the nodes"
@@ -138,14 +164,35 @@ impl Control {
         })
     }
 
+    pub(super) fn dns_status(&self) -> Option<DnsStatus> {
+        let resolver = self.cluster.resolver()?;
+        Some(DnsStatus::of(resolver, &self.cx.config.dns, &self.cluster.dns_addresses().borrow()))
+    }
+
+    pub(super) fn explain(&self, query: &Query) -> Result<Explained, String> {
+        let state = self.cluster.shared().read();
+        let mut world = World::of_map(self.node.map(), &state);
+        world.add(&self.cx.identity.name);
+        let tables = self.engine.tables();
+        explain::explain(
+            &Known {
+                config: &self.cx.config,
+                state: &state,
+                world: &world,
+                own: Some((&self.cx.identity.name, &tables)),
+            },
+            query,
+        )
+    }
+
     /// The map.
-    pub fn nodes(&self) -> Vec<NodeStatus> {
-        let (now, paths) = (Instant::now(), self.paths.reports());
-        let members = self.map.members.values().map(|member| NodeStatus {
+    pub(super) fn nodes(&self) -> Vec<NodeStatus> {
+        let (now, paths) = (Instant::now(), self.node.paths().reports());
+        let members = self.node.map().members.values().map(|member| NodeStatus {
             name: member.name.clone(),
             node_id: member.id.to_string(),
             state: member.state,
-            this_node: member.id == self.identity.id,
+            this_node: member.id == self.cx.identity.id,
             underlay: member.underlay,
             underlay_mtu: member.underlay_mtu,
             vtep_mac: member.vtep_mac,
@@ -156,7 +203,7 @@ impl Control {
             version: member.version,
             since_s: now.saturating_duration_since(member.since).as_secs(),
             software: member.software.clone(),
-            path: paths.get(&member.id).map(|report| Self::path_status(member, report, now)),
+            path: paths.get(&member.id).map(|report| path_status(member, report, now)),
             keys: member.keys.clone(),
         });
         let mut nodes: Vec<_> = members.collect();
@@ -165,12 +212,12 @@ impl Control {
     }
 
     /// The pods on this node.
-    pub fn pods(&self) -> Vec<PodStatus> {
-        self.ipam.iter().map(|allocation| self.pod(allocation)).collect()
+    pub(super) fn pods(&self) -> Vec<PodStatus> {
+        self.pods.ipam().iter().map(|allocation| self.pod(allocation)).collect()
     }
 
     /// All counters.
-    pub fn counters(&self) -> CountersReport {
+    pub(super) fn counters(&self) -> CountersReport {
         let totals = self.engine.counters().sum();
         let dropped =
             Reason::ALL.iter().map(|reason| (reason.to_string(), totals.dropped(*reason)));
@@ -183,73 +230,37 @@ impl Control {
             received_bytes: totals.received_bytes,
             delivered_bytes: totals.delivered_bytes,
             dropped: dropped.filter(|(_, count)| *count > 0).collect(),
-            offenders: self.refused.offenders.iter().cloned().collect(),
-            gossip_refused: self.refused.gossip.clone(),
+            offenders: self.cx.diagnostics.refused.offenders.iter().cloned().collect(),
+            gossip_refused: self.cx.diagnostics.refused.gossip.clone(),
             kernel_dropped: KernelDropped {
-                tunnel: self.kernel_drops.tunnel,
-                host: self.kernel_drops.host,
-                ports: self.kernel_drops.ports,
+                tunnel: self.node.kernel_drops(),
+                host: self.host.kernel_drops(),
+                ports: self.pods.counts().kernel_drops,
             },
             fallbacks: self.fallbacks(),
             probes: {
-                let ProbeCounters { sent, replies, unasked } = self.paths.counters();
+                let ProbeCounters { sent, replies, unasked } = self.node.paths().counters();
                 ProbesReport { sent, replies, unasked }
             },
         }
     }
 
     /// All of the above, for metrics.
-    pub fn report(&self) -> Report {
+    pub(super) fn report(&self) -> Report {
         Report {
             status: self.status(),
             nodes: self.nodes(),
             pods: self.pods(),
             counters: self.counters(),
-            pod_numbers: self.pod_numbers(),
+            pod_numbers: self.pods.pod_numbers(),
             dns: self.dns_status(),
             policies: self.policies(),
             ipam: self.ipam(),
         }
     }
 
-    /// Takes up what the workers reported of refused tunnel packets and vanished interfaces, and logs
-    /// each new sender once.
-    pub fn collect_reports(&mut self) {
-        let mut lines = OFFENCE_LINES;
-        let offences: Vec<Offence> =
-            self.tunnel.iter().flat_map(|tunnel| iter::from_fn(|| tunnel.take_offence())).collect();
-        for offence in offences {
-            self.refused.note(&offence, &mut lines, &self.events);
-        }
-        for lost in self.engine.take_lost_sources() {
-            self.lose(lost.port, &lost.error);
-        }
-        self.tell_denials();
-        self.collect_kernel_drops();
-        self.ask_again(Instant::now());
-    }
-
-    /// Forgets a port whose interface vanished, or the tunnel; [`Control::repair`] makes them anew.
-    fn lose(&mut self, port: Option<PortIx>, why: &str) {
-        match port {
-            None => {
-                self.forget_tunnel();
-                let problem = format!("the tunnel's socket broke: {why}. It is opened again");
-                self.raise(Topic::Node(ProblemTopic::Tunnel), problem);
-            }
-            Some(PortIx::HOST) => {
-                self.forget_host();
-                let interface = &self.config.host.interface;
-                let problem = format!("{interface} vanished: {why}. It is made again");
-                self.raise(Topic::Node(ProblemTopic::Host), problem);
-                self.publish();
-            }
-            Some(port) => self.lose_port(port, why),
-        }
-    }
-
     pub(super) fn pod(&self, allocation: &Allocation) -> PodStatus {
-        let attached = self.attached.get(&allocation.attachment);
+        let attached = self.pods.attached().get(&allocation.attachment);
         let pod = allocation.record.pod.as_ref();
         PodStatus {
             namespace: pod.map(|pod| pod.namespace.clone()),
@@ -264,22 +275,22 @@ impl Control {
             },
             mac: Mac(allocation.mac.0),
             addresses: allocation.addresses().collect(),
-            gateways: self.gateways_of(allocation),
-            mtu: attached.map_or_else(|| self.pod_mtu(), |attached| attached.mtu),
+            gateways: gateways_of(self.node, allocation),
+            mtu: attached.map_or_else(|| self.node.pod_mtu(), |attached| attached.mtu),
             port: attached.map(|attached| attached.port.0),
             traffic: attached
                 .map(|attached| self.engine.counters().port(attached.port))
                 .unwrap_or_default(),
             kernel_dropped: attached.map_or(0, |attached| attached.kernel_dropped),
-            host_ports: self.host_port_statuses(allocation),
+            host_ports: host_ports::statuses(self.cluster, allocation),
         }
     }
 
     fn pools(&self) -> Vec<PoolStatus> {
-        let pool = |usage: ipam::Usage| {
+        let pool = |usage: ::ipam::Usage| {
             let free = u64::try_from(usage.free()).unwrap_or(u64::MAX);
             PoolStatus { prefix: usage.prefix, used: usage.used as u64, free }
         };
-        self.ipam.usage(now_unix_s()).into_iter().map(pool).collect()
+        self.pods.ipam().usage(now_unix_s()).into_iter().map(pool).collect()
     }
 }

@@ -10,11 +10,12 @@ use vswitch::flows::{FlowTable, FlowView};
 use vswitch::service;
 use vswitch::tables::Tables;
 
-use super::{Control, SharedCluster};
+use super::View;
 use crate::api::services::{
     EndpointStatus, FlowStatus, FlowsQuery, FlowsReport, ServicePortStatus, ServiceStatus,
 };
 use crate::compile::endpoints::port_name;
+use crate::control::cluster::SharedCluster;
 use crate::explain::world::pod_at;
 
 /// Most flows that one answer tells: some ten megabytes.
@@ -28,11 +29,11 @@ pub struct ServiceViews {
     tables: Arc<Tables>,
 }
 
-impl Control {
+impl View<'_> {
     /// Services, endpoints and flows, to be written out.
-    pub fn service_views(&self) -> ServiceViews {
+    pub(in crate::control) fn service_views(&self) -> ServiceViews {
         ServiceViews {
-            cluster: self.cluster(),
+            cluster: self.cluster.shared().clone(),
             flows: Arc::clone(self.engine.flows()),
             tables: self.engine.tables(),
         }

@@ -5,31 +5,37 @@ use std::time::Instant;
 
 use overlay::subnet::{Claim, Conflict, Lease, Member};
 
-use super::Control;
+use super::View;
 use crate::api::{ConflictStatus, ExceptionStatus, LeaseHolding, LeaseStatus, LeasesReport};
 
-impl Control {
+impl View<'_> {
     /// All leases of the map, in the order of their addresses, and what is wrong with them.
-    pub fn leases_report(&self) -> LeasesReport {
+    pub(in crate::control) fn leases_report(&self) -> LeasesReport {
         let now = Instant::now();
-        let leases = self.map.members.values().flat_map(|member| {
+        let leases = self.node.map().members.values().flat_map(|member| {
             member.leases.iter().map(move |lease| self.lease_status(member, lease, now))
         });
         let mut leases: Vec<_> = leases.collect();
         leases
             .sort_by(|a, b| (a.prefix, &a.node, &a.node_id).cmp(&(b.prefix, &b.node, &b.node_id)));
         LeasesReport {
-            ranges: self.config.lease.ranges.clone(),
-            reserved: self.config.lease.reserved.clone(),
+            ranges: self.cx.config.lease.ranges.clone(),
+            reserved: self.cx.config.lease.reserved.clone(),
             leases,
             exceptions: self.exceptions(),
-            conflicts: self.map.conflicts.iter().map(|it| self.conflict_status(it)).collect(),
+            conflicts: self
+                .node
+                .map()
+                .conflicts
+                .iter()
+                .map(|it| self.conflict_status(it))
+                .collect(),
         }
     }
 
     /// Addresses of pods out of subnets that their nodes have lost.
     fn exceptions(&self) -> Vec<ExceptionStatus> {
-        let active = self.map.members.values().filter(|member| member.state.is_active());
+        let active = self.node.map().members.values().filter(|member| member.state.is_active());
         let exceptions = active.flat_map(|member| {
             member.asked.iter().map(|address| ExceptionStatus {
                 address: *address,
@@ -46,7 +52,7 @@ impl Control {
 
     /// Who has the subnet of this address, whoever has the address.
     fn lease_holder(&self, address: IpAddr) -> Option<&Member> {
-        let mut members = self.map.members.values();
+        let mut members = self.node.map().members.values();
         members.find(|member| member.routes().any(|prefix| prefix.contains(address)))
     }
 
@@ -63,12 +69,12 @@ impl Control {
             .then(|| self.lease_holder(lease.prefix.network()))
             .flatten()
             .map(|winner| winner.name.clone());
-        let hold_s = u64::from(self.config.lease.hold_s);
+        let hold_s = u64::from(self.cx.config.lease.hold_s);
         LeaseStatus {
             prefix: lease.prefix,
             node: member.name.clone(),
             node_id: member.id.to_string(),
-            this_node: member.id == self.identity.id,
+            this_node: member.id == self.cx.identity.id,
             node_state: member.state,
             state,
             fixed: lease.fixed,
@@ -79,6 +85,6 @@ impl Control {
     }
 
     fn conflict_status(&self, conflict: &Conflict) -> ConflictStatus {
-        ConflictStatus { text: self.map.describe(conflict) }
+        ConflictStatus { text: self.node.map().describe(conflict) }
     }
 }

@@ -12,58 +12,77 @@ use overlay::path::probe::{Finding, PathReport, PathState};
 use overlay::subnet::{Member, Profile, inner_mtu};
 use vswitch::tables::Peer;
 
-use super::{Control, Topic};
+use super::NodeState;
 use crate::api::PathStatus;
+use crate::control::context::Context;
+use crate::control::problems::Topic;
 use crate::events::Code;
 
-impl Control {
+impl NodeState {
     /// Takes up what has been found out of the path to a node.
-    pub fn take_up_finding(&mut self, id: NodeId, finding: Finding) {
-        let Some(member) = self.map.reachable(self.identity.id).find(|member| member.id == id)
-        else {
+    pub(in crate::control) fn apply_path_event(
+        &self,
+        cx: &mut Context,
+        id: NodeId,
+        finding: Finding,
+    ) {
+        let Some(member) = self.map.reachable(cx.identity.id).find(|member| member.id == id) else {
             return;
         };
         let (name, to) = (member.name.clone(), member.underlay);
         match finding {
             Finding::Down => {
                 let problem = describe_down(member);
-                self.raise(Topic::Data(to), problem);
+                cx.diagnostics.raise(Topic::Data(to), problem);
             }
             Finding::Up { after: None } => {
                 let text = format!("data passes to node {name}");
-                self.events().emit(Code::PathUp, text, &[("node", &name), ("address", &to)]);
+                cx.diagnostics.events.emit(
+                    Code::PathUp,
+                    text,
+                    &[("node", &name), ("address", &to)],
+                );
             }
             Finding::Up { after: Some(after) } => {
-                self.problems.remove(&Topic::Data(to));
+                cx.diagnostics.problems.remove(&Topic::Data(to));
                 let text = format!("data passes to node {name} again, after {after:.1?}");
-                self.events().emit(Code::PathUp, text, &[("node", &name), ("address", &to)]);
+                cx.diagnostics.events.emit(
+                    Code::PathUp,
+                    text,
+                    &[("node", &name), ("address", &to)],
+                );
             }
             Finding::Mtu { from, to: mtu, .. } => {
                 tracing::debug!(from, mtu, "the path to node {name} ({to}) carries another length");
-                self.tell_width(id);
-                self.publish();
+                self.report_path_mtu(cx, id);
+                cx.dirty.tables = true;
             }
         }
     }
 
     /// Raises or clears the problem that the path to a node is narrow.
-    fn tell_width(&mut self, id: NodeId) {
+    fn report_path_mtu(&self, cx: &mut Context, id: NodeId) {
         let own_mtu = self.underlay.as_ref().map_or(0, |underlay| underlay.mtu);
-        let member = self.map.reachable(self.identity.id).find(|member| member.id == id);
+        let member = self.map.reachable(cx.identity.id).find(|member| member.id == id);
         let (Some(member), Some(mtu)) = (member, self.paths.mtu(id)) else { return };
         let (to, both) = (member.underlay, own_mtu.min(member.underlay_mtu));
         if mtu < both {
             let problem = describe_narrow(&member.name, to, mtu, both);
-            self.raise(Topic::Path(to), problem);
+            cx.diagnostics.raise(Topic::Path(to), problem);
         } else {
-            self.clear(&Topic::Path(to));
+            cx.diagnostics.clear(&Topic::Path(to));
         }
     }
 
     /// Tells who probes which nodes there are, and holds the pods to what the paths carry. Nothing is said any more
     /// about paths that lead nowhere.
-    pub(super) fn follow_paths(&mut self, mut peers: Vec<Peer>, own_mtu: u16) -> Vec<Peer> {
-        let targets = self.map.reachable(self.identity.id).take(peers.len());
+    pub(super) fn apply_path_mtus(
+        &self,
+        cx: &mut Context,
+        mut peers: Vec<Peer>,
+        own_mtu: u16,
+    ) -> Vec<Peer> {
+        let targets = self.map.reachable(cx.identity.id).take(peers.len());
         let targets: Vec<_> = targets.map(|member| target(member, own_mtu)).collect();
         let ids: Vec<_> = targets.iter().map(|target| target.id).collect();
         self.paths.set_targets(targets);
@@ -72,43 +91,29 @@ impl Control {
                 peer.mtu = peer.mtu.min(inner_mtu(mtu, peer.underlay.ip()));
             }
         }
-        let gone: Vec<_> = (self.problems.keys())
-            .filter(|topic| match topic {
-                Topic::Path(to) | Topic::Data(to) => {
-                    !peers.iter().any(|peer| peer.underlay.ip() == *to)
-                }
-                Topic::Node(_)
-                | Topic::Sysctl(_)
-                | Topic::Priority
-                | Topic::Lending
-                | Topic::CutOff(_)
-                | Topic::PodCidrs
-                | Topic::Snapshot
-                | Topic::Told(_)
-                | Topic::Services(_)
-                | Topic::Deletions
-                | Topic::Pod(_) => false,
-            })
-            .cloned()
-            .collect();
-        for topic in gone {
-            self.problems.remove(&topic);
-        }
+        cx.diagnostics.problems.retain(|topic, _| {
+            let (Topic::Path(to) | Topic::Data(to)) = topic else { return true };
+            peers.iter().any(|peer| peer.underlay.ip() == *to)
+        });
         peers
     }
+}
 
-    /// The path to a node, for people.
-    pub(super) fn path_status(member: &Member, report: &PathReport, now: Instant) -> PathStatus {
-        PathStatus {
-            state: report.state,
-            since_s: now.saturating_duration_since(report.since).as_secs(),
-            rtt_us: report.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
-            loss: report.loss,
-            mtu: report.mtu,
-            mtu_max: report.max,
-            pod_mtu: inner_mtu(report.mtu, member.underlay),
-            pod_mtu_back: report.back,
-        }
+/// The path to a node, for people.
+pub(in crate::control) fn path_status(
+    member: &Member,
+    report: &PathReport,
+    now: Instant,
+) -> PathStatus {
+    PathStatus {
+        state: report.state,
+        since_s: now.saturating_duration_since(report.since).as_secs(),
+        rtt_us: report.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
+        loss: report.loss,
+        mtu: report.mtu,
+        mtu_max: report.max,
+        pod_mtu: inner_mtu(report.mtu, member.underlay),
+        pod_mtu_back: report.back,
     }
 }
 

@@ -7,41 +7,48 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use ipam::Allocation;
+use ipam::{Allocation, Ipam};
 use overlay::gossip::Holdings;
 use overlay::node_id::NodeId;
 
-use super::{Control, Topic};
+use super::NodeState;
 use crate::api::LeasePhase;
+use crate::control::context::Context;
+use crate::control::problems::Topic;
 
 /// What is known of them.
 #[derive(Debug, Default)]
 pub(super) struct Exceptions {
     /// Addresses of pods here that other nodes' pods have, and keep.
-    pub(super) cut_off: BTreeSet<IpAddr>,
+    cut_off: BTreeSet<IpAddr>,
     /// Since when nobody knows the nodes any more that addresses were left to.
     absent: BTreeMap<NodeId, Instant>,
 }
 
-impl Control {
+impl NodeState {
+    /// Returns the local pod addresses that pods on other nodes own.
+    pub(in crate::control) fn cut_off(&self) -> &BTreeSet<IpAddr> {
+        &self.exceptions.cut_off
+    }
+
     /// What gossip is to tell of pods and their addresses. Call it whenever the map or the lease has changed, and
     /// now and then: pods come and go.
-    pub fn holdings(&mut self) -> Holdings {
+    pub(in crate::control) fn holdings(&mut self, cx: &mut Context, ipam: &mut Ipam) -> Holdings {
         if self.lease.phase == LeasePhase::Held {
-            self.lend();
+            self.lend(cx, ipam);
         }
-        let pods = self.ipam.iter().flat_map(Allocation::addresses).collect();
-        let grants = self.ipam.lent().iter();
+        let pods = ipam.iter().flat_map(Allocation::addresses).collect();
+        let grants = ipam.lent().iter();
         let grants = grants.filter_map(|(address, to)| Some((*address, to.parse().ok()?)));
         Holdings { pods, grants: grants.collect() }
     }
 
     /// Leaves addresses of the lease to the nodes whose pods have them.
-    fn lend(&mut self) {
-        let own = self.identity.id;
+    fn lend(&mut self, cx: &mut Context, ipam: &mut Ipam) {
+        let own = cx.identity.id;
         let mut wanted: BTreeMap<IpAddr, String> = BTreeMap::new();
-        let (now, hold) = (Instant::now(), u64::from(self.config.lease.hold_s));
-        for (address, text) in self.ipam.lent() {
+        let (now, hold) = (Instant::now(), u64::from(cx.config.lease.hold_s));
+        for (address, text) in ipam.lent() {
             let Ok(to) = text.parse::<NodeId>() else { continue };
             let stays = match self.map.asks(to, *address) {
                 Some(asks) => {
@@ -61,36 +68,36 @@ impl Control {
         for (address, to) in self.map.requests(own) {
             wanted.entry(address).or_insert_with(|| to.to_string());
         }
-        wanted.retain(|address, _| self.ipam.holder(*address).is_none());
-        if wanted == *self.ipam.lent() {
+        wanted.retain(|address, _| ipam.holder(*address).is_none());
+        if wanted == *ipam.lent() {
             return;
         }
-        match self.ipam.lend(&wanted) {
-            Ok(_) => self.clear(&Topic::Lending),
+        match ipam.lend(&wanted) {
+            Ok(_) => cx.diagnostics.clear(&Topic::Lending),
             Err(error) => {
                 let problem = format!(
                     "addresses cannot be left to pods of other nodes, which are cut off until then: {error}"
                 );
-                self.raise(Topic::Lending, problem);
+                cx.diagnostics.raise(Topic::Lending, problem);
             }
         }
     }
 
     /// Cuts off the pods whose addresses other nodes' pods keep, and names them.
-    pub(super) fn follow_exceptions(&mut self) {
+    pub(super) fn update_cut_off(&mut self, cx: &mut Context, ipam: &Ipam) {
         let is_suspended = self.lease.phase == LeasePhase::Suspended;
         // Another node has this one's id, and with it perhaps pods with these very addresses.
         let cut_off: BTreeSet<IpAddr> = match is_suspended {
-            true => self.ipam.iter().flat_map(Allocation::addresses).collect(),
-            false => self.map.cut_off(self.identity.id),
+            true => ipam.iter().flat_map(Allocation::addresses).collect(),
+            false => self.map.cut_off(cx.identity.id),
         };
         let former = std::mem::replace(&mut self.exceptions.cut_off, cut_off);
         let solved: BTreeSet<_> = former.difference(&self.exceptions.cut_off).copied().collect();
         for address in solved {
-            self.clear(&Topic::CutOff(address));
+            cx.diagnostics.clear(&Topic::CutOff(address));
         }
         for address in self.exceptions.cut_off.clone() {
-            let Some(held) = self.ipam.holder(address) else { continue };
+            let Some(held) = ipam.holder(address) else { continue };
             let pod = held.record.pod.as_ref().map_or_else(
                 || held.attachment.to_string(),
                 |pod| format!("{}/{}", pod.namespace, pod.name),
@@ -106,7 +113,7 @@ impl Control {
                      subnet since this node lost it. Delete the pod, so that it comes back with another address"
                 )
             };
-            self.raise(Topic::CutOff(address), problem);
+            cx.diagnostics.raise(Topic::CutOff(address), problem);
         }
     }
 }

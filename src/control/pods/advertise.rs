@@ -10,9 +10,12 @@ use overlay::pods::{LocalPod, PODS_PER_NODE_MAX, Pod, PodError, PodMap};
 use overlay::subnet::SubnetMap;
 use tokio::sync::watch;
 
-use super::attach::now_unix_s;
-use super::{Control, Topic};
+use super::LocalPods;
 use crate::api::MapPod;
+use crate::control::cluster::ClusterView;
+use crate::control::context::{Context, now_unix_s};
+use crate::control::node::NodeState;
+use crate::control::problems::Topic;
 
 /// What is known of pods beyond this node's own.
 #[derive(Debug, Default)]
@@ -41,30 +44,29 @@ pub struct PodNumbers {
     pub learned: Ages,
 }
 
-impl Control {
+impl LocalPods {
     /// This node's pods, as gossip is to tell them, whenever they change.
-    pub fn told_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
+    pub(in crate::control) fn advertised(&self) -> watch::Receiver<Vec<LocalPod>> {
         self.known_pods.told.subscribe()
     }
 
     /// Takes up what is known of the pods of all nodes.
-    pub fn set_pods(&mut self, pods: Arc<PodMap>) {
-        self.known_pods.map = Arc::clone(&pods);
-        self.set_pod_map(pods);
+    pub(in crate::control) fn set_pods(&mut self, pods: Arc<PodMap>) {
+        self.known_pods.map = pods;
     }
 
     /// Takes up how long it took to learn of pods.
-    pub fn set_pods_learned(&mut self, learned: Ages) {
+    pub(in crate::control) fn set_pods_learned(&mut self, learned: Ages) {
         self.known_pods.learned = learned;
     }
 
     /// The pods of all nodes.
-    pub fn map_pods(&self) -> MapPods {
-        MapPods { pods: Arc::clone(&self.known_pods.map), nodes: Arc::clone(&self.map) }
+    pub(in crate::control) fn map_pods(&self, nodes: &Arc<SubnetMap>) -> MapPods {
+        MapPods { pods: Arc::clone(&self.known_pods.map), nodes: Arc::clone(nodes) }
     }
 
     /// How many there are.
-    pub fn pod_numbers(&self) -> PodNumbers {
+    pub(in crate::control) fn pod_numbers(&self) -> PodNumbers {
         let KnownPods { map, learned, .. } = &self.known_pods;
         PodNumbers { known: map.len(), kept_out: map.kept_out, learned: learned.clone() }
     }
@@ -72,17 +74,17 @@ impl Control {
     /// Takes up this node's own pods among the objects of the cluster, without the way around by the map: a pod has
     /// its policies before its port is open. And tells them to the other nodes; one that cannot be told is a problem, and
     /// the rest is told.
-    pub fn tell_pods(&mut self) {
+    pub(in crate::control) fn advertise(&self, cx: &mut Context, cluster: &mut ClusterView) {
         let pods = self.local_pods();
         let own = pods.iter().map(|(_, local)| local);
-        self.set_own_pods(own.filter(|own| !own.pod.namespace.is_empty()), Instant::now());
+        cluster.set_own_pods(cx, own.filter(|own| !own.pod.namespace.is_empty()));
         let (mut told, mut faults) = (Vec::new(), Vec::new());
         for (attachment, local) in pods {
             let room =
                 if told.len() < PODS_PER_NODE_MAX { Ok(()) } else { Err(crowded(&local.pod)) };
             match room.and_then(|()| local.pod.check()) {
                 Ok(()) => {
-                    self.clear(&Topic::Told(attachment));
+                    cx.diagnostics.clear(&Topic::Told(attachment));
                     told.push(local);
                 }
                 Err(error) => faults.push((attachment, error)),
@@ -90,15 +92,16 @@ impl Control {
         }
         for (attachment, error) in faults {
             let problem = format!("{error}. It has its network; other nodes do not know its name");
-            self.raise(Topic::Told(attachment), problem);
+            cx.diagnostics.raise(Topic::Told(attachment), problem);
         }
         self.known_pods.told.send_replace(told);
-        self.mark_pods();
+        self.mark_pods(cx);
     }
 
     /// Whether others could be told of a pod with this record.
-    pub(super) fn check_told(
+    pub(in crate::control) fn check_advertisable(
         &self,
+        node: &NodeState,
         attachment: &Attachment,
         record: &Record,
     ) -> Result<(), PodError> {
@@ -115,7 +118,7 @@ impl Control {
         }
         if self.ipam.get(attachment).is_none() {
             // As long as what it will be given.
-            pod.addresses.extend(self.gateways());
+            pod.addresses.extend(node.gateways());
         }
         if others.len() < PODS_PER_NODE_MAX { pod.check() } else { Err(crowded(&pod)) }
     }
@@ -134,11 +137,6 @@ impl Control {
             local.age = local.age.max(age);
         }
         pods.into_values().collect()
-    }
-
-    /// All interfaces but those that only have addresses: where their packets go is another plugin's business.
-    fn own_interfaces(&self) -> impl Iterator<Item = &Allocation> {
-        self.ipam.iter().filter(|held| !matches!(held.record.port, PortKind::Foreign { .. }))
     }
 }
 

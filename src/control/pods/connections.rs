@@ -9,12 +9,12 @@ use std::io::{self, BufRead as _, BufReader, Seek as _};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use vswitch::flows::{FlowProtocol, Tuple};
+use vswitch::flows::{FlowProtocol, FlowTable, Tuple};
 use vswitch::pipeline::connections;
 use vswitch::policy::Subject;
 use vswitch::tables::Tables;
 
-use super::Control;
+use super::LocalPods;
 
 /// Sockets of a pod and family that are looked at.
 const SOCKETS_MAX: usize = 65_536;
@@ -30,7 +30,7 @@ const CONNECTED: [u8; 6] = [1, 4, 5, 8, 9, 11];
 
 /// The lists of one network namespace, open.
 #[derive(Debug)]
-pub(super) struct Connections {
+pub(in crate::control) struct Connections {
     lists: Vec<File>,
 }
 
@@ -115,11 +115,10 @@ fn end(text: &str) -> Option<(IpAddr, u16)> {
     Some((address, u16::from_str_radix(port, 16).ok()?))
 }
 
-impl Control {
+impl LocalPods {
     /// Lets the switch know who began the connections of pods that `tables` judge and those before did not. To be called
     /// before the tables are in force.
-    pub(super) fn follow_connections(&mut self, tables: &Tables) {
-        let flows = self.engine.flows();
+    pub(in crate::control) fn adopt_connections(&mut self, tables: &Tables, flows: &FlowTable) {
         let deadline = Instant::now() + TIME_MAX;
         for (attachment, pod) in &mut self.attached {
             let judges = |address: &IpAddr| {

@@ -1,14 +1,14 @@
 //! The node's own lease: the subnets that its pods' addresses come from.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
 
-use conf::NodeConfig;
+use ipam::Ipam;
 use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 
-use super::{Control, Topic};
+use super::NodeState;
 use crate::api::{LeasePhase, ProblemTopic};
+use crate::control::context::Context;
+use crate::control::problems::Topic;
 use crate::events::Code;
 
 /// The node's share of the cluster ranges.
@@ -52,75 +52,71 @@ impl OwnLease {
     }
 }
 
-impl Control {
-    /// Takes up a lease that this node holds: new pods get addresses out of it.
-    ///
-    /// Pods with addresses of an earlier lease keep them.
-    pub fn set_lease(&mut self, lease: HeldLease) {
-        if let Err(error) = self.ipam.set_lease(lease.v4, lease.v6) {
-            // The old one is not this node's any more, so nothing is handed out until this works.
+impl NodeState {
+    /// Applies a lease that this node holds. Returns whether its subnets differ from the last one.
+    pub(in crate::control) fn set_lease(
+        &mut self,
+        cx: &mut Context,
+        lease: HeldLease,
+        ipam: &mut Ipam,
+    ) -> bool {
+        if let Err(error) = ipam.set_lease(lease.v4, lease.v6) {
+            // The old lease is lost, so no address may be allocated until the new one is saved.
             self.lease.phase = LeasePhase::Claiming;
             self.lease.unsaved = Some(lease);
             let problem = format!("the lease cannot be taken up: {error}. It is tried again");
-            self.raise(Topic::Node(ProblemTopic::Lease), problem);
-            return;
+            cx.diagnostics.raise(Topic::Node(ProblemTopic::Lease), problem);
+            return false;
         }
-        self.watch_addresses();
         let was_unproven = self.lease.phase == LeasePhase::Returning;
-        self.lease.phase = LeasePhase::Held;
-        self.follow_exceptions();
-        self.lease.unsaved = None;
-        self.clear(&Topic::Node(ProblemTopic::Lease));
         let changed = self.lease.held != lease;
-        self.lease.held = lease;
-        self.set_up_host();
-        self.publish();
-        self.follow_balancers(&BTreeSet::new());
-        if was_unproven && !changed {
-            self.events.emit(Code::LeaseTakenUp, "the lease is this node's still", &[]);
-        }
+        self.lease = OwnLease { held: lease, phase: LeasePhase::Held, unsaved: None };
+        self.update_cut_off(cx, ipam);
+        cx.diagnostics.clear(&Topic::Node(ProblemTopic::Lease));
+        cx.dirty.tables = true;
+        cx.dirty.host = true;
+        cx.dirty.announcements = true;
+        let events = &cx.diagnostics.events;
         if changed {
             let leases: Vec<_> = self.leases().iter().map(ToString::to_string).collect();
-            let leases = leases.join(" ");
-            self.events.emit(Code::LeaseTakenUp, "lease taken up", &[("leases", &leases)]);
-            self.configure_all();
+            events.emit(Code::LeaseTakenUp, "lease taken up", &[("leases", &leases.join(" "))]);
+        } else if was_unproven {
+            events.emit(Code::LeaseTakenUp, "the lease is this node's still", &[]);
         }
+        changed
     }
 
-    /// Takes up that there is no lease at present, and why. The last one still serves the pods that are
-    /// there, and gives no new addresses.
-    ///
-    /// While it is not known whether the last one still is this node's ([`LeasePhase::Returning`]), or another
-    /// node has this one's id ([`LeasePhase::Suspended`]), nothing is sent to other nodes or taken from them.
-    /// In the second case all pods are cut off.
-    pub fn set_no_lease(&mut self, phase: LeasePhase, problem: Option<String>) {
-        let was_at_home = self.lease.phase.is_at_home();
+    /// Records that the node holds no lease. The previous one keeps serving existing pods.
+    pub(in crate::control) fn set_no_lease(
+        &mut self,
+        cx: &mut Context,
+        phase: LeasePhase,
+        ipam: &Ipam,
+    ) {
+        cx.dirty.tables |= !(self.lease.phase.is_at_home() && phase.is_at_home());
+        cx.dirty.announcements = true;
         self.lease.phase = phase;
-        self.follow_exceptions();
-        if !(was_at_home && phase.is_at_home()) {
-            self.publish();
-        }
-        self.follow_balancers(&BTreeSet::new());
         self.lease.unsaved = None;
-        self.set_problem(Topic::Node(ProblemTopic::Lease), problem);
+        self.update_cut_off(cx, ipam);
     }
 
-    /// Takes up another `[lease]` section: the node's routes, masquerading and tables follow its ranges.
-    pub fn set_lease_config(&mut self, config: Arc<NodeConfig>) {
-        self.config = config;
-        self.follow_ranges();
-        self.set_up_host();
-        self.publish();
+    pub(in crate::control) fn phase(&self) -> LeasePhase {
+        self.lease.phase
+    }
+
+    /// Returns a lease that this node holds but could not save yet.
+    pub(in crate::control) fn unsaved_lease(&self) -> Option<HeldLease> {
+        self.lease.unsaved
     }
 
     /// The lease's first addresses: the node's own, and pods' default gateways.
-    pub(super) fn gateways(&self) -> Vec<IpAddr> {
+    pub(in crate::control) fn gateways(&self) -> Vec<IpAddr> {
         let v4 = self.lease.held.v4.map(|lease| IpAddr::from(gateway_v4(lease)));
         let v6 = self.lease.held.v6.map(|lease| IpAddr::from(gateway_v6(lease)));
         v4.into_iter().chain(v6).collect()
     }
 
-    pub(super) fn leases(&self) -> Vec<IpNetwork> {
+    pub(in crate::control) fn leases(&self) -> Vec<IpNetwork> {
         let v4 = self.lease.held.v4.map(IpNetwork::V4);
         v4.into_iter().chain(self.lease.held.v6.map(IpNetwork::V6)).collect()
     }

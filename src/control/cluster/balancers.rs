@@ -9,11 +9,15 @@ use conf::ObjectSource;
 use conf::cluster::{ClusterState, Endpoint, ObjectName, ServiceView, TrafficPolicy};
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
+use overlay::subnet::SubnetMap;
 use tokio::sync::watch;
 
-use super::{Control, Topic};
+use super::ClusterView;
 use crate::announce::{Plan, Report, Wanted};
 use crate::api::LeasePhase;
+use crate::control::context::Context;
+use crate::control::node::NodeState;
+use crate::control::problems::Topic;
 use crate::health_check::{HealthCheck, HealthChecks, NodeHealth};
 
 /// Label of a node that is to announce nothing, whatever its value (Kubernetes, "Well-Known Labels").
@@ -68,7 +72,7 @@ impl Balancer {
 
 /// All of them, and what is told of them.
 #[derive(Debug, Default)]
-pub(super) struct Balancers {
+pub(in crate::control) struct Balancers {
     /// The Services that have something for the world.
     services: BTreeMap<ObjectName, Balancer>,
     plans: watch::Sender<Arc<Plan>>,
@@ -77,60 +81,85 @@ pub(super) struct Balancers {
     announced: Report,
 }
 
-impl Control {
-    /// What is to be announced, for who announces it.
-    pub fn plans(&self) -> watch::Receiver<Arc<Plan>> {
-        self.balancers.plans.subscribe()
+impl ClusterView {
+    pub(in crate::control) fn balancers(&self) -> &Balancers {
+        &self.balancers
     }
 
-    /// What is to be answered about Services' health, for who answers.
-    pub fn health_checks(&self) -> watch::Receiver<HealthChecks> {
-        self.balancers.health_checks.subscribe()
+    /// Sends the announcer and the health check server their current inputs.
+    pub(in crate::control) fn reconcile_announcements(
+        &self,
+        cx: &Context,
+        node: &NodeState,
+        has_host: bool,
+    ) {
+        self.balancers.plan(cx, node, &self.shared.read(), has_host);
     }
 
-    /// Takes up what of these Services is for the world.
-    pub(super) fn follow_balancers(&mut self, services: &BTreeSet<ObjectName>) {
-        let cluster = self.objects.cluster().clone();
-        let state = cluster.read();
+    pub(in crate::control) fn set_announced(
+        &mut self,
+        cx: &mut Context,
+        map: &SubnetMap,
+        report: Report,
+    ) {
+        self.balancers.set_announced(cx, map, report);
+    }
+}
+
+impl Balancers {
+    pub(in crate::control) fn plans(&self) -> watch::Receiver<Arc<Plan>> {
+        self.plans.subscribe()
+    }
+
+    pub(in crate::control) fn health_checks(&self) -> watch::Receiver<HealthChecks> {
+        self.health_checks.subscribe()
+    }
+
+    /// Re-reads the external addresses and health checks of `services`.
+    pub(super) fn update(
+        &mut self,
+        cx: &Context,
+        state: &ClusterState,
+        services: &BTreeSet<ObjectName>,
+    ) {
         for id in services {
             let view = state.service(&id.namespace, &id.name);
-            let pool = &self.config.services.load_balancer_pool;
-            match view.and_then(|view| Balancer::of(view, pool, &self.identity.name)) {
-                Some(balancer) => self.balancers.services.insert(id.clone(), balancer),
-                None => self.balancers.services.remove(id),
+            let pool = &cx.config.services.load_balancer_pool;
+            match view.and_then(|view| Balancer::of(view, pool, &cx.identity.name)) {
+                Some(balancer) => self.services.insert(id.clone(), balancer),
+                None => self.services.remove(id),
             };
         }
-        self.plan(&state);
     }
 
     /// Tells who announces, and who answers for health, what has changed.
-    pub(super) fn plan(&mut self, state: &ClusterState) {
-        if self.config.secondary {
+    fn plan(&self, cx: &Context, node: &NodeState, state: &ClusterState, has_host: bool) {
+        if cx.config.secondary {
             // Nobody outside reaches it.
             return;
         }
-        let plan = Arc::new(self.make_plan(state));
-        self.balancers.plans.send_if_modified(|old| {
+        let plan = Arc::new(self.make_plan(cx, node, state));
+        self.plans.send_if_modified(|old| {
             let is_new = *old != plan;
             if is_new {
                 *old = plan;
             }
             is_new
         });
-        let checks = self.balancers.services.iter().filter_map(|(id, balancer)| {
+        let checks = self.services.iter().filter_map(|(id, balancer)| {
             let (port, local_endpoints) = balancer.health?;
             Some((port, HealthCheck { service: id.clone(), local_endpoints }))
         });
         let checks = HealthChecks {
             ports: checks.collect(),
-            is_healthy: self.host.is_some() && self.lease.phase == LeasePhase::Held,
+            is_healthy: has_host && node.phase() == LeasePhase::Held,
             // Where there is no Kubernetes, nobody asks for kube-proxy.
-            node: (self.config.objects.source == ObjectSource::Kubernetes).then(|| {
-                let node = state.node(&self.identity.name);
+            node: (cx.config.objects.source == ObjectSource::Kubernetes).then(|| {
+                let node = state.node(&cx.identity.name);
                 NodeHealth { is_eligible: node.is_none_or(|node| !node.leaving) }
             }),
         };
-        self.balancers.health_checks.send_if_modified(|old| {
+        self.health_checks.send_if_modified(|old| {
             let is_new = *old != checks;
             if is_new {
                 *old = checks;
@@ -139,19 +168,19 @@ impl Control {
         });
     }
 
-    fn make_plan(&self, state: &ClusterState) -> Plan {
-        let Some(underlay) = &self.underlay else { return Plan::default() };
+    fn make_plan(&self, cx: &Context, node: &NodeState, state: &ClusterState) -> Plan {
+        let Some(underlay) = node.underlay() else { return Plan::default() };
         let is_excluded =
             |name: &str| state.node(name).is_some_and(|node| node.labels.get(EXCLUDED).is_some());
         let mut nodes = BTreeMap::new();
         let mut by_name: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
         // Where no Weft daemon runs, nobody announces.
-        let others = self.map.reachable(self.identity.id);
+        let others = node.map().reachable(cx.identity.id);
         let others = others.filter(|member| !member.software.is_empty());
         let others = others.map(|member| (member.id, member.name.as_str(), member.underlay));
-        let own = (self.identity.id, self.identity.name.as_str(), underlay.address);
+        let own = (cx.identity.id, cx.identity.name.as_str(), underlay.address);
         // A node without a subnet has no part in anything; it may not be in the cluster at all.
-        let own = (self.lease.phase == LeasePhase::Held).then_some(own);
+        let own = (node.phase() == LeasePhase::Held).then_some(own);
         for (id, name, address) in others.chain(own).filter(|(_, name, _)| !is_excluded(name)) {
             nodes.insert(id, address);
             by_name.entry(name).or_default().insert(id);
@@ -163,7 +192,7 @@ impl Control {
                 found.flatten().copied().collect::<BTreeSet<NodeId>>()
             }
         };
-        let addresses = self.balancers.services.values().flat_map(|balancer| {
+        let addresses = self.services.values().flat_map(|balancer| {
             let candidates = candidates(balancer);
             balancer.addresses.iter().map(move |address| (*address, candidates.clone()))
         });
@@ -172,25 +201,24 @@ impl Control {
     }
 
     /// Takes up how announcing goes.
-    pub fn set_announced(&mut self, report: Report) {
-        self.set_problem(Topic::Services("announcing"), report.problem.clone());
+    fn set_announced(&mut self, cx: &mut Context, map: &SubnetMap, report: Report) {
+        cx.diagnostics.set_problem(Topic::Services("announcing"), report.problem.clone());
         for (address, holder) in &report.holders {
-            if self.balancers.announced.holders.get(address) != Some(holder) {
-                let holder = self.holder_name(*holder);
+            if self.announced.holders.get(address) != Some(holder) {
+                let holder = holder_name(cx, map, *holder);
                 tracing::info!(%address, holder, "who announces an address for the world has changed");
             }
         }
-        self.balancers.announced = report;
+        self.announced = report;
     }
 
     /// What is to be said of a Service's addresses for the world.
-    pub(super) fn announcements_of(&self, id: &ObjectName) -> Vec<String> {
-        let addresses =
-            self.balancers.services.get(id).map(|balancer| balancer.addresses.as_slice());
+    pub(super) fn describe(&self, cx: &Context, map: &SubnetMap, id: &ObjectName) -> Vec<String> {
+        let addresses = self.services.get(id).map(|balancer| balancer.addresses.as_slice());
         let told = addresses.unwrap_or_default().iter().map(|address| {
-            match self.balancers.announced.holders.get(address) {
+            match self.announced.holders.get(address) {
                 Some(Some(holder)) => {
-                    format!("{address} is announced by {}", self.holder_name(Some(*holder)))
+                    format!("{address} is announced by {}", holder_name(cx, map, Some(*holder)))
                 }
                 Some(None) => format!(
                     "{address} is announced by no node: with externalTrafficPolicy Local, none has a ready endpoint"
@@ -200,15 +228,15 @@ impl Control {
         });
         told.collect()
     }
+}
 
-    fn holder_name(&self, holder: Option<NodeId>) -> String {
-        match holder {
-            None => "nobody".to_owned(),
-            Some(id) if id == self.identity.id => self.identity.name.clone(),
-            Some(id) => {
-                let member = self.map.members.get(&id);
-                member.map_or_else(|| id.to_string(), |member| member.name.clone())
-            }
+fn holder_name(cx: &Context, map: &SubnetMap, holder: Option<NodeId>) -> String {
+    match holder {
+        None => "nobody".to_owned(),
+        Some(id) if id == cx.identity.id => cx.identity.name.clone(),
+        Some(id) => {
+            let member = map.members.get(&id);
+            member.map_or_else(|| id.to_string(), |member| member.name.clone())
         }
     }
 }

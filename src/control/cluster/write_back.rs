@@ -2,8 +2,11 @@
 
 use conf::cluster::{ObjectKind, ObjectName};
 use conf::source;
+use overlay::subnet::SubnetMap;
 
-use super::{Control, Topic};
+use super::ClusterView;
+use crate::control::context::Context;
+use crate::control::problems::Topic;
 use crate::kubernetes::election::CANDIDATES;
 use crate::kubernetes::writes::{Notice, Write, ingress};
 
@@ -24,22 +27,27 @@ pub struct WriteBack {
     pub of_all: Vec<Notice>,
 }
 
-impl Control {
+impl ClusterView {
     /// What the API server is to be told.
-    pub fn write_back(&self) -> WriteBack {
-        let cluster = self.cluster();
+    pub(in crate::control) fn write_back(
+        &self,
+        cx: &Context,
+        map: &SubnetMap,
+        ready: bool,
+    ) -> WriteBack {
+        let cluster = &self.shared;
         // Not by what is remembered.
         let is_told = self.api_health().is_some_and(|health| health.complete);
-        let is_candidate = is_told && cluster.is_synced() && self.is_candidate();
+        let is_candidate = is_told && cluster.is_synced() && is_candidate(cx, map);
         let state = cluster.read();
-        let node = state.node(&self.identity.name);
+        let node = state.node(&cx.identity.name);
         let mut all = WriteBack {
-            ready: self.status().ready,
+            ready,
             is_known: node.is_some_and(|node| node.has_network),
             is_candidate,
             ..WriteBack::default()
         };
-        for (topic, text) in &self.problems {
+        for (topic, text) in &cx.diagnostics.problems {
             let Topic::CutOff(address) = topic else { continue };
             for pod in state.pods_at(*address) {
                 let (kind, id) = (ObjectKind::Pod.as_str().to_owned(), &pod.id);
@@ -55,7 +63,7 @@ impl Control {
         let (writes, pending) = ingress(&state);
         all.ingress = writes;
         let pending = pending.into_iter().map(|(id, why)| (id, "NoAddress", why));
-        let conflicts = self.objects.table_problems();
+        let conflicts = self.service_tables.problems();
         let conflicts = conflicts.map(|(id, text)| (id, "AddressConflict", text.to_owned()));
         for (id, reason, note) in conflicts.chain(pending) {
             let kind = ObjectKind::Service.as_str().to_owned();
@@ -63,7 +71,7 @@ impl Control {
             let uid = self.uid_of(ObjectKind::Service, id);
             all.of_all.push(Notice { kind, namespace, name, uid, reason, note });
         }
-        let refused = self.objects.source().map(|source| source.refused(&state));
+        let refused = self.source.objects.as_ref().map(|source| source.refused(&state));
         for refused in refused.into_iter().flatten() {
             let note = match refused.field.as_str() {
                 "" => refused.reason,
@@ -80,16 +88,16 @@ impl Control {
 
     /// What the API server tells an object from others by; empty where that is not known.
     fn uid_of(&self, kind: ObjectKind, id: &ObjectName) -> String {
-        match self.objects.source() {
+        match self.source.objects.as_ref() {
             Some(source::Objects::Kubernetes(objects)) => objects.uid(kind, id).unwrap_or_default(),
             Some(source::Objects::Manifests(_)) | None => String::new(),
         }
     }
+}
 
-    /// Whether this node is one of the first living ones by name.
-    fn is_candidate(&self) -> bool {
-        let active = self.map.members.values().filter(|member| member.state.is_active());
-        let before = active.filter(|member| member.name < self.identity.name);
-        before.count() < CANDIDATES
-    }
+/// Whether this node is one of the first living ones by name.
+fn is_candidate(cx: &Context, map: &SubnetMap) -> bool {
+    let active = map.members.values().filter(|member| member.state.is_active());
+    let before = active.filter(|member| member.name < cx.identity.name);
+    before.count() < CANDIDATES
 }

@@ -1,0 +1,275 @@
+//! The cluster's objects and what is compiled from them: DNS records, policies and Services.
+
+mod balancers;
+mod denials;
+mod host_ports;
+mod shared;
+mod source;
+mod write_back;
+
+use std::mem;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use conf::cluster::{Change, ClusterState, Delta};
+use conf::{MetricsListen, NodeConfig, ObjectSource};
+use overlay::pods::{LocalPod, PodMap};
+use overlay::subnet::SubnetMap;
+use tokio::sync::watch;
+use vswitch::policy::{Enforcement, PolicyTable, PolicyTableBuilder};
+use vswitch::service::{Protocol, ServiceTable};
+
+use self::balancers::Balancers;
+pub(super) use self::denials::log_denials;
+pub use self::shared::SharedCluster;
+use self::source::SourceState;
+pub use self::write_back::WriteBack;
+use super::context::Context;
+use super::problems::Topic;
+use crate::compile::endpoints::Place;
+use crate::compile::exposure::Exposure;
+use crate::compile::facts::Facts;
+use crate::compile::host_ports::Reserved;
+use crate::compile::policies::{PolicyTables, Scope};
+use crate::compile::services::ServiceTables;
+use crate::compile::{policy_mode, primary_addresses, ranges};
+use crate::dns::resolver::Resolver;
+use crate::dns::{self, names, place as dns_place};
+use crate::health_check::{NODE_HEALTH_PORT, NODE_STATUS_PORT};
+
+/// This node's view of the cluster.
+#[derive(Debug)]
+pub(super) struct ClusterView {
+    shared: SharedCluster,
+    source: SourceState,
+    facts: Facts,
+    service_tables: ServiceTables,
+    policy_tables: PolicyTables,
+    /// The addresses on which this node serves NodePorts.
+    node_addresses: Vec<IpAddr>,
+    services: Arc<ServiceTable>,
+    policies: Arc<PolicyTable>,
+    /// `None` if cluster DNS is disabled.
+    resolver: Option<Arc<Resolver>>,
+    /// The addresses on which the DNS server listens.
+    dns_addresses: watch::Sender<Vec<IpAddr>>,
+    balancers: Balancers,
+}
+
+impl ClusterView {
+    /// Creates an empty view. `dns_secret` makes the DNS loop probes unpredictable.
+    pub(super) fn new(cx: &Context, dns_secret: u64, now: Instant) -> Self {
+        let (config, node) = (&cx.config, cx.identity.name.as_str());
+        let services = config.allocation();
+        let shared = SharedCluster::new(ClusterState::new(services.clone()));
+        let names = dns_place::addresses(&config.dns, &shared.read());
+        let place = Place { node: node.into(), zone: None, balancing: config.services.balancing };
+        let service_tables =
+            ServiceTables::new(place, &services.ranges, &config.lease.ranges, names)
+                .with_reserved(reserved_ports(config));
+        let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();
+        let resolver = || Arc::new(dns::resolver(&config.dns, &ranges, dns_secret));
+        Self {
+            shared,
+            source: SourceState::default(),
+            facts: Facts::new(node, now),
+            dns_addresses: watch::Sender::new(service_tables.names().to_vec()),
+            service_tables,
+            policy_tables: PolicyTables::new(Scope::All, policy_mode(&config.policy)),
+            node_addresses: Vec::new(),
+            services: Arc::new(ServiceTable::empty()),
+            // Deny all pod traffic until the policies are loaded.
+            policies: Arc::new(PolicyTableBuilder::new(Enforcement::On).build(u64::MAX)),
+            resolver: config.dns.enabled.then(resolver),
+            balancers: Balancers::default(),
+        }
+    }
+
+    /// Applies the pods that gossip advertises.
+    pub(super) fn set_pod_map(&mut self, cx: &mut Context, pods: Arc<PodMap>) {
+        let changes = self.facts.set_pods(pods);
+        self.apply(cx, changes);
+    }
+
+    /// Applies the nodes that gossip advertises.
+    pub(super) fn set_nodes(&mut self, cx: &mut Context, map: &SubnetMap) {
+        let changes = self.facts.set_nodes(map);
+        self.apply(cx, changes);
+    }
+
+    /// Applies this node's own pods, without waiting for gossip.
+    pub(super) fn set_own_pods<'a>(
+        &mut self,
+        cx: &mut Context,
+        pods: impl Iterator<Item = &'a LocalPod>,
+    ) {
+        let changes = self.facts.set_own(pods, Instant::now());
+        self.apply(cx, changes);
+    }
+
+    fn apply(&self, cx: &mut Context, changes: Vec<Change>) {
+        if !changes.is_empty() {
+            cx.dirty.objects.merge(self.shared.write().apply(changes));
+        }
+    }
+
+    /// Recompiles DNS records, policies and Services, in that order, for the dirty objects.
+    pub(super) fn reconcile(&mut self, cx: &mut Context, underlay: Option<IpAddr>) {
+        let delta = mem::take(&mut cx.dirty.objects);
+        let first_sync = mem::take(&mut cx.dirty.synced);
+        let shared = self.shared.clone();
+        let state = shared.read();
+        if first_sync || !delta.is_empty() {
+            self.reconcile_records(&state, &delta, first_sync);
+            self.reconcile_policies(cx, &state, &delta);
+            self.balancers.update(cx, &state, &delta.services);
+            cx.dirty.announcements = true;
+        }
+        self.reconcile_services(cx, &state, &delta, underlay);
+        if mem::take(&mut cx.dirty.ranges) || !delta.service_cidrs.is_empty() {
+            self.reconcile_ranges(cx, &state);
+        }
+        if dns_place::is_in(&delta.services) {
+            self.reconcile_dns_addresses(cx, &state);
+        }
+    }
+
+    fn reconcile_records(&self, state: &ClusterState, delta: &Delta, first_sync: bool) {
+        // Before the initial sync, cluster names are answered with SERVFAIL.
+        let Some(resolver) = self.resolver.as_ref().filter(|_| self.is_synced()) else { return };
+        resolver.update(|directory| match first_sync {
+            true => *directory = names::directory(state),
+            false => names::update(directory, state, delta),
+        });
+    }
+
+    fn reconcile_policies(&mut self, cx: &mut Context, state: &ClusterState, delta: &Delta) {
+        let table = self.policy_tables.update(state, delta);
+        // Before the initial sync, a missing policy may just not be loaded yet.
+        if !self.is_synced() {
+            return;
+        }
+        let has_any = self.policy_tables.counts().policies > 0;
+        let table = if has_any { table } else { Arc::new(PolicyTable::off()) };
+        let version = |table: &PolicyTable| (table.generation(), table.enforcement());
+        if version(&self.policies) != version(&table) {
+            self.policies = table;
+            cx.dirty.tables = true;
+        }
+    }
+
+    fn reconcile_services(
+        &mut self,
+        cx: &mut Context,
+        state: &ClusterState,
+        delta: &Delta,
+        underlay: Option<IpAddr>,
+    ) {
+        let name = cx.identity.name.as_str();
+        let addresses = primary_addresses(underlay, state.node_addresses(name));
+        if delta.services.is_empty()
+            && !delta.nodes.contains(name)
+            && addresses == self.node_addresses
+        {
+            return;
+        }
+        self.node_addresses.clone_from(&addresses);
+        let table = self.service_tables.update(state, &delta.services, addresses);
+        self.set_services(cx, table);
+    }
+
+    /// Applies the Service and pod ranges from the ServiceCIDRs and the configuration.
+    fn reconcile_ranges(&mut self, cx: &mut Context, state: &ClusterState) {
+        let (ranges, problem) = ranges::of_services(&cx.config, state);
+        cx.diagnostics.set_problem(Topic::Services("ranges"), problem);
+        let pods = &cx.config.lease.ranges;
+        let Some(table) = self.service_tables.set_ranges(state, ranges.clone(), pods) else {
+            return;
+        };
+        let text = |all: &[_]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+        tracing::info!(services = text(&ranges), pods = text(pods), "address ranges changed");
+        if let Some(resolver) = &self.resolver {
+            resolver.set_ranges(pods.iter().chain(&ranges).copied());
+        }
+        self.set_services(cx, table);
+        cx.dirty.host = true;
+    }
+
+    /// Moves the DNS server to the ClusterIPs of its Service.
+    fn reconcile_dns_addresses(&mut self, cx: &mut Context, state: &ClusterState) {
+        let names = dns_place::addresses(&cx.config.dns, state);
+        if names == self.service_tables.names() {
+            return;
+        }
+        tracing::info!(addresses = ?names, "DNS server address changed");
+        let table = self.service_tables.set_names(state, names.clone());
+        // The server gets the address before the published tables direct traffic to it.
+        self.dns_addresses.send_replace(names);
+        self.set_services(cx, table);
+        cx.dirty.host = true;
+    }
+
+    pub(super) fn set_services(&mut self, cx: &mut Context, services: Arc<ServiceTable>) {
+        self.services = services;
+        cx.dirty.tables = true;
+        cx.dirty.exposure = true;
+    }
+
+    /// Returns the Service ports and addresses that the host has to steer to the switch.
+    pub(super) fn exposure(&mut self) -> &mut Exposure {
+        self.service_tables.exposure()
+    }
+
+    pub(super) fn shared(&self) -> &SharedCluster {
+        &self.shared
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.shared.is_synced()
+    }
+
+    pub(super) fn service_tables(&self) -> &ServiceTables {
+        &self.service_tables
+    }
+
+    pub(super) fn policy_tables(&self) -> &PolicyTables {
+        &self.policy_tables
+    }
+
+    pub(super) fn services(&self) -> &Arc<ServiceTable> {
+        &self.services
+    }
+
+    pub(super) fn policies(&self) -> &Arc<PolicyTable> {
+        &self.policies
+    }
+
+    pub(super) fn resolver(&self) -> Option<&Arc<Resolver>> {
+        self.resolver.as_ref()
+    }
+
+    pub(super) fn dns_addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
+        self.dns_addresses.subscribe()
+    }
+}
+
+/// Returns the daemon's own ports, which no host port may use.
+fn reserved_ports(config: &NodeConfig) -> Vec<Reserved> {
+    let mut reserved = vec![
+        (Protocol::Udp, config.overlay.vxlan_port, "tunnel"),
+        (Protocol::Udp, config.overlay.gossip_port, "gossip"),
+    ];
+    // A host port is at the loopback addresses, too.
+    if let MetricsListen::At(at) = config.metrics.listen {
+        reserved.push((Protocol::Tcp, at.port(), "metrics"));
+    }
+    if config.objects.source == ObjectSource::Kubernetes {
+        let ports = [NODE_HEALTH_PORT, NODE_STATUS_PORT];
+        reserved.extend(ports.map(|port| (Protocol::Tcp, port, "health")));
+    }
+    reserved
+}
+
+#[cfg(test)]
+mod tests;

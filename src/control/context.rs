@@ -1,0 +1,71 @@
+//! The state that every part of the control plane shares.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use conf::Settings;
+use conf::cluster::Delta;
+use overlay::node_id::NodeId;
+
+use super::problems::Diagnostics;
+
+/// The identity of this node, fixed for the lifetime of the daemon.
+#[derive(Debug, Clone)]
+pub struct Identity {
+    /// The node ID, which persists across restarts.
+    pub id: NodeId,
+    /// The display name.
+    pub name: String,
+    /// The kernel's boot ID. Network namespaces do not survive a reboot.
+    pub boot_id: String,
+}
+
+/// The argument through which a part reads the configuration and records its effects.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) config: Arc<Settings>,
+    pub(super) identity: Identity,
+    pub(super) diagnostics: Diagnostics,
+    pub(super) dirty: Dirty,
+}
+
+impl Context {
+    pub(super) fn new(config: Settings, identity: Identity) -> Self {
+        let diagnostics = Diagnostics::new(&identity.name);
+        Self { config: Arc::new(config), identity, diagnostics, dirty: Dirty::default() }
+    }
+}
+
+/// The work that the next `reconcile` has to do.
+#[derive(Debug, Default)]
+pub(super) struct Dirty {
+    /// The cluster objects that changed.
+    pub(super) objects: Delta,
+    /// The initial sync of the cluster objects has completed.
+    pub(super) synced: bool,
+    /// The configured address ranges changed.
+    pub(super) ranges: bool,
+    /// An input of the switch's tables changed.
+    pub(super) tables: bool,
+    /// The desired host state changed, or the host has to be compared with it.
+    pub(super) host: bool,
+    /// The Service ports and addresses that the host steers to the switch may have changed.
+    pub(super) exposure: bool,
+    /// An input of the LoadBalancer announcements or health checks changed.
+    pub(super) announcements: bool,
+}
+
+/// Returns the seconds since the Unix epoch.
+pub(crate) fn now_unix_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+#[cfg(test)]
+impl Context {
+    /// Returns the context of a node `n1` with the default configuration.
+    pub(super) fn for_test() -> Self {
+        let id = "0123456789abcdef0123456789abcdef".parse().expect("32 hexadecimal digits");
+        let identity = Identity { id, name: "n1".to_owned(), boot_id: "boot".to_owned() };
+        Self::new(conf::NodeConfig::new("test", Vec::new()).into(), identity)
+    }
+}

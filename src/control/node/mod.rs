@@ -1,0 +1,124 @@
+//! This node's place in the overlay: its lease, its tunnel and its peers.
+
+mod exceptions;
+mod lease;
+mod paths;
+mod restart_grace;
+mod tunnel;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use overlay::node_id::NodeId;
+use overlay::path::monitor::PathMonitor;
+use overlay::path::probe::Finding;
+use overlay::subnet::SubnetMap;
+use overlay::tunnel::TunnelStatus;
+use overlay::underlay::Underlay;
+use tokio::sync::mpsc;
+use vswitch::tables::{Awaited, Node, Peer};
+
+use self::exceptions::Exceptions;
+pub use self::lease::HeldLease;
+use self::lease::{OwnLease, gateway_v4, gateway_v6};
+pub(crate) use self::paths::is_up;
+pub(super) use self::paths::path_status;
+use self::restart_grace::RestartGrace;
+use super::context::Context;
+
+/// The node's lease, underlay and view of the other nodes.
+#[derive(Debug)]
+pub(super) struct NodeState {
+    lease: OwnLease,
+    exceptions: Exceptions,
+    map: Arc<SubnetMap>,
+    grace: RestartGrace,
+    underlay: Option<Underlay>,
+    tunnel: Option<TunnelStatus>,
+    /// Packets that the kernel dropped at the tunnel's sockets since startup.
+    kernel_drops: u64,
+    /// UDP GSO fallbacks of tunnels that have been closed.
+    past_fallbacks: u64,
+    paths: PathMonitor,
+    /// The path monitor's events, until the daemon takes the receiver.
+    path_events: Option<PathEvents>,
+}
+
+type PathEvents = mpsc::Receiver<(NodeId, Finding)>;
+
+impl NodeState {
+    /// Starts with the lease of the previous run, which gossip has yet to confirm.
+    pub(super) fn new(held: HeldLease, paths: (PathMonitor, PathEvents), now: Instant) -> Self {
+        Self {
+            lease: OwnLease::of_last_run(held),
+            exceptions: Exceptions::default(),
+            map: Arc::default(),
+            grace: RestartGrace::new(held != HeldLease::default(), now),
+            underlay: None,
+            tunnel: None,
+            kernel_drops: 0,
+            past_fallbacks: 0,
+            paths: paths.0,
+            path_events: Some(paths.1),
+        }
+    }
+
+    pub(super) fn set_map(&mut self, cx: &mut Context, map: Arc<SubnetMap>, ipam: &ipam::Ipam) {
+        self.map = map;
+        self.update_cut_off(cx, ipam);
+        cx.dirty.tables = true;
+        cx.dirty.announcements = true;
+    }
+
+    /// Marks the tables dirty when the restart grace period ends.
+    pub(super) fn expire_grace(&mut self, cx: &mut Context, now: Instant) {
+        cx.dirty.tables |= self.grace.ends(now);
+    }
+
+    /// Returns the peers for the switch's tables, and the destinations that are in their restart
+    /// grace period. Also updates the targets of the path monitor.
+    pub(super) fn peers(&mut self, cx: &mut Context, now: Instant) -> (Vec<Peer>, Awaited) {
+        let may_reach_peers = self.lease.phase.is_at_home();
+        let own_mtu = self.underlay.as_ref().map_or(0, |underlay| underlay.mtu);
+        let peers = match &self.underlay {
+            Some(_) if may_reach_peers => self.map.peers(cx.identity.id, own_mtu),
+            Some(_) | None => Vec::new(),
+        };
+        let peers = self.apply_path_mtus(cx, peers, own_mtu);
+        self.grace.set_peers(peers.len(), now);
+        (peers, self.grace.awaited(may_reach_peers, now))
+    }
+
+    pub(super) fn take_paths(&mut self) -> Option<(PathMonitor, PathEvents)> {
+        Some((self.paths.clone(), self.path_events.take()?))
+    }
+
+    /// Returns this node's entry in the switch's tables.
+    pub(super) fn table_entry(&self, cx: &Context) -> Node {
+        Node {
+            vtep_mac: cx.identity.id.vtep_mac(),
+            gateway_v4: self.lease.held.v4.map(gateway_v4),
+            gateway_v6: self.lease.held.v6.map(gateway_v6),
+            underlay: self.underlay_address(),
+            vxlan_port: cx.config.overlay.vxlan_port,
+            gossip_port: cx.config.overlay.gossip_port,
+        }
+    }
+
+    pub(super) fn map(&self) -> &Arc<SubnetMap> {
+        &self.map
+    }
+
+    pub(super) fn underlay(&self) -> Option<&Underlay> {
+        self.underlay.as_ref()
+    }
+
+    pub(super) fn underlay_address(&self) -> Option<IpAddr> {
+        self.underlay.as_ref().map(|underlay| underlay.address)
+    }
+
+    pub(super) fn paths(&self) -> &PathMonitor {
+        &self.paths
+    }
+}

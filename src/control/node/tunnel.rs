@@ -1,0 +1,131 @@
+//! The underlay address and the VXLAN tunnel that is bound to it.
+
+use std::net::IpAddr;
+
+use anyhow::Context as _;
+use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
+use overlay::subnet::inner_mtu;
+use overlay::tunnel::{Tunnel, TunnelConfig, TunnelStatus};
+use overlay::underlay::Underlay;
+use overlay::vxlan::Vni;
+use vswitch::runtime::engine::{Engine, TunnelPort};
+
+use super::NodeState;
+use crate::api::ProblemTopic;
+use crate::control::context::Context;
+use crate::control::problems::Topic;
+
+impl NodeState {
+    /// Moves the tunnel to `underlay`. If opening fails, [`NodeState::reopen_tunnel`] retries.
+    pub(in crate::control) fn set_underlay(
+        &mut self,
+        cx: &mut Context,
+        engine: &Engine,
+        underlay: Underlay,
+    ) -> anyhow::Result<()> {
+        // The old sockets may be bound to the same port.
+        engine.set_tunnel(None)?;
+        self.forget_tunnel();
+        let address = underlay.address;
+        self.underlay = Some(underlay);
+        cx.diagnostics.clear(&Topic::Node(ProblemTopic::Underlay));
+        cx.dirty.tables = true;
+        cx.dirty.host = true;
+        cx.dirty.announcements = true;
+        self.open_tunnel(cx, engine, address)
+    }
+
+    /// Opens the tunnel if it is closed and the underlay address is known.
+    pub(in crate::control) fn reopen_tunnel(&mut self, cx: &mut Context, engine: &Engine) {
+        if let (None, Some(address)) = (&self.tunnel, self.underlay_address())
+            && let Err(error) = self.open_tunnel(cx, engine, address)
+        {
+            tracing::debug!("the tunnel is still closed: {error:#}");
+        }
+    }
+
+    fn open_tunnel(
+        &mut self,
+        cx: &mut Context,
+        engine: &Engine,
+        underlay: IpAddr,
+    ) -> anyhow::Result<()> {
+        let vni = cx.config.overlay.vni;
+        let config = TunnelConfig {
+            underlay,
+            port: cx.config.overlay.vxlan_port,
+            vni: Vni::new(vni).with_context(|| format!("VNI {vni} does not fit 24 bits"))?,
+            workers: engine.workers(),
+            mtu: self.pod_mtu(),
+        };
+        let opened = Tunnel::open(&config).map_err(anyhow::Error::from).and_then(|tunnel| {
+            let uplinks = tunnel.uplinks.into_iter().map(|uplink| Box::new(uplink) as _).collect();
+            let sources = tunnel.sources.into_iter().map(|source| Box::new(source) as _).collect();
+            let port = TunnelPort { sources, uplinks };
+            engine.set_tunnel(Some(port))?;
+            Ok(tunnel.status)
+        });
+        match opened {
+            Ok(status) => {
+                self.paths.set_port(Some(status.probes().clone()));
+                self.tunnel = Some(status);
+                cx.diagnostics.clear(&Topic::Node(ProblemTopic::Tunnel));
+                Ok(())
+            }
+            Err(error) => {
+                cx.diagnostics.raise(Topic::Node(ProblemTopic::Tunnel), error.to_string());
+                Err(error)
+            }
+        }
+    }
+
+    /// Drops the status of a closed tunnel and keeps its counters.
+    pub(in crate::control) fn forget_tunnel(&mut self) {
+        self.paths.set_port(None);
+        if let Some(tunnel) = self.tunnel.take() {
+            self.past_fallbacks += fallbacks_of(&tunnel);
+        }
+    }
+
+    pub(in crate::control) fn collect_kernel_drops(&mut self) {
+        if let Some(tunnel) = &self.tunnel {
+            self.kernel_drops += tunnel.buffers().take_drops();
+        }
+    }
+
+    /// Retries enlarging the tunnel's socket buffers if the kernel limited them.
+    pub(in crate::control) fn grow_buffers(&self) {
+        if let Some(tunnel) = &self.tunnel {
+            let buffers = tunnel.buffers();
+            if buffers.receive() < RECEIVE_BUFFER || buffers.send() < SEND_BUFFER {
+                buffers.grow();
+            }
+        }
+    }
+
+    pub(in crate::control) fn tunnel(&self) -> Option<&TunnelStatus> {
+        self.tunnel.as_ref()
+    }
+
+    pub(in crate::control) fn kernel_drops(&self) -> u64 {
+        self.kernel_drops
+    }
+
+    /// Returns how often the tunnel fell back from UDP GSO since startup.
+    pub(in crate::control) fn gso_fallbacks(&self) -> u64 {
+        self.past_fallbacks + self.tunnel.as_ref().map_or(0, fallbacks_of)
+    }
+
+    /// Returns the MTU of pod interfaces and `weft0`. Assumes Ethernet until the underlay is known.
+    pub(in crate::control) fn pod_mtu(&self) -> u16 {
+        const ETHERNET_MTU: u16 = 1500;
+        match &self.underlay {
+            Some(underlay) => inner_mtu(underlay.mtu, underlay.address),
+            None => inner_mtu(ETHERNET_MTU, IpAddr::from([0; 4])),
+        }
+    }
+}
+
+fn fallbacks_of(tunnel: &TunnelStatus) -> u64 {
+    tunnel.fallbacks().iter().map(|worker| worker.count()).sum()
+}

@@ -1,0 +1,120 @@
+//! The pods and host devices that are attached to this node: addresses, devices and switch ports.
+
+mod advertise;
+mod connections;
+mod deletions;
+pub mod device;
+mod error;
+pub(super) mod host_ports;
+mod interfaces;
+mod numbers;
+mod ports;
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use ipam::{Allocation, Attachment, Ipam, PortKind};
+
+use self::advertise::KnownPods;
+pub use self::advertise::{MapPods, PodNumbers};
+pub use self::error::{AttachError, ReleaseError};
+pub(super) use self::interfaces::gateways_of;
+use self::numbers::PortNumbers;
+pub(super) use self::ports::{Attached, PortCounts};
+use super::context::{Context, now_unix_s};
+use super::problems::Topic;
+use crate::api::ProblemTopic;
+use crate::host::big_tcp::{self, Probed};
+
+/// The local pods.
+#[derive(Debug)]
+pub(super) struct LocalPods {
+    ipam: Ipam,
+    attached: BTreeMap<Attachment, Attached>,
+    numbers: PortNumbers,
+    known_pods: KnownPods,
+    /// The kernel's support for BIG TCP, probed at startup.
+    big_tcp: Probed,
+    /// Kernel drops of all ports, and offload fallbacks of ports that have been closed.
+    counts: PortCounts,
+    /// The position in `attached` at which the next poll of kernel drops starts.
+    next_polled: usize,
+    /// When the last scan for deleted network namespaces found none.
+    last_scan: Instant,
+}
+
+impl LocalPods {
+    pub(super) fn new(ipam: Ipam, ports_max: u16, now: Instant) -> Self {
+        Self {
+            ipam,
+            attached: BTreeMap::new(),
+            numbers: PortNumbers::new(ports_max),
+            known_pods: KnownPods::default(),
+            big_tcp: big_tcp::probe(),
+            counts: PortCounts::default(),
+            next_polled: 0,
+            last_scan: now,
+        }
+    }
+
+    pub(super) fn into_ipam(self) -> Ipam {
+        self.ipam
+    }
+
+    pub(super) fn ipam_mut(&mut self) -> &mut Ipam {
+        &mut self.ipam
+    }
+
+    pub(super) fn ipam(&self) -> &Ipam {
+        &self.ipam
+    }
+
+    pub(super) fn attached(&self) -> &BTreeMap<Attachment, Attached> {
+        &self.attached
+    }
+
+    pub(super) fn big_tcp(&self) -> &Probed {
+        &self.big_tcp
+    }
+
+    /// Returns whether the attachment exists and belongs to a container, not to a host device.
+    pub(super) fn is_container(&self, attachment: &Attachment) -> bool {
+        let port = self.ipam.get(attachment).map(|held| &held.record.port);
+        port.is_some_and(|port| !matches!(port, PortKind::AfPacket { .. }))
+    }
+
+    /// Returns the allocations that should have a switch port and have none.
+    pub(super) fn unplugged(&self) -> Vec<Allocation> {
+        let missing =
+            self.own_interfaces().filter(|held| !self.attached.contains_key(&held.attachment));
+        missing.cloned().collect()
+    }
+
+    /// Returns the allocations whose interface Weft manages, which excludes IPAM-only ones.
+    fn own_interfaces(&self) -> impl Iterator<Item = &Allocation> {
+        self.ipam.iter().filter(|held| !matches!(held.record.port, PortKind::Foreign { .. }))
+    }
+
+    /// Whether the next pod would find no address.
+    pub(super) fn is_full(&self) -> bool {
+        self.ipam.usage(now_unix_s()).iter().any(|usage| usage.free() == 0)
+    }
+
+    /// Says so when few addresses are left, before there are none.
+    pub(super) fn report_free_addresses(&self, cx: &mut Context) {
+        let topic = Topic::Node(ProblemTopic::Addresses);
+        let usage = self.ipam.usage(now_unix_s());
+        let texts = usage.iter().filter(|usage| usage.is_low()).map(|usage| match usage.free() {
+            0 => format!("no address of {} is free: further pods are refused", usage.prefix),
+            // No number, which would be another text with every pod.
+            _ => format!("few addresses of {} are free", usage.prefix),
+        });
+        let texts: Vec<_> = texts.collect();
+        if texts.is_empty() {
+            cx.diagnostics.clear(&topic);
+            return;
+        }
+        let fix = "`weft ipam` shows who has which; a larger subnet (`prefix_len_v4` under [lease]) has more";
+        cx.diagnostics.raise(topic, format!("{}. {fix}", texts.join("; ")));
+    }
+}

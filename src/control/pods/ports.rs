@@ -1,0 +1,243 @@
+//! The switch ports of local pods.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use ipam::{Allocation, Attachment, Bandwidth};
+use vswitch::device::shape::{Limits, Rate, Shaper};
+use vswitch::device::veth;
+use vswitch::mac::Mac;
+use vswitch::offload::LongFrames;
+use vswitch::port::PortIx;
+use vswitch::runtime::engine::Port;
+
+use super::device::{self, Device, DeviceError};
+use super::{AttachError, LocalPods};
+use crate::compile;
+use crate::control::context::Context;
+
+/// Maximum number of ports whose kernel drops are read per poll. With more ports, each one's
+/// counter lags by a few seconds.
+const POLLED_MAX: usize = 64;
+
+/// An attached pod or device.
+#[derive(Debug)]
+pub(in crate::control) struct Attached {
+    pub(in crate::control) port: PortIx,
+    pub(in crate::control) mtu: u16,
+    pub(in crate::control) device: Device,
+    pub(in crate::control) opened: Instant,
+    /// What limits its rates, if anything does.
+    shaper: Option<Shaper>,
+    /// Packets of the pod that the kernel dropped before the switch saw them.
+    pub(in crate::control) kernel_dropped: u64,
+    mac: Mac,
+    pub(in crate::control) addresses: Vec<IpAddr>,
+    is_pod: bool,
+    /// Whether policies say anything about it.
+    pub(in crate::control) is_judged: bool,
+    /// When its interface is to be configured, if it is not as it is to be.
+    pub(super) configure_at: Option<Instant>,
+    /// How long to wait after that has failed.
+    pub(super) backoff: Duration,
+}
+
+impl Attached {
+    /// The rate limits in force.
+    fn limits(&self) -> Limits {
+        self.shaper.as_ref().map(Shaper::limits).unwrap_or_default()
+    }
+
+    /// As it stands in the tables, without the addresses that other nodes' pods have.
+    fn to_table(&self, cut_off: &BTreeSet<IpAddr>) -> compile::Pod {
+        let addresses = self.addresses.iter().copied();
+        let addresses = addresses.filter(|address| !cut_off.contains(address)).collect();
+        let Self { port, mac, mtu, is_pod, .. } = *self;
+        compile::Pod { port, mac, mtu, addresses, is_pod }
+    }
+}
+
+/// Counters that are summed over ports.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::control) struct PortCounts {
+    /// Packets that the kernel dropped before the switch read them.
+    pub(in crate::control) kernel_drops: u64,
+    /// GSO frames that a device rejected.
+    pub(in crate::control) gso_fallbacks: u64,
+    /// BIG TCP writes that a device rejected, for IPv4 and IPv6.
+    pub(in crate::control) big_tcp_fallbacks: [u64; 2],
+}
+
+impl PortCounts {
+    fn add_fallbacks(&mut self, device: &Device) {
+        self.gso_fallbacks += device.gso_refused();
+        for (sum, count) in self.big_tcp_fallbacks.iter_mut().zip(device.chains_refused()) {
+            *sum += count;
+        }
+    }
+}
+
+impl LocalPods {
+    /// Opens the device of an allocation and adds its port to the next tables. The caller publishes
+    /// those and then gives the returned port to the engine.
+    pub(in crate::control) fn open_port(
+        &mut self,
+        cx: &mut Context,
+        allocation: &Allocation,
+        mtu: u16,
+        workers: usize,
+    ) -> Result<(PortIx, Port), AttachError> {
+        let attachment = &allocation.attachment;
+        // Before the device is made, so that nothing is left when there is none.
+        let port = self.numbers.take();
+        let port = port.ok_or(AttachError::TooManyPorts(cx.config.switch.ports_max))?;
+        let device = match Device::open(attachment, &allocation.record.port) {
+            Ok(device) => device,
+            Err(error) => {
+                self.numbers.put(port);
+                return Err(error.into());
+            }
+        };
+        let limits = limits_of(allocation.record.extras.bandwidth);
+        let long = match device::pair_of(allocation) {
+            // A veth would cut them into single packets.
+            Some(_) => LongFrames::NONE,
+            None => self.big_tcp.allowed(),
+        };
+        let halves = device.port(port, workers, long);
+        let shaped = match limits.is_none() {
+            true => Ok((halves, None)),
+            false => device.shaped(port, halves, limits, long),
+        };
+        let (halves, shaper) = match shaped {
+            Ok(shaped) => shaped,
+            Err(error) => {
+                self.numbers.put(port);
+                return Err(error.into());
+            }
+        };
+        let attached = Attached {
+            port,
+            mtu,
+            mac: Mac(allocation.mac.0),
+            addresses: allocation.addresses().collect(),
+            is_pod: allocation.record.pod.is_some(),
+            is_judged: false,
+            configure_at: None,
+            backoff: Duration::ZERO,
+            device,
+            opened: Instant::now(),
+            shaper,
+            kernel_dropped: 0,
+        };
+        self.attached.insert(attachment.clone(), attached);
+        cx.dirty.tables = true;
+        Ok((port, halves))
+    }
+
+    /// Removes a port from the next tables. The caller publishes those, removes the port from the
+    /// engine and calls [`LocalPods::retire_port`].
+    pub(in crate::control) fn take_port(
+        &mut self,
+        cx: &mut Context,
+        attachment: &Attachment,
+    ) -> Result<Option<Attached>, DeviceError> {
+        let Some(attached) = self.attached.remove(attachment) else { return Ok(None) };
+        cx.dirty.tables = true;
+        if let Some(shaper) = &attached.shaper {
+            shaper.release().map_err(DeviceError::Shape)?;
+        }
+        Ok(Some(attached))
+    }
+
+    /// Frees the number of a port that the engine no longer uses and keeps its counters.
+    pub(in crate::control) fn retire_port(&mut self, attached: Attached) -> Device {
+        let Attached { port, mut device, .. } = attached;
+        self.numbers.put(port);
+        self.counts.kernel_drops += device.take_kernel_drops();
+        self.counts.add_fallbacks(&device);
+        device
+    }
+
+    /// Applies the rate limits of an allocation to its port. Returns `false` if the port has no
+    /// shaper and must be reopened to get one.
+    pub(in crate::control) fn apply_limits(
+        &self,
+        allocation: &Allocation,
+    ) -> Result<bool, DeviceError> {
+        let limits = limits_of(allocation.record.extras.bandwidth);
+        let attached = self.attached.get(&allocation.attachment);
+        let Some(attached) = attached.filter(|attached| attached.limits() != limits) else {
+            return Ok(true);
+        };
+        let Some(shaper) = &attached.shaper else { return Ok(false) };
+        shaper.set(limits).map_err(DeviceError::Shape)?;
+        Ok(true)
+    }
+
+    pub(in crate::control) fn collect_kernel_drops(&mut self) {
+        if self.next_polled >= self.attached.len() {
+            self.next_polled = 0;
+        }
+        for attached in self.attached.values_mut().skip(self.next_polled).take(POLLED_MAX) {
+            let new = attached.device.take_kernel_drops();
+            attached.kernel_dropped += new;
+            self.counts.kernel_drops += new;
+        }
+        self.next_polled += POLLED_MAX;
+    }
+
+    /// Retries enlarging the receive buffers of host devices that the kernel limited.
+    pub(in crate::control) fn grow_buffers(&self) {
+        for attached in self.attached.values() {
+            if let Device::Veth { veth, .. } = &attached.device
+                && veth.receive_buffer().is_ok_and(|granted| granted < veth::RECEIVE_BUFFER)
+                && let Err(error) = veth.grow_receive_buffer()
+            {
+                tracing::debug!(device = veth.name(), %error, "the receive buffer does not grow");
+            }
+        }
+    }
+
+    /// Returns the counters of all ports since startup.
+    pub(in crate::control) fn counts(&self) -> PortCounts {
+        let mut counts = self.counts;
+        self.attached.values().for_each(|attached| counts.add_fallbacks(&attached.device));
+        counts
+    }
+
+    /// Returns the pods' entries in the switch's tables, without the addresses in `cut_off`.
+    pub(in crate::control) fn table_entries(
+        &self,
+        cut_off: &BTreeSet<IpAddr>,
+    ) -> Vec<compile::Pod> {
+        self.attached.values().map(|pod| pod.to_table(cut_off)).collect()
+    }
+
+    pub(in crate::control) fn attachment_at(&self, port: PortIx) -> Option<Attachment> {
+        let found = self.attached.iter().find(|(_, attached)| attached.port == port);
+        found.map(|(attachment, _)| attachment.clone())
+    }
+
+    /// Returns the ports whose veth pair was deleted, which their TAP device does not report.
+    pub(in crate::control) fn ports_without_pair(&self) -> Vec<PortIx> {
+        let lost = self.ipam.iter().filter_map(|held| {
+            let port =
+                self.attached.get(&held.attachment).filter(|it| it.configure_at.is_none())?;
+            // Where the kernel does not say, it is asked again the next time.
+            device::pair_of(held)?.is_gone().ok()?.then_some(port.port)
+        });
+        lost.collect()
+    }
+}
+
+fn limits_of(bandwidth: Option<Bandwidth>) -> Limits {
+    let rate = |rate_bps, burst_bits| (rate_bps > 0).then_some(Rate { rate_bps, burst_bits });
+    let Bandwidth { ingress_rate_bps, ingress_burst_bits, egress_rate_bps, egress_burst_bits } =
+        bandwidth.unwrap_or_default();
+    Limits {
+        to_pod: rate(ingress_rate_bps, ingress_burst_bits),
+        from_pod: rate(egress_rate_bps, egress_burst_bits),
+    }
+}

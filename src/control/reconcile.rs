@@ -1,0 +1,121 @@
+//! Propagation of changes to the switch and the host, and the periodic repair pass.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{iter, mem};
+
+use vswitch::port::PortIx;
+
+use super::cluster::log_denials;
+use super::{Control, Topic};
+use crate::api::ProblemTopic;
+use crate::compile;
+
+/// Interval between attempts to enlarge socket buffers that the kernel limited.
+const GROWTH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum number of log lines about new senders of rejected tunnel packets, per collection.
+const REJECTED_LINES_MAX: u32 = 3;
+
+impl Control {
+    /// Does the work that the parts recorded as dirty, in this order: DNS, policies, Services, the
+    /// switch's tables, the host, announcements.
+    pub(super) fn reconcile(&mut self) {
+        self.cluster.reconcile(&mut self.cx, self.node.underlay_address());
+        let host_port = self.host.open(&mut self.cx, &self.node, self.engine.workers());
+        if mem::take(&mut self.cx.dirty.tables) {
+            self.publish();
+        }
+        if let Some(port) = host_port
+            && let Err(error) = self.engine.add_port(PortIx::HOST, port)
+        {
+            self.host.close(&mut self.cx, &error.to_string());
+        }
+        self.host.reconcile(&mut self.cx, &self.node, &mut self.cluster);
+        if mem::take(&mut self.cx.dirty.announcements) {
+            self.cluster.reconcile_announcements(
+                &self.cx,
+                &self.node,
+                self.host.device().is_some(),
+            );
+        }
+    }
+
+    /// Compiles the switch's tables and gives them to the workers.
+    fn publish(&mut self) {
+        self.generation += 1;
+        let (peers, awaited) = self.node.peers(&mut self.cx, Instant::now());
+        let (tables, left_out) = compile::compile(compile::Inputs {
+            generation: self.generation,
+            node: self.node.table_entry(&self.cx),
+            ranges: self.cx.config.lease.ranges.clone(),
+            awaited,
+            host_mtu: self.host.device().map(|_| self.node.pod_mtu()),
+            pods: self.pods.table_entries(self.node.cut_off()),
+            peers,
+            services: Arc::clone(self.cluster.services()),
+            policies: Arc::clone(self.cluster.policies()),
+            established: self.cx.config.policy.established,
+        });
+        self.pods.adopt_connections(&tables, self.engine.flows());
+        self.engine.publish(Arc::new(tables));
+        let problem =
+            (left_out > 0).then(|| format!("{left_out} nodes do not fit the tables (65536 do)"));
+        self.set_problem(Topic::Node(ProblemTopic::Tables), problem);
+    }
+
+    /// Retries failed steps and recreates missing devices. Call this once a second.
+    pub fn repair(&mut self) {
+        if let Some(lease) = self.node.unsaved_lease() {
+            self.set_lease(lease);
+        }
+        self.node.reopen_tunnel(&mut self.cx, &self.engine);
+        self.node.expire_grace(&mut self.cx, Instant::now());
+        self.host.check(&mut self.cx);
+        self.reconcile();
+        self.apply_deletions();
+        self.scan_for_gone_pods();
+        for port in self.pods.ports_without_pair() {
+            self.lose_port(port, "its veth pair was deleted");
+        }
+        self.plug_missing();
+        self.cluster.look_for_refused(&mut self.cx);
+    }
+
+    /// Collects the workers' reports (rejected tunnel packets, lost devices, policy denials) and
+    /// the kernel's drop counters. Call this once a second.
+    pub fn collect_reports(&mut self) {
+        let mut lines = REJECTED_LINES_MAX;
+        let diagnostics = &mut self.cx.diagnostics;
+        for rejected in iter::from_fn(|| self.node.tunnel()?.take_offence()) {
+            diagnostics.refused.note(&rejected, &mut lines, &diagnostics.events);
+        }
+        for lost in self.engine.take_lost_sources() {
+            self.lose_source(lost.port, &lost.error);
+        }
+        log_denials(&mut self.cx.diagnostics, self.engine.flows());
+        self.node.collect_kernel_drops();
+        self.host.collect_kernel_drops();
+        self.pods.collect_kernel_drops();
+        let now = Instant::now();
+        if now >= self.next_growth {
+            self.next_growth = now + GROWTH_INTERVAL;
+            self.node.grow_buffers();
+            self.pods.grow_buffers();
+        }
+        self.reconcile();
+    }
+
+    /// Closes a port whose device failed, or the tunnel. [`Control::repair`] reopens it.
+    fn lose_source(&mut self, port: Option<PortIx>, why: &str) {
+        match port {
+            None => {
+                self.node.forget_tunnel();
+                let problem = format!("the tunnel's socket broke: {why}. It is opened again");
+                self.raise(Topic::Node(ProblemTopic::Tunnel), problem);
+            }
+            Some(PortIx::HOST) => self.host.close(&mut self.cx, why),
+            Some(port) => self.lose_port(port, why),
+        }
+    }
+}
