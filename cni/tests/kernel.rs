@@ -1,13 +1,9 @@
 //! Namespaces, interfaces, addresses and routes against the real kernel.
-//!
-//! The whole process first moves into namespaces of its own (as an ordinary user: also a user
-//! namespace), so that nothing here can touch the machine, and nothing is left when it ends. It
-//! understands the arguments of the standard test runner that `cargo test` and `cargo nextest` use.
-//!
-//! Where the kernel does not permit that, it says so and passes, unless `WEFT_REQUIRE_KERNEL_TESTS=1`.
-#![allow(unsafe_code, clippy::unwrap_used, clippy::print_stdout)]
+#![allow(clippy::unwrap_used)]
 
-use std::io;
+#[macro_use]
+extern crate harness;
+
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -18,83 +14,11 @@ use cni::link::{
     configure_host, configure_pod, set_sysctl, unconfigure_host,
 };
 use cni::netns::{self, Netns, NetnsError};
+use harness::require_namespaces;
 use ipnetwork::IpNetwork;
 
-const TESTS: [(&str, fn()); 16] = [
-    ("a_namespace_lives_while_pinned", a_namespace_lives_while_pinned),
-    ("work_runs_in_the_namespace_and_nowhere_else", work_runs_in_the_namespace_and_nowhere_else),
-    ("a_pod_is_configured_and_checked", a_pod_is_configured_and_checked),
-    ("a_configured_pod_takes_packets_at_once", a_configured_pod_takes_packets_at_once),
-    ("each_change_of_a_pod_is_found", each_change_of_a_pod_is_found),
-    ("a_pod_with_ipv6_switched_off_gets_it", a_pod_with_ipv6_switched_off_gets_it),
-    ("a_pod_of_one_family", a_pod_of_one_family),
-    ("a_pod_has_several_interfaces", a_pod_has_several_interfaces),
-    ("a_pod_with_many_routes_holds_up_nobody", a_pod_with_many_routes_holds_up_nobody),
-    ("missing_things_are_named", missing_things_are_named),
-    ("the_host_is_configured_and_follows_its_lease", the_host_is_configured_and_follows_its_lease),
-    (
-        "a_range_that_another_interface_has_is_refused",
-        a_range_that_another_interface_has_is_refused,
-    ),
-    ("a_bridge_joins_namespaces", a_bridge_joins_namespaces),
-    ("a_forgotten_neighbour_is_asked_for_at_once", a_forgotten_neighbour_is_asked_for_at_once),
-    ("links_can_be_changed_and_deleted", links_can_be_changed_and_deleted),
-    ("settings_belong_to_the_namespace", settings_belong_to_the_namespace),
-];
-
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
-    if has("--list") {
-        if !has("--ignored") {
-            TESTS.iter().for_each(|(name, _)| println!("{name}: test"));
-        }
-        return ExitCode::SUCCESS;
-    }
-    let filters: Vec<&String> =
-        arguments.iter().filter(|argument| !argument.starts_with('-')).collect();
-    let wanted = |name: &str| {
-        filters.is_empty()
-            || filters.iter().any(|filter| {
-                if has("--exact") { name == *filter } else { name.contains(filter.as_str()) }
-            })
-    };
-    if let Err((action, error)) = isolate() {
-        println!(
-            "not run: cannot {action}: {error}. These tests need root, or an ordinary user's right to \
-             make user namespaces (kernel.unprivileged_userns_clone=1, user.max_user_namespaces > 0, \
-             kernel.apparmor_restrict_unprivileged_userns=0, no seccomp filter against unshare)"
-        );
-        let required = std::env::var_os("WEFT_REQUIRE_KERNEL_TESTS").is_some_and(|set| set == "1");
-        return if required { ExitCode::FAILURE } else { ExitCode::SUCCESS };
-    }
-    let mut failed = 0;
-    for (name, test) in TESTS.iter().filter(|(name, _)| wanted(name)) {
-        let passed = std::thread::spawn(*test).join().is_ok();
-        println!("test {name} ... {}", if passed { "ok" } else { "FAILED" });
-        failed += usize::from(!passed);
-    }
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// Moves the process into namespaces of its own.
-fn isolate() -> Result<(), (&'static str, io::Error)> {
-    use rustix::thread::UnshareFlags as Unshare;
-    let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
-    let user = if uid.is_root() { Unshare::empty() } else { Unshare::NEWUSER };
-    // SAFETY: the process has one thread, and no file descriptor table is unshared.
-    unsafe { rustix::thread::unshare_unsafe(user | Unshare::NEWNET | Unshare::NEWNS) }
-        .map_err(|errno| ("make namespaces", errno.into()))?;
-    if !uid.is_root() {
-        for (file, text) in [
-            ("/proc/self/setgroups", "deny".to_owned()),
-            ("/proc/self/uid_map", format!("0 {} 1", uid.as_raw())),
-            ("/proc/self/gid_map", format!("0 {} 1", gid.as_raw())),
-        ] {
-            std::fs::write(file, text).map_err(|error| ("map the user", error))?;
-        }
-    }
-    netns::make_mounts_private().map_err(|error| ("make mounts private", error))
+    harness::run_serially()
 }
 
 fn ip(text: &str) -> IpAddr {
@@ -176,7 +100,9 @@ fn dual_stack() -> PodInterface {
     }
 }
 
+#[test]
 fn a_namespace_lives_while_pinned() {
+    require_namespaces();
     let pod = Pod::new();
     assert!(netns::is_netns(&pod.path));
     let identity = netns::identity(&pod.path).unwrap();
@@ -199,7 +125,9 @@ fn a_namespace_lives_while_pinned() {
     assert!(!pod.path.exists());
 }
 
+#[test]
 fn work_runs_in_the_namespace_and_nowhere_else() {
+    require_namespaces();
     let pod = Pod::with_interface("only-here");
     let here = Netns::current().unwrap().identity().unwrap();
     let inside = netns::run_in(&pod.path, || Netns::current().unwrap().identity().unwrap());
@@ -218,7 +146,9 @@ fn work_runs_in_the_namespace_and_nowhere_else() {
     assert!(panicked.is_err());
 }
 
+#[test]
 fn a_pod_is_configured_and_checked() {
+    require_namespaces();
     let pod = Pod::with_interface("eth0");
     configure_pod(&pod.path, "eth0", &dual_stack()).unwrap();
     assert_eq!(check_pod(&pod.path, "eth0", &dual_stack()).unwrap(), []);
@@ -250,7 +180,9 @@ fn a_pod_is_configured_and_checked() {
     assert_eq!(pod.source_towards("2001:db8::1"), ip("fd00:10:244:1::5"));
 }
 
+#[test]
 fn a_configured_pod_takes_packets_at_once() {
+    require_namespaces();
     for _ in 0..50 {
         let pod = Pod::with_interface("eth0");
         let mut netlink = pod.netlink();
@@ -262,7 +194,9 @@ fn a_configured_pod_takes_packets_at_once() {
     }
 }
 
+#[test]
 fn each_change_of_a_pod_is_found() {
+    require_namespaces();
     type Damage = fn(&mut Netlink, &Link);
     let damages: [(&str, Damage); 6] = [
         ("MTU", |netlink, eth0| netlink.set_mtu(eth0.index, 1400).unwrap()),
@@ -300,7 +234,9 @@ fn each_change_of_a_pod_is_found() {
     }
 }
 
+#[test]
 fn a_pod_with_ipv6_switched_off_gets_it() {
+    require_namespaces();
     // Docker's default for a container's namespace.
     let pod = Pod::new();
     pod.netns
@@ -315,7 +251,9 @@ fn a_pod_with_ipv6_switched_off_gets_it() {
     assert_eq!(check_pod(&pod.path, "eth0", &dual_stack()).unwrap(), []);
 }
 
+#[test]
 fn a_pod_of_one_family() {
+    require_namespaces();
     for family in [IpAddr::is_ipv4, IpAddr::is_ipv6] {
         let pod = Pod::with_interface("net1");
         let mut wanted = dual_stack();
@@ -328,7 +266,9 @@ fn a_pod_of_one_family() {
     }
 }
 
+#[test]
 fn a_pod_has_several_interfaces() {
+    require_namespaces();
     let pod = Pod::with_interface("eth0");
     let mut netlink = pod.netlink();
     let mut all = vec![("eth0", dual_stack())];
@@ -373,7 +313,9 @@ fn a_pod_has_several_interfaces() {
     assert_eq!(check_pod(&pod.path, "net2", &all[2].1).unwrap(), []);
 }
 
+#[test]
 fn a_pod_with_many_routes_holds_up_nobody() {
+    require_namespaces();
     let pod = Pod::with_interface("eth0");
     let mut netlink = pod.netlink();
     let eth0 = netlink.link("eth0").unwrap();
@@ -388,7 +330,9 @@ fn a_pod_with_many_routes_holds_up_nobody() {
     assert!(error.to_string().contains("more than 16384"), "{error}");
 }
 
+#[test]
 fn missing_things_are_named() {
+    require_namespaces();
     let pod = Pod::with_interface("eth0");
     let error = configure_pod(&pod.path, "eth9", &dual_stack()).unwrap_err();
     assert!(matches!(error, LinkError::NoSuchLink { .. }), "{error}");
@@ -421,7 +365,9 @@ fn host(v4: &str, v6: &str) -> HostInterface {
     }
 }
 
+#[test]
 fn the_host_is_configured_and_follows_its_lease() {
+    require_namespaces();
     let node = Pod::with_interface("weft0");
     let first = host("10.244.1.1", "fd00:10:244:1::1");
     for _ in 0..2 {
@@ -467,7 +413,9 @@ fn the_host_is_configured_and_follows_its_lease() {
     assert!(netlink.routes().unwrap().iter().all(|route| route.destination.prefix() != 16));
 }
 
+#[test]
 fn a_range_that_another_interface_has_is_refused() {
+    require_namespaces();
     let node = Pod::with_interface("weft0");
     let mut netlink = node.netlink();
     netlink.create_veth("flannel.1", "f", None).unwrap();
@@ -480,7 +428,9 @@ fn a_range_that_another_interface_has_is_refused() {
     assert_eq!(text, "the route to 10.244.0.0/16 is already taken by interface flannel.1");
 }
 
+#[test]
 fn a_bridge_joins_namespaces() {
+    require_namespaces();
     let (switch, left, right) = (Pod::new(), Pod::new(), Pod::new());
     let mut netlink = switch.netlink();
     netlink.create_bridge("br0").unwrap();
@@ -516,7 +466,9 @@ fn a_bridge_joins_namespaces() {
     assert_eq!(netlink.link("left").unwrap().master, None);
 }
 
+#[test]
 fn a_forgotten_neighbour_is_asked_for_at_once() {
+    require_namespaces();
     // The kernel repeats a request after a second (RFC 4861 §10, RETRANS_TIMER).
     let soon = Duration::from_millis(700);
     let (left, right) = (Pod::new(), Pod::new());
@@ -549,7 +501,9 @@ fn a_forgotten_neighbour_is_asked_for_at_once() {
     assert!(near.forget_neighbor(u32::MAX >> 1, ip("192.0.2.2")).is_err(), "no such interface");
 }
 
+#[test]
 fn links_can_be_changed_and_deleted() {
+    require_namespaces();
     let pod = Pod::with_interface("eth0");
     let mut netlink = pod.netlink();
     let eth0 = netlink.link("eth0").unwrap();
@@ -568,7 +522,9 @@ fn links_can_be_changed_and_deleted() {
     assert_eq!(netlink.find_link("other").unwrap(), None, "a pair goes together");
 }
 
+#[test]
 fn settings_belong_to_the_namespace() {
+    require_namespaces();
     let pod = Pod::new();
     let forwarding = || std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").unwrap();
     let outside = forwarding();

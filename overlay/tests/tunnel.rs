@@ -1,13 +1,15 @@
 //! Two nodes, each a switch with a tunnel, joined by a veth pair: the real kernel's TCP between their pods,
 //! and what the underlay may do to the tunnel.
 #![allow(
-    unsafe_code,
     unreachable_pub,
     dead_code,
     clippy::unwrap_used,
     clippy::print_stdout,
     reason = "a test that speaks to the kernel, and shares its means with others"
 )]
+
+#[macro_use]
+extern crate harness;
 
 #[path = "../../vswitch/tests/kernel/mod.rs"]
 mod kernel;
@@ -17,6 +19,7 @@ use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Instant;
 
+use harness::{Missing, find, require_programs, skip};
 use kernel::*;
 use overlay::path::kernel::path_mtu;
 use overlay::send_offload::SendOffload;
@@ -31,25 +34,12 @@ use vswitch::port::{Source, Uplink};
 use vswitch::runtime::engine::{Engine, TunnelPort};
 use vswitch::verdict::Reason;
 
-const TESTS: [Test; 10] = [
-    ("two_nodes_carry_tcp_and_udp_over_ipv4", two_nodes_carry_tcp_and_udp_over_ipv4),
-    ("two_nodes_carry_tcp_and_udp_over_ipv6", two_nodes_carry_tcp_and_udp_over_ipv6),
-    ("without_offloads_it_is_the_same", without_offloads_it_is_the_same),
-    ("a_port_that_is_taken_is_explained", a_port_that_is_taken_is_explained),
-    ("an_address_that_is_not_there_is_explained", an_address_that_is_not_there_is_explained),
-    ("what_the_underlay_refuses_is_counted", what_the_underlay_refuses_is_counted),
-    ("what_a_firewall_drops_is_counted", what_a_firewall_drops_is_counted),
-    ("a_node_that_does_not_listen_ends_nothing", a_node_that_does_not_listen_ends_nothing),
-    ("only_what_is_too_long_is_refused", only_what_is_too_long_is_refused),
-    ("many_small_datagrams_at_once_are_accounted_for", many_small_datagrams_at_once),
-];
-
 const UNDERLAY_MTU: u32 = 1500;
 const BULK: usize = 32_000_000;
 const LENS: [usize; 4] = [1, 1000, 1400, 9000];
 
 fn main() -> ExitCode {
-    kernel::main(&TESTS)
+    harness::run_serially()
 }
 
 /// A node with one pod.
@@ -160,7 +150,9 @@ fn carry_tcp_and_udp(nodes: [TestNode; 2]) {
     }
 }
 
+#[test]
 fn two_nodes_carry_tcp_and_udp_over_ipv4() {
+    require_kernel();
     let nodes = nodes(true, None);
     for node in &nodes {
         let capabilities = node.status.capabilities();
@@ -169,12 +161,16 @@ fn two_nodes_carry_tcp_and_udp_over_ipv4() {
     carry_tcp_and_udp(nodes);
 }
 
+#[test]
 fn two_nodes_carry_tcp_and_udp_over_ipv6() {
+    require_kernel();
     let nodes = nodes(false, None);
     carry_tcp_and_udp(nodes);
 }
 
+#[test]
 fn without_offloads_it_is_the_same() {
+    require_kernel();
     let capabilities = Net::new().run(|| udp::probe(ip("127.0.0.1"))).unwrap();
     let without = Capabilities { send_offload: Err("switched off".into()), ..capabilities };
     let nodes = nodes(true, Some(&without));
@@ -187,17 +183,27 @@ fn open(net: &Net, underlay: IpAddr) -> Result<Tunnel, TunnelError> {
     net.run(|| Tunnel::open(&config))
 }
 
+#[test]
 fn a_port_that_is_taken_is_explained() {
+    require_kernel();
     let [net, _other] = underlays();
     let address = underlay(1, true);
     let first = open(&net, address).unwrap();
     let taken = open(&net, address).unwrap_err();
     assert!(matches!(taken, TunnelError::Bind { .. }), "{taken}");
     drop(first);
+    open(&net, address).unwrap();
+}
+
+#[test]
+fn a_port_that_a_vxlan_device_has_is_explained() {
+    require_kernel();
+    let [net, _other] = underlays();
+    let address = underlay(1, true);
     let index = net.index("eth0");
     let made = net.netlink().create_vxlan("flannel.1", 1, vxlan::PORT, address, index);
     if let Err(error) = made {
-        return skip(&format!("this kernel makes no vxlan device: {error}"));
+        skip(Missing::KernelFeature, &format!("cannot create a VXLAN device: {error}"));
     }
     net.set_up("flannel.1", true);
     let taken = open(&net, address).unwrap_err().to_string();
@@ -207,7 +213,9 @@ fn a_port_that_is_taken_is_explained() {
     open(&net, address).unwrap();
 }
 
+#[test]
 fn an_address_that_is_not_there_is_explained() {
+    require_kernel();
     for address in ["192.0.2.77", "fd00:77::77"] {
         let refused = open(&Net::new(), ip(address)).unwrap_err();
         assert!(matches!(refused, TunnelError::Probe { .. }), "{refused}");
@@ -215,7 +223,9 @@ fn an_address_that_is_not_there_is_explained() {
     }
 }
 
+#[test]
 fn what_the_underlay_refuses_is_counted() {
+    require_kernel();
     let [first, second] = nodes(true, None);
     transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 100_000);
     // No route: ENETUNREACH.
@@ -246,33 +256,34 @@ fn what_the_underlay_refuses_is_counted() {
     }
 }
 
+#[test]
 fn what_a_firewall_drops_is_counted() {
+    require_kernel();
+    require_programs(&[("nft", "nftables")]);
     let [first, second] = nodes(true, None);
     let rules = "add table inet t; add chain inet t o { type filter hook output priority 0; }; \
                  add rule inet t o udp dport 4789 drop";
-    if !nft(&first.net, rules) {
-        return skip("nft (package nftables) is not there, or this kernel has no nftables");
-    }
+    nft(&first.net, rules);
     for _ in 0..3 {
         let before = first.dropped(Reason::UnderlayError);
         first.send_datagram(&second, 10);
         eventually("the packet is counted", || first.dropped(Reason::UnderlayError) > before);
     }
-    assert!(nft(&first.net, "delete table inet t"));
+    nft(&first.net, "delete table inet t");
     transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 1_000_000);
     assert_eq!(first.fallbacks(), 0);
     eventually("all is accounted for", || first.engine.counters().sum().queued() == 0);
 }
 
-fn nft(net: &Net, rules: &str) -> bool {
-    net.run(|| {
-        let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
-        let output = Command::new("nft").arg(rules).env("PATH", path).output();
-        output.is_ok_and(|output| output.status.success())
-    })
+#[track_caller]
+fn nft(net: &Net, rules: &str) {
+    let output = net.run(|| Command::new(find("nft").unwrap()).arg(rules).output()).unwrap();
+    assert!(output.status.success(), "{rules}: {output:?}");
 }
 
+#[test]
 fn a_node_that_does_not_listen_ends_nothing() {
+    require_kernel();
     let [first, second] = nodes(true, None);
     second.engine.set_tunnel(None).unwrap();
     // Each is answered with "port unreachable".
@@ -289,7 +300,9 @@ fn a_node_that_does_not_listen_ends_nothing() {
     assert!(first.engine.take_lost_sources().is_empty());
 }
 
+#[test]
 fn only_what_is_too_long_is_refused() {
+    require_kernel();
     let nets = underlays();
     for is_v4 in [true, false] {
         let (from, to) = (underlay(1, is_v4), underlay(2, is_v4));
@@ -337,7 +350,9 @@ fn receive(socket: &mut ReceiveSocket, datagrams: usize) -> Vec<usize> {
     lens
 }
 
-fn many_small_datagrams_at_once() {
+#[test]
+fn many_small_datagrams_at_once_are_accounted_for() {
+    require_kernel();
     let [first, second] = nodes(true, None);
     // As a member: every datagram is of another flow, to a port where nobody listens, or it is garbage.
     let to = SocketAddr::new(second.underlay, vxlan::PORT);

@@ -11,6 +11,8 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use harness::{Missing, skip};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -83,14 +85,14 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Whether the machine forbids labs to this user; then says so.
-fn is_forbidden(stderr: &str) -> bool {
-    let forbidden = stderr.contains("does not let an ordinary user")
-        || stderr.contains("/dev/net/tun cannot be opened");
-    if forbidden {
-        eprintln!("skipped: {stderr}");
+/// Skips the test if `weft` failed because this user cannot create labs.
+#[track_caller]
+fn skip_if_forbidden(output: &Output) {
+    let text = stderr(output);
+    let is_forbidden = ["ordinary user", "/dev/net/tun"].iter().any(|part| text.contains(part));
+    if !output.status.success() && is_forbidden {
+        skip(Missing::Privilege, &text);
     }
-    forbidden
 }
 
 #[test]
@@ -290,9 +292,7 @@ fn the_program_is_what_it_is_called() {
 fn the_demo_passes_and_cleans_up() {
     let place = Place::new();
     let output = place.run(&["demo", "--nodes", "2", "--pods", "2", "-o", "json"]);
-    if is_forbidden(&stderr(&output)) {
-        return;
-    }
+    skip_if_forbidden(&output);
     assert!(output.status.success(), "{}{}", stderr(&output), stdout(&output));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["passed"], true);
@@ -321,7 +321,7 @@ fn the_demo_passes_and_cleans_up() {
 }
 
 /// Starts a demo and gives it back in the middle of its work: daemons run, pods are attached.
-fn demo_at_work(place: &Place) -> Option<Child> {
+fn demo_at_work(place: &Place) -> Child {
     let mut child = place
         .weft()
         .args(["demo", "--nodes", "2", "--pods", "1"])
@@ -332,24 +332,23 @@ fn demo_at_work(place: &Place) -> Option<Child> {
     let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     for line in lines {
         if line.contains("pods attached") {
-            return Some(child);
+            return child;
         }
     }
     let output = child.wait_with_output().unwrap();
-    assert!(is_forbidden(&stderr(&output)), "{}", stderr(&output));
-    None
+    skip_if_forbidden(&output);
+    panic!("the demo ended early: {}", stderr(&output));
 }
 
-fn signal(child: &Child, signal: i32) {
-    let status = Command::new("kill").args([format!("-{signal}"), child.id().to_string()]).status();
-    assert!(status.unwrap().success());
+fn signal(child: &Child, signal: Signal) {
+    kill_process(Pid::from_child(child), signal).unwrap();
 }
 
 #[test]
 fn an_interrupted_demo_cleans_up_and_fails() {
-    for number in [2, 15] {
+    for number in [Signal::INT, Signal::TERM] {
         let place = Place::new();
-        let Some(child) = demo_at_work(&place) else { return };
+        let child = demo_at_work(&place);
         assert!(!processes_of(&place.labs()).is_empty());
         signal(&child, number);
         let output = child.wait_with_output().unwrap();
@@ -361,7 +360,7 @@ fn an_interrupted_demo_cleans_up_and_fails() {
 #[test]
 fn a_demo_that_is_killed_takes_everything_but_files_with_it() {
     let place = Place::new();
-    let Some(mut child) = demo_at_work(&place) else { return };
+    let mut child = demo_at_work(&place);
     child.kill().unwrap();
     child.wait().unwrap();
     eventually("its daemons have ended", || processes_of(&place.labs()).is_empty());
@@ -375,9 +374,7 @@ fn a_demo_that_is_killed_takes_everything_but_files_with_it() {
 fn a_lab_stays_is_changed_by_later_commands_and_goes() {
     let place = Place::new();
     let output = place.run(&["lab", "up", "--nodes", "2", "--pods", "1"]);
-    if is_forbidden(&stderr(&output)) {
-        return;
-    }
+    skip_if_forbidden(&output);
     let succeed = |arguments: &[&str]| {
         let output = place.run(arguments);
         assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));

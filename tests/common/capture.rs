@@ -8,17 +8,26 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use weft::lab::{Lab, Namespace, UNDERLAY};
 
-use super::{find, has_programs, skip};
+use super::{Missing, find, require_labs, require_programs, skip};
 
-/// Whether tcpdump works here. It changes its user as soon as it has opened the device, which a user
-/// namespace of an ordinary user forbids (user_namespaces(7)); only root can have it.
-pub(crate) fn is_permitted() -> bool {
-    let setgroups = fs::read_to_string("/proc/self/setgroups").unwrap();
-    let permitted = setgroups.trim() == "allow";
-    if !permitted {
-        skip("WEFT_REQUIRE_INTEROP", "tcpdump needs root");
+/// Skips the test unless it can capture and decode packets. tcpdump changes its user after opening
+/// the device, which an ordinary user's user namespace forbids (user_namespaces(7)).
+#[track_caller]
+pub(crate) fn require_capture() {
+    require_labs();
+    require_programs(&[("tcpdump", "tcpdump"), ("tshark", "tshark")]);
+    if fs::read_to_string("/proc/self/setgroups").unwrap().trim() != "allow" {
+        skip(Missing::Program, "tcpdump needs root");
     }
-    permitted
+}
+
+/// The part of a test against another VXLAN implementation to run.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Part {
+    /// Bulk traffic in both directions.
+    Traffic,
+    /// The state in which the peer's packets arrive; see [`left_undone`]. Needs a capture.
+    Offloads,
 }
 
 /// A running capture of what leaves through one device.
@@ -79,23 +88,20 @@ impl Capture {
 }
 
 /// Whether, of the TCP segments that `device` hands on while `traffic` flows, any lacks its checksum, and
-/// whether any is longer than a packet: what an offloading sender leaves for others to do. `None` where
-/// tcpdump and tshark cannot be used.
+/// whether any is longer than a packet: what an offloading sender leaves for others to do.
 #[track_caller]
-pub(crate) fn left_undone(lab: &Lab, device: &str, traffic: impl FnOnce()) -> Option<(bool, bool)> {
-    let usable = has_programs(&[("tcpdump", "tcpdump"), ("tshark", "tshark")]) && is_permitted();
-    let capture = usable.then(|| {
-        let path = lab.dir().join("left-undone.pcap");
-        Capture::start(&lab.namespace(UNDERLAY).unwrap(), device, path, SUPER_FRAME_LEN_MAX)
-    });
+pub(crate) fn left_undone(lab: &Lab, device: &str, traffic: impl FnOnce()) -> (bool, bool) {
+    let path = lab.dir().join("left-undone.pcap");
+    let capture =
+        Capture::start(&lab.namespace(UNDERLAY).unwrap(), device, path, SUPER_FRAME_LEN_MAX);
     traffic();
-    let rows = read(&capture?.finish(), &["tcp.checksum.status", "frame.len"]);
+    let rows = read(&capture.finish(), &["tcp.checksum.status", "frame.len"]);
     let mut segments = rows.iter().filter(|row| !row[0].is_empty());
     assert!(segments.clone().count() > 10, "no TCP was captured");
     let frame_len_max = u32::from(lab.state().config.underlay_mtu) + 14;
     let lacks_checksum = segments.clone().any(|row| row[0] == BAD);
     let is_long = segments.any(|row| row[1].parse::<u32>().unwrap() > frame_len_max);
-    Some((lacks_checksum, is_long))
+    (lacks_checksum, is_long)
 }
 
 /// How tshark writes the state of a checksum (Wireshark, epan/proto.h).

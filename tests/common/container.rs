@@ -63,14 +63,15 @@ impl Container {
         links.into_iter().map(|link| link.name).collect()
     }
 
-    /// Whether the kernel has the modules for a veth pair; says so if not.
-    pub(crate) fn can_be_paired(&self) -> bool {
+    /// Skips the test unless the kernel has the modules for `"device": "veth"`.
+    pub(crate) fn require_veth(&self) {
         let mut config = self.config();
         config["device"] = json!("veth");
         let refusal = self.call("ADD", &config).err().map(|error| text(&error));
         self.del();
-        let missing = refusal.filter(|why| why.contains("takes the module"));
-        missing.inspect(|why| super::skip("WEFT_REQUIRE_KERNEL_TESTS", why)).is_none()
+        if let Some(why) = refusal.filter(|why| why.contains("takes the module")) {
+            super::skip(super::Missing::KernelFeature, &why);
+        }
     }
 
     /// As an end of traffic, with the addresses of a result.

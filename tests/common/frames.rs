@@ -17,11 +17,11 @@ pub(crate) const BUFFER_LEN: u32 = 2048;
 /// RFC 6335 §6: the dynamic ports, which RFC 7348 §5 recommends for the outer source.
 const SOURCE_PORTS: std::ops::RangeInclusive<u16> = 49_152..=65_535;
 
-/// Whether frames can be captured and judged here.
+/// Skips the test unless it can capture frames and switch offloads.
 #[track_caller]
-pub(crate) fn can_capture() -> bool {
-    let programs = [("tcpdump", "tcpdump"), ("tshark", "tshark"), ("ethtool", "ethtool")];
-    super::has_programs(&programs) && super::may_make_labs() && capture::is_permitted()
+pub(crate) fn require_frames() {
+    capture::require_capture();
+    super::require_programs(&[("ethtool", "ethtool")]);
 }
 
 /// Everything that a network card may be asked to do for the kernel.

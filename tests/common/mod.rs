@@ -23,9 +23,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::Program;
+pub(crate) use harness::{Missing, find, require_programs, skip};
 use tempfile::TempDir;
+use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
+use weft::api::{Problem, ProblemTopic};
 use weft::lab::{Lab, LabConfig, Labs, Namespace, sandbox};
+
+pub(crate) const DNSMASQ: Program = ("dnsmasq", "dnsmasq-base");
+pub(crate) const IP: Program = ("ip", "iproute2");
+pub(crate) const IPTABLES: Program = ("iptables", "iptables");
+pub(crate) const NFT: Program = ("nft", "nftables");
+pub(crate) const PING: Program = ("ping", "iputils-ping");
+pub(crate) const SOCAT: Program = ("socat", "socat");
 
 /// A lab that nobody else sees and that is removed when this is dropped.
 pub(crate) struct TestLab {
@@ -102,59 +113,31 @@ impl DerefMut for TestLab {
     }
 }
 
-/// Whether this process may make labs. If not, runs the calling test again in namespaces of this user's
-/// own, and fails if that fails; where the machine does not permit such namespaces, says so.
+/// Skips the test unless it can create labs. Without root it enters a user namespace, so call it
+/// before starting a thread.
 #[track_caller]
-pub(crate) fn may_make_labs() -> bool {
-    if sandbox::is_privileged() {
-        return true;
+pub(crate) fn require_labs() {
+    let usable = if sandbox::is_privileged() { sandbox::check_tun() } else { sandbox::enter_own() };
+    if let Err(error) = usable {
+        skip(Missing::Privilege, &format!("{error:#}"));
     }
-    let name = std::thread::current().name().expect("a test's thread has its name").to_owned();
-    let unshare = || {
-        let mut command = Command::new("unshare");
-        command.args(["--user", "--map-root-user", "--mount", "--net", "--"]);
-        command
-    };
-    let permitted = unshare().arg("true").output().is_ok_and(|output| output.status.success());
-    let unusable = match sandbox::check_tun() {
-        Err(error) => Some(format!("{error:#}")),
-        Ok(()) if permitted => None,
-        Ok(()) => Some("this user may not make a network of its own".to_owned()),
-    };
-    if let Some(why) = unusable {
-        skip("WEFT_REQUIRE_KERNEL_TESTS", &why);
-        return false;
-    }
-    let own = std::env::current_exe().unwrap();
-    let status = unshare().arg(own).args(["--exact", &name, "--nocapture"]).status().unwrap();
-    assert!(status.success(), "{name} failed in namespaces of this user's own");
-    false
 }
 
-/// Whether all `programs`, each with the Debian package that it is in, are there. Says which are not.
-#[track_caller]
-pub(crate) fn has_programs(programs: &[(&str, &str)]) -> bool {
-    let missing = programs.iter().filter(|(program, _)| find(program).is_none());
-    let missing: Vec<_> =
-        missing.map(|(program, package)| format!("{program} (package {package})")).collect();
-    if !missing.is_empty() {
-        skip("WEFT_REQUIRE_INTEROP", &format!("not installed: {}", missing.join(", ")));
+/// Skips the test unless the kernel has SCTP sockets.
+pub(crate) fn require_sctp() {
+    if !weft::lab::probe::protocols().contains(&Protocol::Sctp) {
+        skip(Missing::KernelFeature, "this kernel has no SCTP sockets");
     }
-    missing.is_empty()
 }
 
-/// Says why a test does nothing; fails where the variable forbids that.
+/// A node's problems, except the one that every node reports on a machine without `nft`.
 #[track_caller]
-pub(crate) fn skip(variable: &str, why: &str) {
-    assert!(std::env::var_os(variable).is_none_or(|set| set != "1"), "{why}");
-    eprintln!("skipped: {why}");
-}
-
-/// The path of a program: also where administrators' programs are, which is not on every user's path.
-pub(crate) fn find(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    dirs.map(|dir| dir.join(program)).find(|path| path.is_file())
+pub(crate) fn unexpected_problems(lab: &Lab, node: &str) -> Vec<Problem> {
+    let mut problems = lab.admin(node).unwrap().status().unwrap().problems;
+    if find("nft").is_none() {
+        problems.retain(|problem| problem.topic != ProblemTopic::Masquerade);
+    }
+    problems
 }
 
 /// Runs a command, written as in a shell but without quoting, inside `namespace`, and gives what it

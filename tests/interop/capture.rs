@@ -10,12 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::TestLab;
 use crate::common::capture::{self, BAD, Capture, GOOD};
 use crate::common::frames::{
-    BUFFER_LEN, ETHERNET_LEN, Frame, can_capture, frames, switch_offloads,
+    BUFFER_LEN, ETHERNET_LEN, Frame, frames, require_frames, switch_offloads,
 };
 use crate::common::traffic::{End, both_ways};
+use crate::common::{TestLab, require_programs};
 use etherparse::PacketBuilder;
 use weft::lab::probe::Ping;
 use weft::lab::{Family, LabConfig, UNDERLAY};
@@ -36,9 +36,7 @@ fn everything_on_an_ipv6_underlay_is_well_formed() {
 /// That all is well means something only if tshark sees what is not.
 #[test]
 fn a_single_wrong_bit_would_be_seen() {
-    if !can_capture() {
-        return;
-    }
+    require_frames();
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("bit") });
     switch_offloads(&lab, UNDERLAY, "n2", false);
     let path = lab.dir().join("n2.pcap");
@@ -58,9 +56,7 @@ fn a_single_wrong_bit_would_be_seen() {
 
 #[test]
 fn a_tcp_checksum_of_zero_is_good_in_both_forms() {
-    if !crate::common::has_programs(&[("tshark", "tshark")]) {
-        return;
-    }
+    require_programs(&[("tshark", "tshark")]);
     let segment = |payload: [u8; 2]| {
         let builder =
             PacketBuilder::ethernet2([2; 6], [4; 6]).ipv4([192, 0, 2, 1], [192, 0, 2, 2], 64);
@@ -86,9 +82,7 @@ fn a_tcp_checksum_of_zero_is_good_in_both_forms() {
 }
 
 fn underlay_frames(underlay: Family) {
-    if !can_capture() {
-        return;
-    }
+    require_frames();
     let config = LabConfig { nodes: 2, pods_per_node: 1, underlay, ..LabConfig::new("capture") };
     let lab = TestLab::up(config);
     for port in ["n1", "n2"] {

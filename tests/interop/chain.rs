@@ -14,7 +14,10 @@ use std::time::{Duration, Instant};
 
 use crate::common::container::{Container, addresses, call, text};
 use crate::common::service::{serve_in, tcp};
-use crate::common::{TestLab, eventually, find, has_programs, may_make_labs, place, run, skip};
+use crate::common::{
+    IPTABLES, NFT, TestLab, eventually, find, place, require_labs, require_programs, run,
+};
+use crate::containers::require_plugins;
 use serde_json::{Value, json};
 use weft::lab::probe::{Amount, Ping, Transfer};
 use weft::lab::{LabConfig, WORLD};
@@ -26,12 +29,9 @@ const VERSION: &str = "1.0.0";
 
 #[test]
 fn reference_plugins_work_behind_ours() {
-    if !has_plugins(&["portmap", "firewall", "tuning"])
-        || !has_programs(&[("iptables", "iptables"), ("nft", "nftables")])
-        || !may_make_labs()
-    {
-        return;
-    }
+    require_labs();
+    require_plugins(&["portmap", "firewall", "tuning"]);
+    require_programs(&[IPTABLES, NFT]);
     let lab = TestLab::up(config("chain"));
     let pod = Container::new(&lab, NODE, "chained");
     serve_in(&pod.namespace, "chained", 80);
@@ -84,9 +84,8 @@ fn reference_plugins_work_behind_ours() {
 
 #[test]
 fn ours_works_behind_a_reference_plugin() {
-    if !has_plugins(&["loopback"]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_plugins(&["loopback"]);
     let lab = TestLab::up(config("chained-behind"));
     let pod = Container::new(&lab, NODE, "behind");
     // Of those that can be the first, it alone leaves the container's interface to us.
@@ -113,15 +112,12 @@ fn ours_works_behind_a_reference_plugin() {
 #[test]
 fn the_reference_plugin_for_rates_limits_a_pod_with_a_veth_pair() {
     const RATE_BPS: u32 = 4_000_000;
-    if !has_plugins(&["bandwidth"]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_plugins(&["bandwidth"]);
     let mut lab = TestLab::up(config("chained-rates"));
     let pod = Container::new(&lab, NODE, "limited");
     let before = pod.interfaces_of_node();
-    if !pod.can_be_paired() {
-        return lab.finish();
-    }
+    pod.require_veth();
     let rates = json!({ "type": "bandwidth", "runtimeConfig": { "bandwidth": {
         "ingressRate": RATE_BPS, "ingressBurst": 200_000, "egressRate": RATE_BPS, "egressBurst": 200_000,
     } } });
@@ -153,9 +149,8 @@ fn the_reference_plugin_for_rates_limits_a_pod_with_a_veth_pair() {
 
 #[test]
 fn other_plugins_hand_out_addresses_of_the_nodes_subnet() {
-    if !has_plugins(&["host-local", "static", "dhcp"]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_plugins(&["host-local", "static", "dhcp"]);
     let lab = TestLab::up(config("delegated"));
     let status = lab.admin(NODE).unwrap().status().unwrap();
     let leases = status.leases.iter().filter_map(|lease| match lease {
@@ -229,9 +224,8 @@ fn other_plugins_hand_out_addresses_of_the_nodes_subnet() {
 
 #[test]
 fn interfaces_of_other_plugins_get_addresses_of_the_node() {
-    if !has_plugins(&["ptp", "bridge", "macvlan"]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_plugins(&["ptp", "bridge", "macvlan"]);
     let lab = TestLab::up(config("addresses"));
     let pod = Container::new(&lab, NODE, "theirs");
     let held = || {
@@ -347,16 +341,6 @@ fn files(directory: &Path) -> Vec<String> {
         }
     }
     found
-}
-
-fn has_plugins(names: &[&str]) -> bool {
-    let missing: Vec<_> =
-        names.iter().filter(|name| !Path::new(PLUGINS).join(name).exists()).collect();
-    if !missing.is_empty() {
-        let why = format!("not installed: {missing:?} (package containernetworking-plugins)");
-        skip("WEFT_REQUIRE_INTEROP", &why);
-    }
-    missing.is_empty()
 }
 
 fn config(name: &str) -> LabConfig {

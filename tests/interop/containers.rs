@@ -11,7 +11,9 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::common::{TestLab, eventually, find, has_programs, may_make_labs, skip};
+use crate::common::{
+    Missing, NFT, TestLab, eventually, find, require_labs, require_programs, skip,
+};
 use serde_json::{Value, json};
 use weft::api::PodStatus;
 use weft::lab::{Lab, LabConfig, Namespace, WORLD, socket};
@@ -42,17 +44,12 @@ const LIMITS: [&str; 4] = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=40
 
 #[test]
 fn containers_of_containerd_on_two_nodes_talk_and_outlive_restarts() {
-    if !may_make_labs() || !has_programs(&CONTAINERD) || !has_plugins() {
-        return;
-    }
+    require_labs();
+    require_programs(&CONTAINERD);
+    require_plugins(&["loopback"]);
     let mut lab = TestLab::up(two_nodes("containerd"));
     let mut nodes = ["n1", "n2"].map(|node| Containerd::start(&lab, node));
-    if let Err(why) = nodes[0].run_bare() {
-        skip("WEFT_REQUIRE_INTEROP", &format!("containers cannot be run here: {why}"));
-        nodes.into_iter().for_each(Containerd::stop);
-        lab.finish();
-        return;
-    }
+    nodes[0].require_containers();
     let mut containers = nodes.each_ref().map(|node| node.run(&lab, "web"));
     let addresses = containers.each_ref().map(|container| container.addresses.clone());
     assert!(addresses.iter().all(|of| of.len() == 2), "one of each family: {addresses:?}");
@@ -119,15 +116,12 @@ fn containers_of_containerd_on_two_nodes_talk_and_outlive_restarts() {
 
 #[test]
 fn containers_of_podman_get_what_they_ask_for() {
-    if !may_make_labs() || !has_programs(&PODMAN) || !has_plugins() {
-        return;
-    }
+    require_labs();
+    require_programs(&PODMAN);
+    require_plugins(&["loopback"]);
     let lab = TestLab::up(LabConfig { pods_per_node: 1, ..two_nodes("podman") });
     let podman = Podman::new(&lab, "n1");
-    if !podman.has_cni() {
-        lab.finish();
-        return;
-    }
+    podman.require_cni();
     let run = |options: &[&str]| podman.serve(&[&NETWORK[..], options].concat());
     run(&["--name", "any"]);
     let any = lab.admin("n1").unwrap().pods().unwrap().into_iter().find(|pod| pod.name.is_none());
@@ -158,6 +152,22 @@ fn containers_of_podman_get_what_they_ask_for() {
         fetch_from(&lab, "n2-p1", wanted).as_deref() == Some("n1")
     });
     podman.ok(&["rm", "-f", "-t", "0", "any", "asked"]);
+    let left = lab.admin("n1").unwrap().pods().unwrap();
+    assert_eq!(left.len(), 1, "only the lab's own: {left:?}");
+    drop(podman);
+    lab.finish();
+}
+
+#[test]
+fn ports_that_podman_publishes_reach_its_containers() {
+    require_labs();
+    require_programs(&PODMAN);
+    require_programs(&[NFT]);
+    require_plugins(&["loopback"]);
+    let lab = TestLab::up(LabConfig { pods_per_node: 1, ..two_nodes("published") });
+    let podman = Podman::new(&lab, "n1");
+    podman.require_cni();
+    let run = |options: &[&str]| podman.serve(&[&NETWORK[..], options].concat());
     published_ports_lead_to_containers(&lab, &podman, &run);
     let left = lab.admin("n1").unwrap().pods().unwrap();
     assert_eq!(left.len(), 1, "only the lab's own: {left:?}");
@@ -171,9 +181,6 @@ fn published_ports_lead_to_containers(
     podman: &Podman,
     run: &impl Fn(&[&str]) -> String,
 ) {
-    if find("nft").is_none() {
-        return skip("WEFT_REQUIRE_INTEROP", "nft is not installed (package nftables)");
-    }
     let node: IpAddr = [192, 168, 77, 1].into();
     let clients = [WORLD, "n2", "n2-p1", "n1-p1", "n1"];
     let all_read = |port: u16, when: &str| {
@@ -215,6 +222,14 @@ pub(crate) struct Container {
 }
 
 impl Containerd {
+    /// Skips the test if containerd cannot run containers here even without a network.
+    #[track_caller]
+    pub(crate) fn require_containers(&self) {
+        if let Err(why) = self.run_bare() {
+            skip(Missing::Program, &format!("cannot run containers here: {why}"));
+        }
+    }
+
     #[track_caller]
     pub(crate) fn start(lab: &Lab, node: &str) -> Self {
         let dir = lab.dir().join("containerd").join(node);
@@ -294,7 +309,7 @@ impl Containerd {
     }
 
     /// Whether containers can be run at all, without a network.
-    pub(crate) fn run_bare(&self) -> Result<(), String> {
+    fn run_bare(&self) -> Result<(), String> {
         let rootfs = self.dir.join("rootfs").to_string_lossy().into_owned();
         let run = ["run", "--rm", "--rootfs", &rootfs, &self.id("bare"), "/bin/true"];
         let output = self.command(&run).output().unwrap();
@@ -425,15 +440,13 @@ impl Podman {
         text(&output.stdout)
     }
 
-    /// Whether it calls CNI plugins at all.
-    pub(crate) fn has_cni(&self) -> bool {
+    /// Skips the test unless this podman calls CNI plugins.
+    #[track_caller]
+    pub(crate) fn require_cni(&self) {
         let backend = self.run(&["info", "--format", "{{.Host.NetworkBackend}}"]);
-        let has_cni = text(&backend.stdout).trim() == "cni";
-        if !has_cni {
-            let why = format!("this podman has no CNI backend: {backend:?}");
-            skip("WEFT_REQUIRE_INTEROP", &why);
+        if text(&backend.stdout).trim() != "cni" {
+            skip(Missing::Program, &format!("this podman has no CNI backend: {backend:?}"));
         }
-        has_cni
     }
 
     /// Runs a web server in a container.
@@ -485,12 +498,15 @@ fn write_list(directory: &Path, lab: &Lab, node: &str) {
     fs::write(directory.join("10-weft.conflist"), list.to_string()).unwrap();
 }
 
-pub(crate) fn has_plugins() -> bool {
-    let there = Path::new(PLUGINS).join("loopback").exists();
-    if !there {
-        skip("WEFT_REQUIRE_INTEROP", "not installed: package containernetworking-plugins");
+/// Skips the test unless these reference CNI plugins are installed.
+#[track_caller]
+pub(crate) fn require_plugins(names: &[&str]) {
+    let missing = names.iter().filter(|name| !Path::new(PLUGINS).join(name).exists());
+    let missing = missing.copied().collect::<Vec<_>>().join(", ");
+    if !missing.is_empty() {
+        let reason = format!("not installed: {missing} (package containernetworking-plugins)");
+        skip(Missing::Program, &reason);
     }
-    there
 }
 
 pub(crate) fn two_nodes(name: &str) -> LabConfig {

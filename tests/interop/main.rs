@@ -1,5 +1,10 @@
 //! Against what others wrote: the kernel's VXLAN, Open vSwitch, containerd, podman, the reference CNI plugins, and tshark's eyes.
 
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
+
+#[macro_use]
+extern crate harness;
+
 #[path = "../common/mod.rs"]
 mod common;
 
@@ -11,3 +16,7 @@ mod runtimes;
 mod sandboxes;
 mod sizes;
 mod vxlan;
+
+fn main() -> std::process::ExitCode {
+    harness::run()
+}

@@ -14,11 +14,11 @@
 // Clippy takes only functions marked `#[test]` for tests, not what they call.
 #![allow(clippy::unwrap_used)]
 
-use crate::common::capture;
+use crate::common::capture::{self, Part};
 use crate::common::foreign::{Foreign, address};
 use crate::common::ovs::{self, Ovs};
 use crate::common::traffic::{End, both_ways};
-use crate::common::{TestLab, eventually, run};
+use crate::common::{TestLab, eventually, require_labs, require_programs, run};
 use weft::lab::probe::Ping;
 use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
 
@@ -31,30 +31,38 @@ const ROUTER_MAC: &str = "0a:58:00:00:00:01";
 
 #[test]
 fn ovs_over_ipv4_with_offloads_and_without_outer_checksums() {
-    userspace_datapath(Family::V4, true, false);
+    userspace_datapath(Family::V4, true, false, Part::Traffic);
 }
 
 #[test]
 fn ovs_over_ipv4_without_offloads_and_with_outer_checksums() {
-    userspace_datapath(Family::V4, false, true);
+    userspace_datapath(Family::V4, false, true, Part::Traffic);
 }
 
 #[test]
 fn ovs_over_ipv6_with_offloads() {
-    userspace_datapath(Family::V6, true, true);
+    userspace_datapath(Family::V6, true, true, Part::Traffic);
 }
 
 #[test]
 fn ovs_over_ipv6_without_offloads() {
-    userspace_datapath(Family::V6, false, true);
+    userspace_datapath(Family::V6, false, true, Part::Traffic);
 }
 
-fn userspace_datapath(underlay: Family, offloads: bool, outer_checksums: bool) {
+#[test]
+fn ovs_leaves_checksums_but_not_segmentation_to_weft() {
+    capture::require_capture();
+    userspace_datapath(Family::V4, true, false, Part::Offloads);
+    userspace_datapath(Family::V4, false, true, Part::Offloads);
+    userspace_datapath(Family::V6, true, true, Part::Offloads);
+    userspace_datapath(Family::V6, false, true, Part::Offloads);
+}
+
+fn userspace_datapath(underlay: Family, offloads: bool, outer_checksums: bool, part: Part) {
     let programs: Vec<_> =
         [("ip", "iproute2"), ("ethtool", "ethtool")].into_iter().chain(ovs::PROGRAMS).collect();
-    if !crate::common::has_programs(&programs) || !crate::common::may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&programs);
     let config = LabConfig { nodes: 2, pods_per_node: 1, underlay, ..LabConfig::new("ovs") };
     let mut lab = TestLab::up(config);
     let machine = lab.add_idle_node().unwrap();
@@ -82,12 +90,14 @@ fn userspace_datapath(underlay: Family, offloads: bool, outer_checksums: bool) {
             let ping = Ping { count: 1, ..Ping::new(weft_pod.addresses[0]) };
             ping.run(&foreign_pod.namespace).unwrap().is_ok()
         });
-        both_ways(&weft_pod, &foreign_pod, BULK_LEN);
-        let undone = capture::left_undone(&lab, node, || {
-            both_ways(&weft_pod, &foreign_pod, BULK_LEN / 32);
-        });
-        if let Some(undone) = undone {
-            assert_eq!(undone, (offloads, false), "checksums left to Weft, but not cutting");
+        match part {
+            Part::Traffic => both_ways(&weft_pod, &foreign_pod, BULK_LEN),
+            Part::Offloads => {
+                let undone = capture::left_undone(&lab, node, || {
+                    both_ways(&weft_pod, &foreign_pod, BULK_LEN / 32);
+                });
+                assert_eq!(undone, (offloads, false), "checksums left to Weft, but not cutting");
+            }
         }
     }
     let counters = lab.admin("n1").unwrap().counters().unwrap();

@@ -10,13 +10,13 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::container::Container;
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, skip};
+use crate::common::{TestLab, eventually, require_labs, require_programs};
 use serde_json::{Value, json};
 use weft::api::PodStatus;
 use weft::lab::{Lab, LabConfig, socket};
 
 use super::containers::{
-    CONTAINERD, Containerd, PODMAN, Podman, fetch_from, has_plugins, two_nodes,
+    CONTAINERD, Containerd, PODMAN, Podman, fetch_from, require_plugins, two_nodes,
 };
 
 const NODE: &str = "n1";
@@ -25,22 +25,15 @@ const FAR_POD: &str = "n2-p1";
 
 #[test]
 fn two_runtimes_of_a_node_release_only_what_is_theirs() {
-    let has_runtimes = || has_programs(&CONTAINERD) && has_programs(&PODMAN) && has_plugins();
-    if !may_make_labs() || !has_runtimes() {
-        return;
-    }
+    require_labs();
+    require_programs(&CONTAINERD);
+    require_programs(&PODMAN);
+    require_plugins(&["loopback"]);
     let lab = TestLab::up(LabConfig { pods_per_node: 1, ..two_nodes("runtimes") });
     let containerd = Containerd::start(&lab, NODE);
     let podman = Podman::new(&lab, NODE);
-    let bare = containerd.run_bare();
-    if let Err(why) = &bare {
-        skip("WEFT_REQUIRE_INTEROP", &format!("containers cannot be run here: {why}"));
-    }
-    if bare.is_err() || !podman.has_cni() {
-        containerd.stop();
-        lab.finish();
-        return;
-    }
+    containerd.require_containers();
+    podman.require_cni();
     // As on any node, both read the same directory. containerd takes the first list, podman the one with its name.
     let lists = containerd.dir.join("net.d");
     fs::remove_dir_all(podman.dir.join("net.d")).unwrap();

@@ -11,13 +11,13 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, skip};
+use crate::common::{TestLab, eventually, require_labs, require_programs};
 use serde_json::json;
 use weft::api::PodStatus;
 use weft::lab::{Lab, WORLD, socket};
 
 use super::containers::{
-    CONTAINERD, Containerd, SANDBOX_IMAGE, SANDBOX_LISTS, fetch_port, has_plugins, two_nodes,
+    CONTAINERD, Containerd, SANDBOX_IMAGE, SANDBOX_LISTS, fetch_port, require_plugins, two_nodes,
 };
 
 /// Where containerd keeps what the CRI makes.
@@ -29,18 +29,13 @@ const HOST_PORT: u16 = 8080;
 
 #[test]
 fn pod_sandboxes_on_two_nodes_talk_and_outlive_restarts() {
-    if !may_make_labs() || !has_programs(&CONTAINERD) || !has_programs(&PROGRAMS) || !has_plugins()
-    {
-        return;
-    }
+    require_labs();
+    require_programs(&CONTAINERD);
+    require_programs(&PROGRAMS);
+    require_plugins(&["loopback"]);
     let mut lab = TestLab::up(two_nodes("cri"));
     let mut nodes = ["n1", "n2"].map(|node| Containerd::start(&lab, node));
-    if let Err(why) = nodes[0].run_bare() {
-        skip("WEFT_REQUIRE_INTEROP", &format!("containers cannot be run here: {why}"));
-        nodes.into_iter().for_each(Containerd::stop);
-        lab.finish();
-        return;
-    }
+    nodes[0].require_containers();
     for node in &nodes {
         import_image(node);
         assert!(network_trouble(node).is_some(), "there is no network list yet");

@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::common::TestLab;
 use crate::common::capture::Capture;
 use crate::common::frames::{
-    BUFFER_LEN, ETHERNET_LEN, Frame, can_capture, frames, switch_offloads,
+    BUFFER_LEN, ETHERNET_LEN, Frame, frames, require_frames, switch_offloads,
 };
 use crate::common::place::pod;
 use crate::common::traffic::End;
@@ -46,9 +46,7 @@ fn every_size_is_well_formed_on_an_ipv6_underlay() {
 }
 
 fn every_size(underlay: Family) {
-    if !can_capture() {
-        return;
-    }
+    require_frames();
     let config = LabConfig { nodes: 2, pods_per_node: 1, underlay, ..LabConfig::new("sizes") };
     let lab = TestLab::up(config);
     let (source, target) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));

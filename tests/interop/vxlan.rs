@@ -6,9 +6,10 @@
 
 use std::fs;
 
-use crate::common::capture;
+use crate::common::capture::Part;
 use crate::common::foreign::{Foreign, address};
 use crate::common::traffic::{End, both_ways};
+use crate::common::{IP, capture, require_labs, require_programs};
 use crate::common::{TestLab, eventually, run};
 use ipnetwork::IpNetwork;
 use overlay::path::probe::PathState;
@@ -23,33 +24,30 @@ const DEVICE: &str = "flannel.1";
 
 #[test]
 fn a_kernel_tunnel_endpoint_over_ipv4_with_offloads() {
-    kernel_endpoint(Family::V4, true);
+    kernel_endpoint(Family::V4, true, Part::Traffic);
 }
 
 #[test]
 fn a_kernel_tunnel_endpoint_over_ipv4_without_offloads() {
-    kernel_endpoint(Family::V4, false);
+    kernel_endpoint(Family::V4, false, Part::Traffic);
 }
 
 #[test]
 fn a_kernel_tunnel_endpoint_over_ipv6_with_offloads() {
-    kernel_endpoint(Family::V6, true);
+    kernel_endpoint(Family::V6, true, Part::Traffic);
 }
 
 #[test]
 fn a_kernel_tunnel_endpoint_over_ipv6_without_offloads() {
-    kernel_endpoint(Family::V6, false);
+    kernel_endpoint(Family::V6, false, Part::Traffic);
 }
 
 /// It is taken for a Weft node, as one would be whose daemon does not answer: it is probed for as long as the test
 /// runs, small and long, and searched for its MTU, and neither it nor its pods notice.
 #[test]
 fn a_kernel_tunnel_endpoint_is_not_disturbed_by_probes() {
-    if !crate::common::has_programs(&[("ip", "iproute2"), ("bridge", "iproute2")])
-        || !crate::common::may_make_labs()
-    {
-        return;
-    }
+    require_labs();
+    require_programs(&[IP, ("bridge", "iproute2")]);
     let config = LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("probed") };
     let mut lab = TestLab::up(config);
     let machine = lab.add_idle_node().unwrap();
@@ -78,11 +76,20 @@ fn a_kernel_tunnel_endpoint_is_not_disturbed_by_probes() {
     lab.assert_conserved();
 }
 
-fn kernel_endpoint(underlay: Family, offloads: bool) {
-    let programs = [("ip", "iproute2"), ("bridge", "iproute2"), ("ethtool", "ethtool")];
-    if !crate::common::has_programs(&programs) || !crate::common::may_make_labs() {
-        return;
+#[test]
+fn a_kernel_tunnel_endpoint_leaves_checksums_and_segmentation_to_weft() {
+    capture::require_capture();
+    for underlay in Family::ALL {
+        for offloads in [true, false] {
+            kernel_endpoint(underlay, offloads, Part::Offloads);
+        }
     }
+}
+
+fn kernel_endpoint(underlay: Family, offloads: bool, part: Part) {
+    let programs = [("ip", "iproute2"), ("bridge", "iproute2"), ("ethtool", "ethtool")];
+    require_labs();
+    require_programs(&programs);
     let config = LabConfig { nodes: 2, pods_per_node: 1, underlay, ..LabConfig::new("vxlan") };
     let mut lab = TestLab::up(config);
     let machine = lab.add_idle_node().unwrap();
@@ -114,14 +121,18 @@ fn kernel_endpoint(underlay: Family, offloads: bool) {
             namespace: lab.namespace(&pod.name).unwrap(),
             addresses: pod.addresses.clone(),
         };
-        both_ways(&weft_pod, &kernel_pod, BULK_LEN);
-        let undone = capture::left_undone(&lab, node, || {
-            both_ways(&weft_pod, &kernel_pod, BULK_LEN / 32);
-        });
-        if let Some(undone) = undone {
-            assert_eq!(undone, (offloads, offloads), "checksums and cutting left to Weft");
+        match part {
+            Part::Traffic => {
+                both_ways(&weft_pod, &kernel_pod, BULK_LEN);
+                both_ways(&weft_pod, &kernel_node, BULK_LEN / 8);
+            }
+            Part::Offloads => {
+                let undone = capture::left_undone(&lab, node, || {
+                    both_ways(&weft_pod, &kernel_pod, BULK_LEN / 32);
+                });
+                assert_eq!(undone, (offloads, offloads), "checksums and cutting left to Weft");
+            }
         }
-        both_ways(&weft_pod, &kernel_node, BULK_LEN / 8);
     }
     nodes_reach_each_other(&lab, &foreign, &kernel_pod);
 

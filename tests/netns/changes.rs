@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::place::{leases, pod};
 use crate::common::traffic::both_ways;
-use crate::common::{TestLab, daemon, eventually, may_make_labs};
+use crate::common::{TestLab, daemon, eventually, require_labs, unexpected_problems};
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use overlay::subnet::MemberState;
@@ -23,9 +23,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_node_goes_on_under_another_underlay_address() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("moves") };
     let mut lab = TestLab::up(config);
     let nodes = ["n1", "n2", "n3"];
@@ -66,7 +64,7 @@ fn a_node_goes_on_under_another_underlay_address() {
     assert_eq!(status.underlay, Some(new));
     eventually("it has its lease as before", || leases(&lab, "n2") == lease);
     eventually("nothing is wrong", || {
-        nodes.iter().all(|node| lab.admin(node).unwrap().status().unwrap().problems.is_empty())
+        nodes.iter().all(|node| unexpected_problems(&lab, node).is_empty())
     });
     for other in ["n1-p1", "n3-p1"] {
         both_ways(&pod(&lab, other), &pod(&lab, "n2-p1"), 10_000);
@@ -83,9 +81,7 @@ fn a_node_goes_on_under_another_underlay_address() {
 
 #[test]
 fn a_range_is_added_while_all_daemons_run() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let lease = "ranges = [\"10.244.0.0/23\"]";
     let config = LabConfig {
         nodes: 2,

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::common::container::{Container, addresses, call, text};
-use crate::common::{TestLab, eventually, find, may_make_labs, run, skip};
+use crate::common::{IP, TestLab, eventually, require_labs, require_programs, run};
 use cni::link::{Netlink, Route};
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
@@ -26,9 +26,7 @@ const QUICK_LEASES: &str = "claim_wait_ms = 300\nclaim_confirm_ms = 300";
 
 #[test]
 fn the_verbs_keep_what_the_specification_asks_for() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(dual_stack("verbs", 2));
     let forgotten = Container::new(&lab, NODE, "forgotten");
     forgotten.add();
@@ -36,7 +34,6 @@ fn the_verbs_keep_what_the_specification_asks_for() {
     repeated_calls_change_nothing(&lab);
     del_needs_no_namespace(&lab);
     check_names_what_is_missing(&lab);
-    an_address_that_takes_no_packets_is_told(&lab);
     any_interface_name_will_do(&lab);
     a_second_interface_leaves_the_default_route(&lab);
     what_others_in_the_chain_did_is_passed_on(&lab);
@@ -55,9 +52,7 @@ fn the_verbs_keep_what_the_specification_asks_for() {
 
 #[test]
 fn pods_that_come_at_once_all_get_a_network() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     const PODS: usize = 100;
     let lab = TestLab::up(dual_stack("burst", 2));
     let pods: Vec<_> =
@@ -84,9 +79,7 @@ fn pods_that_come_at_once_all_get_a_network() {
 
 #[test]
 fn a_full_lease_refuses_the_pod_and_keeps_the_others() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     // Four addresses: the network's, the node's, one pod's and the broadcast address.
     let mut lab = TestLab::up(ipv4_only("full", "10.244.0.0/24", 2));
     let error = format!("{:#}", lab.add_pod(NODE).unwrap_err());
@@ -116,9 +109,7 @@ fn a_full_lease_refuses_the_pod_and_keeps_the_others() {
 
 #[test]
 fn few_free_addresses_are_told_of_before_there_are_none() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     // Eight addresses, five of them for pods.
     let lease = Some("ranges = [\"10.244.0.0/24\"]\nprefix_len_v4 = 29".to_owned());
     let config = LabConfig { pods_per_node: 0, lease, ..ipv4_only("few", "", 1) };
@@ -143,9 +134,7 @@ fn few_free_addresses_are_told_of_before_there_are_none() {
 
 #[test]
 fn check_tells_of_a_port_that_is_missing() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let extra = "[switch]\nports_max = 3".to_owned();
     let mut lab = TestLab::up(LabConfig { pods_per_node: 0, extra, ..dual_stack("portless", 1) });
     let pods = ["first", "second"].map(|id| Container::new(&lab, NODE, id));
@@ -176,9 +165,7 @@ fn check_tells_of_a_port_that_is_missing() {
 
 #[test]
 fn without_a_free_port_there_are_still_addresses_for_others() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     // The node's own, and one more.
     let extra = "[switch]\nports_max = 2".to_owned();
     let config = LabConfig { pods_per_node: 0, extra, ..dual_stack("ports", 1) };
@@ -205,9 +192,7 @@ fn without_a_free_port_there_are_still_addresses_for_others() {
 
 #[test]
 fn a_node_too_many_for_the_range_says_so() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(ipv4_only("range", "10.244.0.0/29", 2));
     let third = lab.add_idle_node().unwrap();
     lab.launch(&third).unwrap();
@@ -236,9 +221,7 @@ fn a_node_too_many_for_the_range_says_so() {
 
 #[test]
 fn two_nodes_with_one_identity_are_told_apart() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(LabConfig { pods_per_node: 0, ..dual_stack("clone", 1) });
     let clone = lab.add_idle_node().unwrap();
     let node_id = |lab: &Lab, node: &str| lab.dir().join("nodes").join(node).join("state/node-id");
@@ -349,18 +332,19 @@ fn check_names_what_is_missing(lab: &TestLab) {
     assert_eq!(error["code"], 3, "{error}");
 }
 
-fn an_address_that_takes_no_packets_is_told(lab: &TestLab) {
-    if find("ip").is_none() {
-        skip("WEFT_REQUIRE_INTEROP", "ip is not installed (package iproute2)");
-        return;
-    }
-    let pod = Container::new(lab, NODE, "deaf");
+#[test]
+fn add_reports_an_address_that_receives_no_packets() {
+    require_labs();
+    require_programs(&[IP]);
+    let lab = TestLab::up(dual_stack("deaf", 1));
+    let pod = Container::new(&lab, NODE, "deaf");
     let address = addresses(&pod.add())[1];
     run(&pod.namespace, &format!("ip -6 route del local {address} table local"));
     let error = pod.call("ADD", &pod.config()).unwrap_err();
     assert_eq!(error["code"], 102, "{error}");
     assert!(text(&error).contains(&format!("eth0 has the address {address}")), "{error}");
     pod.del();
+    lab.finish();
 }
 
 fn any_interface_name_will_do(lab: &TestLab) {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::common::container::{Container, addresses, call};
-use crate::common::{TestLab, has_programs, may_make_labs};
+use crate::common::{NFT, TestLab, require_labs, require_programs};
 use serde_json::{Value, json};
 use weft::lab::LabConfig;
 
@@ -47,9 +47,8 @@ const STEPS_MAX: u32 = 200;
 
 #[test]
 fn a_daemon_that_is_killed_at_any_step_leaks_and_loses_nothing() {
-    if !may_make_labs() || !has_programs(&[("strace", "strace"), ("nft", "nftables")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[("strace", "strace"), NFT]);
     let is_whole = std::env::var_os("WEFT_SOAK_SECONDS").is_some();
     let mut lab = TestLab::up(one_node("faults"));
     let bystander = Container::new(&lab, NODE, "bystander");
@@ -123,9 +122,8 @@ fn is_killed_at(
 
 #[test]
 fn a_plugin_that_is_killed_at_any_step_leaks_and_loses_nothing() {
-    if !may_make_labs() || !has_programs(&[("strace", "strace")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[("strace", "strace")]);
     let mut lab = TestLab::up(one_node("killed"));
     let bystander = Container::new(&lab, NODE, "bystander");
     let kept = bystander.add();

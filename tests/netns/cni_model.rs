@@ -19,13 +19,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs};
 use crate::ports;
 use cni::plugin::{self, Outcome};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use weft::lab::{LabConfig, Namespace, socket};
+use weft::lab::{LabConfig, Namespace, sandbox, socket};
 
 const NODE: &str = "n1";
 const CONTAINERS: usize = 12;
@@ -35,24 +35,13 @@ const REUSE_DELAY: Duration = Duration::from_secs(2);
 /// The daemon counts whole seconds.
 const RESOLUTION: Duration = Duration::from_secs(1);
 
-/// Set in a process that has its mounts for itself, where the boot id can be another one.
-const PRIVATE: &str = "WEFT_TEST_PRIVATE_MOUNTS";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[test]
 fn ten_thousand_steps_hold_no_address_twice_and_lose_none() {
-    if !may_make_labs() {
-        return;
-    }
-    if std::env::var_os(PRIVATE).is_none() {
-        let name = std::thread::current().name().unwrap().to_owned();
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "--"]);
-        command.arg(std::env::current_exe().unwrap()).args(["--exact", &name, "--nocapture"]);
-        let status = command.env(PRIVATE, "1").status().unwrap();
-        assert!(status.success(), "it failed with mounts of its own");
-        return;
-    }
+    require_labs();
+    // A private mount namespace, in which the test can replace the boot ID.
+    sandbox::enter_own().unwrap();
     let steps = if std::env::var_os("WEFT_SOAK_SECONDS").is_some() { 10_000 } else { 1_500 };
     let seed = 20_261_130;
     let mut world = World::new(seed);

@@ -14,7 +14,7 @@ use crate::common::container::{Container, addresses, call, text};
 use crate::common::service::{
     Answer, Connection, PATIENCE, ask, refused_at_once, serve, serve_in, tcp, udp,
 };
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
+use crate::common::{NFT, TestLab, eventually, require_labs, require_programs, run};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use weft::lab::{Family, LabConfig, Namespace, Plan, WORLD, socket};
@@ -42,9 +42,8 @@ spec:
 
 #[test]
 fn host_ports_lead_to_the_container_from_everywhere() {
-    if !has_programs(&[("nft", "nftables")]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let mut lab = lab("hostports", 2);
     let pod = Container::new(&lab, NODE, "published");
     serve_in(&pod.namespace, "published", PORT);
@@ -95,9 +94,8 @@ fn host_ports_lead_to_the_container_from_everywhere() {
 /// As the conformance tests of Kubernetes have it: one number, three pods of a node, told apart by `hostIP` and protocol.
 #[test]
 fn one_host_port_is_three_pods_by_address_and_protocol() {
-    if !has_programs(&[("nft", "nftables")]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let lab = lab("threeports", 2);
     let node = lab.namespace(NODE).unwrap();
     let mut pods = Vec::new();
@@ -152,9 +150,8 @@ fn read_answer(stream: TcpStream) -> Answer {
 
 #[test]
 fn a_host_port_has_one_holder_at_a_time() {
-    if !has_programs(&[("nft", "nftables")]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let mut lab = lab("oneholder", 1);
     let ports = json!([
         { "hostPort": 53, "containerPort": 80, "protocol": "udp" },

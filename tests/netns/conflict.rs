@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::common::place::pod;
 use crate::common::traffic::both_ways;
-use crate::common::{TestLab, daemon, eventually, may_make_labs};
+use crate::common::{TestLab, daemon, eventually, require_labs};
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use weft::api::{LeasePhase, ProblemTopic};
@@ -22,9 +22,7 @@ const FIRST: &str = "n2";
 
 #[test]
 fn two_nodes_with_one_underlay_address_do_not_go_unnoticed() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("twins") };
     let mut lab = TestLab::up(config);
     lab.wait_for_map(&[SEED, FIRST], Duration::from_secs(20)).unwrap();
@@ -59,9 +57,7 @@ fn two_nodes_with_one_underlay_address_do_not_go_unnoticed() {
 
 #[test]
 fn pods_of_a_node_that_stands_down_for_its_twin_are_cut_off_until_it_has_an_id_of_its_own() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("clones") };
     let mut lab = TestLab::up(config);
     let (first, clone) = ("n2", "n3");

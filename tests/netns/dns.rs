@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::service::{address, slice};
-use crate::common::{eventually, find, has_programs, may_make_labs};
+use crate::common::{eventually, find, require_labs, require_programs};
 use crate::control_plane::{Source, SourcedLab};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
@@ -62,9 +62,8 @@ fn pods_resolve_names_of_the_cluster_of_an_api_server() {
 }
 
 fn pods_resolve_names(source: Source) {
-    if !may_make_labs() || !has_programs(&PROGRAMS) {
-        return;
-    }
+    require_labs();
+    require_programs(&PROGRAMS);
     let mut config = LabConfig::new("names");
     config.nodes = 2;
     config.pods_per_node = 1;

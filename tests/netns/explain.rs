@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs};
 use weft::api::services::FlowsQuery;
 use weft::explain::{Answer, Query, Verdict};
 use weft::lab::probe::{EchoServer, tcp_seen_as};
@@ -15,9 +15,7 @@ use weft::lab::{Family, Lab, LabConfig, address_of};
 
 #[test]
 fn explanations_of_running_nodes_are_what_connections_do() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut config = LabConfig::new("explain");
     config.nodes = 2;
     config.pods_per_node = 2;

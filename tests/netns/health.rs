@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::place::{gateways, pod, same_family};
 use crate::common::traffic::End;
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
+use crate::common::{NFT, TestLab, eventually, require_labs, require_programs, run};
 use overlay::path::probe::PathState;
 use weft::api::{NodeStatus, PathStatus};
 use weft::events::{EventRecord, Level};
@@ -32,9 +32,8 @@ const STREAM: Duration = Duration::from_secs(25);
 
 #[test]
 fn a_firewall_against_vxlan_alone_is_noticed_without_any_traffic() {
-    if !has_programs(&[("nft", "nftables")]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("firewall") });
     eventually("data passes both ways", || {
         [("n1", "n2"), ("n2", "n1")].iter().all(|(from, to)| {
@@ -86,9 +85,8 @@ fn a_firewall_against_vxlan_alone_is_noticed_without_any_traffic() {
 
 #[test]
 fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
-    if !has_programs(&[("nft", "nftables"), ("ethtool", "ethtool")]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT, ("ethtool", "ethtool")]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 2, ..LabConfig::new("blackhole") });
     let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
     for node in ["n1", "n2"] {

@@ -18,7 +18,7 @@ use weft::lab::{LabConfig, Namespace, WORLD};
 use crate::apiserver::{ApiServer, Store};
 use crate::certificates::Authority;
 use crate::common::service::{serve, slice, tcp};
-use crate::common::{TestLab, eventually, has_programs, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs, require_programs};
 use crate::group::Group;
 use crate::role::documents;
 
@@ -58,9 +58,8 @@ impl Image<'_> {
 #[test]
 fn a_node_runs_from_the_files_of_the_image() {
     let programs = [("nft", "nftables"), ("busybox", "busybox-static"), ("openssl", "openssl")];
-    if !has_programs(&programs) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&programs);
     let place = tempfile::tempdir().unwrap();
     let made = Command::new("conf/kubernetes/image-root")
         .args([Path::new(env!("CARGO_BIN_EXE_weft")), place.path()])

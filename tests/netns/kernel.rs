@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::place::{pod, same_family};
 use crate::common::traffic::End;
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 use cni::link::Netlink;
 use cni::netns::Netns;
 use rustix::process::Signal;
@@ -31,9 +31,7 @@ const INNER_MTU: u16 = 1450;
 
 #[test]
 fn every_capability_is_told_with_the_reason_where_it_is_off() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let lab = TestLab::up(LabConfig { nodes: 1, ..LabConfig::new("capable") });
     let found = status(&lab, "n1").capabilities;
     let names = |at, port: Option<&str>| -> Vec<CapabilityName> {
@@ -64,9 +62,7 @@ fn every_capability_is_told_with_the_reason_where_it_is_off() {
 /// What Linux 6.6 and later take; this kernel's answer for IPv6 is its own, but one it must be.
 #[test]
 fn whether_long_super_frames_are_taken_is_found_out_soon_and_without_a_trace() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let here = Netns::current().unwrap().identity().unwrap();
     let mut fastest = Duration::MAX;
     for _ in 0..3 {
@@ -89,9 +85,8 @@ fn whether_long_super_frames_are_taken_is_found_out_soon_and_without_a_trace() {
 /// A firewall does to long packets what an older kernel does.
 #[test]
 fn why_long_super_frames_are_not_taken_is_told_per_protocol() {
-    if !may_make_labs() || !has_programs(&[("nft", "nftables")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let refusing = |rule: &str| {
         let netns = Netns::create().unwrap();
         let rules =
@@ -123,9 +118,7 @@ fn why_long_super_frames_are_not_taken_is_told_per_protocol() {
 /// Both are off then, and nothing else is.
 #[test]
 fn without_the_right_to_make_a_namespace_long_super_frames_are_off() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let unprivileged = || {
         let held = CapabilitySets {
             effective: CapabilitySet::empty(),
@@ -146,9 +139,7 @@ fn without_the_right_to_make_a_namespace_long_super_frames_are_off() {
 /// While its daemon stands still, the kernel has to drop, and tells where.
 #[test]
 fn what_the_kernel_drops_is_told_beside_the_conservation_law() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("kdrops") });
     let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
     assert_eq!(counters(&lab, "n1").kernel_dropped, KernelDropped::default());
@@ -182,9 +173,8 @@ fn what_the_kernel_drops_is_told_beside_the_conservation_law() {
 /// A route with a smaller MTU is to the tunnel what a router's "fragmentation needed" makes of one.
 #[test]
 fn a_path_that_carries_less_is_named_heeded_and_given_up_again() {
-    if !may_make_labs() || !has_programs(&[("ip", "iproute2")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[IP]);
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("narrow") });
     let (here, beside, there) = (pod(&lab, "n1-p1"), pod(&lab, "n1-p2"), pod(&lab, "n2-p1"));
     let target = same_family(&there.addresses, "0.0.0.0".parse().unwrap());

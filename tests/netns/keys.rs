@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs, unexpected_problems};
 use overlay::node_id::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -30,9 +30,7 @@ const ETH_P_ALL: u16 = 3;
 
 #[test]
 fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("rotate") };
     let lab = TestLab::up(config);
     let nodes = ["n1", "n2", "n3"];
@@ -65,7 +63,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
     eventually("all have the new key only", || {
         nodes.iter().all(|node| {
             let status = lab.admin(node).unwrap().status().unwrap();
-            status.problems.is_empty() && status.keys.len() == 1
+            unexpected_problems(&lab, node).is_empty() && status.keys.len() == 1
         })
     });
     lab.wait_for_map(&nodes, LIMIT).unwrap();
@@ -108,9 +106,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
 
 #[test]
 fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_the_tunnel() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("outside") };
     let extra_of_node = [("n3".to_owned(), "[overlay]\ninsecure = true\n".to_owned())].into();
     let mut lab = TestLab::up(LabConfig { extra_of_node, ..config });

@@ -1,6 +1,11 @@
 //! Real daemons, devices, namespaces and kernel TCP. One program for all of it: building each file by itself
 //! would link the whole of Weft once more. What is measured by the clock is in `netns_timed`.
 
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
+
+#[macro_use]
+extern crate harness;
+
 // Shared with other programs of tests, which use more of them.
 #[allow(dead_code)]
 #[path = "../common/apiserver.rs"]
@@ -29,6 +34,7 @@ mod image;
 mod kernel;
 mod keys;
 mod kubernetes;
+mod lab;
 mod networks;
 mod objects;
 mod partition;
@@ -41,3 +47,7 @@ mod services;
 mod tap;
 mod traffic;
 mod veth;
+
+fn main() -> std::process::ExitCode {
+    harness::run()
+}

@@ -22,7 +22,7 @@ use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY};
 use crate::common::capture::{self, Capture};
 use crate::common::container::{Container, addresses, text};
 use crate::common::place::leases;
-use crate::common::{TestLab, eventually, find, has_programs, may_make_labs, run};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 
 const BLUE: &str = "blue";
 
@@ -31,9 +31,7 @@ const BLUE_PORT: u16 = 20_004;
 
 #[test]
 fn two_networks_with_one_range_share_nodes_and_nothing_else() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("nets") };
     let mut lab = TestLab::up(config);
     let mut blue = [Daemon::start(&lab, "n1"), Daemon::start(&lab, "n2")];
@@ -44,7 +42,6 @@ fn two_networks_with_one_range_share_nodes_and_nothing_else() {
     leaves_the_rest_of_the_pod_alone(one);
     both_networks_carry(&pods);
     nothing_leads_from_one_to_the_other(one, other);
-    wires_keep_them_apart(&lab, one, other);
     a_pod_may_be_in_the_second_network_alone(&lab, one);
 
     // Each may fail without the other.
@@ -71,9 +68,7 @@ fn two_networks_with_one_range_share_nodes_and_nothing_else() {
 
 #[test]
 fn what_two_networks_would_share_is_refused_at_the_start() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("shared") };
     let lab = TestLab::up(config);
     for (before, after, reasons) in [
@@ -96,9 +91,8 @@ fn what_two_networks_would_share_is_refused_at_the_start() {
 /// way: that node would believe what is in it.
 #[test]
 fn pods_of_one_network_cannot_speak_in_the_tunnel_of_another() {
-    if !may_make_labs() || !has_programs(&[("nft", "nftables")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let config = LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("forge") };
     let mut lab = TestLab::up(config);
     let far = lab.add_idle_node().unwrap();
@@ -165,22 +159,49 @@ fn nothing_leads_from_one_to_the_other(one: &Pod, other: &Pod) {
     }
 }
 
-fn wires_keep_them_apart(lab: &Lab, one: &Pod, other: &Pod) {
-    let programs = [("tcpdump", "tcpdump"), ("tshark", "tshark")];
-    if !has_programs(&programs) || !capture::is_permitted() {
-        return;
-    }
-    for (own, port, vni) in [(Own::Eth0, 4789, 1), (Own::Net1, BLUE_PORT, 2)] {
-        let path = lab.dir().join(format!("vni-{vni}.pcap"));
-        let wire = Capture::start(&lab.namespace(UNDERLAY).unwrap(), "n2", path, 200);
-        assert!(reaches(one, other, own));
-        let rows = capture::read(&wire.finish(), &["udp.dstport", "vxlan.vni", "icmp.type"]);
-        let echoes: Vec<_> = rows.into_iter().filter(|row| row[2] == "8").collect();
-        assert!(!echoes.is_empty(), "no ping by {own:?} was captured");
-        for row in echoes {
-            assert_eq!(row[..2], [port.to_string(), vni.to_string()], "{own:?}");
+/// Runs `check` with two pods on different nodes that are attached to both networks.
+fn with_two_networks(name: &str, check: impl FnOnce(&Lab, &[Pod; 2])) {
+    let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new(name) });
+    let blue = [Daemon::start(&lab, "n1"), Daemon::start(&lab, "n2")];
+    blue.iter().for_each(Daemon::wait_until_ready);
+    let pods = ["n1", "n2"].map(|node| Pod::attach(&lab, node));
+    both_networks_carry(&pods);
+    check(&lab, &pods);
+    blue.into_iter().for_each(Daemon::stop);
+    lab.finish();
+}
+
+#[test]
+fn each_network_has_its_own_port_and_vni_on_the_wire() {
+    capture::require_capture();
+    with_two_networks("wires", |lab, [one, other]| {
+        for (own, port, vni) in [(Own::Eth0, 4789, 1), (Own::Net1, BLUE_PORT, 2)] {
+            let path = lab.dir().join(format!("vni-{vni}.pcap"));
+            let wire = Capture::start(&lab.namespace(UNDERLAY).unwrap(), "n2", path, 200);
+            assert!(reaches(one, other, own));
+            let rows = capture::read(&wire.finish(), &["udp.dstport", "vxlan.vni", "icmp.type"]);
+            let echoes: Vec<_> = rows.into_iter().filter(|row| row[2] == "8").collect();
+            assert!(!echoes.is_empty(), "no ping by {own:?} was captured");
+            for row in echoes {
+                assert_eq!(row[..2], [port.to_string(), vni.to_string()], "{own:?}");
+            }
         }
-    }
+    });
+}
+
+#[test]
+fn del_removes_the_routing_rules_of_a_second_network() {
+    require_labs();
+    require_programs(&[IP]);
+    with_two_networks("rules", |_, [pod, _]| {
+        let has_rules = || {
+            let rules = |family| run(&pod.eth0.namespace, &format!("ip {family} rule"));
+            ["-4", "-6"].map(|family| rules(family).contains("4096:"))
+        };
+        assert_eq!(has_rules(), [true; 2]);
+        pod.net1.call("DEL", &blue_config(&pod.net1)).unwrap();
+        assert_eq!(has_rules(), [false; 2]);
+    });
 }
 
 fn a_pod_may_be_in_the_second_network_alone(lab: &Lab, other: &Pod) {
@@ -229,12 +250,6 @@ fn what_is_released_in_one_stays_in_the_other(lab: &Lab, blue: &[Daemon; 2], pod
     one.net1.call("DEL", &blue_config(&one.net1)).unwrap();
     assert!(one.eth0.has_interface("eth0") && !one.eth0.has_interface("net1"));
     assert_eq!((held(&own, &one.eth0.id), held(&second, &one.eth0.id)), (1, 0));
-    if find("ip").is_some() {
-        for family in ["-4", "-6"] {
-            let rules = run(&one.eth0.namespace, &format!("ip {family} rule"));
-            assert!(!rules.contains("4096:"), "{rules}");
-        }
-    }
     one.eth0.check(&one.eth0_result).unwrap();
     assert!(reaches(one, other, Own::Eth0));
 

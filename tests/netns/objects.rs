@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs};
 use weft::api::ProblemTopic;
 use weft::lab::LabConfig;
 
@@ -19,9 +19,7 @@ spec:
 
 #[test]
 fn objects_come_and_go_with_their_files() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("objects") };
     let mut lab = TestLab::up(config);
     let dir = lab.manifests();

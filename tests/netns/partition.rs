@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::place::pod;
 use crate::common::traffic::{End, both_ways};
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs};
 use weft::api::MapPod;
 use weft::lab::LabConfig;
 
@@ -23,9 +23,7 @@ const HEAL_MAX: Duration = Duration::from_secs(30);
 
 #[test]
 fn pods_are_known_by_name_on_every_node() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("names") };
     let mut lab = TestLab::up(config);
     let nodes = ["n1", "n2", "n3"];
@@ -66,9 +64,7 @@ fn pods_are_known_by_name_on_every_node() {
 
 #[test]
 fn a_network_in_two_parts_becomes_one_with_all_pods() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 5, pods_per_node: 1, ..LabConfig::new("parts") };
     let mut lab = TestLab::up(config);
     let nodes = ["n1", "n2", "n3", "n4", "n5"];

@@ -9,12 +9,12 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::common::{eventually, may_make_labs};
+use crate::common::{eventually, require_labs, require_sctp};
 use crate::control_plane::{Source, SourcedLab};
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
 use weft::api::PolicyEnforcement;
-use weft::lab::probe::{Reach, ReachServer, protocols, reach};
+use weft::lab::probe::{Reach, ReachServer, reach};
 use weft::lab::{LabConfig, Namespace};
 
 /// How long an answer may take that is to come.
@@ -27,6 +27,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(20);
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
 const PODS: [&str; 3] = ["a", "b", "c"];
 const PORTS: [u16; 2] = [80, 81];
+const TCP_AND_UDP: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
 /// A pod by the names that policies know it by.
 type Name = (&'static str, &'static str);
@@ -53,13 +54,13 @@ struct World {
 
 impl World {
     fn up(source: Source, name: &str) -> Self {
-        Self::with(source, LabConfig::new(name))
+        Self::with(source, LabConfig::new(name), &TCP_AND_UDP)
     }
 
-    fn with(source: Source, config: LabConfig) -> Self {
+    fn with(source: Source, config: LabConfig, protocols: &[Protocol]) -> Self {
         let mut lab = SourcedLab::up(source, LabConfig { pods_per_node: 0, ..config });
         write(&lab, "namespaces", &namespaces(|ns| ns));
-        let protocols = protocols();
+        let protocols = protocols.to_vec();
         let mut pods = Vec::new();
         for (i, ns) in NAMESPACES.into_iter().enumerate() {
             for (j, pod) in PODS.into_iter().enumerate() {
@@ -463,19 +464,23 @@ fn cases() -> Vec<Case> {
 
 #[test]
 fn each_policy_lets_through_what_it_says_and_no_more() {
-    each_policy(Source::Manifests);
+    each_policy(Source::Manifests, &TCP_AND_UDP);
 }
 
 #[test]
 fn each_policy_of_an_api_server_lets_through_what_it_says_and_no_more() {
-    each_policy(Source::Kubernetes);
+    each_policy(Source::Kubernetes, &TCP_AND_UDP);
 }
 
-fn each_policy(source: Source) {
-    if !may_make_labs() {
-        return;
-    }
-    let world = World::up(source, "policy");
+#[test]
+fn each_policy_applies_to_sctp() {
+    require_sctp();
+    each_policy(Source::Manifests, &[SCTP]);
+}
+
+fn each_policy(source: Source, protocols: &[Protocol]) {
+    require_labs();
+    let world = World::with(source, LabConfig::new("policy"), protocols);
     let cases = cases();
     assert!(cases.len() > 40, "{}", cases.len());
     for (ix, (what, yaml, expected)) in cases.into_iter().enumerate() {
@@ -508,9 +513,7 @@ fn changes_of_policies_and_labels_of_an_api_server_take_hold_under_traffic() {
 }
 
 fn changes(source: Source) {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let world = World::up(source, "policy-changes");
     let pod = |labels: &str| {
         format!(
@@ -572,9 +575,7 @@ fn changes(source: Source) {
 
 #[test]
 fn a_policy_that_was_broken_shuts_its_pods_after_a_restart_too() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut world = World::up(Source::Manifests, "policy-broken");
     let shut: Expect = |_, to, _, _| to.0 != "x";
     world.apply(&policy("x", "p", "{podSelector: {}, policyTypes: [Ingress], ingress: []}"));
@@ -597,15 +598,14 @@ fn a_policy_that_was_broken_shuts_its_pods_after_a_restart_too() {
 
 #[test]
 fn an_audited_namespace_is_open_and_tells_what_would_be_denied() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let world = World::with(
         Source::Manifests,
         LabConfig {
             extra: "[policy]\naudit_namespaces = [\"y\"]\n".to_owned(),
             ..LabConfig::new("policy-audit")
         },
+        &TCP_AND_UDP,
     );
     let deny = |ns| policy(ns, "deny-all", "{podSelector: {}}");
     world.apply(&(deny("x") + &deny("y")));
@@ -640,9 +640,7 @@ fn an_audited_namespace_is_open_and_tells_what_would_be_denied() {
 
 #[test]
 fn a_denial_is_counted_named_and_told() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let world = World::up(Source::Manifests, "policy-denied");
     world.apply(&policy("x", "deny-all", "{podSelector: {}}"));
     world.expect("x is isolated", |_, to, _, _| to.0 != "x");

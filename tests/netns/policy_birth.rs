@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs};
 use etherparse::TcpHeader;
 use ipnetwork::IpNetwork;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -167,9 +167,7 @@ fn field(name: &str) -> Field {
 
 #[test]
 fn a_pod_is_born_with_its_policies() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let Field { mut lab, lease, attackers, victim, quiet } = field("birth");
     let attacks: Vec<_> = attackers.iter().map(|from| Attack::start(from, lease)).collect();
     // The attack works: a pod without policies is hit at once.
@@ -212,9 +210,7 @@ fn a_pod_is_born_with_its_policies() {
 
 #[test]
 fn a_daemon_that_comes_back_opens_no_window() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     const RESTARTS: u32 = 5;
     let Field { mut lab, lease, attackers, victim, .. } = field("window");
     let isolated = ["shut", "deaf"].map(|namespace| {
@@ -242,9 +238,7 @@ fn a_daemon_that_comes_back_opens_no_window() {
 
 #[test]
 fn a_new_pod_is_known_to_other_nodes_by_its_labels_within_seconds() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 0, ipv6: false, ..LabConfig::new("learned") };
     let mut lab = TestLab::up(config);
     let accept = "\
@@ -288,9 +282,7 @@ fn address(lab: &TestLab, pod: &str) -> IpAddr {
 
 #[test]
 fn connections_under_policies_outlive_a_killed_daemon_whichever_end_speaks() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = field("outlive").lab;
     let mut connections = Vec::new();
     // A server that may ask nobody, and clients that nobody may ask.

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs};
 use cni::link::Netlink;
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
@@ -26,9 +26,7 @@ const METRICS: SocketAddr =
 
 #[test]
 fn a_node_is_watched_and_keeps_its_own_devices() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("ports") });
     health_is_served(&lab);
     metrics_have_every_reason(&lab);

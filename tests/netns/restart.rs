@@ -14,7 +14,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::common::place::{leases, node, pod};
 use crate::common::traffic::End;
-use crate::common::{TestLab, daemon, eventually, find, has_programs, may_make_labs, run};
+use crate::common::{
+    NFT, TestLab, daemon, eventually, find, require_labs, require_programs, run,
+    unexpected_problems,
+};
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
 use overlay::subnet::MemberState;
@@ -45,9 +48,7 @@ const HOST_INTERFACE: &str = "weft0";
 
 #[test]
 fn pods_outlive_a_killed_daemon() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("killed") });
     let (here, beside, far) = (pod(&lab, "n1-p1"), pod(&lab, "n1-p2"), pod(&lab, "n2-p1"));
     let (devices, lease) = (devices(&[&here, &beside]), leases(&lab, "n1"));
@@ -95,9 +96,8 @@ fn pods_outlive_a_killed_daemon() {
 /// A resolver asks again after silence, and gives up at once when it is refused.
 #[test]
 fn no_question_for_a_name_is_refused_between_two_daemons() {
-    if !may_make_labs() || !has_programs(&[("nft", "nftables")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("asked") });
     let [in_pod, on_node] = ["n1-p1", "n1"].map(|name| lab.namespace(name).unwrap());
     let (server, patience) = (SocketAddr::from(([10, 96, 0, 10], 53)), Duration::from_millis(5));
@@ -137,9 +137,7 @@ fn no_question_for_a_name_is_refused_between_two_daemons() {
 
 #[test]
 fn an_update_that_fails_gives_the_node_back() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("update") });
     let (here, beside, far) = (pod(&lab, "n1-p1"), pod(&lab, "n1-p2"), pod(&lab, "n2-p1"));
     let (devices, lease) = (devices(&[&here, &beside]), leases(&lab, "n1"));
@@ -230,9 +228,7 @@ fn an_update_that_fails_gives_the_node_back() {
 
 #[test]
 fn a_node_that_leaves_or_dies_returns_as_itself() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("return") };
     let mut lab = TestLab::up(config);
     lab.wait_for_map(&["n1", "n2", "n3"], LOSS_MAX).unwrap();
@@ -273,9 +269,7 @@ fn a_node_that_leaves_or_dies_returns_as_itself() {
 
 #[test]
 fn a_reboot_gives_the_addresses_of_its_pods_back() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("reboot") };
     let mut lab = TestLab::up(config);
     let unused = pools(&lab);
@@ -296,9 +290,7 @@ fn a_reboot_gives_the_addresses_of_its_pods_back() {
 
 #[test]
 fn a_damaged_state_file_and_a_second_daemon_are_refused() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 1, ..LabConfig::new("refused") });
     let pods = ["n1-p1", "n1-p2"].map(|name| pod(&lab, name));
     let (lease, state) = (leases(&lab, "n1"), state_dir(&lab, "n1"));
@@ -333,9 +325,7 @@ fn a_damaged_state_file_and_a_second_daemon_are_refused() {
 
 #[test]
 fn a_node_without_its_seeds_serves_its_pods_and_is_joined_later() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 0, ..LabConfig::new("seeds") };
     let mut lab = TestLab::up(config);
     let (alone, seed) = (lab.add_idle_node().unwrap(), lab.add_idle_node().unwrap());
@@ -372,9 +362,7 @@ fn a_node_without_its_seeds_serves_its_pods_and_is_joined_later() {
 
 #[test]
 fn an_uninstalled_node_is_as_it_was() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 0, ..LabConfig::new("removed") });
     let name = lab.add_idle_node().unwrap();
     let namespace = lab.namespace(&name).unwrap();
@@ -408,9 +396,7 @@ fn an_uninstalled_node_is_as_it_was() {
 
 #[test]
 fn a_deleted_host_interface_is_made_again() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("repair") };
     let lab = TestLab::up(config);
     let (here, pod) = (node(&lab, "n1"), pod(&lab, "n1-p1"));
@@ -424,9 +410,7 @@ fn a_deleted_host_interface_is_made_again() {
     let elapsed = time_until(REPAIR_MAX, start, reaches);
     eprintln!("{HOST_INTERFACE} is back after {elapsed:?}");
     assert_ne!(netlink.link(HOST_INTERFACE).unwrap().index, index);
-    eventually("nothing is amiss any more", || {
-        lab.admin("n1").unwrap().status().unwrap().problems.is_empty() || find("nft").is_none()
-    });
+    eventually("nothing is amiss any more", || unexpected_problems(&lab, "n1").is_empty());
     lab.finish();
 }
 

@@ -13,11 +13,13 @@ use crate::common::service::{
     Connection, PATIENCE, address, ask, ask_at_length, refused_at_once, serve, silent, slice, tcp,
     udp, udp_socket,
 };
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
+use crate::common::{
+    IP, NFT, TestLab, eventually, require_labs, require_programs, require_sctp, run,
+};
 use crate::control_plane::{Source, SourcedLab};
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
-use weft::lab::probe::{Reach, ReachServer, protocols, reach};
+use weft::lab::probe::{Reach, ReachServer, reach};
 use weft::lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
 
 const CONFIG: &str = "
@@ -151,9 +153,8 @@ fn every_service_of_an_api_server_for_every_client() {
 }
 
 fn every_service(source: Source) {
-    if !has_programs(&[("nft", "nftables"), ("ip", "iproute2")]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT, IP]);
     let config = LabConfig { extra: CONFIG.to_owned(), ..LabConfig::new("services") };
     let place = Place { lab: SourcedLab::up(source, config) };
     place.declare();
@@ -166,10 +167,29 @@ fn every_service(source: Source) {
 }
 
 #[test]
+fn a_service_serves_sctp() {
+    serves_sctp(Source::Manifests);
+}
+
+#[test]
+fn a_service_of_an_api_server_serves_sctp() {
+    serves_sctp(Source::Kubernetes);
+}
+
+fn serves_sctp(source: Source) {
+    require_labs();
+    require_sctp();
+    require_programs(&[NFT, IP]);
+    let config = LabConfig { extra: CONFIG.to_owned(), ..LabConfig::new("sctp") };
+    let place = Place { lab: SourcedLab::up(source, config) };
+    place.declare();
+    place.protocols_are_served(&[Protocol::Sctp]);
+    place.lab.finish();
+}
+
+#[test]
 fn a_service_follows_the_pods_that_it_selects() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut config = LabConfig::new("selector");
     (config.nodes, config.pods_per_node) = (2, 1);
     config.extra = CONFIG.to_owned();
@@ -233,7 +253,7 @@ impl Place {
         Self::health_is_told_as_kube_proxy_tells_it,
         Self::source_ranges_and_affinity,
         Self::names_lead_to_pods,
-        Self::each_protocol_is_served,
+        Self::tcp_and_udp_are_served,
         Self::the_node_itself_serves_and_is_served_at_localhost,
         Self::a_machine_without_a_daemon_reaches_pods_through_any_node,
         Self::a_client_behind_a_smaller_link_gets_all_of_a_long_answer,
@@ -556,15 +576,14 @@ impl Place {
         assert!(look_up("elsewhere").contains("names.default.svc.cluster.local"));
     }
 
-    /// SCTP only where the kernel has sockets for it.
-    fn each_protocol_is_served(&self) {
-        let protocols = protocols();
-        if !protocols.contains(&Protocol::Sctp) {
-            eprintln!("skipped: SCTP, for which this kernel has no sockets");
-        }
+    fn tcp_and_udp_are_served(&self) {
+        self.protocols_are_served(&[Protocol::Tcp, Protocol::Udp]);
+    }
+
+    fn protocols_are_served(&self, protocols: &[Protocol]) {
         let server = self.lab.namespace("n2-p1").unwrap();
         let at = address(&self.lab.state().pod("n2-p1").unwrap().1.addresses, true);
-        let _server = ReachServer::start(&server, &[at], &[PORT + 2], &protocols).unwrap();
+        let _server = ReachServer::start(&server, &[at], &[PORT + 2], protocols).unwrap();
         for client in ["n1-p1", "n2-p2"] {
             let from = &self.lab.namespace(client).unwrap();
             let service = to("10.96.0.87", 80);

@@ -14,7 +14,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use crate::common::{TestLab, eventually, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs};
 use cni::link::Netlink;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tun_tap::{Iface, Mode};
@@ -39,9 +39,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_virtual_machine_is_a_port_like_a_pod() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("tap") };
     let lab = TestLab::up(config);
     let node = lab.namespace(NODE).unwrap();

@@ -8,7 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use crate::common::place::{gateways, leases, node, pod, same_family, set_mtu};
 use crate::common::traffic::{End, both_ways};
-use crate::common::{TestLab, eventually, find, skip};
+use crate::common::{
+    NFT, TestLab, eventually, find, require_labs, require_programs, unexpected_problems,
+};
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use socket2::{Domain, Socket, Type};
@@ -34,9 +36,7 @@ fn everybody_reaches_everybody_over_an_ipv6_underlay() {
 }
 
 fn everybody_reaches_everybody(underlay: Family) {
-    if !crate::common::may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 2, underlay, ..LabConfig::new("traffic") };
     let lab = TestLab::up(config);
     let here = pod(&lab, "n1-p1");
@@ -46,7 +46,10 @@ fn everybody_reaches_everybody(underlay: Family) {
     }
     nodes_keep_their_underlay_address(&lab, &here);
     nodes_reach_each_other(&lab);
-    pods_reach_the_world(&lab, &here);
+    assert_eq!(unexpected_problems(&lab, "n1"), []);
+    let problems = lab.admin("n1").unwrap().status().unwrap().problems;
+    let lacks_masquerading = problems.iter().any(|it| it.topic == ProblemTopic::Masquerade);
+    assert_eq!(lacks_masquerading, find("nft").is_none(), "{problems:?}");
     lab.finish();
 }
 
@@ -107,18 +110,22 @@ fn nodes_reach_each_other(lab: &TestLab) {
     }
 }
 
-/// Under the node's address, which is the only one that the world has a way back to.
-fn pods_reach_the_world(lab: &TestLab, pod: &End) {
-    let admin = lab.admin("n1").unwrap();
-    if find("nft").is_none() {
-        let problems = admin.status().unwrap().problems;
-        assert!(
-            problems.iter().any(|problem| problem.topic == ProblemTopic::Masquerade),
-            "{problems:?}"
-        );
-        skip("WEFT_REQUIRE_INTEROP", "masquerading, as nft is not installed (package nftables)");
-        return;
-    }
+#[test]
+fn pods_reach_external_hosts_with_an_ipv4_underlay() {
+    pods_reach_external_hosts(Family::V4);
+}
+
+#[test]
+fn pods_reach_external_hosts_with_an_ipv6_underlay() {
+    pods_reach_external_hosts(Family::V6);
+}
+
+/// External hosts have no route to pods, so replies arrive only if the node masquerades.
+fn pods_reach_external_hosts(underlay: Family) {
+    require_labs();
+    require_programs(&[NFT]);
+    let lab = TestLab::up(LabConfig { nodes: 2, underlay, ..LabConfig::new("masquerade") });
+    let pod = pod(&lab, "n1-p1");
     for family in Family::ALL {
         let world = Plan::world(family).ip();
         let server = EchoServer::start(&lab.namespace(WORLD).unwrap(), world).unwrap();
@@ -132,14 +139,13 @@ fn pods_reach_the_world(lab: &TestLab, pod: &End) {
         let report = Ping::new(world).run(&pod.namespace).unwrap();
         assert!(report.is_ok(), "to {world}: {report:?}");
     }
-    assert_eq!(admin.status().unwrap().problems, []);
+    assert_eq!(unexpected_problems(&lab, "n1"), []);
+    lab.finish();
 }
 
 #[test]
 fn a_gigabyte_each_way_arrives_whole() {
-    if !crate::common::may_make_labs() {
-        return;
-    }
+    require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("bulk") });
     for (source, target) in
         [("n1-p1", "n2-p1"), ("n2-p1", "n1-p1"), ("n1-p1", "n1-p2"), ("n1-p2", "n1-p1")]
@@ -159,9 +165,7 @@ const INNER_MTU: usize = 1450;
 
 #[test]
 fn what_cannot_be_carried_is_refused_with_the_right_words() {
-    if !crate::common::may_make_labs() {
-        return;
-    }
+    require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("refused") });
     let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
     longest_packets_pass(&here, &there);

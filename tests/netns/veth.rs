@@ -12,7 +12,7 @@ use std::process::{Command, Output};
 use crate::common::container::{Container, text};
 use crate::common::place::{node, pod};
 use crate::common::traffic::{End, both_ways};
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
 use serde_json::{Value, json};
@@ -31,9 +31,7 @@ const STREAM_LEN: u64 = 20_000_000;
 
 #[test]
 fn a_machine_behind_a_veth_pair_is_a_port_like_a_pod() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("veth") };
     let mut lab = TestLab::up(config);
     let machine = Namespace::create(lab.dir().join("ns").join("machine")).unwrap();
@@ -84,9 +82,8 @@ fn a_machine_behind_a_veth_pair_is_a_port_like_a_pod() {
 #[test]
 fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
     let programs = [("busybox", "busybox-static"), ("ip", "iproute2")];
-    if !may_make_labs() || !has_programs(&programs) {
-        return;
-    }
+    require_labs();
+    require_programs(&programs);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("dhcp") });
     let machine = Namespace::create(lab.dir().join("ns").join("machine")).unwrap();
     let mut netlink = Netlink::open_in(lab.namespace(NODE).unwrap().path()).unwrap();
@@ -132,16 +129,11 @@ fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
 
 #[test]
 fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
-    if !may_make_labs()
-        || !has_programs(&[("ip", "iproute2"), ("tc", "iproute2"), ("nft", "nftables")])
-    {
-        return;
-    }
+    require_labs();
+    require_programs(&[IP, ("tc", "iproute2"), NFT]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("pair") });
     let paired = Container::new(&lab, NODE, "paired");
-    if !paired.can_be_paired() {
-        return lab.finish();
-    }
+    paired.require_veth();
     let result = add_with(&paired, "veth").unwrap();
     let end = paired.end(&result);
     for other in [pod(&lab, "n1-p1"), pod(&lab, "n2-p1"), node(&lab, NODE)] {
@@ -172,15 +164,11 @@ fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
 
 #[test]
 fn nothing_of_a_veth_pair_is_left_on_the_node() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("pairs") });
     let paired = Container::new(&lab, NODE, "paired");
     let before = paired.interfaces_of_node();
-    if !paired.can_be_paired() {
-        return lab.finish();
-    }
+    paired.require_veth();
     let error = add_with(&paired, "wire").unwrap_err();
     assert!(text(&error).contains("`device` is \"wire\""), "{error}");
 

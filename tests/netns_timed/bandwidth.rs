@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::container::{Container, addresses};
-use crate::common::{TestLab, eventually, has_programs, may_make_labs};
+use crate::common::{TestLab, eventually, require_labs, require_programs};
 use serde_json::{Value, json};
 use weft::lab::{LabConfig, Namespace};
 
@@ -20,10 +20,8 @@ const TOLERANCE: f64 = 0.03;
 
 #[test]
 fn a_pod_sends_and_receives_at_its_rates_and_they_change_live() {
-    let _alone = crate::alone();
-    if !may_make_labs() || !has_programs(&[("iperf3", "iperf3")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[("iperf3", "iperf3")]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("bandwidth") });
     let pod = Container::new(&lab, NODE, "limited");
     let far = lab.namespace(FAR_POD).unwrap();
@@ -61,10 +59,8 @@ fn a_pod_sends_and_receives_at_its_rates_and_they_change_live() {
 
 #[test]
 fn limits_outlive_the_daemon() {
-    let _alone = crate::alone();
-    if !may_make_labs() || !has_programs(&[("iperf3", "iperf3")]) {
-        return;
-    }
+    require_labs();
+    require_programs(&[("iperf3", "iperf3")]);
     let mut lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("limits") });
     let pod = Container::new(&lab, NODE, "limited");
     let result = add(&pod, 30_000_000, 30_000_000);

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::Duration;
 
 use crate::common::place::{node, pod};
-use crate::common::{TestLab, eventually};
+use crate::common::{TestLab, eventually, require_labs};
 use serde_json::Value;
 use weft::bench::{self, Direction, Outcome, Plan, Protocol, Server, Test};
 use weft::lab::{LabConfig, Namespace};
@@ -23,10 +23,7 @@ const TESTS: [&str; 8] =
 
 #[test]
 fn pods_on_two_nodes_measure_everything() {
-    let _alone = crate::alone();
-    if !crate::common::may_make_labs() {
-        return;
-    }
+    require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("bench") });
     let (client, target) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
     let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
@@ -79,10 +76,7 @@ fn bench_threads() -> usize {
 
 #[test]
 fn a_node_is_measured_by_its_name() {
-    let _alone = crate::alone();
-    if !crate::common::may_make_labs() {
-        return;
-    }
+    require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("bench") });
     let (here, there) = (node(&lab, "n1"), node(&lab, "n2"));
     let admin = lab.admin("n1").unwrap();

@@ -1,6 +1,9 @@
 //! Rates, delays and losses between real namespaces. One test at a time: what runs beside them would be measured.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
+
+#[macro_use]
+extern crate harness;
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -10,8 +13,6 @@ mod bench;
 mod services_changes;
 mod soak;
 
-/// Waits until no other test of this program runs; the next may when what this returns is dropped.
-fn alone() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+fn main() -> std::process::ExitCode {
+    harness::run_serially()
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::service::{Answer, Connection, refused_at_once, serve, slice, tcp, udp};
-use crate::common::{TestLab, eventually, has_programs, may_make_labs, run};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 use weft::lab::{LabConfig, Namespace, WORLD};
 
 /// With one IPv6 address for the world, so that it is known which one the Service is given.
@@ -41,15 +41,14 @@ const PORT: u16 = 8080;
 /// How long an address may have no node that announces it.
 const FAILOVER_MAX: Duration = Duration::from_secs(2);
 
-fn up(name: &str) -> Option<TestLab> {
-    if !has_programs(&[("nft", "nftables"), ("ip", "iproute2")]) || !may_make_labs() {
-        return None;
-    }
+fn up(name: &str) -> TestLab {
+    require_labs();
+    require_programs(&[NFT, IP]);
     let lab = TestLab::up(LabConfig { extra: CONFIG.to_owned(), ..LabConfig::new(name) });
     for pod in ["n1-p1", "n1-p2", "n2-p1", "n2-p2", "n3-p1"] {
         serve(&lab, pod, PORT);
     }
-    Some(lab)
+    lab
 }
 
 fn declare(lab: &TestLab, endpoints: &[(&str, &str)]) {
@@ -93,8 +92,7 @@ impl<'t> Load<'t> {
 
 #[test]
 fn endpoints_change_under_load_and_no_request_fails() {
-    let _alone = crate::alone();
-    let Some(lab) = up("bluegreen") else { return };
+    let lab = up("bluegreen");
     let (blue, green) = (["n1-p1", "n2-p1"], ["n1-p2", "n2-p2"]);
     let ready = |pods: [&'static str; 2]| pods.map(|pod| (pod, ""));
     declare(&lab, &ready(blue));
@@ -165,8 +163,7 @@ fn endpoints_change_under_load_and_no_request_fails() {
 
 #[test]
 fn a_daemon_that_is_killed_and_one_that_is_removed() {
-    let _alone = crate::alone();
-    let Some(mut lab) = up("servekill") else { return };
+    let mut lab = up("servekill");
     declare(&lab, &[("n1-p1", "")]);
     let world = lab.namespace(WORLD).unwrap();
     let target = to("192.168.77.1:30080");
@@ -210,8 +207,7 @@ fn an_address_moves_over_ipv6_too() {
 }
 
 fn address_moves(name: &str, target: SocketAddr) {
-    let _alone = crate::alone();
-    let Some(mut lab) = up(name) else { return };
+    let mut lab = up(name);
     let announcer = |lab: &TestLab, node: &str| announcer(lab, node, target.ip());
     declare(&lab, &[("n1-p1", ""), ("n2-p1", ""), ("n3-p1", "")]);
     let world = lab.namespace(WORLD).unwrap();

@@ -14,10 +14,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::common::TestLab;
 use crate::common::place::pod;
 use crate::common::traffic::End;
 use crate::common::wire::{BadWire, Faults};
+use crate::common::{IP, TestLab, require_labs, require_programs};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use vswitch::verdict::Reason;
@@ -50,10 +50,8 @@ const CONTENT_LEN: usize = 1_000_003;
 /// One after the other, as each would disturb the other's timing.
 #[test]
 fn order_is_kept_and_nothing_is_lost_for_good() {
-    let _alone = crate::alone();
-    if !crate::common::has_programs(&[("ip", "iproute2")]) || !crate::common::may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[IP]);
     let lab = TestLab::up(LabConfig::new("soak"));
     let pods: Vec<End> = lab.state().pods().map(|(_, one)| pod(&lab, &one.name)).collect();
     for pod in &pods {

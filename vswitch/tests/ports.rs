@@ -8,6 +8,9 @@
     reason = "a test that speaks to the kernel, and shares its means with others"
 )]
 
+#[macro_use]
+extern crate harness;
+
 mod kernel;
 
 use std::io;
@@ -17,6 +20,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
+use harness::{Missing, skip};
 use kernel::*;
 use vswitch::config::Config;
 use vswitch::device::tap::{Offloads, Tap, TapError};
@@ -27,27 +31,12 @@ use vswitch::offload::LongFrames;
 use vswitch::runtime::engine::{Engine, LostSource};
 use vswitch::verdict::Reason;
 
-const TESTS: [Test; 12] = [
-    ("a_tap_outlives_its_process_until_it_is_deleted", a_tap_outlives_its_process),
-    ("a_tap_that_cannot_be_had_says_why", a_tap_that_cannot_be_had_says_why),
-    ("two_taps_carry_tcp_and_udp", two_taps_carry_tcp_and_udp),
-    ("super_frames_that_follow_each_other_are_one_write", long_super_frames_arrive),
-    ("a_tap_and_a_veth_carry_tcp_and_udp", a_tap_and_a_veth_carry_tcp_and_udp),
-    ("a_veth_is_restored", a_veth_is_restored),
-    ("a_frame_with_a_vlan_tag_is_dropped", a_frame_with_a_vlan_tag_is_dropped),
-    ("what_an_interface_that_is_down_gets_is_counted", down_is_counted),
-    ("what_a_veth_has_no_room_for_is_told", what_a_veth_has_no_room_for_is_told),
-    ("a_veth_comes_up_again", a_veth_comes_up_again),
-    ("a_deleted_tap_is_told", a_deleted_tap_is_told),
-    ("a_deleted_veth_is_told_whether_it_was_up_or_down", a_deleted_veth_is_told),
-];
-
 const MTU: u16 = 1450;
 const BULK: usize = 32_000_000;
 const LENS: [usize; 4] = [1, 1000, 1422, 9000];
 
 fn main() -> ExitCode {
-    kernel::main(&TESTS)
+    harness::run_serially()
 }
 
 fn start(workers: u16, pods: &[&Pod]) -> Engine {
@@ -55,7 +44,9 @@ fn start(workers: u16, pods: &[&Pod]) -> Engine {
     Engine::start(&Config { workers, ..Config::default() }, Arc::new(tables)).unwrap()
 }
 
-fn a_tap_outlives_its_process() {
+#[test]
+fn a_tap_outlives_its_process_until_it_is_deleted() {
+    require_kernel();
     let net = Net::new();
     let tap = net.run(|| Tap::open("eth0")).unwrap();
     assert_eq!(tap.name(), "eth0");
@@ -76,7 +67,9 @@ fn a_tap_outlives_its_process() {
     assert_eq!(net.netlink().find_link("eth0").unwrap(), None);
 }
 
+#[test]
 fn a_tap_that_cannot_be_had_says_why() {
+    require_kernel();
     let net = Net::new();
     net.netlink().create_veth("eth0", "other", None).unwrap();
     let taken = net.run(|| Tap::open("eth0")).unwrap_err();
@@ -88,7 +81,9 @@ fn a_tap_that_cannot_be_had_says_why() {
     assert!(matches!(missing, VethError::NotFound(_)), "{missing}");
 }
 
+#[test]
 fn two_taps_carry_tcp_and_udp() {
+    require_kernel();
     for workers in [1, 2, 3] {
         let (a, b) = (Pod::new(1, 2, MTU), Pod::new(1, 3, MTU));
         let engine = start(workers, &[&a, &b]);
@@ -108,13 +103,15 @@ fn two_taps_carry_tcp_and_udp() {
 }
 
 /// Every byte is compared that TCP gets out of them.
-fn long_super_frames_arrive() {
+#[test]
+fn super_frames_that_follow_each_other_are_one_write() {
+    require_kernel();
     let uname = rustix::system::uname();
     let release = uname.release().to_str().unwrap().split(['.', '-']);
     let release: Vec<u32> = release.map_while(|number| number.parse().ok()).collect();
     let [major, minor, ..] = release[..] else { panic!("{uname:?}") };
     if (major, minor) < (6, 6) {
-        return skip("a TAP takes long super-frames since Linux 6.6");
+        skip(Missing::KernelFeature, "BIG TCP on a TAP device needs Linux 6.6");
     }
     // Newer ones may do without the jumbo option of IPv6.
     let long = LongFrames { tcp4: true, tcp6: major < 7 };
@@ -137,7 +134,9 @@ fn long_super_frames_arrive() {
     engine.stop().unwrap();
 }
 
+#[test]
 fn a_tap_and_a_veth_carry_tcp_and_udp() {
+    require_kernel();
     let (a, b, host) = (Pod::new(1, 2, MTU), Pod::new(1, 3, MTU), Net::new());
     let engine = start(2, &[&a, &b]);
     let _tap = a.plug_tap(&engine);
@@ -154,7 +153,9 @@ fn a_tap_and_a_veth_carry_tcp_and_udp() {
 }
 
 /// Nobody reads from the port, so its buffer fills.
+#[test]
 fn what_a_veth_has_no_room_for_is_told() {
+    require_kernel();
     let (host, other) = (Net::new(), Net::new());
     host.join("port0", &other, "eth0", 1500);
     other.add_address("eth0", "192.0.2.1/24");
@@ -177,7 +178,9 @@ fn what_a_veth_has_no_room_for_is_told() {
     eventually("the last ones come", || veth.take_drops().unwrap() == 0);
 }
 
+#[test]
 fn a_veth_is_restored() {
+    require_kernel();
     let (host, other) = (Net::new(), Net::new());
     host.join("port0", &other, "eth0", 1500);
     let has_arp = || flags(&host, "port0") & libc::IFF_NOARP == 0;
@@ -195,7 +198,9 @@ fn a_veth_is_restored() {
     }
 }
 
+#[test]
 fn a_frame_with_a_vlan_tag_is_dropped() {
+    require_kernel();
     let (a, b, host) = (Pod::new(1, 2, MTU), Pod::new(1, 3, MTU), Net::new());
     let engine = start(2, &[&a, &b]);
     let _tap = a.plug_tap(&engine);
@@ -213,7 +218,9 @@ fn a_frame_with_a_vlan_tag_is_dropped() {
     eventually("every packet is accounted for", || engine.counters().sum().queued() == 0);
 }
 
-fn down_is_counted() {
+#[test]
+fn what_an_interface_that_is_down_gets_is_counted() {
+    require_kernel();
     let (a, b, c, host) =
         (Pod::new(1, 2, MTU), Pod::new(1, 3, MTU), Pod::new(1, 4, MTU), Net::new());
     let engine = start(2, &[&a, &b, &c]);
@@ -234,7 +241,9 @@ fn down_is_counted() {
     assert_eq!(engine.take_lost_sources(), []);
 }
 
+#[test]
 fn a_veth_comes_up_again() {
+    require_kernel();
     let (a, b, host) = (Pod::new(1, 2, MTU), Pod::new(1, 3, MTU), Net::new());
     let engine = start(2, &[&a, &b]);
     let _tap = a.plug_tap(&engine);
@@ -250,7 +259,9 @@ fn a_veth_comes_up_again() {
     assert_eq!(engine.take_lost_sources(), []);
 }
 
+#[test]
 fn a_deleted_tap_is_told() {
+    require_kernel();
     let a = Pod::new(1, 2, MTU);
     let engine = start(2, &[&a]);
     let tap = a.plug_tap(&engine);
@@ -265,7 +276,9 @@ fn a_deleted_tap_is_told() {
     assert_eq!(await_loss(&engine).port, Some(a.port));
 }
 
-fn a_deleted_veth_is_told() {
+#[test]
+fn a_deleted_veth_is_told_whether_it_was_up_or_down() {
+    require_kernel();
     for is_up in [true, false] {
         let (a, host) = (Pod::new(1, 2, MTU), Net::new());
         let engine = start(2, &[&a]);

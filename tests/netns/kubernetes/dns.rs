@@ -10,7 +10,7 @@ use weft::lab::Namespace;
 
 use super::{CLUSTER_IP, Cluster, service};
 use crate::common::place::{self, pod};
-use crate::common::{eventually, may_make_labs};
+use crate::common::{eventually, require_labs, unexpected_problems};
 
 /// How long an answer may take that comes from the same node.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -49,9 +49,7 @@ fn connects(from: &Namespace, server: &str) -> bool {
 
 #[test]
 fn the_name_server_is_where_its_service_is() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut cluster = Cluster::new("kube-dns", 1, "");
     cluster.store.set("services", &service("web", "ClusterIP", &CLUSTER_IP.to_string()));
     cluster.lab.add_nodes(1).unwrap();
@@ -98,7 +96,7 @@ fn the_name_server_is_where_its_service_is() {
     cluster.store.delete("services", "kube-system", "kube-dns");
     eventually("the configured address answers again", || answers("10.96.0.10"));
     eventually("the Service's address is nobody's", || is_silent("10.96.7.7"));
-    let problems = cluster.lab.admin("n1").unwrap().status().unwrap().problems;
+    let problems = unexpected_problems(&cluster.lab, "n1");
     assert!(problems.is_empty(), "{problems:?}");
     cluster.lab.finish();
 }

@@ -19,7 +19,7 @@ use crate::apiserver::Recorded;
 use crate::common::place::{leases, pod};
 use crate::common::service::{Answer, Connection, ask, serve};
 use crate::common::traffic::both_ways;
-use crate::common::{eventually, may_make_labs};
+use crate::common::{eventually, require_labs};
 
 /// A Service whose connections stay, and where its server listens.
 const LASTING: ([u8; 4], u16) = ([10, 96, 0, 22], 8080);
@@ -80,9 +80,7 @@ fn keep_asking(
 
 #[test]
 fn a_cluster_lives_with_its_api_server_and_without() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let extra = "[services]\nload_balancer_pool = [\"198.51.100.0/28\"]\n";
     let mut cluster = Cluster::new("kube", 3, extra);
     let store = cluster.store.clone();

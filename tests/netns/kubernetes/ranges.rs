@@ -8,13 +8,11 @@ use weft::lab::probe::{EchoServer, tcp_seen_as};
 
 use super::{Cluster, service, slice};
 use crate::common::place::{self, pod};
-use crate::common::{eventually, may_make_labs};
+use crate::common::{eventually, require_labs, unexpected_problems};
 
 #[test]
 fn nodes_reach_services_where_service_cidrs_say_that_they_are() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut cluster = Cluster::new("ranges", 1, "");
     // Outside of what is configured.
     let address = "10.43.0.20";
@@ -50,7 +48,7 @@ fn nodes_reach_services_where_service_cidrs_say_that_they_are() {
 
     // The pods' own range is none for Services, and that is told.
     cluster.store.set("servicecidrs", &cidr(&["10.244.0.0/20"]));
-    let problems = || cluster.lab.admin("n1").unwrap().status().unwrap().problems;
+    let problems = || unexpected_problems(&cluster.lab, "n1");
     eventually("the wrong range is told", || {
         problems().iter().any(|it| it.text.contains("10.244.0.0/20 overlaps with the pods' range"))
     });

@@ -10,14 +10,13 @@ use weft::lab::probe::EchoServer;
 use super::{CLUSTER_IP, Cluster, SERVER, SERVER_SERVICE, is_served, service, slice};
 use crate::common::container::Container;
 use crate::common::place::pod;
-use crate::common::{eventually, has_programs, may_make_labs};
+use crate::common::{NFT, eventually, require_labs, require_programs};
 
 #[test]
 fn a_node_takes_pods_when_it_knows_the_services() {
     // The API server is no node here: pods reach it as they reach the world.
-    if !has_programs(&[("nft", "nftables")]) || !may_make_labs() {
-        return;
-    }
+    require_labs();
+    require_programs(&[NFT]);
     let mut cluster = Cluster::new("ready", 2, "");
     cluster.lab.add_node().unwrap();
     let server = cluster.lab.add_pod("n1").unwrap();

@@ -15,7 +15,7 @@ use super::dns::asked;
 use super::{CLUSTER_IP, Cluster, is_served, service, slice};
 use crate::common::place::pod;
 use crate::common::traffic::End;
-use crate::common::{daemon, eventually, may_make_labs};
+use crate::common::{daemon, eventually, require_labs};
 
 /// The namespace of a lab's pods.
 const NAMESPACE: &str = "lab";
@@ -105,9 +105,7 @@ impl Setting {
 
 #[test]
 fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut setting = Setting::new();
     eventually("the policy is there", || {
         let admin = setting.cluster.lab.admin("n2").unwrap();
@@ -194,9 +192,7 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
 
 #[test]
 fn a_daemon_that_takes_over_begins_with_all_that_the_former_one_knew() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut cluster = Cluster::new("handed", 1, "");
     cluster.lab.add_nodes(1).unwrap();
     let dir = cluster.lab.dir().to_owned();

@@ -5,15 +5,13 @@ use std::net::IpAddr;
 use super::{Cluster, node};
 use crate::common::container::Container;
 use crate::common::place::{leases, pod};
-use crate::common::{eventually, may_make_labs};
+use crate::common::{eventually, require_labs, unexpected_problems};
 use ipnetwork::IpNetwork;
 use serde_json::{Value, json};
 
 #[test]
 fn a_node_takes_up_another_subnet_when_its_pods_are_gone() {
-    if !may_make_labs() {
-        return;
-    }
+    require_labs();
     let mut cluster = Cluster::new("subnets", 1, "");
     cluster.lab.add_nodes(1).unwrap();
     let has_subnet = |cluster: &Cluster, subnet: &str| {
@@ -26,7 +24,7 @@ fn a_node_takes_up_another_subnet_when_its_pods_are_gone() {
     let mut moved = node(1);
     moved["spec"] = json!({"podCIDR": "10.244.150.0/30", "podCIDRs": ["10.244.150.0/30"]});
     cluster.store.set("nodes", &moved);
-    let problems = |cluster: &Cluster| cluster.lab.admin("n1").unwrap().status().unwrap().problems;
+    let problems = |cluster: &Cluster| unexpected_problems(&cluster.lab, "n1");
     eventually("what to do is told", || {
         problems(&cluster).iter().any(|it| it.text.contains("Drain the node"))
     });

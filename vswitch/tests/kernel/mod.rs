@@ -1,20 +1,14 @@
-//! Tests against the real kernel: their runner, namespaces with pods in them, and traffic.
-//!
-//! The whole process first moves into namespaces of its own (as an ordinary user: also a user
-//! namespace), so that nothing here can touch the machine, and nothing is left when it ends. It
-//! understands the arguments of the standard test runner that `cargo test` and `cargo nextest` use.
-//!
-//! Where the kernel does not permit that, it says so and passes, unless `WEFT_REQUIRE_KERNEL_TESTS=1`.
+//! Support for tests against the real kernel: namespaces with pods in them, and traffic.
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
+use harness::{Missing, require_namespaces, skip};
 use ipnetwork::IpNetwork;
 use vswitch::counters::Totals;
 use vswitch::device::tap::Tap;
@@ -29,74 +23,13 @@ use vswitch::verdict::Reason;
 /// Longest that anything here may take.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
-pub type Test = (&'static str, fn());
-
-/// Runs the tests that the arguments ask for.
-pub fn main(tests: &[Test]) -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
-    if has("--list") {
-        if !has("--ignored") {
-            tests.iter().for_each(|(name, _)| println!("{name}: test"));
-        }
-        return ExitCode::SUCCESS;
-    }
-    let filters: Vec<&String> =
-        arguments.iter().filter(|argument| !argument.starts_with('-')).collect();
-    let wanted = |name: &str| {
-        filters.is_empty()
-            || filters.iter().any(|filter| {
-                if has("--exact") { name == *filter } else { name.contains(filter.as_str()) }
-            })
-    };
-    if let Err((action, error)) = isolate() {
-        println!(
-            "not run: cannot {action}: {error}. These tests need /dev/net/tun and root, or an ordinary \
-             user's right to make user namespaces (kernel.unprivileged_userns_clone=1, \
-             user.max_user_namespaces > 0, kernel.apparmor_restrict_unprivileged_userns=0, no seccomp \
-             filter against unshare)"
-        );
-        return if is_required() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
-    }
-    let mut failed = 0;
-    for (name, test) in tests.iter().filter(|(name, _)| wanted(name)) {
-        let passed = std::thread::spawn(*test).join().is_ok();
-        println!("test {name} ... {}", if passed { "ok" } else { "FAILED" });
-        failed += usize::from(!passed);
-    }
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// Says why a part of a test is left out; fails where that is not allowed.
+/// Moves the test into namespaces of its own, or skips it if it cannot create them or TAP devices.
 #[track_caller]
-pub fn skip(why: &str) {
-    assert!(!is_required(), "{why}");
-    println!("skipped: {why}");
-}
-
-fn is_required() -> bool {
-    std::env::var_os("WEFT_REQUIRE_KERNEL_TESTS").is_some_and(|set| set == "1")
-}
-
-/// Moves the process into namespaces of its own.
-fn isolate() -> Result<(), (&'static str, io::Error)> {
-    use rustix::thread::UnshareFlags as Unshare;
-    let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
-    let user = if uid.is_root() { Unshare::empty() } else { Unshare::NEWUSER };
-    // SAFETY: the process has one thread, and no file descriptor table is unshared.
-    unsafe { rustix::thread::unshare_unsafe(user | Unshare::NEWNET | Unshare::NEWNS) }
-        .map_err(|errno| ("make namespaces", errno.into()))?;
-    if !uid.is_root() {
-        for (file, text) in [
-            ("/proc/self/setgroups", "deny".to_owned()),
-            ("/proc/self/uid_map", format!("0 {} 1", uid.as_raw())),
-            ("/proc/self/gid_map", format!("0 {} 1", gid.as_raw())),
-        ] {
-            std::fs::write(file, text).map_err(|error| ("map the user", error))?;
-        }
+pub fn require_kernel() {
+    require_namespaces();
+    if let Err(error) = std::fs::File::options().read(true).write(true).open("/dev/net/tun") {
+        skip(Missing::Privilege, &format!("cannot open /dev/net/tun: {error}"));
     }
-    std::fs::File::open("/dev/net/tun").map_err(|error| ("open /dev/net/tun", error))?;
-    Ok(())
 }
 
 pub fn ip(text: &str) -> IpAddr {

@@ -1,0 +1,46 @@
+//! Runner for tests that depend on the kernel, on privileges or on optional programs.
+//!
+//! libtest cannot ignore a test at run time, so a test that cannot run would print `ok`. Here such a
+//! test calls [`skip`] or a `require_*` function and is reported as ignored, with the reason.
+//!
+//! A test program sets `harness = false` in Cargo.toml and starts like this:
+//!
+//! ```text
+//! #[macro_use]
+//! extern crate harness; // Replaces `#[test]` in every module.
+//!
+//! fn main() -> std::process::ExitCode {
+//!     harness::run()
+//! }
+//! ```
+//!
+//! Each test runs on the main thread of a process of its own. It can therefore enter a user
+//! namespace, which the kernel refuses to a process with several threads, and daemons that die
+//! with the thread that started them live as long as the test.
+
+mod prerequisites;
+mod process;
+mod runner;
+
+pub use harness_macros::test;
+#[doc(hidden)]
+pub use inventory;
+pub use prerequisites::{Missing, Program, find, require_namespaces, require_programs, skip};
+pub use runner::{run, run_serially};
+
+/// A test, as `#[test]` registers it.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Test {
+    pub path: &'static str,
+    pub run: fn(),
+}
+
+inventory::collect!(Test);
+
+impl Test {
+    /// The path without the name of the crate, as libtest prints it.
+    fn name(&self) -> &'static str {
+        self.path.split_once("::").map_or(self.path, |(_, name)| name)
+    }
+}

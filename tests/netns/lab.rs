@@ -1,0 +1,65 @@
+//! The lab's own network, without daemons.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use weft::lab::probe::{self, Amount, EchoServer, Ping, Transfer};
+use weft::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, Wait};
+
+use crate::common::require_labs;
+
+#[test]
+fn links_carry_are_cut_and_heal_and_nothing_stays_behind() {
+    require_labs();
+    let base = std::env::temp_dir().join(format!("weft-cluster-{}", std::process::id()));
+    let labs = Labs::under(&base);
+    let config = LabConfig::new("links");
+    let mut lab = Lab::create(&labs, config, Interrupt::default(), None).unwrap();
+    assert_eq!(lab.add_idle_node().unwrap(), "n1");
+    assert_eq!(lab.add_idle_node().unwrap(), "n2");
+    let (n1, n2) = (lab.namespace("n1").unwrap(), lab.namespace("n2").unwrap());
+    for family in Family::ALL {
+        let target = Plan::node(family, 2).ip();
+        assert!(Ping::new(target).run(&n1).unwrap().is_ok(), "{target}");
+        let world = Plan::world(family).ip();
+        assert!(Ping::new(world).run(&n1).unwrap().is_ok(), "{world}");
+
+        let server = EchoServer::start(&n2, target).unwrap();
+        let address = SocketAddr::new(target, server.port());
+        let own = Plan::node(family, 1).ip();
+        let seen = probe::tcp_seen_as(&n1, address).unwrap();
+        assert!(seen.seen.ip() == own && !seen.is_rewritten(), "{seen:?}");
+        assert!(!probe::udp_seen_as(&n1, address, 8192).unwrap().is_rewritten());
+
+        let transfer = Transfer { amount: Amount::Bytes(10_000_000), verify: true };
+        assert_eq!(transfer.run(&n1, &n2, target).unwrap().bytes, 10_000_000);
+    }
+
+    let target = Plan::node(Family::V4, 2).ip();
+    let patience = Duration::from_millis(100);
+    let ping = Ping { count: 1, patience, ..Ping::new(target) };
+    lab.cut("n2").unwrap();
+    assert_eq!(ping.run(&n1).unwrap().received, 0);
+    lab.heal("n2").unwrap();
+    let healed =
+        || Ok(if ping.run(&n1)?.is_ok() { Wait::Done(()) } else { Wait::NotYet("cut".into()) });
+    Interrupt::default().wait_for(Duration::from_secs(10), healed).unwrap();
+
+    lab.set_mtu("n1", 1400).unwrap();
+    let full = Ping { payload_len: 1472, dont_fragment: true, ..ping };
+    let refused = full.run(&n1).unwrap();
+    assert!(refused.received == 0 && refused.error.is_some(), "{refused:?}");
+    let fits = Ping { payload_len: 1372, ..full };
+    assert!(fits.run(&n1).unwrap().is_ok());
+
+    let mut orphan = lab.command("n2", "cat").unwrap();
+    let mut orphan = orphan.stdin(std::process::Stdio::piped()).spawn().unwrap();
+    assert!(lab.namespace("n3").unwrap_err().to_string().contains("underlay, world, n1, n2"));
+    lab.down().unwrap();
+    assert!(!orphan.wait().unwrap().success());
+    assert!(labs.names().unwrap().is_empty());
+    assert!(!base.exists(), "the directory of the last lab stays");
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+    assert!(!mounts.contains(&*base.to_string_lossy()), "{mounts}");
+}
