@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use harness::{Missing, skip};
+use harness::{Missing, find, skip};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -296,6 +296,14 @@ fn the_demo_passes_and_cleans_up() {
     assert!(output.status.success(), "{}{}", stderr(&output), stdout(&output));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["passed"], true);
+    let skipped = report["skipped"].as_array().unwrap();
+    if find("nft").is_some() {
+        assert!(skipped.is_empty(), "{skipped:?}");
+    } else {
+        let [step] = &skipped[..] else { panic!("{skipped:?}") };
+        assert!(step.as_str().unwrap().contains("package nftables"), "{step}");
+        assert!(stderr(&output).contains("  - pods reach an external host"), "{}", stderr(&output));
+    }
     assert_eq!(report["nodes"].as_array().unwrap().len(), 2);
     // 4 × 3 between pods, 4 × 2 from pods to nodes, and as many back.
     for family in ["pings_v4", "pings_v6"] {

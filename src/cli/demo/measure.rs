@@ -1,31 +1,29 @@
-//! What the demo measures, each part on its own.
+//! The demo's connectivity and throughput measurements.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
 
+use super::DEADLINE;
 use crate::api::CountersReport;
 use crate::lab::probe::{
     Amount, EchoServer, Ping, PingReport, Transfer, TransferReport, tcp_seen_as,
 };
 use crate::lab::{Family, Interrupt, Lab, Namespace, Plan, Wait, address_of};
 
-/// How long one throughput measurement takes.
+/// Duration of one throughput measurement.
 const TRANSFER_TIME: Duration = Duration::from_millis(1500);
 
-/// Pairs that are pinged one after the other; more are shared among several threads, which compete for
-/// the processor and lengthen the times.
+/// Maximum number of pairs to ping sequentially. More pairs are spread over several threads, which
+/// compete for the CPU and increase the measured round-trip times.
 const QUIET_PAIRS_MAX: usize = 400;
 
-/// How often a node's counters are looked at for a moment of rest.
-const LOOKS_MAX: u32 = 50;
+/// Time after which an unanswered ping counts as lost.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long that may take.
-const REST_LIMIT: Duration = Duration::from_secs(10);
-
-/// Something that sends and receives: a pod, or a node itself.
+/// A pod or a node, as the source or destination of test traffic.
 #[derive(Debug, Clone)]
 pub(super) struct Endpoint {
     pub(super) name: String,
@@ -41,7 +39,7 @@ impl Endpoint {
     }
 }
 
-/// A ping from one to the other.
+/// The result of pinging one endpoint from another.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Pair {
     pub(super) source: String,
@@ -50,19 +48,19 @@ pub(super) struct Pair {
     pub(super) ping: PingReport,
 }
 
-/// A connection, as both its ends see it.
+/// The source address of a connection, as the client and the server see it.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Seen {
     pub(super) source: String,
     pub(super) target: String,
-    /// What the source calls itself.
+    /// The client's local address.
     pub(super) own: IpAddr,
-    /// What the target sees.
+    /// The peer address that the server sees.
     pub(super) seen: IpAddr,
     pub(super) rewritten: bool,
 }
 
-/// The speed of one TCP connection.
+/// The throughput of one TCP connection.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Speed {
     pub(super) path: &'static str,
@@ -73,7 +71,7 @@ pub(super) struct Speed {
     pub(super) bits_per_s: f64,
 }
 
-/// The packets of a node.
+/// A node's packet counters.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Account {
     pub(super) node: String,
@@ -82,7 +80,7 @@ pub(super) struct Account {
 
 /// All pods, then all nodes.
 ///
-/// A node's addresses are the one on the underlay, and for the other protocol the first of its lease.
+/// A node has its underlay address and, for the other IP family, the first address of its lease.
 pub(super) fn endpoints(lab: &Lab) -> Result<Vec<Endpoint>> {
     let mut endpoints = Vec::new();
     for (node, pod) in lab.state().pods() {
@@ -112,7 +110,7 @@ pub(super) fn endpoints(lab: &Lab) -> Result<Vec<Endpoint>> {
     Ok(endpoints)
 }
 
-/// The protocols that pods have addresses of.
+/// The IP families in which pods have addresses.
 pub(super) fn families(endpoints: &[Endpoint]) -> Vec<Family> {
     let has = |family: &Family| {
         let mut pods = endpoints.iter().filter(|endpoint| endpoint.is_pod);
@@ -151,14 +149,15 @@ pub(super) fn ping_all(
 }
 
 fn ping_one(source: &Endpoint, target: &str, address: IpAddr) -> Result<Pair> {
-    let ping = Ping { interval: Duration::from_millis(2), ..Ping::new(address) };
+    let ping =
+        Ping { interval: Duration::from_millis(2), patience: PING_TIMEOUT, ..Ping::new(address) };
     let report = ping
         .run(&source.namespace)
         .with_context(|| format!("pinging {address} from {}", source.name))?;
     Ok(Pair { source: source.name.clone(), target: target.to_owned(), address, ping: report })
 }
 
-/// Connects over TCP between every ordered pair, and has the target tell whom it sees.
+/// Connects over TCP between every ordered pair, and records the source address seen.
 pub(super) fn see_all(
     endpoints: &[Endpoint],
     family: Family,
@@ -186,12 +185,12 @@ pub(super) fn see_all(
     Ok(results)
 }
 
-/// What a host outside sees of a pod that connects to it.
+/// The source address that an external host sees for a pod's connection.
 pub(super) fn seen_by_world(lab: &Lab, pod: &Endpoint, family: Family) -> Result<Seen> {
     let world = Plan::world(family).ip();
     let server = EchoServer::start(&lab.namespace(crate::lab::WORLD)?, world)?;
     let seen = tcp_seen_as(&pod.namespace, SocketAddr::new(world, server.port()))
-        .with_context(|| format!("connecting from {} to the world, {world}", pod.name))?;
+        .with_context(|| format!("connecting from {} to the external host {world}", pod.name))?;
     Ok(Seen {
         source: pod.name.clone(),
         target: crate::lab::WORLD.to_owned(),
@@ -201,7 +200,7 @@ pub(super) fn seen_by_world(lab: &Lab, pod: &Endpoint, family: Family) -> Result
     })
 }
 
-/// One TCP connection at full speed between two pods of the same node, and of different ones.
+/// Measures one TCP stream between pods on the same node, and one across nodes.
 pub(super) fn speeds(endpoints: &[Endpoint], family: Family) -> Result<Vec<Speed>> {
     let pods = || endpoints.iter().filter(|endpoint| endpoint.is_pod);
     let Some(source) = pods().next() else { return Ok(Vec::new()) };
@@ -227,40 +226,62 @@ pub(super) fn speeds(endpoints: &[Endpoint], family: Family) -> Result<Vec<Speed
     Ok(speeds)
 }
 
-/// How long it takes until a ping from `source` to `target` is answered.
+/// Waits until pods on every two nodes reach each other. A node installs its routes to a peer
+/// shortly after it learns of the peer.
+pub(super) fn wait_for_tunnels(
+    endpoints: &[Endpoint],
+    family: Family,
+    interrupt: &Interrupt,
+) -> Result<()> {
+    let mut pods: Vec<&Endpoint> = endpoints.iter().filter(|endpoint| endpoint.is_pod).collect();
+    pods.dedup_by(|one, other| one.node == other.node);
+    for (ix, source) in pods.iter().enumerate() {
+        for target in &pods[..ix] {
+            first_reply(source, target, family, interrupt)?;
+        }
+    }
+    Ok(())
+}
+
+/// Pings `target` from `source` until a reply arrives, and returns how long that took.
 pub(super) fn first_reply(
     source: &Endpoint,
     target: &Endpoint,
-    limit: Duration,
+    family: Family,
     interrupt: &Interrupt,
 ) -> Result<Duration> {
-    let start = std::time::Instant::now();
-    let address = target.addresses.first().copied().context("the target has no address")?;
-    let ping = Ping { count: 1, patience: Duration::from_millis(50), ..Ping::new(address) };
-    interrupt.wait_for(limit, || {
+    let start = Instant::now();
+    let address = address_of(&target.addresses, family).context("the target has no address")?;
+    interrupt.wait_for(DEADLINE, || {
+        let patience = probe_timeout(Duration::from_millis(50), start);
+        let ping = Ping { count: 1, patience, ..Ping::new(address) };
         Ok(if ping.run(&source.namespace)?.is_ok() {
             Wait::Done(())
         } else {
-            Wait::NotYet(format!("{} does not reach {} ({address})", source.name, target.name))
+            Wait::NotYet(format!("{} cannot reach {} ({address})", source.name, target.name))
         })
     })?;
     Ok(start.elapsed())
 }
 
-/// The counters of all nodes, each at a moment when no packet is under way, or the last of several looks
-/// if there is no such moment: then the account does not close.
+/// The timeout for a probe that has been retried since `start`. It starts short, for a precise
+/// measurement, and grows until it exceeds the round-trip time of a slow machine.
+pub(super) fn probe_timeout(initial: Duration, start: Instant) -> Duration {
+    (start.elapsed() / 4).min(PING_TIMEOUT).max(initial)
+}
+
+/// Each node's counters at a moment when no packet is queued, or at the deadline if there is none.
 pub(super) fn accounts(lab: &Lab, interrupt: &Interrupt) -> Result<Vec<Account>> {
     let mut accounts = Vec::new();
+    let start = Instant::now();
     for node in lab.nodes() {
         let admin = lab.admin(&node.name)?;
-        let mut looks = 0;
-        let counters = interrupt.wait_for(REST_LIMIT, || {
+        let counters = interrupt.wait_for(DEADLINE, || {
             let counters = admin.counters()?;
-            looks += 1;
-            Ok(if counters.queued == 0 || looks == LOOKS_MAX {
+            Ok(if counters.queued == 0 || start.elapsed() >= DEADLINE {
                 Wait::Done(counters)
             } else {
-                Wait::NotYet(format!("{} has {} packets under way", node.name, counters.queued))
+                Wait::NotYet(format!("{} has {} queued packets", node.name, counters.queued))
             })
         })?;
         accounts.push(Account { node: node.name.clone(), counters });

@@ -1,4 +1,4 @@
-//! `weft demo`: a cluster is made, tested, broken, mended and removed, in well under a minute.
+//! `weft demo`: a temporary cluster on this machine, with connectivity and failure checks.
 
 mod measure;
 mod policy;
@@ -21,43 +21,35 @@ use measure::Endpoint;
 use progress::{Outcome, Progress};
 use report::{NodeFailure, Report};
 
-/// How long the nodes may take to learn of each other.
-const MAP_LIMIT: Duration = Duration::from_secs(15);
+/// Deadline for every state that the demo waits for. It only detects a hang: the demo reports how
+/// long each step takes, but does not fail because a machine is slow.
+const DEADLINE: Duration = Duration::from_secs(120);
 
-/// How long a node that died may stay in the others' maps.
-const GONE_LIMIT: Duration = Duration::from_secs(10);
-
-/// How long a node that comes back may take until its own pods reach each other.
-const LOCAL_LIMIT: Duration = Duration::from_secs(1);
-
-/// How long one way may be closed while maps and tables change.
-const REPLY_LIMIT: Duration = Duration::from_secs(5);
-
-/// Name of the lab that `--keep` leaves, and start of the others' names.
+/// Name of the lab that `--keep` leaves running, and prefix of temporary labs.
 const LAB_NAME: &str = "demo";
 
-/// Makes a cluster on this machine, tests it before your eyes, and removes it
+/// Create a temporary cluster on this machine, test it, and remove it
 ///
-/// Nodes are network namespaces with a real daemon each, pods are attached by the real CNI plugin. Works
-/// as root, and as an ordinary user where the machine permits user namespaces. Nothing outside the
-/// namespaces changes, and nothing stays, also after ctrl-C.
+/// Each node is a network namespace that runs weftd, and the CNI plugin attaches the pods. Run it as
+/// root, or as an ordinary user if the machine permits user namespaces. The demo changes nothing
+/// outside its namespaces and cleans up after itself, even after Ctrl-C.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   weft demo
   weft demo --nodes 5 --pods 4
-  weft demo -o json > report.json     what was measured, for programs
-  weft demo --keep                    leaves the cluster; go on with `weft lab --lab demo ...`")]
+  weft demo -o json > report.json     write the results as JSON
+  weft demo --keep                    keep the cluster for `weft lab --lab demo ...`")]
 pub(super) struct DemoArgs {
-    /// Nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=50))]
     nodes: u8,
 
-    /// Pods on each node
+    /// Number of pods on each node
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=50))]
     pods: u8,
 
-    /// Leaves the cluster running as the lab `demo`
+    /// Leave the cluster running as the lab `demo`
     #[arg(long)]
     keep: bool,
 
@@ -83,7 +75,7 @@ pub(super) fn run(arguments: &DemoArgs) -> Result<ExitCode> {
     let mut progress = Progress::new(is_json);
     let mut report = Report { version: env!("CARGO_PKG_VERSION"), ..Report::default() };
 
-    // Alone in its namespaces, nothing of the demo can outlive it, whatever happens to it.
+    // Private namespaces disappear with this process, even if it is killed.
     if !arguments.keep {
         sandbox::enter_own()?;
         signals::install(&interrupt)?;
@@ -93,18 +85,19 @@ pub(super) fn run(arguments: &DemoArgs) -> Result<ExitCode> {
         "{} nodes with {} pods each, on this machine",
         arguments.nodes, arguments.pods
     ));
-    let done = play(arguments, &labs, &interrupt, &mut progress, &mut report);
+    let done = run_steps(arguments, &labs, &interrupt, &mut progress, &mut report);
     if let Err(error) = &done
         && progress.failures().is_empty()
     {
         progress.note(format!("{error:#}"));
     }
     report.failures = progress.failures().to_vec();
+    report.skipped = progress.skipped().to_vec();
     report.passed = report.failures.is_empty();
     report.elapsed_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
     let kept = arguments.keep && done.is_ok();
     let written = write(&report, is_json, kept);
-    // That nobody reads the report any more does not make a failure a success.
+    // A closed output pipe must not turn a failed demo into a success.
     if report.passed { written.map(|()| ExitCode::SUCCESS) } else { Ok(ExitCode::FAILURE) }
 }
 
@@ -116,14 +109,14 @@ fn write(report: &Report, is_json: bool, kept: bool) -> Result<()> {
     } else {
         report.print(&mut out)?;
         if kept {
-            writeln!(out, "\nThe cluster stays: `weft lab show --lab {LAB_NAME}`")?;
-            writeln!(out, "Remove it:         `weft lab down --lab {LAB_NAME}`")?;
+            writeln!(out, "\nShow the cluster: `weft lab show --lab {LAB_NAME}`")?;
+            writeln!(out, "Remove it:        `weft lab down --lab {LAB_NAME}`")?;
         }
     }
     Ok(out.flush()?)
 }
 
-fn play(
+fn run_steps(
     arguments: &DemoArgs,
     labs: &Labs,
     interrupt: &Interrupt,
@@ -135,7 +128,7 @@ fn play(
     if arguments.keep && shown.is_ok() {
         return lab.finish_up();
     }
-    let removed = progress.step("everything is removed", |_| lab.down());
+    let removed = progress.step("cluster removed", |_| lab.down());
     shown.and(removed)
 }
 
@@ -155,7 +148,7 @@ fn build(
         keep: arguments.keep,
         ..LabConfig::new(name)
     };
-    let mut lab = progress.step("network between the nodes", |_| match arguments.keep {
+    let mut lab = progress.step("underlay network created", |_| match arguments.keep {
         true => lab::make_kept(labs, config, interrupt),
         false => Lab::create(labs, config, interrupt.clone(), None),
     })?;
@@ -164,8 +157,8 @@ fn build(
         outcome.detail = names.join(" ");
         Ok(())
     })?;
-    progress.step("nodes found each other by gossip", |_| {
-        lab.wait_for_map(&node_names(&lab), MAP_LIMIT)
+    progress.step("nodes discovered through gossip", |_| {
+        lab.wait_for_map(&node_names(&lab), DEADLINE)
     })?;
     progress.step("pods attached by the CNI plugin", |outcome| {
         let nodes: Vec<String> = lab.nodes().iter().map(|node| node.name.clone()).collect();
@@ -186,13 +179,20 @@ fn show(
     progress: &mut Progress,
     report: &mut Report,
 ) -> Result<()> {
-    let first = lab.nodes().first().context("a demo has nodes")?.name.clone();
+    let first = lab.nodes().first().context("the lab has no nodes")?.name.clone();
     report.nodes = lab.admin(&first)?.nodes()?;
     let endpoints = measure::endpoints(lab)?;
     report.names = endpoints.iter().map(|endpoint| endpoint.name.clone()).collect();
     let families = measure::families(&endpoints);
+    if !families.contains(&Family::V6) {
+        progress.step("IPv6 checks", |outcome| {
+            outcome.skipped = Some("the pods have no IPv6 addresses".to_owned());
+            Ok(())
+        })?;
+    }
     for family in &families {
-        progress.step(&format!("ping, every ordered pair, {}", name_of(*family)), |outcome| {
+        progress.step(&format!("ping between all pairs, {}", name_of(*family)), |outcome| {
+            measure::wait_for_tunnels(&endpoints, *family, interrupt)?;
             let pairs = measure::ping_all(&endpoints, *family, interrupt)?;
             outcome.detail = format!("{} pairs, none lost", pairs.len());
             for pair in pairs.iter().filter(|pair| !pair.ping.is_ok()) {
@@ -210,24 +210,24 @@ fn show(
             Ok(())
         })?;
     }
-    progress.step("senders keep their own address", |outcome| {
+    progress.step("source addresses are preserved", |outcome| {
         for family in &families {
             report.seen.extend(measure::see_all(&endpoints, *family, interrupt)?);
         }
         *outcome = Outcome::new(format!("{} TCP connections, no NAT", report.seen.len()));
         for seen in report.seen.iter().filter(|seen| seen.rewritten) {
             outcome.failures.push(format!(
-                "{} connected to {} as {} and was seen as {}",
+                "{} connected to {} from {}, but the server saw {}",
                 seen.source, seen.target, seen.own, seen.seen
             ));
         }
         Ok(())
     })?;
-    progress.step("pods reach the world outside", |outcome| {
-        reach_world(lab, &endpoints, &families, outcome, report)
+    progress.step("pods reach an external host", |outcome| {
+        reach_external_host(lab, &endpoints, &families, outcome, report)
     })?;
     for family in &families {
-        progress.step(&format!("TCP at full speed, {}", name_of(*family)), |outcome| {
+        progress.step(&format!("TCP throughput, {}", name_of(*family)), |outcome| {
             interrupt.check()?;
             let speeds = measure::speeds(&endpoints, *family)?;
             let text = speeds
@@ -235,25 +235,20 @@ fn show(
                 .map(|speed| format!("{} {:.2} Gbit/s", speed.path, speed.bits_per_s / 1e9));
             outcome.detail = text.collect::<Vec<_>>().join(", ");
             outcome.require(speeds.iter().all(|speed| speed.bytes > 0), || {
-                "no byte arrived".to_owned()
+                "no data was received".to_owned()
             });
             report.speeds.extend(speeds);
             Ok(())
         })?;
     }
-    progress.step("a Service, by its name", |outcome| {
+    progress.step("Service reached by its DNS name", |outcome| {
         report.service = Some(service::show(lab, &endpoints, interrupt, outcome)?);
         Ok(())
     })?;
-    progress.step("a policy denies, and says why", |outcome| {
-        report.denied = policy::show(lab, &endpoints, interrupt)?;
-        outcome.detail = match &report.denied {
-            None => "left out: there is one pod alone".to_owned(),
-            Some(denied) => {
-                let (closed, open) = (denied.closed_after_ms, denied.open_after_ms);
-                format!("closed after {closed} ms, open again after {open} ms")
-            }
-        };
+    progress.step("NetworkPolicy denies and logs", |outcome| {
+        let denied = report.denied.insert(policy::show(lab, &endpoints, interrupt)?);
+        let (closed, open) = (denied.closed_after_ms, denied.open_after_ms);
+        outcome.detail = format!("enforced after {closed} ms, lifted after {open} ms");
         Ok(())
     })?;
     fail_a_node(lab, &endpoints, interrupt, progress, report)?;
@@ -263,7 +258,7 @@ fn show(
         outcome.detail = format!("{packets} packets");
         for account in report.accounts.iter().filter(|account| account.counters.queued != 0) {
             outcome.failures.push(format!(
-                "{}: {} packets are neither delivered nor dropped",
+                "{}: {} packets were neither delivered nor dropped",
                 account.node, account.counters.queued
             ));
         }
@@ -271,27 +266,30 @@ fn show(
     })
 }
 
-/// The world has no routes to pods: an answer comes only if the node lends them its address.
-fn reach_world(
+/// The external host has no route to pods, so replies arrive only if the node masquerades.
+fn reach_external_host(
     lab: &Lab,
     endpoints: &[Endpoint],
     families: &[Family],
     outcome: &mut Outcome,
     report: &mut Report,
 ) -> Result<()> {
-    let pod = endpoints.iter().find(|endpoint| endpoint.is_pod).context("a demo has pods")?;
+    let pod = endpoints.iter().find(|endpoint| endpoint.is_pod).context("the lab has no pods")?;
     let number = lab.state().node(&pod.node)?.number;
     let problems = lab.admin(&pod.node)?.status()?.problems;
     if let Some(problem) = problems.iter().find(|p| p.topic == ProblemTopic::Masquerade) {
-        outcome.detail = format!("left out: {}", problem.text);
+        outcome.skipped = Some(match is_installed("nft") {
+            true => problem.text.clone(),
+            false => "masquerading needs `nft`; install the package nftables".to_owned(),
+        });
         return Ok(());
     }
     for family in families {
         match measure::seen_by_world(lab, pod, *family) {
             Ok(seen) => {
-                let lent = Plan::node(*family, number).ip();
-                outcome.require(seen.seen == lent, || {
-                    format!("{} is seen as {} instead of {lent}, its node", seen.own, seen.seen)
+                let node = Plan::node(*family, number).ip();
+                outcome.require(seen.seen == node, || {
+                    format!("{} was masqueraded to {} instead of {node}", seen.own, seen.seen)
                 });
                 report.seen_by_world.push(seen);
             }
@@ -299,11 +297,18 @@ fn reach_world(
         }
     }
     let seen = report.seen_by_world.iter().map(|seen| seen.seen.to_string());
-    outcome.detail = format!("seen as {}", seen.collect::<Vec<_>>().join(", "));
+    outcome.detail = format!("masqueraded to {}", seen.collect::<Vec<_>>().join(", "));
     Ok(())
 }
 
-/// The last node dies and comes back.
+/// Whether `program` is in `PATH` or in an sbin directory.
+fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
+    dirs.any(|dir| dir.join(program).is_file())
+}
+
+/// Disconnects and kills the last node, then restarts it.
 fn fail_a_node(
     lab: &mut Lab,
     endpoints: &[Endpoint],
@@ -311,21 +316,21 @@ fn fail_a_node(
     progress: &mut Progress,
     report: &mut Report,
 ) -> Result<()> {
-    let victim = lab.nodes().last().context("a demo has nodes")?.name.clone();
+    let victim = lab.nodes().last().context("the lab has no nodes")?.name.clone();
     let leases = lab.admin(&victim)?.status()?.leases;
     let survivors: Vec<Endpoint> =
         endpoints.iter().filter(|endpoint| endpoint.node != victim).cloned().collect();
 
-    let gone = progress.step(&format!("{victim} dies: gone from the map"), |outcome| {
+    let gone = progress.step(&format!("{victim} killed, failure detected"), |outcome| {
         lab.cut(&victim)?;
         lab.kill(&victim)?;
         let others: Vec<&str> =
             node_names(lab).into_iter().filter(|name| *name != victim).collect();
-        let gone = lab.wait_for_map(&others, GONE_LIMIT)?;
+        let gone = lab.wait_for_map(&others, DEADLINE)?;
         outcome.detail = format!("after {:.1} s", gone.as_secs_f64());
         Ok(gone)
     })?;
-    progress.step("the others go on", |outcome| {
+    progress.step("other nodes keep working", |outcome| {
         let pairs = measure::ping_all(&survivors, Family::V4, interrupt)?;
         outcome.detail = format!("{} pairs, none lost", pairs.len());
         for pair in pairs.iter().filter(|pair| !pair.ping.is_ok()) {
@@ -334,35 +339,31 @@ fn fail_a_node(
         }
         Ok(())
     })?;
-    let (local, back) = progress.step(&format!("{victim} returns"), |outcome| {
+    let (local, back) = progress.step(&format!("{victim} restarted and rejoined"), |outcome| {
         lab.heal(&victim)?;
         lab.launch(&victim)?;
         let start = Instant::now();
         let mut pods = endpoints.iter().filter(|pod| pod.is_pod && pod.node == victim);
         let local = match (pods.next(), pods.next()) {
             (Some(one), Some(other)) => {
-                Some(measure::first_reply(one, other, REPLY_LIMIT, interrupt)?)
+                Some(measure::first_reply(one, other, Family::V4, interrupt)?)
             }
             _ => None,
         };
         lab.wait_until_ready(&victim)?;
-        lab.wait_for_map(&node_names(lab), MAP_LIMIT)?;
+        lab.wait_for_map(&node_names(lab), DEADLINE)?;
         let back = start.elapsed();
         outcome.detail = format!("after {:.1} s", back.as_secs_f64());
-        outcome.require(local.is_none_or(|local| local <= LOCAL_LIMIT), || {
-            let seconds = local.unwrap_or_default().as_secs_f64();
-            format!("its own pods reached each other only {seconds:.2} s after its start")
-        });
         Ok((local, back))
     })?;
     let same_lease = lab.admin(&victim)?.status()?.leases == leases;
-    progress.step("same lease, its pods are reachable", |outcome| {
-        outcome.require(same_lease, || format!("{victim} has another lease than before"));
+    progress.step("same subnet lease, pods reachable", |outcome| {
+        outcome.require(same_lease, || format!("{victim} has a different lease after the restart"));
         let pods = || endpoints.iter().filter(|endpoint| endpoint.is_pod);
-        let near = pods().find(|pod| pod.node != victim).context("a demo has several nodes")?;
+        let near = pods().find(|pod| pod.node != victim).context("the lab has only one node")?;
         for far in pods().filter(|pod| pod.node == victim) {
-            measure::first_reply(near, far, REPLY_LIMIT, interrupt)?;
-            measure::first_reply(far, near, REPLY_LIMIT, interrupt)?;
+            measure::first_reply(near, far, Family::V4, interrupt)?;
+            measure::first_reply(far, near, Family::V4, interrupt)?;
         }
         outcome.detail = leases.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         Ok(())
@@ -378,7 +379,7 @@ fn fail_a_node(
     Ok(())
 }
 
-/// Removes what demos have left that were killed in a way which nothing can survive.
+/// Removes the files of earlier demos that were killed before they could clean up.
 fn remove_abandoned(labs: &Labs) -> Result<()> {
     let prefix = format!("{LAB_NAME}-");
     for name in labs.names()?.iter().filter(|name| name.starts_with(&prefix)) {

@@ -1,31 +1,35 @@
-//! The list of steps that grows while the demo works.
+//! Progress output of the demo.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
 use anyhow::Result;
 
-/// Writes one line per step: to standard output, or to standard error when that is for JSON.
+/// Writes one line per step to standard output, or to standard error with `-o json`.
 #[derive(Debug)]
 pub(super) struct Progress {
     to_stderr: bool,
     is_terminal: bool,
-    /// Every check that failed, to be repeated at the end.
+    /// Failed checks, repeated in the final report.
     failures: Vec<String>,
+    /// Skipped steps with their reasons, repeated in the final report.
+    skipped: Vec<String>,
 }
 
-/// What a step has to say.
+/// The result of a step.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// In a few words, when it went well.
+    /// A short summary, shown if the step passed.
     pub(super) detail: String,
-    /// Each thing that is not as it should be. None: the step went well.
+    /// Failed checks.
     pub(super) failures: Vec<String>,
+    /// Why the step could not run on this machine.
+    pub(super) skipped: Option<String>,
 }
 
 impl Outcome {
     pub(super) fn new(detail: impl Into<String>) -> Self {
-        Self { detail: detail.into(), failures: Vec::new() }
+        Self { detail: detail.into(), ..Self::default() }
     }
 
     pub(super) fn require(&mut self, holds: bool, otherwise: impl FnOnce() -> String) {
@@ -39,10 +43,10 @@ impl Progress {
     pub(super) fn new(to_stderr: bool) -> Self {
         let is_terminal =
             if to_stderr { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
-        Self { to_stderr, is_terminal, failures: Vec::new() }
+        Self { to_stderr, is_terminal, failures: Vec::new(), skipped: Vec::new() }
     }
 
-    /// Runs one step. What it finds amiss is noted and the demo goes on; an error ends it.
+    /// Runs one step. A failed check is recorded and the demo continues; an error ends the demo.
     pub(super) fn step<T>(
         &mut self,
         title: &str,
@@ -56,8 +60,14 @@ impl Progress {
         let done = work(&mut outcome);
         let seconds = start.elapsed().as_secs_f64();
         let good = done.is_ok() && outcome.failures.is_empty();
-        let mark = if good { '✓' } else { '✗' };
-        let detail = if good { outcome.detail } else { String::new() };
+        let (mark, detail) = match outcome.skipped {
+            _ if !good => ('✗', String::new()),
+            Some(reason) => {
+                self.skipped.push(format!("{title}: {reason}"));
+                ('-', format!("skipped: {reason}"))
+            }
+            None => ('✓', outcome.detail),
+        };
         self.write(&format!("  {mark} {title:<34}{seconds:>6.2} s  {detail}"), true);
         for failure in &outcome.failures {
             self.write(&format!("      {failure}"), true);
@@ -73,6 +83,10 @@ impl Progress {
         &self.failures
     }
 
+    pub(super) fn skipped(&self) -> &[String] {
+        &self.skipped
+    }
+
     pub(super) fn note(&mut self, failure: String) {
         self.failures.push(failure);
     }
@@ -81,7 +95,7 @@ impl Progress {
         self.write(text, true);
     }
 
-    /// Whoever reads this may have gone; the demo still has to clean up.
+    /// Ignores write errors: the demo must clean up even if the output pipe is closed.
     fn write(&self, text: &str, line_end: bool) {
         let start = if self.is_terminal { "\r\x1b[K" } else { "" };
         let end = if line_end { "\n" } else { "" };

@@ -11,21 +11,23 @@ use crate::api::NodeStatus;
 use crate::cli::nodes::nodes_table;
 use crate::cli::table::Table;
 
-/// Widest matrix that is printed whole, in rows and columns.
+/// Maximum number of rows and columns of a ping matrix. Larger ones are summarized.
 const MATRIX_MAX: usize = 12;
 
-/// Everything that was seen and measured.
+/// All results of a demo run.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
-    /// Whether all is as it should be.
+    /// Whether no check failed.
     pub(super) passed: bool,
-    /// What is not.
+    /// Failed checks.
     pub(super) failures: Vec<String>,
-    /// How long it all took.
+    /// Steps that could not run on this machine, each with the reason.
+    pub(super) skipped: Vec<String>,
+    /// Total run time.
     pub(super) elapsed_ms: u64,
     /// Version of this program.
     pub(super) version: &'static str,
-    /// The nodes, as the first of them sees them.
+    /// The nodes, as the first node sees them.
     pub(super) nodes: Vec<NodeStatus>,
     /// Pods, then nodes.
     #[serde(skip)]
@@ -34,34 +36,34 @@ pub(super) struct Report {
     pub(super) pings_v4: Vec<Pair>,
     /// Every ordered pair, IPv6.
     pub(super) pings_v6: Vec<Pair>,
-    /// As whom senders are seen.
+    /// Source addresses seen inside the cluster.
     pub(super) seen: Vec<Seen>,
-    /// As whom a pod is seen from outside the cluster.
+    /// Source addresses seen by an external host.
     pub(super) seen_by_world: Vec<Seen>,
-    /// What a Service did.
+    /// The result of the Service step.
     pub(super) service: Option<ServiceShown>,
     /// TCP throughput.
     pub(super) speeds: Vec<Speed>,
-    /// What a policy denied.
+    /// The result of the NetworkPolicy step.
     pub(super) denied: Option<Denied>,
-    /// The node that was made to fail.
+    /// The result of the node failure steps.
     pub(super) failure: Option<NodeFailure>,
-    /// Every node's packets.
+    /// Each node's packet counters.
     pub(super) accounts: Vec<Account>,
 }
 
-/// What happened when a node failed and came back.
+/// Timings of a node's failure and recovery.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct NodeFailure {
     /// The node.
     pub(super) node: String,
-    /// From its failure until no other node had it in its map.
+    /// Time from the failure until every other node had removed it.
     pub(super) gone_after_ms: u64,
-    /// From the start of its daemon until its own pods reached each other; absent with one pod a node.
+    /// Time from the restart until its pods reached each other. Absent with one pod per node.
     pub(super) local_after_ms: Option<u64>,
-    /// From the start of its daemon until all nodes had it in their maps again.
+    /// Time from the restart until every node listed it again.
     pub(super) back_after_ms: u64,
-    /// Whether it has the lease that it had.
+    /// Whether it kept its subnet lease.
     pub(super) same_lease: bool,
 }
 
@@ -79,14 +81,13 @@ impl Report {
             let rewritten = self.seen.iter().filter(|seen| seen.rewritten).count();
             writeln!(
                 out,
-                "SEEN AS\n{} TCP connections, every pair: {rewritten} had another address at the far end \
-                 than at the near one.",
+                "SOURCE ADDRESSES\n{} TCP connections between all pairs, {rewritten} with SNAT.",
                 self.seen.len()
             )?;
             for seen in &self.seen_by_world {
                 writeln!(
                     out,
-                    "Outside the cluster, {} ({}) is seen as {}.",
+                    "Outside the cluster, {} ({}) is masqueraded to {}.",
                     seen.source, seen.own, seen.seen
                 )?;
             }
@@ -112,7 +113,7 @@ impl Report {
         if let Some(denied) = &self.denied {
             writeln!(
                 out,
-                "POLICY\n{} asked {}, which a policy isolates. The node says:\n  {}\n",
+                "POLICY\n{} connected to {}, which a policy isolates. The node logged:\n  {}\n",
                 denied.source, denied.target, denied.told
             )?;
         }
@@ -125,8 +126,16 @@ impl Report {
         for failure in &self.failures {
             writeln!(out, "FAILED: {failure}")?;
         }
-        let verdict = if self.passed { "All is well" } else { "Something is wrong" };
-        writeln!(out, "{verdict} after {:.1} s.", seconds(self.elapsed_ms))
+        for step in &self.skipped {
+            writeln!(out, "SKIPPED: {step}")?;
+        }
+        let verdict = if self.passed { "passed" } else { "failed" };
+        write!(out, "Demo {verdict} in {:.1} s", seconds(self.elapsed_ms))?;
+        match self.skipped.len() {
+            0 => writeln!(out, "."),
+            1 => writeln!(out, "; 1 step was skipped."),
+            count => writeln!(out, "; {count} steps were skipped."),
+        }
     }
 
     fn print_pings(&self, title: &str, pairs: &[Pair], out: &mut impl Write) -> io::Result<()> {
@@ -141,7 +150,7 @@ impl Report {
             let times = || pairs.iter().filter(|pair| pair.ping.received > 0);
             let min = times().map(|pair| pair.ping.rtt_us_min).min().unwrap_or(0);
             let max = times().map(|pair| pair.ping.rtt_us_max).max().unwrap_or(0);
-            writeln!(out, "from {} to {} ms; all pairs with `-o json`", ms(min), ms(max))?;
+            writeln!(out, "from {} to {} ms; use `-o json` to list every pair", ms(min), ms(max))?;
             for pair in pairs.iter().filter(|pair| !pair.ping.is_ok()) {
                 let why = pair.ping.error.as_deref().unwrap_or_default();
                 writeln!(out, "{} to {}: {} {why}", pair.source, pair.target, cell(pair))?;
@@ -167,31 +176,32 @@ impl Report {
 
 fn print_service(service: &ServiceShown, out: &mut impl Write) -> io::Result<()> {
     let ServiceShown { name, address, port, client, served, rewritten } = service;
-    writeln!(out, "SERVICE\n{client} asked for {name}: {address}")?;
+    writeln!(out, "SERVICE\n{client} resolved {name} to {address}")?;
     let count: usize = served.values().sum();
     let served: Vec<String> =
-        served.iter().map(|(pod, count)| format!("{count} by {pod}")).collect();
+        served.iter().map(|(pod, count)| format!("{count} to {pod}")).collect();
     writeln!(
         out,
-        "{count} connections to {address}:{port} were served: {}; {rewritten} had another address at the far end.\n",
+        "{count} connections to {address}:{port}: {}; {rewritten} with SNAT.\n",
         served.join(", ")
     )
 }
 
 fn print_failure(failure: &NodeFailure, out: &mut impl Write) -> io::Result<()> {
     let node = &failure.node;
-    writeln!(out, "NODE FAILURE\n{node}: daemon killed, cable cut")?;
+    writeln!(out, "NODE FAILURE\n{node}: daemon killed, link disconnected")?;
     let mut table = Table::new(["", "AFTER"]).right([1]);
     let mut row =
         |text: &str, ms: u64| table.row([text.to_owned(), format!("{:.2} s", seconds(ms))]);
-    row("gone from every other node's map", failure.gone_after_ms);
+    row("removed by every other node", failure.gone_after_ms);
     if let Some(ms) = failure.local_after_ms {
-        row("started again: its pods reach each other", ms);
+        row("restarted: its pods reach each other", ms);
     }
-    row("started again: back in every map", failure.back_after_ms);
+    row("restarted: listed by every node", failure.back_after_ms);
     write!(out, "{table}")?;
-    let lease = if failure.same_lease { "the same lease as before" } else { "ANOTHER lease" };
-    writeln!(out, "came back with {lease}\n")
+    let lease =
+        if failure.same_lease { "the same subnet lease" } else { "a DIFFERENT subnet lease" };
+    writeln!(out, "rejoined with {lease}\n")
 }
 
 fn print_accounts(accounts: &[Account], out: &mut impl Write) -> io::Result<()> {
@@ -222,7 +232,7 @@ fn print_accounts(accounts: &[Account], out: &mut impl Write) -> io::Result<()> 
     writeln!(out, "{table}")
 }
 
-/// A mean time, or how much was lost.
+/// The mean round-trip time, or the number of lost pings.
 fn cell(pair: &Pair) -> String {
     if pair.ping.is_ok() {
         return ms(pair.ping.rtt_us_mean);
@@ -263,6 +273,7 @@ mod tests {
             names: vec!["a".to_owned(), "b".to_owned()],
             pings_v4: vec![pair("a", "b", 5), pair("b", "a", 3)],
             failures: vec!["ping".to_owned()],
+            skipped: vec!["egress".to_owned()],
             ..Report::default()
         };
         let mut text = Vec::new();
@@ -270,6 +281,11 @@ mod tests {
         let text = String::from_utf8(text).unwrap();
         assert!(text.contains("2 of 10 lost, 2 pairs"), "{text}");
         assert!(text.contains("\na            -  1.23\nb     LOST 2/5     -\n"), "{text}");
-        assert!(text.contains("FAILED: ping\nSomething is wrong"), "{text}");
+        assert!(
+            text.ends_with(
+                "FAILED: ping\nSKIPPED: egress\nDemo failed in 0.0 s; 1 step was skipped.\n"
+            ),
+            "{text}"
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! A Service with endpoints on two nodes: its name, its address, and who serves.
+//! The Service step: DNS lookup and load balancing over endpoints on two nodes.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -10,44 +11,42 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use serde::Serialize;
 
+use super::DEADLINE;
 use super::measure::Endpoint;
 use super::progress::Outcome;
 use crate::api::services::FlowsQuery;
 use crate::lab::probe::{EchoServer, tcp_seen_as};
 use crate::lab::{Family, Interrupt, Lab, Namespace, Wait, address_of};
 
-/// The Service, and the namespace of a lab's pods.
+/// The Service's namespace, which is also that of the lab's pods.
 const NAMESPACE: &str = "lab";
 const NAME: &str = "web";
 const PORT: u16 = 80;
 
-/// Connections that are made to it.
+/// Number of connections to the Service.
 const CONNECTIONS: usize = 40;
 
-/// How long the manifest, and then the name, may take to be in force.
-const LIMIT: Duration = Duration::from_secs(10);
+/// Time after which an unanswered DNS query is retried.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the name server may take to answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-
-/// What a Service did.
+/// The result of the Service step.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct ServiceShown {
     /// The name that the client looked up.
     pub(super) name: String,
-    /// What the name server of the client's node answered.
+    /// The ClusterIP that the DNS server returned.
     pub(super) address: IpAddr,
-    /// The port.
+    /// The Service's port.
     pub(super) port: u16,
     /// The pod that connected.
     pub(super) client: String,
-    /// Connections by the pod that served them.
+    /// Number of connections per endpoint pod.
     pub(super) served: BTreeMap<String, usize>,
-    /// Connections whose server saw another address than the client's own.
+    /// Number of connections whose source address was rewritten.
     pub(super) rewritten: usize,
 }
 
-/// Declares the Service, looks its name up in a pod, and connects to it.
+/// Creates the Service, resolves its name from a pod, and connects to it.
 pub(super) fn show(
     lab: &Lab,
     endpoints: &[Endpoint],
@@ -55,11 +54,12 @@ pub(super) fn show(
     outcome: &mut Outcome,
 ) -> Result<ServiceShown> {
     let pods: Vec<&Endpoint> = endpoints.iter().filter(|endpoint| endpoint.is_pod).collect();
-    let first = pods.first().context("a demo has pods")?;
-    let second = pods.iter().find(|pod| pod.node != first.node).context("a demo has two nodes")?;
+    let first = pods.first().context("the lab has no pods")?;
+    let second =
+        pods.iter().find(|pod| pod.node != first.node).context("the lab has only one node")?;
     let backends = [*first, *second];
     let is_client = |pod: &&&Endpoint| backends.iter().all(|backend| backend.name != pod.name);
-    // With no other pod one of them talks to itself now and then, as a pod may.
+    // Without a third pod the client is also an endpoint, and some connections are hairpinned.
     let client = pods.iter().find(is_client).unwrap_or(first);
 
     let mut servers = Vec::new();
@@ -68,7 +68,8 @@ pub(super) fn show(
          spec: {{ports: [{{name: http, port: {PORT}}}]}}\n"
     );
     for backend in backends {
-        let address = address_of(&backend.addresses, Family::V4).context("pods have IPv4")?;
+        let address =
+            address_of(&backend.addresses, Family::V4).context("the pod has no IPv4 address")?;
         let server = EchoServer::start(backend.namespace(), address)
             .with_context(|| format!("listening in {}", backend.name))?;
         manifest.push_str(&format!(
@@ -87,17 +88,17 @@ pub(super) fn show(
     fs::write(&file, manifest).with_context(|| format!("writing {}", file.display()))?;
 
     let admin = lab.admin(&client.node)?;
-    interrupt.wait_for(LIMIT, || {
+    interrupt.wait_for(DEADLINE, || {
         let known = admin.endpoints()?.into_iter().filter(|end| end.ready).count();
         Ok(match known == backends.len() {
             true => Wait::Done(()),
             false => Wait::NotYet(format!("{} knows {known} endpoints", client.node)),
         })
     })?;
-    let status = admin.dns()?.context("the lab's nodes have name servers")?;
-    let server = status.addresses.first().copied().context("a name server has an address")?;
+    let status = admin.dns()?.context("the node has no DNS server")?;
+    let server = status.addresses.first().copied().context("the DNS server has no address")?;
     let name = format!("{NAME}.{NAMESPACE}.svc.{}", status.domain.trim_end_matches('.'));
-    let address = interrupt.wait_for(LIMIT, || {
+    let address = interrupt.wait_for(DEADLINE, || {
         Ok(match look_up(client.namespace(), server, &name)? {
             Some(address) => Wait::Done(address),
             None => Wait::NotYet(format!("{name} has no address yet")),
@@ -132,11 +133,11 @@ pub(super) fn show(
     drop(servers);
 
     outcome.require(shown.served.len() == backends.len(), || {
-        format!("not all endpoints served: {:?}", shown.served)
+        format!("an endpoint received no connections: {:?}", shown.served)
     });
-    let talks_to_itself = backends.iter().any(|backend| backend.name == client.name);
-    outcome.require(shown.rewritten == 0 || talks_to_itself, || {
-        format!("{} connections were seen as somebody else's", shown.rewritten)
+    let is_hairpin = backends.iter().any(|backend| backend.name == client.name);
+    outcome.require(shown.rewritten == 0 || is_hairpin, || {
+        format!("{} connections had their source address rewritten", shown.rewritten)
     });
     let served: Vec<String> =
         shown.served.iter().map(|(pod, count)| format!("{pod} {count}")).collect();
@@ -144,7 +145,7 @@ pub(super) fn show(
     Ok(shown)
 }
 
-/// Asks a name server from a namespace for the IPv4 address of a name; `None` while there is none.
+/// Queries `server` for the A record of `name`. Returns `None` if the query should be retried.
 fn look_up(namespace: &Namespace, server: IpAddr, name: &str) -> Result<Option<IpAddr>> {
     let mut request = Message::new(1, MessageType::Query, OpCode::Query);
     request.metadata.recursion_desired = true;
@@ -154,19 +155,22 @@ fn look_up(namespace: &Namespace, server: IpAddr, name: &str) -> Result<Option<I
     let answer = namespace.run(|| {
         let socket = UdpSocket::bind(("0.0.0.0", 0))?;
         socket.connect((server, crate::dns::PORT))?;
-        socket.set_read_timeout(Some(ANSWER_LIMIT))?;
+        socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
         socket.send(&request)?;
         socket.recv(&mut buffer)
     })?;
-    let len = answer.with_context(|| format!("asking {server} for {name}"))?;
+    if answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+        return Ok(None);
+    }
+    let len = answer.with_context(|| format!("querying {server} for {name}"))?;
     let answer = Message::from_vec(&buffer[..len])?;
     let code = answer.metadata.response_code;
     if code == ResponseCode::NXDomain || code == ResponseCode::ServFail {
-        // Not known yet.
+        // The DNS server has not loaded the Service yet.
         return Ok(None);
     }
     if code != ResponseCode::NoError {
-        bail!("{server} answers {code} for {name}");
+        bail!("{server} returned {code} for {name}");
     }
     Ok(answer.answers.iter().find_map(|record| {
         let RData::A(address) = &record.data else { return None };
