@@ -7,13 +7,11 @@
 
 #![allow(clippy::unwrap_used, reason = "only tests are in here")]
 
-mod common;
-
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use common::*;
+use crate::common::*;
 use etherparse::icmpv4::DestUnreachableHeader;
 use etherparse::{Icmpv4Type, TcpHeader, TransportHeader};
 use proptest::prelude::*;

@@ -1,14 +1,14 @@
 //! Policies, from manifests to verdicts: every sentence of the API's documentation as a case, and random clusters
 //! against an evaluator that is nothing but these sentences.
 //!
-//! For 100 000 clusters: `WEFT_POLICY_SEEDS=100000 cargo test --release --test policies random -- --nocapture`
+//! For 100 000 clusters: `WEFT_POLICY_SEEDS=100000 cargo test --release --test offline policies::random -- --nocapture`
 
 #![allow(clippy::unwrap_used, reason = "only tests are in here")]
 
 use std::net::IpAddr;
 
-use crate::random::{Maker, PORTS, PROTOCOLS};
-use crate::reference::{Sent, World, addresses, node_addresses};
+use super::random::{Maker, PORTS, PROTOCOLS};
+use super::reference::{Sent, World, addresses, node_addresses};
 use conf::cluster::ClusterState;
 use conf::cluster::parse::parse;
 use conf::source::Directory;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::support::*;
+use super::support::*;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt, SeedableRng};

@@ -1,6 +1,6 @@
 //! Replays the committed fuzz corpora: `tests/fuzz/corpus/<target>/`.
 
-#[path = "../../tests/fuzz/src/cni_targets.rs"]
+#[path = "../../../tests/fuzz/src/conf_targets.rs"]
 #[allow(unreachable_pub, reason = "in the fuzz package the same file is a public module")]
 mod targets;
 
@@ -8,8 +8,13 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn cni() {
-    replay("cni", targets::cni);
+fn node_file() {
+    replay("node_file", targets::node_file);
+}
+
+#[test]
+fn manifests() {
+    replay("manifests", targets::manifests);
 }
 
 fn replay(target: &str, run: fn(&[u8])) {

@@ -3,12 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "only tests are in here")]
 
-mod common;
-
 use std::sync::Arc;
 use std::time::Instant;
 
-use common::*;
+use crate::common::*;
 use etherparse::{Icmpv4Type, IpNumber, TcpHeader};
 use ipnetwork::IpNetwork;
 use proptest::prelude::*;

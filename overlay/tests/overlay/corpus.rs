@@ -1,6 +1,6 @@
 //! Replays the committed fuzz corpora: `tests/fuzz/corpus/<target>/`.
 
-#[path = "../../tests/fuzz/src/overlay_targets.rs"]
+#[path = "../../../tests/fuzz/src/overlay_targets.rs"]
 #[allow(unreachable_pub, reason = "in the fuzz package the same file is a public module")]
 mod targets;
 

@@ -6,13 +6,11 @@
 
 #![allow(clippy::unwrap_used, reason = "only tests are in here")]
 
-mod common;
-
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::*;
+use crate::common::*;
 use etherparse::{TcpHeader, TransportHeader};
 use proptest::prelude::*;
 use vswitch::flows::FlowView;

@@ -1,7 +1,7 @@
 //! Unit tests of the pure parts of the benchmark `overlay`, which as a program without a test harness cannot
 //! hold its own.
 
-#[path = "bench/overlay/statistics.rs"]
+#[path = "../bench/overlay/statistics.rs"]
 mod statistics;
 
 use statistics::{Summary, ratios};

@@ -3,12 +3,10 @@
 
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
 
-mod common;
-
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
-use common::{Bench, Flow, Kind, NODES, frame_of};
+use crate::common::{Bench, Flow, Kind, NODES, frame_of};
 use overlay::tunnel::source_of;
 use proptest::prelude::*;
 use vswitch::frame::{Frame, Ingress};
@@ -118,7 +116,7 @@ fn sends_go_to_the_node_that_they_are_for() {
     }
     bench.flush();
     let targets: Vec<SocketAddr> = bench.sent.iter().map(|sent| sent.to).collect();
-    let nodes: Vec<SocketAddr> = (0..NODES).map(common::underlay).collect();
+    let nodes: Vec<SocketAddr> = (0..NODES).map(crate::common::underlay).collect();
     assert_eq!(targets, nodes);
 }
 

@@ -4,12 +4,11 @@
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code)]
-#[path = "../../tests/common/apiserver.rs"]
+#[path = "../../../tests/common/apiserver.rs"]
 mod apiserver;
-#[path = "../../tests/common/certificates.rs"]
+#[path = "../../../tests/common/certificates.rs"]
 mod certificates;
 
-#[path = "kubernetes/access.rs"]
 mod access;
 
 use std::collections::BTreeMap;

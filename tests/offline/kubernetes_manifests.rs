@@ -3,9 +3,9 @@
 // Clippy takes only functions marked `#[test]` for tests, not what they call.
 #![allow(clippy::unwrap_used)]
 
-#[path = "common/group.rs"]
+#[path = "../common/group.rs"]
 mod group;
-#[path = "common/role.rs"]
+#[path = "../common/role.rs"]
 mod role;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Network policies from manifests to verdicts.
 
-#[path = "../common/cpu_time.rs"]
+#[path = "../../common/cpu_time.rs"]
 mod cpu_time;
 mod random;
 mod reference;

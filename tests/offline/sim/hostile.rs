@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::support::*;
+use super::support::*;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use vswitch::frame::FRAME_LEN_MAX;

@@ -1,6 +1,6 @@
 //! What policies of a large cluster take to put in force, and one change of them. For numbers:
 //!
-//! `cargo test --release --test policies scale -- --nocapture`
+//! `cargo test --release --test offline policies::scale -- --nocapture`
 
 // Its figures are what it is for.
 #![allow(clippy::print_stdout)]
@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::cpu_time::CpuTime;
+use super::cpu_time::CpuTime;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName};
 use vswitch::policy::Enforcement;

@@ -1,14 +1,11 @@
 //! Real TCP/IP stacks talk through the switch, on one node and over a bad network between two.
 
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
-#![cfg(feature = "sim")]
-
-mod common;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use common::*;
+use crate::common::*;
 use vswitch::config::Config;
 use vswitch::frame::Ingress;
 use vswitch::mac::Mac;

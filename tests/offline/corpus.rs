@@ -1,6 +1,6 @@
 //! Replays the committed fuzz corpora: `tests/fuzz/corpus/<target>/`.
 
-#[path = "../../tests/fuzz/src/conf_targets.rs"]
+#[path = "../fuzz/src/weft_targets.rs"]
 #[allow(unreachable_pub, reason = "in the fuzz package the same file is a public module")]
 mod targets;
 
@@ -8,22 +8,13 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn node_file() {
-    replay("node_file", targets::node_file);
-}
-
-#[test]
-fn manifests() {
-    replay("manifests", targets::manifests);
-}
-
-fn replay(target: &str, run: fn(&[u8])) {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus").join(target);
+fn policies() {
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus/policies");
     let mut inputs = 0;
     for entry in fs::read_dir(&corpus).expect("the corpus is committed") {
         let path = entry.expect("the corpus is readable").path();
         eprintln!("{}", path.display());
-        run(&fs::read(path).expect("the input is readable"));
+        targets::policies(&fs::read(path).expect("the input is readable"));
         inputs += 1;
     }
     assert!(inputs > 0, "{} is empty", corpus.display());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::support::*;
+use super::support::*;
 use overlay::config::LeaseConfig;
 use overlay::gossip::LeaseState;
 use overlay::subnet::Conflict;

@@ -2,9 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use etherparse::{Icmpv4Type, Icmpv6Type, TransportHeader};
 use proptest::prelude::*;
 use vswitch::frame::{Checksum, Gso, GsoKind, Ingress};

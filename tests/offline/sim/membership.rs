@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::support::*;
+use super::support::*;
 use overlay::config::LeaseConfig;
 use overlay::gossip::{Event, Memory};
 use overlay::subnet::MemberState;

@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::support::*;
+use super::support::*;
 use etherparse::{Icmpv4Type, Icmpv6Type, PacketBuilder, TransportHeader, icmpv4, icmpv6};
 use overlay::vxlan::{self, Vni};
 use vswitch::frame::{Checksum, Gso, GsoKind};

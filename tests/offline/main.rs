@@ -1,0 +1,9 @@
+//! Tests that need no daemon and no privileges: simulated clusters, policies and manifests.
+//!
+//! They are one program because every test program is compiled and linked separately.
+
+mod bench_units;
+mod corpus;
+mod kubernetes_manifests;
+mod policies;
+mod sim;
