@@ -2,6 +2,7 @@
 //!
 //! They are one program because every test program is compiled and linked separately.
 
+#[allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests use it")]
 #[path = "../common/mod.rs"]
 mod common;
 

@@ -17,14 +17,10 @@ pub fn test(_arguments: TokenStream, mut item: TokenStream) -> TokenStream {
         }
     }
     let name = tokens.next().expect("#[test] applies to functions");
-    // inventory tests for operating systems that the compiler may not know.
     let registration = format!(
-        "#[allow(unexpected_cfgs)]
-        const _: () = {{
-            ::harness::inventory::submit! {{
-                ::harness::Test {{ path: concat!(module_path!(), \"::{name}\"), run: {name} }}
-            }}
-        }};"
+        "::harness::inventory::submit! {{
+            ::harness::Test {{ path: concat!(module_path!(), \"::{name}\"), run: {name} }}
+        }}"
     );
     item.extend(registration.parse::<TokenStream>().expect("the registration is valid Rust"));
     item
