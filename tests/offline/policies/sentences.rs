@@ -1,7 +1,7 @@
 //! Policies, from manifests to verdicts: every sentence of the API's documentation as a case, and random clusters
 //! against an evaluator that is nothing but these sentences.
 //!
-//! For 100 000 clusters: `WEFT_POLICY_SEEDS=100000 cargo test --release --test offline policies::random -- --nocapture`
+//! For 100 000 clusters: `WEFT_POLICY_SEEDS=100000 cargo test --release --test offline random_clusters -- --nocapture`
 
 #![allow(clippy::unwrap_used, reason = "only tests are in here")]
 
