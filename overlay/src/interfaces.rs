@@ -1,15 +1,14 @@
-//! The machine's network interfaces, as this thread's network namespace has them.
+//! The network interfaces of the calling thread's network namespace.
 //!
-//! `/sys/class/net` shows the namespace it was mounted in, which need not be this one, so the kernel is
-//! asked by system calls. No safe wrapper among the dependencies offers these two.
+//! `/sys/class/net` shows the namespace in which it was mounted, so system calls are used instead.
 
-#![allow(unsafe_code)]
-
-use std::ffi::CStr;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::fd::AsRawFd;
-use std::ptr;
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
 
 use crate::error::Error;
 
@@ -38,69 +37,28 @@ pub fn interfaces() -> Result<Vec<InterfaceAddress>, Error> {
 fn read() -> io::Result<Vec<InterfaceAddress>> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
         .or_else(|_| UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)))?;
-    let mut found = Vec::new();
-    let mut list = ptr::null_mut();
-    // SAFETY: `list` is a valid place for a pointer; it is freed below, on every path.
-    if unsafe { libc::getifaddrs(&raw mut list) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let mut next = list;
-    while !next.is_null() {
-        // SAFETY: getifaddrs made a list of valid entries that ends with a null pointer, and nothing is
-        // freed before the loop has ended.
-        let entry = unsafe { &*next };
-        next = entry.ifa_next;
-        // SAFETY: `ifa_addr` is null or points to a socket address of the family that it names.
-        let Some(address) = (unsafe { address(entry.ifa_addr) }) else { continue };
-        // SAFETY: `ifa_name` points to a NUL-terminated string that lives as long as the list.
-        let name = unsafe { CStr::from_ptr(entry.ifa_name) };
-        // An interface that has just vanished is none.
-        if let Ok(mtu) = mtu(&socket, name) {
-            found.push(InterfaceAddress {
-                interface: name.to_string_lossy().into_owned(),
-                address,
-                mtu,
-                is_up: entry.ifa_flags & libc::IFF_UP.unsigned_abs() != 0,
-            });
-        }
-    }
-    // SAFETY: `list` came from getifaddrs, is freed once, and nothing refers to it any more.
-    unsafe { libc::freeifaddrs(list) };
-    Ok(found)
+    let found = getifaddrs()?.filter_map(|entry| {
+        let address = ip_address(&entry.address?)?;
+        // The interface may have been removed since the list was read.
+        let mtu = mtu(&socket, &entry.interface_name).ok()?;
+        let is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
+        Some(InterfaceAddress { interface: entry.interface_name, address, mtu, is_up })
+    });
+    Ok(found.collect())
 }
 
-/// Reads an IP address.
-///
-/// # Safety
-///
-/// `address` is null, or valid for reads as the kind of socket address that its family names.
-unsafe fn address(address: *const libc::sockaddr) -> Option<IpAddr> {
-    if address.is_null() {
-        return None;
-    }
-    // SAFETY: not null, and by contract valid; every socket address begins with its family.
-    let family = i32::from(unsafe { (*address).sa_family });
-    match family {
-        libc::AF_INET => {
-            // SAFETY: by contract an IPv4 socket address; read unaligned, as nothing promises more.
-            let v4 = unsafe { address.cast::<libc::sockaddr_in>().read_unaligned() };
-            Some(IpAddr::V4(Ipv4Addr::from(v4.sin_addr.s_addr.to_ne_bytes())))
-        }
-        libc::AF_INET6 => {
-            // SAFETY: by contract an IPv6 socket address; read unaligned, as nothing promises more.
-            let v6 = unsafe { address.cast::<libc::sockaddr_in6>().read_unaligned() };
-            Some(IpAddr::V6(Ipv6Addr::from(v6.sin6_addr.s6_addr)))
-        }
-        _ => None,
-    }
+fn ip_address(address: &SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| v4.ip().into());
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
 }
 
-/// netdevice(7), `SIOCGIFMTU`.
-fn mtu(socket: &UdpSocket, name: &CStr) -> io::Result<u16> {
+/// netdevice(7), `SIOCGIFMTU`. No dependency has a safe wrapper for it.
+#[allow(unsafe_code)]
+fn mtu(socket: &UdpSocket, name: &str) -> io::Result<u16> {
     // SAFETY: all zero bytes are a valid `ifreq`.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    let name = name.to_bytes_with_nul();
-    if name.len() > request.ifr_name.len() {
+    let name = name.as_bytes();
+    if name.len() >= request.ifr_name.len() {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     }
     for (to, from) in request.ifr_name.iter_mut().zip(name) {
