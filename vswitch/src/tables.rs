@@ -34,6 +34,8 @@ pub struct Tables {
     /// This node's own addresses.
     pub node: Node,
     awaited: Awaited,
+    absent_v4: PrefixMap<u32, ()>,
+    absent_v6: PrefixMap<u128, ()>,
     ports: Vec<Option<Port>>,
     peers: Vec<Peer>,
     by_underlay: HashMap<IpAddr, NodeIx, RandomState>,
@@ -235,6 +237,31 @@ impl Tables {
         self.awaited
     }
 
+    /// Marks the pod addresses of nodes whose daemons are absent but may return. Established
+    /// Service connections to these addresses are kept instead of being reset.
+    #[must_use]
+    pub fn with_absent(mut self, prefixes: impl IntoIterator<Item = IpNetwork>) -> Self {
+        for prefix in prefixes {
+            match prefix {
+                IpNetwork::V4(v4) => {
+                    self.absent_v4.get_or_insert(v4.ip().to_bits(), v4.mask().to_bits(), ());
+                }
+                IpNetwork::V6(v6) => {
+                    self.absent_v6.get_or_insert(v6.ip().to_bits(), v6.mask().to_bits(), ());
+                }
+            }
+        }
+        self
+    }
+
+    /// Whether `address` was marked by [`Tables::with_absent`].
+    pub(crate) fn is_absent(&self, address: IpAddr) -> bool {
+        match address {
+            IpAddr::V4(v4) => self.absent_v4.get(v4.to_bits()).is_some(),
+            IpAddr::V6(v6) => self.absent_v6.get(v6.to_bits()).is_some(),
+        }
+    }
+
     /// Finds where `address` leads.
     #[inline(always)]
     pub fn route(&self, address: IpAddr) -> Route {
@@ -381,6 +408,8 @@ impl TablesBuilder {
             stamp: Stamp::new(),
             node,
             awaited: Awaited::Nobody,
+            absent_v4: PrefixMap::new(seed),
+            absent_v6: PrefixMap::new(seed),
             ports: Vec::new(),
             peers: Vec::new(),
             by_underlay: HashMap::default(),

@@ -377,6 +377,12 @@ impl Switch {
         translated: &Translated,
     ) -> Verdict {
         if translated.is_original() && matches!(written.transport, Transport::Tcp { .. }) {
+            // The pod keeps running while its node's daemon is down, so the client retransmits.
+            if translated.hit().is_some_and(Hit::is_established)
+                && round.context.tables.is_absent(translated.destination().0)
+            {
+                return Verdict::Drop(Reason::Awaited);
+            }
             if let Some(hit) = translated.hit() {
                 self.flows.remove(hit);
             }
