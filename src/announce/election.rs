@@ -127,9 +127,16 @@ impl Core {
         self.guards.iter().map(|(address, guard)| (*address, guard.holder())).collect()
     }
 
-    /// Takes up another link, or other addresses of this node there.
-    pub(super) fn set_speaker(&mut self, speaker: Speaker) {
-        self.speaker = speaker;
+    /// Applies the addresses of a reopened link. A new MAC address is announced for this node and
+    /// for every address that it holds. Frames to send are added to `out`.
+    pub(super) fn set_speaker(&mut self, speaker: Speaker, now: Instant, out: &mut Vec<Vec<u8>>) {
+        if std::mem::replace(&mut self.speaker, speaker).mac == speaker.mac {
+            return;
+        }
+        out.extend(speaker.v4.and_then(|own| frames::claim(&speaker, own.into())));
+        for guard in self.guards.values_mut().filter(|guard| guard.is_mine) {
+            guard.claims = CLAIMS.iter().map(|after| now + *after).collect();
+        }
     }
 
     /// Takes up what is to be announced.
@@ -205,7 +212,9 @@ impl Core {
             }
             if resolves {
                 let before = guard.rank.iter().take_while(|id| **id != *me);
-                unknown.extend(before.filter(|id| !macs.contains_key(id)).copied());
+                // A silent node may only have changed its MAC address.
+                let is_unknown = |id: &&NodeId| !macs.contains_key(id) || guard.silent.contains(id);
+                unknown.extend(before.filter(is_unknown).copied());
             }
             guard.decide(*me, now);
             let due = guard.claims.iter().filter(|due| **due <= now).count();

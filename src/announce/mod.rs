@@ -35,6 +35,9 @@ const TICK: Duration = Duration::from_millis(50);
 /// How long after a failure the link is opened again.
 const RETRY: Duration = Duration::from_secs(2);
 
+/// Interval between checks of the link's index and IP addresses.
+const LINK_CHECK: Duration = Duration::from_secs(2);
+
 /// What is to be announced, and where.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
@@ -106,10 +109,12 @@ async fn serve(
 ) -> Result<Next, String> {
     // A node that has been here for a while need not wait again.
     let core = core.get_or_insert_with(|| Core::new(me, link.speaker, Instant::now()));
-    core.set_speaker(link.speaker);
+    let mut out = Vec::new();
+    core.set_speaker(link.speaker, Instant::now(), &mut out);
+    let mut check = interval(LINK_CHECK);
+    check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut out = Vec::new();
     core.set(&plan.borrow_and_update().wanted, Instant::now());
     loop {
         tokio::select! {
@@ -124,10 +129,22 @@ async fn serve(
                 }
             }
             _ = tick.tick() => core.tick(Instant::now(), &mut out),
+            _ = check.tick() => {
+                let current = describe(&link.interface).map_err(|error| error.to_string())?;
+                if current != (link.index, link.speaker) {
+                    return Ok(Next::Reopen);
+                }
+            }
             frame = link.receive() => {
                 let frame = frame.map_err(|error| error.to_string())?;
                 core.take(&frame, Instant::now(), &mut out);
             }
+        }
+        // One frame with an outdated MAC address would poison the neighbors' entry for this host.
+        if !out.is_empty()
+            && link.arp.mac().map_err(|error| error.to_string())? != Some(link.speaker.mac)
+        {
+            return Ok(Next::Reopen);
         }
         for frame in out.drain(..) {
             link.send(&frame).map_err(|error| error.to_string())?;
@@ -148,6 +165,7 @@ fn replace(old: &mut Report, new: Report) -> bool {
 /// The link that addresses are announced on.
 struct Link {
     interface: String,
+    index: u32,
     speaker: Speaker,
     arp: PacketSocket,
     /// Only while there are IPv6 addresses, or nodes that are known by one.
@@ -170,32 +188,21 @@ enum LinkFault {
 
 impl Link {
     fn open(interface: &str, wanted: &Wanted) -> Result<Self, LinkFault> {
-        let found = Netlink::open()?.link(interface)?;
-        let all = interfaces()?;
-        let own = all.iter().filter(|address| address.interface == interface);
-        let own: Vec<IpAddr> = own.map(|address| address.address).collect();
-        let v4 = own.iter().find_map(|address| match address {
-            IpAddr::V4(v4) => Some(*v4),
-            IpAddr::V6(_) => None,
-        });
-        let v6 = own.iter().find_map(|address| match address {
-            IpAddr::V6(v6) if v6.is_unicast_link_local() => Some(*v6),
-            IpAddr::V6(_) | IpAddr::V4(_) => None,
-        });
-        let mac = Mac(found.mac.ok_or(LinkFault::NoEthernet)?);
+        let (index, speaker) = describe(interface)?;
         let targets = v6_addresses(wanted);
         let mut groups = BTreeMap::new();
         for group in targets.map(frames::solicited_node_group) {
             if let Entry::Vacant(place) = groups.entry(group) {
-                place.insert(socket::join(group, found.index)?);
+                place.insert(socket::join(group, index)?);
             }
         }
         let discovery =
-            needs_discovery(wanted).then(|| PacketSocket::discovery(found.index)).transpose()?;
+            needs_discovery(wanted).then(|| PacketSocket::discovery(index)).transpose()?;
         Ok(Self {
             interface: interface.to_owned(),
-            speaker: Speaker { mac, v4, v6 },
-            arp: PacketSocket::arp(found.index)?,
+            index,
+            speaker,
+            arp: PacketSocket::arp(index)?,
             discovery,
             groups,
         })
@@ -224,6 +231,24 @@ impl Link {
         // Any packet socket of the interface sends any frame.
         self.arp.send(frame)
     }
+}
+
+/// Reads the index and the addresses of `interface`.
+fn describe(interface: &str) -> Result<(u32, Speaker), LinkFault> {
+    let found = Netlink::open()?.link(interface)?;
+    let all = interfaces()?;
+    let own = all.iter().filter(|address| address.interface == interface);
+    let own: Vec<IpAddr> = own.map(|address| address.address).collect();
+    let v4 = own.iter().find_map(|address| match address {
+        IpAddr::V4(v4) => Some(*v4),
+        IpAddr::V6(_) => None,
+    });
+    let v6 = own.iter().find_map(|address| match address {
+        IpAddr::V6(v6) if v6.is_unicast_link_local() => Some(*v6),
+        IpAddr::V6(_) | IpAddr::V4(_) => None,
+    });
+    let mac = Mac(found.mac.ok_or(LinkFault::NoEthernet)?);
+    Ok((found.index, Speaker { mac, v4, v6 }))
 }
 
 fn needs_discovery(wanted: &Wanted) -> bool {

@@ -8,7 +8,9 @@ use std::net::{Ipv6Addr, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use libc::{c_int, c_ushort, socklen_t};
+use nix::sys::socket::{LinkAddr, getsockname};
 use tokio::io::unix::AsyncFd;
+use vswitch::mac::Mac;
 use vswitch::wire::ethernet;
 
 /// `linux/if_packet.h`
@@ -85,6 +87,12 @@ impl PacketSocket {
             Ok(frame)
         };
         self.fd.async_io(tokio::io::Interest::READABLE, read).await
+    }
+
+    /// The current MAC address of the socket's interface; `None` if the interface was removed.
+    pub(super) fn mac(&self) -> io::Result<Option<Mac>> {
+        let address: LinkAddr = getsockname(self.fd.as_raw_fd())?;
+        Ok(address.addr().filter(|_| address.halen() > 0).map(Mac))
     }
 
     /// Sends a frame. One that the interface has no room for is lost, as on any link.
