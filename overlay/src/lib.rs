@@ -32,4 +32,5 @@ pub mod subnet;
 pub mod tunnel;
 pub mod udp;
 pub mod underlay;
+pub mod underlay_pin;
 pub mod vxlan;

@@ -132,10 +132,19 @@ impl Tunnel {
     /// # Errors
     /// [`TunnelError`], whose text says what to do where that is known.
     pub fn open(config: &TunnelConfig) -> Result<Self, TunnelError> {
+        Self::open_on(config, None)
+    }
+
+    /// Like [`Tunnel::open`], but sends only through `device` if one is given. The tunnel must be
+    /// reopened after that device is recreated.
+    ///
+    /// # Errors
+    /// As [`Tunnel::open`].
+    pub fn open_on(config: &TunnelConfig, device: Option<&str>) -> Result<Self, TunnelError> {
         let underlay = config.underlay;
         let capabilities =
             udp::probe(underlay).map_err(|source| TunnelError::Probe { underlay, source })?;
-        Self::open_with(config, capabilities)
+        Self::open_sockets(config, capabilities, device)
     }
 
     /// The same, with no more of the kernel's offers than `capabilities` has.
@@ -145,6 +154,14 @@ impl Tunnel {
     pub fn open_with(
         config: &TunnelConfig,
         capabilities: Capabilities,
+    ) -> Result<Self, TunnelError> {
+        Self::open_sockets(config, capabilities, None)
+    }
+
+    fn open_sockets(
+        config: &TunnelConfig,
+        capabilities: Capabilities,
+        device: Option<&str>,
     ) -> Result<Self, TunnelError> {
         let TunnelConfig { underlay, port, vni, workers, mtu } = *config;
         let address = SocketAddr::new(underlay, port);
@@ -165,6 +182,11 @@ impl Tunnel {
             for _ in 0..SOURCES {
                 let socket = SendSocket::bind(underlay)
                     .map_err(|source| TunnelError::BindSource { underlay, source })?;
+                if let Some(device) = device {
+                    socket
+                        .bind_device(device)
+                        .map_err(|source| TunnelError::BindSource { underlay, source })?;
+                }
                 senders.push(socket.watch());
                 probe_sockets.push(socket.probe_socket());
                 sockets.push(socket);

@@ -357,6 +357,11 @@ impl SendSocket {
         Err(io::ErrorKind::AddrInUse.into())
     }
 
+    /// Restricts the socket to one interface, whatever the routing table says.
+    pub(crate) fn bind_device(&self, device: &str) -> io::Result<()> {
+        self.socket.bind_device(Some(device.as_bytes()))
+    }
+
     /// The source port.
     pub fn source_port(&self) -> u16 {
         self.source_port

@@ -103,8 +103,11 @@ const DEFAULT_ROUTE_TARGETS: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
 ];
 
-/// Asks the kernel from which address it would send to `target`. Connecting a UDP socket sends nothing.
-fn source_towards(target: SocketAddr) -> io::Result<IpAddr> {
+/// Returns the source address that the kernel would use for `target`. Nothing is sent.
+///
+/// # Errors
+/// Fails if there is no route.
+pub fn source_towards(target: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

@@ -1,12 +1,19 @@
-//! The underlay address: chosen at start, looked after, and replaced by another one when it is gone.
+//! Selection and monitoring of the underlay address.
+//!
+//! With `address = "auto"`, the interface is pinned once the node has a peer or is itself a seed:
+//! see [`overlay::underlay_pin`]. Until then the choice follows the route to the seeds.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use conf::NodeConfig;
-use overlay::underlay::{self, Underlay, UnderlaySelector};
+use anyhow::{Context as _, Result, ensure};
+use cni::link::Netlink;
+use conf::{NodeConfig, Settings};
+use overlay::interfaces::{InterfaceAddress, interfaces};
+use overlay::underlay::{Underlay, UnderlaySelector, select, source_towards};
+use overlay::underlay_pin::{self, Pin, routed_elsewhere};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -14,43 +21,184 @@ use crate::api::ProblemTopic;
 use crate::control::{Control, SharedControl, Topic};
 use crate::events::Code;
 
-/// How often in a row the underlay address is missed before another one is taken: a lease that is renewed may
-/// take it away for a moment.
+/// Consecutive checks that must miss the address before it is replaced: renewing a DHCP lease may
+/// remove it briefly.
 const GONE_LOOKS: u32 = 2;
 
-/// How long the name of a seed may take to be resolved.
+/// Timeout for resolving a seed's name.
 const RESOLVE_MAX: Duration = Duration::from_secs(5);
 
-/// The address that the tunnel is at, if there is one, and the choice of the next one.
-#[derive(Debug, Default)]
+/// How long an exit waits for the pin to be saved.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// Link kinds of VPNs and other tunnels. Sockets are bound to such a device, so that packets cannot
+/// fall back to the default route when it or its routes disappear. Other devices are left to the
+/// routing table, because a multihomed host reaches its peers through several of them.
+const TUNNEL_KINDS: &[&str] = &[
+    "amneziawg",
+    "geneve",
+    "gre",
+    "gretap",
+    "ip6gre",
+    "ip6gretap",
+    "ip6tnl",
+    "ipip",
+    "macsec",
+    "ovpn",
+    "ovpn-dco",
+    "sit",
+    "tun",
+    "vti",
+    "vti6",
+    "vxlan",
+    "wireguard",
+    "xfrm",
+];
+
+const UNDERLAY: Topic = Topic::Node(ProblemTopic::Underlay);
+
+/// An underlay address and how it is used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Selected {
+    pub(super) underlay: Underlay,
+    /// The address that other nodes send to.
+    pub(super) advertised: IpAddr,
+    /// The interface's index if it is a tunnel. It changes when the interface is recreated.
+    tunnel_index: Option<u32>,
+}
+
+impl Selected {
+    fn new(mut underlay: Underlay, config: &NodeConfig, public: Option<IpAddr>) -> Result<Self> {
+        underlay.mtu = config.underlay.mtu.unwrap_or(underlay.mtu);
+        let advertised = public.unwrap_or(underlay.address);
+        ensure!(
+            advertised.is_ipv4() == underlay.address.is_ipv4(),
+            "the advertised address {advertised} and the underlay address {} are of different IP \
+             families: change `address` under [advertise] or [underlay]",
+            underlay.address
+        );
+        let link = Netlink::open()?.link(link_name(&underlay))?;
+        let tunnel_index = TUNNEL_KINDS.contains(&link.kind.as_str()).then_some(link.index);
+        Ok(Self { underlay, advertised, tunnel_index })
+    }
+
+    /// The device to which sockets are bound, if any.
+    pub(super) fn device(&self) -> Option<String> {
+        self.tunnel_index.map(|_| link_name(&self.underlay).to_owned())
+    }
+
+    fn apply(&self, control: &mut Control) -> Result<()> {
+        control.set_tunnel_device(self.device());
+        control.set_underlay(self.underlay.clone())
+    }
+}
+
+/// The interface name without an IPv4 address label, as in `eth0:1`.
+fn link_name(underlay: &Underlay) -> &str {
+    underlay.interface.split_once(':').map_or(&underlay.interface, |(name, _label)| name)
+}
+
+/// The result of a successful selection.
+#[derive(Debug)]
+struct Choice {
+    selected: Selected,
+    /// The resolved seeds; empty unless the selector is `auto`.
+    seeds: Vec<SocketAddr>,
+    /// The pin that was read from the state file.
+    loaded: Option<Pin>,
+}
+
+/// The underlay address in use, and the selection of the next one.
+#[derive(Debug)]
 pub(super) struct UnderlayAddress {
-    known: Option<Underlay>,
-    choosing: Option<JoinHandle<Result<Option<Underlay>>>>,
+    /// `address` under `[advertise]`.
+    public: Option<IpAddr>,
+    known: Option<Selected>,
+    seeds: Vec<SocketAddr>,
+    choosing: Option<JoinHandle<Result<Option<Choice>>>>,
     looks_without_address: u32,
+    /// The interface through which the seeds are routed, if it is not the one in use.
+    routed_through: Option<String>,
+    is_pinned: bool,
+    file: PinFile,
 }
 
 impl UnderlayAddress {
-    /// The one that is in use.
-    pub(super) fn known(&self) -> Option<&Underlay> {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let path = settings.paths.state.join(underlay_pin::FILE);
+        Self {
+            public: settings.advertise.address,
+            known: None,
+            seeds: Vec::new(),
+            choosing: None,
+            looks_without_address: 0,
+            routed_through: None,
+            is_pinned: false,
+            file: PinFile { path, saved: None, saving: None, error: None },
+        }
+    }
+
+    /// The address in use.
+    pub(super) fn known(&self) -> Option<&Selected> {
         self.known.as_ref()
     }
 
-    /// Begins to choose one.
-    pub(super) fn choose(&mut self, config: &Arc<NodeConfig>, control: &SharedControl) {
-        self.replace(None, config, control);
+    pub(super) fn is_pinned(&self) -> bool {
+        self.is_pinned
     }
 
-    fn replace(
+    /// Pins the interface in use, and starts to save it.
+    pub(super) fn pin(&mut self) {
+        self.is_pinned = true;
+        if let Some(known) = &self.known {
+            self.file.save(Pin::new(&known.underlay));
+        }
+    }
+
+    /// Waits, with a timeout, until the pin is saved.
+    pub(super) async fn flush(&mut self) {
+        if timeout(FLUSH_MAX, self.file.finish()).await.is_err() {
+            tracing::warn!(path = %self.file.path.display(), "timed out saving the underlay pin");
+        }
+    }
+
+    /// Why the pin cannot be saved.
+    pub(super) fn storage_problem(&self) -> Option<String> {
+        let error = self.file.error.as_ref()?;
+        Some(format!(
+            "{error}. A restart may select another underlay interface until that directory is \
+             writable and has space"
+        ))
+    }
+
+    /// Reports that the seeds are routed through another interface than the pinned one.
+    pub(super) fn route_problem(&self) -> Option<String> {
+        let other = self.routed_through.as_ref().filter(|_| self.is_pinned)?;
+        let own = &self.known.as_ref()?.underlay.interface;
+        Some(format!(
+            "the seeds are routed through {other}, but the underlay stays on {own}: restore the \
+             route, or set `address = \"{other}\"` under [underlay] and restart weftd to move"
+        ))
+    }
+
+    /// Starts the first selection.
+    pub(super) fn choose(&mut self, config: &Arc<NodeConfig>, control: &SharedControl) {
+        self.start(Limit::File(self.file.path.clone()), None, config, control);
+    }
+
+    fn start(
         &mut self,
-        former: Option<Underlay>,
+        limit: Limit,
+        former: Option<Selected>,
         config: &Arc<NodeConfig>,
         control: &SharedControl,
     ) {
-        let choice = choose(Arc::clone(config), control.clone(), former);
+        let choice = choose(Arc::clone(config), control.clone(), self.public, limit, former);
         self.choosing = Some(tokio::spawn(choice));
     }
 
-    /// Waits for the choice, for ever when none is being made. Returns whether there is another address now.
+    /// Waits for the running selection, or forever if there is none. Returns whether the address
+    /// has changed.
     pub(super) async fn chosen(&mut self) -> Result<bool> {
         let Some(choice) = &mut self.choosing else {
             return std::future::pending().await;
@@ -58,88 +206,178 @@ impl UnderlayAddress {
         let chosen = choice.await;
         self.choosing = None;
         let chosen = chosen.context("the choice of the underlay address panicked")??;
-        if chosen.is_some() {
-            self.known = chosen;
-            self.looks_without_address = 0;
-            return Ok(true);
+        let Some(Choice { selected, seeds, loaded }) = chosen else { return Ok(false) };
+        let own = [selected.underlay.address, selected.advertised];
+        let is_seed = seeds.iter().any(|seed| own.contains(&seed.ip()));
+        (self.known, self.seeds) = (Some(selected), seeds);
+        (self.looks_without_address, self.routed_through) = (0, None);
+        if loaded.is_some() {
+            (self.is_pinned, self.file.saved) = (true, loaded);
         }
-        Ok(false)
+        if self.is_pinned || is_seed {
+            self.pin();
+        }
+        Ok(true)
     }
 
-    /// Looks whether the address is still there and as it was, or for one if there is none. Returns whether other
-    /// nodes have to be told of a change.
+    /// Checks the address in use, or starts a selection if there is none. Returns whether gossip
+    /// must be restarted.
     pub(super) async fn look(
         &mut self,
         config: &Arc<NodeConfig>,
         control: &SharedControl,
     ) -> Result<bool> {
+        if self.file.saving.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.file.finish().await;
+        }
+        if self.is_pinned {
+            self.pin();
+        }
         let Some(known) = self.known.clone() else {
             if self.choosing.is_none() {
                 self.choose(config, control);
             }
             return Ok(false);
         };
-        match look_after(config, control, known.clone()).await? {
-            Look::Same => self.looks_without_address = 0,
-            Look::Resized(changed) => {
-                self.known = Some(changed);
+        let check = {
+            let (config, known, seeds) = (Arc::clone(config), known.clone(), self.seeds.clone());
+            let public = self.public;
+            move |control: &mut Control| check(control, &config, public, &known, &seeds)
+        };
+        let look = control.with(check).await??;
+        self.routed_through = None;
+        let limit = match look {
+            Look::Changed(changed) => {
+                (self.known, self.looks_without_address) = (Some(changed), 0);
                 return Ok(true);
             }
-            Look::Gone => {
-                self.looks_without_address += 1;
-                let is_gone = self.looks_without_address >= GONE_LOOKS;
-                if is_gone && self.choosing.is_none() && may_replace(config, &known) {
-                    self.replace(Some(known), config, control);
-                }
+            Look::Same { routed_through } => {
+                (self.routed_through, self.looks_without_address) = (routed_through, 0);
+                (self.routed_through.is_some() && !self.is_pinned).then_some(Limit::None)
             }
+            Look::Gone => {
+                self.looks_without_address = self.looks_without_address.saturating_add(1);
+                let is_fixed =
+                    config.underlay.address == UnderlaySelector::Address(known.underlay.address);
+                (self.looks_without_address >= GONE_LOOKS && !is_fixed)
+                    .then(|| Limit::Pin(Pin::new(&known.underlay)))
+            }
+        };
+        if let Some(limit) = limit.filter(|_| self.choosing.is_none()) {
+            self.start(limit, Some(known), config, control);
         }
         Ok(false)
     }
 }
 
-/// Looks for the underlay address and opens the tunnel there, in place of the `former` one that is gone. `None`
-/// when there is none yet.
+/// Saves the pin in the background, so that a slow disk does not block the daemon.
+#[derive(Debug)]
+struct PinFile {
+    path: PathBuf,
+    saved: Option<Pin>,
+    saving: Option<JoinHandle<Result<Pin>>>,
+    error: Option<String>,
+}
+
+impl PinFile {
+    fn save(&mut self, pin: Pin) {
+        if self.saving.is_none() && self.saved.as_ref() != Some(&pin) {
+            let path = self.path.clone();
+            let save = move || Ok(pin.save(&path).map(|()| pin)?);
+            self.saving = Some(tokio::task::spawn_blocking(save));
+        }
+    }
+
+    async fn finish(&mut self) {
+        let Some(saving) = self.saving.take() else { return };
+        match saving.await.unwrap_or_else(|panic| Err(panic.into())) {
+            Ok(pin) => (self.saved, self.error) = (Some(pin), None),
+            Err(error) => self.error = Some(error.to_string()),
+        }
+    }
+}
+
+/// The interfaces that `auto` may select.
+enum Limit {
+    None,
+    Pin(Pin),
+    /// The one pinned in this file, or any if the file does not exist.
+    File(PathBuf),
+}
+
+/// Selects an address and opens the tunnel there, replacing `former`. `None` if there is no new
+/// address yet.
 async fn choose(
     config: Arc<NodeConfig>,
     control: SharedControl,
-    former: Option<Underlay>,
-) -> Result<Option<Underlay>> {
-    let seeds = match config.underlay.address {
-        UnderlaySelector::Auto => resolve_seeds(&config).await,
-        // The seeds do not matter then.
-        UnderlaySelector::Address(_)
-        | UnderlaySelector::Interface(_)
-        | UnderlaySelector::Cidr(_) => Vec::new(),
-    };
+    public: Option<IpAddr>,
+    limit: Limit,
+    former: Option<Selected>,
+) -> Result<Option<Choice>> {
+    let is_auto = config.underlay.address == UnderlaySelector::Auto;
+    let seeds = if is_auto { resolve_seeds(&config).await } else { Vec::new() };
+    let limit = if is_auto { limit } else { Limit::None };
     let work = move |control: &mut Control| {
-        let mut chosen = match underlay::choose(&config.underlay.address, &seeds) {
-            Ok(chosen) => chosen,
-            // That the former one is gone is told already.
+        let choice = match find(&config, public, limit, seeds) {
+            Ok(choice) => choice,
+            // The loss of the former address is already reported.
             Err(_) if former.is_some() => return Ok(None),
             Err(error) => {
-                control.raise(Topic::Node(ProblemTopic::Underlay), error.to_string());
+                control.raise(UNDERLAY, error.to_string());
                 return Ok(None);
             }
         };
-        chosen.mtu = config.underlay.mtu.unwrap_or(chosen.mtu);
-        let Underlay { address, interface, mtu } = &chosen;
+        let Underlay { address, interface, mtu } = &choice.selected.underlay;
         let about: [(&str, &dyn ToString); 3] =
             [("address", address), ("interface", interface), ("mtu", mtu)];
-        match &former {
-            // It has come back meanwhile.
-            Some(former) if former.address == *address => return Ok(None),
-            Some(former) => {
-                let before: (&str, &dyn ToString) = ("before", &former.address);
+        match former.as_ref().map(|former| &former.underlay.address) {
+            // The former address has returned.
+            Some(before) if before == address => return Ok(None),
+            Some(before) => {
+                let before: (&str, &dyn ToString) = ("before", before);
                 let about: Vec<_> = about.into_iter().chain([before]).collect();
-                let text = "the underlay address has changed: this node goes on under the new one";
-                control.events().emit(Code::UnderlayChanged, text, &about);
+                control.events().emit(Code::UnderlayChanged, "underlay address changed", &about);
             }
             None => control.events().emit(Code::UnderlayChosen, "underlay", &about),
         }
-        control.set_underlay(chosen.clone())?;
-        Ok(Some(chosen))
+        choice.selected.apply(control)?;
+        Ok(Some(choice))
     };
     control.with(work).await?
+}
+
+fn find(
+    config: &NodeConfig,
+    public: Option<IpAddr>,
+    limit: Limit,
+    seeds: Vec<SocketAddr>,
+) -> Result<Choice> {
+    let (pin, loaded) = match limit {
+        Limit::None => (None, None),
+        Limit::Pin(pin) => (Some(pin), None),
+        Limit::File(path) => {
+            let loaded = Pin::load(&path).map_err(|error| {
+                anyhow::anyhow!("{error}: remove the file, or set `address` under [underlay]")
+            })?;
+            (loaded.clone(), loaded)
+        }
+    };
+    let all = interfaces()?;
+    let underlay = match pin {
+        Some(pin) => pin.select(&seeds, &all, source_towards).with_context(|| {
+            let name = pin.interface();
+            format!("the underlay interface {name} is down or has no address: {}", pin_hint(name))
+        })?,
+        None => select(&config.underlay.address, &seeds, &all, source_towards)?,
+    };
+    Ok(Choice { selected: Selected::new(underlay, config, public)?, seeds, loaded })
+}
+
+fn pin_hint(interface: &str) -> String {
+    format!(
+        "other nodes are unreachable until {interface} is back. To move to another interface, \
+         name it in `address` under [underlay] and restart weftd"
+    )
 }
 
 /// Resolves all seeds at a time. Those that take too long are left out, and tried again with the next
@@ -166,50 +404,60 @@ async fn resolve_seeds(config: &NodeConfig) -> Vec<SocketAddr> {
     lookups.join_all().await.concat()
 }
 
-/// What became of the underlay address.
+/// The state of the address in use.
 enum Look {
-    Same,
-    /// Its MTU has changed, and is taken up already.
-    Resized(Underlay),
+    Same {
+        routed_through: Option<String>,
+    },
+    /// Its interface or MTU has changed, and the tunnel was reopened.
+    Changed(Selected),
     Gone,
 }
 
-/// Looks whether the underlay is still as it was: the address may vanish, the MTU may change.
-async fn look_after(
-    config: &Arc<NodeConfig>,
-    control: &SharedControl,
-    known: Underlay,
+/// Compares the address in use with the host's interfaces.
+fn check(
+    control: &mut Control,
+    config: &NodeConfig,
+    public: Option<IpAddr>,
+    known: &Selected,
+    seeds: &[SocketAddr],
 ) -> Result<Look> {
-    let config = Arc::clone(config);
-    let work = move |control: &mut Control| {
-        let topic = Topic::Node(ProblemTopic::Underlay);
-        let Ok(mut found) = underlay::choose(&UnderlaySelector::Address(known.address), &[]) else {
-            let then = match may_replace(&config, &known) {
-                true => {
-                    "another one that fits `address` under [underlay] is taken as soon as there is one"
+    let Underlay { address, interface, mtu } = &known.underlay;
+    let inspect = || -> Result<(Selected, Vec<InterfaceAddress>)> {
+        let all = interfaces()?;
+        let found = select(&UnderlaySelector::Address(*address), &[], &all, source_towards);
+        let found = found.ok().with_context(|| {
+            let fix = match &config.underlay.address {
+                UnderlaySelector::Auto => pin_hint(interface),
+                UnderlaySelector::Address(fixed) if fixed == address => {
+                    "restore it, or set another `address` under [underlay] and restart weftd".into()
                 }
-                false => "bring it back, or name another one under [underlay] and restart weftd",
+                selector => format!("waiting for an address that matches `{selector}`"),
             };
-            let problem =
-                format!("the underlay address {} is gone from this host: {then}", known.address);
-            control.raise(topic, problem);
-            return Ok(Look::Gone);
-        };
-        control.clear(&topic);
-        found.mtu = config.underlay.mtu.unwrap_or(found.mtu);
-        if found == known {
-            return Ok(Look::Same);
-        }
-        let about: [(&str, &dyn ToString); 2] = [("mtu", &found.mtu), ("before", &known.mtu)];
-        let text = "the underlay's MTU has changed";
-        control.events().emit(Code::UnderlayChanged, text, &about);
-        control.set_underlay(found.clone())?;
-        Ok(Look::Resized(found))
+            format!("the underlay address {address} is gone from this host: {fix}")
+        })?;
+        Ok((Selected::new(found, config, public)?, all))
     };
-    control.with(work).await?
-}
-
-/// Whether another underlay address may be taken when the one in use is gone.
-fn may_replace(config: &NodeConfig, known: &Underlay) -> bool {
-    config.underlay.address != UnderlaySelector::Address(known.address)
+    let (found, all) = match inspect() {
+        Ok(found) => found,
+        Err(error) => {
+            control.raise(UNDERLAY, error.to_string());
+            return Ok(Look::Gone);
+        }
+    };
+    control.clear(&UNDERLAY);
+    if found == *known {
+        let routed_through = routed_elsewhere(interface, seeds, &all, source_towards);
+        return Ok(Look::Same { routed_through });
+    }
+    if found.underlay.mtu == *mtu {
+        let about: [(&str, &dyn ToString); 1] = [("interface", &found.underlay.interface)];
+        let text = "underlay interface was recreated or renamed";
+        control.events().emit(Code::UnderlayChanged, text, &about);
+    } else {
+        let about: [(&str, &dyn ToString); 2] = [("mtu", &found.underlay.mtu), ("before", mtu)];
+        control.events().emit(Code::UnderlayChanged, "the underlay's MTU has changed", &about);
+    }
+    found.apply(control)?;
+    Ok(Look::Changed(found))
 }

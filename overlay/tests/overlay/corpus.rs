@@ -37,6 +37,11 @@ fn node_id() {
     replay("node_id", targets::node_id);
 }
 
+#[test]
+fn underlay_pin() {
+    replay("underlay_pin", targets::underlay_pin);
+}
+
 fn replay(target: &str, run: fn(&[u8])) {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus").join(target);
     let mut inputs = 0;

@@ -12,6 +12,7 @@ use overlay::memory_file;
 use overlay::node_id::NodeId;
 use overlay::path::message::{self, Kind, REPLY_LEN};
 use overlay::seal::{KeyFile, KeyRing, Secrets};
+use overlay::underlay_pin::Pin;
 use overlay::vxlan::{self, Vni};
 
 /// A VXLAN datagram.
@@ -61,6 +62,13 @@ pub fn state(input: &[u8]) {
         while node.poll_transmit().is_some() {}
         now = node.poll_timeout().map_or(now, |at| at.max(now));
         node.handle_timeout(now);
+    }
+}
+
+/// The file with the pinned underlay interface.
+pub fn underlay_pin(input: &[u8]) {
+    if let Ok(pin) = Pin::decode(input) {
+        assert_eq!(Pin::decode(&pin.encode()).ok(), Some(pin));
     }
 }
 

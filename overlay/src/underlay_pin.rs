@@ -1,0 +1,180 @@
+//! The interface to which `address = "auto"` is pinned, and its state file `underlay.json`.
+//!
+//! While a VPN is down, the route to the seeds falls back to the default route. Following it would
+//! move pod traffic out of the VPN, so the automatic choice stays on the pinned interface.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use serde::Deserialize;
+
+use crate::error::Error;
+use crate::interfaces::InterfaceAddress;
+use crate::state_file;
+use crate::underlay::{Underlay, UnderlaySelector, select};
+
+/// Name of the file in the state directory.
+pub const FILE: &str = "underlay.json";
+
+/// Version of the file format. Readers ignore unknown fields.
+const FORMAT: u32 = 1;
+
+/// Maximum number of bytes read from the file.
+const FILE_LEN_MAX: u64 = 4096;
+
+/// The interface and address that the underlay last used.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Pin {
+    format: u32,
+    interface: String,
+    address: IpAddr,
+}
+
+impl Pin {
+    /// Pins the interface of `underlay`.
+    pub fn new(underlay: &Underlay) -> Self {
+        Self { format: FORMAT, interface: underlay.interface.clone(), address: underlay.address }
+    }
+
+    /// The name of the pinned interface.
+    pub fn interface(&self) -> &str {
+        &self.interface
+    }
+
+    /// The content of the file.
+    pub fn encode(&self) -> Vec<u8> {
+        let Self { format, interface, address } = self;
+        let json =
+            serde_json::json!({ "format": format, "interface": interface, "address": address });
+        format!("{json}\n").into_bytes()
+    }
+
+    /// Parses the content of the file.
+    ///
+    /// # Errors
+    /// Returns `InvalidData` if it is malformed or has an unknown format version.
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+        let pin: Self =
+            serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;
+        if pin.format != FORMAT {
+            return Err(invalid(format!("unknown format {}", pin.format)));
+        }
+        Ok(pin)
+    }
+
+    /// Loads the file; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or parsed.
+    pub fn load(path: &Path) -> Result<Option<Self>, Error> {
+        let mut bytes = Vec::new();
+        let read =
+            File::open(path).and_then(|file| file.take(FILE_LEN_MAX).read_to_end(&mut bytes));
+        match read.and_then(|_| Self::decode(&bytes)) {
+            Ok(pin) => Ok(Some(pin)),
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(cause) => Err(Error::ReadState { path: path.to_owned(), cause }),
+        }
+    }
+
+    /// Replaces the file atomically.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn save(&self, path: &Path) -> Result<(), Error> {
+        state_file::write(path, &self.encode())
+    }
+
+    /// Selects an address without leaving the pinned interface; `None` while it has no usable one.
+    /// An interface that holds the pinned address under another name counts as renamed.
+    pub fn select(
+        &self,
+        seeds: &[SocketAddr],
+        interfaces: &[InterfaceAddress],
+        source: impl Fn(SocketAddr) -> io::Result<IpAddr>,
+    ) -> Option<Underlay> {
+        let among = |selector, list: &[_]| select(&selector, seeds, list, &source).ok();
+        let mut own = interfaces.to_vec();
+        own.retain(|found| found.interface == self.interface);
+        let routed = among(UnderlaySelector::Auto, &own);
+        own.retain(|found| found.address.is_ipv4() == self.address.is_ipv4());
+        routed
+            .or_else(|| among(UnderlaySelector::Address(self.address), interfaces))
+            .or_else(|| among(UnderlaySelector::Interface(self.interface.clone()), &own))
+    }
+}
+
+/// Returns the interface through which the seeds are routed, if none is routed through `interface`.
+pub fn routed_elsewhere(
+    interface: &str,
+    seeds: &[SocketAddr],
+    interfaces: &[InterfaceAddress],
+    source: impl Fn(SocketAddr) -> io::Result<IpAddr>,
+) -> Option<String> {
+    let mut other = None;
+    for seed in seeds {
+        match select(&UnderlaySelector::Auto, &[*seed], interfaces, &source) {
+            Ok(routed) if routed.interface == interface => return None,
+            Ok(routed) => other = other.or(Some(routed.interface)),
+            // A seed without a route favors no interface.
+            Err(_) => {}
+        }
+    }
+    other
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LAN: (&str, &str) = ("eth0", "192.0.2.2");
+
+    fn pin() -> Pin {
+        Pin { format: FORMAT, interface: "vpn0".to_owned(), address: [100, 64, 0, 2].into() }
+    }
+
+    /// The choice on a host with these addresses, where the seed is routed from `source`.
+    fn choice(host: &[(&str, &str)], source: &str) -> Option<String> {
+        let host = host.iter().map(|(interface, address)| InterfaceAddress {
+            interface: (*interface).to_owned(),
+            address: address.parse().unwrap(),
+            mtu: 1500,
+            is_up: true,
+        });
+        let seeds = ["100.64.0.1:7946".parse().unwrap()];
+        let found =
+            pin().select(&seeds, &host.collect::<Vec<_>>(), |_| Ok(source.parse().unwrap()));
+        found.map(|found| format!("{} {}", found.interface, found.address))
+    }
+
+    #[test]
+    fn the_default_route_is_not_followed() {
+        assert_eq!(choice(&[LAN], LAN.1), None);
+        assert_eq!(choice(&[LAN, ("vpn0", "fd00::2")], LAN.1), None);
+        assert_eq!(choice(&[LAN, ("vpn0", "100.64.0.2")], LAN.1).unwrap(), "vpn0 100.64.0.2");
+    }
+
+    #[test]
+    fn renumbering_and_renaming_are_followed() {
+        let both = [LAN, ("vpn0", "100.64.0.8"), ("vpn0", "100.64.0.9")];
+        assert_eq!(choice(&both, "100.64.0.9").unwrap(), "vpn0 100.64.0.9");
+        assert_eq!(choice(&both, LAN.1).unwrap(), "vpn0 100.64.0.8");
+        assert_eq!(choice(&[LAN, ("vpn1", "100.64.0.2")], LAN.1).unwrap(), "vpn1 100.64.0.2");
+    }
+
+    #[test]
+    fn the_file_tolerates_new_fields_but_not_new_formats() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        assert_eq!(Pin::load(&path).unwrap(), None);
+        pin().save(&path).unwrap();
+        assert_eq!(Pin::load(&path).unwrap(), Some(pin()));
+        let text = r#"{"format": 1, "interface": "vpn0", "address": "100.64.0.2", "new": 1}"#;
+        assert_eq!(Pin::decode(text.as_bytes()).unwrap(), pin());
+        assert!(Pin::decode(text.replacen('1', "2", 1).as_bytes()).is_err());
+        assert!(Pin::decode(b"{").is_err());
+    }
+}
