@@ -8,9 +8,11 @@ use overlay::underlay::UnderlaySelector;
 
 use crate::node::document::Findings;
 use crate::node::schema::Section;
+use crate::node::settings::Settings;
 use crate::node::{NodeConfig, ObjectSource};
 
-pub(crate) fn check(config: &NodeConfig, findings: &mut Findings) {
+pub(crate) fn check(config: &Settings, findings: &mut Findings) {
+    advertise(config, findings);
     ports(config, findings);
     ranges(config, findings);
     services(config, findings);
@@ -30,6 +32,32 @@ pub(crate) fn check(config: &NodeConfig, findings: &mut Findings) {
             let path = format!("{section}.{field}");
             findings.contradiction(&[&path], format!("{path} cannot be used"), why, "change it");
         }
+    }
+}
+
+fn advertise(config: &Settings, findings: &mut Findings) {
+    let Some(address) = config.advertise.address else { return };
+    let underlay = match &config.underlay.address {
+        UnderlaySelector::Address(underlay) => Some(*underlay),
+        UnderlaySelector::Cidr(range) => Some(range.ip()),
+        UnderlaySelector::Auto | UnderlaySelector::Interface(_) => None,
+    };
+    if underlay.is_some_and(|underlay| underlay.is_ipv4() != address.is_ipv4()) {
+        findings.contradiction(
+            &["advertise.address", "underlay.address"],
+            "advertise.address and underlay.address are of different IP families",
+            "NAT between IPv4 and IPv6 is not supported",
+            "use addresses of the same family",
+        );
+    }
+    let mut ranges = config.lease.ranges.iter().chain(&config.services.ranges);
+    if let Some(range) = ranges.find(|range| range.contains(address)) {
+        findings.contradiction(
+            &["advertise.address"],
+            format!("advertise.address is inside the cluster range {range}"),
+            "other nodes route that range into the overlay",
+            "use the public address of the node",
+        );
     }
 }
 

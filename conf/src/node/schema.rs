@@ -95,8 +95,8 @@ pub enum Default {
 
 /// All sections.
 pub static SECTIONS: &[Section] = &[
-    TOP, UNDERLAY, OVERLAY, LEASE, IPAM, SWITCH, HOST, FIREWALL, OBJECTS, SERVICES, POLICY, DNS,
-    PATHS, METRICS, LOG,
+    TOP, UNDERLAY, ADVERTISE, OVERLAY, LEASE, IPAM, SWITCH, HOST, FIREWALL, OBJECTS, SERVICES,
+    POLICY, DNS, PATHS, METRICS, LOG,
 ];
 
 const TOP: Section = Section {
@@ -164,7 +164,8 @@ const UNDERLAY: Section = Section {
             default: Default::Fixed,
             doc: "Which of the host's addresses other nodes send to. `auto` is the one that the host's \
                   own routing uses towards the seeds; an interface or a range stands for the first \
-                  global address that it holds. \
+                  global address that it holds. Once the node has joined a cluster, `auto` stays on \
+                  that interface, also across restarts; to move, name the new interface here. \
                   Two nodes with one address is an error that both report.",
         },
         Field {
@@ -177,6 +178,23 @@ const UNDERLAY: Section = Section {
                   the 576 bytes that every host must take; with IPv6 ranges, pods need 1280.",
         },
     ],
+};
+
+const ADVERTISE: Section = Section {
+    name: "advertise",
+    doc: "The address that other nodes use for this node.",
+    fields: &[Field {
+        name: "address",
+        kind: Kind::Text {
+            form: "an IP address",
+            check: |text| crate::cluster::names::reachable_address(text).map(|_| ()),
+        },
+        default: Default::Found("the underlay address"),
+        doc: "The public address of a node behind 1:1 NAT, like flannel's `public-ip`. Weft binds \
+              to the underlay address and advertises this one, which must be of the same IP \
+              family. The NAT must forward the gossip and VXLAN ports unchanged, and every other \
+              node must see this address as the source of the node's packets.",
+    }],
 };
 
 const OVERLAY: Section = Section {

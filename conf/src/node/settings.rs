@@ -3,6 +3,7 @@
 //! [`NodeConfig`] and its sections have only public fields, so adding a key to them would break
 //! callers. New keys go into new `#[non_exhaustive]` sections of [`Settings`].
 
+use std::net::IpAddr;
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
@@ -19,12 +20,15 @@ pub struct Settings {
     /// Interaction with the host's firewall.
     #[serde(default)]
     pub firewall: FirewallConfig,
+    /// The address that other nodes use for this node.
+    #[serde(default)]
+    pub advertise: AdvertiseConfig,
 }
 
 impl From<NodeConfig> for Settings {
     /// Uses the defaults for all other sections.
     fn from(node: NodeConfig) -> Self {
-        Self { node, firewall: FirewallConfig::default() }
+        Self { node, firewall: FirewallConfig::default(), advertise: AdvertiseConfig::default() }
     }
 }
 
@@ -34,6 +38,15 @@ impl Deref for Settings {
     fn deref(&self) -> &NodeConfig {
         &self.node
     }
+}
+
+/// The `[advertise]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct AdvertiseConfig {
+    /// The public address of a node behind 1:1 NAT. `None` advertises the underlay address.
+    pub address: Option<IpAddr>,
 }
 
 /// The `[firewall]` section.
