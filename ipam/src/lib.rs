@@ -110,6 +110,8 @@ pub struct Ipam {
     state: State,
     policy: Policy,
     shortened: u64,
+    /// Whether the file lacks a change that was made in memory only.
+    is_dirty: bool,
 }
 
 impl Ipam {
@@ -123,7 +125,7 @@ impl Ipam {
             Some((document, changes)) => document.into_state(changes, path)?,
             None => State::default(),
         };
-        Ok(Self { store, state, policy: Policy::default(), shortened: 0 })
+        Ok(Self { store, state, policy: Policy::default(), shortened: 0, is_dirty: false })
     }
 
     /// Sets the rules by which addresses are handed out.
@@ -138,6 +140,15 @@ impl Ipam {
         self.commit(next)?;
         self.policy = policy;
         Ok(())
+    }
+
+    /// Like [`Ipam::set_policy`], but in memory only: [`Ipam::flush`] or the next change saves it.
+    pub fn set_policy_deferred(&mut self, policy: Policy) {
+        if !policy.sticky && !self.state.kept.is_empty() {
+            self.state.kept.clear();
+            self.is_dirty = true;
+        }
+        self.policy = policy;
     }
 
     /// Sets the prefixes that addresses come from. Allocations outside stay as they are and are marked;
@@ -271,6 +282,44 @@ impl Ipam {
         now_unix_s: u64,
         is_alive: impl Fn(&Allocation) -> bool,
     ) -> Result<Vec<Allocation>, Error> {
+        let (next, released) = self.without_gone(boot_id, now_unix_s, is_alive);
+        self.commit(next)?;
+        Ok(released)
+    }
+
+    /// Like [`Ipam::reconcile`], but in memory only: [`Ipam::flush`] or the next change saves it.
+    /// If neither happens, the next start releases the same allocations again.
+    pub fn reconcile_deferred(
+        &mut self,
+        boot_id: &str,
+        now_unix_s: u64,
+        is_alive: impl Fn(&Allocation) -> bool,
+    ) -> Vec<Allocation> {
+        let (next, released) = self.without_gone(boot_id, now_unix_s, is_alive);
+        self.is_dirty |= next != self.state;
+        self.state = next;
+        released
+    }
+
+    /// Saves deferred changes, if there are any.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written; the changes then stay pending.
+    pub fn flush(&mut self) -> Result<(), Error> {
+        if self.is_dirty {
+            self.store.write(&Document::from(&self.state))?;
+            self.is_dirty = false;
+        }
+        Ok(())
+    }
+
+    /// The state without the allocations of pods that are gone, and those allocations.
+    fn without_gone(
+        &self,
+        boot_id: &str,
+        now_unix_s: u64,
+        is_alive: impl Fn(&Allocation) -> bool,
+    ) -> (State, Vec<Allocation>) {
         let gone: Vec<Attachment> = self
             .iter()
             .filter(|allocation| allocation.record.boot_id != boot_id || !is_alive(allocation))
@@ -282,8 +331,7 @@ impl Ipam {
             .filter_map(|attachment| next.remove(attachment, now_unix_s, &self.policy))
             .collect();
         next.forget_rested(now_unix_s, &self.policy);
-        self.commit(next)?;
-        Ok(released)
+        (next, released)
     }
 
     /// What an attachment holds.
@@ -347,6 +395,8 @@ impl Ipam {
     /// Writes the new state, if it is one, and only then takes it over.
     fn commit(&mut self, next: State) -> Result<(), Error> {
         if next != self.state {
+            // A change is recorded relative to the state in the file.
+            self.flush()?;
             let change = Change::between(&self.state, &next);
             self.store.update(&change, || Document::from(&next))?;
             self.state = next;

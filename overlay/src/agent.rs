@@ -4,6 +4,7 @@
 //! that stood still does not take unread answers for silence. It writes to the disk beside all that, so
 //! that a disk that is full or hangs silences nobody; what must be on disk first, [`Gossip`] holds back.
 
+mod contact;
 mod handle;
 mod keys;
 mod seeds;
@@ -12,7 +13,7 @@ mod suspended;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,6 +57,16 @@ pub struct AgentConfig {
     pub key_file: Option<PathBuf>,
 }
 
+/// How the gossip socket is bound.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Binding {
+    /// The local address, if NAT makes it differ from the advertised [`LocalNode::underlay`].
+    pub address: Option<IpAddr>,
+    /// The only interface that the socket may use.
+    pub device: Option<String>,
+}
+
 /// Starts agents.
 #[derive(Debug)]
 pub struct Agent {
@@ -67,6 +78,12 @@ pub struct Agent {
     /// Whether the seeds' addresses may still change.
     resolving: bool,
     joined: BTreeSet<SocketAddr>,
+    /// Whether a configured seed is, or may be, another node.
+    expects_seeds: bool,
+    started: Instant,
+    contact: watch::Sender<Vec<String>>,
+    /// Completed once no save is pending.
+    flushed: Vec<oneshot::Sender<()>>,
     map: watch::Sender<Arc<SubnetMap>>,
     pods: watch::Sender<Arc<PodMap>>,
     /// This node's pods, until nobody can change them any more.
@@ -117,15 +134,29 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// When the address cannot be bound, the state file cannot be read or written, or is damaged, or there
-    /// are no keys.
+    /// When the address cannot be bound, the state file cannot be read or is damaged, or there are
+    /// no keys. A failure to write the file is reported by [`AgentHandle::storage`].
     pub async fn spawn(config: AgentConfig) -> Result<AgentHandle, Error> {
+        Self::spawn_bound(config, &Binding::default()).await
+    }
+
+    /// Like [`Agent::spawn`], with the socket bound as `binding` says.
+    ///
+    /// # Errors
+    ///
+    /// As [`Agent::spawn`].
+    pub async fn spawn_bound(config: AgentConfig, binding: &Binding) -> Result<AgentHandle, Error> {
         let AgentConfig { gossip, mut local, seeds, state_file, key_file } = config;
         let keys = key_file.as_deref().map(load_keys).transpose();
         let keys = keys.map_err(|error| Error::Keys(Box::new(error)))?;
-        let address = SocketAddr::new(local.underlay, local.gossip_port);
+        let advertised = SocketAddr::new(local.underlay, local.gossip_port);
+        let address = SocketAddr::new(binding.address.unwrap_or(local.underlay), local.gossip_port);
         let socket =
             UdpSocket::bind(address).await.map_err(|cause| Error::BindGossip { address, cause })?;
+        if let Some(device) = &binding.device {
+            let bound = socket.bind_device(Some(device.as_bytes()));
+            bound.map_err(|cause| Error::BindGossip { address, cause })?;
+        }
         local.memory = load(&state_file, local.id)?;
         local.has_seeds = !seeds.is_empty();
         let id = local.id;
@@ -142,6 +173,7 @@ impl Agent {
         let (counters_in, counters) = watch::channel(Counters::default());
         let (storage_in, storage) = watch::channel(None);
         let (strangers_in, strangers) = watch::channel(Vec::new());
+        let (contact_in, contact) = watch::channel(Vec::new());
         let (trouble_in, key_trouble) = watch::channel(None);
         let (events_in, events) = mpsc::channel(EVENTS_MAX);
         let (leave, leave_out) = mpsc::channel(1);
@@ -151,7 +183,11 @@ impl Agent {
             socket,
             state_file,
             id,
-            seeds: resolve_for_ever(seeds, address),
+            expects_seeds: !seeds.is_empty(),
+            started: Instant::now(),
+            contact: contact_in,
+            flushed: Vec::new(),
+            seeds: resolve_for_ever(seeds, advertised, address),
             resolving: true,
             joined: BTreeSet::new(),
             map: map_in,
@@ -168,10 +204,13 @@ impl Agent {
             counted: Instant::now(),
             suspended: Suspended::new(),
         };
-        // A disk that cannot be written is told before anybody relies on it.
         if let Some(memory) = agent.gossip.poll_memory() {
-            save(&agent.state_file, id, &memory)?;
-            agent.gossip.handle_saved(Instant::now());
+            let saved = save(&agent.state_file, id, &memory).map_err(|error| error.to_string());
+            if saved.is_err() {
+                // Existing pods need their peers even if the disk is full or read-only.
+                agent.gossip.waive_reservation();
+            }
+            agent.conclude_saving(saved);
         }
         let task = tokio::spawn(agent.run(leave_out, orders_out));
         let events = Some(events);
@@ -184,6 +223,7 @@ impl Agent {
             storage,
             key_trouble,
             strangers,
+            contact,
             events,
             leave,
             orders,
@@ -201,6 +241,11 @@ impl Agent {
         let mut give_up = None;
         loop {
             self.start_saving();
+            if self.saving.is_none() {
+                for done in self.flushed.drain(..) {
+                    let _stopped_waiting = done.send(());
+                }
+            }
             // What finds no room stays where it is, and is tried again in the next round.
             let _in_time = tokio::time::timeout(TRANSMIT_MAX, self.transmit()).await;
             self.publish();
@@ -217,6 +262,7 @@ impl Agent {
                     // Without anybody left to ask for it, the handle is gone: go as well.
                     left = Some(asked);
                     give_up = Some(Instant::now() + LEAVE_MAX);
+                    self.gossip.remember_peers();
                     self.gossip.leave(Instant::now());
                     continue;
                 }
@@ -254,6 +300,10 @@ impl Agent {
         match order {
             Order::Holdings(holdings) => self.gossip.set_holdings(holdings, now),
             Order::Configure(lease) => self.gossip.configure(lease, now),
+            Order::Flush(done) => {
+                self.gossip.remember_peers();
+                self.flushed.push(done);
+            }
         }
     }
 
@@ -277,6 +327,10 @@ impl Agent {
 
     /// Begins to write what is to be saved, on a thread where that may take long.
     fn start_saving(&mut self) {
+        // A seed has no other way back to its peers, so they are saved as soon as they are known.
+        if self.map.borrow().generation != self.gossip.map().generation {
+            self.gossip.remember_peers();
+        }
         if self.saving.is_none()
             && let Some(memory) = self.gossip.poll_memory()
         {
@@ -351,6 +405,7 @@ impl Agent {
             self.counted = Instant::now();
             self.counters.send_replace(self.gossip.counters().clone());
             self.strangers.send_replace(self.gossip.strangers());
+            self.contact.send_replace(self.contact_problems());
             if self.renew_at <= self.counted {
                 self.renew_session();
             }
@@ -390,7 +445,8 @@ impl Agent {
             self.gossip.join(*seed, now);
         }
         // A node that is its own only seed is the first one.
-        self.gossip.expect_seeds(!resolved.complete || !resolved.addresses.is_empty());
+        self.expects_seeds = !resolved.complete || !resolved.addresses.is_empty();
+        self.gossip.expect_seeds(self.expects_seeds);
         self.joined = resolved.addresses;
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use foldhash::{HashSet, HashSetExt};
 use ipnetwork::IpNetwork;
@@ -411,6 +411,21 @@ impl SubnetMap {
                 leases: member.prefixes().collect(),
             })
             .collect()
+    }
+
+    /// The pod addresses of nodes that died or left less than `grace` before `now`, each with the
+    /// end of its grace period.
+    pub fn absent(
+        &self,
+        grace: Duration,
+        now: Instant,
+    ) -> impl Iterator<Item = (IpNetwork, Instant)> {
+        let inactive = self.members.values().filter(|member| !member.state.is_active());
+        inactive.filter(move |member| now < member.since + grace).flat_map(move |member| {
+            let held = member.leases.iter().filter(|it| it.claim == Claim::Held && !it.contested);
+            let single = member.asked.iter().map(|address| IpNetwork::from(*address));
+            held.map(|lease| lease.prefix).chain(single).map(move |net| (net, member.since + grace))
+        })
     }
 
     /// The members that `other` does not have, or not as they are here.

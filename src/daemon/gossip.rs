@@ -5,21 +5,24 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use conf::NodeConfig;
-use overlay::agent::{Agent, AgentConfig, AgentHandle};
+use overlay::agent::{Agent, AgentConfig, AgentHandle, Binding};
 use overlay::config::LeaseConfig;
 use overlay::gossip::{Event, GossipConfig, Holdings, LeaseState, LocalNode, Memory};
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
-use overlay::underlay::Underlay;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use super::underlay::Selected;
 use crate::api::{LeasePhase, ProblemTopic};
 use crate::control::{Control, HeldLease, SharedControl, Topic};
 use crate::events::log_gossip;
 
 /// How long the goodbye to the other nodes may take.
 const LEAVE_MAX: Duration = Duration::from_secs(3);
+
+/// How long a handover waits for the gossip state to be saved.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
 
 /// The running gossip, and what has been taken up of it.
 pub(super) struct Gossip {
@@ -29,7 +32,6 @@ pub(super) struct Gossip {
     /// This node's own.
     own_pods: watch::Receiver<Vec<LocalPod>>,
     lease: watch::Receiver<LeaseState>,
-    storage: watch::Receiver<Option<String>>,
     keys: watch::Receiver<Option<String>>,
     events: mpsc::Receiver<Event>,
     /// What was told last of pods and their addresses.
@@ -53,8 +55,9 @@ impl Gossip {
     pub(super) async fn start(
         config: &NodeConfig,
         control: &SharedControl,
-        underlay: &Underlay,
+        selected: &Selected,
     ) -> Result<Self> {
+        let underlay = &selected.underlay;
         let identity = control.with(|control| control.identity().clone()).await?;
         let mut gossip = GossipConfig::new(&config.network, config.lease.clone());
         gossip.nodes_max = usize::try_from(config.overlay.nodes_max)?;
@@ -63,7 +66,7 @@ impl Gossip {
         let local = LocalNode {
             id: identity.id,
             name: identity.name,
-            underlay: underlay.address,
+            underlay: selected.advertised,
             gossip_port: config.overlay.gossip_port,
             vxlan_port: config.overlay.vxlan_port,
             underlay_mtu: underlay.mtu,
@@ -71,14 +74,17 @@ impl Gossip {
             has_seeds: !config.seeds.is_empty(),
             memory: Memory::default(),
         };
-        let mut agent = Agent::spawn(AgentConfig {
+        let mut binding = Binding::default();
+        binding.address = Some(underlay.address);
+        binding.device = selected.device();
+        let agent_config = AgentConfig {
             gossip,
             local,
             seeds: config.seeds.iter().map(ToString::to_string).collect(),
             state_file: config.paths.state.join("gossip.json"),
             key_file: (!config.overlay.insecure).then(|| config.overlay.key_file.clone()),
-        })
-        .await?;
+        };
+        let mut agent = Agent::spawn_bound(agent_config, &binding).await?;
         let mut own_pods = control
             .with(|control| {
                 // How old pods are counts from now.
@@ -91,10 +97,10 @@ impl Gossip {
         let pods = agent.pods();
         map.mark_changed();
         lease.mark_changed();
-        let (storage, keys) = (agent.storage(), agent.key_trouble());
+        let keys = agent.key_trouble();
         let events = agent.take_events().context("the events of a new agent are there")?;
         let told = Holdings::default();
-        let mut gossip = Self { agent, map, pods, own_pods, lease, storage, keys, events, told };
+        let mut gossip = Self { agent, map, pods, own_pods, lease, keys, events, told };
         gossip.tell_holdings(control).await?;
         Ok(gossip)
     }
@@ -102,6 +108,29 @@ impl Gossip {
     /// Takes up another lease configuration.
     pub(super) async fn configure(&self, lease: LeaseConfig) {
         self.agent.configure(lease).await;
+    }
+
+    /// Whether another node is alive.
+    pub(super) fn has_peers(&self) -> bool {
+        let map = self.map.borrow();
+        map.members.values().filter(|member| member.state.is_active()).nth(1).is_some()
+    }
+
+    /// Why the gossip state cannot be saved.
+    pub(super) fn storage_problem(&self) -> Option<String> {
+        self.agent.storage().borrow().clone()
+    }
+
+    /// Why this node or another node cannot join.
+    pub(super) fn contact_problems(&self) -> Vec<String> {
+        self.agent.contact_problems()
+    }
+
+    /// Saves the known peers for the next daemon, without leaving the cluster.
+    pub(super) async fn flush(&self) {
+        if timeout(FLUSH_MAX, self.agent.flush()).await.is_err() {
+            tracing::warn!("timed out saving the gossip state; the next daemon may lack peers");
+        }
     }
 
     /// Waits for news. Changes of this node's pods are passed on meanwhile.
@@ -125,13 +154,6 @@ impl Gossip {
                 },
                 changed = self.lease.changed() => match changed {
                     Ok(()) => News::Lease(self.lease.borrow_and_update().clone()),
-                    Err(_) => News::Ended,
-                },
-                changed = self.storage.changed() => match changed {
-                    Ok(()) => {
-                        let problem = self.storage.borrow_and_update().clone();
-                        News::Trouble(ProblemTopic::Storage, problem)
-                    }
                     Err(_) => News::Ended,
                 },
                 changed = self.keys.changed(), if self.keys.has_changed().is_ok() => match changed {

@@ -1,15 +1,14 @@
 //! A file that says how this very daemon is. During an update a node has two, and who asks at the socket or over HTTP hears
 //! the one that carries the pods' traffic.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use overlay::error::Error;
 use overlay::state_file;
 
 use super::watchdog::pause;
@@ -49,59 +48,68 @@ pub(super) struct HealthFile {
     said: Mutex<Said>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Said {
-    health: Health,
-    has_failed: bool,
+    /// The content of the file; `None` after a failed write.
+    health: Option<Health>,
+    error: Option<String>,
 }
 
 impl HealthFile {
-    /// Begins with `health`, whatever a former process has left there, and with signs of life.
+    /// Writes `health` and starts the heartbeat. A write failure does not stop the daemon, because
+    /// pod traffic does not depend on these files: see [`HealthFile::problem`].
     ///
     /// # Errors
-    /// When they cannot be written: who looks at them would wait for ever.
+    /// Fails if the heartbeat thread cannot be started.
     pub(super) fn new(path: Option<PathBuf>, health: Health) -> anyhow::Result<Self> {
-        if let Some(path) = &path {
-            let alive = path.with_file_name(ALIVE);
-            show_life(&alive).with_context(|| format!("cannot write {}", alive.display()))?;
+        let file = Self { path, said: Mutex::default() };
+        file.say(health);
+        if let Some(path) = &file.path {
+            start_heartbeat(path.with_file_name(ALIVE)).context("cannot start the heartbeat")?;
         }
-        let file = Self { path, said: Mutex::new(Said { health, has_failed: false }) };
-        file.write(health)?;
         Ok(file)
     }
 
-    /// Says `health` from now on. What fails is tried again the next time: no pod's traffic depends on it.
+    /// Writes `health` if it has changed or the last write failed.
     pub(super) fn say(&self, health: Health) {
+        let Some(path) = &self.path else { return };
         let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if health == said.health {
+        if said.health == Some(health) {
             return;
         }
-        let written = self.write(health);
-        if let (Err(error), false) = (&written, said.has_failed) {
-            tracing::warn!("probes see an old state of this daemon: {error}");
-        }
-        said.has_failed = written.is_err();
-        if written.is_ok() {
-            said.health = health;
+        match state_file::write(path, health.line().as_bytes()) {
+            Ok(()) => *said = Said { health: Some(health), error: None },
+            Err(error) => {
+                // Probes must not read an outdated state. On a read-only file system this fails
+                // too, and the outdated heartbeat fails the probes instead.
+                let _read_only = fs::remove_file(path);
+                if said.error.is_none() {
+                    tracing::warn!("health probes will fail: {error}");
+                }
+                *said = Said { health: None, error: Some(error.to_string()) };
+            }
         }
     }
 
-    fn write(&self, health: Health) -> Result<(), Error> {
-        match &self.path {
-            Some(path) => state_file::write(path, health.line().as_bytes()),
-            None => Ok(()),
-        }
+    /// Why the file cannot be written, and the fix.
+    pub(super) fn problem(&self) -> Option<String> {
+        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let error = said.error.as_ref()?;
+        Some(format!("{error}. Health probes fail until that directory is writable and has space"))
     }
 }
 
-/// Gives the file the present date, again and again.
-fn show_life(alive: &Path) -> io::Result<()> {
-    let file = File::create(alive)?;
+/// Updates the modification time of `alive` periodically.
+fn start_heartbeat(alive: PathBuf) -> io::Result<()> {
+    let touch = move || {
+        // A failure shows as a missing heartbeat, and the next beat retries.
+        let _missed = File::create(&alive).and_then(|file| file.set_modified(SystemTime::now()));
+    };
+    touch();
     let beat = move || {
         loop {
-            // What fails here is seen as what it is: no sign of life.
-            let _old_date = file.set_modified(SystemTime::now());
             pause(BEAT);
+            touch();
         }
     };
     thread::Builder::new().name("heartbeat".to_owned()).spawn(beat)?;

@@ -32,8 +32,8 @@ use super::services;
 use super::succession::{self, Succession};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
-use crate::api;
-use crate::control::{Control, Identity, SavedFlows, SharedControl};
+use crate::api::{self, ProblemTopic};
+use crate::control::{Control, Identity, SavedFlows, SharedControl, Topic};
 use crate::daemon::cluster::{Cluster, Place};
 use crate::daemon::writer;
 use crate::events::{Code, EventLog};
@@ -139,7 +139,7 @@ impl Daemon {
             Some(cluster) => cluster.config(),
             None => Some(Arc::clone(&config)),
         };
-        let mut underlay = UnderlayAddress::default();
+        let mut underlay = UnderlayAddress::new(&settings);
         if let Some(placed) = &placed {
             underlay.choose(placed, &control);
         }
@@ -229,6 +229,7 @@ impl Daemon {
                 _ = signals.hangup.recv() => self.reload().await?,
                 _ = tick.tick() => {
                     told.say(self.look_after_itself().await?);
+                    self.report_problems(told).await?;
                     self.look_for_place().await?;
                     watchdog.feed();
                 }
@@ -245,6 +246,9 @@ impl Daemon {
                 },
                 news = next_news(&mut self.gossip) => if let Some(gossip) = &mut self.gossip {
                     gossip.take_up(news, &self.control).await?;
+                    if !self.underlay.is_pinned() && gossip.has_peers() {
+                        self.underlay.pin();
+                    }
                 },
                 Some((id, finding)) = self.findings.recv() => {
                     self.control.with(move |control| control.take_up_finding(id, finding)).await?;
@@ -294,6 +298,27 @@ impl Daemon {
         }
     }
 
+    /// Reports files that cannot be written and nodes that cannot join.
+    async fn report_problems(&self, health_file: &HealthFile) -> Result<()> {
+        let gossip = self.gossip.as_ref();
+        let storage = [
+            gossip.and_then(Gossip::storage_problem),
+            self.underlay.storage_problem(),
+            health_file.problem(),
+        ];
+        let mut contact = gossip.map(Gossip::contact_problems).unwrap_or_default();
+        contact.extend(self.underlay.route_problem());
+        let report = move |control: &mut Control| {
+            let storage = storage.into_iter().chain([control.flush_allocations()]).flatten();
+            let all = [(ProblemTopic::Storage, storage.collect()), (ProblemTopic::Gossip, contact)];
+            for (topic, texts) in all {
+                let problem = (!texts.is_empty()).then(|| texts.join("; "));
+                control.set_problem(Topic::Node(topic), problem);
+            }
+        };
+        self.control.with(report).await
+    }
+
     /// Looks where this node is in the cluster, and follows when that is elsewhere.
     async fn look_for_place(&mut self) -> Result<()> {
         let Some(mut cluster) = self.cluster.take() else { return Ok(()) };
@@ -335,6 +360,10 @@ impl Daemon {
         // The one who asks gets its answer while pods still have a network.
         self.servers.stop().await;
         keep_objects(self.cluster).await;
+        if let Some(gossip) = &self.gossip {
+            gossip.flush().await;
+        }
+        self.underlay.flush().await;
         self.parts.abort_all();
         let flows = self.flows;
         tokio::task::spawn_blocking(move || flows.finish())
@@ -352,6 +381,7 @@ impl Daemon {
         keep_objects(self.cluster.take()).await;
         self.parts.shutdown().await;
         self.leave().await;
+        self.underlay.flush().await;
         self.servers.stop().await;
         // Its thread may be handing over a change just now.
         let watcher = self.watcher;

@@ -25,6 +25,7 @@ pub struct AgentHandle {
     pub(super) storage: watch::Receiver<Option<String>>,
     pub(super) key_trouble: watch::Receiver<Option<String>>,
     pub(super) strangers: watch::Receiver<Vec<Stranger>>,
+    pub(super) contact: watch::Receiver<Vec<String>>,
     pub(super) events: Option<mpsc::Receiver<Event>>,
     pub(super) leave: mpsc::Sender<oneshot::Sender<()>>,
     pub(super) orders: mpsc::Sender<Order>,
@@ -36,6 +37,7 @@ pub struct AgentHandle {
 pub(super) enum Order {
     Holdings(Holdings),
     Configure(LeaseConfig),
+    Flush(oneshot::Sender<()>),
 }
 
 impl AgentHandle {
@@ -85,6 +87,20 @@ impl AgentHandle {
     /// most.
     pub fn strangers(&self) -> Vec<Stranger> {
         self.strangers.borrow().clone()
+    }
+
+    /// Why this node reaches no seed, and which nodes are rejected because of NAT; at most a second
+    /// old.
+    pub fn contact_problems(&self) -> Vec<String> {
+        self.contact.borrow().clone()
+    }
+
+    /// Waits until the known peers are saved, or saving has failed.
+    pub async fn flush(&self) {
+        let (done, flushed) = oneshot::channel();
+        self.order(Order::Flush(done)).await;
+        // An agent that has ended has nothing left to save.
+        let _ended = flushed.await;
     }
 
     /// The stream of events; `None` if somebody has taken it already.

@@ -20,7 +20,12 @@ pub(super) struct Resolved {
 }
 
 /// Resolves the seeds' names in a task of its own, so that a slow name server holds up nothing.
-pub(super) fn resolve_for_ever(seeds: Vec<String>, own: SocketAddr) -> watch::Receiver<Resolved> {
+/// This node's advertised address `own` and its socket's address `bound` are left out.
+pub(super) fn resolve_for_ever(
+    seeds: Vec<String>,
+    own: SocketAddr,
+    bound: SocketAddr,
+) -> watch::Receiver<Resolved> {
     let (publish, resolved) = watch::channel(Resolved::default());
     if !seeds.is_empty() {
         tokio::spawn(async move {
@@ -36,7 +41,7 @@ pub(super) fn resolve_for_ever(seeds: Vec<String>, own: SocketAddr) -> watch::Re
                 }
                 let addresses = known.values().flatten().copied();
                 let addresses = addresses
-                    .filter(|seed| *seed != own && seed.is_ipv6() == own.is_ipv6())
+                    .filter(|seed| ![own, bound].contains(seed) && seed.is_ipv6() == own.is_ipv6())
                     .collect();
                 let complete = known.len() == seeds.len();
                 publish.send_if_modified(|published| {

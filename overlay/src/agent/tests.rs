@@ -114,6 +114,30 @@ async fn a_full_disk_is_told_and_silences_nobody() {
 }
 
 #[tokio::test]
+async fn a_seed_saves_its_first_peer_before_it_leaves_or_hands_over() {
+    for (last, hands_over) in [(31, false), (33, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = agent(dir.path(), last, &[]);
+        // The periodic save must not hide the fault.
+        config.gossip.timing.sync = Duration::from_secs(100_000);
+        let seed = Agent::spawn(config.clone()).await.unwrap();
+        let address = config.local.underlay.to_string();
+        let peer = Agent::spawn(agent(dir.path(), last + 1, &[&address])).await.unwrap();
+        let both = |map: &Arc<SubnetMap>| map.reachable(config.local.id).count() == 1;
+        until(&mut seed.map(), both).await;
+        if hands_over {
+            seed.flush().await;
+            seed.abort();
+        } else {
+            seed.leave().await;
+        }
+        let saved = load(&config.state_file, config.local.id).unwrap();
+        assert_eq!(saved.peers, [SocketAddr::from(([127, 77, 3, last + 1], 7946))]);
+        peer.abort();
+    }
+}
+
+#[tokio::test]
 async fn agents_follow_their_key_files_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let first = Agent::spawn(agent(dir.path(), 21, &[])).await.unwrap();

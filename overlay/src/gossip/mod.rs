@@ -217,7 +217,7 @@ pub struct Gossip {
     duplicate: Option<(SocketAddr, Instant)>,
     suspended: bool,
     probed_twin: Option<Instant>,
-    translated: BTreeMap<SocketAddr, Instant>,
+    translated: BTreeMap<SocketAddr, receive::Translation>,
     candidates: BTreeMap<Conflict, Candidate>,
     /// Some members, remembered for the next start.
     peers: Vec<SocketAddr>,
@@ -657,6 +657,15 @@ impl Gossip {
             self.counters.overflowed += self.outbox.len() as u64;
             self.outbox.clear();
         }
+    }
+
+    /// Allows gossip after a restart although the initial counter reservation cannot be saved.
+    ///
+    /// The next start may then reuse counters, exactly as after restoring the state from a backup.
+    /// It recovers in the same way, from the versions that peers report. New leases are still not
+    /// claimed until a save succeeds.
+    pub(crate) fn waive_reservation(&mut self) {
+        self.on_disk = COUNTER_MAX;
     }
 
     /// The map as it is now known.

@@ -187,7 +187,7 @@ impl Gossip {
 
     /// Keeps a few live members in mind. Saved when most of those on disk do not live any more, or there
     /// were fewer than there could be: seldom, in a cluster that stands.
-    pub(super) fn remember_peers(&mut self) {
+    pub(crate) fn remember_peers(&mut self) {
         let alive = self.swim.active().filter(|member| self.peers.contains(&member.address));
         if alive.count() < PEERS_MAX.min(self.swim.len() - 1).div_ceil(2) {
             self.peers = self.some_members(PEERS_MAX);

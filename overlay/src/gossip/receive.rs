@@ -1,7 +1,7 @@
 //! What arrives: who may speak, and what is done about it.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::codec::{self, Datagram, Envelope, Message, SwimCodec, View};
 use super::counters::Refused;
@@ -17,7 +17,25 @@ const TRANSLATED_PAUSE: Duration = Duration::from_secs(60);
 /// Most translated addresses that are told apart.
 const TRANSLATED_MAX: usize = 64;
 
+/// How long a translated sender counts as present: longer than its maximum pause between dials.
+const TRANSLATED_PRESENT: Duration = Duration::from_secs(35);
+
+/// A sender whose source address differs from the address that it advertises.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Translation {
+    advertised: SocketAddr,
+    reported: Instant,
+    heard: Instant,
+}
+
 impl Gossip {
+    /// The senders currently rejected for address translation, as (advertised, source) addresses.
+    pub(crate) fn translated(&self) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
+        let present =
+            self.translated.iter().filter(|(_, it)| self.now < it.heard + TRANSLATED_PRESENT);
+        present.map(|(seen, it)| (it.advertised, *seen))
+    }
+
     /// Takes a message out of a datagram from `from`.
     pub(super) fn receive(&mut self, from: SocketAddr, message: &[u8]) -> Result<(), Refused> {
         match codec::decode(message)? {
@@ -36,6 +54,7 @@ impl Gossip {
             self.report_translation(sender.address, from);
             return Err(Refused::SourceMismatch);
         }
+        self.translated.remove(&from);
         if sender.address == self.swim.identity().address {
             return Err(Refused::OwnAddress);
         }
@@ -47,11 +66,16 @@ impl Gossip {
 
     fn report_translation(&mut self, claimed: SocketAddr, seen: SocketAddr) {
         let now = self.now;
-        self.translated.retain(|_, at| now.saturating_duration_since(*at) < TRANSLATED_PAUSE);
-        if self.translated.len() < TRANSLATED_MAX && !self.translated.contains_key(&seen) {
-            self.translated.insert(seen, now);
-            self.event(Event::AddressTranslated { claimed, seen });
-        }
+        self.translated.retain(|_, it| now < it.heard + TRANSLATED_PAUSE);
+        let reported = match self.translated.get(&seen) {
+            Some(known) if now < known.reported + TRANSLATED_PAUSE => known.reported,
+            None if self.translated.len() >= TRANSLATED_MAX => return,
+            Some(_) | None => {
+                self.event(Event::AddressTranslated { claimed, seen });
+                now
+            }
+        };
+        self.translated.insert(seen, Translation { advertised: claimed, reported, heard: now });
     }
 
     fn receive_swim(&mut self, from: SocketAddr, body: &[u8]) -> Result<(), Refused> {
