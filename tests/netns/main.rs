@@ -46,6 +46,7 @@ mod restart;
 mod services;
 mod tap;
 mod traffic;
+mod underlay;
 mod veth;
 
 fn main() -> std::process::ExitCode {

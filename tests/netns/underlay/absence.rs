@@ -1,0 +1,61 @@
+//! Service connections while the daemon on the endpoint's node is down.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::time::Duration;
+use std::{fs, thread};
+
+use vswitch::verdict::Reason;
+use weft::lab::Lab;
+use weft::lab::probe::Ping;
+
+use super::config;
+use crate::common::place::pod;
+use crate::common::service::{Connection, serve, tcp};
+use crate::common::{TestLab, eventually, require_labs};
+
+const SERVICE: &str = "\
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 80}]}
+";
+
+fn connection_survives(name: &str, stop: fn(&mut Lab, &str) -> anyhow::Result<()>) {
+    require_labs();
+    let mut lab = TestLab::up(config(name, 3));
+    fs::write(lab.manifests().join("web.yaml"), SERVICE).unwrap();
+    let server = lab.add_pod_as("n2", "default", [("app".into(), "web".into())].into()).unwrap();
+    serve(&lab, &server, 80);
+    let (client, service) = (pod(&lab, "n1-p1").namespace, SocketAddr::from(([10, 96, 0, 80], 80)));
+    eventually("the Service answers", || tcp(&client, service).is_ok());
+    let mut open = Connection::open_within(&client, service, Duration::from_secs(60)).unwrap();
+
+    stop(&mut lab, "n2").unwrap();
+    // n1 sends ICMP errors once the short cluster-wide grace period has ended.
+    let ping = Ping::new(pod(&lab, &server).addresses[0]);
+    eventually("n1 reports the pod as unreachable", || {
+        let before = lab.dropped("n1", Reason::NoSuchAddress);
+        ping.run(&client).unwrap();
+        lab.dropped("n1", Reason::NoSuchAddress) > before
+    });
+    assert_eq!(tcp(&client, service).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    let before = lab.dropped("n1", Reason::Awaited);
+    let request = thread::spawn(move || open.again());
+    eventually("n1 drops the request", || {
+        request.is_finished() || lab.dropped("n1", Reason::Awaited) > before
+    });
+    lab.start("n2").unwrap();
+    assert_eq!(request.join().unwrap().unwrap().server, server);
+    lab.finish();
+}
+
+#[test]
+fn a_service_connection_survives_a_stopped_daemon() {
+    connection_survives("stopped", Lab::stop);
+}
+
+#[test]
+fn a_service_connection_survives_a_killed_daemon() {
+    connection_survives("killed", Lab::kill);
+}

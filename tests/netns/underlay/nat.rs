@@ -1,0 +1,58 @@
+//! A node behind 1:1 NAT.
+
+use weft::api::ProblemTopic;
+use weft::lab::UNDERLAY;
+
+use super::{config, on, reports, state_dir, wait_for_traffic};
+use crate::common::place::pod;
+use crate::common::traffic::both_ways;
+use crate::common::{IP, NFT, TestLab, daemon, eventually, require_labs, require_programs};
+
+#[test]
+fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let mut lab = TestLab::up(config("nat", 2));
+    lab.stop("n2").unwrap();
+    // n2 moves to a private network, and the router takes over its former address.
+    let router = [
+        "ip link set n2 nomaster",
+        "ip address add 172.20.0.1/24 dev n2",
+        "ip address add 192.168.77.2/32 dev br0",
+        "nft add table ip public",
+        "nft add chain ip public in { type nat hook prerouting priority dstnat ; }",
+        "nft add chain ip public out { type nat hook postrouting priority srcnat ; }",
+        "nft add rule ip public in ip daddr 192.168.77.2 dnat to 172.20.0.2",
+        "nft add rule ip public out ip saddr 172.20.0.2 snat to 192.168.77.2",
+    ];
+    on(&lab, UNDERLAY, &router);
+    let private = [
+        "ip -4 address flush dev eth0",
+        "ip address add 172.20.0.2/24 dev eth0",
+        "ip route replace default via 172.20.0.1",
+    ];
+    on(&lab, "n2", &private);
+    on(&lab, "n1", &["ip neighbor flush dev eth0"]);
+    assert!(state_dir(&lab, "n2").join("underlay.json").exists());
+    let start = |extra: &str| {
+        daemon::start(&lab, "n2", &[], |text| {
+            text.replace("address = \"192.168.77.2\"", "address = \"auto\"") + extra
+        })
+    };
+
+    let n2 = start("");
+    eventually("n2 names its seed", || {
+        reports(&lab, "n2", ProblemTopic::Gossip, "no seed answers (192.168.77.1:")
+    });
+    let names_nat = || reports(&lab, "n1", ProblemTopic::Gossip, "`address = \"192.168.77.2\"`");
+    eventually("n1 names the translation", names_nat);
+    daemon::stop(n2);
+
+    let n2 = start("\n[advertise]\naddress = \"192.168.77.2\"\n");
+    wait_for_traffic(&lab);
+    both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 100_000);
+    eventually("both problems are cleared", || {
+        ["n1", "n2"].iter().all(|node| !reports(&lab, node, ProblemTopic::Gossip, ""))
+    });
+    daemon::stop(n2);
+}
