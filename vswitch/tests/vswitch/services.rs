@@ -652,6 +652,35 @@ fn a_flow_from_the_switch_makes_way_for_none() {
 }
 
 #[test]
+fn only_established_connections_wait_for_an_absent_node() {
+    let tables = |is_present: bool, absent: &[&str]| {
+        let mut table = ServiceTableBuilder::new(vec!["10.96.0.0/16".parse().unwrap()]);
+        table.set(service(Protocol::Tcp, ready(&["10.244.77.2"]))).unwrap();
+        let mut builder = tables_builder();
+        builder.services(Arc::new(table.build(1)));
+        if is_present {
+            let mut peer = tables_builder().build().peer(PEER).unwrap().clone();
+            peer.leases = vec!["10.244.77.0/24".parse().unwrap()];
+            builder.peer(peer);
+        }
+        builder.build().with_absent(absent.iter().map(|prefix| prefix.parse().unwrap()))
+    };
+    let from = |port, flags| tcp(FROM_A, (A, port), (VIP, 80), flags);
+    let mut bench = Bench::with_tables(tables(true, &[]));
+    bench.goes(FROM_A, &from(1000, SYN));
+    let node = Ingress::Node(vswitch::port::NodeIx(2));
+    bench.goes(node, &tcp(node, ("10.244.77.2", 8080), (A, 1000), SYN | ACK));
+
+    bench.tables = tables(false, &["10.244.77.0/24"]);
+    let (reason, out) = bench.reason_for(FROM_A, &from(1000, ACK));
+    assert_eq!((reason, out.len()), (Some(Reason::Awaited), 0));
+    assert_eq!(bench.reason_for(FROM_A, &from(1001, SYN)).0, Some(Reason::EndpointGone));
+
+    bench.tables = tables(false, &[]);
+    assert_eq!(bench.reason_for(FROM_A, &from(1000, ACK)).0, Some(Reason::EndpointGone));
+}
+
+#[test]
 fn a_connection_to_an_address_that_nobody_has_is_reset() {
     // 10.244.1.77 is in the cluster range, and nobody's.
     let mut bench = Bench::with_tables(serving(
