@@ -133,7 +133,9 @@ impl Core {
         if std::mem::replace(&mut self.speaker, speaker).mac == speaker.mac {
             return;
         }
-        out.extend(speaker.v4.and_then(|own| frames::claim(&speaker, own.into())));
+        if let Some(own) = speaker.v4 {
+            out.extend(frames::claim(&speaker, own.into()));
+        }
         for guard in self.guards.values_mut().filter(|guard| guard.is_mine) {
             guard.claims = CLAIMS.iter().map(|after| now + *after).collect();
         }

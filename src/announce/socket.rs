@@ -8,7 +8,6 @@ use std::net::{Ipv6Addr, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use libc::{c_int, c_ushort, socklen_t};
-use nix::sys::socket::{LinkAddr, getsockname};
 use tokio::io::unix::AsyncFd;
 use vswitch::mac::Mac;
 use vswitch::wire::ethernet;
@@ -91,8 +90,14 @@ impl PacketSocket {
 
     /// The current MAC address of the socket's interface; `None` if the interface was removed.
     pub(super) fn mac(&self) -> io::Result<Option<Mac>> {
-        let address: LinkAddr = getsockname(self.fd.as_raw_fd())?;
-        Ok(address.addr().filter(|_| address.halen() > 0).map(Mac))
+        // SAFETY: `sockaddr_ll` is plain integers, for which all zeroes are valid.
+        let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
+        let mut len = len_of::<libc::sockaddr_ll>();
+        let fd = self.fd.as_raw_fd();
+        // SAFETY: the address is live, and the kernel writes at most `len` bytes to it.
+        check(unsafe { libc::getsockname(fd, (&raw mut address).cast(), &raw mut len) })?;
+        let bytes = address.sll_addr.get(..usize::from(address.sll_halen));
+        Ok(bytes.and_then(|bytes| bytes.try_into().ok()).map(Mac))
     }
 
     /// Sends a frame. One that the interface has no room for is lost, as on any link.
