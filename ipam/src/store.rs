@@ -122,9 +122,9 @@ impl Store {
             .mode(0o600)
             .open(&lock_path)
             // flock(2) needs no write access, so the state stays usable on a read-only file system.
-            .or_else(|error| match error.kind() {
-                io::ErrorKind::ReadOnlyFilesystem => File::open(&lock_path).map_err(|_| error),
-                _ => Err(error),
+            .or_else(|error| match error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+                true => File::open(&lock_path).map_err(|_| error),
+                false => Err(error),
             })
             .map_err(during("open", &lock_path))?;
         match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {

@@ -270,10 +270,10 @@ impl Control {
     /// the others. Call this before the objects are loaded, which rebuilds the nftables table.
     ///
     /// # Errors
-    /// Fails if the released addresses cannot be saved.
+    /// None at present: the release is saved later, so that a full disk does not prevent a start.
     pub fn take_stock(&mut self) -> Result<(), AttachError> {
         self.apply_deletions();
-        for gone in self.pods.recover_allocations(&self.cx.identity.boot_id)? {
+        for gone in self.pods.recover_allocations(&self.cx.identity.boot_id) {
             self.log_gone(&gone.attachment);
         }
         self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);

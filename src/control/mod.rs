@@ -130,11 +130,11 @@ impl Control {
         identity: Identity,
         mut ipam: Ipam,
     ) -> anyhow::Result<Self> {
-        ipam.set_policy(Policy {
+        ipam.set_policy_deferred(Policy {
             reuse_delay_s: config.ipam.reuse_delay_s.into(),
             excluded: config.ipam.exclude.clone(),
             sticky: config.ipam.sticky,
-        })?;
+        });
         let (v4, v6) = ipam.lease();
         let held = HeldLease { v4, v6 };
         let node = Node {
@@ -267,6 +267,19 @@ impl Control {
         self.cx.dirty.tables = true;
         self.cx.dirty.host = true;
         self.reconcile();
+    }
+
+    /// Restricts the tunnel that [`Control::set_underlay`] opens next to one device.
+    pub(crate) fn set_tunnel_device(&mut self, device: Option<String>) {
+        self.node.set_tunnel_device(device);
+    }
+
+    /// Saves allocation changes that were deferred at startup. Returns the problem if that fails.
+    pub(crate) fn flush_allocations(&mut self) -> Option<String> {
+        let error = self.pods.flush_allocations().err()?;
+        Some(format!(
+            "{error}. Pods cannot be added or deleted until that directory is writable and has space"
+        ))
     }
 
     /// Opens the tunnel on `underlay` and applies its MTU to all interfaces.

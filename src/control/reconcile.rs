@@ -57,6 +57,7 @@ impl Control {
             policies: Arc::clone(self.cluster.policies()),
             established: self.cx.config.policy.established,
         });
+        let tables = tables.with_absent(self.node.absent(Instant::now()));
         self.pods.adopt_connections(&tables, self.engine.flows());
         self.engine.publish(Arc::new(tables));
         let problem =

@@ -8,8 +8,9 @@ mod tunnel;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
 use overlay::path::probe::Finding;
@@ -27,6 +28,10 @@ pub(super) use self::paths::path_status;
 use self::restart_grace::RestartGrace;
 use super::context::Context;
 
+/// How long established Service connections wait for a node that died or left. After that they are
+/// reset, so that clients of a node that never returns reconnect to another endpoint.
+const ABSENCE_MAX: Duration = Duration::from_secs(60);
+
 /// The node's lease, underlay and view of the other nodes.
 #[derive(Debug)]
 pub(super) struct NodeState {
@@ -34,8 +39,12 @@ pub(super) struct NodeState {
     exceptions: Exceptions,
     map: Arc<SubnetMap>,
     grace: RestartGrace,
+    /// When the first of the absent nodes has been gone for [`ABSENCE_MAX`].
+    absence_ends: Option<Instant>,
     underlay: Option<Underlay>,
     tunnel: Option<TunnelStatus>,
+    /// The only device through which the tunnel may send.
+    tunnel_device: Option<String>,
     /// Packets that the kernel dropped at the tunnel's sockets since startup.
     kernel_drops: u64,
     /// UDP GSO fallbacks of tunnels that have been closed.
@@ -57,6 +66,8 @@ impl NodeState {
             grace: RestartGrace::new(held != HeldLease::default(), now),
             underlay: None,
             tunnel: None,
+            tunnel_device: None,
+            absence_ends: None,
             kernel_drops: 0,
             past_fallbacks: 0,
             paths: paths.0,
@@ -74,6 +85,14 @@ impl NodeState {
     /// Marks the tables dirty when the restart grace period ends.
     pub(super) fn expire_grace(&mut self, cx: &mut Context, now: Instant) {
         cx.dirty.tables |= self.grace.ends(now);
+        cx.dirty.tables |= self.absence_ends.take_if(|end| *end <= now).is_some();
+    }
+
+    /// Returns the pod addresses of nodes that are absent but may still return.
+    pub(super) fn absent(&mut self, now: Instant) -> Vec<IpNetwork> {
+        let (prefixes, ends): (_, Vec<_>) = self.map.absent(ABSENCE_MAX, now).unzip();
+        self.absence_ends = ends.into_iter().min();
+        prefixes
     }
 
     /// Returns the peers for the switch's tables, and the destinations that are in their restart

@@ -35,6 +35,10 @@ impl NodeState {
         self.open_tunnel(cx, engine, address)
     }
 
+    pub(in crate::control) fn set_tunnel_device(&mut self, device: Option<String>) {
+        self.tunnel_device = device;
+    }
+
     /// Opens the tunnel if it is closed and the underlay address is known.
     pub(in crate::control) fn reopen_tunnel(&mut self, cx: &mut Context, engine: &Engine) {
         if let (None, Some(address)) = (&self.tunnel, self.underlay_address())
@@ -58,13 +62,17 @@ impl NodeState {
             workers: engine.workers(),
             mtu: self.pod_mtu(),
         };
-        let opened = Tunnel::open(&config).map_err(anyhow::Error::from).and_then(|tunnel| {
-            let uplinks = tunnel.uplinks.into_iter().map(|uplink| Box::new(uplink) as _).collect();
-            let sources = tunnel.sources.into_iter().map(|source| Box::new(source) as _).collect();
-            let port = TunnelPort { sources, uplinks };
-            engine.set_tunnel(Some(port))?;
-            Ok(tunnel.status)
-        });
+        let opened = Tunnel::open_on(&config, self.tunnel_device.as_deref())
+            .map_err(anyhow::Error::from)
+            .and_then(|tunnel| {
+                let uplinks =
+                    tunnel.uplinks.into_iter().map(|uplink| Box::new(uplink) as _).collect();
+                let sources =
+                    tunnel.sources.into_iter().map(|source| Box::new(source) as _).collect();
+                let port = TunnelPort { sources, uplinks };
+                engine.set_tunnel(Some(port))?;
+                Ok(tunnel.status)
+            });
         match opened {
             Ok(status) => {
                 self.paths.set_port(Some(status.probes().clone()));

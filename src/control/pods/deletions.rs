@@ -18,15 +18,17 @@ const GONE_MAX: usize = 10;
 
 impl LocalPods {
     /// Releases the allocations of pods that disappeared while no daemon ran, and returns them.
-    pub(in crate::control) fn recover_allocations(
-        &mut self,
-        boot_id: &str,
-    ) -> Result<Vec<Allocation>, ipam::Error> {
+    pub(in crate::control) fn recover_allocations(&mut self, boot_id: &str) -> Vec<Allocation> {
         // A TAP device on the host outlives the pod's namespace. Keep the record until it is removed.
         let stays = |held: &Allocation| {
             device::may_be_alive(held) || device::remove_leftover(held).is_err()
         };
-        self.ipam.reconcile(boot_id, now_unix_s(), stays)
+        self.ipam.reconcile_deferred(boot_id, now_unix_s(), stays)
+    }
+
+    /// Saves the changes that were made in memory at startup.
+    pub(in crate::control) fn flush_allocations(&mut self) -> Result<(), ipam::Error> {
+        self.ipam.flush()
     }
 
     /// Returns some of the attachments whose network namespace was deleted.

@@ -2,6 +2,7 @@
 
 use std::process::Child;
 
+use rustix::process::{Pid, Signal, kill_process};
 use weft::api::ProblemTopic;
 use weft::lab::Lab;
 
@@ -109,12 +110,16 @@ fn a_node_waits_for_its_vpn_also_across_a_restart() {
 
 #[test]
 fn packets_do_not_follow_the_default_route_when_vpn_routes_vanish() {
-    let (lab, _vpns, daemons) = cluster("vpn-route");
+    let (lab, vpns, daemons) = cluster("vpn-route");
+    // socat exits if it writes to a device that is down.
+    let socat = Pid::from_child(&vpns[1].0);
+    kill_process(socat, Signal::STOP).unwrap();
     on(&lab, "n1", &["ip route del 100.64.0.0/24"]);
     on(&lab, "n2", &["ip link set vpn0 down"]);
     send_into_outage(&lab);
     on(&lab, "n1", &["ip route add 100.64.0.0/24 dev vpn0"]);
     on(&lab, "n2", &["ip link set vpn0 up"]);
+    kill_process(socat, Signal::CONT).unwrap();
     wait_for_traffic(&lab);
     assert_no_leak(&lab);
     daemons.into_iter().for_each(daemon::stop);
