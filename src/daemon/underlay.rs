@@ -432,7 +432,11 @@ fn check(
                 UnderlaySelector::Address(fixed) if fixed == address => {
                     "restore it, or set another `address` under [underlay] and restart weftd".into()
                 }
-                selector => format!("waiting for an address that matches `{selector}`"),
+                selector @ (UnderlaySelector::Address(_)
+                | UnderlaySelector::Interface(_)
+                | UnderlaySelector::Cidr(_)) => {
+                    format!("waiting for an address that matches `{selector}`")
+                }
             };
             format!("the underlay address {address} is gone from this host: {fix}")
         })?;
