@@ -130,14 +130,22 @@ pub(crate) fn require_sctp() {
     }
 }
 
-/// A node's problems, except the one that every node reports on a machine without `nft`.
+/// A node's problems, except those that every node has on this machine; see [`is_expected`].
 #[track_caller]
 pub(crate) fn unexpected_problems(lab: &Lab, node: &str) -> Vec<Problem> {
     let mut problems = lab.admin(node).unwrap().status().unwrap().problems;
-    if find("nft").is_none() {
-        problems.retain(|problem| problem.topic != ProblemTopic::Masquerade);
-    }
+    problems.retain(|problem| !is_expected(problem));
     problems
+}
+
+/// Whether `problem` only reports that `nft` is not installed or that this user cannot raise the
+/// workers' priority.
+pub(crate) fn is_expected(problem: &Problem) -> bool {
+    // On Linux the nice value belongs to the thread.
+    let raise_priority = || rustix::process::setpriority_process(None, -10);
+    (problem.topic == ProblemTopic::Masquerade && find("nft").is_none())
+        || (problem.text.contains("CAP_SYS_NICE")
+            && std::thread::spawn(raise_priority).join().unwrap().is_err())
 }
 
 /// Runs a command, written as in a shell but without quoting, inside `namespace`, and gives what it

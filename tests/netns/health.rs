@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 
 use crate::common::place::{gateways, pod, same_family};
 use crate::common::traffic::End;
-use crate::common::{NFT, TestLab, eventually, require_labs, require_programs, run};
+use crate::common::{
+    NFT, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
+};
 use overlay::path::probe::PathState;
 use weft::api::{NodeStatus, PathStatus};
 use weft::events::{EventRecord, Level};
@@ -72,9 +74,7 @@ fn a_firewall_against_vxlan_alone_is_noticed_without_any_traffic() {
     let start = Instant::now();
     eventually("the path works again", || shown(&lab, "n1", "n2").data == "ok");
     assert!(start.elapsed() < NOTICED_MAX, "after {:?}", start.elapsed());
-    eventually("the problem is gone", || {
-        lab.admin("n1").unwrap().status().unwrap().problems.is_empty()
-    });
+    eventually("the problem is gone", || unexpected_problems(&lab, "n1").is_empty());
     assert_eq!(watch.wait_for("path-up").about["node"], "n2");
     drop(watch);
     for node in ["n1", "n2"] {
@@ -123,7 +123,7 @@ fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
 
     run(&lab.namespace("n2").unwrap(), "nft delete table inet health");
     eventually("the path is wide again", || shown(&lab, "n1", "n2").mtu == "1500");
-    assert!(lab.admin("n1").unwrap().status().unwrap().problems.is_empty());
+    assert!(unexpected_problems(&lab, "n1").is_empty());
     let report = stream.join().unwrap();
     assert!(report.bytes > 1_000_000, "the stream went on: {report:?}");
     lab.finish();

@@ -18,7 +18,7 @@ use weft::lab::{LabConfig, Namespace, WORLD};
 use crate::apiserver::{ApiServer, Store};
 use crate::certificates::Authority;
 use crate::common::service::{serve, slice, tcp};
-use crate::common::{TestLab, eventually, require_labs, require_programs};
+use crate::common::{TestLab, eventually, is_expected, require_labs, require_programs};
 use crate::group::Group;
 use crate::role::documents;
 
@@ -277,6 +277,6 @@ fn a_daemon_serves(image: &Image<'_>) {
         tcp(&world, to).is_ok_and(|answer| answer.server == "n2-p1")
     });
     let status = lab.admin("n1").unwrap().status().unwrap();
-    assert!(status.problems.is_empty(), "{:?}", status.problems);
+    assert!(status.problems.iter().all(is_expected), "{:?}", status.problems);
     lab.finish();
 }

@@ -22,7 +22,9 @@ use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY};
 use crate::common::capture::{self, Capture};
 use crate::common::container::{Container, addresses, text};
 use crate::common::place::leases;
-use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
+use crate::common::{
+    IP, NFT, TestLab, eventually, is_expected, require_labs, require_programs, run,
+};
 
 const BLUE: &str = "blue";
 
@@ -374,7 +376,7 @@ impl Daemon {
         eventually(&what, || {
             admin.status().is_ok_and(|status| {
                 assert!(status.secondary);
-                status.ready && status.problems.is_empty()
+                status.ready && status.problems.iter().all(is_expected)
             })
         });
     }
