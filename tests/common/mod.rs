@@ -117,9 +117,18 @@ impl DerefMut for TestLab {
 /// before starting a thread.
 #[track_caller]
 pub(crate) fn require_labs() {
-    let usable = if sandbox::is_privileged() { sandbox::check_tun() } else { sandbox::enter_own() };
+    let is_privileged = sandbox::is_privileged();
+    let usable = if is_privileged { sandbox::check_tun() } else { sandbox::enter_own() };
     if let Err(error) = usable {
         skip(Missing::Privilege, &format!("{error:#}"));
+    }
+    if !is_privileged && let Some(nft) = find("nft") {
+        // Recent kernels refuse such rules in a user namespace, and every node would need one.
+        let rules = "add table ip t; add chain ip t c; add rule ip t c ip daddr set 192.0.2.1";
+        if !Command::new(nft).args(["--check", rules]).output().unwrap().status.success() {
+            let reason = "nft cannot rewrite packets in a user namespace here; run as root";
+            skip(Missing::Privilege, reason);
+        }
     }
 }
 

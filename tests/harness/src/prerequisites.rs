@@ -55,11 +55,17 @@ pub fn require_programs(programs: &[Program]) {
     }
 }
 
-/// Looks for a program in `PATH` and in the sbin directories, which a user's `PATH` may lack.
+/// Looks for a program in `PATH` and in the sbin directories.
 pub fn find(program: &str) -> Option<PathBuf> {
+    search_path().into_iter().map(|dir| dir.join(program)).find(|path| path.is_file())
+}
+
+/// The `PATH` of a test. It includes the sbin directories, which a user's `PATH` may lack, and no
+/// inaccessible directory, which would turn "not found" into "permission denied".
+pub(crate) fn search_path() -> Vec<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let dirs = env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    dirs.map(|dir| dir.join(program)).find(|path| path.is_file())
+    dirs.filter(|dir| dir.join(".").is_dir()).collect()
 }
 
 /// Moves the test into new network and mount namespaces, inside a new user namespace if it lacks

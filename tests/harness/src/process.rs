@@ -12,7 +12,7 @@ use libtest_mimic::{Completion, Failed};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::Test;
-use crate::prerequisites::Skipped;
+use crate::prerequisites::{Skipped, search_path};
 
 /// First argument of a child. The test's name and the path of the outcome file follow.
 pub(crate) const CHILD_FLAG: &str = "--run-in-this-process";
@@ -28,6 +28,7 @@ pub(crate) fn run_in_child(test: &Test, capture: bool) -> Result<Completion, Fai
     // This path stays valid if a rebuild replaces the program.
     let mut command = Command::new("/proc/self/exe");
     command.args([CHILD_FLAG, test.name()]).arg(outcome.path()).stdin(Stdio::null());
+    command.env("PATH", env::join_paths(search_path())?);
     if capture {
         command.stdout(log.try_clone()?).stderr(log.try_clone()?);
     }
