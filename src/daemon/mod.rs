@@ -3,6 +3,7 @@
 pub mod cluster;
 mod gossip;
 mod health_file;
+mod logging;
 mod names;
 mod run;
 mod servers;
@@ -22,7 +23,6 @@ use clap::Parser;
 use conf::{NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing_subscriber::EnvFilter;
 
 use self::succession::Succession;
 use crate::api;
@@ -120,7 +120,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if options.uninstall {
         return report(&uninstall::uninstall(&config, options.files));
     }
-    start_logging(&config);
+    logging::start(&config);
     let succession = match (options.take_over, options.stand_by) {
         (true, _) => Succession::TakeOver,
         (false, true) => Succession::StandBy,
@@ -178,27 +178,6 @@ fn report(problems: &[String]) -> ExitCode {
         eprintln!("not removed: {problem}");
     }
     if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// Logs to standard error: systemd's journal takes it from there, with its own time stamps.
-fn start_logging(config: &NodeConfig) {
-    // For each kind and each try, it says that nobody answers. We say so once, and since when.
-    let level = || format!("{},kube_client=off", config.log.level.as_str());
-    let asked = std::env::var("WEFT_LOG").unwrap_or_else(|_unset| level());
-    let (filter, wrong) = match EnvFilter::try_new(&asked) {
-        Ok(filter) => (filter, None),
-        Err(error) => (EnvFilter::new(level()), Some(error)),
-    };
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let log = log.with_ansi(false).with_target(false);
-    if std::env::var_os("JOURNAL_STREAM").is_some() {
-        log.without_time().init();
-    } else {
-        log.init();
-    }
-    if let Some(error) = wrong {
-        tracing::warn!("WEFT_LOG is ignored: {error}");
-    }
 }
 
 fn serve(

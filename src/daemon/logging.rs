@@ -1,0 +1,139 @@
+//! Log output and the `WEFT_LOG` filter.
+
+use std::fmt::Write as _;
+
+use conf::NodeConfig;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+
+/// Log targets of release 0.1.0 and their current names. A target is a module path, so moving a
+/// module that logs requires an entry here.
+const MOVED: [(&str, &str); 6] = [
+    ("weft::control::kernel_drops", "weft::host::tx_drops"),
+    ("weft::control::services", "weft::compile::services"),
+    ("weft::host::long_frames", "weft::host::big_tcp"),
+    ("weft::host::ways", "weft::host::steering"),
+    ("weft::kubernetes::cluster", "weft::daemon::cluster"),
+    ("weft::kubernetes::writer", "weft::daemon::writer"),
+];
+
+const CONTROL: &str = "weft::control";
+
+/// Submodules of [`CONTROL`] that logged in release 0.1.0. They have no one-to-one successors.
+const REGROUPED: [&str; 12] = [
+    "attach",
+    "balancers",
+    "capabilities",
+    "connections",
+    "deletions",
+    "device",
+    "host_ports::attach",
+    "kernel_drops",
+    "objects",
+    "paths",
+    "saved_flows",
+    "services_host",
+];
+
+/// Logs to standard error, without timestamps under systemd because the journal adds its own.
+pub(super) fn start(config: &NodeConfig) {
+    // kube_client logs every failed request; the daemon reports an API server outage once.
+    let default = || format!("{},kube_client=off", config.log.level.as_str());
+    let requested = std::env::var("WEFT_LOG").unwrap_or_else(|_unset| default());
+    let (filter, invalid) = match EnvFilter::try_new(with_current_targets(&requested)) {
+        Ok(filter) => (filter, None),
+        Err(error) => (EnvFilter::new(default()), Some(error)),
+    };
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let log = log.with_ansi(false).with_target(false);
+    if std::env::var_os("JOURNAL_STREAM").is_some() {
+        log.without_time().init();
+    } else {
+        log.init();
+    }
+    if let Some(error) = invalid {
+        tracing::warn!("WEFT_LOG is ignored: {error}");
+    }
+}
+
+/// Appends directives so that a filter written for release 0.1.0 still selects the same messages.
+fn with_current_targets(filter: &str) -> String {
+    let directives: Vec<_> = filter.split(',').filter_map(parse_directive).collect();
+    // As in `EnvFilter`, the longest matching prefix wins.
+    let directive_for = |module: &str| {
+        let matching = directives.iter().filter(|(target, _)| module.starts_with(target));
+        matching.max_by_key(|(target, _)| target.len()).copied()
+    };
+    let mut filter = filter.to_owned();
+    // Writing to a string cannot fail.
+    for (old, new) in MOVED {
+        let is_explicit = directives.iter().any(|(target, _)| *target == new);
+        if let Some((target, level)) = directive_for(old)
+            && !new.starts_with(target)
+            && !is_explicit
+        {
+            let _ = write!(filter, ",{new}={level}");
+        }
+    }
+    // This mapping widens the target, so it only adds messages: silencing one former submodule
+    // must not silence the whole control plane.
+    let levels = REGROUPED.iter().filter_map(|old| directive_for(&format!("{CONTROL}::{old}")));
+    let current = directive_for(CONTROL).map_or(LevelFilter::OFF, |(_, level)| level);
+    if let Some(level) = levels.map(|(_, level)| level).max().filter(|level| *level > current) {
+        let _ = write!(filter, ",{CONTROL}={level}");
+    }
+    filter
+}
+
+/// Parses `LEVEL`, `TARGET` or `TARGET=LEVEL`. Validation is left to `EnvFilter`.
+fn parse_directive(text: &str) -> Option<(&str, LevelFilter)> {
+    match text.split_once('=') {
+        Some((target, "")) => Some((target, LevelFilter::TRACE)),
+        Some((target, level)) => Some((target, level.parse().ok()?)),
+        None if text.is_empty() => None,
+        None => Some(text.parse().map_or((text, LevelFilter::TRACE), |level| ("", level))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn released_targets_select_the_moved_modules() {
+        let cases = [
+            ("", ""),
+            ("info,overlay=debug,weft=trace", ""),
+            ("weft::host=debug", ""),
+            ("info,weft::host::ways=debug", ",weft::host::steering=debug"),
+            ("info,weft::host::long_frames=off", ",weft::host::big_tcp=off"),
+            ("weft::kubernetes", ",weft::daemon::cluster=trace,weft::daemon::writer=trace"),
+            ("weft::control=debug", ",weft::host::tx_drops=debug,weft::compile::services=debug"),
+            ("weft::host::ways=debug,weft::host::steering=warn", ""),
+            ("info,weft::control::attach=debug", ",weft::control=debug"),
+            ("weft::control::paths=info,weft::control::host_ports=trace", ",weft::control=trace"),
+            ("info,weft::control::attach=off", ""),
+        ];
+        for (filter, added) in cases {
+            let mapped = with_current_targets(filter);
+            assert_eq!(mapped, format!("{filter}{added}"));
+            assert!(EnvFilter::try_new(mapped).is_ok(), "{filter}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_filter_stays_invalid() {
+        assert!(EnvFilter::try_new(with_current_targets("weft::host::ways=loud")).is_err());
+    }
+
+    #[test]
+    fn every_current_target_is_a_module() {
+        for (_, new) in MOVED {
+            let path = new.replacen("weft", "src", 1).replace("::", "/");
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{new} has moved");
+        }
+    }
+}
