@@ -1,0 +1,304 @@
+//! A three-node cluster with a Service and a NetworkPolicy, and verified traffic through it.
+
+use std::fs;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, WORLD, Wait};
+
+/// The longest that a step, or a single exchange, may take.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+
+pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+const ALLOWED_PORT: u16 = 7000;
+const DENIED_PORT: u16 = 7001;
+const NODE_PORT: u16 = 30700;
+const CLUSTER_IP: [u8; 4] = [10, 96, 0, 70];
+const DNS_SERVER: ([u8; 4], u16) = ([10, 96, 0, 10], 53);
+
+/// The pause between exchanges.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// The UDP retransmission timeout.
+const RETRY: Duration = Duration::from_millis(100);
+
+const SERVICE: &str = "\
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  type: NodePort
+  clusterIP: 10.96.0.70
+  selector: {app: web}
+  ports:
+  - {name: tcp, port: 7000, nodePort: 30700}
+  - {name: udp, port: 7000, nodePort: 30700, protocol: UDP}
+";
+
+/// Isolates the clients too, so replies pass only while their connections are tracked.
+const POLICY: &str = "\
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: only-7000}
+spec:
+  podSelector: {}
+  ingress:
+  - ports: [{port: 7000}, {port: 7000, protocol: UDP}]
+";
+
+/// Polls `check` until it succeeds; fails with its last error at the deadline.
+pub(crate) fn eventually(mut check: impl FnMut() -> Result<()>) -> Result<()> {
+    Interrupt::default().wait_for(DEADLINE, || {
+        Ok(check().map_or_else(|error| Wait::NotYet(format!("{error:#}")), Wait::Done))
+    })
+}
+
+/// Starts the cluster. Each node `nN` has a server pod `nN-p1` and a client pod `nN-p2`.
+pub(crate) fn cluster(labs: &Labs, program: &Path) -> Result<Lab> {
+    let program = Some(program.to_owned());
+    let config = LabConfig { pods_per_node: 0, program, ..LabConfig::new("upgrade") };
+    let mut lab = Lab::up(labs, config)?;
+    for node in NODES {
+        let server = lab.add_pod_as(node, "default", [("app".into(), "web".into())].into())?;
+        serve(&lab.namespace(&server)?, &server, ALLOWED_PORT)?;
+        serve(&lab.namespace(&server)?, &server, DENIED_PORT)?;
+        lab.add_pod_as(node, "default", [].into())?;
+    }
+    lab.wait_for_map(&NODES, DEADLINE)?;
+    // The port answers now, so its later silence is the policy's doing.
+    for (client, server) in denied_paths(&lab)? {
+        udp_exchange(&udp_socket(&lab.namespace(&client)?, server)?, 0)?;
+    }
+    fs::write(lab.manifests().join("service.yaml"), SERVICE)?;
+    fs::write(lab.manifests().join("policy.yaml"), POLICY)?;
+    for node in NODES {
+        let admin = lab.admin(node)?;
+        eventually(|| {
+            ensure!(admin.policies()?.policies.len() == 1, "{node} lacks the policy");
+            let endpoints = admin.endpoints()?.len();
+            ensure!(endpoints >= NODES.len(), "{node} has {endpoints} endpoints");
+            Ok(())
+        })?;
+    }
+    Ok(lab)
+}
+
+/// Each client with the denied port of the next node's server.
+fn denied_paths(lab: &Lab) -> Result<Vec<(String, SocketAddr)>> {
+    let pairs = NODES.iter().zip(NODES.iter().cycle().skip(1));
+    pairs
+        .map(|(node, next)| {
+            let address = lab.state().pod(&format!("{next}-p1"))?.1.addresses[0];
+            Ok((format!("{node}-p2"), (address, DENIED_PORT).into()))
+        })
+        .collect()
+}
+
+/// Echoes TCP lines and UDP datagrams until the process exits. A UDP reply also names the server
+/// and the client address that it saw.
+fn serve(namespace: &Namespace, name: &str, port: u16) -> Result<()> {
+    let any = (Ipv6Addr::UNSPECIFIED, port);
+    let listener = namespace.run(|| TcpListener::bind(any))??;
+    let socket = namespace.run(|| UdpSocket::bind(any))??;
+    // A server error ends its thread, which the client reports as a lost connection.
+    thread::spawn(move || -> io::Result<()> {
+        loop {
+            let (stream, _) = listener.accept()?;
+            thread::spawn(move || io::copy(&mut &stream, &mut &stream));
+        }
+    });
+    let name = name.to_owned();
+    thread::spawn(move || -> io::Result<()> {
+        let mut request = [0; 64];
+        loop {
+            let (len, client) = socket.recv_from(&mut request)?;
+            let request = String::from_utf8_lossy(&request[..len]);
+            socket.send_to(format!("{request} {name} saw {client}").as_bytes(), client)?;
+        }
+    });
+    Ok(())
+}
+
+fn udp_socket(namespace: &Namespace, server: SocketAddr) -> Result<UdpSocket> {
+    let any = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = namespace.run(|| UdpSocket::bind(any))??;
+    socket.connect(server)?;
+    socket.set_read_timeout(Some(RETRY))?;
+    Ok(socket)
+}
+
+/// Retransmits `request` until a reply starts with `id`. Datagrams may be lost while no daemon
+/// runs; the flow must survive.
+fn udp_request(socket: &UdpSocket, request: &[u8], id: &[u8]) -> Result<Vec<u8>> {
+    let (started, mut reply) = (Instant::now(), [0; 512]);
+    let mut receive = || loop {
+        let len = socket.recv(&mut reply)?;
+        if let Some(rest) = reply[..len].strip_prefix(id) {
+            return io::Result::Ok(rest.to_vec());
+        }
+    };
+    loop {
+        match socket.send(request).and_then(|_| receive()) {
+            Ok(reply) => return Ok(reply),
+            Err(error) if started.elapsed() > DEADLINE => bail!("no reply: {error}"),
+            Err(_) => thread::park_timeout(INTERVAL),
+        }
+    }
+}
+
+/// Returns the server's name and the client address that it saw.
+fn udp_exchange(socket: &UdpSocket, sequence: u64) -> Result<String> {
+    let request = format!("{sequence}:").into_bytes();
+    Ok(String::from_utf8(udp_request(socket, &request, &request)?)?)
+}
+
+type Exchange = Box<dyn FnMut(u64) -> Result<()> + Send>;
+
+/// One connection that must echo every multi-segment line unchanged.
+fn tcp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
+    let stream = namespace.run(|| TcpStream::connect_timeout(&server, DEADLINE))??;
+    stream.set_read_timeout(Some(DEADLINE))?;
+    stream.set_nodelay(true)?;
+    let mut stream = BufReader::new(stream);
+    Ok(Box::new(move |sequence| {
+        let (line, mut echo) = (format!("{sequence:08}").repeat(400) + "\n", String::new());
+        stream.get_mut().write_all(line.as_bytes())?;
+        stream.read_line(&mut echo)?;
+        ensure!(echo == line, "the echo differs ({} of {} bytes)", echo.len(), line.len());
+        Ok(())
+    }))
+}
+
+/// One flow that must keep its endpoint and its source address.
+fn udp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
+    let socket = udp_socket(namespace, server)?;
+    let first = udp_exchange(&socket, 0)?;
+    Ok(Box::new(move |sequence| {
+        let reply = udp_exchange(&socket, sequence)?;
+        ensure!(reply == first, "the flow changed from `{first}` to `{reply}`");
+        Ok(())
+    }))
+}
+
+/// Lookups of the Service, all of which must return its ClusterIP.
+fn dns(namespace: &Namespace) -> Result<Exchange> {
+    const QUERY: &[u8] =
+        b"\x01\0\0\x01\0\0\0\0\0\0\x03web\x07default\x03svc\x07cluster\x05local\0\0\x01\0\x01";
+    let socket = udp_socket(namespace, DNS_SERVER.into())?;
+    Ok(Box::new(move |sequence| {
+        let id = &sequence.to_be_bytes()[6..];
+        let reply = udp_request(&socket, &[id, QUERY].concat(), id)?;
+        ensure!(reply.ends_with(&CLUSTER_IP), "wrong DNS response {reply:02x?}");
+        Ok(())
+    }))
+}
+
+/// Datagrams that the policy denies, none of which may be answered.
+fn denied(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
+    let socket = udp_socket(namespace, server)?;
+    Ok(Box::new(move |_| {
+        let reply = socket.send(b"denied").and_then(|_| socket.recv(&mut [0; 512]));
+        ensure!(reply.is_err(), "the NetworkPolicy was not enforced");
+        Ok(())
+    }))
+}
+
+struct Client {
+    name: String,
+    exchanges: Arc<AtomicU64>,
+    /// Ends at the first failure or when stopped, and returns the slowest exchange.
+    thread: JoinHandle<Result<Duration>>,
+}
+
+/// Clients that run until they are stopped.
+pub(crate) struct Traffic {
+    clients: Vec<Client>,
+    stop: Interrupt,
+}
+
+impl Traffic {
+    pub(crate) fn start(lab: &Lab) -> Result<Self> {
+        let mut traffic = Self { clients: Vec::new(), stop: Interrupt::default() };
+        let mut paths = Vec::new();
+        for node in lab.nodes() {
+            let client = format!("{}-p2", node.name);
+            for server in NODES {
+                let addresses = &lab.state().pod(&format!("{server}-p1"))?.1.addresses;
+                paths.extend(
+                    addresses.iter().map(|it| (client.clone(), (*it, ALLOWED_PORT).into())),
+                );
+            }
+            paths.push((client.clone(), SocketAddr::from((CLUSTER_IP, ALLOWED_PORT))));
+            paths.push((WORLD.to_owned(), (node.underlay, NODE_PORT).into()));
+            traffic.add(format!("DNS from {client}"), dns(&lab.namespace(&client)?)?);
+        }
+        for (client, server) in paths {
+            let namespace = lab.namespace(&client)?;
+            let path = format!("from {client} to {server}");
+            traffic.add(format!("TCP {path}"), tcp(&namespace, server).context(path.clone())?);
+            traffic.add(format!("UDP {path}"), udp(&namespace, server).context(path)?);
+        }
+        for (client, server) in denied_paths(lab)? {
+            let exchange = denied(&lab.namespace(&client)?, server)?;
+            traffic.add(format!("denied UDP from {client} to {server}"), exchange);
+        }
+        Ok(traffic)
+    }
+
+    fn add(&mut self, name: String, mut exchange: Exchange) {
+        let exchanges = Arc::new(AtomicU64::new(0));
+        let (count, stop) = (Arc::clone(&exchanges), self.stop.clone());
+        let thread = thread::spawn(move || {
+            let mut slowest = Duration::ZERO;
+            while !stop.is_set() {
+                let started = Instant::now();
+                exchange(count.load(Ordering::Relaxed) + 1)?;
+                slowest = slowest.max(started.elapsed());
+                count.fetch_add(1, Ordering::Relaxed);
+                thread::park_timeout(INTERVAL);
+            }
+            Ok(slowest)
+        });
+        self.clients.push(Client { name, exchanges, thread });
+    }
+
+    /// Waits until every client has completed 20 more exchanges.
+    pub(crate) fn verify(&mut self) -> Result<()> {
+        let count = |client: &Client| client.exchanges.load(Ordering::Relaxed);
+        let goals: Vec<_> = self.clients.iter().map(|client| count(client) + 20).collect();
+        for (client, goal) in self.clients.iter().zip(goals) {
+            eventually(|| {
+                let is_settled = count(client) >= goal || client.thread.is_finished();
+                ensure!(is_settled, "{} is stalled", client.name);
+                Ok(())
+            })?;
+        }
+        if self.clients.iter().any(|client| client.thread.is_finished()) {
+            self.finish()?;
+        }
+        Ok(())
+    }
+
+    /// Stops the clients. Returns a summary, or the failure of each client that failed.
+    pub(crate) fn finish(&mut self) -> Result<String> {
+        self.stop.set();
+        let clients = self.clients.len();
+        let (mut total, mut slowest, mut failures) = (0, Duration::ZERO, Vec::new());
+        for Client { name, exchanges, thread } in self.clients.drain(..) {
+            match thread.join().unwrap_or_else(|_| Err(anyhow!("panicked"))) {
+                Ok(duration) => slowest = slowest.max(duration),
+                Err(error) => failures.push(format!("{name}: {error:#}")),
+            }
+            total += exchanges.load(Ordering::Relaxed);
+        }
+        ensure!(failures.is_empty(), "traffic failed:\n  {}", failures.join("\n  "));
+        Ok(format!("{clients} clients, {total} exchanges, the slowest took {slowest:.1?}"))
+    }
+}
