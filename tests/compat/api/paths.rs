@@ -1,0 +1,336 @@
+//! Every public path of a module, type, function or constant.
+//!
+//! Generated from release 0.1.0 by `generate.py`. Do not edit.
+
+pub(super) use ipnetwork::IpNetwork;
+pub(super) use std::collections::BTreeMap;
+pub(super) use std::collections::BTreeSet;
+pub(super) use std::net::IpAddr;
+pub(super) use std::net::Ipv4Addr;
+pub(super) use std::net::Ipv6Addr;
+pub(super) use std::net::SocketAddr;
+pub(super) use std::path::PathBuf;
+pub(super) use std::sync::Arc;
+pub(super) use std::time::Duration;
+pub(super) use std::time::Instant;
+pub(super) use cni::{args as _, config as _, error as _, handler as _, journal as _, link as _,
+    netns as _, plugin as _, result as _, rpc as _, wish as _};
+pub(super) use cni::args::{Command, Environment, is_ifname as _, is_name as _};
+pub(super) use cni::config::{CAPABILITIES as _, DEFAULT_NAME as _, DEFAULT_SOCKET as _, DeviceKind,
+    NetConf, PLUGIN as _, PORT_MAPPINGS as _, Strictness, version_of as _};
+pub(super) use cni::error::{CniError, Code as _};
+pub(super) use cni::handler::{Assigned, Attach, Check as _, Collect, Detach, PodIdentity, Verb,
+    add_result as _, add_result_via as _, broken_promises as _, interpret as _, ipam_result as _,
+    missing_addresses as _, promised_mtu as _, promised_ranges as _};
+pub(super) use cni::journal::{Deletion, Journal, JournalError};
+pub(super) use cni::link::{Address, Difference as _, HostInterface, Link, LinkError, Netlink, Pair,
+    PodInterface, Route as _, RouteScope, SingleRoutes, Sysctl, addresses_beside as _, check_pod as
+    _, configure_host as _, configure_pod as _, keep_host_off as _, set_ipv6 as _, set_single_routes
+    as _, set_sysctl as _, unconfigure_host as _};
+pub(super) use cni::netns::{Identity as _, Netns as _, NetnsError, identity as _, is_netns as _,
+    make_mounts_private as _, mount_tmpfs as _, run_in as _, unpin as _};
+pub(super) use cni::plugin::{Outcome as _, PODS_MARKER as _, main as _, run as _};
+pub(super) use cni::result::{CniResult, Dns as _, Interface, Ip as _, Route as _, Version};
+pub(super) use cni::rpc::{CNI_PATH as _, Client, ClientError, CniRequest, CniResponse};
+pub(super) use cni::wish::{Bandwidth as _, Mac as _, PortMapping, Protocol as _, add as _, address
+    as _, bandwidth as _, mac as _, port_mappings as _};
+pub(super) use conf::{ApiServer, Balancing, DEFAULT_PATH as _, DnsConfig, DomainName, Errors,
+    FILE_LEN_MAX as _, HostConfig as _, IpamConfig, LogConfig, LogLevel, MetricsConfig,
+    MetricsListen, NodeConfig, NodeName, ObjectSource, ObjectsConfig, PathsConfig, PodCidrs,
+    PodRecords, PolicyConfig, PortRange as _, Problem as _, Seed, ServicesConfig, StaticRecord,
+    Stub, UnderlayConfig, Upstream, cluster as _, load as _, parse as _, reference as _, schema as
+    _, source as _};
+pub(super) use conf::cluster::{Authority, Change as _, ClusterIp, ClusterState, ContainerPort,
+    Delta, Endpoint as _, EndpointPort, EndpointSlice, FamilyPolicy, Grant, Hints, IpFamily,
+    KnownNode, LOAD_BALANCER_CLASS as _, LabelSelector, Labels, LoadBalancer, Namespace as _, Node
+    as _, NodeFact, Object, ObjectKey, ObjectKind, ObjectName, Operator, Pod as _, PodFact, PodView,
+    Protocol as _, Requirement, Secret, Service as _, ServiceCidr, ServiceConfig, ServiceEndpoints,
+    ServicePort as _, ServiceProblem, ServiceType, ServiceView, SliceEndpoint, SlicePort,
+    TargetPort, TrafficDistribution, TrafficPolicy as _, Used, grant_load_balancers as _, names as
+    _, parse as _, policy as _};
+pub(super) use conf::cluster::names::{address as _, canonical_address as _, dns1035_label as _,
+    dns1123_label as _, dns1123_subdomain as _, dns_name as _, label_value as _, qualified_name as
+    _, reachable_address as _, service_name as _};
+pub(super) use conf::cluster::parse::{Accepted, ApiObject, FILE_LEN_MAX as _, FieldProblem, Ignored,
+    Manifests as _, Origin as _, Refused as _, Title, parse as _, parse_api as _};
+pub(super) use conf::cluster::policy::{ClusterPolicy, IpBlock, NamespaceSelection, NetworkPolicy,
+    PodSelection, PolicyAction, PolicyPeer, PolicyPort, PolicyRule, PolicyTier, PortRange as _};
+pub(super) use conf::reference::{full_example as _, markdown as _};
+pub(super) use conf::schema::{Check as _, Default as _, Field, Kind as _, SECTIONS as _, Section,
+    TWO_LINES as _};
+pub(super) use conf::source::{Directory as _, Listing, Objects, SharedDirectory, Update, Watcher,
+    kubernetes as _, load as _, manifests as _, scan as _, watch as _};
+pub(super) use conf::source::kubernetes::{Access, Api, Health, SharedObjects, Source as _, Timing as
+    _, client as _, objects as _, reflector as _, resource as _, snapshot as _, store as _, wire as
+    _};
+pub(super) use conf::source::kubernetes::client::{Access as _, Api as _, Lines};
+pub(super) use conf::source::kubernetes::objects::{Health as _, SharedObjects as _};
+pub(super) use conf::source::kubernetes::reflector::{CHUNK_LEN as _, Failure as _, Page, Reflector,
+    Seen, Step, Timing as _, Trouble};
+pub(super) use conf::source::kubernetes::resource::{Resource, WATCHED as _};
+pub(super) use conf::source::kubernetes::snapshot::{AGE_MAX_S as _, FORMAT as _, LEN_MAX as _,
+    Snapshot};
+pub(super) use conf::source::kubernetes::store::{Fate, Judged, Store as _, name_of as _, number as
+    _};
+pub(super) use conf::source::kubernetes::wire::{event as _, failure as _, page as _, request as _};
+pub(super) use conf::source::manifests::{AcceptedObject, Counts as _, Directory as _, IgnoredObject,
+    Listing as _, RefusedObject};
+pub(super) use conf::source::scan::{Found as _, Scanner};
+pub(super) use conf::source::watch::{SharedDirectory as _, Update as _, Watcher as _};
+pub(super) use ipam::{ALLOCATIONS_MAX as _, Allocation, Attachment, Bandwidth as _, Error as _,
+    Extras, HostPort as _, Ipam, Kept, Mac as _, Netns as _, Pod as _, Policy as _, Pool as _,
+    PortKind as _, PrefixTooSmall, Record, Resting, StoreError, Usage, Wish, policy as _, pool as _,
+    record as _, store as _};
+pub(super) use ipam::policy::{Kept as _, Policy as _, Resting as _, Wish as _};
+pub(super) use ipam::pool::{Pool as _, PrefixTooSmall as _};
+pub(super) use ipam::record::{Allocation as _, Attachment as _, Bandwidth as _, Extras as _,
+    HostPort as _, Mac as _, Netns as _, Pod as _, PortKind as _, Record as _};
+pub(super) use ipam::store::{Store as _, StoreError as _};
+pub(super) use overlay::{agent as _, buffers as _, config as _, decap as _, encap as _, error as _,
+    gossip as _, interfaces as _, memory_file as _, node_id as _, path as _, pods as _, seal as _,
+    send_offload as _, state_file as _, subnet as _, tunnel as _, udp as _, underlay as _, vxlan as
+    _};
+pub(super) use overlay::agent::{Agent, AgentConfig, AgentHandle, resolve as _};
+pub(super) use overlay::buffers::{Buffers, RECEIVE_BUFFER as _, SEND_BUFFER as _};
+pub(super) use overlay::config::{Config as _, LeaseConfig, Preset, covers as _, overlaps as _};
+pub(super) use overlay::decap::{Decapsulator, OFFENCES_MAX as _, Offence};
+pub(super) use overlay::encap::{Encapsulator, Transmit};
+pub(super) use overlay::error::{Error as _};
+pub(super) use overlay::gossip::{Ages, Counters as _, DATAGRAM_MAX as _, Event, Gossip,
+    GossipConfig, Holdings, LEASES_MAX as _, LeaseState, LocalNode, Memory as _, NAME_LEN_MAX as _,
+    Protection, Refused as _, Release, RememberedLease, SEEDS_MAX as _, SOFTWARE_LEN_MAX as _,
+    Stranger, Timing as _, UNDERLAY_MTU_MIN as _, check_pods as _, is_name as _, is_software as _,
+    sim as _};
+pub(super) use overlay::gossip::sim::{Faults as _, Network as _, cases as _, history as _, seal as
+    _, sweep as _, trial as _, watch as _};
+pub(super) use overlay::gossip::sim::cases::{CASES as _, Case, find as _};
+pub(super) use overlay::gossip::sim::history::{History};
+pub(super) use overlay::gossip::sim::sweep::{FAILURES_MAX as _, Sum as _, sweep as _};
+pub(super) use overlay::gossip::sim::trial::{Outcome as _, Trial, replay as _, run as _};
+pub(super) use overlay::gossip::sim::watch::{Bounds, Tally, Violation, Watch as _};
+pub(super) use overlay::interfaces::{InterfaceAddress, interfaces as _};
+pub(super) use overlay::memory_file::{decode as _, encode as _};
+pub(super) use overlay::node_id::{InvalidNodeId, NodeId};
+pub(super) use overlay::path::{activity as _, kernel as _, message as _, monitor as _, peers as _,
+    probe as _, responder as _};
+pub(super) use overlay::path::activity::{Activity};
+pub(super) use overlay::path::kernel::{path_mtu as _};
+pub(super) use overlay::path::message::{Kind as _, Message, PROBE_LEN_MAX as _, REPLY_LEN as _,
+    is_probe as _, read as _, write as _};
+pub(super) use overlay::path::monitor::{PathMonitor, ProbePort as _};
+pub(super) use overlay::path::peers::{ACTIVE_PER_S as _, FIRST as _, IDLE_PAUSE as _, Outcome as _,
+    PathTarget, Paths, ProbeCounters};
+pub(super) use overlay::path::probe::{BEAT as _, Cause, DOWN_AFTER as _, Finding, PathProbe,
+    PathReport, PathState, RAISE_MAX as _, RAISE_MIN as _};
+pub(super) use overlay::path::responder::{Asked, PER_NODE_S as _, PER_S as _, Reply, ReplyQueue,
+    Responder};
+pub(super) use overlay::pods::{ADDRESSES_MAX as _, LABELS_MAX as _, LocalPod, PODS_PER_NODE_MAX as
+    _, POD_LEN_MAX as _, Pod as _, PodEntry, PodError as _, PodMap, label_fault as _};
+pub(super) use overlay::seal::{ClusterKey, FileError, KEYS_MAX as _, KeyFile, KeyId, KeyLine,
+    KeyRing, Secrets, file as _, key as _};
+pub(super) use overlay::seal::file::{FileError as _, KeyFile as _, KeyLine as _, MODE as _,
+    TooManyKeys};
+pub(super) use overlay::seal::key::{ClusterKey as _, InvalidKey, InvalidKeyId, KEYS_MAX as _, KeyId
+    as _, KeyRing as _};
+pub(super) use overlay::send_offload::{Fallback, Fallbacks, PAUSE_MAX as _, PAUSE_MIN as _,
+    SendOffload};
+pub(super) use overlay::state_file::{write as _, write_with_mode as _};
+pub(super) use overlay::subnet::{Bid, Claim, Conflict, Lease, Member, MemberState, Profile,
+    Standing, SubnetMap, inner_mtu as _, judge as _, rank as _};
+pub(super) use overlay::tunnel::{Tunnel, TunnelConfig, TunnelError, TunnelSource, TunnelStatus,
+    TunnelUplink, source_of as _};
+pub(super) use overlay::udp::{Capabilities, MESSAGE_DATAGRAMS_MAX as _, PAYLOAD_MAX as _,
+    ProbeSocket, ReceiveSocket, Received, SEGMENTS_MAX as _, SOURCE_PORT_MIN as _, SendSocket, Sent,
+    probe as _};
+pub(super) use overlay::underlay::{InvalidSelector, Underlay, UnderlaySelector, choose as _, select
+    as _};
+pub(super) use overlay::vxlan::{HEADER_LEN as _, PORT as _, Vni, decode as _, encode as _};
+pub(super) use vswitch::{config as _, connections as _, counters as _, dhcp as _, engine as _,
+    explain as _, flows as _, fragment as _, frame as _, icmp_error as _, ix as _, load as _, mac as
+    _, nat as _, neighbor as _, offload as _, policy as _, port as _, queue as _, service as _,
+    shape as _, sim as _, slice as _, spin as _, switch as _, tables as _, tap as _, verdict as _,
+    veth as _, wire as _, worker as _};
+pub(super) use vswitch::config::{Config as _};
+pub(super) use vswitch::connections::{take_up as _};
+pub(super) use vswitch::counters::{Counter, Counters as _, PortCounters, PortTotals, Totals as _,
+    WorkerCounters};
+pub(super) use vswitch::dhcp::{answer as _, is_question as _};
+pub(super) use vswitch::engine::{ANSWER_TIMEOUT as _, Engine, EngineError, LostSource, Port as _,
+    TunnelPort, WorkerHealth};
+pub(super) use vswitch::explain::{Explanation, Outcome as _, Question as _, explain as _};
+pub(super) use vswitch::flows::{Affinity, Direction as _, FlowProtocol, FlowTable, FlowView,
+    FragmentKey, Fragments, Hit as _, Last, NewFlow, Packed, Refused as _, SavedFlow, Ticks, Tuple,
+    mark as _, opens as _};
+pub(super) use vswitch::fragment::{fragment as _};
+pub(super) use vswitch::frame::{BATCH_MAX as _, Batch, Checksum, FRAME_LEN_MAX as _, Frame, Gso,
+    GsoKind, HEADROOM as _, Ingress, Meta, Pool as _};
+pub(super) use vswitch::icmp_error::{Ends, Error as _, RateLimit, copy_first_packet as _, may_answer
+    as _, write as _};
+pub(super) use vswitch::ix::{NodeIx, PortIx};
+pub(super) use vswitch::load::{Load, REST_MAX as _, STREAK_MAX as _, WINDOW as _};
+pub(super) use vswitch::mac::{InvalidMac, Mac as _};
+pub(super) use vswitch::nat::{Quoted, error_addresses as _, quoted as _, translate as _,
+    translate_error as _};
+pub(super) use vswitch::neighbor::{answer_arp as _, answer_discovery as _, is_discovery as _};
+pub(super) use vswitch::offload::{CHAIN_MAX as _, Chain, Coalescer, Cut, LongFrames, Options,
+    SEGMENTS_MAX as _, UDP_SEGMENTS_MAX as _, VnetHeader, decode as _, encode as _};
+pub(super) use vswitch::policy::{Action, BitSet, Block, Counts as _, Direction as _, Enforcement,
+    Established, Found as _, Isolation, Judgement, Match, Peers, Policy as _, PolicyName,
+    PolicyTable, PolicyTableBuilder, PortMatch, Question as _, Rule, RuleName, RuleSet, RuleSetSpec,
+    Ruling, SelectorIx, Subject, Tier, Traffic, Why, denial as _, judge as _, judge_egress as _,
+    judge_ingress as _};
+pub(super) use vswitch::policy::denial::{Denial, Denials};
+pub(super) use vswitch::port::{Context, GsoFallback, NodeIx as _, PortIx as _, Sink, Source as _,
+    Uplink};
+pub(super) use vswitch::queue::{SMALL_BYTES_MAX as _, SMALL_PACKETS_MAX as _, URGENT_FOR as _,
+    URGENT_PER_LOSS as _, Urgency, is_bulky as _};
+pub(super) use vswitch::service::{Algorithm, Choice, Class, Decision as _, Endpoint as _,
+    EndpointState, Family as _, Frontend, FrontendKind, LOOPBACKS as _, Loopback, Maglev, Pick, Pool
+    as _, Protocol as _, Refusal, Service as _, ServiceError, ServicePort as _, ServiceTable,
+    ServiceTableBuilder, TABLE_LEN_MAX as _, Target as _, TrafficPolicy as _, decide as _,
+    must_masquerade as _, stable_hash as _, table_len as _};
+pub(super) use vswitch::shape::{Limits, RATE_MAX_BPS as _, RATE_MIN_BPS as _, Rate, Shaper};
+pub(super) use vswitch::sim::{Arrival, Clock, Delivery, Faults as _, Host as _, HostConfig as _,
+    IcmpError, Net, NetTotals, SwitchSim, TcpHandle, UdpHandle};
+pub(super) use vswitch::slice::{SLICE as _, Turn as _, URGENT_NICE as _};
+pub(super) use vswitch::spin::{AWAY_MAX as _, GAP_MAX as _, Idle, LOOK_MAX as _, PATIENCE as _,
+    PAYS_MAX as _, SLEEPS_MAX as _, Spin};
+pub(super) use vswitch::switch::{Switch};
+pub(super) use vswitch::tables::{Awaited, Masquerade, Node as _, Peer, PortEntry, PortKind as _,
+    ROUTER_V4 as _, ROUTER_V6 as _, Route as _, Tables, TablesBuilder};
+pub(super) use vswitch::tap::{Offloads, Tap, TapError};
+pub(super) use vswitch::verdict::{Egress, Reason, Verdict as _};
+pub(super) use vswitch::veth::{RECEIVE_BUFFER as _, Veth, VethError};
+pub(super) use vswitch::wire::{ETHERNET_LEN as _, Fragment, Headers, Ip as _, Network as _,
+    Transport, arp as _, checksum as _, decrement_ttl as _, ethernet as _, flow as _, fragment_id as
+    _, icmp as _, ipv4 as _, ipv6 as _, parse as _, sctp as _, set_macs as _, tcp as _, udp as _};
+pub(super) use vswitch::wire::arp::{Packet, REPLY as _, REQUEST as _, read as _};
+pub(super) use vswitch::wire::checksum::{Change as _, Sum as _, Verification, checksum_offset as _,
+    complete as _, complete_partial as _, internet as _, is_right as _, pseudo_header as _,
+    set_ipv4_header as _, transport as _, update as _, update_u32 as _, verify as _};
+pub(super) use vswitch::wire::ethernet::{ARP as _, Header as _, IPV4 as _, IPV6 as _, read as _,
+    set_macs as _};
+pub(super) use vswitch::wire::flow::{hash as _, hash_ip as _, ports as _};
+pub(super) use vswitch::wire::icmp::{CHECKSUM_OFFSET as _, Echo, Header as _, PROTOCOL_V4 as _,
+    PROTOCOL_V6 as _, echo as _, read as _};
+pub(super) use vswitch::wire::ipv4::{DONT_FRAGMENT as _, FRAGMENT_OFFSET as _, HEADER_LEN as _,
+    Header as _, MORE_FRAGMENTS as _, decrement_ttl as _};
+pub(super) use vswitch::wire::ipv6::{EXTENSIONS_MAX as _, HEADER_LEN as _, Header as _,
+    decrement_hop_limit as _, fragment_id as _};
+pub(super) use vswitch::wire::sctp::{CHECKSUM_OFFSET as _, HEADER_LEN as _, Header as _, PROTOCOL as
+    _, chunk as _, fill_checksum as _, first_chunk as _, read as _, set_ports as _};
+pub(super) use vswitch::wire::sctp::chunk::{ABORT as _, INIT as _, SHUTDOWN_COMPLETE as _};
+pub(super) use vswitch::wire::tcp::{CHECKSUM_OFFSET as _, FLAGS_OFFSET as _, HEADER_LEN as _, Header
+    as _, PROTOCOL as _, SEQUENCE_OFFSET as _, flag as _, read as _};
+pub(super) use vswitch::wire::tcp::flag::{ACK as _, CWR as _, ECE as _, FIN as _, PSH as _, RST as
+    _, SYN as _, URG as _};
+pub(super) use vswitch::wire::udp::{CHECKSUM_OFFSET as _, HEADER_LEN as _, Header as _,
+    LENGTH_OFFSET as _, PROTOCOL as _, len as _, read as _};
+pub(super) use vswitch::worker::{IDLE_MAX as _};
+pub(super) use weft::{admin as _, announce as _, bench as _, cli as _, control as _, daemon as _,
+    dns as _, events as _, explain as _, health_check as _, host as _, kubernetes as _, lab as _,
+    networks as _, policy as _, reload as _, sim as _, uninstall as _};
+pub(super) use weft::admin::{api as _, bind as _, bind_metrics as _, capability as _, ipam as _,
+    metrics as _, serve as _, serve_metrics as _, services as _};
+pub(super) use weft::admin::api::{ApiServerStatus, ConflictStatus, CountersReport, ErrorBody,
+    ExceptionStatus, FallbackCount, HostPortStatus, INSECURE as _, KernelDropped, LeaseHolding,
+    LeasePhase, LeaseStatus, LeasesReport, MapPod, NodeStatus, Offender, PathStatus, PodStatus,
+    PoliciesReport, PolicyCounts as _, PolicyEnforcement, PolicyRuleCounts, PoolStatus, PortRequest,
+    ProbesReport, Problem as _, ProblemTopic, Status};
+pub(super) use weft::admin::capability::{Capability, CapabilityName, Place as _};
+pub(super) use weft::admin::ipam::{HeldAddress, IpamPool, IpamReport, KeptAddress, ReleaseRequest,
+    Released, RestingAddress};
+pub(super) use weft::admin::metrics::{Report as _, encode as _};
+pub(super) use weft::admin::services::{EndpointStatus, FlowStatus, FlowsQuery, FlowsReport,
+    ServicePortStatus, ServiceStatus};
+pub(super) use weft::announce::{Plan as _, Report as _, Wanted, rank as _, run as _};
+pub(super) use weft::bench::{DEFAULT_PORT as _, DURATION_MAX as _, Direction as _, LANES_MAX as _,
+    Outcome as _, PAYLOAD_LEN_MAX as _, Plan as _, Protocol as _, ROUND_TRIP_PAYLOAD_LEN_MIN as _,
+    Server, Test, run as _};
+pub(super) use weft::cli::{main as _};
+pub(super) use weft::control::{AttachError, Control, HeldLease, Identity as _, MapPods, PodNumbers,
+    SavedFlows, ServiceViews, SharedCluster, SharedControl, Topic, WriteBack, compile as _, device
+    as _, endpoints as _, exposure as _, facts as _, host_ports as _, ipam_report as _, policies as
+    _, ranges as _, services as _};
+pub(super) use weft::control::compile::{Inputs, Pod as _, compile as _};
+pub(super) use weft::control::device::{DeviceError};
+pub(super) use weft::control::endpoints::{Place as _, port_name as _, service_ports as _};
+pub(super) use weft::control::exposure::{Exposed, Exposure};
+pub(super) use weft::control::facts::{Facts};
+pub(super) use weft::control::host_ports::{HostPort as _, HostPortError, Owner, Reserved};
+pub(super) use weft::control::ipam_report::{ReleaseError};
+pub(super) use weft::control::policies::{Miss, Mode, PolicyCounts as _, PolicyTables, Scope,
+    protocol_of as _};
+pub(super) use weft::control::ranges::{of_services as _, underlay_problem as _};
+pub(super) use weft::control::services::{ServiceTables};
+pub(super) use weft::daemon::{FORMER_CONFIG as _, HAND_OVER_PATH as _, main as _};
+pub(super) use weft::dns::{Dns as _, PORT as _, answer as _, answer_alone as _, cache as _, client
+    as _, cluster as _, directory as _, message as _, names as _, place as _, question as _, records
+    as _, report as _, resolver as _, stats as _, upstream as _};
+pub(super) use weft::dns::answer::{Answer as _, server_name as _, soa as _};
+pub(super) use weft::dns::cache::{Cache, Hit as _, Key};
+pub(super) use weft::dns::cluster::{ClusterZones, Found as _, PodNames};
+pub(super) use weft::dns::directory::{Directory as _, Endpoint as _, Pod as _, PodName, Port as _,
+    Target as _, dashed as _, protocol_label as _, undashed as _};
+pub(super) use weft::dns::message::{ClientEdns, Request, UDP_MAX as _, Unanswerable, parse as _,
+    respond_tcp as _, respond_udp as _};
+pub(super) use weft::dns::names::{directory as _, update as _};
+pub(super) use weft::dns::place::{SERVICE as _, addresses as _, chosen as _, is_in as _, keeps as _,
+    of_service as _};
+pub(super) use weft::dns::records::{StaticZones};
+pub(super) use weft::dns::report::{DnsAnswer, DnsRecord, DnsStatus, ResponseCount, UpstreamStatus};
+pub(super) use weft::dns::resolver::{Resolver, Settings};
+pub(super) use weft::dns::stats::{CountedZone, LATENCY_BOUNDS_US as _, LogLine, Part, QueryLine,
+    Stats, Totals as _, code_name as _, count as _};
+pub(super) use weft::dns::upstream::{ResolvConf, ServerStatus, Upstreams};
+pub(super) use weft::events::{Code as _, EventLog, EventRecord, Level, WAITING_MAX as _, Watch as
+    _};
+pub(super) use weft::explain::{Answer as _, Candidate, Details, Explained, Known, Query, Verdict as
+    _, explain as _, world as _};
+pub(super) use weft::explain::world::{World, pod_at as _};
+pub(super) use weft::health_check::{HealthCheck, HealthChecks, NODE_HEALTH_PORT as _,
+    NODE_STATUS_PORT as _, NodeHealth, run as _};
+pub(super) use weft::host::{Host as _, HostError, long_frames as _, nft as _, remove as _, sysctl as
+    _, ways as _};
+pub(super) use weft::host::long_frames::{Family as _, NotTaken, Probed, probe as _, probe_in as _};
+pub(super) use weft::host::nft::{Error as _, HostRules, Ruleset, TABLE as _, apply as _, change as
+    _, look as _, remove as _, stands as _, table_of as _};
+pub(super) use weft::host::sysctl::{SettingError, accept_own_addresses as _, enable_forwarding as _,
+    loosen_reverse_path_filter as _};
+pub(super) use weft::host::ways::{Ways, ranges as _};
+pub(super) use weft::kubernetes::{cluster as _, election as _, memory as _, placement as _, writer
+    as _, writes as _};
+pub(super) use weft::kubernetes::cluster::{Cluster as _, Place as _};
+pub(super) use weft::kubernetes::election::{CANDIDATES as _, Election, RENEW_PAUSE as _, Turn as _,
+    micros as _};
+pub(super) use weft::kubernetes::memory::{FILE as _, Memory as _, load as _};
+pub(super) use weft::kubernetes::placement::{ALLOCATION_WAIT as _, Decision as _, FILE as _,
+    Placement, decide as _};
+pub(super) use weft::kubernetes::writer::{run as _};
+pub(super) use weft::kubernetes::writes::{LEASE as _, MERGE as _, NAMESPACE as _, Notice, OBJECT as
+    _, STRATEGIC as _, Write, event as _, ingress as _, lease_path as _, network_available as _};
+pub(super) use weft::lab::{Admin, Family as _, Interrupt, Interrupted, Lab, LabConfig, LabState,
+    Labs, NODES_MAX as _, Namespace as _, NodeState, Plan as _, PodState, ProcessId, UNDERLAY as _,
+    WORLD as _, Wait, address_of as _, hosts as _, key_file as _, namespace_in as _, probe as _,
+    resolv_conf as _, sandbox as _, socket as _};
+pub(super) use weft::lab::probe::{Amount, EchoServer, Ping, PingReport, Reach, ReachServer, SeenAs,
+    Transfer as _, TransferReport, protocols as _, reach as _, tcp_seen_as as _, udp_seen_as as _};
+pub(super) use weft::lab::sandbox::{check_tun as _, enter_own as _, hold as _, is_privileged as _,
+    join as _, mount_hosts as _, start_holder as _};
+pub(super) use weft::networks::{Collision, Footprint, check as _};
+pub(super) use weft::policy::{Evaluator, Manifests as _, Pods, add_addresses as _, addresses_of as
+    _, diff as _, expect as _, explain as _, is_own_node as _, list as _, matrix as _,
+    read_manifests as _};
+pub(super) use weft::policy::diff::{Difference as _, PairDifference, compare as _};
+pub(super) use weft::policy::expect::{Check as _, CheckProtocol, Expectations, Failure as _,
+    OneOrMore, Port as _, Report as _, parse as _};
+pub(super) use weft::policy::explain::{PolicyAnswer, RuleAnswer, SideAnswer, Verdict as _};
+pub(super) use weft::policy::list::{DirectionStatus, PolicyStatus, RuleStatus};
+pub(super) use weft::policy::matrix::{Matrix, PODS_MAX as _, Probe, ProbePort as _};
+pub(super) use weft::reload::{Origin as _, Reload};
+pub(super) use weft::sim::{Arrival as _, Captured, Cluster as _, ClusterBuilder, Family as _, Faults
+    as _, Heard, Host as _, IcmpError as _, Node as _, NodeOptions, Offence as _, Place as _, Pod as
+    _, PodError as _, TcpHandle as _, Trace, TraceEvent, Transfer as _, UdpHandle as _,
+    UnderlayTotals, pcap as _};
+pub(super) use weft::sim::pcap::{write as _};
+pub(super) use weft::uninstall::{ALLOCATIONS as _, uninstall as _};

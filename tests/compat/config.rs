@@ -1,0 +1,35 @@
+//! Configuration files of the release.
+
+use std::process::Command;
+
+use conf::Settings;
+
+use crate::support::{assert_covers_json, fixture, json};
+
+#[test]
+fn every_key_parses_and_keeps_its_default() {
+    let settings = conf::load_settings(&fixture("defaults.toml")).unwrap();
+    assert_covers_json("", &json("defaults.json"), &serde_json::to_value(settings).unwrap());
+
+    let minimal = conf::NodeConfig::new("fixture", Vec::new());
+    let mut released = json("defaults.json");
+    released.as_object_mut().unwrap().retain(|key, _| key != "network" && key != "seeds");
+    assert_covers_json("", &released, &serde_json::to_value(minimal).unwrap());
+}
+
+#[test]
+fn former_json_loads_completely() {
+    let released = json("former.json");
+    let settings: Settings = serde_json::from_value(released.clone()).unwrap();
+    assert_covers_json("", &released, &serde_json::to_value(&settings).unwrap());
+    assert_eq!(settings, conf::load_settings(&fixture("weft.toml")).unwrap());
+}
+
+/// Also covers `weft daemon` and `--in-force`, which the help does not list.
+#[test]
+fn the_daemon_accepts_former_json() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
+    command.args(["daemon", "--check", "--stand-by", "--config"]).arg(fixture("weft.toml"));
+    let output = command.arg("--in-force").arg(fixture("former.json")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
