@@ -29,6 +29,8 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// The UDP retransmission timeout.
 const RETRY: Duration = Duration::from_millis(100);
 
+/// The endpoints come from an EndpointSlice, as in Kubernetes. With a selector they would come
+/// from gossip, and release 0.1.0 moves UDP flows off the pods of a node whose daemon restarts.
 const SERVICE: &str = "\
 apiVersion: v1
 kind: Service
@@ -36,10 +38,16 @@ metadata: {name: web}
 spec:
   type: NodePort
   clusterIP: 10.96.0.70
-  selector: {app: web}
   ports:
   - {name: tcp, port: 7000, nodePort: 30700}
   - {name: udp, port: 7000, nodePort: 30700, protocol: UDP}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: web, labels: {kubernetes.io/service-name: web}}
+addressType: IPv4
+ports: [{name: tcp, port: 7000}, {name: udp, port: 7000, protocol: UDP}]
+endpoints:
 ";
 
 /// Isolates the clients too, so replies pass only while their connections are tracked.
@@ -65,10 +73,13 @@ pub(crate) fn cluster(labs: &Labs, program: &Path) -> Result<Lab> {
     let program = Some(program.to_owned());
     let config = LabConfig { pods_per_node: 0, program, ..LabConfig::new("upgrade") };
     let mut lab = Lab::up(labs, config)?;
+    let mut service = SERVICE.to_owned();
     for node in NODES {
         let server = lab.add_pod_as(node, "default", [("app".into(), "web".into())].into())?;
         serve(&lab.namespace(&server)?, &server, ALLOWED_PORT)?;
         serve(&lab.namespace(&server)?, &server, DENIED_PORT)?;
+        let address = lab.state().pod(&server)?.1.addresses[0];
+        service += &format!("- {{addresses: [{address}], nodeName: {node}}}\n");
         lab.add_pod_as(node, "default", [].into())?;
     }
     lab.wait_for_map(&NODES, DEADLINE)?;
@@ -76,7 +87,7 @@ pub(crate) fn cluster(labs: &Labs, program: &Path) -> Result<Lab> {
     for (client, server) in denied_paths(&lab)? {
         udp_exchange(&udp_socket(&lab.namespace(&client)?, server)?, 0)?;
     }
-    fs::write(lab.manifests().join("service.yaml"), SERVICE)?;
+    fs::write(lab.manifests().join("service.yaml"), service)?;
     fs::write(lab.manifests().join("policy.yaml"), POLICY)?;
     for node in NODES {
         let admin = lab.admin(node)?;
