@@ -1,4 +1,4 @@
-//! The workers as the control side sees them: start, tell, watch, stop.
+//! The control plane's interface for starting, configuring, monitoring and stopping workers.
 //!
 //! ```text
 //!                    ┌─ worker 0 ──── reads the ports with an even index (of three workers)
@@ -6,13 +6,12 @@
 //!          + eventfd └─ worker 2 ──── the last: reads the tunnel
 //! ```
 //!
-//! While there is little to do, worker 0 reads everything: see [`crate::runtime::load`]. Every worker can send to every
-//! port and every node, by sinks and an uplink of its own. Every change is acknowledged: when a method
-//! returns, the workers have done it. So after [`Engine::remove_port`] no worker holds the port's file
-//! descriptor.
+//! At low load, worker 0 reads all sources: see [`crate::runtime::load`]. Each worker has its own
+//! sinks and uplink, so it can send to every port and node. Changes are synchronous: when a method
+//! returns, the workers have applied it. For example, after [`Engine::remove_port`] no worker holds
+//! the port's file descriptor.
 //!
-//! The methods block for the length of one batch, well under a millisecond as a rule, and at most
-//! [`ANSWER_TIMEOUT`].
+//! Methods block for one batch, typically well under a millisecond and at most [`ANSWER_TIMEOUT`].
 
 use std::any::Any;
 use std::io;
@@ -29,21 +28,21 @@ use crate::config::Config;
 use crate::counters::{Counters, WorkerCounters};
 use crate::flows::FlowTable;
 use crate::port::{PortIx, Sink, Source, Uplink};
-use crate::runtime::home::Home;
+use crate::runtime::poll_set::PollSet;
 use crate::runtime::published::Published;
 use crate::runtime::slice::Turn;
 use crate::runtime::worker::{Command, Order, Worker, WorkerParts};
 use crate::tables::Tables;
 
-/// How long a worker may take to carry out a change. A batch is a few milliseconds at the very worst,
-/// so one that takes this long hangs.
+/// How long a worker may take to apply a change. A batch takes a few milliseconds at worst, so a
+/// worker that exceeds this is stuck.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Changes that wait for one worker. The control side makes few, and waits for each.
+/// Capacity of a worker's command queue. The control plane waits for each command.
 const ORDERS_MAX: usize = 16;
 
-/// Lost sources that one worker remembers until somebody asks. Further ones are forgotten; what is sent to
-/// their ports is still counted as dropped.
+/// Maximum number of lost sources recorded per worker between polls. Further ones are not reported,
+/// but packets to their ports are still counted as dropped.
 const LOST_MAX: usize = 64;
 
 /// A local port, to be handed to the workers.
@@ -64,85 +63,85 @@ pub struct TunnelPort {
     pub uplinks: Vec<Box<dyn Uplink>>,
 }
 
-/// Why the workers could not be started, or did not do what they were told.
+/// An error from starting or configuring the workers.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EngineError {
-    /// A thread, an epoll or an event descriptor could not be made.
+    /// A thread, epoll instance or eventfd could not be created.
     #[error("cannot start worker {worker}: {source}")]
     StartWorker {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// There is not one sink or uplink per worker.
-    #[error("{given} sending halves were given for {workers} workers")]
+    /// The number of sinks or uplinks differs from the number of workers.
+    #[error("expected one sink or uplink for each of {workers} workers, got {given}")]
     WrongCount {
-        /// How many were given.
+        /// Number of sinks or uplinks given.
         given: usize,
-        /// How many workers there are.
+        /// Number of workers.
         workers: usize,
     },
     /// The port's index is beyond the limit.
-    #[error("port {port} is beyond the limit of {ports_max} ports")]
+    #[error("port index {port} exceeds the limit of {ports_max} ports")]
     TooManyPorts {
         /// The index.
         port: u16,
         /// The limit, `ports_max` of the configuration.
         ports_max: u16,
     },
-    /// The kernel refused to watch the source.
+    /// The source could not be registered with epoll.
     #[error("worker {worker} cannot poll the source: {source}")]
     Poll {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The worker has ended.
-    #[error("worker {worker} has ended")]
+    /// The worker has exited.
+    #[error("worker {worker} has exited")]
     WorkerEnded {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
     },
-    /// The worker did not answer within [`ANSWER_TIMEOUT`].
-    #[error("worker {worker} does not answer")]
+    /// The worker did not respond within [`ANSWER_TIMEOUT`].
+    #[error("worker {worker} is not responding")]
     WorkerStuck {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
     },
 }
 
-/// How a worker is.
+/// The health of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerHealth {
-    /// The time since its last breath. A healthy worker breathes at least every
+    /// Time since the last heartbeat. A healthy worker has one at least every
     /// [`crate::runtime::worker::IDLE_MAX`].
     pub last_breath: Duration,
-    /// Why the worker has ended, if it has.
+    /// Why the worker exited, if it has.
     pub ended: Option<String>,
-    /// Why the worker has no short time slices or cannot be urgent ([`crate::runtime::slice`]), if that is so: it then
-    /// waits longer for a busy CPU.
+    /// The error from setting the worker's time slice or priority ([`crate::runtime::slice`]), if
+    /// any. The worker then has higher latency on a busy CPU.
     pub slice_refused: Option<String>,
 }
 
-/// A source whose device vanished.
+/// A source whose device was removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostSource {
     /// The port; `None` for the tunnel.
     pub port: Option<PortIx>,
-    /// What the kernel said.
+    /// The error message.
     pub error: String,
 }
 
-/// What the workers tell the control side. Written by workers, at rare events only; the heartbeat is
-/// the exception.
+/// Status that a worker reports to the control plane. Except for the heartbeat, it is rarely
+/// written.
 #[derive(Debug)]
 pub(crate) struct Status {
     started: Instant,
-    /// Milliseconds from `started` to the last breath.
-    last_breath_ms: AtomicU64,
+    /// Time of the last heartbeat, in milliseconds since `started`.
+    heartbeat_ms: AtomicU64,
     ended: Mutex<Option<String>>,
     slice_refused: OnceLock<String>,
     lost: Mutex<Vec<LostSource>>,
@@ -152,20 +151,20 @@ impl Status {
     fn new() -> Self {
         Self {
             started: Instant::now(),
-            last_breath_ms: AtomicU64::new(0),
+            heartbeat_ms: AtomicU64::new(0),
             ended: Mutex::new(None),
             slice_refused: OnceLock::new(),
             lost: Mutex::new(Vec::new()),
         }
     }
 
-    /// Notes that the worker is alive at `now`.
-    pub(crate) fn breathed(&self, now: Instant) {
+    /// Records a heartbeat.
+    pub(crate) fn record_heartbeat(&self, now: Instant) {
         let ms = now.saturating_duration_since(self.started).as_millis();
-        self.last_breath_ms.store(u64::try_from(ms).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.heartbeat_ms.store(u64::try_from(ms).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Notes that a source vanished.
+    /// Records that a source's device was removed.
     pub(crate) fn lost(&self, port: Option<PortIx>, error: &io::Error) {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         if lost.len() < LOST_MAX {
@@ -174,8 +173,7 @@ impl Status {
     }
 
     fn health(&self, now: Instant) -> WorkerHealth {
-        let since =
-            self.started + Duration::from_millis(self.last_breath_ms.load(Ordering::Relaxed));
+        let since = self.started + Duration::from_millis(self.heartbeat_ms.load(Ordering::Relaxed));
         WorkerHealth {
             last_breath: now.saturating_duration_since(since),
             ended: self.ended.lock().unwrap_or_else(PoisonError::into_inner).clone(),
@@ -198,7 +196,7 @@ pub struct Engine {
 #[derive(Debug)]
 struct Handle {
     orders: Sender<Order>,
-    home: Arc<Home>,
+    poll_set: Arc<PollSet>,
     status: Arc<Status>,
     thread: Option<JoinHandle<()>>,
 }
@@ -207,7 +205,7 @@ impl Engine {
     /// Starts the workers, with no port and no tunnel yet.
     ///
     /// # Errors
-    /// [`EngineError::StartWorker`] when the kernel refuses a thread or a descriptor.
+    /// [`EngineError::StartWorker`] if a thread or descriptor cannot be created.
     pub fn start(config: &Config, tables: Arc<Tables>) -> Result<Self, EngineError> {
         let workers = usize::from(config.workers.max(1));
         let mut counters = Counters::new(workers, usize::from(config.ports_max));
@@ -220,30 +218,31 @@ impl Engine {
             prober,
             flows: Arc::new(FlowTable::new(config.flows_max, random_seed(), Instant::now())),
         };
-        let mut homes = Vec::with_capacity(workers);
+        let mut poll_sets = Vec::with_capacity(workers);
         for ix in 0..workers {
-            let home =
-                Home::new(ix).map_err(|source| EngineError::StartWorker { worker: ix, source })?;
-            homes.push(Arc::new(home));
+            let poll_set = PollSet::new(ix)
+                .map_err(|source| EngineError::StartWorker { worker: ix, source })?;
+            poll_sets.push(Arc::new(poll_set));
         }
         for ix in 0..workers {
             let handle = engine
-                .spawn(config, ix, &homes)
+                .spawn(config, ix, &poll_sets)
                 .map_err(|source| EngineError::StartWorker { worker: ix, source })?;
             engine.workers.push(handle);
         }
         Ok(engine)
     }
 
-    /// How many workers there are, and so how many sinks or uplinks each port or tunnel needs.
+    /// Number of workers. Each port needs this many sinks, and the tunnel this many uplinks.
     pub fn workers(&self) -> usize {
         self.workers.len()
     }
 
-    /// Hands a local port to the workers. A port that had the same index is removed first.
+    /// Adds a local port, replacing any port with the same index.
     ///
     /// # Errors
-    /// When `port` does not fit the engine, or a worker cannot take it. The port is then removed again.
+    /// If the index or the number of sinks is invalid, or a worker fails to add the port. The port
+    /// is then removed.
     pub fn add_port(&self, ix: PortIx, port: Port) -> Result<(), EngineError> {
         if ix.0 >= self.ports_max {
             return Err(EngineError::TooManyPorts { port: ix.0, ports_max: self.ports_max });
@@ -267,27 +266,28 @@ impl Engine {
         added
     }
 
-    /// Takes a local port from the workers. When this returns `Ok`, none of them holds its descriptor.
-    /// A port that is not there is no error.
+    /// Removes a local port, if it exists. On success, no worker holds its descriptor.
     ///
     /// # Errors
-    /// When a worker does not answer. A worker that has ended holds nothing and is no error.
+    /// If a worker does not respond. A worker that has exited holds nothing, so that is not an
+    /// error.
     pub fn remove_port(&self, ix: PortIx) -> Result<(), EngineError> {
-        self.tell_all(|| Command::RemovePort { port: ix })
+        self.broadcast(|| Command::RemovePort { port: ix })
     }
 
-    /// Replaces the tunnel, or with `None` takes it away.
+    /// Replaces the tunnel, or removes it if `tunnel` is `None`.
     ///
-    /// The old one is closed first. A new one that binds the same address and port can only be opened
-    /// after that: take the tunnel away, open, and set.
+    /// The old tunnel is closed first. To reuse its address and port, remove it before opening the
+    /// new one.
     ///
     /// # Errors
-    /// When `tunnel` does not fit the engine, or a worker cannot take it. There is no tunnel then.
+    /// If the number of uplinks is wrong, or a worker fails to add the tunnel. A worker failure
+    /// leaves the engine without a tunnel.
     pub fn set_tunnel(&self, tunnel: Option<TunnelPort>) -> Result<(), EngineError> {
         if let Some(tunnel) = &tunnel {
             self.check_count(tunnel.uplinks.len())?;
         }
-        self.tell_all(|| Command::RemoveTunnel)?;
+        self.broadcast(|| Command::RemoveTunnel)?;
         let Some(tunnel) = tunnel else {
             return Ok(());
         };
@@ -305,21 +305,21 @@ impl Engine {
             )
         });
         if added.is_err() {
-            self.tell_all(|| Command::RemoveTunnel)?;
+            self.broadcast(|| Command::RemoveTunnel)?;
         }
         added
     }
 
-    /// Puts new tables in force: every batch that begins after this uses them.
+    /// Publishes new tables, which all later batches use.
     pub fn publish(&self, tables: Arc<Tables>) {
         self.tables.publish(tables);
         for worker in &self.workers {
             // An idle worker would otherwise hold the old tables until its next heartbeat.
-            worker.home.wake();
+            worker.poll_set.wake();
         }
     }
 
-    /// The tables in force.
+    /// The active tables.
     pub fn tables(&self) -> Arc<Tables> {
         self.tables.load()
     }
@@ -329,18 +329,18 @@ impl Engine {
         &self.counters
     }
 
-    /// The counters, among those of all workers, for who sends through the tunnel's sockets beside the workers. It
-    /// must be one thread at a time.
+    /// Counters for the path prober, which sends on the tunnel's sockets from outside the workers.
+    /// They are included in the totals. Only one thread may write to them at a time.
     pub fn prober_counters(&self) -> Arc<CachePadded<WorkerCounters>> {
         Arc::clone(&self.prober)
     }
 
-    /// The flows to Services, which all workers share.
+    /// The connection tracking table, shared by all workers.
     pub fn flows(&self) -> &Arc<FlowTable> {
         &self.flows
     }
 
-    /// How every worker is.
+    /// The health of each worker.
     pub fn health(&self) -> Vec<WorkerHealth> {
         let now = Instant::now();
         self.workers
@@ -349,14 +349,14 @@ impl Engine {
                 let mut health = worker.status.health(now);
                 let finished = worker.thread.as_ref().is_none_or(JoinHandle::is_finished);
                 if finished && health.ended.is_none() {
-                    health.ended = Some("it returned".to_owned());
+                    health.ended = Some("thread returned".to_owned());
                 }
                 health
             })
             .collect()
     }
 
-    /// The sources whose devices vanished since the last call.
+    /// Takes the sources whose devices were removed since the last call.
     pub fn take_lost_sources(&self) -> Vec<LostSource> {
         let take = |worker: &Handle| {
             std::mem::take(&mut *worker.status.lost.lock().unwrap_or_else(PoisonError::into_inner))
@@ -364,10 +364,11 @@ impl Engine {
         self.workers.iter().flat_map(take).collect()
     }
 
-    /// Stops all workers and closes every port and the tunnel. What was received is still delivered.
+    /// Stops all workers and closes all ports and the tunnel. Frames already received are still
+    /// delivered.
     ///
     /// # Errors
-    /// The first worker that could not be stopped, or had already ended.
+    /// The error of the first worker that could not be stopped or had already exited.
     pub fn stop(mut self) -> Result<(), EngineError> {
         self.stop_workers()
     }
@@ -391,7 +392,7 @@ impl Engine {
         first
     }
 
-    fn spawn(&self, config: &Config, ix: usize, homes: &[Arc<Home>]) -> io::Result<Handle> {
+    fn spawn(&self, config: &Config, ix: usize, poll_sets: &[Arc<PollSet>]) -> io::Result<Handle> {
         let (orders, inbox) = bounded(ORDERS_MAX);
         let status = Arc::new(Status::new());
         let mut worker = Worker::new(WorkerParts {
@@ -401,29 +402,29 @@ impl Engine {
             flows: Arc::clone(&self.flows),
             orders: inbox,
             ix,
-            homes: homes.to_vec(),
+            poll_sets: poll_sets.to_vec(),
             status: Arc::clone(&status),
         });
-        let (mourner, home) = (Arc::clone(&status), Arc::clone(&homes[ix]));
+        let (thread_status, poll_set) = (Arc::clone(&status), Arc::clone(&poll_sets[ix]));
         let thread = std::thread::Builder::new().name(format!("weft-{ix}")).spawn(move || {
             match Turn::shorten() {
-                Ok(turn) => worker.take_turn(turn),
+                Ok(turn) => worker.set_scheduling(turn),
                 Err(error) => {
-                    let _set_once = mourner.slice_refused.set(error.to_string());
+                    let _set_once = thread_status.slice_refused.set(error.to_string());
                 }
             }
-            // The worker is consumed here whatever happens, so nobody sees a half-changed one.
+            // The worker is dropped even after a panic, so inconsistent state is never observed.
             let ended = match catch_unwind(AssertUnwindSafe(|| worker.run())) {
-                Ok(Ok(())) => "it was stopped".to_owned(),
-                Ok(Err(error)) => format!("it cannot wait for frames: {error}"),
-                Err(panic) => format!("it panicked: {}", panic_text(&*panic)),
+                Ok(Ok(())) => "stopped".to_owned(),
+                Ok(Err(error)) => format!("cannot poll sources: {error}"),
+                Err(panic) => format!("panicked: {}", panic_text(&*panic)),
             };
             drop(worker);
-            // The keeper's, if this one panicked while it rested.
-            home.close_all();
-            *mourner.ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
+            // After a panic, the primary worker may still be polling this worker's sources.
+            poll_set.close_all();
+            *thread_status.ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(ended);
         })?;
-        Ok(Handle { orders, home: Arc::clone(&homes[ix]), status, thread: Some(thread) })
+        Ok(Handle { orders, poll_set: Arc::clone(&poll_sets[ix]), status, thread: Some(thread) })
     }
 
     fn check_count(&self, given: usize) -> Result<(), EngineError> {
@@ -431,12 +432,12 @@ impl Engine {
         if given == workers { Ok(()) } else { Err(EngineError::WrongCount { given, workers }) }
     }
 
-    /// The last worker reads the tunnel, the others share the ports. With one worker it does all.
+    /// The last worker reads the tunnel and the others share the ports. A single worker does both.
     fn reader_of(&self, port: PortIx) -> usize {
         port.ix() % (self.workers() - 1).max(1)
     }
 
-    fn tell_all(&self, command: impl Fn() -> Command) -> Result<(), EngineError> {
+    fn broadcast(&self, command: impl Fn() -> Command) -> Result<(), EngineError> {
         let answers = (0..self.workers()).map(|worker| self.order(worker, command())).collect();
         match self.wait_all(answers) {
             Err(EngineError::WorkerEnded { .. }) => Ok(()),
@@ -452,11 +453,12 @@ impl Engine {
             Err(SendTimeoutError::Timeout(_)) => Err(EngineError::WorkerStuck { worker }),
             Err(SendTimeoutError::Disconnected(_)) => Err(EngineError::WorkerEnded { worker }),
         };
-        handle.home.wake();
+        handle.poll_set.wake();
         Answer { worker, sent }
     }
 
-    /// Waits for all, and returns the first error; a stuck worker counts more than one that has ended.
+    /// Waits for all answers and returns the first error, preferring any other error to
+    /// `WorkerEnded`.
     fn wait_all(&self, answers: Vec<Answer>) -> Result<(), EngineError> {
         let mut first = Ok(());
         for answer in answers {
@@ -469,7 +471,7 @@ impl Engine {
         first
     }
 
-    #[expect(clippy::unused_self, reason = "reads as one sentence beside its callers")]
+    #[expect(clippy::unused_self, reason = "a method for symmetry with wait_all")]
     fn wait(&self, answer: Answer) -> Result<(), EngineError> {
         let worker = answer.worker;
         match answer.sent?.recv_timeout(ANSWER_TIMEOUT) {
@@ -486,7 +488,7 @@ impl Drop for Engine {
     fn drop(&mut self) {
         let running = self.workers.iter().any(|worker| worker.thread.is_some());
         if running && let Err(_unreportable) = self.stop_workers() {
-            // A drop has nobody to tell; whoever wants to know calls `stop`.
+            // `drop` cannot report errors. Callers that need them use `stop`.
         }
     }
 }
@@ -496,7 +498,7 @@ struct Answer {
     sent: Result<Receiver<io::Result<()>>, EngineError>,
 }
 
-/// What nobody outside can know: the standard library draws it from the kernel.
+/// Returns a secret seed, which the standard library gets from the kernel.
 fn random_seed() -> u64 {
     use std::hash::BuildHasher;
     std::hash::RandomState::new().hash_one(0_u8)
@@ -522,12 +524,12 @@ mod tests {
 
     const DEADLINE: Duration = Duration::from_secs(10);
 
-    /// What a test's source does with a datagram, by its first byte.
+    /// Commands for `TestSource`, given as the first byte of a datagram.
     const PANIC: u8 = b'p';
     const VANISH: u8 = b'v';
-    /// It says who received it.
+    /// Replies with the worker's thread name.
     const WHO: u8 = b'w';
-    /// It keeps its receiver busy for a while.
+    /// Keeps the worker busy for a while.
     const WORK: u8 = b'b';
 
     #[derive(Debug)]
@@ -541,7 +543,7 @@ mod tests {
         fn receive(&mut self, _context: &mut Context<'_>, _batch: &mut Batch) -> io::Result<()> {
             let mut buffer = [0; 16];
             match self.0.recv(&mut buffer) {
-                Ok(_) if buffer[0] == PANIC => panic!("told to"),
+                Ok(_) if buffer[0] == PANIC => panic!("requested"),
                 Ok(_) if buffer[0] == VANISH => Err(io::Error::other("gone")),
                 Ok(_) if buffer[0] == WHO => {
                     let name = std::thread::current().name().unwrap_or_default().to_owned();
@@ -577,7 +579,7 @@ mod tests {
         fn flush(&mut self, _context: &mut Context<'_>) {}
     }
 
-    /// Reads nothing; its device is there until told otherwise.
+    /// Reads nothing, and reports its device as removed once the flag is set.
     #[derive(Debug)]
     struct SilentSource(UnixDatagram, Arc<AtomicBool>);
 
@@ -611,7 +613,7 @@ mod tests {
         Engine::start(&Config { workers, ports_max: 8, ..Config::default() }, tables()).unwrap()
     }
 
-    /// A port, and the other end of its socket: sending fails once nobody holds the port's end.
+    /// Returns a port and its peer socket. Sending on the peer fails once the port is closed.
     fn port(engine: &Engine) -> (Port, UnixDatagram) {
         let (inner, outer) = UnixDatagram::pair().unwrap();
         let inner = Arc::new(inner);
@@ -634,12 +636,12 @@ mod tests {
             if let Some(found) = probe() {
                 return found;
             }
-            assert!(Instant::now() < deadline, "it did not happen within {DEADLINE:?}");
+            assert!(Instant::now() < deadline, "timed out after {DEADLINE:?}");
             std::thread::yield_now();
         }
     }
 
-    /// Who serves the source at the other end of `outer`.
+    /// Returns the name of the worker that polls the peer of `outer`.
     fn who(outer: &UnixDatagram) -> String {
         let mut name = [0; 16];
         outer.set_read_timeout(Some(DEADLINE)).unwrap();
@@ -649,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn one_worker_serves_all_while_there_is_little_to_do_and_gives_back_when_there_is_much() {
+    fn primary_worker_polls_all_sources_only_at_low_load() {
         let engine = start(2);
         let (busy, busy_outer) = port(&engine);
         let (tunnel, outer) = tunnel(&engine);
@@ -664,12 +666,12 @@ mod tests {
         });
         eventually(|| (who(&outer) == "weft-0").then_some(()));
         engine.set_tunnel(None).unwrap();
-        assert!(outer.send(b"x").is_err(), "the tunnel is closed, whoever served it");
+        assert!(outer.send(b"x").is_err(), "the tunnel is closed");
         engine.stop().unwrap();
     }
 
     #[test]
-    fn nobody_holds_a_removed_port() {
+    fn removed_port_is_closed() {
         for workers in 1..=3 {
             let engine = start(workers);
             for ix in [PortIx(0), PortIx(1), PortIx(7)] {
@@ -684,7 +686,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_replaces_the_one_before_and_a_stop_closes_all() {
+    fn replaced_and_stopped_ports_are_closed() {
         let engine = start(2);
         let (first, first_outer) = port(&engine);
         engine.add_port(PortIx(1), first).unwrap();
@@ -700,7 +702,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tunnel_can_come_late_and_change() {
+    fn tunnel_can_be_added_and_replaced() {
         let engine = start(2);
         engine.set_tunnel(None).unwrap();
         let (first, first_outer) = tunnel(&engine);
@@ -714,14 +716,14 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_noticed_and_nothing_waits_for_the_dead() {
+    fn worker_panic_is_reported_without_blocking() {
         let engine = start(2);
-        // One of the keeper's, which no other worker serves.
+        // This port belongs to the primary worker, so no other worker polls it.
         let (first, outer) = port(&engine);
         engine.add_port(PortIx(2), first).unwrap();
         outer.send(&[PANIC]).unwrap();
         let ended = eventually(|| engine.health()[0].ended.clone());
-        assert_eq!(ended, "it panicked: told to");
+        assert_eq!(ended, "panicked: requested");
         assert_eq!(engine.health()[1].ended, None);
         let started = Instant::now();
         engine.remove_port(PortIx(3)).unwrap();
@@ -733,7 +735,7 @@ mod tests {
         assert!(started.elapsed() < ANSWER_TIMEOUT);
     }
 
-    /// Gives one frame of `len` bytes for each datagram, and says so.
+    /// Produces a frame of `len` bytes for each datagram, and reports it on `served`.
     #[derive(Debug)]
     struct FrameSource {
         socket: UnixDatagram,
@@ -756,7 +758,7 @@ mod tests {
         }
     }
 
-    /// Keeps its worker until it is sent something again.
+    /// Blocks its worker until it receives a second datagram.
     #[derive(Debug)]
     struct GateSource(UnixDatagram);
 
@@ -773,7 +775,7 @@ mod tests {
     }
 
     #[test]
-    fn of_sources_that_are_ready_together_those_with_small_batches_come_first() {
+    fn small_batches_are_served_first() {
         const LENS: [usize; 3] = [60_000, 100, 60_001];
         let engine = start(1);
         let (served, order) = crossbeam::channel::unbounded();
@@ -810,7 +812,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vanished_device_is_told_and_no_longer_read() {
+    fn lost_device_is_reported_and_closed() {
         let engine = start(2);
         let (port, outer) = port(&engine);
         engine.add_port(PortIx(2), port).unwrap();
@@ -823,39 +825,41 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_vanishes_in_silence_is_found_also_beside_a_busy_one() {
+    fn silently_lost_device_is_detected_under_load() {
         let engine = start(2);
         let (mut silent, _outer) = port(&engine);
         let (inner, outer) = UnixDatagram::pair().unwrap();
         let is_gone = Arc::new(AtomicBool::new(false));
         silent.source = Box::new(SilentSource(inner, Arc::clone(&is_gone)));
         engine.add_port(PortIx(2), silent).unwrap();
-        // The other port's worker never waits.
+        // Keep the source readable, so that the worker never sleeps.
         outer.send(b"x").unwrap();
-        let breath = engine.health()[0].last_breath;
-        eventually(|| (engine.health()[0].last_breath < breath).then_some(()));
+        let heartbeat = engine.health()[0].last_breath;
+        eventually(|| (engine.health()[0].last_breath < heartbeat).then_some(()));
         assert_eq!(engine.take_lost_sources(), []);
         is_gone.store(true, Ordering::Relaxed);
         let lost = eventually(|| engine.take_lost_sources().pop());
         assert_eq!(lost, LostSource { port: Some(PortIx(2)), error: "unplugged".to_owned() });
         assert!(outer.send(b"x").is_err(), "its source is closed");
-        assert_eq!(engine.take_lost_sources(), [], "told once");
+        assert_eq!(engine.take_lost_sources(), [], "reported once");
     }
 
     #[test]
-    fn an_idle_worker_breathes_by_itself_once_a_second_and_no_more() {
+    fn idle_worker_wakes_once_per_second() {
         const IDLE: Duration = crate::runtime::worker::IDLE_MAX;
         let engine = start(1);
-        let breath = || Instant::now() - engine.health()[0].last_breath;
-        let next = |last| eventually(|| Some(breath()).filter(|breath| *breath > last + IDLE / 4));
-        // The first breath of all may come at once; the one after it has nothing but time to wake it.
-        let first = next(breath());
+        let heartbeat = || Instant::now() - engine.health()[0].last_breath;
+        let next = |last| {
+            eventually(|| Some(heartbeat()).filter(|heartbeat| *heartbeat > last + IDLE / 4))
+        };
+        // The first heartbeat may come immediately. The second is triggered only by the timeout.
+        let first = next(heartbeat());
         let second = next(first);
         assert!(second - first > IDLE * 9 / 10, "it woke after {:?}", second - first);
     }
 
     #[test]
-    fn replaced_tables_are_freed_by_the_one_who_publishes() {
+    fn publisher_frees_replaced_tables() {
         let engine = start(2);
         let old = Arc::downgrade(&engine.tables());
         engine.publish(tables());
@@ -866,7 +870,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_port_is_rejected() {
         let engine = start(2);
         let (mut short, outer) = port(&engine);
         short.sinks.pop();

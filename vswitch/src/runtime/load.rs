@@ -1,21 +1,22 @@
-//! How busy a worker is, and what follows for the others.
+//! Worker load measurement, which decides when sources move between workers.
 //!
-//! One thread that does everything answers sooner than two that hand the CPU to each other, and two carry more
-//! than one. So while there is little to do, the first worker (the *keeper*) serves the sources of the others,
-//! which rest; as soon as it has no idle moment left, it gives them back.
+//! One thread has lower latency than two that hand packets to each other, but two have higher
+//! throughput. At low load, the first (*primary*) worker therefore polls the sources of the others,
+//! which sleep. It returns the sources as soon as it is saturated.
 //!
-//! No clock here: the caller says what time it is.
+//! The caller supplies the time.
 
 use std::time::{Duration, Instant};
 
-/// The time over which a worker's load is taken.
+/// The load measurement window.
 pub const WINDOW: Duration = Duration::from_millis(2);
 
-/// A worker rests when the load of it and of the keeper, in percent of one CPU each, is together not more than
-/// this.
+/// A worker hands its sources to the primary worker when their combined load, in percent of one
+/// CPU, is at most this.
 pub const REST_MAX: u8 = 60;
 
-/// The keeper gives the others' sources back when it has not been idle for so long: a few batches.
+/// The primary worker returns the sources after being continuously busy for this long, which is a
+/// few batches.
 pub const STREAK_MAX: Duration = Duration::from_micros(200);
 
 /// The load of one worker.
@@ -24,7 +25,7 @@ pub struct Load {
     window: Instant,
     /// Idle time in this window.
     idle: Duration,
-    /// When the worker was idle last.
+    /// When the worker was last idle.
     last_idle: Instant,
 }
 
@@ -34,7 +35,8 @@ impl Load {
         Self { window: now, idle: Duration::ZERO, last_idle: now }
     }
 
-    /// The worker waited for `idle` and went on at `now`. At the end of a window, returns the load in percent.
+    /// Records a wait of `idle` that ended at `now`. At the end of a window, returns the load in
+    /// percent.
     pub fn waited(&mut self, idle: Duration, now: Instant) -> Option<u8> {
         if !idle.is_zero() {
             self.last_idle = now;
@@ -50,7 +52,7 @@ impl Load {
         Some(u8::try_from(percent).unwrap_or(100))
     }
 
-    /// Whether the worker has had no idle moment for long.
+    /// Whether the worker has been busy for longer than [`STREAK_MAX`].
     pub fn is_saturated(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.last_idle) > STREAK_MAX
     }
@@ -63,26 +65,26 @@ mod tests {
     const MICRO: Duration = Duration::from_micros(1);
 
     #[test]
-    fn the_load_is_the_part_of_the_time_that_was_not_idle() {
+    fn load_is_busy_fraction() {
         let start = Instant::now();
         for (idle, percent) in [(0, 100), (20, 50), (30, 25), (40, 0)] {
             let mut load = Load::new(start);
-            let told =
-                (1..=50).find_map(|breath| load.waited(idle * MICRO, start + breath * 40 * MICRO));
-            assert_eq!(told, Some(percent), "idle for {idle} of every 40 us");
+            let reported =
+                (1..=50).find_map(|step| load.waited(idle * MICRO, start + step * 40 * MICRO));
+            assert_eq!(reported, Some(percent), "idle for {idle} of every 40 us");
         }
     }
 
     #[test]
-    fn each_window_is_told_of_once() {
+    fn each_window_is_reported_once() {
         let start = Instant::now();
         let mut load = Load::new(start);
-        let told = (1..=500).filter_map(|breath| load.waited(MICRO, start + breath * 40 * MICRO));
-        assert_eq!(told.count(), 10);
+        let reported = (1..=500).filter_map(|step| load.waited(MICRO, start + step * 40 * MICRO));
+        assert_eq!(reported.count(), 10);
     }
 
     #[test]
-    fn an_idle_moment_ends_a_streak() {
+    fn idle_time_ends_saturation() {
         let start = Instant::now();
         let mut load = Load::new(start);
         let long = start + STREAK_MAX + MICRO;

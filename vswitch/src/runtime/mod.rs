@@ -1,9 +1,9 @@
 //! Worker threads: polling, scheduling and publication of new tables.
 
 pub mod engine;
-mod home;
 #[doc(hidden)]
 pub mod load;
+mod poll_set;
 mod published;
 #[doc(hidden)]
 pub mod queue;

@@ -1,26 +1,26 @@
-//! What control makes and workers read: the current value, without a lock between the two.
+//! Lock-free publication of values from the control plane to the workers.
 //!
-//! Workers look at the value once per batch. A value is never changed, only replaced, so a batch sees one as a
-//! whole; and it is freed by whoever replaces it, never by a worker, for which that could take long.
+//! Workers load the value once per batch. Values are replaced and never modified, so each batch
+//! sees a consistent one. Freeing can be slow, so the publisher does it and workers never do.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, Cache};
 
-/// A value that is replaced as a whole.
+/// An atomically replaceable value.
 #[derive(Debug)]
 pub(crate) struct Published<T> {
     current: Arc<ArcSwap<T>>,
-    /// Former values that a reader may still hold.
+    /// Replaced values that a reader may still hold.
     retired: Mutex<Vec<Arc<T>>>,
 }
 
-/// Who reads it.
+/// A read handle.
 #[derive(Debug)]
 pub(crate) struct Reader<T>(Cache<Arc<ArcSwap<T>>, Arc<T>>);
 
 impl<T> Published<T> {
-    /// The first value.
+    /// Publishes the initial value.
     pub(crate) fn new(value: Arc<T>) -> Self {
         Self { current: Arc::new(ArcSwap::new(value)), retired: Mutex::default() }
     }
@@ -30,23 +30,23 @@ impl<T> Published<T> {
         let old = self.current.swap(value);
         let mut retired = self.retired.lock().unwrap_or_else(PoisonError::into_inner);
         retired.push(old);
-        // Nobody can take hold of a former value any more: whom it is left to, it stays with.
+        // Retired values gain no new references, so a count of 1 means that no reader holds one.
         retired.retain(|value| Arc::strong_count(value) > 1);
     }
 
-    /// The value.
+    /// Returns the current value.
     pub(crate) fn load(&self) -> Arc<T> {
         self.current.load_full()
     }
 
-    /// A reader, which holds the value that it has loaded last.
+    /// Creates a reader, which caches the value that it last loaded.
     pub(crate) fn reader(&self) -> Reader<T> {
         Reader(Cache::new(Arc::clone(&self.current)))
     }
 }
 
 impl<T> Reader<T> {
-    /// The value. While it is the same as before, that costs one load.
+    /// Returns the current value. This costs one atomic load if it is unchanged.
     pub(crate) fn load(&mut self) -> &T {
         self.0.load()
     }
@@ -62,7 +62,7 @@ mod tests {
     const VALUES: u64 = 20_000;
     const READERS: usize = 3;
 
-    /// A value whose parts belong together, which knows who may free it.
+    /// A value that reveals torn reads and checks which thread drops it.
     struct Value {
         parts: [u64; 64],
         publisher: ThreadId,
@@ -91,7 +91,8 @@ mod tests {
                 scope.spawn(move || {
                     let (mut last, mut seen) = (0, 0);
                     loop {
-                        // Before the look: what is published by then must be seen.
+                        // Check the flag before loading, so that the last load sees the final
+                        // value.
                         let over = is_over.load(Ordering::Acquire);
                         let parts = &reader.load().parts;
                         assert!(parts.iter().all(|part| *part == parts[0]), "{parts:?}");
@@ -115,7 +116,7 @@ mod tests {
                 assert!(seen > 0);
             }
         });
-        // All readers hold the last value at most.
+        // No reader holds anything but the last value.
         published.publish(value(VALUES + 1));
         assert_eq!(freed.load(Ordering::Relaxed), VALUES + 1);
     }

@@ -1,56 +1,57 @@
-//! In which order a worker serves its sources, and how much hurry there is.
+//! Source ordering and worker priority.
 //!
-//! A source whose last batch was small most likely has a small one again: a request, an answer, an
-//! acknowledgment. It takes next to no time and is waited for, so it comes before those with large batches.
-//! Nobody starves: every source that is ready is served once a breath.
+//! A source whose last batch was small probably has another small one, such as a request, response
+//! or acknowledgment. These are cheap and latency-sensitive, so they are served before large
+//! batches. No source starves, because each ready source is served once per loop iteration.
 //!
-//! A worker is urgent ([`crate::runtime::slice`]) while somebody waits for it that keeps nobody waiting: when both kinds are
-//! ready together, and when a worker that has small batches only does not get the CPU. Those with large batches
-//! alone are not: what runs later finds more to do at once.
+//! A worker becomes urgent ([`crate::runtime::slice`]) when small batches are being delayed: either
+//! small and large batches are ready together, or it has only small batches and loses the CPU.
+//! Large batches alone are not urgent, because a delay just makes the next batch larger.
 //!
-//! No clock here: the caller says what time it is.
+//! The caller supplies the time.
 
 use std::time::{Duration, Instant};
 
 use crate::frame::Frame;
 
-/// Bytes of a small batch, at most.
+/// Maximum bytes in a small batch.
 pub const SMALL_BYTES_MAX: usize = 8192;
 
-/// Packets of a small batch, at most.
+/// Maximum packets in a small batch.
 pub const SMALL_PACKETS_MAX: u64 = 16;
 
-/// How long a worker stays urgent, at most: many turns of the scheduler, so that it is not told at every breath.
+/// Maximum time that a worker stays urgent. It spans many scheduler slices, so that the priority
+/// does not change on every iteration.
 pub const URGENT_FOR: Duration = Duration::from_millis(50);
 
-/// A worker without the CPU stays urgent for so many times as long as that took. Who computes takes whole turns of the
-/// scheduler, again and again; a kernel thread that passes by is forgotten soon.
+/// A worker that lost the CPU stays urgent for this multiple of the time lost. CPU-bound tasks take
+/// whole slices repeatedly, whereas the effect of a brief kernel thread wears off quickly.
 pub const URGENT_PER_LOSS: u32 = 16;
 
-/// Whether a batch is not small.
+/// Whether a batch exceeds the limits of a small batch.
 pub fn is_bulky(batch: &[Frame]) -> bool {
     let bytes: usize = batch.iter().map(Frame::len).sum();
     bytes > SMALL_BYTES_MAX || batch.iter().map(Frame::packets).sum::<u64>() > SMALL_PACKETS_MAX
 }
 
-/// Whether somebody with little waits for a worker.
+/// Tracks whether small batches were recently delayed.
 #[derive(Debug, Default)]
 pub struct Urgency {
     until: Option<Instant>,
 }
 
 impl Urgency {
-    /// Notes that somebody does, at `now`, behind somebody with much.
+    /// Records that a small batch was ready together with a large one at `now`.
     pub fn note(&mut self, now: Instant) {
         self.until = Some(now + URGENT_FOR);
     }
 
-    /// Notes that the worker was without the CPU for `lost`, until `now`.
+    /// Records that the worker lost the CPU for `lost`, ending at `now`.
     pub fn note_loss(&mut self, lost: Duration, now: Instant) {
         self.until = self.until.max(Some(now + URGENT_FOR.min(lost * URGENT_PER_LOSS)));
     }
 
-    /// Whether somebody did of late.
+    /// Whether the worker is urgent at `now`.
     pub fn is_urgent(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
     }
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_urgent_until_some_time_after_the_last_who_waited() {
+    fn urgency_expires_after_last_delay() {
         let (mut urgency, start) = (Urgency::default(), Instant::now());
         assert!(!urgency.is_urgent(start));
         urgency.note(start);
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_loss_makes_it_urgent_for_a_short_time() {
+    fn urgency_is_proportional_to_lost_time() {
         let start = Instant::now();
         let [short, long] = [Duration::from_micros(200), Duration::from_millis(3)];
         let mut urgency = Urgency::default();
@@ -100,7 +101,7 @@ mod tests {
         urgency.note_loss(short, start);
         assert!(
             urgency.is_urgent(start + URGENT_FOR / 2),
-            "a short loss does not end what a long one began"
+            "a short loss does not shorten the urgent period"
         );
         assert!(!urgency.is_urgent(start + URGENT_FOR));
     }

@@ -1,12 +1,12 @@
-//! How soon a worker that wakes gets a CPU which others want, too.
+//! Scheduler settings that reduce a worker's wake-up latency on a busy CPU.
 //!
-//! The kernel's own network path runs before any thread. A worker is a thread among others, and one that
-//! computes for long may run for milliseconds before it yields. With a short time slice the scheduler
-//! lets a worker that has just woken run first, and still gives it no more than its share (EEVDF with custom
-//! slices, Linux 6.12; `sched_setattr(2)`).
+//! The kernel's network path preempts all threads, but a worker is an ordinary thread and may wait
+//! milliseconds for a CPU-bound one. With a short time slice, the scheduler runs a newly woken
+//! worker first without increasing its CPU share (EEVDF with custom slices, Linux 6.12;
+//! `sched_setattr(2)`).
 //!
-//! While small batches wait behind large ones ([`crate::runtime::queue`]) a share is not enough: then the worker is
-//! *urgent*, and has a larger one.
+//! That share is not enough while small batches wait behind large ones ([`crate::runtime::queue`]).
+//! The worker is then *urgent* and raises its priority.
 
 // rustix has no sched_setattr.
 #![allow(unsafe_code)]
@@ -14,13 +14,14 @@
 use std::io;
 use std::time::Duration;
 
-/// The shortest that there is (`__setparam_fair`, `kernel/sched/syscalls.c`).
+/// The shortest slice that the kernel allows (`__setparam_fair`, `kernel/sched/syscalls.c`).
 pub const SLICE: Duration = Duration::from_micros(100);
 
-/// The nice value of an urgent worker: nine shares of a CPU to one of an ordinary thread (sched(7)).
+/// The nice value of an urgent worker, which gives it nine times the CPU weight of an ordinary
+/// thread (sched(7)).
 pub const URGENT_NICE: i32 = -10;
 
-/// `struct sched_attr`, as long as it was at first (`linux/sched/types.h`).
+/// The first version of `struct sched_attr` (`linux/sched/types.h`).
 #[repr(C)]
 struct SchedAttr {
     size: u32,
@@ -33,20 +34,20 @@ struct SchedAttr {
     period: u64,
 }
 
-/// How the scheduler treats a thread, which alone may use this.
+/// A thread's scheduling settings. Use it only on the thread that created it.
 #[derive(Debug)]
 pub struct Turn {
-    /// The nice value that it was started with.
+    /// The thread's original nice value.
     own_nice: i32,
     is_urgent: bool,
 }
 
 impl Turn {
-    /// Gives the calling thread a short time slice, and finds out whether it may be urgent. Kernels before 6.12
-    /// do nothing with the slice.
+    /// Gives the calling thread a short time slice and checks that it may raise its priority.
+    /// Kernels before 6.12 ignore the slice.
     ///
     /// # Errors
-    /// What the kernel says. The thread is then treated as before, or has the slice only.
+    /// If a system call fails. The thread is then unchanged or has only the short slice.
     pub fn shorten() -> io::Result<Self> {
         let own_nice = rustix::process::getpriority_process(None)?;
         let mut turn = Self { own_nice, is_urgent: false };
@@ -56,15 +57,15 @@ impl Turn {
         Ok(turn)
     }
 
-    /// Whether the thread has a larger share.
+    /// Whether the thread's priority is raised.
     pub fn is_urgent(&self) -> bool {
         self.is_urgent
     }
 
-    /// Gives the thread a larger share, or its own again.
+    /// Raises or restores the thread's priority.
     ///
     /// # Errors
-    /// What the kernel says. Nothing has changed then.
+    /// If `sched_setattr` fails. The priority is then unchanged.
     pub fn set_urgent(&mut self, is_urgent: bool) -> io::Result<()> {
         set(if is_urgent { self.own_nice.min(URGENT_NICE) } else { self.own_nice })?;
         self.is_urgent = is_urgent;
@@ -78,7 +79,7 @@ fn set(nice: i32) -> io::Result<()> {
     let size = u32::try_from(size_of::<SchedAttr>()).unwrap_or(0);
     let attr =
         SchedAttr { size, policy, flags: 0, nice, priority: 0, runtime, deadline: 0, period: 0 };
-    // SAFETY: the kernel reads `size` bytes from `attr`, which is as long and outlives the call.
+    // SAFETY: the kernel reads `size` bytes from `attr`, which has that size and outlives the call.
     let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attr, 0) };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_is_urgent_for_as_long_as_it_wants() {
+    fn priority_is_raised_and_restored() {
         let own = nice();
         match Turn::shorten() {
             Ok(mut turn) => {
@@ -102,7 +103,7 @@ mod tests {
                 turn.set_urgent(false).unwrap();
                 assert_eq!((turn.is_urgent(), nice()), (false, own));
             }
-            // An ordinary user may not.
+            // Unprivileged users cannot raise the priority.
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::PermissionDenied),
         }
     }

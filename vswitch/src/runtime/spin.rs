@@ -1,61 +1,61 @@
-//! When a worker without work looks again at once, and when it sleeps.
+//! Adaptive busy-polling: whether an idle worker polls again or sleeps.
 //!
-//! To wake a thread that sleeps on another CPU takes many times as long as to carry a frame, so a worker
-//! that expects the next frame soon does better to keep looking. It gives the CPU away between two looks,
-//! but looking still costs, so it must pay:
+//! Waking a thread on another CPU takes much longer than forwarding a frame, so a worker that
+//! expects a frame soon busy-polls. It yields between polls, but still uses CPU time, so polling is
+//! limited:
 //!
-//! - A worker looks for at most [`LOOK_MAX`] after its last frame: an idle node uses no CPU.
-//! - It looks only if frames came close together of late ([`GAP_MAX`]).
-//! - Each time that nothing came, it sleeps twice as often before it tries again, up to
-//!   [`SLEEPS_MAX`] times; so does one for whom the frames come too late for it to pay ([`PAYS_MAX`]).
-//! - If giving the CPU away took long ([`AWAY_MAX`]), others have work for it. Sleeping is then the
-//!   faster way to get it back, for the scheduler prefers those who slept.
+//! - A worker polls for at most [`LOOK_MAX`] after its last frame, so an idle node does not spin.
+//! - It polls only if recent frames were close together ([`GAP_MAX`]).
+//! - If nothing arrives, or frames arrive too late to be worth it ([`PAYS_MAX`]), it doubles the
+//!   number of sleeps before the next attempt, up to [`SLEEPS_MAX`].
+//! - If a yield takes long ([`AWAY_MAX`]), the CPU is contended and the worker sleeps instead,
+//!   because the scheduler favors threads that have slept.
 //!
-//! No clock here: the caller says what time it is.
+//! The caller supplies the time.
 
 use std::time::{Duration, Instant};
 
-/// Longest time to look for the next frame. As long as a round trip takes in which everybody sleeps, so that
-/// the first try meets its end.
+/// Maximum time to busy-poll for the next frame. It covers a round trip in which every hop sleeps,
+/// so that the first attempt can succeed.
 pub const LOOK_MAX: Duration = Duration::from_micros(200);
 
-/// Longest time between two frames after which it is worth to look.
+/// Maximum gap between frames that starts busy-polling.
 pub const GAP_MAX: Duration = Duration::from_micros(250);
 
-/// A look that takes longer than this costs more than the sleep that it saves.
+/// Polling for longer than this costs more than the sleep that it avoids.
 pub const PAYS_MAX: Duration = Duration::from_micros(60);
 
-/// Looks in a row that may take longer than [`PAYS_MAX`]: enough for everybody on the way of a round trip to
-/// begin looking, too, which makes it short.
+/// Number of consecutive polls that may exceed [`PAYS_MAX`]. This gives the other hops time to
+/// start polling too, which shortens the round trip.
 pub const PATIENCE: u32 = 32;
 
-/// Longest time that the CPU may be away while nobody else has much to do.
+/// A yield that takes longer than this indicates CPU contention.
 pub const AWAY_MAX: Duration = Duration::from_micros(100);
 
-/// Most sleeps in a row without a try.
+/// Maximum number of sleeps between polling attempts.
 pub const SLEEPS_MAX: u32 = 256;
 
-/// What a worker without work does next.
+/// What an idle worker does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Idle {
-    /// Give the CPU away, and look again.
+    /// Yield the CPU, then poll again.
     Look,
-    /// Sleep until a frame comes.
+    /// Sleep until a frame arrives.
     Sleep,
 }
 
-/// The memory of one worker.
+/// A worker's busy-polling state.
 #[derive(Debug)]
 pub struct Spin {
-    /// When there was work last.
+    /// When the worker last had work.
     worked: Instant,
-    /// Whether the worker looks.
+    /// Whether the worker is busy-polling.
     looks: bool,
-    /// Slow looks in a row that are still bearable.
+    /// Remaining slow polls before backing off.
     patience: u32,
-    /// How often to sleep when this try fails.
+    /// Number of sleeps if this attempt fails.
     sleeps_next: u32,
-    /// Sleeps that are still to come before the next try.
+    /// Remaining sleeps before the next attempt.
     sleeps_left: u32,
 }
 
@@ -65,7 +65,7 @@ impl Spin {
         Self { worked: now, looks: false, patience: PATIENCE, sleeps_next: 1, sleeps_left: 0 }
     }
 
-    /// There was work, found at `now`.
+    /// Records that work arrived at `now`.
     pub fn work(&mut self, now: Instant) {
         let gap = now.saturating_duration_since(self.worked);
         self.worked = now;
@@ -82,7 +82,7 @@ impl Spin {
         }
     }
 
-    /// There is no work at `now`.
+    /// Decides what to do when there is no work at `now`.
     pub fn idle(&mut self, now: Instant) -> Idle {
         if self.looks && now.saturating_duration_since(self.worked) < LOOK_MAX {
             return Idle::Look;
@@ -95,7 +95,7 @@ impl Spin {
         Idle::Sleep
     }
 
-    /// The CPU was given away at `before` and is back at `after`. Returns whether others have much to do.
+    /// Records a yield from `before` to `after`, and returns whether the CPU is contended.
     pub fn back(&mut self, before: Instant, after: Instant) -> bool {
         let is_busy = after.saturating_duration_since(before) > AWAY_MAX;
         if self.looks && is_busy {
@@ -116,7 +116,7 @@ impl Spin {
 mod tests {
     use super::*;
 
-    /// A worker whose frames come at given times, and who always gets the CPU back at once.
+    /// A simulated worker on an uncontended CPU.
     struct Bench {
         spin: Spin,
         now: Instant,
@@ -128,7 +128,7 @@ mod tests {
             Self { spin: Spin::new(now), now }
         }
 
-        /// One frame after `gap`. Returns how long the worker looked for it.
+        /// Delivers a frame after `gap`, and returns how long the worker polled.
         fn frame_after(&mut self, gap: Duration) -> Duration {
             let (start, step) = (self.now, Duration::from_micros(1));
             let mut looked = Duration::ZERO;
@@ -141,7 +141,7 @@ mod tests {
             looked
         }
 
-        /// The part of the time that the worker looks when frames come every `gap`.
+        /// The fraction of time spent polling when a frame arrives every `gap`.
         fn share(&mut self, gap: Duration) -> f64 {
             const FRAMES: u32 = 10_000;
             let looked: Duration = (0..FRAMES).map(|_| self.frame_after(gap)).sum();
@@ -152,7 +152,7 @@ mod tests {
     const MICRO: Duration = Duration::from_micros(1);
 
     #[test]
-    fn it_looks_for_frames_that_come_soon() {
+    fn polls_when_frames_are_frequent() {
         let mut bench = Bench::new();
         bench.frame_after(100 * MICRO);
         for _ in 0..1000 {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_in_which_everybody_slept_becomes_one_in_which_nobody_does() {
+    fn polling_starts_from_sleeping_round_trip() {
         let mut bench = Bench::new();
         bench.frame_after(120 * MICRO);
         assert_eq!(bench.frame_after(120 * MICRO), 120 * MICRO, "the first try");
@@ -169,19 +169,19 @@ mod tests {
     }
 
     #[test]
-    fn looking_ends_and_costs_next_to_nothing_where_it_does_not_pay() {
+    fn polling_backs_off_when_unprofitable() {
         for gap in [70, 150, 190, 240] {
             let share = Bench::new().share(gap * MICRO);
-            assert!(share < 0.15, "frames every {gap} us: it looks {share:.3} of the time");
+            assert!(share < 0.15, "frames every {gap} us: polling share {share:.3}");
         }
         for gap in [260, 1000, 100_000] {
             let share = Bench::new().share(gap * MICRO);
-            assert!(share == 0.0, "frames every {gap} us: it looks {share:.3} of the time");
+            assert!(share == 0.0, "frames every {gap} us: polling share {share:.3}");
         }
     }
 
     #[test]
-    fn it_sleeps_once_nothing_comes() {
+    fn sleeps_when_traffic_stops() {
         let mut bench = Bench::new();
         bench.frame_after(10 * MICRO);
         assert!(bench.frame_after(Duration::from_secs(1)) <= LOOK_MAX);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_get_the_cpu_back_sleeps() {
+    fn sleeps_under_cpu_contention() {
         let mut bench = Bench::new();
         bench.frame_after(10 * MICRO);
         let away = bench.now + AWAY_MAX + MICRO;
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_vain_try_it_tries_again_later() {
+    fn polling_resumes_after_failed_attempt() {
         let mut bench = Bench::new();
         bench.frame_after(10 * MICRO);
         bench.frame_after(Duration::from_secs(1));

@@ -1,17 +1,17 @@
-//! One thread that carries frames.
+//! A forwarding thread.
 //!
-//! A breath, which is also the order in which to read:
+//! Each iteration of the poll loop has these steps:
 //!
-//! 1. wait until a source is readable, an order has come, or a second has passed;
-//! 2. per readable source, those with little first ([`crate::runtime::queue`]): take a batch, let the [`Switch`]
-//!    decide, hand each frame to its sink or the uplink;
-//! 3. flush the sinks that were used, and the uplink;
-//! 4. hand sources to or from another worker, as [`crate::runtime::load`] demands;
-//! 5. once a second, look for devices that have vanished in silence;
-//! 6. carry out the orders.
+//! 1. Wait until a source is readable, a command arrives, or a second passes.
+//! 2. For each readable source, small batches first ([`crate::runtime::queue`]): receive a batch,
+//!    run it through the [`Switch`], and pass each frame to its sink or the uplink.
+//! 3. Flush the sinks that were used, and the uplink.
+//! 4. Move sources between workers according to [`crate::runtime::load`].
+//! 5. Once a second, check for devices that were removed without an error.
+//! 6. Apply pending commands.
 //!
-//! Orders come last, so a source that one of them removes is not looked up by an event of this breath.
-//! The tables are borrowed, and the time is read, once a batch.
+//! Commands come last, so that no event of the same iteration refers to a removed source. The
+//! tables and the clock are read once per batch.
 
 use std::io;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ use crate::offload::{Coalescer, Options};
 use crate::pipeline::switch::Switch;
 use crate::port::{Context, PortIx, Sink, Source, Uplink};
 use crate::runtime::engine::Status;
-use crate::runtime::home::{Home, Place};
 use crate::runtime::load::{self, Load};
+use crate::runtime::poll_set::{PollSet, PollToken};
 use crate::runtime::published::Reader;
 use crate::runtime::queue::{self, Urgency};
 use crate::runtime::slice::Turn;
@@ -40,18 +40,18 @@ use crate::runtime::spin::{Idle, Spin};
 use crate::tables::Tables;
 use crate::verdict::{Egress, Reason};
 
-/// The longest time between two breaths. An idle worker wakes this often, to show that it is alive, and
-/// also a busy one looks after its sources' devices this often.
+/// Maximum time between iterations. An idle worker wakes this often for its heartbeat, and every
+/// worker checks its devices this often.
 pub const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// Sources that are served in one breath. The others are as ready in the next one, and the kernel
-/// hands them out in turn.
+/// Maximum number of events per iteration. Other sources stay ready, and epoll returns them round
+/// robin.
 const EVENTS_MAX: usize = 64;
 
-/// Sources with a backlog for which there is room from the start.
+/// Initial capacity for sources with buffered frames.
 const SOURCES_EXPECTED: usize = 64;
 
-/// A change that a worker carries out between two breaths.
+/// A change that a worker applies between iterations.
 pub(crate) enum Command {
     /// Reads from `source` from now on; `port` is `None` for the tunnel.
     AddSource { port: Option<PortIx>, source: Box<dyn Source> },
@@ -63,17 +63,17 @@ pub(crate) enum Command {
     SetUplink { uplink: Box<dyn Uplink> },
     /// Closes the tunnel's source and the uplink.
     RemoveTunnel,
-    /// Ends the worker.
+    /// Stops the worker.
     Stop,
 }
 
-/// A command, and where to say that it was carried out.
+/// A command and the channel for its result.
 pub(crate) struct Order {
     pub(crate) command: Command,
     pub(crate) done: Sender<io::Result<()>>,
 }
 
-/// What a worker is made of.
+/// Arguments for `Worker::new`.
 pub(crate) struct WorkerParts {
     pub(crate) config: Config,
     pub(crate) tables: Reader<Tables>,
@@ -81,33 +81,33 @@ pub(crate) struct WorkerParts {
     pub(crate) flows: Arc<FlowTable>,
     pub(crate) orders: Receiver<Order>,
     pub(crate) ix: usize,
-    pub(crate) homes: Vec<Arc<Home>>,
+    pub(crate) poll_sets: Vec<Arc<PollSet>>,
     pub(crate) status: Arc<Status>,
 }
 
 pub(crate) struct Worker {
     ix: usize,
-    /// Of all workers. The first worker, the keeper, also serves those whose workers rest.
-    homes: Vec<Arc<Home>>,
+    /// The poll sets of all workers. The primary worker also polls those that were handed to it.
+    poll_sets: Vec<Arc<PollSet>>,
     orders: Receiver<Order>,
-    /// Sources that hold frames which they have read already.
-    backlog: Vec<Place>,
-    /// What is served in this breath, the last one first.
-    serving: Vec<Place>,
+    /// Sources that have buffered frames.
+    backlog: Vec<PollToken>,
+    /// Sources to serve in this iteration, in reverse order.
+    serving: Vec<PollToken>,
     dispatch: Dispatch,
     tables: Reader<Tables>,
     counters: Arc<CachePadded<WorkerCounters>>,
     status: Arc<Status>,
-    /// When the sources' devices were last looked after.
+    /// When the devices were last checked.
     checked: Instant,
     spin: Spin,
     load: Load,
-    /// The keeper could do this worker's work, too.
-    wants_rest: bool,
+    /// Whether the load is low enough for the primary worker to take over.
+    wants_handover: bool,
     urgency: Urgency,
-    /// Whether there was a large batch in this breath, or in the last one that had any.
+    /// Whether the latest iteration with any work had a large batch.
     has_bulk: bool,
-    /// `None` where the kernel does not let the worker choose.
+    /// `None` if the kernel does not allow changing the scheduling settings.
     turn: Option<Turn>,
     coalescer: Coalescer,
     switch: Switch,
@@ -116,13 +116,13 @@ pub(crate) struct Worker {
     out: Vec<(Egress, Frame)>,
 }
 
-/// The worker that serves the sources of those who rest.
-const KEEPER: usize = 0;
+/// Index of the worker that polls all sources at low load.
+const PRIMARY: usize = 0;
 
-/// Whether the worker goes on.
+/// Whether the poll loop continues.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    Breathe,
+    Continue,
     Stop,
 }
 
@@ -133,7 +133,7 @@ impl Worker {
         let now = Instant::now();
         Self {
             ix: parts.ix,
-            homes: parts.homes,
+            poll_sets: parts.poll_sets,
             orders: parts.orders,
             backlog: Vec::with_capacity(SOURCES_EXPECTED + EVENTS_MAX),
             serving: Vec::with_capacity(SOURCES_EXPECTED + EVENTS_MAX),
@@ -144,49 +144,49 @@ impl Worker {
             checked: now,
             spin: Spin::new(now),
             load: Load::new(now),
-            wants_rest: false,
+            wants_handover: false,
             urgency: Urgency::default(),
             has_bulk: false,
             turn: None,
             coalescer: Coalescer::new(Options { merge_udp: true, mtu: u16::MAX }),
             switch: Switch::with_flows(&parts.config, now, parts.flows),
             pool: Pool::new(frames_max),
-            // A message out of the tunnel can be many frames, and a frame many fragments; but there are
-            // never more than the pool has.
+            // A tunnel message can yield many frames, and a frame many fragments, but the pool
+            // bounds the total.
             batch: Vec::with_capacity(frames_max),
             out: Vec::with_capacity(frames_max),
         }
     }
 
-    fn home(&self) -> &Arc<Home> {
-        &self.homes[self.ix]
+    fn poll_set(&self) -> &Arc<PollSet> {
+        &self.poll_sets[self.ix]
     }
 
-    /// Lets the worker choose how the scheduler treats its thread, the calling one.
-    pub(crate) fn take_turn(&mut self, turn: Turn) {
+    /// Sets the scheduling handle, which must belong to the calling thread.
+    pub(crate) fn set_scheduling(&mut self, turn: Turn) {
         self.turn = Some(turn);
     }
 
-    /// Carries frames until it is told to stop.
+    /// Forwards frames until a `Stop` command arrives.
     pub(crate) fn run(&mut self) -> io::Result<()> {
         let mut events = Vec::with_capacity(EVENTS_MAX);
-        while self.breathe(&mut events)? == Next::Breathe {}
+        while self.run_once(&mut events)? == Next::Continue {}
         Ok(())
     }
 
-    /// One turn: see the module's documentation.
-    fn breathe(&mut self, events: &mut Vec<epoll::Event>) -> io::Result<Next> {
+    /// Runs one iteration of the poll loop. See the module documentation.
+    fn run_once(&mut self, events: &mut Vec<epoll::Event>) -> io::Result<Next> {
         events.clear();
         let now = self.wait(events)?;
-        self.status.breathed(now);
-        let woken = self.line_up(events, now);
+        self.status.record_heartbeat(now);
+        let woken = self.sort_ready(events, now);
         let worked = !self.serving.is_empty();
         self.has_bulk &= !worked;
-        while let Some(place) = self.serving.pop() {
-            self.serve(place);
+        while let Some(token) = self.serving.pop() {
+            self.serve(token);
         }
         self.flush();
-        self.hurry(now);
+        self.update_priority(now);
         if worked {
             self.spin.work(now);
         }
@@ -195,27 +195,29 @@ impl Worker {
             self.checked = now;
             self.check_sources();
         }
-        if woken { self.obey() } else { Ok(Next::Breathe) }
+        if woken { self.apply_commands() } else { Ok(Next::Continue) }
     }
 
-    /// Puts the sources that are ready into the order in which they are served. Returns whether there are
-    /// orders, too.
-    fn line_up(&mut self, events: &[epoll::Event], now: Instant) -> bool {
+    /// Sorts the ready sources into serving order. Returns whether the worker was also woken for
+    /// commands.
+    fn sort_ready(&mut self, events: &[epoll::Event], now: Instant) -> bool {
         std::mem::swap(&mut self.backlog, &mut self.serving);
         let left = self.serving.len();
         let mut woken = false;
         for event in events {
-            match Place::of_token(event.data.u64()) {
-                Some(place) if self.serving[..left].contains(&place) => {}
-                Some(place) => self.serving.push(place),
+            match PollToken::decode(event.data.u64()) {
+                Some(token) if self.serving[..left].contains(&token) => {}
+                Some(token) => self.serving.push(token),
                 None => woken = true,
             }
         }
         if self.serving.len() > 1 {
-            let is_bulky = |place: &Place| {
-                self.homes.get(place.home).is_some_and(|home| home.lock().is_bulky(place.slot))
+            let is_bulky = |token: &PollToken| {
+                self.poll_sets
+                    .get(token.poll_set)
+                    .is_some_and(|poll_set| poll_set.lock().is_bulky(token.slot))
             };
-            self.serving.sort_unstable_by_key(|place| !is_bulky(place));
+            self.serving.sort_unstable_by_key(|token| !is_bulky(token));
             if let [first, .., last] = &self.serving[..]
                 && is_bulky(first)
                 && !is_bulky(last)
@@ -226,19 +228,19 @@ impl Worker {
         woken
     }
 
-    /// Tells the scheduler when the worker begins to be urgent, and when it does not hurry any more.
-    fn hurry(&mut self, now: Instant) {
+    /// Raises or restores the thread's priority when its urgency changes.
+    fn update_priority(&mut self, now: Instant) {
         let is_urgent = self.urgency.is_urgent(now);
         if let Some(turn) = &mut self.turn
             && turn.is_urgent() != is_urgent
             && turn.set_urgent(is_urgent).is_err()
         {
-            // It was allowed at first; whoever has taken it away knows why.
+            // The permission was revoked after startup, so stop trying.
             self.turn = None;
         }
     }
 
-    /// Waits until there is something to do, and returns when that was.
+    /// Waits for work and returns the time at which it arrived.
     fn wait(&mut self, events: &mut Vec<epoll::Event>) -> io::Result<Instant> {
         const IDLE: Timespec = Timespec { tv_sec: IDLE_MAX.as_secs().cast_signed(), tv_nsec: 0 };
         const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
@@ -247,7 +249,7 @@ impl Worker {
         let mut now = start;
         while events.is_empty() && self.backlog.is_empty() {
             match self.spin.idle(now) {
-                // While this thread has the larger share, giving the CPU away is of no use to others.
+                // At raised priority, yielding would not help other threads, so sleep instead.
                 Idle::Look if !self.urgency.is_urgent(now) => {
                     rustix::thread::sched_yield();
                     let back = Instant::now();
@@ -265,28 +267,28 @@ impl Worker {
             }
         }
         if let Some(percent) = self.load.waited(now - start, now) {
-            self.home().set_load(percent);
-            let both = percent.saturating_add(self.homes[KEEPER].load());
-            self.wants_rest = self.ix != KEEPER && both <= load::REST_MAX;
+            self.poll_set().set_load(percent);
+            let both = percent.saturating_add(self.poll_sets[PRIMARY].load());
+            self.wants_handover = self.ix != PRIMARY && both <= load::REST_MAX;
         }
         Ok(now)
     }
 
     fn poll(&self, events: &mut Vec<epoll::Event>, timeout: &Timespec) -> io::Result<()> {
         let room = rustix::buffer::spare_capacity(events);
-        match epoll::wait(self.home().epoll(), room, Some(timeout)) {
+        match epoll::wait(self.poll_set().epoll(), room, Some(timeout)) {
             Ok(_) | Err(Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Takes one batch from a source to wherever its frames go.
-    fn serve(&mut self, place: Place) {
-        let Some(home) = self.homes.get(place.home) else {
+    /// Receives one batch from a source and forwards it.
+    fn serve(&mut self, token: PollToken) {
+        let Some(poll_set) = self.poll_sets.get(token.poll_set) else {
             return;
         };
-        let mut sources = home.lock();
-        let Some(slot) = sources.get_mut(place.slot) else {
+        let mut sources = poll_set.lock();
+        let Some(slot) = sources.get_mut(token.slot) else {
             return;
         };
         let mut context =
@@ -294,7 +296,7 @@ impl Worker {
         let received = slot.source.receive(&mut context, &mut self.batch);
         slot.is_bulky = queue::is_bulky(&self.batch);
         self.has_bulk |= slot.is_bulky;
-        // What comes out of the tunnel has been merged there.
+        // The tunnel source coalesces its own packets.
         if slot.port.is_some() && self.batch.len() > 1 {
             self.coalescer.merge(&mut self.batch, context.pool);
         }
@@ -306,13 +308,13 @@ impl Worker {
             self.dispatch.send(&mut context, egress, frame);
         }
         if let Err(error) = received {
-            let port = sources.close(home, place.slot);
+            let port = sources.close(poll_set, token.slot);
             drop(sources);
-            self.backlog.retain(|other| *other != place);
-            // Only now: whoever is told may open it anew.
+            self.backlog.retain(|other| *other != token);
+            // Report only after closing, because the control plane may reopen the device.
             self.status.lost(port, &error);
-        } else if slot.source.pending() && !self.backlog.contains(&place) {
-            self.backlog.push(place);
+        } else if slot.source.pending() && !self.backlog.contains(&token) {
+            self.backlog.push(token);
         }
     }
 
@@ -322,83 +324,87 @@ impl Worker {
         self.dispatch.flush(&mut context);
     }
 
-    /// Hands sources from worker to worker: see [`crate::runtime::load`]. Everything that they brought has been sent.
+    /// Moves sources between workers: see [`crate::runtime::load`]. Their frames must already be
+    /// flushed.
     fn share_work(&mut self, now: Instant) -> io::Result<()> {
-        if self.ix == KEEPER {
+        if self.ix == PRIMARY {
             if self.load.is_saturated(now) {
-                for (ix, home) in
-                    self.homes.iter().enumerate().filter(|(_, home)| home.is_resting())
+                for (ix, poll_set) in self
+                    .poll_sets
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, poll_set)| poll_set.is_handed_over())
                 {
-                    self.backlog.retain(|place| place.home != ix);
-                    home.give_back()?;
+                    self.backlog.retain(|token| token.poll_set != ix);
+                    poll_set.take_back()?;
                 }
             }
-        } else if std::mem::take(&mut self.wants_rest)
+        } else if std::mem::take(&mut self.wants_handover)
             && self.backlog.is_empty()
-            && !self.home().is_resting()
+            && !self.poll_set().is_handed_over()
         {
-            self.home().rest(&self.homes[KEEPER])?;
+            self.poll_set().hand_over(&self.poll_sets[PRIMARY])?;
         }
         Ok(())
     }
 
     fn check_sources(&mut self) {
-        let home = self.home();
-        let mut sources = home.lock();
+        let poll_set = self.poll_set();
+        let mut sources = poll_set.lock();
         let lost = sources.vanished();
         let lost: Vec<_> =
-            lost.into_iter().map(|(slot, error)| (sources.close(home, slot), error)).collect();
+            lost.into_iter().map(|(slot, error)| (sources.close(poll_set, slot), error)).collect();
         drop(sources);
         for (port, error) in lost {
             self.status.lost(port, &error);
         }
     }
 
-    fn obey(&mut self) -> io::Result<Next> {
-        self.home().clear_wake()?;
+    fn apply_commands(&mut self) -> io::Result<Next> {
+        self.poll_set().clear_wake()?;
         while let Ok(Order { command, done }) = self.orders.try_recv() {
             let stop = matches!(command, Command::Stop);
-            let result = self.carry_out(command);
-            // Whoever gave the order may have stopped waiting for the answer; it is carried out anyhow.
+            let result = self.apply(command);
+            // The sender may have timed out. The command is applied regardless.
             let _nobody_waits = done.send(result);
             if stop {
                 return Ok(Next::Stop);
             }
         }
         self.take_backlog();
-        // Lets go of tables that were replaced while this worker was idle.
+        // Release tables that were replaced while this worker was idle.
         self.tables.load();
-        Ok(Next::Breathe)
+        Ok(Next::Continue)
     }
 
-    /// Takes up what the keeper left when it gave the sources back.
+    /// Picks up frames still buffered in sources that the primary worker returned.
     fn take_backlog(&mut self) {
-        let home = &self.homes[self.ix];
-        if home.is_resting() {
+        let poll_set = &self.poll_sets[self.ix];
+        if poll_set.is_handed_over() {
             return;
         }
-        for slot in home.lock().pending() {
-            let place = Place { home: self.ix, slot };
-            if !self.backlog.contains(&place) {
-                self.backlog.push(place);
+        for slot in poll_set.lock().pending() {
+            let token = PollToken { poll_set: self.ix, slot };
+            if !self.backlog.contains(&token) {
+                self.backlog.push(token);
             }
         }
     }
 
-    fn carry_out(&mut self, command: Command) -> io::Result<()> {
+    fn apply(&mut self, command: Command) -> io::Result<()> {
         match command {
-            Command::AddSource { port, source } => return self.home().open(port, source),
+            Command::AddSource { port, source } => return self.poll_set().open(port, source),
             Command::AddSink { port, sink } => self.dispatch.set_sink(port, Some(sink)),
             Command::RemovePort { port } => {
-                self.home().close(Some(port));
+                self.poll_set().close(Some(port));
                 self.dispatch.set_sink(port, None);
             }
             Command::SetUplink { uplink } => self.dispatch.uplink = Some(uplink),
             Command::RemoveTunnel => {
-                self.home().close(None);
+                self.poll_set().close(None);
                 self.dispatch.uplink = None;
             }
-            Command::Stop => self.home().close_all(),
+            Command::Stop => self.poll_set().close_all(),
         }
         Ok(())
     }
@@ -408,7 +414,7 @@ impl Worker {
 struct Dispatch {
     sinks: Vec<Option<Box<dyn Sink>>>,
     uplink: Option<Box<dyn Uplink>>,
-    /// The sinks that were used since the last flush, each once.
+    /// The sinks used since the last flush, without duplicates.
     touched: Vec<PortIx>,
     is_touched: Vec<bool>,
     uplink_touched: bool,

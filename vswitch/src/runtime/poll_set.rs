@@ -1,8 +1,8 @@
-//! The sources of one worker, which the keeper may serve in its place: see [`crate::runtime::load`].
+//! A worker's receive sources, which the primary worker may poll on its behalf. See
+//! [`crate::runtime::load`].
 //!
-//! Whoever serves a source holds the lock of its home for the batch, and sends what the batch brought before
-//! the sources change hands. So a flow keeps its order. Nobody else wants the lock but for a change of
-//! ports, so it costs a worker next to nothing.
+//! A worker holds the poll set's lock while it processes a batch, and flushes before sources are
+//! handed over, so flows stay in order. The lock is only contended when ports change.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -15,39 +15,39 @@ use rustix::io::Errno;
 
 use crate::port::{PortIx, Source};
 
-/// A worker with more sources than this does not rest: to move them would take too long.
-pub(crate) const RESTING_MAX: usize = 64;
+/// A worker with more sources than this does not hand them over, because that would take too long.
+pub(crate) const HANDOVER_MAX: usize = 64;
 
-/// The token of a worker's event descriptor.
+/// The epoll token of a worker's eventfd.
 pub(crate) const WAKE_TOKEN: u64 = u64::MAX;
 
-/// Which source of which home an event is about.
+/// Identifies the poll set and source of an epoll event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
-    pub(crate) home: usize,
+pub(crate) struct PollToken {
+    pub(crate) poll_set: usize,
     pub(crate) slot: usize,
 }
 
-impl Place {
-    pub(crate) fn of_token(token: u64) -> Option<Self> {
-        let [home, slot] = [token >> 32, token & 0xffff_ffff].map(usize::try_from);
-        (token != WAKE_TOKEN).then_some(Self { home: home.ok()?, slot: slot.ok()? })
+impl PollToken {
+    pub(crate) fn decode(token: u64) -> Option<Self> {
+        let [poll_set, slot] = [token >> 32, token & 0xffff_ffff].map(usize::try_from);
+        (token != WAKE_TOKEN).then_some(Self { poll_set: poll_set.ok()?, slot: slot.ok()? })
     }
 
-    fn token(self) -> u64 {
-        (self.home as u64) << 32 | self.slot as u64
+    fn encode(self) -> u64 {
+        (self.poll_set as u64) << 32 | self.slot as u64
     }
 }
 
-/// The sources of a worker, and how to reach it.
+/// A worker's sources, epoll instance and wake-up descriptor.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub(crate) struct PollSet {
     ix: usize,
-    /// What the worker waits on.
+    /// The epoll instance that the worker waits on.
     epoll: OwnedFd,
     wake: OwnedFd,
     sources: Mutex<Sources>,
-    is_resting: AtomicBool,
+    is_handed_over: AtomicBool,
     load: AtomicU8,
 }
 
@@ -55,8 +55,8 @@ pub(crate) struct Home {
 #[derive(Debug)]
 pub(crate) struct Sources {
     slots: Vec<Option<Slot>>,
-    /// The home of the worker that serves them.
-    keeper: Option<Arc<Home>>,
+    /// The primary worker's poll set, while that worker polls these sources.
+    primary: Option<Arc<PollSet>>,
 }
 
 /// One source.
@@ -65,11 +65,11 @@ pub(crate) struct Slot {
     /// `None` for the tunnel.
     pub(crate) port: Option<PortIx>,
     pub(crate) source: Box<dyn Source>,
-    /// Its last batch held much, and so may the next.
+    /// Whether the last batch was large, which predicts the next one.
     pub(crate) is_bulky: bool,
 }
 
-impl Home {
+impl PollSet {
     pub(crate) fn new(ix: usize) -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
@@ -78,24 +78,24 @@ impl Home {
             ix,
             epoll,
             wake,
-            sources: Mutex::new(Sources { slots: Vec::new(), keeper: None }),
-            is_resting: AtomicBool::new(false),
+            sources: Mutex::new(Sources { slots: Vec::new(), primary: None }),
+            is_handed_over: AtomicBool::new(false),
             load: AtomicU8::new(0),
         })
     }
 
-    /// What its worker waits on.
+    /// The epoll instance that the worker waits on.
     pub(crate) fn epoll(&self) -> &OwnedFd {
         &self.epoll
     }
 
-    /// Has the worker look at its orders.
+    /// Wakes the worker to check its command queue.
     pub(crate) fn wake(&self) {
-        // It fails only when the counter is full, and then the worker is being woken already.
+        // This fails only if the counter is full, in which case a wake-up is already pending.
         let _already_awake = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
     }
 
-    /// Makes the worker sleep again after the next [`Home::wake`].
+    /// Clears a pending [`PollSet::wake`].
     pub(crate) fn clear_wake(&self) -> io::Result<()> {
         match rustix::io::read(&self.wake, &mut [0; 8]) {
             Ok(_) | Err(Errno::AGAIN | Errno::INTR) => Ok(()),
@@ -103,17 +103,17 @@ impl Home {
         }
     }
 
-    /// The sources, to serve or to change them.
+    /// Locks the sources for receiving or modification.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Sources> {
-        // A worker that panicked has ended; its sources are still whole.
+        // A worker's panic leaves its sources consistent.
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn is_resting(&self) -> bool {
-        self.is_resting.load(Ordering::Acquire)
+    pub(crate) fn is_handed_over(&self) -> bool {
+        self.is_handed_over.load(Ordering::Acquire)
     }
 
-    /// The worker's load in percent, as it told last.
+    /// The worker's last reported load, in percent.
     pub(crate) fn load(&self) -> u8 {
         self.load.load(Ordering::Relaxed)
     }
@@ -122,7 +122,7 @@ impl Home {
         self.load.store(percent, Ordering::Relaxed);
     }
 
-    /// Watches one more source.
+    /// Adds a source.
     pub(crate) fn open(&self, port: Option<PortIx>, source: Box<dyn Source>) -> io::Result<()> {
         let mut sources = self.lock();
         let slot = match sources.slots.iter().position(Option::is_none) {
@@ -132,8 +132,8 @@ impl Home {
                 sources.slots.len() - 1
             }
         };
-        let place = Place { home: self.ix, slot };
-        watch(sources.watcher(self), source.fd(), place.token())?;
+        let token = PollToken { poll_set: self.ix, slot };
+        watch(sources.watcher(self), source.fd(), token.encode())?;
         sources.slots[slot] = Some(Slot { port, source, is_bulky: false });
         Ok(())
     }
@@ -156,30 +156,31 @@ impl Home {
         }
     }
 
-    /// Hands the sources to `keeper`. Returns whether it was done: not while a source holds frames which it has
-    /// read already, for the keeper would not know of them.
+    /// Hands the sources to `primary` and returns whether that happened. It does not if there are
+    /// too many, or if one has buffered frames, which the primary worker would not notice.
     ///
     /// # Errors
-    /// When the kernel does not watch one of them there; those that it does are the keeper's all the same.
-    pub(crate) fn rest(&self, keeper: &Arc<Self>) -> io::Result<bool> {
+    /// If a source cannot be registered with the primary worker's epoll instance. Sources that were
+    /// already moved stay there.
+    pub(crate) fn hand_over(&self, primary: &Arc<Self>) -> io::Result<bool> {
         let mut sources = self.lock();
-        if sources.slots.iter().flatten().count() > RESTING_MAX
+        if sources.slots.iter().flatten().count() > HANDOVER_MAX
             || sources.pending().next().is_some()
         {
             return Ok(false);
         }
-        sources.move_to(self, Some(Arc::clone(keeper)))?;
-        self.is_resting.store(true, Ordering::Release);
+        sources.move_to(self, Some(Arc::clone(primary)))?;
+        self.is_handed_over.store(true, Ordering::Release);
         Ok(true)
     }
 
-    /// Hands the sources back and wakes their worker.
+    /// Returns the sources to their own worker and wakes it.
     ///
     /// # Errors
-    /// When the kernel does not watch one of them there.
-    pub(crate) fn give_back(&self) -> io::Result<()> {
+    /// If a source cannot be registered with the worker's epoll instance.
+    pub(crate) fn take_back(&self) -> io::Result<()> {
         self.lock().move_to(self, None)?;
-        self.is_resting.store(false, Ordering::Release);
+        self.is_handed_over.store(false, Ordering::Release);
         self.wake();
         Ok(())
     }
@@ -191,17 +192,17 @@ impl Sources {
         self.slots.get(slot)?.as_ref()
     }
 
-    /// The same, to receive from.
+    /// Mutable version of `get`.
     pub(crate) fn get_mut(&mut self, slot: usize) -> Option<&mut Slot> {
         self.slots.get_mut(slot)?.as_mut()
     }
 
-    /// Whether the last batch of the source in `slot` held much.
+    /// Whether the last batch of the source in `slot` was large.
     pub(crate) fn is_bulky(&self, slot: usize) -> bool {
         self.get(slot).is_some_and(|slot| slot.is_bulky)
     }
 
-    /// Those that hold frames which they have read already.
+    /// The slots of sources that have buffered frames.
     pub(crate) fn pending(&self) -> impl Iterator<Item = usize> {
         let slots = self.slots.iter().enumerate();
         slots
@@ -209,33 +210,33 @@ impl Sources {
             .map(|(ix, _)| ix)
     }
 
-    /// Those whose device vanished in silence, with what the kernel said.
+    /// The slots of sources whose device check fails, with the errors.
     pub(crate) fn vanished(&self) -> Vec<(usize, io::Error)> {
         let slots = self.slots.iter().enumerate();
         slots.filter_map(|(ix, slot)| Some((ix, slot.as_ref()?.source.check().err()?))).collect()
     }
 
-    /// Closes the source in `slot`; returns whose it was.
-    pub(crate) fn close(&mut self, home: &Home, slot: usize) -> Option<PortIx> {
+    /// Closes the source in `slot` and returns its port.
+    pub(crate) fn close(&mut self, poll_set: &PollSet, slot: usize) -> Option<PortIx> {
         let slot = self.slots.get_mut(slot)?.take()?;
-        // Sinks of other workers may hold the descriptor open, so closing it here is not enough. It fails
-        // only for a descriptor that is not watched, which is what is wanted.
-        let _unwatched_anyhow = epoll::delete(self.watcher(home), slot.source.fd());
+        // Sinks of other workers may keep the descriptor open, so deregister it explicitly. This
+        // fails only if it is not registered.
+        let _unwatched_anyhow = epoll::delete(self.watcher(poll_set), slot.source.fd());
         slot.port
     }
 
-    fn watcher<'a>(&'a self, home: &'a Home) -> &'a OwnedFd {
-        self.keeper.as_ref().map_or(&home.epoll, |keeper| &keeper.epoll)
+    fn watcher<'a>(&'a self, poll_set: &'a PollSet) -> &'a OwnedFd {
+        self.primary.as_ref().map_or(&poll_set.epoll, |primary| &primary.epoll)
     }
 
-    fn move_to(&mut self, home: &Home, keeper: Option<Arc<Home>>) -> io::Result<()> {
-        let to = keeper.as_ref().map_or(&home.epoll, |keeper| &keeper.epoll);
+    fn move_to(&mut self, poll_set: &PollSet, primary: Option<Arc<PollSet>>) -> io::Result<()> {
+        let to = primary.as_ref().map_or(&poll_set.epoll, |primary| &primary.epoll);
         for (ix, slot) in self.slots.iter().enumerate() {
             let Some(slot) = slot else { continue };
-            let _unwatched_anyhow = epoll::delete(self.watcher(home), slot.source.fd());
-            watch(to, slot.source.fd(), Place { home: home.ix, slot: ix }.token())?;
+            let _unwatched_anyhow = epoll::delete(self.watcher(poll_set), slot.source.fd());
+            watch(to, slot.source.fd(), PollToken { poll_set: poll_set.ix, slot: ix }.encode())?;
         }
-        self.keeper = keeper;
+        self.primary = primary;
         Ok(())
     }
 }
@@ -253,7 +254,7 @@ mod tests {
     use crate::frame::Batch;
     use crate::port::Context;
 
-    /// Holds frames or not, as it is told.
+    /// Reports pending frames while the flag is set.
     #[derive(Debug)]
     struct HoldingSource(UnixDatagram, Arc<AtomicBool>);
 
@@ -272,15 +273,15 @@ mod tests {
     }
 
     #[test]
-    fn sources_that_hold_frames_are_not_handed_over() {
-        let [keeper, home] = [0, 1].map(|ix| Arc::new(Home::new(ix).unwrap()));
+    fn pending_sources_are_not_handed_over() {
+        let [primary, poll_set] = [0, 1].map(|ix| Arc::new(PollSet::new(ix).unwrap()));
         let (socket, _outer) = UnixDatagram::pair().unwrap();
         let holds = Arc::new(AtomicBool::new(true));
-        home.open(None, Box::new(HoldingSource(socket, Arc::clone(&holds)))).unwrap();
-        assert!(!home.rest(&keeper).unwrap());
-        assert!(!home.is_resting());
+        poll_set.open(None, Box::new(HoldingSource(socket, Arc::clone(&holds)))).unwrap();
+        assert!(!poll_set.hand_over(&primary).unwrap());
+        assert!(!poll_set.is_handed_over());
         holds.store(false, Ordering::Relaxed);
-        assert!(home.rest(&keeper).unwrap());
-        assert!(home.is_resting());
+        assert!(poll_set.hand_over(&primary).unwrap());
+        assert!(poll_set.is_handed_over());
     }
 }
