@@ -1,5 +1,5 @@
-//! What ports that speak virtio-net headers have in common: TAP and AF_PACKET differ in the system call
-//! alone, which comes in as a closure.
+//! I/O shared by ports that use virtio-net headers. TAP and AF_PACKET differ only in the system
+//! call, which is passed as a closure.
 
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,32 +13,31 @@ use crate::port::{Context, GsoFallback, PortIx};
 use crate::verdict::Reason;
 use crate::wire;
 
-/// Bytes that one batch may hold before it is handed on: two super-frames or a little more. Further ones make
-/// it no faster, and whoever comes behind them waits for longer.
+/// Byte limit of a batch: about two GSO frames. Larger batches add latency for other sources
+/// without improving throughput.
 const BATCH_BYTES_MAX: usize = 128 << 10;
 
-/// How long super-frames of a kind are cut after one was refused, before the kernel is asked again. A
-/// question costs one system call, so it can be asked often, and a pod that provokes a refusal does not slow
-/// its neighbour down for long.
+/// How long to segment in software after the kernel rejects a GSO frame. A retry costs one system
+/// call, so the delay is short, and a pod that provokes a rejection cannot slow its neighbor for
+/// long.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Frames that one batch may lose because the kernel cannot describe them, so that a port whose reads all
-/// fail cannot hold its worker.
+/// Maximum failed reads per batch, so that a port whose reads all fail cannot stall its worker.
 const UNREADABLE_MAX: usize = BATCH_MAX;
 
-/// What one read brought.
+/// The result of one read.
 #[derive(Clone, Copy)]
 pub(crate) enum Received {
-    /// A virtio-net header and a frame; their length together.
+    /// A virtio-net header and a frame, with their combined length.
     Frame(usize),
-    /// The same, but the kernel has taken a VLAN tag out of the frame.
+    /// Like `Frame`, but the kernel stripped a VLAN tag.
     Tagged(usize),
 }
 
-/// Reads frames until the batch is full, nothing waits, or the pool is empty.
+/// Reads frames until the batch is full, the read would block, or the pool is empty.
 ///
 /// # Errors
-/// When the device cannot be read any more.
+/// If the device can no longer be read.
 pub(crate) fn receive(
     context: &mut Context<'_>,
     port: PortIx,
@@ -60,8 +59,8 @@ pub(crate) fn receive(
             }
             Err(error) => {
                 match error {
-                    // The kernel had a super-frame of a kind that virtio-net headers do not know (SCTP),
-                    // and has thrown it away (`virtio_net_hdr_from_skb`, `linux/virtio_net.h`).
+                    // The kernel discarded a GSO frame of a type that virtio-net headers cannot
+                    // describe, such as SCTP (`virtio_net_hdr_from_skb`, `linux/virtio_net.h`).
                     Errno::INVAL => {
                         unreadable += 1;
                         context.count_received(port, &frame);
@@ -103,8 +102,8 @@ fn accept(
     }
 }
 
-/// Writes a frame behind its virtio-net header, and accounts for it. A super-frame that the device refuses
-/// is cut.
+/// Writes a frame with its virtio-net header and counts it. Segments a GSO frame if the device
+/// rejects it.
 pub(crate) fn send(
     context: &mut Context<'_>,
     port: PortIx,
@@ -115,7 +114,7 @@ pub(crate) fn send(
     send_at(context, port, refusals, frame, Instant::now, write);
 }
 
-/// The same, where `clock` tells the time. It is asked only while super-frames are refused.
+/// Like [`send`], with an injected clock. The clock is only read during a GSO fallback.
 fn send_at(
     context: &mut Context<'_>,
     port: PortIx,
@@ -149,7 +148,7 @@ fn write_whole(frame: &mut Frame, write: impl Fn(&[u8]) -> Result<(), Errno>) ->
     write(frame.data_with_prefix(VnetHeader::LEN))
 }
 
-/// Writes the packets of a super-frame one by one. Each is accounted for by itself.
+/// Segments a GSO frame, then writes and counts each packet separately.
 fn send_cut(
     context: &mut Context<'_>,
     port: PortIx,
@@ -180,8 +179,8 @@ fn send_cut(
     context.pool.put(frame);
 }
 
-/// Writes the super-frames of `chain` as one. Where the kernel does not take that, they stay in the chain, to be
-/// written one by one.
+/// Writes the frames of `chain` as one BIG TCP frame. If the kernel rejects it, the frames stay in
+/// the chain for the caller to write individually.
 pub(crate) fn send_chain(
     context: &mut Context<'_>,
     port: PortIx,
@@ -192,7 +191,7 @@ pub(crate) fn send_chain(
     send_chain_at(context, port, refusals, chain, Instant::now, write);
 }
 
-/// The same, where `clock` tells the time. It is asked only while chains are refused.
+/// Like [`send_chain`], with an injected clock. The clock is only read during a fallback.
 fn send_chain_at(
     context: &mut Context<'_>,
     port: PortIx,
@@ -225,14 +224,14 @@ fn send_chain_at(
     }
 }
 
-/// Whether shorter frames may be taken where a long one was not: it is of a kind that is not taken, has more
-/// pages than the kernel can hold in one (`sock_alloc_send_pskb`, `net/core/sock.c`, before Linux 6.6), or
-/// there is too little memory in large pieces.
+/// Whether shorter frames may succeed after this error. The causes are an unsupported type, too
+/// many pages for one skb (`sock_alloc_send_pskb`, `net/core/sock.c`, before Linux 6.6), or a lack
+/// of contiguous memory.
 fn is_about_length(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::MSGSIZE | Errno::NOBUFS | Errno::NOMEM)
 }
 
-/// Why the kernel did not take a frame (`tun_get_user`, `drivers/net/tun.c`; `packet_snd`,
+/// Maps a write error to a drop reason (`tun_get_user`, `drivers/net/tun.c`; `packet_snd`,
 /// `net/packet/af_packet.c`).
 fn reason_of(error: Errno) -> Reason {
     match error {
@@ -242,21 +241,21 @@ fn reason_of(error: Errno) -> Reason {
     }
 }
 
-/// Which super-frames a device refuses to take whole. Shared by all that write to it.
+/// Tracks the GSO types that a device rejects. Shared by all of its sinks.
 #[derive(Debug)]
 pub(crate) struct GsoRefusals {
     start: Instant,
     kinds: [Refusal; GSO_KINDS.len()],
 }
 
-/// What is known of one kind, in milliseconds since the start. Two workers may both try at a time, or one a
-/// moment too early: it does not matter.
+/// Fallback state for one GSO type, with times in milliseconds since `start`. Races are harmless:
+/// two workers may retry at once, or slightly early.
 #[derive(Debug, Default)]
 struct Refusal {
-    /// How many were refused so far.
+    /// Number of rejections.
     count: AtomicU64,
     since: AtomicU64,
-    /// When the next one is to be tried whole; 0 while they are taken.
+    /// When to retry GSO, or 0 if the device accepts it.
     next_try: AtomicU64,
 }
 
@@ -277,7 +276,7 @@ impl GsoRefusals {
         self.kinds[kind_ix(kind)].count.load(Ordering::Relaxed)
     }
 
-    /// The kinds that are cut for the time being.
+    /// The GSO types that are currently segmented in software.
     pub(crate) fn fallbacks(&self) -> Vec<GsoFallback> {
         let refused = GSO_KINDS.into_iter().zip(&self.kinds).filter_map(|(kind, refusal)| {
             let next_try = refusal.next_try.load(Ordering::Relaxed);
@@ -297,16 +296,16 @@ impl GsoRefusals {
         }
     }
 
-    /// Notes that the device has taken one.
+    /// Ends the fallback after a successful GSO write.
     fn regain(&self, kind: GsoKind) {
         let next_try = &self.kinds[kind_ix(kind)].next_try;
-        // Shared by the workers, so it is not written for each.
+        // Avoid writing to a shared cache line for every frame.
         if next_try.load(Ordering::Relaxed) > 0 {
             next_try.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Whether the next super-frame of this kind is to be cut.
+    /// Whether the next GSO frame of this type must be segmented in software.
     fn must_cut(&self, kind: GsoKind, clock: impl FnOnce() -> Instant) -> bool {
         let next_try = self.kinds[kind_ix(kind)].next_try.load(Ordering::Relaxed);
         next_try > 0 && self.millis(clock()) < next_try
@@ -344,7 +343,7 @@ mod tests {
 
     const PORT: PortIx = PortIx(3);
 
-    /// A worker's belongings, and a kernel that answers as it is told.
+    /// Worker state with a mock kernel.
     struct Bench {
         tables: Tables,
         pool: Pool,
@@ -372,8 +371,7 @@ mod tests {
             }
         }
 
-        /// Sends `frame` to a kernel that answers the `n`th write with what `answer` makes of it. Returns
-        /// what the kernel was given.
+        /// Sends `frame`, using `answer` as the result of the `n`th write. Returns the writes.
         fn send(
             &mut self,
             frame: Frame,
@@ -381,7 +379,7 @@ mod tests {
         ) -> Vec<(VnetHeader, Vec<u8>)> {
             let writes = RefCell::new(Vec::new());
             let counters = self.counters.worker(0);
-            // As the switch has counted it.
+            // The switch would have counted the frame as received.
             counters.received.add(frame.packets());
             let mut context =
                 Context { tables: &self.tables, pool: &mut self.pool, counters: &counters };
@@ -396,7 +394,7 @@ mod tests {
             writes.into_inner()
         }
 
-        /// Sends `chain` to a kernel that answers so. Returns the bytes of each write.
+        /// Sends `chain`, using `answer` as the result. Returns the bytes of each write.
         fn send_chain(&mut self, chain: &mut Chain, answer: Result<(), Errno>) -> Vec<Vec<u8>> {
             let writes = RefCell::new(Vec::new());
             let counters = self.counters.worker(0);
@@ -411,7 +409,7 @@ mod tests {
             writes.into_inner()
         }
 
-        /// Ends what is left in `chain`; returns how many packets that is.
+        /// Drains `chain` and returns the number of packets in it.
         fn empty(&mut self, chain: &mut Chain) -> u64 {
             let mut packets = 0;
             while let Some(frame) = chain.pop() {
@@ -421,7 +419,7 @@ mod tests {
             packets
         }
 
-        /// Receives from a kernel that has these answers, and then nothing.
+        /// Receives with reads that return `answers` and then `EAGAIN`.
         fn receive(
             &mut self,
             answers: impl IntoIterator<Item = Result<(Vec<u8>, bool), Errno>>,
@@ -471,7 +469,7 @@ mod tests {
         bytes
     }
 
-    /// What a TAP hands over for a TCP packet: with `size`, a super-frame.
+    /// Formats a TCP packet as read from a TAP. A nonzero `size` makes it a GSO frame.
     fn with_header(mut packet: Vec<u8>, size: u16) -> Vec<u8> {
         let pseudo = {
             let wire::Network::Ip(ip) = wire::parse(&packet).unwrap().network else { panic!() };
@@ -490,7 +488,7 @@ mod tests {
         [&header.to_bytes()[..], &packet].concat()
     }
 
-    /// A super-frame of `segments` packets with 100 bytes each.
+    /// A GSO frame of `segments` packets with 100 bytes each.
     fn super_frame(bench: &mut Bench, segments: u16) -> Frame {
         let mut frame = bench.pool.take().unwrap();
         let bytes = with_header(tcp(usize::from(segments) * 100), 100);
@@ -500,7 +498,7 @@ mod tests {
         frame
     }
 
-    /// A chain of `frames` super-frames of five packets each, as the switch has counted it.
+    /// A chain of `frames` GSO frames of five packets each, counted as received.
     fn chain(bench: &mut Bench, frames: u16) -> Chain {
         let mut chain = Chain::new(LongFrames { tcp4: true, tcp6: true });
         for ix in 0..frames {
@@ -538,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn a_super_frame_is_sent_whole_where_the_kernel_takes_it() {
+    fn gso_frame_is_sent_unsegmented() {
         let mut bench = Bench::new(4);
         let frame = super_frame(&mut bench, 5);
         let bytes = frame.data().to_vec();
@@ -554,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_super_frame_is_cut_and_so_are_those_after_it_for_a_while() {
+    fn rejected_gso_frame_starts_temporary_fallback() {
         let mut bench = Bench::new(4);
         let refuse = |_, header: &VnetHeader| {
             if is_whole(header) { Err(Errno::INVAL) } else { Ok(()) }
@@ -575,27 +573,27 @@ mod tests {
         for wait in [Duration::ZERO, PAUSE - Duration::from_millis(1)] {
             bench.now += wait;
             let frame = super_frame(&mut bench, 2);
-            assert_eq!(bench.send(frame, refuse).len(), 2, "the kernel is not asked");
+            assert_eq!(bench.send(frame, refuse).len(), 2, "no GSO write during the fallback");
         }
         bench.now += Duration::from_millis(2);
         let frame = super_frame(&mut bench, 2);
-        assert_eq!(bench.send(frame, refuse).len(), 3, "the kernel is asked again");
+        assert_eq!(bench.send(frame, refuse).len(), 3, "GSO is retried");
         assert_eq!(bench.refusals.count(), 2);
-        let [told] = bench.refusals.fallbacks()[..] else { panic!() };
-        assert_eq!((told.kind, told.since), (GsoKind::Tcp4, since));
-        assert!(told.next_try > bench.now);
+        let [fallback] = bench.refusals.fallbacks()[..] else { panic!() };
+        assert_eq!((fallback.kind, fallback.since), (GsoKind::Tcp4, since));
+        assert!(fallback.next_try > bench.now);
 
         bench.now += PAUSE + Duration::from_millis(1);
         for _ in 0..2 {
             let frame = super_frame(&mut bench, 2);
-            assert_eq!(bench.send(frame, |_, _| Ok(())).len(), 1, "the device takes them again");
+            assert_eq!(bench.send(frame, |_, _| Ok(())).len(), 1, "GSO works again");
             assert_eq!(bench.refusals.fallbacks(), []);
         }
         assert_eq!(bench.pool.in_use(), 0);
     }
 
     #[test]
-    fn a_refusal_is_about_one_kind() {
+    fn fallback_is_per_gso_type() {
         let bench = Bench::new(1);
         bench.refusals.note(GsoKind::Tcp4, bench.now);
         assert!(!bench.refusals.must_cut(GsoKind::Tcp6, || unreachable!()));
@@ -604,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn each_packet_of_a_cut_frame_has_its_own_fate() {
+    fn segments_are_counted_individually() {
         let mut bench = Bench::new(4);
         bench.refusals.note(GsoKind::Tcp4, bench.now);
         let frame = super_frame(&mut bench, 4);
@@ -618,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_cut_for_want_of_a_buffer_is_counted() {
+    fn segmentation_without_buffers_counts_drops() {
         let mut bench = Bench::new(1);
         bench.refusals.note(GsoKind::Tcp4, bench.now);
         let frame = super_frame(&mut bench, 4);
@@ -628,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_one_write_where_the_kernel_takes_it() {
+    fn chain_is_sent_in_one_write() {
         let mut bench = Bench::new(4);
         let mut chain = chain(&mut bench, 4);
         let writes = bench.send_chain(&mut chain, Ok(()));
@@ -642,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_chain_is_left_to_be_written_singly_and_so_are_those_after_it_for_a_while() {
+    fn rejected_chain_starts_temporary_fallback() {
         for error in [Errno::INVAL, Errno::MSGSIZE, Errno::NOBUFS, Errno::NOMEM] {
             let mut bench = Bench::new(4);
             let mut refused = chain(&mut bench, 3);
@@ -656,17 +654,20 @@ mod tests {
             let mut later = chain(&mut bench, 3);
             for wait in [Duration::ZERO, PAUSE - Duration::from_millis(1)] {
                 bench.now += wait;
-                assert!(bench.send_chain(&mut later, Ok(())).is_empty(), "the kernel is not asked");
+                assert!(
+                    bench.send_chain(&mut later, Ok(())).is_empty(),
+                    "no write during the fallback"
+                );
             }
             bench.now += Duration::from_millis(2);
-            assert_eq!(bench.send_chain(&mut later, Err(error)).len(), 1, "it is asked again");
-            let [told] = bench.refusals.fallbacks()[..] else { panic!() };
-            assert_eq!((told.kind, told.since), (GsoKind::Tcp4, since));
+            assert_eq!(bench.send_chain(&mut later, Err(error)).len(), 1, "the write is retried");
+            let [fallback] = bench.refusals.fallbacks()[..] else { panic!() };
+            assert_eq!((fallback.kind, fallback.since), (GsoKind::Tcp4, since));
             assert_eq!(bench.refusals.count_of(GsoKind::Tcp4), 2);
             assert_eq!(bench.refusals.count_of(GsoKind::Tcp6), 0);
 
             bench.now += PAUSE + Duration::from_millis(1);
-            assert_eq!(bench.send_chain(&mut later, Ok(())).len(), 1, "it takes them again");
+            assert_eq!(bench.send_chain(&mut later, Ok(())).len(), 1, "chains work again");
             assert_eq!(bench.refusals.fallbacks(), []);
             bench.assert_counts(15, &[]);
             bench.assert_accounted(15);
@@ -675,7 +676,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_is_not_taken_for_another_reason_is_dropped_as_its_frames_would_be() {
+    fn chain_is_dropped_on_other_errors() {
         for (error, reason) in [
             (Errno::AGAIN, Reason::PortFull),
             (Errno::BADFD, Reason::PortGone),
@@ -688,13 +689,13 @@ mod tests {
             bench.assert_counts(0, &[(reason, 20)]);
             bench.assert_accounted(0);
             assert!(chain.pop().is_none());
-            assert_eq!(bench.refusals.count(), 0, "that is not about its length");
+            assert_eq!(bench.refusals.count(), 0, "not a length error");
             assert_eq!(bench.pool.in_use(), 0);
         }
     }
 
     #[test]
-    fn what_is_no_chain_is_left_alone() {
+    fn single_frame_is_not_sent_as_chain() {
         let mut bench = Bench::new(4);
         let mut single = chain(&mut bench, 1);
         assert!(bench.send_chain(&mut single, Ok(())).is_empty());
@@ -702,12 +703,12 @@ mod tests {
         assert!(bench.send_chain(&mut single, Ok(())).is_empty());
         bench.refusals.note(GsoKind::Tcp6, bench.now);
         let mut other = chain(&mut bench, 2);
-        assert_eq!(bench.send_chain(&mut other, Ok(())).len(), 1, "another kind is refused");
+        assert_eq!(bench.send_chain(&mut other, Ok(())).len(), 1, "only TCPv6 is in fallback");
         assert_eq!(bench.pool.in_use(), 0);
     }
 
     #[test]
-    fn a_super_frame_whose_meta_data_lies_is_counted() {
+    fn invalid_gso_metadata_is_counted() {
         let mut bench = Bench::new(2);
         bench.refusals.note(GsoKind::Udp, bench.now);
         let mut frame = super_frame(&mut bench, 4);
@@ -717,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_of_a_write_has_its_reason() {
+    fn write_errors_map_to_drop_reasons() {
         for (error, reason) in [
             (Errno::AGAIN, Reason::PortFull),
             (Errno::NOBUFS, Reason::PortFull),
@@ -728,7 +729,7 @@ mod tests {
             (Errno::NETDOWN, Reason::PortError),
             (Errno::IO, Reason::PortError),
             (Errno::MSGSIZE, Reason::PortError),
-            // Of a frame that is none, a refusal says nothing about super-frames.
+            // EINVAL for a non-GSO frame does not start a fallback.
             (Errno::INVAL, Reason::PortError),
         ] {
             let mut bench = Bench::new(2);
@@ -741,7 +742,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_received_until_nothing_waits() {
+    fn receive_reads_until_eagain() {
         let mut bench = Bench::new(8);
         let plain = [&VnetHeader::NONE.to_bytes()[..], &tcp(10)].concat();
         let merged = with_header(tcp(250), 100);
@@ -756,11 +757,11 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_carried_is_counted_and_the_rest_goes_on() {
+    fn bad_frames_are_counted_and_skipped() {
         let mut bench = Bench::new(8);
         let tagged_super_frame = with_header(tcp(250), 100);
         let mut wrong = with_header(tcp(10), 0);
-        wrong[6] = 35; // Where the sum begins.
+        wrong[6] = 35; // csum_start
         let good = [&VnetHeader::NONE.to_bytes()[..], &tcp(1)].concat();
         let (result, batch, _) = bench.receive([
             Ok((tagged_super_frame, true)),
@@ -775,7 +776,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_device_is_an_error_and_what_came_before_it_is_kept() {
+    fn device_error_keeps_earlier_frames() {
         let mut bench = Bench::new(8);
         let good = [&VnetHeader::NONE.to_bytes()[..], &tcp(1)].concat();
         let (result, batch, left) =
@@ -785,7 +786,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_limits() {
+    fn batch_size_is_limited() {
         let small = || Ok(([&VnetHeader::NONE.to_bytes()[..], &tcp(1)].concat(), false));
         let (result, batch, left) =
             Bench::new(100).receive(std::iter::repeat_with(small).take(BATCH_MAX + 5));
@@ -801,10 +802,10 @@ mod tests {
         let refused = || Err(Errno::INVAL);
         let (result, batch, left) =
             Bench::new(3).receive(std::iter::repeat_with(refused).take(UNREADABLE_MAX + 5));
-        assert_eq!((result, batch.len(), left), (Ok(()), 0, 5), "frames that cannot be described");
+        assert_eq!((result, batch.len(), left), (Ok(()), 0, 5), "unreadable frames");
 
         let (result, batch, left) =
             Bench::new(3).receive([Err(Errno::NOBUFS), Ok((vec![], false))]);
-        assert_eq!((result, batch.len(), left), (Ok(()), 0, 1), "the kernel's memory");
+        assert_eq!((result, batch.len(), left), (Ok(()), 0, 1), "kernel memory");
     }
 }

@@ -1,16 +1,17 @@
-//! Rate limits of a port, in each direction: a token bucket around its source and its sinks.
+//! Per-port rate limiting in each direction, using token buckets around the source and sinks.
 //!
 //! ```text
-//!   from the pod:  tap ─► not read while the bucket is empty ─► switch      the pod's kernel waits, and its TCP with it
+//!   from the pod:  tap ─► not read while the bucket is empty (backpressure) ─► switch
 //!   to the pod:    switch ─► bucket ─► tap
-//!                              └─► queue, a tenth of a second long ─► tap   and what does not fit is dropped
+//!                              └─► 100 ms queue, dropping on overflow ─► tap
 //! ```
 //!
-//! The bucket may be overdrawn by one batch and is then waited for, so that a super-frame passes whole, and the rate
-//! over time is exact. Bytes are those of IP packets ([`cost`]).
+//! A bucket may be overdrawn by one batch, after which traffic waits for it to refill. This lets
+//! GSO frames pass unsegmented while keeping the average rate exact. Rates count IP packet bytes
+//! ([`cost`]).
 //!
-//! What is limited costs a short lock per frame, which its source and its sinks share. A port without limits has no
-//! such thing around it.
+//! A limited port takes a short lock per frame, shared by its source and sinks. Unlimited ports are
+//! not wrapped.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,46 +31,46 @@ use crate::port::{Context, PortIx, Sink, Source};
 use crate::verdict::Reason;
 use crate::wire::{ETHERNET_LEN, ipv4, ipv6, udp};
 
-/// Lowest rate, in bits per second. Below, a single super-frame would take minutes.
+/// Minimum rate in bits per second. At lower rates a single GSO frame would take minutes.
 pub const RATE_MIN_BPS: u64 = 8_000;
 
-/// Highest rate, in bits per second; more than a port carries.
+/// Maximum rate in bits per second, well above a port's capacity.
 pub const RATE_MAX_BPS: u64 = 1_000_000_000_000;
 
-/// Longest burst, in time at the rate: more would be no limit to anything that is measured.
+/// Maximum burst, as time at the configured rate. A longer burst would hide the limit from
+/// measurements.
 const BURST_MAX: Duration = Duration::from_secs(1);
 
-/// The burst of a rate that was given none.
+/// Default burst.
 const BURST_DEFAULT: Duration = Duration::from_millis(10);
 
-/// Shortest burst: what a worker that is woken late must be able to catch up on, or the rate would not be reached.
+/// Minimum burst. A worker that wakes late must be able to catch up, or the rate is not reached.
 const BURST_MIN: Duration = Duration::from_millis(5);
 
-/// How much of what came late is made up for: a worker may be woken so long after the time that it asked for.
+/// Maximum timer lateness that the bucket compensates for.
 const LATE_MAX: Duration = Duration::from_millis(50);
 
-/// Shortest wait: small packets are let through some at a time, not each after a wait of its own.
+/// Minimum wait, so that small packets are released in groups.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 
-/// How long the queue to the pod is, in time at the rate; and its bounds in bytes: two super-frames, and what a port
-/// may take of memory.
+/// Length of the queue to the pod, as time at the configured rate. It is clamped between two GSO
+/// frames and a per-port memory limit.
 const QUEUE: Duration = Duration::from_millis(100);
 const QUEUE_LEN_MIN: u64 = 128 << 10;
 const QUEUE_LEN_MAX: u64 = 4 << 20;
 
-/// How long the end of a port waits for its queue to be written. A worker that takes longer hangs.
+/// How long port removal waits for the queue to drain. A worker that takes longer is stuck.
 const RELEASE_MAX: Duration = Duration::from_millis(100);
 
-/// How long a source waits that found no buffer for what it has queued.
+/// Retry delay when no buffer is available for a queued frame.
 const BUFFER_WAIT: Duration = Duration::from_millis(1);
 
-/// A rate.
+/// A rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     /// Bits per second, from [`RATE_MIN_BPS`] to [`RATE_MAX_BPS`].
     pub rate_bps: u64,
-    /// Bits that may pass at once after a pause. 0 stands for 10 ms at the rate; it is at least 5 ms' and at most
-    /// one second's.
+    /// Burst size in bits, clamped to between 5 ms and 1 s at the rate. 0 selects 10 ms.
     pub burst_bits: u64,
 }
 
@@ -83,19 +84,19 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Whether there is none.
+    /// Whether both directions are unlimited.
     pub fn is_none(&self) -> bool {
         self.to_pod.is_none() && self.from_pod.is_none()
     }
 }
 
-/// What limits a port. Its source, its sinks and whoever changes the limits have one in common.
+/// A port's rate limiter, shared by its source, its sinks and the control plane.
 #[derive(Debug, Clone)]
 pub struct Shaper(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// Runs out when a bucket has enough again.
+    /// Fires when a bucket has refilled.
     timer: OwnedFd,
     state: Mutex<State>,
 }
@@ -108,11 +109,11 @@ struct State {
     queue: VecDeque<Queued>,
     /// Bytes in the queue.
     queued_len: u64,
-    /// Buffers that have been in the queue, for those to come.
+    /// Queue buffers kept for reuse.
     spare: Vec<Vec<u8>>,
 }
 
-/// A frame that waits.
+/// A queued frame.
 #[derive(Debug)]
 struct Queued {
     meta: Meta,
@@ -120,10 +121,10 @@ struct Queued {
 }
 
 impl Shaper {
-    /// Makes the limits of one port.
+    /// Creates a rate limiter for one port.
     ///
     /// # Errors
-    /// When the kernel gives no timer.
+    /// If the timer cannot be created.
     pub fn new(limits: Limits) -> io::Result<Self> {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
@@ -140,7 +141,7 @@ impl Shaper {
         Ok(shaper)
     }
 
-    /// Puts other limits in force, at once.
+    /// Applies new limits immediately.
     ///
     /// # Errors
     /// When the timer cannot be set.
@@ -151,16 +152,16 @@ impl Shaper {
         state.to_pod = limits.to_pod.map(|rate| Bucket::new(rate, now));
         state.from_pod = limits.from_pod.map(|rate| Bucket::new(rate, now));
         drop(state);
-        // Whatever waits is looked at with the new ones.
+        // Re-evaluate queued frames under the new limits.
         self.0.wake_in(Duration::ZERO)
     }
 
-    /// The limits in force.
+    /// The active limits.
     pub fn limits(&self) -> Limits {
         self.0.lock().limits
     }
 
-    /// Lets go of all that waits: takes the limits away, and waits a moment for the worker to write it.
+    /// Removes the limits and waits briefly for the worker to drain the queue.
     ///
     /// # Errors
     /// When the timer cannot be set.
@@ -173,10 +174,11 @@ impl Shaper {
         Ok(())
     }
 
-    /// The receiving half: reads from `inner` as fast as is allowed, and writes to `writer` what had to wait.
+    /// Returns the receiving half, which reads from `inner` at the allowed rate and writes queued
+    /// frames to `writer`.
     ///
     /// # Errors
-    /// When the kernel cannot watch both the device and the timer.
+    /// If the device and the timer cannot be registered with epoll.
     pub fn source(
         &self,
         inner: Box<dyn Source>,
@@ -197,7 +199,7 @@ impl Shaper {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Every change is whole before anything can panic.
+        // No panic can leave the state partly updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -223,11 +225,11 @@ impl Shared {
 #[derive(Debug)]
 struct ShapedSource {
     shared: Arc<Shared>,
-    /// The device, while it may be read, and the timer.
+    /// Epoll set with the timer and, unless paused, the device.
     events: OwnedFd,
     inner: Box<dyn Source>,
     writer: Box<dyn Sink>,
-    /// Whether the device is not watched at present.
+    /// Whether polling of the device is paused.
     is_paused: bool,
 }
 
@@ -252,7 +254,7 @@ impl Source for ShapedSource {
             });
         }
         self.pause(wait.is_some())?;
-        // With the lock held, so that a sink that has just queued something is not overruled.
+        // Hold the lock so as not to overwrite the timer of a sink that has just queued a frame.
         let state = self.shared.lock();
         let queued = (!state.queue.is_empty()).then(|| drained.unwrap_or(Duration::ZERO));
         if let Some(wait) = wait.into_iter().chain(queued).min() {
@@ -272,9 +274,9 @@ impl Source for ShapedSource {
 }
 
 impl ShapedSource {
-    /// Writes what has waited for long enough. Returns when there will be more to write.
+    /// Writes queued frames as the bucket allows. Returns the delay until more can be written.
     fn drain(&mut self, context: &mut Context<'_>, now: Instant) -> Option<Duration> {
-        // Held until the end: what a worker sends now must not get before what has waited.
+        // Hold the lock throughout, so that new frames cannot overtake queued ones.
         let mut state = self.shared.lock();
         let mut wait = None;
         while !state.queue.is_empty() {
@@ -288,9 +290,9 @@ impl ShapedSource {
             };
             let Some(Queued { meta, data }) = state.queue.pop_front() else { break };
             state.queued_len -= data.len() as u64;
-            // Its room is that of every frame.
+            // All frames have the same capacity.
             let fits = frame.append(&data);
-            debug_assert!(fits, "it was a frame before");
+            debug_assert!(fits, "queued data came from a frame");
             frame.meta = meta;
             if let Some(bucket) = &mut state.to_pod {
                 bucket.take(cost(&meta, &data));
@@ -305,7 +307,7 @@ impl ShapedSource {
         wait
     }
 
-    /// Stops or starts watching the device.
+    /// Pauses or resumes polling of the device.
     fn pause(&mut self, pause: bool) -> io::Result<()> {
         if pause != self.is_paused {
             let flags = if pause { EventFlags::empty() } else { EventFlags::IN };
@@ -350,9 +352,10 @@ impl Sink for ShapedSink {
         data.extend_from_slice(frame.data());
         state.queue.push_back(Queued { meta: frame.meta, data });
         state.queued_len += len;
-        // The source finds out for how long. A timer that cannot be set leaves it to the next frame.
+        // The source computes the actual delay. If setting the timer fails, the next frame triggers
+        // the drain.
         if was_empty && let Err(error) = self.shared.wake_in(Duration::ZERO) {
-            debug_assert!(false, "the timer cannot be set: {error}");
+            debug_assert!(false, "cannot set the timer: {error}");
         }
         drop(state);
         context.pool.put(frame);
@@ -363,9 +366,9 @@ impl Sink for ShapedSink {
     }
 }
 
-/// What a frame takes of a bucket: the bytes of its IP packets, without the Ethernet header. Datagrams that travel as one
-/// super-frame count with a header each, as they were sent; a TCP super-frame with its one, so that a stream gets its
-/// rate whatever its segments are.
+/// Returns a frame's cost in tokens: its IP bytes, without the Ethernet header. A UDP GSO frame is
+/// charged one set of headers per datagram. A TCP GSO frame is charged only one, so a stream's rate
+/// does not depend on its segment size.
 fn cost(meta: &Meta, data: &[u8]) -> u64 {
     let ip_len = match data.get(ETHERNET_LEN).map(|byte| byte >> 4) {
         Some(6) => ipv6::HEADER_LEN,
@@ -378,7 +381,7 @@ fn cost(meta: &Meta, data: &[u8]) -> u64 {
     data.len().saturating_sub(ETHERNET_LEN) as u64 + more * (ip_len + udp::HEADER_LEN) as u64
 }
 
-/// A token bucket that may be overdrawn: whoever finds anything in it takes what he needs.
+/// A token bucket that may be overdrawn: any amount can be taken while the level is not negative.
 #[derive(Debug, Clone, PartialEq)]
 struct Bucket {
     bytes_per_s: f64,
@@ -386,8 +389,8 @@ struct Bucket {
     /// Negative while it is overdrawn.
     level: f64,
     filled: Instant,
-    /// Whether somebody was told to wait when it was last looked at. What comes in until then is his, though it be
-    /// more than a burst: the burst is for who pauses, not for who is woken late.
+    /// Whether the last check returned a delay. If so, tokens may accrue beyond the burst size, so
+    /// that a late wake-up loses none. The burst cap is meant for idle senders.
     is_awaited: bool,
 }
 
@@ -406,12 +409,12 @@ impl Bucket {
         Self { bytes_per_s, burst, level: burst, filled: now, is_awaited: false }
     }
 
-    /// How long until something may pass; `None` when it may now.
+    /// Returns the delay until traffic may pass, or `None` if it may pass now.
     fn wait(&mut self, now: Instant) -> Option<Duration> {
         let since = now.saturating_duration_since(self.filled);
         let late = if self.is_awaited { self.bytes_per_s * LATE_MAX.as_secs_f64() } else { 0.0 };
         let level = self.level + since.as_secs_f64() * self.bytes_per_s;
-        // What was made up for is taken in several goes.
+        // Catch-up tokens are spent over several calls.
         let is_pause = !self.is_awaited && since >= BURST_MIN;
         let kept = if is_pause { self.level.min(self.burst) } else { self.level };
         self.level = level.min(self.burst.max(late)).max(kept);
@@ -442,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn over_time_the_rate_is_exact_whatever_the_frames() {
+    fn average_rate_is_exact_for_any_frame_size() {
         let start = Instant::now();
         for len in [64, 1500, 64 << 10] {
             let mut bucket = bucket(80_000_000, 800_000, start);
@@ -456,14 +459,14 @@ mod tests {
                     }
                 }
             }
-            // 10 MB a second, and the burst of 100 kB and the last frame once.
+            // 10 MB/s, plus the 100 kB burst and the last frame.
             let expected = 100_000_000 + 100_000;
             assert!(passed.abs_diff(expected) <= len + 10_000, "{len}: {passed}");
         }
     }
 
     #[test]
-    fn who_waits_loses_nothing_to_a_late_wake_up_and_who_pauses_gets_a_burst() {
+    fn late_wakeup_keeps_tokens_and_idle_caps_at_burst() {
         let start = Instant::now();
         // A burst of 5 ms, and wake-ups that are 20 ms late.
         let mut bucket = bucket(80_000_000, 8, start);
@@ -486,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_count_alike_alone_and_together_and_a_stream_by_what_it_carries() {
+    fn cost_counts_headers_per_datagram_but_once_for_tcp() {
         let frame = |version: u8, headers: usize, payload: usize| {
             let mut data = vec![0; 14 + headers + payload];
             data[14] = version << 4;
@@ -505,18 +508,18 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_has_its_bounds() {
+    fn burst_is_clamped() {
         let now = Instant::now();
         let burst = |bits| bucket(8_000_000, bits, now).burst;
         assert!((burst(0) - 10_000.0).abs() < 1.0, "10 ms at the rate");
         assert!((burst(800_000) - 100_000.0).abs() < 1.0);
         assert!((burst(8) - 5_000.0).abs() < 1.0, "5 ms at the rate");
-        // What runtimes give that were told none.
+        // Container runtimes pass this value when no burst is configured.
         assert!((burst(2_147_483_647) - 1_000_000.0).abs() < 1.0, "one second");
     }
 
     #[test]
-    fn a_queue_is_a_tenth_of_a_second_within_bounds() {
+    fn queue_length_is_100_ms_and_clamped() {
         let now = Instant::now();
         assert_eq!(bucket(80_000_000, 0, now).queue_len(), 1_000_000);
         assert_eq!(bucket(1_000_000, 0, now).queue_len(), QUEUE_LEN_MIN);
@@ -524,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_stands_still_gives_nothing() {
+    fn bucket_does_not_refill_without_time_passing() {
         let now = Instant::now();
         let mut bucket = bucket(8_000_000, 0, now);
         bucket.take(1_010_000);

@@ -1,13 +1,13 @@
-//! A TAP device as a port: what its interface sends is received here, what is written here it receives.
+//! TAP device ports.
 //!
-//! Frames cross with a virtio-net header in front (`IFF_VNET_HDR`, `linux/virtio_net.h`), so that a
-//! super-frame of up to 64 KiB takes one system call, and checksums are left to whoever needs them.
+//! Each frame has a virtio-net header (`IFF_VNET_HDR`, `linux/virtio_net.h`), so a GSO frame of up
+//! to 64 KiB takes one system call and checksums can be deferred.
 //!
-//! The device is persistent: it outlives the process, and [`Tap::open`] attaches to it again. It lives in
-//! the network namespace that it was opened in, and an open descriptor keeps that namespace alive.
-//! Addresses, MAC, MTU and state are set through rtnetlink, not here.
+//! The device is persistent: it outlives the process, and [`Tap::open`] reattaches to it. It
+//! belongs to the network namespace that it was opened in, and an open descriptor keeps that
+//! namespace alive. Addresses, MAC, MTU and link state are configured separately through rtnetlink.
 //!
-//! One queue, not several: several threads that read one TAP reorder the packets of a flow.
+//! The device has a single queue, because multiple readers would reorder a flow's packets.
 
 // Device ioctls: rustix has none for TUN/TAP.
 #![allow(unsafe_code)]
@@ -24,14 +24,14 @@ use crate::frame::{Batch, Frame, GsoKind};
 use crate::offload::{Chain, LongFrames, VnetHeader};
 use crate::port::{Context, GsoFallback, PortIx, Sink, Source};
 
-/// The character device that TAPs are made through.
+/// The TUN/TAP clone device.
 const DEVICE: &str = "/dev/net/tun";
 
 /// One frame per read, no packet information, a virtio-net header (`linux/if_tun.h`).
 const FLAGS: c_short = 0x5002;
 const _: () = assert!(FLAGS as c_int == libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR);
 
-/// The offloads that are asked for, the best first. Every one includes the next.
+/// Offload sets to request, best first. Each is a superset of the next.
 const OFFLOADS: [(c_uint, Offloads); 4] = [
     (CHECKSUM | TCP | UDP, Offloads { checksum: true, tcp: true, udp: true }),
     (CHECKSUM | TCP, Offloads { checksum: true, tcp: true, udp: false }),
@@ -42,14 +42,14 @@ const CHECKSUM: c_uint = libc::TUN_F_CSUM;
 const TCP: c_uint = libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
 const UDP: c_uint = libc::TUN_F_USO4 | libc::TUN_F_USO6;
 
-/// What the interface may leave to the switch. Less of it costs speed only.
+/// Offloads enabled on the interface. Missing offloads only affect performance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offloads {
     /// Layer 4 checksums (`TUN_F_CSUM`).
     pub checksum: bool,
-    /// Cutting TCP, ECN included (`TUN_F_TSO4`, `TUN_F_TSO6`, `TUN_F_TSO_ECN`).
+    /// TCP segmentation, including ECN (`TUN_F_TSO4`, `TUN_F_TSO6`, `TUN_F_TSO_ECN`).
     pub tcp: bool,
-    /// Cutting UDP (`TUN_F_USO4`, `TUN_F_USO6`; Linux 6.2).
+    /// UDP segmentation (`TUN_F_USO4`, `TUN_F_USO6`; Linux 6.2).
     pub udp: bool,
 }
 
@@ -57,28 +57,28 @@ pub struct Offloads {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TapError {
-    /// The name cannot be an interface's.
-    #[error("`{0}` cannot name an interface: 1 to 15 bytes, without `/`, `:`, `%` and spaces")]
+    /// The interface name is invalid.
+    #[error("invalid interface name `{0}`: use 1 to 15 bytes without `/`, `:`, `%` or spaces")]
     Name(String),
-    /// The TUN driver is not there or may not be used.
+    /// The TUN driver is missing or access is denied.
     #[error("cannot open {DEVICE}: {0} (is the `tun` module loaded, and may this process use it?)")]
     OpenDevice(io::Error),
-    /// The interface could not be made or attached to.
+    /// The interface could not be created or attached to.
     #[error("cannot attach to the interface `{name}`: {source}{}", attach_hint(source))]
     Attach {
         /// The interface.
         name: String,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The interface could not be set up.
+    /// The interface could not be configured.
     #[error("cannot set {what} of the interface `{name}`: {source}")]
     Set {
-        /// What was to be set.
+        /// The setting that failed.
         what: &'static str,
         /// The interface.
         name: String,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -103,11 +103,11 @@ pub struct Tap {
 }
 
 impl Tap {
-    /// Makes the persistent TAP `name` in the network namespace of the calling thread, or attaches to
-    /// it if it is there already.
+    /// Creates the persistent TAP `name` in the calling thread's network namespace, or attaches to
+    /// it if it exists.
     ///
     /// # Errors
-    /// [`TapError`], whose text says what to do where that is known.
+    /// A [`TapError`], with a hint if the cause is known.
     pub fn open(name: &str) -> Result<Self, TapError> {
         let mut request = interface_request(name).ok_or_else(|| TapError::Name(name.to_owned()))?;
         let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -140,34 +140,34 @@ impl Tap {
         self.offloads
     }
 
-    /// How many super-frames the kernel refused to take whole so far; they were cut.
+    /// Number of GSO frames that the kernel rejected and that were segmented in software.
     pub fn gso_refused(&self) -> u64 {
         self.refusals.count()
     }
 
-    /// The kinds of super-frames that the kernel does not take whole for the time being.
+    /// The GSO types that the kernel currently rejects.
     pub fn gso_fallbacks(&self) -> Vec<GsoFallback> {
         self.refusals.fallbacks()
     }
 
-    /// How many writes of several super-frames of this kind as one the kernel refused so far; they were written
-    /// one by one.
+    /// Number of BIG TCP writes of this type that the kernel rejected. Their frames were written
+    /// individually.
     pub fn chains_refused(&self, kind: GsoKind) -> u64 {
         self.chain_refusals.count_of(kind)
     }
 
-    /// The kinds of super-frames that the kernel does not take several of as one for the time being.
+    /// The GSO types for which the kernel currently rejects BIG TCP writes.
     pub fn chain_fallbacks(&self) -> Vec<GsoFallback> {
         self.chain_refusals.fallbacks()
     }
 
-    /// The receiving half, for `port`. There must be only one, or a flow's packets are reordered.
+    /// Returns the receiving half for `port`. Create only one, or packets may be reordered.
     pub fn source(&self, port: PortIx) -> impl Source + use<> {
         TapSource { fd: Arc::clone(&self.fd), port }
     }
 
-    /// A sending half, for `port`. There may be any number. `long` is what the kernel takes that a packet's own
-    /// length cannot say.
+    /// Returns a sending half for `port`. Any number may exist. `long` is the kernel's BIG TCP
+    /// support.
     pub fn sink(&self, port: PortIx, long: LongFrames) -> impl Sink + use<> {
         TapSink {
             fd: Arc::clone(&self.fd),
@@ -178,11 +178,11 @@ impl Tap {
         }
     }
 
-    /// Removes the interface, at the latest when the last source and sink are gone. Works also if the
-    /// path of its namespace has vanished.
+    /// Deletes the interface, at the latest when the last source and sink are dropped. This works
+    /// even if the namespace's path no longer exists.
     ///
     /// # Errors
-    /// What the kernel says; the device may be gone already.
+    /// If the ioctl fails, for example because the device was already removed.
     pub fn delete(self) -> io::Result<()> {
         set_value(&self.fd, libc::TUNSETPERSIST, 0)
     }
@@ -212,9 +212,9 @@ struct TapSink {
     fd: Arc<OwnedFd>,
     port: PortIx,
     refusals: Arc<GsoRefusals>,
-    /// Super-frames that may become one write.
+    /// GSO frames to combine into one write.
     chain: Chain,
-    /// Which chains the kernel has refused.
+    /// Fallback state for BIG TCP writes.
     chain_refusals: Arc<GsoRefusals>,
 }
 
@@ -252,8 +252,8 @@ impl TapSink {
     }
 }
 
-/// Makes a request for the interface `name`; `None` if that cannot be a name (`dev_valid_name`,
-/// `net/core/dev.c`; `%` would be taken for a pattern).
+/// Builds an `ifreq` for the interface `name`. Returns `None` if the name is invalid
+/// (`dev_valid_name`, `net/core/dev.c`) or contains `%`, which the kernel treats as a pattern.
 pub(crate) fn interface_request(name: &str) -> Option<libc::ifreq> {
     let refused = |byte: u8| byte.is_ascii_whitespace() || b"/:%\0".contains(&byte);
     if matches!(name, "" | "." | "..") || name.len() >= libc::IFNAMSIZ || name.bytes().any(refused)
@@ -263,7 +263,7 @@ pub(crate) fn interface_request(name: &str) -> Option<libc::ifreq> {
     // SAFETY: `ifreq` is plain integers and pointers, for which all zeroes are valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (target, byte) in request.ifr_name.iter_mut().zip(name.bytes()) {
-        // Signed here, and unsigned on other machines.
+        // The signedness of `c_char` depends on the architecture.
         *target = libc::c_char::from_ne_bytes([byte]);
     }
     Some(request)
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_interfaces_are_taken() {
+    fn interface_names_are_validated() {
         for name in ["eth0", "a", "fifteen-bytes-x"] {
             assert!(interface_request(name).is_some(), "{name}");
         }

@@ -1,16 +1,16 @@
-//! An existing interface of the host as a port, through AF_PACKET: a veth whose other end a pod or a
-//! virtual machine holds, or a tap of a hypervisor. What the other end sends is received here.
+//! AF_PACKET ports on existing host interfaces, such as a veth to a pod or virtual machine, or a
+//! hypervisor's tap.
 //!
-//! The host's own stack must not answer on the interface in the switch's place. [`Veth::open`] switches
-//! ARP off and promiscuous mode on, for as long as the port is open; whoever opens it disables IPv6 on it
-//! (`net.ipv6.conf.*.disable_ipv6`). Frames to the switch's MAC address are not the host's, which drops
-//! them. ARP is on again when the last half is closed, also if it was off before: that is what a process
-//! leaves that was killed.
+//! The host's network stack must not respond on the interface. [`Veth::open`] disables ARP and
+//! enables promiscuous mode while the port is open, and the caller must disable IPv6
+//! (`net.ipv6.conf.*.disable_ipv6`). The host drops frames addressed to the switch's MAC address.
+//! Closing the last half always re-enables ARP, because a killed process may have left it disabled.
 //!
-//! Frames carry a virtio-net header, as with a TAP. VLAN tags are another matter: the kernel takes them out
-//! of the frame and tells them beside it, so a frame with one has to be recognised by that.
+//! Frames carry a virtio-net header, as with a TAP. The kernel strips VLAN tags and reports them as
+//! auxiliary data, so tagged frames are detected from that.
 
-// `recvmsg` with auxiliary data, packet socket options and interface ioctls: rustix has none of them.
+// `recvmsg` with auxiliary data, packet socket options and interface ioctls: rustix has none of
+// them.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -57,7 +57,7 @@ struct AuxiliaryData {
     _vlan_tpid: u16,
 }
 
-/// `struct tpacket_stats` (`linux/if_packet.h`). The kernel counts from 0 again once it has told.
+/// `struct tpacket_stats` (`linux/if_packet.h`). Reading it resets the counters.
 #[repr(C)]
 #[derive(Clone, Copy, FromBytes)]
 struct Statistics {
@@ -65,7 +65,7 @@ struct Statistics {
     drops: u32,
 }
 
-/// Kernel memory for frames that wait, 4 MiB: some 60 super-frames.
+/// Size of the socket receive buffer: 4 MiB, or about 60 GSO frames.
 pub const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// Why an interface could not be opened as a port.
@@ -73,19 +73,19 @@ pub const RECEIVE_BUFFER: usize = 4 << 20;
 #[non_exhaustive]
 pub enum VethError {
     /// There is no such interface.
-    #[error("there is no interface `{0}`")]
+    #[error("interface `{0}` not found")]
     NotFound(String),
     /// The packet socket could not be opened.
     #[error("cannot open a packet socket: {0} (CAP_NET_RAW is needed)")]
     OpenSocket(io::Error),
-    /// The interface or the socket could not be set up.
+    /// The interface or the socket could not be configured.
     #[error("cannot set {what} of the interface `{name}`: {source}")]
     Set {
-        /// What was to be set.
+        /// The setting that failed.
         what: &'static str,
         /// The interface.
         name: String,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -99,10 +99,10 @@ pub struct Veth {
 }
 
 impl Veth {
-    /// Opens the interface `name` of the network namespace of the calling thread.
+    /// Opens the interface `name` in the calling thread's network namespace.
     ///
     /// # Errors
-    /// [`VethError`], whose text says what to do where that is known.
+    /// A [`VethError`], with a hint if the cause is known.
     pub fn open(name: &str) -> Result<Self, VethError> {
         let not_found = || VethError::NotFound(name.to_owned());
         let request = interface_request(name).ok_or_else(not_found)?;
@@ -111,7 +111,7 @@ impl Veth {
         // SAFETY: takes numbers only.
         let fd = unsafe { libc::socket(libc::AF_PACKET, kind, 0) };
         check(fd).map_err(VethError::OpenSocket)?;
-        // SAFETY: the descriptor is new, and nobody else knows it.
+        // SAFETY: the descriptor is new and has no other owner.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
 
         let ifindex = interface_index(&fd, request).map_err(|_| not_found())?;
@@ -139,56 +139,56 @@ impl Veth {
         &self.name
     }
 
-    /// How many super-frames the kernel refused to take whole so far; they were cut.
+    /// Number of GSO frames that the kernel rejected and that were segmented in software.
     pub fn gso_refused(&self) -> u64 {
         self.refusals.count()
     }
 
-    /// The kinds of super-frames that the kernel does not take whole for the time being.
+    /// The GSO types that the kernel currently rejects.
     pub fn gso_fallbacks(&self) -> Vec<GsoFallback> {
         self.refusals.fallbacks()
     }
 
-    /// Frames that the kernel dropped since the last call, because the receive buffer was full. A
-    /// super-frame counts as one.
+    /// Number of frames dropped since the last call because the receive buffer was full. A GSO
+    /// frame counts as one.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If `getsockopt` fails.
     pub fn take_drops(&self) -> io::Result<u64> {
         let statistics: Statistics = option(&self.device.fd, libc::SOL_PACKET, PACKET_STATISTICS)?;
         Ok(statistics.drops.into())
     }
 
-    /// Bytes of the receive buffer that the kernel granted, of [`RECEIVE_BUFFER`].
+    /// The receive buffer size that the kernel granted, out of the requested [`RECEIVE_BUFFER`].
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If `getsockopt` fails.
     pub fn receive_buffer(&self) -> io::Result<usize> {
-        let told: c_int = option(&self.device.fd, libc::SOL_SOCKET, libc::SO_RCVBUF)?;
-        // The kernel doubles what it grants, for its own bookkeeping (socket(7)), and tells the double.
-        Ok(usize::try_from(told).unwrap_or(0) / 2)
+        let doubled: c_int = option(&self.device.fd, libc::SOL_SOCKET, libc::SO_RCVBUF)?;
+        // The kernel doubles the size for its own bookkeeping and reports that value (socket(7)).
+        Ok(usize::try_from(doubled).unwrap_or(0) / 2)
     }
 
-    /// Asks for the whole receive buffer, as root may, or else for what the system allows.
+    /// Requests the full receive buffer if privileged, or else as much as the system limit allows.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If `setsockopt` fails.
     pub fn grow_receive_buffer(&self) -> io::Result<()> {
         grow_receive_buffer(&self.device.fd)
     }
 
-    /// The receiving half, for `port`. There must be only one, or a flow's packets are reordered.
+    /// Returns the receiving half for `port`. Create only one, or packets may be reordered.
     pub fn source(&self, port: PortIx) -> impl Source + use<> {
         VethSource { device: Arc::clone(&self.device), port }
     }
 
-    /// A sending half, for `port`. There may be any number.
+    /// Returns a sending half for `port`. Any number may exist.
     pub fn sink(&self, port: PortIx) -> impl Sink + use<> {
         VethSink { device: Arc::clone(&self.device), port, refusals: Arc::clone(&self.refusals) }
     }
 }
 
-/// The packet socket. Promiscuous mode ends with it by itself.
+/// The packet socket. Closing it ends promiscuous mode.
 #[derive(Debug)]
 struct Device {
     fd: OwnedFd,
@@ -196,7 +196,7 @@ struct Device {
 }
 
 impl Device {
-    /// Whether the interface exists; it may be down.
+    /// Checks that the interface exists. It may be down.
     fn check(&self) -> io::Result<()> {
         interface_name(&self.fd, self.ifindex).map(drop)
     }
@@ -204,7 +204,7 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        // The interface may have been renamed, or be gone; then there is nothing to restore.
+        // Look up the current name, since the interface may have been renamed or removed.
         if let Ok(request) = interface_name(&self.fd, self.ifindex) {
             let _gone_meanwhile = set_arp(&self.fd, request, true);
         }
@@ -225,8 +225,8 @@ impl Source for VethSource {
     fn receive(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()> {
         let fd = &self.device.fd;
         match port_io::receive(context, self.port, batch, |buffer| receive_frame(fd, buffer)) {
-            // The interface went down. It may come up again, and then frames come again, too. If it is
-            // being removed, it may still be there now, and nothing else is told: `check` finds out.
+            // The interface went down and may come back up. If it is being removed, it may still
+            // exist and no further error follows, so the periodic `check` detects that.
             Err(Errno::NETDOWN) => self.check(),
             other => Ok(other?),
         }
@@ -254,7 +254,7 @@ impl Sink for VethSink {
     fn flush(&mut self, _context: &mut Context<'_>) {}
 }
 
-/// Takes one frame behind its virtio-net header.
+/// Receives one frame with its virtio-net header.
 fn receive_frame(fd: &OwnedFd, buffer: &mut [u8]) -> Result<Received, Errno> {
     let mut vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
     let mut control = [0_u64; CONTROL_WORDS];
@@ -264,8 +264,8 @@ fn receive_frame(fd: &OwnedFd, buffer: &mut [u8]) -> Result<Received, Errno> {
     message.msg_iovlen = 1;
     message.msg_control = control.as_mut_ptr().cast();
     message.msg_controllen = size_of_val(&control);
-    // SAFETY: the message points to the vector, and through it to the buffer, and to the control buffer,
-    // with their true lengths; all of them outlive the call.
+    // SAFETY: the message points to the vector, and through it to the buffer, and to the control
+    // buffer, with their true lengths; all of them outlive the call.
     let len = unsafe { libc::recvmsg(fd.as_raw_fd(), &raw mut message, libc::MSG_DONTWAIT) };
     let Ok(len) = usize::try_from(len) else {
         return Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO));
@@ -274,8 +274,8 @@ fn receive_frame(fd: &OwnedFd, buffer: &mut [u8]) -> Result<Received, Errno> {
 }
 
 fn is_tagged(message: &libc::msghdr) -> bool {
-    // SAFETY: the kernel has filled `msg_control` with well-formed messages up to `msg_controllen`, and
-    // both still describe the buffer that the message was set up with. PACKET_AUXDATA carries a
+    // SAFETY: the kernel has filled `msg_control` with well-formed messages up to `msg_controllen`,
+    // and both still describe the buffer that the message was set up with. PACKET_AUXDATA carries a
     // `tpacket_auxdata`, for which any bytes are valid.
     unsafe {
         let mut control = libc::CMSG_FIRSTHDR(message);
@@ -296,7 +296,7 @@ fn interface_index(fd: &OwnedFd, mut request: libc::ifreq) -> io::Result<c_int> 
     Ok(unsafe { request.ifr_ifru.ifru_ifindex })
 }
 
-/// Makes a request for the interface with this index.
+/// Builds an `ifreq` for the interface with this index.
 fn interface_name(fd: &OwnedFd, ifindex: c_int) -> io::Result<libc::ifreq> {
     // SAFETY: `ifreq` is plain integers and pointers, for which all zeroes are valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
@@ -335,7 +335,7 @@ fn bind(fd: &OwnedFd, ifindex: c_int) -> io::Result<()> {
     })
 }
 
-/// Asks for the whole buffer as root may, else for what the system allows.
+/// Tries `SO_RCVBUFFORCE`, which needs privileges, then falls back to `SO_RCVBUF`.
 fn grow_receive_buffer(fd: &OwnedFd) -> io::Result<()> {
     let size = c_int::try_from(RECEIVE_BUFFER).unwrap_or(c_int::MAX);
     set_option(fd, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &size)
@@ -346,7 +346,8 @@ fn option<T: FromBytes>(fd: &OwnedFd, level: c_int, name: c_int) -> io::Result<T
     let mut value = T::new_zeroed();
     let mut len = len_of::<T>();
     let value_ptr = (&raw mut value).cast::<c_void>();
-    // SAFETY: the value is live and may hold any bytes, and `len` is its length; the kernel writes no more.
+    // SAFETY: the value is live and may hold any bytes, and `len` is its length; the kernel writes
+    // no more.
     check(unsafe { libc::getsockopt(fd.as_raw_fd(), level, name, value_ptr, &raw mut len) })?;
     Ok(value)
 }
