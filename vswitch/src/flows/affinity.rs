@@ -1,4 +1,4 @@
-//! Which endpoint a client had last (`sessionAffinity: ClientIP`).
+//! Session affinity (`sessionAffinity: ClientIP`).
 
 use std::net::IpAddr;
 use std::sync::PoisonError;
@@ -7,11 +7,11 @@ use crate::flows::{Ticks, scale};
 use crate::service::{address_words, stable_hash};
 use crate::sync::{Mutex, MutexGuard};
 
-/// Clients and their endpoints. Asked for new flows only, so short locks do.
+/// Maps clients to their last endpoint. Only new flows use it, so short locks suffice.
 ///
-/// When a bucket is full, the client that has been away for the longest is forgotten. It loses nothing as long as
-/// its endpoint is chosen by Maglev, which then depends on the client's address alone. One whose time is over is
-/// known as such: it is chosen for as if there were no affinity, or else it would never get another endpoint.
+/// A full bucket evicts its least recently seen client. With Maglev this is harmless, because the
+/// choice then depends only on the client's address. Expired entries are reported as such and
+/// balanced without affinity; otherwise the client would never get a different endpoint.
 #[derive(Debug)]
 pub struct Affinity {
     buckets: Box<[Mutex<[Option<Entry>; WAYS]>]>,
@@ -25,27 +25,27 @@ struct Entry {
     since: Ticks,
 }
 
-/// What is known of a client of a Service.
+/// The result of an affinity lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Last {
-    /// Nothing, or nothing any more.
+    /// The client is new or was evicted.
     Unknown,
-    /// It has this endpoint.
+    /// The client is pinned to this endpoint.
     Has((IpAddr, u16)),
-    /// It had one, longer ago than it is to keep it.
+    /// The client's affinity has expired.
     Over,
 }
 
 const WAYS: usize = 8;
 
 impl Affinity {
-    /// Makes room for about `clients_max` clients.
+    /// Creates a table for about `clients_max` clients.
     pub(super) fn new(clients_max: usize) -> Self {
         let bucket = |_| Mutex::new([None; WAYS]);
         Self { buckets: (0..clients_max.div_ceil(WAYS)).map(bucket).collect() }
     }
 
-    /// Which endpoint `client` had last with the Service, to be kept for `timeout`.
+    /// Looks up the last endpoint of `client` for a Service with the given affinity `timeout`.
     pub fn find(&self, service: u64, client: IpAddr, timeout: Ticks, now: Ticks) -> Last {
         let bucket = self.bucket(service, client);
         let mut entries = bucket.iter().flatten();
@@ -56,11 +56,11 @@ impl Affinity {
         }
     }
 
-    /// Notes that `client` has `endpoint` now.
+    /// Pins `client` to `endpoint`.
     pub fn note(&self, service: u64, client: IpAddr, endpoint: (IpAddr, u16), now: Ticks) {
         let mut bucket = self.bucket(service, client);
         let is_own = |entry: &Entry| entry.service == service && entry.client == client;
-        // Its own, or one that is empty, or else the oldest.
+        // Prefer the client's own entry, then an empty one, then the oldest.
         let place = bucket.iter_mut().min_by_key(|entry| match entry {
             Some(entry) if is_own(entry) => (0, Ticks::default()),
             None => (1, Ticks::default()),
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_remembered_until_its_time_is_over() {
+    fn affinity_expires_after_timeout() {
         let affinity = Affinity::new(8);
         let endpoint = (client(9), 80);
         affinity.note(1, client(1), endpoint, Ticks(50));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_away_for_longest_is_forgotten_first() {
+    fn least_recent_client_is_evicted() {
         let affinity = Affinity::new(8);
         for n in 1..=9 {
             affinity.note(1, client(n), (client(100), 80), Ticks(n.into()));

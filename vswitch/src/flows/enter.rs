@@ -1,4 +1,4 @@
-//! How a flow gets its place, and which one gives way when there is none.
+//! Flow insertion, port allocation and eviction.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -15,49 +15,50 @@ use crate::flows::{
 use crate::service::stable_hash;
 use crate::sync::{AtomicU32, MutexGuard, Ordering};
 
-/// Slots that are looked at when none is free.
+/// Number of slots scanned for eviction when none is free.
 pub(super) const VICTIMS_MAX: usize = 64;
-/// Ports that are tried for a flow before it is refused.
+/// Number of ports tried before a flow is rejected.
 const PORTS_TRIED: u64 = 128;
-/// The lowest port that is given to a flow: those below say who is asking.
+/// Lowest allocated source port. Lower ports imply a privileged sender.
 pub(super) const PORT_MIN: u16 = 1024;
-/// A client with no more flows than this is spared when room or ports are short.
+/// A client with at most this many flows keeps its assured flows when slots or ports run out.
 const FEW: u32 = 16;
 
-/// How well a flow holds its place: the least gives way first.
+/// Eviction rank of a flow. The lowest is evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
-    /// It is in use, but its client has many more than the newcomer's.
+    /// The flow is assured, and only evictable because its client has far more flows than the new
+    /// flow's client.
     is_assured: bool,
     last: Ticks,
 }
 
 impl Claim {
-    /// Weaker than any other.
+    /// The lowest rank.
     const NONE: Self = Self { is_assured: false, last: Ticks(0) };
 }
 
 pub(super) enum Attempt {
     Done(Hit),
-    /// This flow's replies look the same.
+    /// This existing flow has the same reply tuple.
     Taken(Hit),
     Full,
 }
 
 impl FlowTable {
-    /// Enters a flow, and returns what its first packet would find. If another worker was faster, that is the
-    /// flow that it has entered.
+    /// Inserts a flow and returns the lookup result for its first packet. If another worker
+    /// inserted the flow first, returns that entry.
     ///
-    /// A masquerading flow gets a port of its own towards its endpoint. So does, at its client's address, one
-    /// whose replies could not be told from those of another flow.
+    /// An SNAT flow gets a source port that is unique for its endpoint. So does a flow whose reply
+    /// tuple would collide with another flow's, although it keeps the client's address.
     ///
     /// # Errors
-    /// When there is no room, or no port.
+    /// If no slot or port is available.
     pub fn insert(&self, new: &NewFlow, now: Ticks) -> Result<Hit, Refused> {
         let original = new.original.packed();
         let hash = self.keys.hash(&original);
         let address = new.masquerade.unwrap_or(new.original.source.0);
-        // What is not translated keeps its port.
+        // Untranslated flows keep their port.
         let turns = if new.service == PLAIN { 1 } else { PORTS_TRIED };
         let reply = |port| Tuple {
             source: new.endpoint,
@@ -73,7 +74,8 @@ impl FlowTable {
                 Attempt::Taken(holder) => holder,
             };
             if new.service != PLAIN && holder.is_plain() && !holder.was_admitted() {
-                // The endpoint's end of this very flow, which was taken up as it seemed.
+                // The holder is the endpoint's side of this same flow, adopted as an untranslated
+                // connection.
                 weakest = Some((Claim::NONE, port, holder));
                 break;
             }
@@ -94,8 +96,8 @@ impl FlowTable {
         }
     }
 
-    /// The port that is tried in this turn: the client's own first, then others in an order that follows from the
-    /// client's and endpoint's addresses, so that after a restart a flow has a chance to get the same.
+    /// Returns the source port for attempt `turn`: first the client's own, then a sequence derived
+    /// from the original tuple, so that a flow is likely to get the same port after a restart.
     fn port(&self, new: &NewFlow, turn: u64, hash: u64) -> Option<u16> {
         let own = new.original.source.1;
         if turn == 0 {
@@ -104,7 +106,7 @@ impl FlowTable {
         let packed = new.original.packed();
         let [meta, addresses @ ..] = packed.words();
         let start = stable_hash(*meta, addresses);
-        // Neighbours would run into each other.
+        // Switch to a hashed stride halfway, because linear probes of nearby flows collide.
         let ports = u64::from(u16::MAX - PORT_MIN) + 1;
         let jump = if turn < PORTS_TRIED / 2 { turn } else { turn.wrapping_mul(hash | 1) };
         let offset = start.wrapping_add(jump) % ports;
@@ -125,7 +127,7 @@ impl FlowTable {
         if let Some(hit) = self.find_locked(own, own_tag, original, now) {
             return match hit.direction {
                 Direction::Original => Attempt::Done(hit),
-                // Somebody else's replies look like this.
+                // The tuple is another flow's reply tuple.
                 Direction::Reply => Attempt::Full,
             };
         }
@@ -163,25 +165,25 @@ impl FlowTable {
         self.set(other, other_way, other_tag, Position { ix, epoch, direction: Direction::Reply });
         match self.find_locked(own, own_tag, original, now) {
             Some(hit) => Attempt::Done(hit),
-            // It was just written, under the lock.
+            // Unreachable: the flow was just inserted under the lock.
             None => Attempt::Full,
         }
     }
 
-    /// Gives back the slots of some flows that are over. Whoever calls this once a second has looked at all of them
-    /// after eight. Does not hold up workers.
+    /// Reclaims expired flows in one eighth of the table, without stalling workers. Calling it once
+    /// a second covers the table every eight seconds.
     pub fn tidy(&self, now: Instant) {
         const PARTS: usize = 8;
         let now = self.ticks(now);
         self.sweep(now, ix_of(now.as_secs()) % PARTS, PARTS);
     }
 
-    /// Gives back the slots of flows that are over, in one part of `parts` of the table. A flow that nobody asks for
-    /// takes room until then; one that is asked for is found to be over at once.
+    /// Reclaims expired flows in part `part` of `parts`. Lookups ignore an expired flow
+    /// immediately, but its slot stays in use until it is reclaimed.
     pub(super) fn sweep(&self, now: Ticks, part: usize, parts: usize) {
         for number in (0..self.shards.len()).filter(|shard| shard % parts.max(1) == part) {
             let first = number * self.slots_per_shard;
-            // In short turns, so that no worker waits for long.
+            // Release the lock between chunks, so that workers wait only briefly.
             for turn in 0..self.slots_per_shard.div_ceil(VICTIMS_MAX) {
                 let start = turn * VICTIMS_MAX;
                 let mut shard = lock(&self.shards[number]);
@@ -192,7 +194,7 @@ impl FlowTable {
         }
     }
 
-    /// Puts the slot on the free list if its flow is over.
+    /// Frees the slot if its flow is dead or expired.
     fn reclaim(&self, ix: usize, shard: &mut Shard, now: Ticks) {
         let slot = &self.slots[ix];
         let state = slot.state.load(Ordering::Acquire);
@@ -212,7 +214,7 @@ impl FlowTable {
         shard.free.push(number);
     }
 
-    /// A slot of the shard for a new flow of `client`: one that is free, or that of a flow which gives way.
+    /// Finds a slot in the shard for a new flow of `client`, evicting a flow if none is free.
     fn free_slot(
         &self,
         number: usize,
@@ -245,13 +247,14 @@ impl FlowTable {
         let (_, ix) = victim?;
         let epoch = upper_32(self.slots[ix].state.load(Ordering::Acquire));
         let ix = u32::try_from(ix).ok()?;
-        // If it fails, somebody has given the flow up at this moment; its slot is as good.
+        // If this fails, another thread has just removed the flow, and the slot is still usable.
         self.kill(ix, epoch);
         Some(ix)
     }
 
-    /// How well the flow holds its place against a new one of `client`; `None` if it is spared: it is in use, and its own
-    /// client has not many more than that one. Datagrams do not prove who sends them.
+    /// Returns the flow's eviction rank against a new flow of `client`, or `None` if it is
+    /// protected. A flow is protected if it is assured and its client does not have far more flows
+    /// than `client`. UDP flows are never protected, because their source is easily spoofed.
     fn claim(&self, slot: &Slot, client: IpAddr) -> Option<Claim> {
         let (_, names) = slot.names.read()?;
         let original = split(&names).0;
@@ -264,7 +267,7 @@ impl FlowTable {
         (!is_spared).then(|| Claim { is_assured, last: slot.last() })
     }
 
-    /// A position of the bucket, other than `not`, for a new flow of `client`.
+    /// Finds a position in the bucket, other than `not`, for a new flow of `client`.
     fn free_way(
         &self,
         bucket: usize,
@@ -283,7 +286,7 @@ impl FlowTable {
                 Some(seen) => {
                     let protocol = slot.protocol();
                     let over = protocol.is_none_or(|protocol| slot.is_expired(seen, protocol, now));
-                    // Only once it cannot come back to life.
+                    // Reuse the position only once the flow cannot be revived.
                     over && self.kill(position.ix, position.epoch)
                 }
             })
@@ -300,7 +303,7 @@ impl FlowTable {
         })
     }
 
-    /// Gives a flow up. Returns whether it was this call that did.
+    /// Marks a flow as dead. Returns whether this call changed its state.
     pub(super) fn kill(&self, ix: u32, epoch: u32) -> bool {
         let Some(slot) = self.slots.get(ix_of(ix)) else { return false };
         let mut state = slot.state.load(Ordering::Acquire);
@@ -309,7 +312,7 @@ impl FlowTable {
             if upper_32(state) != epoch || !seen.has(Seen::LIVE) || seen.has(Seen::DEAD) {
                 return false;
             }
-            // Read before: the slot may be somebody else's right behind that.
+            // Read these first: the slot may be reused right after the exchange.
             let (client, endpoint) = (slot.client(epoch), slot.endpoint(epoch));
             let dead = join(epoch, seen.with(Seen::DEAD).without(Seen::COUNTED).0);
             match slot.state.compare_exchange(state, dead, Ordering::AcqRel, Ordering::Acquire) {
@@ -328,7 +331,7 @@ impl FlowTable {
         }
     }
 
-    /// Takes a flow from its endpoint's connections.
+    /// Decrements the endpoint's connection count.
     pub(super) fn uncount(&self, endpoint: Option<(IpAddr, u16)>) {
         if let Some(endpoint) = endpoint {
             self.count_of(endpoint).fetch_sub(1, Ordering::Relaxed);
@@ -358,7 +361,7 @@ impl FlowTable {
         self.tags[bucket].store(tags | u64::from(tag) << shift, Ordering::Release);
     }
 
-    /// Locks two shards, or one if they are the same; the first of them is the first returned.
+    /// Locks two shards, or one if they are equal. The first guard returned belongs to `first`.
     fn lock_both(
         &self,
         first: usize,

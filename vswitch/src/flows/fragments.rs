@@ -1,4 +1,4 @@
-//! Where the later fragments of a packet go: they have no ports, so they follow the first.
+//! Fragment tracking. Later fragments have no ports, so they follow the first fragment.
 
 use std::net::IpAddr;
 use std::sync::PoisonError;
@@ -7,8 +7,8 @@ use crate::flows::{Ticks, Tuple, scale};
 use crate::service::{address_words, stable_hash};
 use crate::sync::{AtomicU32, Mutex, MutexGuard, Ordering};
 
-/// What all fragments of a packet have in common (RFC 791 §3.2, RFC 8200 §4.5). IPv6 has no protocol in it, so
-/// neither has IPv4's.
+/// Identifies the fragments of one packet (RFC 791 §3.2, RFC 8200 §4.5). IPv6 does not include the
+/// protocol, so it is omitted for IPv4 too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FragmentKey {
     /// Source address.
@@ -19,14 +19,14 @@ pub struct FragmentKey {
     pub id: u32,
 }
 
-/// Packets of which the first fragment was translated.
+/// Packets whose first fragment has been seen.
 ///
-/// There are few fragments, so short locks do. When a bucket is full, the oldest packet is forgotten: its
-/// later fragments are then dropped.
+/// Fragments are rare, so short locks suffice. A full bucket evicts its oldest packet, whose later
+/// fragments are then dropped.
 #[derive(Debug)]
 pub struct Fragments {
     buckets: Box<[Mutex<[Option<Entry>; WAYS]>]>,
-    /// When the last one was noted, and one more; 0 for never.
+    /// Time of the last insertion plus one, or 0 if there was none.
     last: AtomicU32,
 }
 
@@ -43,7 +43,7 @@ const BUCKETS: usize = 64;
 const BUCKETS: usize = 1;
 const WAYS: usize = 8;
 
-/// A receiver waits for at most so long for the rest of a packet (RFC 8200 §4.5; RFC 791 §3.2 lets it wait less).
+/// Maximum reassembly timeout (RFC 8200 §4.5; RFC 791 §3.2 allows a shorter one).
 const TIMEOUT_S: u32 = 60;
 
 impl Fragments {
@@ -52,7 +52,7 @@ impl Fragments {
         Self { buckets: (0..BUCKETS).map(bucket).collect(), last: AtomicU32::new(0) }
     }
 
-    /// Notes where the rest of a packet goes.
+    /// Records the tuple to use for a packet's remaining fragments.
     pub fn note(&self, key: FragmentKey, to: Tuple, now: Ticks) {
         self.last.store(now.0.saturating_add(1), Ordering::Relaxed);
         let mut bucket = self.bucket(&key);
@@ -66,7 +66,7 @@ impl Fragments {
         }
     }
 
-    /// Where this fragment goes, if it is of a packet whose first fragment was translated.
+    /// Returns the tuple recorded for the packet's first fragment, if any.
     pub fn find(&self, key: &FragmentKey, now: Ticks) -> Option<Tuple> {
         let timeout = Ticks::from_secs(TIMEOUT_S);
         let last = self.last.load(Ordering::Relaxed);
@@ -91,7 +91,7 @@ mod tests {
     use crate::flows::FlowProtocol;
 
     #[test]
-    fn the_rest_follows_the_first_for_a_minute() {
+    fn later_fragments_follow_first_until_timeout() {
         let fragments = Fragments::new();
         let address = |n| IpAddr::from([10, 0, 0, n]);
         let key = |id| FragmentKey { source: address(1), destination: address(2), id };
@@ -107,6 +107,6 @@ mod tests {
         assert_eq!(fragments.find(&key(7), Ticks(602)), None);
         (100..2000).for_each(|id| fragments.note(key(id), to, Ticks(700)));
         let kept = (100..2000).filter(|id| fragments.find(&key(*id), Ticks(700)).is_some()).count();
-        assert_eq!(kept, BUCKETS * WAYS, "bounded, and the oldest go");
+        assert_eq!(kept, BUCKETS * WAYS, "the table is bounded");
     }
 }

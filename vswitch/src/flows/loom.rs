@@ -1,4 +1,5 @@
-//! The orders in which two workers can meet, with up to two preemptions, each for up to 30 s. See [`crate::sync`] for how to run this.
+//! Loom tests of two-worker interleavings, each limited to two preemptions and 30 s. See
+//! [`crate::sync`] for how to run them.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -13,18 +14,18 @@ use crate::ix::PortIx;
 use crate::tables::Stamp;
 use crate::verdict::Egress;
 
-/// Two preemptions find what three do, in a thousandth of the time.
+/// Two preemptions find the same bugs as three, in a thousandth of the time.
 fn check(test: impl Fn() + Send + Sync + 'static) {
     let mut model = ::loom::model::Builder::new();
     model.preemption_bound = Some(2);
-    // What takes longer than anybody waits is tried for as long as somebody does.
+    // Bound the run time of models that are too large to explore fully.
     model.max_duration = Some(Duration::from_secs(30));
     model.max_branches = 100_000;
     model.check(test);
 }
 
 #[test]
-fn words_are_read_as_they_were_written_together() {
+fn reads_are_never_torn() {
     check(|| {
         let cell = Arc::new(Cell::<2>::new());
         let writer = Arc::clone(&cell);
@@ -58,7 +59,7 @@ fn flow(client: u8, endpoint: u8, masquerade: bool) -> NewFlow {
 }
 
 #[test]
-fn of_two_workers_one_enters_the_flow_and_both_get_it() {
+fn concurrent_inserts_return_same_flow() {
     let now = Instant::now();
     check(move || {
         let table = Arc::new(FlowTable::new(2, 1, now));
@@ -72,7 +73,7 @@ fn of_two_workers_one_enters_the_flow_and_both_get_it() {
 }
 
 #[test]
-fn two_clients_never_get_the_same_port() {
+fn concurrent_snat_ports_are_unique() {
     let now = Instant::now();
     check(move || {
         let table = Arc::new(FlowTable::new(2, 1, now));
@@ -86,7 +87,7 @@ fn two_clients_never_get_the_same_port() {
 }
 
 #[test]
-fn a_slot_that_changes_hands_is_never_taken_for_the_flow_that_it_was() {
+fn stale_hit_does_not_affect_reused_slot() {
     let now = Instant::now();
     check(move || {
         let table = Arc::new(FlowTable::new(1, 1, now));
@@ -106,7 +107,7 @@ fn a_slot_that_changes_hands_is_never_taken_for_the_flow_that_it_was() {
         assert_eq!(
             found.map(|hit| hit.to()),
             Some(new.to()),
-            "a late packet of the old one harms nobody"
+            "a late packet of the old flow must not affect the new one"
         );
         assert_eq!(table.len(), 1);
         // A table of one flow has one count for all endpoints.
@@ -115,7 +116,7 @@ fn a_slot_that_changes_hands_is_never_taken_for_the_flow_that_it_was() {
 }
 
 #[test]
-fn what_admits_one_flow_says_nothing_of_the_next_in_its_place() {
+fn admission_does_not_leak_to_reused_slot() {
     let now = Instant::now();
     check(move || {
         let table = Arc::new(FlowTable::new(1, 1, now));
@@ -123,7 +124,7 @@ fn what_admits_one_flow_says_nothing_of_the_next_in_its_place() {
         let other = Arc::clone(&table);
         let thread = thread::spawn(move || other.set_admitted(&first, 5));
         table.remove(&first);
-        // There may be no room at this moment.
+        // The slot may not be free yet.
         if let Ok(second) = table.insert(&flow(2, 9, false), Ticks(0)) {
             assert!(!second.was_admitted());
             let again = table.find(&flow(2, 9, false).original, Ticks(0));
@@ -134,7 +135,7 @@ fn what_admits_one_flow_says_nothing_of_the_next_in_its_place() {
 }
 
 #[test]
-fn where_one_flow_goes_on_is_never_said_of_the_next_in_its_place() {
+fn cached_egress_does_not_leak_to_reused_slot() {
     let now = Instant::now();
     let entrance = Entrance::new(Stamp::new(), Ingress::Port(PortIx(1))).unwrap();
     let to = |endpoint| Egress::Port(PortIx(endpoint));
@@ -148,7 +149,7 @@ fn where_one_flow_goes_on_is_never_said_of_the_next_in_its_place() {
             look(&other, 1, entrance)
         });
         table.remove(&first);
-        // There may be no room at this moment.
+        // The slot may not be free yet.
         if let Ok(second) = table.insert(&flow(2, 9, false), Ticks(0)) {
             table.note(&second, Ticks(0), 2, 60, 0);
             assert_eq!(look(&table, 2, entrance), None);
@@ -160,7 +161,7 @@ fn where_one_flow_goes_on_is_never_said_of_the_next_in_its_place() {
     });
 }
 
-/// Where packets of the flow of `client` go on, if that is known.
+/// Returns the cached egress of the flow of `client`.
 fn look(table: &FlowTable, client: u8, entrance: Entrance) -> Option<Egress> {
     table.find(&flow(client, 0, false).original, Ticks(0))?.egress(entrance)
 }

@@ -1,32 +1,31 @@
-//! Flows that are translated, and those of pods that policies apply to: each is one entry, found by the packets of
-//! both directions.
+//! Connection tracking (conntrack) for NAT and policy enforcement. Each flow is one entry, indexed
+//! by the tuples of both directions.
 //!
 //! ```text
 //!             hash of the packet's tuple
 //!                      │
-//!   tags   [ 8 bytes ] ▼ of a bucket: is there anybody like this?    ◄── most frames end their search here
+//!   tags   [ 8 bytes ] ▼ of a bucket: does any tag match?    ◄── most frames end their search here
 //!   positions [ 8 × (epoch, slot, direction) ]
 //!                      ▼
 //!   slots  [ both tuples, Service │ state │ counters of each direction ]
 //! ```
 //!
-//! Workers share the table, and the two directions of a flow may be two workers' work. So:
+//! Workers share the table, and the two directions of a flow may be handled by different workers:
 //!
-//! - *Finding* locks nothing and writes nothing: a slot's tuples are read as a whole or not at all
-//!   ([`cell`]), and must be those of the packet. A position that points to a slot which has become somebody
-//!   else's is harmless for that reason.
-//! - *Changing* takes the locks of the one or two shards that the flow's tuples hash to, the lower first. So no two
-//!   flows ever have a tuple in common: there are no insert races, and no two clients share a port of the
-//!   switch's own address.
-//! - What is noted of each packet (time, counts) is written without a lock where only the same direction writes.
+//! - *Lookups* take no lock and write nothing. A slot's tuples are read atomically ([`cell`]) and
+//!   compared with the packet, so a stale position that points to a reused slot is harmless.
+//! - *Updates* lock the one or two shards that the flow's tuples hash to, lowest first. No two
+//!   flows can therefore share a tuple: there are no insert races, and SNAT ports are unique.
+//! - Per-packet times and counters are written without a lock, to fields owned by one direction.
 //!
-//! Everything is allocated at start, and zeroed by the kernel as it is first used. When all slots of a shard are in
-//! use, the oldest flow that was never answered gives way, of some that are looked at; if there is none, the oldest of a
-//! client that has many more than the newcomer's; and if there is none of these either, the new one is refused. So it is
-//! with the ports of the switch's own addresses.
+//! All memory is mapped at startup and zeroed by the kernel on first use. A full shard samples some
+//! of its flows and evicts the oldest unreplied one, or else the oldest one of a client that has
+//! far more flows than the new client. If there is neither, the new flow is rejected. SNAT ports
+//! are reclaimed in the same way.
 //!
-//! An entry says by which generation of Services it was last found right, and by which of policies it was last
-//! admitted. Whoever uses it with another one must look again: see [`Hit::is_checked`] and [`Hit::is_admitted`].
+//! An entry records the Service generation that last validated it and the policy generation that
+//! last allowed it. With any other generation it must be re-evaluated: see [`Hit::is_checked`] and
+//! [`Hit::is_admitted`].
 
 mod affinity;
 mod cell;
@@ -77,7 +76,7 @@ pub enum Direction {
     Reply,
 }
 
-/// Time since the table was made, in tenths of seconds.
+/// Time since the table was created, in tenths of a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Ticks(u32);
 
@@ -107,7 +106,7 @@ impl Ticks {
     }
 }
 
-/// All flows of a node that are translated or judged, and what else outlives a packet.
+/// A node's connection tracking table, with its affinity, fragment and denial state.
 pub struct FlowTable {
     start: Instant,
     keys: HashKeys,
@@ -117,9 +116,9 @@ pub struct FlowTable {
     shards: Box<[CachePadded<Mutex<Shard>>]>,
     slots_per_shard: usize,
     live: CachePadded<AtomicU32>,
-    /// Connections per endpoint, by the endpoint's hash: few endpoints share a place.
+    /// Connection counts, indexed by endpoint hash. Collisions are rare.
     connections: Zeroed<AtomicU32>,
-    /// Flows per client, in the same way.
+    /// Flow counts, indexed by client hash.
     clients: Zeroed<AtomicU32>,
     affinity: Affinity,
     fragments: Fragments,
@@ -127,33 +126,35 @@ pub struct FlowTable {
     denials: Denials,
 }
 
-/// What a shard's lock protects: the changes of its buckets, and the use of its slots.
+/// Slot allocation state. The shard's lock also serializes updates to its buckets.
 #[derive(Debug)]
 struct Shard {
-    /// Slots that were given back.
+    /// Released slots.
     free: Vec<u32>,
-    /// The shard's slots from this one on were never used.
+    /// Index of the shard's first slot that was never used.
     used: usize,
-    /// Where the search for a flow that can give way goes on.
+    /// Position at which the eviction scan resumes.
     hand: usize,
 }
 
-/// In place of the Service's id in a flow that is not translated.
+/// Pseudo Service ID of an untranslated flow.
 pub(crate) const PLAIN: u64 = 0;
-/// The same in a flow that the switch hands on in its sender's place ([`crate::service::Decision::HandOn`]).
+/// Pseudo Service ID of a flow that is forwarded with SNAT only
+/// ([`crate::service::Decision::HandOn`]).
 pub(crate) const HANDED_ON: u64 = 1;
-/// The same in a flow to no Service whose replies would be taken for those of another flow, so that it has a port of its own.
+/// Pseudo Service ID of a direct flow whose reply tuple would collide with another flow's, and that
+/// therefore has its own port.
 pub(crate) const APART: u64 = 2;
-/// The least id of a Service.
+/// The lowest real Service ID.
 pub(crate) const SERVICE_MIN: u64 = 3;
-/// Shards at most. Two workers seldom meet in one.
+/// Maximum number of shards. Enough to make lock contention rare.
 const SHARDS_MAX: usize = 64;
-/// Places for counts of connections, and of clients' flows.
+/// Size of the per-endpoint and per-client count arrays.
 const COUNT_PLACES: usize = 1 << 14;
-/// Flows for each client that can be remembered for affinity.
+/// Number of flow slots per affinity entry.
 const FLOWS_PER_CLIENT: usize = 8;
 
-/// What a packet says about the state of its flow: TCP's flags, or the type of SCTP's first chunk.
+/// Returns the byte that drives state tracking: the TCP flags, or the type of the first SCTP chunk.
 #[inline(always)]
 pub fn mark(frame: &Frame, ip: &Ip) -> u8 {
     match ip.transport {
@@ -168,7 +169,7 @@ pub fn mark(frame: &Frame, ip: &Ip) -> u8 {
     }
 }
 
-/// Whether a packet with this [`mark`] asks for a new connection.
+/// Whether a packet with this [`mark`] opens a connection.
 #[inline]
 pub fn opens(protocol: FlowProtocol, mark: u8) -> bool {
     use tcp::flag::{ACK, RST, SYN};
@@ -179,7 +180,7 @@ pub fn opens(protocol: FlowProtocol, mark: u8) -> bool {
     }
 }
 
-/// Whether a packet may be more to its flow than one more packet.
+/// Whether a packet may open or close its connection.
 #[inline(always)]
 pub(crate) fn may_begin_or_end(frame: &Frame, ip: &Ip) -> bool {
     use tcp::flag::{FIN, RST, SYN};
@@ -190,7 +191,7 @@ pub(crate) fn may_begin_or_end(frame: &Frame, ip: &Ip) -> bool {
     }
 }
 
-/// A flow that a packet belongs to.
+/// The result of a successful flow lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hit {
     ix: u32,
@@ -199,34 +200,34 @@ pub struct Hit {
     /// The direction of the packet.
     pub direction: Direction,
     to: Packed,
-    /// The Service that the flow came by; 0 if it is not translated.
+    /// The flow's Service ID, or 0 if it is not translated.
     pub service: u64,
-    /// As in the slot.
+    /// Copied from the slot.
     checked: u64,
-    /// As in the slot.
+    /// Copied from the slot.
     admitted: u64,
-    /// As in the slot, of the packet's direction.
+    /// Copied from the slot, for the packet's direction.
     shortcut: u64,
 }
 
 impl Hit {
-    /// The packet's tuple on the other side of the switch.
+    /// The packet's tuple after translation.
     pub fn to(&self) -> Tuple {
         self.to.unpacked()
     }
 
-    /// The same, in words.
+    /// The translated tuple in packed form.
     #[inline]
     pub fn packed(&self) -> &Packed {
         &self.to
     }
 
-    /// Whether the endpoint has answered.
+    /// Whether the endpoint has replied.
     pub fn is_established(&self) -> bool {
         self.seen.has(Seen::REPLIED)
     }
 
-    /// Whether the endpoint has yet to answer the request that the flow began with.
+    /// Whether the flow began with a connection request that has no reply yet.
     #[inline(always)]
     pub(crate) fn is_requesting(&self) -> bool {
         self.seen.is_requesting()
@@ -237,53 +238,53 @@ impl Hit {
         self.seen.is_closing()
     }
 
-    /// Whether the flow was found right by the Services of `generation`.
+    /// Whether the flow was validated against this Service `generation`.
     #[inline]
     pub fn is_checked(&self, generation: u64) -> bool {
-        // A note that was made of another flow says nothing about this one.
+        // Comparing the epoch excludes values written for another flow in this slot.
         self.checked == join(self.epoch, lower_32(generation))
     }
 
-    /// Whether the flow is only followed, and not translated.
+    /// Whether the flow is tracked without NAT.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.service == PLAIN
     }
 
-    /// Whether the policies of `generation` have admitted the flow.
+    /// Whether this policy `generation` allowed the flow.
     #[inline]
     pub fn is_admitted(&self, generation: u64) -> bool {
         let generation = lower_32(generation);
         generation != NEVER && self.admitted == join(self.epoch, generation)
     }
 
-    /// Whether any policies have, and none has denied it since.
+    /// Whether any policy generation allowed the flow, with no denial since.
     pub fn was_admitted(&self) -> bool {
         upper_32(self.admitted) == self.epoch && lower_32(self.admitted) != NEVER
     }
 }
 
-/// A flow that is to be.
+/// A flow to insert.
 #[derive(Debug, Clone, Copy)]
 pub struct NewFlow {
-    /// As its packets come in from the client.
+    /// The tuple of the client's packets before translation.
     pub original: Tuple,
-    /// Who serves it.
+    /// The destination after DNAT.
     pub endpoint: (IpAddr, u16),
-    /// The address that the endpoint sees in place of the client's.
+    /// The SNAT source address, if any.
     pub masquerade: Option<IpAddr>,
     /// The Service's id.
     pub service: u64,
-    /// Whether it begins with the request for a connection, where none between the same ends is known.
+    /// Whether the flow starts with a connection request and no earlier flow had the same tuple.
     pub opens: bool,
-    /// The generation of Services that decided so.
+    /// The Service generation that selected the endpoint.
     pub generation: u64,
-    /// The generation of policies that admit it, if they were asked.
+    /// The policy generation that allowed the flow, if policies were evaluated.
     pub admitted: Option<u64>,
 }
 
 impl NewFlow {
-    /// A flow that is followed as it is, since policies admit it.
+    /// Describes an untranslated flow that policies have allowed.
     pub fn plain(original: Tuple, services: u64, policies: u64) -> Self {
         Self {
             original,
@@ -297,30 +298,30 @@ impl NewFlow {
     }
 }
 
-/// Why a flow cannot be.
+/// Why a flow could not be inserted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// There is no room.
+    /// The table is full.
     Full,
-    /// All ports that were tried are in use towards this endpoint.
+    /// Every source port tried is in use for this endpoint.
     NoPort,
 }
 
 impl FlowTable {
-    /// Makes a table for about `flows_max` flows: never fewer, and fewer than twice as many.
+    /// Creates a table with a capacity of at least `flows_max` flows and less than twice that.
     ///
-    /// Each takes up to 256 bytes, and its share of the index 72 at most. Whoever knows `seed` can send packets
-    /// that fill one bucket; it cannot do more.
+    /// Each flow takes up to 256 bytes, plus up to 72 bytes of index. An attacker who knows `seed`
+    /// can fill a chosen bucket, but nothing worse.
     pub fn new(flows_max: u32, seed: u64, now: Instant) -> Self {
         let wanted = usize::try_from(flows_max).unwrap_or(usize::MAX).clamp(1, 1 << 30);
         let shards =
             (wanted / VICTIMS_MAX).clamp(1, SHARDS_MAX).next_power_of_two().min(SHARDS_MAX);
         let slots_per_shard = wanted.div_ceil(shards);
         let slots = shards * slots_per_shard;
-        // Two positions in use of eight on average, so that hardly ever a bucket is full before the table is.
+        // On average two of eight positions are used, so a bucket rarely fills before the table.
         let buckets = slots.next_power_of_two();
         let shard = |_| {
-            // Room is made now, and given by the kernel when it is used.
+            // Reserve the capacity now. The kernel commits it on first use.
             let free = Vec::with_capacity(slots_per_shard);
             CachePadded::new(Mutex::new(Shard { free, used: 0, hand: 0 }))
         };
@@ -342,58 +343,58 @@ impl FlowTable {
         }
     }
 
-    /// The time that a packet which came at `now` has here.
+    /// Converts `now` to the table's time base.
     pub fn ticks(&self, now: Instant) -> Ticks {
         Ticks::from_duration(now.saturating_duration_since(self.start))
     }
 
-    /// How many flows there are, expired ones that nobody has missed included.
+    /// Number of flows, including expired ones that are not reclaimed yet.
     pub fn len(&self) -> usize {
         usize::try_from(self.live.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
 
-    /// Whether there is none.
+    /// Whether the table is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.live.load(Ordering::Relaxed) == 0
     }
 
-    /// How many flows there can be.
+    /// Maximum number of flows.
     pub fn capacity(&self) -> usize {
         self.slots.len()
     }
 
-    /// Which endpoints clients had last.
+    /// The session affinity table.
     pub fn affinity(&self) -> &Affinity {
         &self.affinity
     }
 
-    /// Where the later fragments of packets go.
+    /// Translations for later fragments.
     pub fn fragments(&self) -> &Fragments {
         &self.fragments
     }
 
-    /// Packets whose first fragment policies have admitted, by their addresses as they came in.
+    /// Packets whose first fragment was allowed by policies, keyed by their addresses before NAT.
     pub fn admitted_fragments(&self) -> &Fragments {
         &self.admitted_fragments
     }
 
-    /// What policies denied, for whoever tells people.
+    /// Policy denials waiting to be reported.
     pub fn denials(&self) -> &Denials {
         &self.denials
     }
 
-    /// A number that nobody outside can foresee, for the `turn`th time that a client is left to chance.
+    /// Returns an unpredictable number for the `turn`th random choice for a tuple.
     pub fn chance(&self, tuple: &Tuple, turn: u64) -> u64 {
         stable_hash(self.keys.hash(&tuple.packed()), &[turn])
     }
 
-    /// Connections to an endpoint that are not over. Endpoints may share a count, few do.
+    /// Number of open connections to an endpoint. In rare cases, endpoints share a counter.
     pub fn connections(&self, endpoint: (IpAddr, u16)) -> u32 {
         self.count_of(endpoint).load(Ordering::Relaxed)
     }
 
-    /// Finds the flow of a whole packet that has ports.
+    /// Finds the flow of an unfragmented packet that has ports.
     #[inline(always)]
     pub(crate) fn find_packet(&self, ip: &Ip, now: Ticks) -> Option<Hit> {
         if self.is_empty() || ip.fragment != Fragment::Whole {
@@ -407,7 +408,7 @@ impl FlowTable {
         self.find_packed(&tuple.packed(), now)
     }
 
-    /// The same.
+    /// Like [`Self::find`], for a packed tuple.
     #[inline]
     pub fn find_packed(&self, tuple: &Packed, now: Ticks) -> Option<Hit> {
         let (bucket, tag) = self.bucket_of(self.keys.hash(tuple));
@@ -415,7 +416,7 @@ impl FlowTable {
         if candidates == 0 {
             return None;
         }
-        // There is seldom another.
+        // There is rarely more than one candidate.
         let hit = self.look_at(bucket, candidates, tuple, now);
         if hit.is_some() || candidates & (candidates - 1) == 0 {
             return hit;
@@ -441,7 +442,8 @@ impl FlowTable {
         None
     }
 
-    /// The flow at the first of `candidates`, which is not 0, if it is alive and has `tuple` in that direction.
+    /// Returns the flow at the first of the nonempty `candidates`, if it is live and matches
+    /// `tuple`.
     #[inline]
     fn look_at(&self, bucket: usize, candidates: u64, tuple: &Packed, now: Ticks) -> Option<Hit> {
         let way = (candidates.trailing_zeros() / 8) as usize;
@@ -462,11 +464,13 @@ impl FlowTable {
             return None;
         }
         let track = slot.track(position.direction);
-        // Before the state: if the flow is alive then, this is not of the next in its place. Nor is it of the one before,
-        // since the position was written behind the slot.
+        // Load this before the state: if the flow is then still live, the value cannot belong to
+        // the slot's next flow. It cannot belong to the previous one either, because the position
+        // is written after the slot.
         let shortcut = track.shortcut.load(Ordering::Acquire);
         let seen = slot.live(epoch)?;
-        // Who was here a moment ago is not over. Otherwise both directions are asked, and the state.
+        // A recently active flow cannot have expired. Otherwise check both directions and the
+        // state.
         let is_fresh = now.since(Ticks(track.last.load(Ordering::Relaxed))) <= state::TIMEOUT_MIN;
         if !is_fresh && slot.is_expired(seen, tuple.protocol(), now) {
             return None;
@@ -484,7 +488,7 @@ impl FlowTable {
         })
     }
 
-    /// Notes a packet of the flow. `mark` is what [`mark`] says of it.
+    /// Records a packet of the flow. `mark` is the result of [`mark`].
     #[inline(always)]
     pub fn note(&self, hit: &Hit, now: Ticks, packets: u64, bytes: u64, mark: u8) {
         let Some(slot) = self.slots.get(ix_of(hit.ix)) else { return };
@@ -514,7 +518,7 @@ impl FlowTable {
             if after == seen {
                 return;
             }
-            // Read before the mark is taken away: the slot may be somebody else's right behind that.
+            // Read this first: the slot may be reused right after the exchange.
             let endpoint = slot.endpoint(hit.epoch);
             let new = join(hit.epoch, after.0);
             match slot.state.compare_exchange(state, new, Ordering::AcqRel, Ordering::Relaxed) {
@@ -527,22 +531,23 @@ impl FlowTable {
         }
     }
 
-    /// Notes that the flow was found right by the Services of `generation`.
+    /// Records that the flow was validated against this Service `generation`.
     pub fn set_checked(&self, hit: &Hit, generation: u64) {
         if let Some(slot) = self.slots.get(ix_of(hit.ix)) {
             slot.checked.store(join(hit.epoch, lower_32(generation)), Ordering::Relaxed);
         }
     }
 
-    /// Notes that the policies of `generation` admit the flow.
+    /// Records that this policy `generation` allows the flow.
     pub fn set_admitted(&self, hit: &Hit, generation: u64) {
         if let Some(slot) = self.slots.get(ix_of(hit.ix)) {
             slot.admitted.store(join(hit.epoch, lower_32(generation)), Ordering::Relaxed);
         }
     }
 
-    /// Notes that policies do not admit the flow any more. It is remembered for as long as without the packet that was
-    /// denied, or longer if that was the client's: who was sent nothing may at last begin a flow in the other direction.
+    /// Records that policies now deny the flow. Only denied packets from the client extend its
+    /// lifetime, so a peer that receives nothing can eventually open a flow in the opposite
+    /// direction.
     pub fn set_denied(&self, hit: &Hit, now: Ticks) {
         let Some(slot) = self.slots.get(ix_of(hit.ix)) else { return };
         slot.admitted.store(join(hit.epoch, NEVER), Ordering::Relaxed);
@@ -551,12 +556,12 @@ impl FlowTable {
         }
     }
 
-    /// Forgets a flow: the next packet is the first of another.
+    /// Removes a flow. The next packet starts a new one.
     pub fn remove(&self, hit: &Hit) {
         self.kill(hit.ix, hit.epoch);
     }
 
-    /// The bucket of a hash, and a byte that few others in it have. No tag is 0.
+    /// Returns the bucket and the nonzero one-byte tag for a hash.
     #[inline]
     fn bucket_of(&self, hash: u64) -> (usize, u8) {
         let [tag, ..] = hash.to_le_bytes();
@@ -575,7 +580,7 @@ impl fmt::Debug for FlowTable {
 }
 
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    // A worker that panicked here has ended, and its table with it; the others need not.
+    // Ignore poisoning, so that one worker's panic does not stop the others.
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -584,15 +589,15 @@ fn ix_of(ix: u32) -> usize {
     usize::try_from(ix).unwrap_or(usize::MAX)
 }
 
-/// A number below `len` for a hash, by its upper bits.
+/// Maps a hash to `0..len` using its upper bits.
 #[inline]
 fn scale(hash: u64, len: usize) -> usize {
     let scaled = u128::from(hash) * len as u128;
     usize::try_from(scaled >> 64).unwrap_or(0)
 }
 
-/// The bytes of `word` that equal `byte`, their highest bits set; above a byte that does, one that does not may be
-/// set, too.
+/// Sets the top bit of each byte of `word` that equals `byte`. Bytes above a match may be false
+/// positives.
 #[inline]
 fn equal_bytes(word: u64, byte: u8) -> u64 {
     const LOW: u64 = 0x0101_0101_0101_0101;

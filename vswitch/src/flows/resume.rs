@@ -1,5 +1,5 @@
-//! Flows that began before they were followed: the last process has written them down, the pod's own kernel tells of them, or an
-//! endpoint's answer does.
+//! Adoption of existing connections, whether saved by the previous process, reported by a pod's
+//! kernel, or detected from an endpoint's reply.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use crate::flows::state::Seen;
 use crate::flows::{APART, FlowTable, NewFlow, PLAIN, Ticks, Tuple};
 use crate::sync::Ordering;
 
-/// A flow as it is written down.
+/// The serialized form of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(
     not(feature = "loom"),
@@ -19,15 +19,15 @@ use crate::sync::Ordering;
 pub struct SavedFlow {
     names: [u64; NAMES],
     seen: u32,
-    /// 1 if policies had admitted it, or 0.
+    /// 1 if policies had allowed the flow, otherwise 0.
     was_admitted: u32,
 }
 
-/// In place of the generation that found a flow right: no table has it, so its next packet is looked at anew.
+/// A generation that no table has, which forces re-evaluation on the flow's next packet.
 const BEFORE: u64 = u32::MAX as u64 - 1;
 
 impl FlowTable {
-    /// All flows of which more is expected. Workers go on meanwhile.
+    /// Returns all flows that are still open. Workers keep running meanwhile.
     pub fn save(&self, now: Instant) -> Vec<SavedFlow> {
         let now = self.ticks(now);
         let used = self.shards.iter().enumerate().flat_map(|(number, shard)| {
@@ -50,8 +50,8 @@ impl FlowTable {
         Some(SavedFlow { names, seen: seen.0, was_admitted: u32::from(was_admitted) })
     }
 
-    /// Goes on with flows that another table has [saved](Self::save), as if each had just had a packet. Tables judge the
-    /// next one as after any change. Returns how many there was room for.
+    /// Restores [saved](Self::save) flows with fresh timeouts. Each is re-evaluated on its next
+    /// packet. Returns the number of flows that fit.
     pub fn resume(&self, flows: &[SavedFlow], now: Instant) -> usize {
         let now = self.ticks(now);
         flows.iter().filter(|flow| self.resume_one(flow, now).is_some()).count()
@@ -73,17 +73,18 @@ impl FlowTable {
         is_whole.then(|| self.go_on(&new, &to, Seen(flow.seen), now))?
     }
 
-    /// Follows a TCP connection that its client began some time ago, and that goes to no Service. Nobody has admitted it yet.
-    /// One that is known keeps its direction.
+    /// Tracks an existing TCP connection that is not to a Service. Policies have yet to evaluate
+    /// it. A connection that is already tracked keeps its direction.
     pub fn take_up(&self, connection: &Tuple, now: Instant) {
         let new = NewFlow { admitted: None, ..NewFlow::plain(*connection, BEFORE, BEFORE) };
-        debug_assert!(new.service == PLAIN, "it is translated nowhere");
+        debug_assert!(new.service == PLAIN, "adopted connections are not translated");
         let seen = Seen::REPLIED.with(Seen::CONFIRMED);
         self.go_on(&new, &connection.inverse(), seen, self.ticks(now));
     }
 
-    /// Follows a connection past a Service whose replies were taken for those of a flow to it. It is under way, so it keeps its port.
-    /// `None` where there is no room, or somebody else has that port by now.
+    /// Tracks a direct connection to an endpoint whose replies were mistaken for those of a Service
+    /// flow. It is already open, so it keeps its port. Returns `None` if the table is full or the
+    /// port is taken.
     pub(crate) fn set_apart(&self, connection: &Tuple, services: u64, now: Ticks) -> Option<()> {
         let new = NewFlow {
             service: APART,
@@ -93,7 +94,7 @@ impl FlowTable {
         self.go_on(&new, &connection.inverse(), Seen(0), now)
     }
 
-    /// Enters a flow whose replies come with the tuple `reply`, and that has come as far as `seen`.
+    /// Inserts a flow with the reply tuple `reply` and the state `seen`.
     fn go_on(&self, new: &NewFlow, reply: &Tuple, seen: Seen, now: Ticks) -> Option<()> {
         let original = new.original.packed();
         let hash = self.keys.hash(&original);
@@ -101,7 +102,7 @@ impl FlowTable {
             return None;
         };
         let slot = self.slots.get(super::ix_of(hit.ix))?;
-        // Whoever has changed it since knows better.
+        // A concurrent update takes precedence.
         let state = join(hit.epoch, hit.seen.0);
         let further = join(hit.epoch, hit.seen.with(seen.progress()).0);
         let _known =

@@ -1,5 +1,5 @@
-//! Where a flow stands in memory: its names in one piece, its state in one word, and what each direction notes on a cache
-//! line of its own.
+//! Memory layout of a flow: the tuples in one cell, the state in one word, and a cache line of
+//! counters per direction.
 
 use std::net::IpAddr;
 
@@ -9,20 +9,20 @@ use crate::flows::tuple::{Packed, TUPLE_WORDS};
 use crate::flows::{Direction, FlowProtocol, Ticks, ix_of};
 use crate::sync::{AtomicU32, AtomicU64, Ordering};
 
-/// In place of a generation of policies in a flow that none has admitted, or that the last did not.
+/// Policy generation of a flow that was never allowed or was last denied.
 pub(super) const NEVER: u32 = 0;
 /// Both tuples and the Service's id.
 pub(super) const NAMES: usize = 2 * TUPLE_WORDS + 1;
-/// Where in the names the tuple of the client's packets begins.
+/// Word offset of the original tuple.
 pub(super) const ORIGINAL: usize = 0;
-/// Where that of the replies begins.
+/// Word offset of the reply tuple.
 pub(super) const REPLY: usize = TUPLE_WORDS;
-/// Where the Service's id stands.
+/// Word offset of the Service ID.
 pub(super) const SERVICE: usize = 2 * TUPLE_WORDS;
-/// Positions per bucket: as many as there are bytes in a word of tags.
+/// Positions per bucket: one per byte of a tag word.
 pub(super) const WAYS: usize = 8;
 
-/// Where the flows of a bucket are: each position is an epoch, a slot and a direction; 0 for none.
+/// A hash bucket. Each position encodes an epoch, a slot and a direction, or is 0 if empty.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "loom"), derive(zerocopy::FromZeros))]
 #[repr(C, align(64))]
@@ -33,39 +33,39 @@ pub(super) struct Bucket(pub(super) [AtomicU64; WAYS]);
 #[cfg_attr(not(feature = "loom"), derive(zerocopy::FromZeros))]
 #[repr(C, align(64))]
 pub(super) struct Slot {
-    /// The tuple of each direction, as its packets come in, and the Service.
+    /// The tuple of each direction before translation, and the Service ID.
     pub(super) names: Cell<NAMES>,
     /// The epoch, and [`Seen`].
     pub(super) state: AtomicU64,
-    /// The epoch, and the lower half of the generation of Services by which the flow was last found right.
+    /// The epoch, and the low 32 bits of the Service generation that last validated the flow.
     pub(super) checked: AtomicU64,
-    /// The epoch, and the lower half of the generation of policies that last admitted the flow; 0 for none, or if it
-    /// was denied since.
+    /// The epoch, and the low 32 bits of the policy generation that last allowed the flow, or 0 if
+    /// it was never allowed or has since been denied.
     pub(super) admitted: AtomicU64,
     pub(super) created: AtomicU32,
     pub(super) original: Track,
     pub(super) reply: Track,
 }
 
-/// What was noted of one direction. On a cache line of its own, since each has a worker of its own.
+/// Per-direction state. It has its own cache line because each direction may have its own worker.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "loom"), derive(zerocopy::FromZeros))]
 #[repr(C, align(64))]
 pub(super) struct Track {
     pub(super) packets: AtomicU64,
     pub(super) bytes: AtomicU64,
-    /// Where they leave: see [`super::shortcut`]. 0 if that has to be found out.
+    /// The cached egress, or 0 if there is none. See [`super::shortcut`].
     pub(super) shortcut: AtomicU64,
-    /// When the last one came.
+    /// Time of the last packet.
     pub(super) last: AtomicU32,
 }
 
 impl Track {
-    /// Counts packets that come `now`.
+    /// Counts packets received at `now`.
     #[inline(always)]
     pub(super) fn add(&self, now: Ticks, packets: u64, bytes: u64) {
-        // One direction is one worker's work at a time, so nothing is lost between load and store. If
-        // it were, it would be a count.
+        // Only one worker handles a direction at a time, so load and store suffice. A race would
+        // only lose a count.
         let add = |counter: &AtomicU64, n: u64| {
             counter.store(counter.load(Ordering::Relaxed).wrapping_add(n), Ordering::Relaxed);
         };
@@ -86,7 +86,7 @@ impl Slot {
         }
     }
 
-    /// What was seen of the flow of `epoch`, if it is this one and alive.
+    /// Returns the state, if the slot holds the live flow of `epoch`.
     #[inline]
     pub(super) fn live(&self, epoch: u32) -> Option<Seen> {
         let state = self.state.load(Ordering::Acquire);
@@ -105,7 +105,7 @@ impl Slot {
         }
     }
 
-    /// When the last packet came.
+    /// Time of the last packet in either direction.
     pub(super) fn last(&self) -> Ticks {
         let [original, reply] =
             [&self.original, &self.reply].map(|track| track.last.load(Ordering::Relaxed));
@@ -116,14 +116,14 @@ impl Slot {
         now.since(self.last()) > seen.timeout(protocol)
     }
 
-    /// Who serves the flow of `epoch`, if it is this one.
+    /// Returns the endpoint, if the slot holds the flow of `epoch`.
     pub(super) fn endpoint(&self, epoch: u32) -> Option<(IpAddr, u16)> {
         let (read_epoch, names) = self.names.read()?;
         let reply = split(&names).1;
         (read_epoch == epoch).then(|| (reply.source(), reply.source_port()))
     }
 
-    /// Who began the flow of `epoch`, if it is this one.
+    /// Returns the client, if the slot holds the flow of `epoch`.
     pub(super) fn client(&self, epoch: u32) -> Option<IpAddr> {
         let (read_epoch, names) = self.names.read()?;
         (read_epoch == epoch).then(|| split(&names).0.source())
@@ -135,7 +135,7 @@ impl Slot {
     }
 }
 
-/// Where a flow is.
+/// A decoded bucket position.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Position {
     pub(super) ix: u32,
@@ -147,7 +147,7 @@ impl Position {
     pub(super) fn of(word: u64) -> Option<Self> {
         let rest = lower_32(word);
         let direction = if rest & 1 == 0 { Direction::Original } else { Direction::Reply };
-        // No epoch is 0.
+        // Epochs are never 0.
         (word != 0).then_some(Self { ix: rest >> 1, epoch: upper_32(word), direction })
     }
 

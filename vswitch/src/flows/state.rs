@@ -1,8 +1,8 @@
-//! How far a flow has come, and so how long it is remembered.
+//! Connection states and their timeouts.
 //!
-//! States choose timeouts, and tell an endpoint's answer to a request from what it says on an earlier connection between the same
-//! ports. Otherwise translation is by tuple alone: a packet is never dropped for the state of its flow, nor for being outside of a
-//! window.
+//! States select timeouts, and distinguish a reply to a connection request from traffic of an
+//! earlier connection on the same ports. Translation otherwise depends only on the tuple: packets
+//! are never dropped because of the flow's state or the TCP window.
 
 use std::fmt;
 
@@ -10,28 +10,28 @@ use crate::flows::{Direction, FlowProtocol, Ticks};
 use crate::wire::sctp::chunk;
 use crate::wire::tcp::flag;
 
-/// A set of what was seen of a flow.
+/// The state flags of a flow.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Seen(pub(super) u32);
 
 impl Seen {
     /// The flow is in use.
     pub(super) const LIVE: Self = Self(1);
-    /// The flow was given up, and its slot not yet.
+    /// The flow was removed, but its slot is not reclaimed yet.
     pub(super) const DEAD: Self = Self(1 << 1);
-    /// The endpoint has answered.
+    /// The endpoint has replied.
     pub(super) const REPLIED: Self = Self(1 << 2);
-    /// The client has gone on after that.
+    /// The client has sent again after the reply.
     pub(super) const CONFIRMED: Self = Self(1 << 3);
     /// The client has finished sending.
     pub(super) const FINISHED_ORIGINAL: Self = Self(1 << 4);
     /// The endpoint has finished sending.
     pub(super) const FINISHED_REPLY: Self = Self(1 << 5);
-    /// One of them broke it off.
+    /// One side reset the connection.
     pub(super) const RESET: Self = Self(1 << 6);
-    /// It counts among its endpoint's connections.
+    /// The flow is included in its endpoint's connection count.
     pub(super) const COUNTED: Self = Self(1 << 7);
-    /// It began with the request for a connection.
+    /// The flow began with a connection request.
     pub(super) const REQUESTED: Self = Self(1 << 8);
 
     pub(super) fn has(self, all: Self) -> bool {
@@ -48,13 +48,13 @@ impl Seen {
         Self(self.0 & !less.0)
     }
 
-    /// How far the two have come, without what is the table's own business.
+    /// The connection's progress flags, without the table's bookkeeping flags.
     pub(super) fn progress(self) -> Self {
         let all = Self::REPLIED.with(Self::CONFIRMED);
         Self(self.0 & all.with(Self::FINISHED_ORIGINAL).with(Self::FINISHED_REPLY).0)
     }
 
-    /// What is seen after one more packet. `mark` is as [`super::mark`] makes it.
+    /// Returns the state after one more packet. `mark` is the result of [`super::mark`].
     #[must_use]
     #[inline]
     pub(super) fn after(self, protocol: FlowProtocol, direction: Direction, mark: u8) -> Self {
@@ -66,7 +66,7 @@ impl Seen {
         match protocol {
             FlowProtocol::Tcp if mark & flag::RST != 0 => seen = seen.with(Self::RESET),
             FlowProtocol::Tcp => {
-                // A reset that nobody believed: they go on.
+                // Traffic after a reset means that the reset was ignored.
                 seen = seen.without(Self::RESET);
                 if mark & flag::FIN != 0 {
                     seen = seen.with(match direction {
@@ -84,7 +84,7 @@ impl Seen {
         if seen.is_over() { seen.without(Self::COUNTED) } else { seen }
     }
 
-    /// Whether one more packet in this direction changes nothing, unless it begins or ends something.
+    /// Whether an ordinary packet in this direction leaves the state unchanged.
     #[inline(always)]
     pub(super) fn is_steady(self, direction: Direction) -> bool {
         let answered = self.0 & Self::REPLIED.with(Self::CONFIRMED).0;
@@ -95,13 +95,13 @@ impl Seen {
         is_settled && !self.has(Self::RESET)
     }
 
-    /// Whether the endpoint has yet to answer the request that the flow began with.
+    /// Whether the flow began with a connection request that has no reply yet.
     #[inline(always)]
     pub(super) fn is_requesting(self) -> bool {
         self.0 & Self::REQUESTED.with(Self::REPLIED).0 == Self::REQUESTED.0
     }
 
-    /// Whether nothing more is expected.
+    /// Whether the connection is closed or reset.
     pub(super) fn is_over(self) -> bool {
         self.has(Self::RESET) || self.has(Self::FINISHED_ORIGINAL.with(Self::FINISHED_REPLY))
     }
@@ -112,7 +112,7 @@ impl Seen {
         self.0 & any.0 != 0
     }
 
-    /// Whether it should be spared when room is needed for others.
+    /// Whether the flow should be protected from eviction.
     pub(super) fn is_assured(self, protocol: FlowProtocol) -> bool {
         match protocol {
             FlowProtocol::Tcp | FlowProtocol::Sctp => self.has(Self::CONFIRMED) && !self.is_over(),
@@ -122,7 +122,7 @@ impl Seen {
         }
     }
 
-    /// How long the flow is remembered after its last packet.
+    /// The flow's idle timeout.
     pub(super) fn timeout(self, protocol: FlowProtocol) -> Ticks {
         let seconds = match protocol {
             FlowProtocol::Tcp if self.has(Self::RESET) => RESET_S,
@@ -142,7 +142,7 @@ impl Seen {
         Ticks::from_secs(seconds)
     }
 
-    /// The state as people see it, with the names of `conntrack -L`.
+    /// The state's name, as in `conntrack -L`.
     pub(super) fn name(self, protocol: FlowProtocol) -> &'static str {
         match protocol {
             _ if self.has(Self::RESET) => "CLOSE",
@@ -176,31 +176,32 @@ impl fmt::Debug for Seen {
     }
 }
 
-// Those of Linux (Documentation/networking/nf_conntrack-sysctl.rst), but for two that kube-proxy sets
-// (`--conntrack-tcp-timeout-established`, `--conntrack-tcp-timeout-close-wait`).
+// Timeouts are the Linux defaults (Documentation/networking/nf_conntrack-sysctl.rst), except for
+// two that kube-proxy sets (`--conntrack-tcp-timeout-established`,
+// `--conntrack-tcp-timeout-close-wait`).
 
-/// Every flow is remembered for so long.
+/// The shortest timeout.
 pub(super) const TIMEOUT_MIN: Ticks = Ticks(RESET_S * Ticks::PER_S);
 
 /// After a reset or an abort.
 const RESET_S: u32 = 10;
-/// A connection request without answer.
+/// A connection request without a reply.
 const TCP_UNREPLIED_S: u32 = 120;
-/// An answer that the client has not taken up.
+/// A reply that the client has not acknowledged.
 const TCP_ANSWERED_S: u32 = 60;
-/// kube-proxy's: a day.
+/// One day, as in kube-proxy.
 const TCP_ESTABLISHED_S: u32 = 86_400;
-/// kube-proxy's: an hour, since half of a connection may go on for long.
+/// One hour, as in kube-proxy, because half-closed connections can be long-lived.
 const TCP_HALF_CLOSED_S: u32 = 3600;
 /// Both sides have finished.
 const TCP_TIME_WAIT_S: u32 = 120;
-/// A datagram without answer, and one question with its answer.
+/// An unreplied datagram, or a single request and response.
 const UDP_UNREPLIED_S: u32 = 30;
-/// More than one question.
+/// More than one request.
 const UDP_STREAM_S: u32 = 120;
-/// An association that is not there yet.
+/// An association that is not established yet.
 const SCTP_UNREPLIED_S: u32 = 30;
-/// An association. Its heartbeats come every 30 s (RFC 9260 §8.3).
+/// An established association. Heartbeats are sent every 30 s (RFC 9260 §8.3).
 const SCTP_ESTABLISHED_S: u32 = 210;
 /// An echo request, and its reply.
 const ECHO_S: u32 = 30;
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_goes_through_its_states() {
+    fn tcp_state_transitions() {
         use Direction::{Original, Reply};
         let steps = [
             ((Original, SYN), (120, "SYN_SENT")),
@@ -239,11 +240,15 @@ mod tests {
         let reset = [(Original, SYN), (Reply, RST | ACK)];
         assert_eq!(walk(FlowProtocol::Tcp, &reset), (10, "CLOSE"));
         let ignored = [(Original, SYN), (Reply, SYN | ACK), (Original, RST), (Original, ACK)];
-        assert_eq!(walk(FlowProtocol::Tcp, &ignored), (86_400, "ESTABLISHED"), "they went on");
+        assert_eq!(
+            walk(FlowProtocol::Tcp, &ignored),
+            (86_400, "ESTABLISHED"),
+            "the reset was ignored"
+        );
     }
 
     #[test]
-    fn datagrams_and_associations_have_timeouts_of_their_own() {
+    fn udp_and_sctp_timeouts() {
         use Direction::{Original, Reply};
         assert_eq!(walk(FlowProtocol::Udp, &[(Original, 0)]), (30, "UNREPLIED"));
         assert_eq!(walk(FlowProtocol::Udp, &[(Original, 0), (Reply, 0)]), (30, "REPLIED"));
@@ -256,10 +261,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_steady_stays_as_it_is() {
+    fn steady_states_do_not_change() {
         use Direction::{Original, Reply};
         for seen in (0..1 << 9).map(Seen) {
-            // As packets leave it.
+            // Skip unreachable states.
             let is_possible = !seen.has(Seen::CONFIRMED) || seen.has(Seen::REPLIED);
             let is_counted = seen.has(Seen::COUNTED) && seen.is_over();
             for direction in [Original, Reply].into_iter().filter(|_| is_possible && !is_counted) {
@@ -272,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_counts_no_more() {
+    fn closed_flow_is_not_counted() {
         let counted = Seen::LIVE.with(Seen::COUNTED);
         let after = counted.after(FlowProtocol::Tcp, Direction::Original, FIN);
         assert!(after.has(Seen::COUNTED));

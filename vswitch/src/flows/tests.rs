@@ -1,4 +1,4 @@
-//! The table of flows against a model that has no limits and no tricks, and from many threads at once.
+//! Flow table tests, including a comparison with an unbounded model and a multithreaded test.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -43,20 +43,20 @@ fn new(original: Tuple, endpoint: u8, masquerade: Option<u8>) -> NewFlow {
     }
 }
 
-/// Lets both sides send.
+/// Sends a packet in each direction.
 fn go_on(table: &FlowTable, hit: &Hit) {
-    let reply = table.find(&reply_of(hit), Ticks(0)).expect("its reply finds it");
+    let reply = table.find(&reply_of(hit), Ticks(0)).expect("the reply tuple finds the flow");
     table.note(&reply, Ticks(0), 1, 60, ACK);
     table.note(hit, Ticks(0), 1, 60, ACK);
 }
 
-/// What the endpoint sends back, for a flow that was just entered.
+/// The reply tuple of a newly inserted flow.
 fn reply_of(hit: &Hit) -> Tuple {
     hit.to().inverse()
 }
 
 #[test]
-fn both_directions_find_the_flow_and_say_where_the_other_side_is() {
+fn both_directions_find_and_translate() {
     let table = table(1024);
     let flow = original(1, 40_000);
     assert_eq!(table.find(&flow, Ticks(0)), None);
@@ -79,7 +79,7 @@ fn both_directions_find_the_flow_and_say_where_the_other_side_is() {
 }
 
 #[test]
-fn a_flow_knows_where_its_packets_leave_until_something_changes() {
+fn cached_egress_is_invalidated_by_changes() {
     let table = table(1024);
     let (now, flow) = (Ticks(0), original(1, 40_000));
     let hit = table.insert(&new(flow, 9, None), now).unwrap();
@@ -107,11 +107,11 @@ fn a_flow_knows_where_its_packets_leave_until_something_changes() {
     table.remove(&hit);
     table.insert(&new(flow, 8, None), now).unwrap();
     table.set_shortcut(&hit, here, node);
-    assert_eq!(look(&flow, here), None, "that was said of the one before");
+    assert_eq!(look(&flow, here), None, "the hit belongs to the previous flow");
 }
 
 #[test]
-fn a_masquerading_client_keeps_its_port_if_that_is_free_and_not_a_low_one() {
+fn snat_keeps_free_unprivileged_port() {
     let table = table(1024);
     let first = table.insert(&new(original(1, 40_000), 9, Some(50)), Ticks(0)).unwrap();
     assert_eq!(first.to().source, (address(50), 40_000));
@@ -121,11 +121,11 @@ fn a_masquerading_client_keeps_its_port_if_that_is_free_and_not_a_low_one() {
     let low = table.insert(&new(original(3, 22), 9, Some(50)), Ticks(0)).unwrap();
     assert!(low.to().source.1 >= PORT_MIN);
     let elsewhere = table.insert(&new(original(4, 40_000), 8, Some(50)), Ticks(0)).unwrap();
-    assert_eq!(elsewhere.to().source.1, 40_000, "towards another endpoint it is free");
+    assert_eq!(elsewhere.to().source.1, 40_000, "the port is free for another endpoint");
 }
 
 #[test]
-fn after_a_restart_a_flow_gets_the_port_that_it_had() {
+fn snat_port_is_stable_across_restarts() {
     let ports = |seed| {
         let table = FlowTable::new(1024, seed, Instant::now());
         let flows = (1..20).map(|client| new(original(client, 40_000), 9, Some(50)));
@@ -135,7 +135,7 @@ fn after_a_restart_a_flow_gets_the_port_that_it_had() {
 }
 
 #[test]
-fn replies_that_could_not_be_told_apart_get_ports_of_their_own() {
+fn colliding_reply_tuples_get_distinct_ports() {
     let table = table(1024);
     let by_one_address = original(1, 40_000);
     let by_another = Tuple { destination: (IpAddr::from([10, 96, 0, 2]), 53), ..by_one_address };
@@ -147,7 +147,7 @@ fn replies_that_could_not_be_told_apart_get_ports_of_their_own() {
 }
 
 #[test]
-fn ports_run_out_with_a_name() {
+fn port_exhaustion_returns_no_port() {
     let table = table(200_000);
     let outcome = (0..u32::from(u16::MAX)).find_map(|n| {
         let [_, a, b, c] = n.to_be_bytes();
@@ -164,7 +164,7 @@ fn ports_run_out_with_a_name() {
 }
 
 #[test]
-fn states_choose_how_long_a_flow_is_remembered() {
+fn timeout_depends_on_state() {
     let table = table(1024);
     let flow = original(1, 40_000);
     let hit = table.insert(&new(flow, 9, None), Ticks(0)).unwrap();
@@ -191,7 +191,7 @@ fn states_choose_how_long_a_flow_is_remembered() {
 }
 
 #[test]
-fn expired_flows_give_their_slots_back() {
+fn expired_flows_free_their_slots() {
     let table = table(64);
     for port in 0..64 {
         table.insert(&new(original(1, 1000 + port), 9, None), Ticks(0)).unwrap();
@@ -207,9 +207,9 @@ fn expired_flows_give_their_slots_back() {
 }
 
 #[test]
-fn at_the_limit_unanswered_flows_give_way_and_answered_ones_do_not() {
+fn full_table_evicts_only_unreplied_flows() {
     let table = table(64);
-    // Each has a client of its own.
+    // Each flow has its own client.
     let flow = |n: u8, port: u16| original(n, 1000 + port);
     let mut hits = Vec::new();
     for n in 0..64 {
@@ -229,7 +229,7 @@ fn at_the_limit_unanswered_flows_give_way_and_answered_ones_do_not() {
     assert!(table.len() <= 64);
     let kept = (0..64).step_by(2).filter(|n| table.find(&flow(*n, 1), Ticks(101)).is_some());
     assert_eq!(kept.count(), 32, "no answered flow was lost");
-    assert_eq!(refused, 0, "a newer unanswered one always takes an older one's place");
+    assert_eq!(refused, 0, "a new flow evicts an older unreplied one");
     for n in 0..200 {
         if let Some(hit) = table.find(&flow(n, 2), Ticks(101)) {
             let reply = table.find(&reply_of(&hit), Ticks(101)).unwrap();
@@ -239,11 +239,11 @@ fn at_the_limit_unanswered_flows_give_way_and_answered_ones_do_not() {
     }
     let full = (0..200)
         .filter(|n| table.insert(&new(flow(*n, 3), 9, None), Ticks(102)) == Err(Refused::Full));
-    assert!(full.count() > 0, "nobody gives way any more");
+    assert!(full.count() > 0, "no flow is evictable");
 }
 
 #[test]
-fn connections_are_counted_until_they_are_over() {
+fn connections_are_counted_until_closed() {
     let table = table(1024);
     let endpoint = (address(9), 8080);
     let hits: Vec<Hit> = (0..3)
@@ -260,7 +260,7 @@ fn connections_are_counted_until_they_are_over() {
     assert_eq!(table.connections(endpoint), 0);
 }
 
-/// Enters a flow that both sides go on with, if there is room.
+/// Inserts an established flow, if there is room.
 fn answered(table: &FlowTable, client: u8, port: u16, masquerade: Option<u8>) -> Option<Hit> {
     let hit = table.insert(&new(original(client, port), 9, masquerade), Ticks(0)).ok()?;
     go_on(table, &hit);
@@ -268,7 +268,7 @@ fn answered(table: &FlowTable, client: u8, port: u16, masquerade: Option<u8>) ->
 }
 
 #[test]
-fn one_client_cannot_keep_the_others_from_having_a_port() {
+fn one_client_cannot_exhaust_snat_ports() {
     for is_answered in [false, true] {
         let table = table(131_072);
         let kept = answered(&table, 2, 30_000, Some(50)).unwrap();
@@ -288,7 +288,7 @@ fn one_client_cannot_keep_the_others_from_having_a_port() {
 }
 
 #[test]
-fn a_few_clients_cannot_fill_the_table() {
+fn few_clients_cannot_fill_table() {
     let table = table(4096);
     for client in 2..50 {
         answered(&table, client, 50_000, None).unwrap();
@@ -307,18 +307,18 @@ fn a_few_clients_cannot_fill_the_table() {
 }
 
 #[test]
-fn a_flow_takes_the_place_of_what_its_endpoints_kernel_told_of_it() {
+fn service_flow_replaces_adopted_endpoint_flow() {
     let table = table(1024);
-    let told = Tuple { destination: (address(9), 8080), ..original(1, 40_000) };
-    table.take_up(&told, Instant::now());
+    let adopted = Tuple { destination: (address(9), 8080), ..original(1, 40_000) };
+    table.take_up(&adopted, Instant::now());
     let served = table.insert(&new(original(1, 40_000), 9, None), Ticks(0)).unwrap();
-    assert_eq!(served.to(), told, "the port is the same");
-    assert_eq!(table.find(&told, Ticks(0)), None);
+    assert_eq!(served.to(), adopted, "the port is the same");
+    assert_eq!(table.find(&adopted, Ticks(0)), None);
     assert_eq!(table.len(), 1);
 }
 
 #[test]
-fn a_view_shows_who_what_and_how_much() {
+fn view_reports_tuples_state_and_counters() {
     let start = Instant::now();
     let table = FlowTable::new(64, 5, start);
     let hit = table.insert(&new(original(1, 40_000), 9, Some(50)), Ticks(0)).unwrap();
@@ -352,7 +352,7 @@ fn a_view_shows_who_what_and_how_much() {
     assert!(table.view(start + Duration::from_secs(500), 10, |_| true).is_empty());
 }
 
-/// What the table must agree with: every flow that is alive, by what its packets look like.
+/// Reference model: all live flows, keyed by original tuple.
 #[derive(Default)]
 struct Model {
     flows: HashMap<Tuple, (Tuple, Seen, Ticks)>,
@@ -364,7 +364,7 @@ impl Model {
             .retain(|tuple, (_, seen, last)| now.since(*last) <= seen.timeout(tuple.protocol));
     }
 
-    /// The client's tuple of the flow that a packet with `tuple` is of.
+    /// Returns the original tuple and the direction for a packet with `tuple`.
     fn find(&self, tuple: &Tuple) -> Option<(Tuple, Direction)> {
         if self.flows.contains_key(tuple) {
             return Some((*tuple, Direction::Original));
@@ -377,7 +377,7 @@ impl Model {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A client sends, and a flow begins if there is none.
+    /// A client sends a packet, creating a flow if needed.
     Send {
         client: u8,
         port: u16,
@@ -386,12 +386,12 @@ enum Step {
         masquerade: bool,
         mark: u8,
     },
-    /// An endpoint answers a flow, of those that there are.
+    /// An endpoint replies on an existing flow.
     Answer {
         which: prop::sample::Index,
         mark: u8,
     },
-    /// A flow is forgotten.
+    /// A flow is removed.
     Forget {
         which: prop::sample::Index,
     },
@@ -426,7 +426,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     #[test]
-    fn the_table_is_what_the_model_says(steps in steps(), seed in any::<u64>()) {
+    fn table_matches_model(steps in steps(), seed in any::<u64>()) {
         let table = FlowTable::new(4096, seed, Instant::now());
         let mut model = Model::default();
         let mut now = Ticks(0);
@@ -448,7 +448,7 @@ proptest! {
                             let hit = table.insert(&flow, now).unwrap();
                             let reply = hit.to().inverse();
                             prop_assert_eq!(reply.source, flow.endpoint);
-                            prop_assert!(model.find(&reply).is_none(), "{:?} is somebody's", reply);
+                            prop_assert!(model.find(&reply).is_none(), "{:?} is in use", reply);
                             let seen = Seen::LIVE.with(Seen::COUNTED);
                             model.flows.insert(tuple, (reply, seen, now));
                             hit
@@ -499,10 +499,10 @@ proptest! {
     }
 }
 
-/// Threads enter and forget flows that share clients' tuples and ports of the switch's own address. Whatever one
-/// finds is whole, and no two clients are ever the same to an endpoint.
+/// Threads insert and remove flows that compete for tuples and SNAT ports. Lookups must never be
+/// torn, and no two clients may look the same to an endpoint.
 #[test]
-fn threads_never_share_a_tuple_by_mistake() {
+fn concurrent_flows_keep_unique_tuples() {
     const THREADS: u64 = 4;
     const ROUNDS: u64 = 20_000;
     let table = Arc::new(table(256));
@@ -511,14 +511,14 @@ fn threads_never_share_a_tuple_by_mistake() {
         for round in 0..ROUNDS {
             let draw = stable_hash(thread, &[round]);
             let [a, b, c, ..] = draw.to_be_bytes();
-            // Some clients are this thread's own.
+            // Some clients are exclusive to this thread.
             let client = if a % 2 == 0 { 200 + u8::try_from(thread).unwrap() } else { a % 8 };
             let tuple = original(client, 40_000 + u16::from(b % 16));
             let now = Ticks(u32::try_from(round / 1000).unwrap());
             let flow = new(tuple, 100 + c % 2, (c & 4 == 0).then_some(50));
             match table.insert(&flow, now) {
                 Ok(hit) => {
-                    // It may be another thread's, and gone again.
+                    // The flow may belong to another thread and be removed already.
                     assert_eq!(hit.to().destination.1, 8080);
                     let reply = hit.to().inverse();
                     if let Some(back) = table.find(&reply, now) {
@@ -552,7 +552,7 @@ fn threads_never_share_a_tuple_by_mistake() {
         threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
     assert!(refused < THREADS * ROUNDS / 2, "{refused}");
-    // No two flows that are alive look alike in either direction.
+    // No two live flows share a tuple in either direction.
     let start = table.start;
     let view = table.view(start + Duration::from_secs(2), usize::MAX, |_| true);
     let clients: BTreeSet<_> = view.iter().map(|flow| (flow.client, flow.frontend)).collect();
@@ -568,13 +568,13 @@ fn threads_never_share_a_tuple_by_mistake() {
         assert_eq!(
             (shard.free.len(), free.len()),
             (shard.used, shard.used),
-            "every slot is back, once"
+            "every slot is freed exactly once"
         );
     }
 }
 
 #[test]
-fn a_flow_that_is_not_translated_keeps_its_port_and_counts_for_nobody() {
+fn untranslated_flow_keeps_port_and_is_not_counted() {
     let table = table(1024);
     let flow = Tuple {
         source: (address(1), 40_000),
@@ -590,18 +590,18 @@ fn a_flow_that_is_not_translated_keeps_its_port_and_counts_for_nobody() {
     table.set_admitted(&back, 8);
     assert!(table.find(&flow, Ticks(0)).unwrap().is_admitted(8));
 
-    // Towards a Service the same port is taken, and so the flow gets another one.
+    // The port is taken, so a Service flow to the same endpoint gets another one.
     let served = table.insert(&new(original(1, 40_000), 9, None), Ticks(0)).unwrap();
     assert_ne!(served.to().source.1, 40_000);
     assert!(!served.was_admitted() && !served.is_plain());
-    // The other way around there is none to be had.
+    // An untranslated flow cannot change its port, so it is rejected.
     let other = Tuple { source: (address(1), served.to().source.1), ..flow };
     let refused = table.insert(&NewFlow::plain(other, 1, 7), Ticks(0));
     assert_eq!(refused, Err(Refused::NoPort));
 }
 
 #[test]
-fn a_table_takes_memory_when_it_is_used() {
+fn table_memory_is_committed_lazily() {
     let resident_kb = || {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -609,7 +609,7 @@ fn a_table_takes_memory_when_it_is_used() {
     };
     let before = resident_kb();
     let table = FlowTable::new(1 << 20, 1, Instant::now());
-    // All of it is 300 MB. Other tests run meanwhile, and take some.
+    // The full table is 300 MB. Allow for memory used by concurrent tests.
     let after = resident_kb();
     assert!(after < before + 100_000, "{before} kB before, {after} kB with the table");
     assert_eq!(table.len(), 0);

@@ -1,4 +1,4 @@
-//! What names a flow in one direction.
+//! Flow tuples and their hash.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,7 +7,7 @@ use crate::flows::slot::{join, lower_32, upper_32};
 use crate::service::{Protocol, address_words, fold};
 use crate::wire::{Fragment, Ip, Transport, icmp};
 
-/// The protocol of a flow: all of Services', and those without ports, whose flows are only followed.
+/// The protocol of a flow. Protocols without ports are tracked but never translated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum FlowProtocol {
     /// TCP.
@@ -16,15 +16,16 @@ pub enum FlowProtocol {
     Udp,
     /// SCTP.
     Sctp,
-    /// Echo requests of ICMP or ICMPv6 with their replies. Their identifier stands for the port of who asks, and 0
-    /// for the other's.
+    /// ICMP or ICMPv6 echo. The identifier is used as the requester's port, and 0 as the other
+    /// port.
     Echo,
-    /// Any other protocol, by its number (IANA "Assigned Internet Protocol Numbers"). Both ports are 0.
+    /// Any other protocol, by its number (IANA "Assigned Internet Protocol Numbers"). Both ports
+    /// are 0.
     Other(u8),
 }
 
 impl FlowProtocol {
-    /// The protocol as Services know it.
+    /// The corresponding Service protocol, if any.
     pub fn service(self) -> Option<Protocol> {
         match self {
             Self::Tcp => Some(Protocol::Tcp),
@@ -34,7 +35,7 @@ impl FlowProtocol {
         }
     }
 
-    /// Echo has ICMP's number in both families: addresses tell them apart.
+    /// Echo uses the ICMP number in both families, since the addresses distinguish them.
     fn number(self) -> u8 {
         match self {
             Self::Tcp => Protocol::Tcp.number(),
@@ -79,9 +80,9 @@ impl fmt::Display for FlowProtocol {
 /// Addresses, ports and protocol of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tuple {
-    /// From where.
+    /// Source address and port.
     pub source: (IpAddr, u16),
-    /// To where; an address of the same family.
+    /// Destination address and port, in the same family.
     pub destination: (IpAddr, u16),
     /// The protocol.
     pub protocol: FlowProtocol,
@@ -89,15 +90,15 @@ pub struct Tuple {
 
 /// A [`Tuple`] as it is hashed, stored, compared and written into packets.
 ///
-/// The first word has both ports, the protocol and the family; the others have the addresses. Those of IPv4 share a
-/// word, which leaves less to do, and the last three are 0.
+/// The first word holds both ports, the protocol and the family. The other words hold the
+/// addresses. IPv4 addresses share one word for speed, leaving the last three 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Packed([u64; TUPLE_WORDS]);
 
 pub(crate) const TUPLE_WORDS: usize = 5;
 
 impl Tuple {
-    /// The tuple of a packet that has one: TCP, UDP or SCTP with its ports.
+    /// Returns the tuple of a TCP, UDP or SCTP packet.
     #[inline]
     pub fn of(ip: &Ip) -> Option<Self> {
         let (protocol, source, destination) = match ip.transport {
@@ -111,8 +112,8 @@ impl Tuple {
         Some(Self { source, destination, protocol })
     }
 
-    /// The tuple of a packet that has no ports and yet may be answered: an echo request or its reply, with what is
-    /// behind the IP header in `frame`, or any packet of a protocol that nothing is known of.
+    /// Returns the tuple of a packet that has no ports but may get a reply: an echo request or
+    /// reply, or a packet of an unknown protocol.
     pub fn of_portless(frame: &[u8], ip: &Ip) -> Option<Self> {
         let (protocol, source, destination) = match ip.transport {
             Transport::Tcp { .. } | Transport::Udp { .. } | Transport::Sctp { .. } => return None,
@@ -124,7 +125,7 @@ impl Tuple {
                     icmp::Echo::Reply => (FlowProtocol::Echo, 0, identifier),
                 }
             }
-            // One of these is what is left of a header that was cut off.
+            // A known protocol here means that its header is truncated.
             Transport::Other => match FlowProtocol::from_number(ip.protocol) {
                 protocol @ FlowProtocol::Other(_) if ip.protocol != icmp::PROTOCOL_V6 => {
                     (protocol, 0, 0)
@@ -140,13 +141,13 @@ impl Tuple {
         Some(Self { source, destination, protocol })
     }
 
-    /// The tuple of an answer.
+    /// The tuple of the opposite direction.
     #[must_use]
     pub fn inverse(self) -> Self {
         Self { source: self.destination, destination: self.source, protocol: self.protocol }
     }
 
-    /// The tuple in words.
+    /// Converts to the packed form.
     #[inline]
     pub fn packed(&self) -> Packed {
         let number = self.protocol.number();
@@ -155,7 +156,7 @@ impl Tuple {
 }
 
 impl Packed {
-    /// The tuple of a packet that has one: TCP, UDP or SCTP with its ports.
+    /// Returns the tuple of a TCP, UDP or SCTP packet.
     #[inline(always)]
     pub fn of(ip: &Ip) -> Option<Self> {
         let (protocol, source, destination) = match ip.transport {
@@ -185,7 +186,7 @@ impl Packed {
         })
     }
 
-    /// The tuple in full.
+    /// Converts to the unpacked form.
     pub fn unpacked(&self) -> Tuple {
         Tuple {
             source: (self.source(), self.source_port()),
@@ -194,7 +195,7 @@ impl Packed {
         }
     }
 
-    /// The tuple of an answer.
+    /// The tuple of the opposite direction.
     #[must_use]
     #[inline]
     pub fn inverse(self) -> Self {
@@ -203,32 +204,32 @@ impl Packed {
         Self(if self.is_v4() { [meta, a.rotate_left(32), 0, 0, 0] } else { [meta, c, d, a, b] })
     }
 
-    /// Whether the addresses are of IPv4.
+    /// Whether the addresses are IPv4.
     #[inline]
     pub fn is_v4(&self) -> bool {
         is_v4(self.0[0])
     }
 
-    /// From where.
+    /// The source address.
     pub fn source(&self) -> IpAddr {
         let Self([_, a, b, ..]) = *self;
         if self.is_v4() { v4_halves(a).0.into() } else { whole(a, b) }
     }
 
-    /// To where.
+    /// The destination address.
     #[inline]
     pub fn destination(&self) -> IpAddr {
         let Self([_, a, _, c, d]) = *self;
         if self.is_v4() { v4_halves(a).1.into() } else { whole(c, d) }
     }
 
-    /// The source's port.
+    /// The source port.
     pub fn source_port(&self) -> u16 {
         let [a, b, ..] = self.0[0].to_be_bytes();
         u16::from_be_bytes([a, b])
     }
 
-    /// The destination's port.
+    /// The destination port.
     #[inline]
     pub fn destination_port(&self) -> u16 {
         let [_, _, a, b, ..] = self.0[0].to_be_bytes();
@@ -242,20 +243,20 @@ impl Packed {
         FlowProtocol::from_number(number)
     }
 
-    /// Both ports, as they stand in a header.
+    /// Both ports in wire format.
     #[inline]
     pub(crate) fn port_bytes(&self) -> [u8; 4] {
         let [a, b, c, d, ..] = self.0[0].to_be_bytes();
         [a, b, c, d]
     }
 
-    /// Both addresses of IPv4, as they stand in a header.
+    /// Both IPv4 addresses in wire format.
     #[inline]
     pub(crate) fn v4_bytes(&self) -> [u8; 8] {
         self.0[1].to_be_bytes()
     }
 
-    /// Both addresses of IPv6 in four parts, as they stand in a header.
+    /// Both IPv6 addresses in wire format, in four parts.
     #[inline]
     pub(crate) fn v6_bytes(&self) -> [[u8; 8]; 4] {
         let Self([_, a, b, c, d]) = *self;
@@ -268,7 +269,7 @@ impl Packed {
         &self.0
     }
 
-    /// The tuple that `word` has the words of, if that is `self`. Asks for no more of them than it needs.
+    /// Whether the words returned by `word` equal this tuple. Reads only as many as needed.
     #[inline]
     pub(super) fn is_in(&self, word: impl Fn(usize) -> u64) -> bool {
         let Self([meta, a, b, c, d]) = *self;
@@ -277,7 +278,7 @@ impl Packed {
             && (is_v4(meta) || (b == word(2) && c == word(3) && d == word(4)))
     }
 
-    /// The tuple that `word` has the words of: those that [`Packed::words`] gave.
+    /// Rebuilds a tuple from the words that [`Packed::words`] returned.
     #[inline]
     pub(super) fn from_words(word: impl Fn(usize) -> u64) -> Self {
         let meta = word(0);
@@ -307,7 +308,7 @@ fn whole(upper: u64, lower: u64) -> IpAddr {
 const FAMILY_V4: u64 = 4;
 const FAMILY_V6: u64 = 6;
 
-/// The keys of a hash that outsiders cannot foresee.
+/// Secret keys for the flow hash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HashKeys([u64; 6]);
 
@@ -317,7 +318,7 @@ impl HashKeys {
         Self([0, 1, 2, 3, 4, 5].map(|number| crate::service::stable_hash(seed, &[number]) | 1))
     }
 
-    /// Hashes with multiplications whose upper and lower halves are folded together, as foldhash does.
+    /// Hashes a tuple with folded multiplications, as foldhash does.
     #[inline]
     pub(crate) fn hash(&self, tuple: &Packed) -> u64 {
         let [k0, k1, k2, k3, k4, k5] = self.0;
@@ -354,7 +355,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn words_say_it_all(tuple in tuples(), other in tuples()) {
+        fn packed_tuple_round_trips(tuple in tuples(), other in tuples()) {
             let packed = tuple.packed();
             prop_assert_eq!(packed.unpacked(), tuple);
             prop_assert_eq!(packed.inverse(), tuple.inverse().packed());
@@ -364,11 +365,11 @@ mod tests {
         }
 
         #[test]
-        fn every_part_counts_for_the_hash(tuple in tuples(), at in 0_usize..5, bit in 0_u32..64) {
+        fn every_bit_affects_hash(tuple in tuples(), at in 0_usize..5, bit in 0_u32..64) {
             let keys = HashKeys::new(9);
             let mut changed = tuple.packed();
             changed.0[at] ^= 1 << bit;
-            // Of what is no tuple, nothing is said.
+            // Skip bit patterns that are not valid tuples.
             if changed.is_v4() == tuple.packed().is_v4() && changed.unpacked().packed() == changed {
                 prop_assert_ne!(keys.hash(&changed), keys.hash(&tuple.packed()));
             }

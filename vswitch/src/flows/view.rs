@@ -1,4 +1,4 @@
-//! Flows as people see them.
+//! Flow snapshots for display.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -9,28 +9,28 @@ use crate::flows::{FlowProtocol, FlowTable, PLAIN, Ticks};
 use crate::service::{Family, Service, ServiceTable, meant_by};
 use crate::sync::Ordering;
 
-/// One flow at one moment.
+/// A snapshot of one flow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowView {
     /// Protocol.
     pub protocol: FlowProtocol,
-    /// Who asks.
+    /// The client.
     pub client: (IpAddr, u16),
-    /// Where the client sends to.
+    /// The destination before DNAT.
     pub frontend: (IpAddr, u16),
-    /// Who serves.
+    /// The destination after DNAT.
     pub endpoint: (IpAddr, u16),
-    /// Whom the endpoint sees: the client, unless the switch takes its place.
+    /// The source that the endpoint sees: the client, or the SNAT address.
     pub seen_as: (IpAddr, u16),
     /// The Service's id ([`crate::service::Service::id`]); 0 for a flow that is not translated.
     pub service: u64,
-    /// The state, by the names of `conntrack -L`.
+    /// The state, named as in `conntrack -L`.
     pub state: &'static str,
     /// Time since the first packet.
     pub age: Duration,
     /// Time since the last packet.
     pub idle: Duration,
-    /// Time until the flow is forgotten if nothing more comes.
+    /// Time until the flow expires if it stays idle.
     pub expires: Duration,
     /// Packets from the client.
     pub packets_original: u64,
@@ -43,7 +43,7 @@ pub struct FlowView {
 }
 
 impl FlowView {
-    /// Whether the flow is only followed, and not translated.
+    /// Whether the flow is tracked without NAT.
     pub fn is_plain(&self) -> bool {
         self.service == PLAIN
     }
@@ -60,7 +60,8 @@ impl FlowView {
 }
 
 impl FlowTable {
-    /// At most `flows_max` flows, for which `is_wanted` holds, as they are at `now`. Workers go on meanwhile.
+    /// Returns up to `flows_max` flows that match `is_wanted`, as of `now`. Workers keep running
+    /// meanwhile.
     pub fn view(
         &self,
         now: Instant,

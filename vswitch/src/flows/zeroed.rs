@@ -1,4 +1,5 @@
-//! Memory that the kernel zeroes when it is first used; of loom's own numbers, where that tries the orders of threads.
+//! Arrays that the kernel zeroes lazily on first use. Under loom, boxed slices of its atomics are
+//! used instead.
 
 #[cfg(not(feature = "loom"))]
 pub(super) use kernel::{Zeroed, buckets, counts, slots, words};
@@ -7,7 +8,7 @@ pub(super) use model::{Zeroed, buckets, counts, slots, words};
 
 #[cfg(not(feature = "loom"))]
 mod kernel {
-    // What `Box` makes zeroed and aligned to cache lines is written at once, all of it.
+    // Uses mmap because a zeroed, cache-aligned `Box` touches all of its memory up front.
     #![allow(unsafe_code)]
 
     use std::ops::Deref;
@@ -20,7 +21,7 @@ mod kernel {
     use crate::flows::slot::{Bucket, Slot};
     use crate::sync::{AtomicU32, AtomicU64};
 
-    /// Elements in pages of their own.
+    /// An array in its own anonymous mapping.
     #[derive(Debug)]
     pub(in crate::flows) struct Zeroed<T> {
         first: NonNull<T>,
@@ -34,11 +35,16 @@ mod kernel {
 
     impl<T: FromZeros> Zeroed<T> {
         fn new(len: usize) -> Self {
-            const { assert!(align_of::<T>() <= 4096 && size_of::<T>() > 0, "a page is no shorter") };
+            const {
+                assert!(
+                    align_of::<T>() <= 4096 && size_of::<T>() > 0,
+                    "T must be nonempty and at most page-aligned"
+                )
+            };
             assert!(len > 0, "a mapping is not empty");
             let bytes = len.checked_mul(size_of::<T>()).expect("a table fits into memory");
             let access = ProtFlags::READ | ProtFlags::WRITE;
-            // SAFETY: the kernel chooses a place where nothing is.
+            // SAFETY: with a null hint, the kernel picks an unused address range.
             let at = unsafe { mmap_anonymous(null_mut(), bytes, access, MapFlags::PRIVATE) };
             let first = NonNull::new(at.expect("a table fits into memory").cast());
             Self { first: first.expect("the kernel maps nothing at 0"), len }
@@ -50,8 +56,8 @@ mod kernel {
 
         #[inline]
         fn deref(&self) -> &[T] {
-            // SAFETY: `len` elements are mapped from `first` on, which is aligned to a page, for as long as `self` lives.
-            // They are valid, since `new` asks for types that are when all is zero.
+            // SAFETY: `first` is page-aligned and `len` elements stay mapped while `self` lives.
+            // They are valid because `new` requires `FromZeros`.
             unsafe { slice::from_raw_parts(self.first.as_ptr(), self.len) }
         }
     }
@@ -59,7 +65,7 @@ mod kernel {
     impl<T> Drop for Zeroed<T> {
         fn drop(&mut self) {
             const { assert!(!std::mem::needs_drop::<T>()) };
-            // SAFETY: it was mapped with this length, and nobody borrows it any more.
+            // SAFETY: the mapping has this length and is no longer borrowed.
             let unmapped = unsafe { munmap(self.first.as_ptr().cast(), self.len * size_of::<T>()) };
             debug_assert!(unmapped.is_ok(), "{unmapped:?}");
         }
