@@ -1,15 +1,14 @@
-//! Super-frames that follow each other, handed to the kernel as one that is longer than an IP packet can
-//! say ("BIG TCP").
+//! BIG TCP: consecutive GSO frames written to the kernel as one packet that may exceed 64 KiB.
 //!
 //! ```text
 //!  headers │ payload │     headers │ payload │          headers │ payload ─── payload │
-//!      one super-frame         the next                      one write of both
+//!      one GSO frame           the next                      one write of both
 //! ```
 //!
-//! Nothing is copied but the headers: the payloads stay in their frames and are gathered by the write. An
-//! IPv4 packet longer than 65 535 bytes has the total length 0, an IPv6 packet the payload length 0 and a
-//! jumbo option (RFC 2675), and the kernel takes the length from the frame. It never leaves the machine as
-//! such: whoever sends it on cuts it.
+//! Only the headers are copied. Payloads stay in their frames and are gathered by the write. Above
+//! 65 535 bytes, an IPv4 packet has a total length of 0, and an IPv6 packet has a payload length of
+//! 0 and a jumbo option (RFC 2675); the kernel then uses the frame length. Such a packet is always
+//! segmented before it leaves the machine.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -24,11 +23,11 @@ use crate::wire::{
     self, ETHERNET_LEN, Fragment, Ip, Network, Transport, checksum, ipv4, ipv6, tcp,
 };
 
-/// Most super-frames in a chain: a quarter of a megabyte. More do not make it faster, and would fill a CPU's
-/// own cache.
+/// Maximum GSO frames per chain, about 256 KiB. More are no faster and would fill the per-core
+/// cache.
 pub const CHAIN_MAX: usize = 4;
 
-/// The longest packet whose header can say how long it is.
+/// Maximum value of an IP length field.
 const IP_LEN_MAX: usize = 65_535;
 
 /// A hop-by-hop options header with a jumbo payload option (RFC 2675 §2).
@@ -37,8 +36,7 @@ const JUMBO_LEN: usize = 8;
 /// Room for a virtio-net header and all headers of a packet.
 const HEADERS_MAX: usize = VnetHeader::LEN + ETHERNET_LEN + ipv6::HEADER_LEN + JUMBO_LEN + 60;
 
-/// What the kernel takes of super-frames that are longer than a packet can say. Found out by trying: see
-/// `weft::host`.
+/// The kernel's BIG TCP support, as probed by `weft::host`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LongFrames {
     /// TCP over IPv4 (Linux 6.3; through a TAP, Linux 6.6).
@@ -48,7 +46,7 @@ pub struct LongFrames {
 }
 
 impl LongFrames {
-    /// None at all.
+    /// No BIG TCP support.
     pub const NONE: Self = Self { tcp4: false, tcp6: false };
 
     fn has(self, kind: GsoKind) -> bool {
@@ -60,17 +58,17 @@ impl LongFrames {
     }
 }
 
-/// Super-frames of one flow, in order and without a gap.
+/// Contiguous GSO frames of one flow, in order.
 #[derive(Debug)]
 pub struct Chain {
     long: LongFrames,
     frames: VecDeque<Frame>,
     head: Option<Head>,
-    /// A virtio-net header and the headers of the whole.
+    /// The virtio-net header and the headers of the combined packet.
     headers: [u8; HEADERS_MAX],
 }
 
-/// What the next super-frame is compared with.
+/// The chain state that the next frame must match.
 #[derive(Debug, Clone, Copy)]
 struct Head {
     kind: GsoKind,
@@ -80,25 +78,26 @@ struct Head {
     transport_offset: usize,
     headers_len: usize,
     next_sequence: u32,
-    /// The payload of every frame together.
+    /// Total payload length.
     payload_len: usize,
-    /// The flags of every frame together.
+    /// Union of the TCP flags of all frames.
     flags: u8,
     /// The last frame ends with a shorter segment, or with FIN.
     is_closed: bool,
 }
 
 impl Chain {
-    /// An empty one, which gets long only as the kernel takes it.
+    /// Creates an empty chain that combines only the GSO types enabled in `long`.
     pub fn new(long: LongFrames) -> Self {
         let frames = VecDeque::with_capacity(CHAIN_MAX);
         Self { long, frames, head: None, headers: [0; HEADERS_MAX] }
     }
 
-    /// Appends `frame` if it goes on where the last one ended, or if the chain is empty and it can begin one.
+    /// Appends `frame` if it continues the chain, or if the chain is empty and the frame can start
+    /// one.
     ///
     /// # Errors
-    /// The frame, if not.
+    /// Returns the frame if it cannot be appended.
     pub fn push(&mut self, frame: Frame) -> Result<(), Frame> {
         let Some(next) = Head::of(&frame) else {
             return Err(frame);
@@ -118,19 +117,19 @@ impl Chain {
         Ok(())
     }
 
-    /// Whether nothing more can follow.
+    /// Whether no more frames can be appended.
     pub fn is_full(&self) -> bool {
         self.frames.len() == CHAIN_MAX || self.head.is_some_and(|head| head.is_closed)
     }
 
-    /// Takes the first super-frame.
+    /// Removes and returns the first frame.
     pub fn pop(&mut self) -> Option<Frame> {
         self.head = None;
         self.frames.pop_front()
     }
 
-    /// What one gathering write takes: a virtio-net header, the headers of the whole, and every payload. `None`
-    /// if there are not several super-frames.
+    /// Returns the slices for one vectored write: the virtio-net header with the combined headers,
+    /// then each payload. Returns `None` for fewer than two frames.
     pub fn slices(&mut self) -> Option<(GsoKind, ArrayVec<IoSlice<'_>, { CHAIN_MAX + 1 }>)> {
         let head = self.head.filter(|_| self.frames.len() > 1)?;
         let len = head.write_headers(self.frames.front()?, &mut self.headers);
@@ -141,7 +140,7 @@ impl Chain {
 }
 
 impl Head {
-    /// That of a super-frame which may be part of a chain.
+    /// Returns the state for `frame`, if it is eligible for chaining.
     fn of(frame: &Frame) -> Option<Self> {
         let Gso { kind, size, .. } = frame.meta.gso?;
         if kind == GsoKind::Udp || !matches!(frame.meta.checksum, Checksum::Partial { .. }) {
@@ -178,8 +177,8 @@ impl Head {
         })
     }
 
-    /// Both together, if `next` goes on where this ends. `first` and `frame` are the first super-frame and
-    /// that of `next`.
+    /// Returns the combined state if `next` continues this chain. `first` is the chain's first
+    /// frame, and `frame` is the one that `next` describes.
     fn followed_by(&self, next: &Self, first: &[u8], frame: &[u8]) -> Option<Self> {
         let next_payload_len = u32::try_from(next.payload_len).unwrap_or(0);
         let at = self.transport_offset;
@@ -206,7 +205,8 @@ impl Head {
         })
     }
 
-    /// Whether the IPv4 identification goes on, as cutting makes it, or means nothing (RFC 6864 §4.1).
+    /// Whether the IPv4 ID continues as segmentation would number it, or is irrelevant
+    /// (RFC 6864 §4.1).
     fn numbers_go_on(&self, first: &[u8], frame: &[u8]) -> bool {
         let number =
             |frame: &[u8]| u16::from_be_bytes([frame[ETHERNET_LEN + 4], frame[ETHERNET_LEN + 5]]);
@@ -216,7 +216,7 @@ impl Head {
         is_free || number(frame) == number(first).wrapping_add(segments)
     }
 
-    /// Writes the virtio-net header and the headers of the whole; returns their length.
+    /// Writes the virtio-net header and the combined headers, and returns their length.
     fn write_headers(&self, first: &Frame, to: &mut [u8; HEADERS_MAX]) -> usize {
         let ip_len = self.headers_len - ETHERNET_LEN + self.payload_len;
         let segment_len = self.headers_len - self.transport_offset + self.payload_len;
@@ -267,7 +267,7 @@ impl Head {
     }
 }
 
-/// Offsets here are those of headers.
+/// Header offsets always fit in 16 bits.
 fn to_u16(value: usize) -> u16 {
     u16::try_from(value).unwrap_or(u16::MAX)
 }
@@ -277,7 +277,7 @@ fn plain_transport_offset(ip: &Ip) -> usize {
     ETHERNET_LEN + if ip.source.is_ipv4() { ipv4::HEADER_LEN } else { ipv6::HEADER_LEN }
 }
 
-/// Whether everything in front of layer 4 is equal, but for lengths, identification and checksum.
+/// Whether the headers before layer 4 match, except for length, ID and checksum.
 fn has_same_network_header(kind: GsoKind, equal: &impl Fn(usize, usize) -> bool) -> bool {
     let at = ETHERNET_LEN;
     if kind == GsoKind::Tcp4 {

@@ -1,11 +1,10 @@
-//! Makes super-frames of the packets that arrive out of the tunnel.
+//! Receive coalescing (GRO): merges packets of the same flow into GSO frames.
 //!
-//! For each flow the coalescer knows the newest frame in the batch. Only that one may grow, and any
-//! packet of the flow that it cannot take becomes a frame of its own and the newest. So packets of a
-//! flow stay in order whatever arrives.
+//! The coalescer tracks the newest frame of each flow in the batch, and only appends to that one. A
+//! packet that cannot be appended starts a new frame, so each flow always stays in order.
 //!
-//! A packet is appended only where cutting gives it back: see [`super`] for the exact promise, and
-//! `tests` for the proof.
+//! A packet is appended only if segmentation would reproduce it. See [`super`] for the exact
+//! guarantee, which `tests` checks.
 
 use std::net::IpAddr;
 
@@ -18,42 +17,43 @@ use crate::wire::{
     self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport, flow, ipv4, ipv6, tcp, udp,
 };
 
-/// Most datagrams in one UDP super-frame, as in Linux (`UDP_GRO_CNT_MAX`, `net/ipv4/udp_offload.c`).
+/// Maximum datagrams per UDP GSO frame, as in Linux (`UDP_GRO_CNT_MAX`, `net/ipv4/udp_offload.c`).
 pub const UDP_SEGMENTS_MAX: u16 = 64;
 
-/// Most flows of one batch whose frames can grow: as many as a batch has frames. Of more flows the
-/// oldest are forgotten, and their frames do not grow any more.
+/// Maximum number of flows coalesced at once, equal to the batch size. Beyond that, the oldest
+/// flow's frame is closed.
 const FLOWS_MAX: usize = 64;
 
-/// Longest IP packet (RFC 791 §3.1), and longest IPv6 packet without the jumbo option.
+/// Maximum length of an IPv4 packet (RFC 791 §3.1), or of an IPv6 packet without the jumbo option.
 const IP_LEN_MAX: usize = 65_535;
 
-/// An IPv4 packet of this length passes every link whole (RFC 791 §3.1: 576 bytes must be accepted).
+/// IPv4 packets up to this length are assumed to need no fragmentation (RFC 791 §3.1: 576 bytes
+/// must be accepted).
 const NEVER_TOO_LONG: usize = 576;
 
-/// What a coalescer may do.
+/// Coalescer settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// Whether UDP datagrams may be merged (`GsoKind::Udp`). Every port of the switch must then be able
-    /// to take or cut them.
+    /// Whether to coalesce UDP datagrams (`GsoKind::Udp`). Every port must then be able to accept
+    /// or segment them.
     pub merge_udp: bool,
-    /// Longest IP packet that a pod sends. A longer TCP segment whose checksum is partial is a
-    /// super-frame whose header got lost on its way through an offloading tunnel; it becomes one again,
-    /// to be cut to this length.
+    /// The pod MTU. A longer TCP segment with a partial checksum is a GSO frame that lost its
+    /// metadata in an offloading tunnel. It is restored as a GSO frame that segments to this
+    /// length.
     pub mtu: u16,
 }
 
-/// Merges packets of the same flow as they arrive: see the module's documentation.
+/// Coalesces packets of the same flow as they arrive. See the module documentation.
 ///
-/// Give it every packet of a batch with [`Coalescer::push`], then call [`Coalescer::finish`] before
-/// anything else is done with the batch.
+/// Pass each packet of a batch to [`Coalescer::push`], then call [`Coalescer::finish`] before using
+/// the batch.
 #[derive(Debug)]
 pub struct Coalescer {
     options: Options,
     growing: Vec<Growing>,
-    /// Where the next flow goes once all places are taken.
+    /// The entry to replace when `growing` is full.
     oldest: usize,
-    /// The batch that [`Coalescer::merge`] makes.
+    /// Scratch batch for [`Coalescer::merge`].
     merged: Batch,
 }
 
@@ -62,7 +62,7 @@ pub struct Coalescer {
 struct Growing {
     hash: u32,
     key: Key,
-    /// Where the frame is in the batch.
+    /// Index of the frame in the batch.
     frame_ix: usize,
     /// Cleared once nothing may be appended any more.
     is_open: bool,
@@ -77,7 +77,7 @@ struct Growing {
     identification: Identification,
 }
 
-/// What makes a flow.
+/// Identifies a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Key {
     ingress: Ingress,
@@ -87,7 +87,7 @@ struct Key {
     ports: (u16, u16),
 }
 
-/// How the IPv4 identification goes on from packet to packet.
+/// Tracks how the IPv4 ID changes between packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identification {
     last: u16,
@@ -104,7 +104,7 @@ struct Candidate<'a> {
 }
 
 impl Coalescer {
-    /// Makes a coalescer for one worker. Nothing is allocated afterwards.
+    /// Creates a coalescer for one worker. It does not allocate afterwards.
     pub fn new(options: Options) -> Self {
         Self {
             options,
@@ -114,17 +114,17 @@ impl Coalescer {
         }
     }
 
-    /// What it may do.
+    /// The coalescer's settings.
     pub fn options(&self) -> Options {
         self.options
     }
 
-    /// Checks one packet, an Ethernet frame from inside the tunnel, and adds it to `batch`: at the end
-    /// of the newest frame of its flow, or as a new frame from `pool`.
+    /// Validates an inner Ethernet frame from the tunnel and adds it to `batch`, either by
+    /// appending it to its flow's newest frame or as a new frame from `pool`.
     ///
     /// # Errors
-    /// What [`wire::parse`] returns; [`Reason::BadChecksum`] when the layer 4 checksum is wrong;
-    /// [`Reason::PoolEmpty`]. The batch is then unchanged.
+    /// Any error from [`wire::parse`], [`Reason::BadChecksum`] for a wrong layer 4 checksum, or
+    /// [`Reason::PoolEmpty`]. The batch is unchanged on error.
     pub fn push(
         &mut self,
         packet: &[u8],
@@ -168,8 +168,7 @@ impl Coalescer {
         Ok(())
     }
 
-    /// Merges the frames of `batch`, which came in through local ports, in the same way. Super-frames stay as
-    /// they are.
+    /// Coalesces a batch of frames from local ports in place. GSO frames are left unchanged.
     pub fn merge(&mut self, batch: &mut Batch, pool: &mut Pool) {
         let mut merged = std::mem::take(&mut self.merged);
         for frame in batch.drain(..) {
@@ -180,7 +179,7 @@ impl Coalescer {
         self.merged = merged;
     }
 
-    /// As [`Coalescer::push`], with a frame that is one already. One that cannot be read is the switch's to
+    /// Like [`Coalescer::push`], for an existing frame. Malformed frames are left for the switch to
     /// drop.
     fn push_frame(&mut self, mut frame: Frame, pool: &mut Pool, batch: &mut Batch) {
         let Ok(Headers { network: Network::Ip(ip), .. }) = wire::parse(frame.data()) else {
@@ -197,8 +196,8 @@ impl Coalescer {
         let key = Key::of(frame.meta.ingress, &ip);
         let hash = flow::hash_ip(&ip, 0);
         let place = self.growing.iter().position(|other| other.hash == hash && other.key == key);
-        // A merged packet is no longer fragmented on its way; so only those are merged that may not be, or
-        // never need to be (RFC 791 §3.1).
+        // A coalesced packet cannot be fragmented later, so only coalesce packets that have Don't
+        // Fragment set or never need fragmentation (RFC 791 §3.1).
         let is_single = frame.meta.gso.is_none() && (ip.dont_fragment || ip.len <= NEVER_TOO_LONG);
         if is_single {
             frame.set_len(ETHERNET_LEN + ip.len);
@@ -216,7 +215,7 @@ impl Coalescer {
         self.succeed(place, next, batch);
     }
 
-    /// The newest frame of a flow is now `next`, or one that cannot grow.
+    /// Closes a flow's current frame and tracks `next` instead, if there is one.
     fn succeed(&mut self, place: Option<usize>, next: Option<Growing>, batch: &mut Batch) {
         match (place, next) {
             (Some(place), next) => {
@@ -230,7 +229,7 @@ impl Coalescer {
         }
     }
 
-    /// Finishes all frames of the batch and forgets them.
+    /// Finalizes all frames of the batch and resets the coalescer.
     pub fn finish(&mut self, batch: &mut Batch) {
         for growing in &mut self.growing {
             growing.close(batch);
@@ -249,7 +248,8 @@ impl Coalescer {
         self.oldest = (self.oldest + 1) % FLOWS_MAX;
     }
 
-    /// A fragment may belong to any flow between its addresses; none of them may overtake it.
+    /// Closes all flows between a fragment's addresses. The fragment may belong to any of them and
+    /// must not be overtaken.
     fn close_between(&mut self, ingress: Ingress, ip: &Ip, batch: &mut Batch) {
         for growing in &mut self.growing {
             let key = &growing.key;
@@ -281,8 +281,8 @@ fn add_frame(
     Ok(())
 }
 
-/// Makes a super-frame of a TCP segment that is longer than the MTU and has a partial checksum: see
-/// [`Options::mtu`]. Leaves everything else as it is.
+/// Restores the GSO metadata of a TCP segment that exceeds the MTU and has a partial checksum. See
+/// [`Options::mtu`]. Other frames are unchanged.
 fn restore_super_frame(frame: &mut Frame, ip: &Ip, mtu: u16) {
     let (Checksum::Partial { .. }, Transport::Tcp { header_len, .. }) =
         (frame.meta.checksum, ip.transport)
@@ -315,15 +315,15 @@ impl Key {
 }
 
 impl<'a> Candidate<'a> {
-    /// The packet, if it may be part of a super-frame. `packet` has no padding.
+    /// Returns the packet if it is eligible for coalescing. `packet` must not have padding.
     fn of(packet: &'a [u8], ip: &Ip, checksum: Checksum, options: Options) -> Option<Self> {
         let ip_header_len = if ip.source.is_ipv4() { ipv4::HEADER_LEN } else { ipv6::HEADER_LEN };
-        // Options and extension headers stay out: what they mean for a part of a packet is their own.
+        // Exclude IP options and extension headers, whose meaning is specific to each packet.
         let is_plain = ip.transport_offset == ETHERNET_LEN + ip_header_len
             && ip.len <= usize::from(options.mtu)
             && match checksum {
                 Checksum::Verified => true,
-                // Not that of a packet which this one carries.
+                // Exclude a partial checksum that belongs to an encapsulated packet.
                 Checksum::Partial { start, .. } => usize::from(start) == ip.transport_offset,
                 Checksum::Filled => false,
             };
@@ -380,7 +380,7 @@ impl Growing {
         }
     }
 
-    /// Appends the packet if it may be. Returns whether it was.
+    /// Tries to append the packet, and returns whether it succeeded.
     fn append(&mut self, next: &Candidate<'_>, batch: &mut Batch) -> bool {
         let Some(frame) = batch.get_mut(self.frame_ix) else {
             return false;
@@ -404,8 +404,8 @@ impl Growing {
         true
     }
 
-    /// Whether cutting would give the packet back if it were appended to `frame`; if so, how the
-    /// identification goes on.
+    /// Returns the new IPv4 ID state if segmentation would reproduce the packet after appending it
+    /// to `frame`.
     fn takes(&self, frame: &[u8], next: &Candidate<'_>) -> Option<Identification> {
         let segments_max = if next.is_tcp() { SEGMENTS_MAX } else { UDP_SEGMENTS_MAX };
         let fits = self.is_open
@@ -429,7 +429,7 @@ impl Growing {
             // Acknowledgment, header length and reserved bits.
             && frame[at + 8..at + 13] == next.packet[at + 8..at + 13]
             && differing & !(FIN | PSH | CWR) == 0
-            // Cutting leaves CWR on the first packet only; all others have the first one's ECE.
+            // Segmentation keeps CWR on the first packet only, and copies ECE to all of them.
             && next.flags() & CWR == 0
             // Window.
             && frame[at + 14..at + 16] == next.packet[at + 14..at + 16]
@@ -437,7 +437,7 @@ impl Growing {
             && frame[at + 18..self.headers_len] == next.packet[at + 18..self.headers_len]
     }
 
-    /// Completes the frame's headers if it was merged. Nothing can be appended afterwards.
+    /// Closes the frame and, if it was coalesced, updates its headers.
     fn close(&mut self, batch: &mut Batch) {
         if !std::mem::replace(&mut self.is_open, false) || self.segments == 1 {
             return;
@@ -476,8 +476,8 @@ impl Growing {
     }
 }
 
-/// Whether everything in front of layer 4 is equal, but for length, identification and checksum. The
-/// addresses are the flow's and need no look.
+/// Whether the headers before layer 4 match, except for length, ID and checksum. The flow key
+/// already covers the IP addresses.
 fn has_same_network_header(frame: &[u8], next: &Candidate<'_>) -> bool {
     let equal = |from: usize, to: usize| frame[from..to] == next.packet[from..to];
     if next.ip.source.is_ipv4() {
@@ -490,16 +490,16 @@ fn has_same_network_header(frame: &[u8], next: &Candidate<'_>) -> bool {
 }
 
 impl Identification {
-    /// That of the IPv4 packet in `frame`; of an IPv6 packet, anything.
+    /// Reads the IPv4 ID in `frame`. The value is meaningless for IPv6.
     fn of(frame: &[u8]) -> Self {
         let at = ETHERNET_LEN + 4;
         Self { last: u16::from_be_bytes([frame[at], frame[at + 1]]), step: None }
     }
 
-    /// The identification after `next`, if that one goes on as the packets before it.
+    /// Returns the state after `next`, if its ID continues the sequence.
     ///
-    /// Cutting counts up from packet to packet. So must the packets themselves, unless the number means
-    /// nothing: with Don't Fragment it may also stand still (RFC 6864 §4.1).
+    /// Segmentation increments the ID for each packet, so the input must too. With Don't Fragment
+    /// the ID is irrelevant and may also be constant (RFC 6864 §4.1).
     fn follow(self, next: &Candidate<'_>) -> Option<Self> {
         let last = Self::of(next.packet).last;
         if next.ip.source.is_ipv6() {

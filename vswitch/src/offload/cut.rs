@@ -1,4 +1,4 @@
-//! Cuts a super-frame into the packets that it stands for.
+//! Software segmentation of GSO frames.
 
 use crate::frame::{Checksum, Frame, GsoKind};
 use crate::offload::SEGMENTS_MAX;
@@ -8,11 +8,10 @@ use crate::wire::{
     ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport, checksum, ipv6, tcp, udp,
 };
 
-/// A frame, seen as the packets that it stands for.
+/// Segments a frame into wire packets.
 ///
-/// The lengths are known before anything is written, so a caller can lay out all packets of a frame in
-/// one buffer. A frame that is no super-frame is one packet; its checksum is completed if it has to be.
-/// Padding is left away.
+/// All lengths are known up front, so a caller can lay out the packets in one buffer. A non-GSO
+/// frame yields one packet, with its checksum completed if needed. Padding is removed.
 #[derive(Debug)]
 pub struct Cut<'a> {
     frame: &'a [u8],
@@ -23,7 +22,7 @@ pub struct Cut<'a> {
     work: Work,
 }
 
-/// What is done to a packet after it was copied.
+/// The fix-up applied to each packet after copying.
 #[derive(Debug, Clone, Copy)]
 enum Work {
     Nothing,
@@ -33,11 +32,11 @@ enum Work {
 }
 
 impl<'a> Cut<'a> {
-    /// Looks at `frame`, of which [`crate::wire::parse`] said `headers`.
+    /// Prepares to segment `frame`. `headers` is the result of [`crate::wire::parse`] for it.
     ///
     /// # Errors
-    /// [`Reason::BadOffload`] when the meta data does not fit the bytes, which cannot be if it comes
-    /// from [`super::decode`] or [`super::Coalescer`].
+    /// [`Reason::BadOffload`] if the metadata does not match the data. This cannot happen for
+    /// frames from [`super::decode`] or [`super::Coalescer`].
     pub fn new(frame: &'a Frame, headers: &Headers) -> Result<Self, Reason> {
         let data = frame.data();
         let ip = match &headers.network {
@@ -83,12 +82,13 @@ impl<'a> Cut<'a> {
         Ok(Self { frame: data, headers_len, size, segments, work })
     }
 
-    /// How many packets there are: at least one.
+    /// Number of packets. At least 1.
     pub fn segments(&self) -> usize {
         self.segments
     }
 
-    /// Length of packet `ix`, its Ethernet header included. All but the last have the same.
+    /// Length of packet `ix`, including its Ethernet header. Only the last packet's length may
+    /// differ.
     ///
     /// # Panics
     /// If there is no such packet.
@@ -110,7 +110,7 @@ impl<'a> Cut<'a> {
             Work::Nothing => {}
             Work::Complete { start, offset } => {
                 let result = checksum::complete_partial(to, start, offset);
-                debug_assert!(result.is_ok(), "checked when the cut was made");
+                debug_assert!(result.is_ok(), "validated in Cut::new");
             }
             Work::Tcp(ip) => {
                 write_ip(to, &ip, ix);
@@ -124,7 +124,7 @@ impl<'a> Cut<'a> {
         len
     }
 
-    /// The payload of packet `ix`; of a frame that is not cut, all of it.
+    /// The payload of packet `ix`, or the whole frame if it is not a GSO frame.
     fn payload(&self, ix: usize) -> &'a [u8] {
         assert!(ix < self.segments, "packet {ix} of {}", self.segments);
         let start = self.headers_len + ix * self.size;
@@ -132,8 +132,8 @@ impl<'a> Cut<'a> {
         &self.frame[start..end]
     }
 
-    /// The sequence number counts on; FIN and PSH belong to the last byte (RFC 9293 §3.4, §3.9.1), CWR to
-    /// the first packet (RFC 3168 §6.1.2).
+    /// Advances the sequence number, keeps FIN and PSH on the last packet only (RFC 9293 §3.4,
+    /// §3.9.1), and keeps CWR on the first only (RFC 3168 §6.1.2).
     fn write_tcp(&self, packet: &mut [u8], ip: &Ip, ix: usize) {
         let segment = &mut packet[ip.transport_offset..];
         let sequence = &mut segment[tcp::SEQUENCE_OFFSET..tcp::SEQUENCE_OFFSET + 4];

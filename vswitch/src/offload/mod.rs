@@ -1,14 +1,14 @@
-//! Super-frames: what the kernel says of them, how they are cut, and how they are made.
+//! GSO frames: virtio-net headers, segmentation and coalescing.
 //!
 //! ```text
 //!   pod's kernel ── vnet::decode ──► Frame with Gso ── Cut ──► packets ──► tunnel
 //!   pod's kernel ◄── vnet::encode ── Frame with Gso ◄── Coalescer ── packets ◄── tunnel
 //! ```
 //!
-//! Between two ports of one switch a super-frame is passed on whole. Cutting and coalescing are inverse:
-//! cutting what was coalesced gives the same packets in the same order, but for two things that carry
-//! no meaning for the receiver: PSH moves to the last packet of a super-frame, and the identification
-//! of IPv4 packets that may not be fragmented counts up even if it stood still (RFC 6864 §4.1).
+//! GSO frames pass between local ports unsegmented. Segmenting a coalesced frame reproduces the
+//! original packets in order, with two exceptions that do not affect the receiver: PSH moves to the
+//! last packet, and a constant IPv4 ID on Don't Fragment packets becomes an incrementing one
+//! (RFC 6864 §4.1).
 
 mod chain;
 mod coalesce;
@@ -20,11 +20,11 @@ pub use coalesce::{Coalescer, Options, UDP_SEGMENTS_MAX};
 pub use cut::Cut;
 pub use vnet::{VnetHeader, decode, encode};
 
-/// Most packets that one super-frame may stand for.
+/// Maximum number of packets in a GSO frame.
 ///
-/// A sender chooses the payload length of a packet. With one byte, a single super-frame of 64 kB would
-/// make 65 000 packets of 50 headers' bytes and more each; this bounds the work that it can cause. The
-/// shortest segments that Linux makes, of 48 bytes (`TCP_MIN_SND_MSS`), stay below.
+/// The sender chooses the segment size. With one byte per segment, a 64 kB frame would expand to
+/// 65 000 packets with over 50 bytes of headers each, so this limit bounds the work. The smallest
+/// segments that Linux sends, 48 bytes (`TCP_MIN_SND_MSS`), stay within it.
 pub const SEGMENTS_MAX: u16 = 2048;
 
 #[cfg(test)]

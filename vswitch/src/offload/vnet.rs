@@ -24,8 +24,7 @@ const GSO_UDP_L4: u8 = 5;
 /// `VIRTIO_NET_HDR_GSO_ECN`, added to a TCP type.
 const GSO_ECN: u8 = 0x80;
 
-/// `struct virtio_net_hdr`, in the byte order of the machine, which is what TAPs and packet sockets use
-/// unless told otherwise.
+/// `struct virtio_net_hdr` in native byte order, the default for TAPs and packet sockets.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
 )]
@@ -35,21 +34,21 @@ pub struct VnetHeader {
     pub flags: u8,
     /// `VIRTIO_NET_HDR_GSO_*`.
     pub gso_type: u8,
-    /// Length of all headers: a hint. On the forward path Linux writes something else.
+    /// Length of all headers. Only a hint: Linux writes other values when forwarding.
     pub hdr_len: U16,
     /// Payload bytes in each packet but the last.
     pub gso_size: U16,
-    /// Where the summed bytes begin, from the start of the frame.
+    /// Offset in the frame at which checksumming starts.
     pub csum_start: U16,
-    /// Where the checksum belongs, from `csum_start`.
+    /// Offset of the checksum field from `csum_start`.
     pub csum_offset: U16,
 }
 
 impl VnetHeader {
-    /// Its length, and the least that `TUNSETVNETHDRSZ` takes.
+    /// Length of the header, which is also the minimum for `TUNSETVNETHDRSZ`.
     pub const LEN: usize = size_of::<Self>();
 
-    /// The header of a whole packet of which nothing is left to do.
+    /// The header of a packet that needs no offloads.
     pub const NONE: Self = Self {
         flags: 0,
         gso_type: GSO_NONE,
@@ -59,7 +58,8 @@ impl VnetHeader {
         csum_offset: U16::ZERO,
     };
 
-    /// Reads the header at the start of `bytes`; `None` if there are fewer than [`VnetHeader::LEN`].
+    /// Reads the header at the start of `bytes`; `None` if there are fewer than
+    /// [`VnetHeader::LEN`].
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         Self::read_from_prefix(bytes).ok().map(|(header, _)| header)
     }
@@ -70,15 +70,15 @@ impl VnetHeader {
     }
 }
 
-/// Sets the frame's [`crate::frame::Meta`] to what the header says, and checks it against the frame's
-/// bytes; the ingress stays. A frame whose checksum is partial loses its padding.
+/// Validates the header against the frame and sets the frame's [`crate::frame::Meta`], except for
+/// the ingress. Removes the padding from a frame with a partial checksum.
 ///
 /// Neither the header nor the frame is trusted: both may come from a pod.
 ///
 /// # Errors
-/// [`Reason::BadOffload`] when header and frame contradict each other, or the super-frame stands for
-/// more than [`SEGMENTS_MAX`] packets; what [`wire::parse`] returns when the frame is not one that can
-/// have offloads.
+/// [`Reason::BadOffload`] if the header does not match the frame, or the frame has more than
+/// [`SEGMENTS_MAX`] segments. Any error from [`wire::parse`] if offloads are requested for an
+/// invalid frame.
 pub fn decode(header: &VnetHeader, frame: &mut Frame) -> Result<(), Reason> {
     frame.meta.gso = None;
     frame.meta.checksum =
@@ -91,7 +91,7 @@ pub fn decode(header: &VnetHeader, frame: &mut Frame) -> Result<(), Reason> {
         return Err(Reason::BadOffload);
     };
     if is_open_sctp(header, &ip) {
-        // Nobody behind the switch would do it.
+        // No device after the switch would compute the CRC.
         frame.set_len(ETHERNET_LEN + ip.len);
         sctp::fill_checksum(&mut frame.data_mut()[ip.transport_offset..]);
         frame.meta.checksum = Checksum::Filled;
@@ -105,7 +105,7 @@ pub fn decode(header: &VnetHeader, frame: &mut Frame) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Whether the sender has left SCTP's own checksum, which is no sum, to its device.
+/// Whether the sender offloaded the SCTP CRC to its device.
 fn is_open_sctp(header: &VnetHeader, ip: &Ip) -> bool {
     matches!(ip.transport, Transport::Sctp { .. })
         && ip.fragment == Fragment::Whole
@@ -114,9 +114,9 @@ fn is_open_sctp(header: &VnetHeader, ip: &Ip) -> bool {
         && usize::from(header.csum_offset.get()) == sctp::CHECKSUM_OFFSET
 }
 
-/// A checksum is completed only where the packet has one, or in what the packet carries: a tunnel's own
-/// packet, whose checksum Linux leaves to be done behind the tunnel's headers. Elsewhere it could change
-/// an address or a port after it was checked.
+/// Accepts a partial checksum only at the packet's own checksum field or inside its payload, where
+/// Linux defers the checksum of an encapsulated packet. Anywhere else, completing it could change
+/// an address or port after validation.
 fn decode_checksum(header: &VnetHeader, frame: &[u8], ip: &Ip) -> Result<Checksum, Reason> {
     let (start, offset) = (header.csum_start.get(), header.csum_offset.get());
     let end = ETHERNET_LEN + ip.len;
@@ -154,7 +154,7 @@ fn decode_gso(header: &VnetHeader, ip: &Ip) -> Result<Option<Gso>, Reason> {
         return Err(Reason::BadOffload);
     }
     if payload_len <= usize::from(size) {
-        // One packet. Linux takes it as an ordinary one, too (`virtio_net_hdr_to_skb`).
+        // A single packet, which Linux also treats as non-GSO (`virtio_net_hdr_to_skb`).
         return Ok(None);
     }
     match u16::try_from(payload_len.div_ceil(usize::from(size))) {
@@ -165,7 +165,7 @@ fn decode_gso(header: &VnetHeader, ip: &Ip) -> Result<Option<Gso>, Reason> {
 
 /// The header to write in front of the frame.
 ///
-/// A super-frame must have a partial checksum, as [`decode`] and [`super::Coalescer`] leave it.
+/// A GSO frame must have a partial checksum, as frames from [`decode`] and [`super::Coalescer`] do.
 pub fn encode(frame: &Frame) -> VnetHeader {
     let (start, offset) = match frame.meta.checksum {
         Checksum::Filled => return VnetHeader::NONE,

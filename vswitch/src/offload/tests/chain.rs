@@ -1,5 +1,5 @@
-//! What a chain takes, and how it says how long it is. That the kernel's cut of it gives back every packet is shown
-//! in [`super::roundtrip`].
+//! Tests of chain eligibility and length encoding. [`super::roundtrip`] checks that the kernel's
+//! segmentation reproduces every packet.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const BOTH: LongFrames = LongFrames { tcp4: true, tcp6: true };
 const SIZE: u16 = 1400;
 const SEGMENTS: u16 = 40;
 
-/// A super-frame's worth of payload.
+/// A packet with the payload of a full GSO frame.
 const FIRST: Packet = {
     let mut packet = Packet::TCP;
     packet.payload_len = SIZE as usize * SEGMENTS as usize;
@@ -15,13 +15,13 @@ const FIRST: Packet = {
 };
 
 impl Packet {
-    /// The super-frame that follows in the same flow.
+    /// The next GSO frame in the same flow.
     fn next_super(&self) -> Self {
         Self { identification: self.identification.wrapping_add(SEGMENTS), ..self.next() }
     }
 }
 
-/// A super-frame as a pod's kernel hands it over.
+/// A GSO frame as received from a pod.
 fn part(packet: &Packet, size: u16) -> Frame {
     let (mut frame, header) = super_frame(packet, size);
     decode(&header, &mut frame).unwrap();
@@ -47,7 +47,7 @@ fn popped(chain: &mut Chain) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_headers_say_what_the_whole_is() {
+fn headers_describe_combined_packet() {
     for (first, count) in [(FIRST, 2), (FIRST, CHAIN_MAX), (FIRST.v6(), 2), (FIRST.v6(), CHAIN_MAX)]
     {
         let options = [&[1, 1, 8, 10][..], &[7; 8]].concat();
@@ -112,12 +112,12 @@ fn the_headers_say_what_the_whole_is() {
         assert!(*rest == payload, "every byte, in order");
         let parts: Vec<_> =
             packets.iter().map(|packet| part(packet, SIZE).data().to_vec()).collect();
-        assert!(popped(&mut chain) == parts, "the super-frames are untouched");
+        assert!(popped(&mut chain) == parts, "the frames are unchanged");
     }
 }
 
 #[test]
-fn what_a_packet_can_say_it_says() {
+fn short_chain_has_regular_length_field() {
     for first in [Packet { payload_len: 2800, ..FIRST }, Packet { payload_len: 2800, ..FIRST }.v6()]
     {
         let second = Packet { identification: first.identification + 2, ..first.next() };
@@ -136,7 +136,7 @@ fn what_a_packet_can_say_it_says() {
 
 /// The longest packet whose length fits its header, and the shortest whose length does not.
 #[test]
-fn the_length_is_left_out_only_where_it_does_not_fit() {
+fn length_is_zero_only_on_overflow() {
     for (first, most, len_at) in [(FIRST, 65_535 - 40, 16), (FIRST.v6(), 65_535 - 20, 18)] {
         for (payload_len, said) in [(most, 65_535u16), (most + 1, 0)] {
             let mut chain = begun(&first);
@@ -151,7 +151,7 @@ fn the_length_is_left_out_only_where_it_does_not_fit() {
 }
 
 #[test]
-fn what_does_not_go_on_where_the_last_one_ended_is_refused() {
+fn discontiguous_frame_is_rejected() {
     let changes: [Change<Packet>; 18] = [
         ("flow", |packet| packet.port += 1),
         ("host", |packet| packet.host += 1),
@@ -194,10 +194,10 @@ fn what_does_not_go_on_where_the_last_one_ended_is_refused() {
     assert_refused(&FIRST.v6(), part(&second, SIZE), "flow label");
     let first = Packet { dont_fragment: false, ..FIRST };
     let second = Packet { identification: 7, ..first.next_super() };
-    assert_refused(&first, part(&second, SIZE), "identification of what may be fragmented");
+    assert_refused(&first, part(&second, SIZE), "IPv4 ID without Don't Fragment");
 }
 
-/// `frame` comes back as it is, and the chain is as it was.
+/// Asserts that `frame` is rejected and that both it and the chain are unchanged.
 #[track_caller]
 fn assert_refused(first: &Packet, frame: Frame, name: &str) {
     let mut chain = begun(first);
@@ -210,13 +210,13 @@ fn assert_refused(first: &Packet, frame: Frame, name: &str) {
 }
 
 #[test]
-fn an_identification_counts_only_where_it_means_something() {
+fn ipv4_id_is_ignored_with_dont_fragment() {
     for (dont_fragment, identification) in [(true, 7), (true, 1000), (false, 1000 + SEGMENTS)] {
         let first = Packet { dont_fragment, ..FIRST };
         let mut chain = begun(&first);
         let second = Packet { identification, ..first.next_super() };
         chain.push(part(&second, SIZE)).unwrap();
-        // Counted from the first of all.
+        // The ID is relative to the first frame.
         let third =
             Packet { identification: identification.wrapping_add(SEGMENTS), ..second.next_super() };
         chain.push(part(&third, SIZE)).unwrap();
@@ -224,7 +224,7 @@ fn an_identification_counts_only_where_it_means_something() {
 }
 
 #[test]
-fn nothing_follows_a_short_segment_or_the_end() {
+fn short_segment_or_fin_closes_chain() {
     for first in [FIRST, FIRST.v6()] {
         let short = Packet { payload_len: FIRST.payload_len - 1, ..first.clone() };
         let fin = Packet { flags: ACK | FIN, ..first };
@@ -251,7 +251,7 @@ fn nothing_follows_a_short_segment_or_the_end() {
 }
 
 #[test]
-fn a_chain_has_a_longest_length() {
+fn chain_length_is_limited() {
     let mut chain = begun(&FIRST);
     let mut last = FIRST;
     for _ in 1..CHAIN_MAX {
@@ -261,13 +261,13 @@ fn a_chain_has_a_longest_length() {
     assert!(chain.is_full());
     assert!(chain.push(part(&last.next_super(), SIZE)).is_err());
     assert_eq!(popped(&mut chain).len(), CHAIN_MAX);
-    assert!(!chain.is_full(), "it can begin anew");
+    assert!(!chain.is_full(), "the chain is reusable");
     assert!(written(&mut chain).is_none());
     chain.push(part(&Packet { port: 1, ..FIRST }, SIZE)).unwrap();
 }
 
 #[test]
-fn only_what_the_kernel_takes_gets_long() {
+fn chain_requires_kernel_support() {
     for (first, long) in [
         (FIRST, LongFrames { tcp4: false, tcp6: true }),
         (FIRST.v6(), LongFrames { tcp4: true, tcp6: false }),
@@ -282,7 +282,7 @@ fn only_what_the_kernel_takes_gets_long() {
 }
 
 #[test]
-fn a_chain_begins_only_with_what_may_be_merged() {
+fn chain_starts_only_with_eligible_frame() {
     let changes: [Change<Packet>; 6] = [
         ("SYN", |packet| packet.flags |= SYN),
         ("RST", |packet| packet.flags |= RST),
@@ -299,6 +299,6 @@ fn a_chain_begins_only_with_what_may_be_merged() {
         }
         let mut plain = Frame::new();
         assert!(plain.append(&Packet { payload_len: 100, ..packet }.build()));
-        assert!(Chain::new(BOTH).push(plain).is_err(), "no super-frame");
+        assert!(Chain::new(BOTH).push(plain).is_err(), "not a GSO frame");
     }
 }

@@ -1,4 +1,4 @@
-//! What is merged, and what is not. That cutting gives it back is shown in [`super::roundtrip`].
+//! Tests of coalescing eligibility. [`super::roundtrip`] checks that segmentation reverses it.
 
 use proptest::prelude::*;
 
@@ -8,7 +8,7 @@ pub(super) const FROM: Ingress = Ingress::Node(NodeIx(3));
 pub(super) const OPTIONS: Options = Options { merge_udp: true, mtu: 1450 };
 
 #[test]
-fn a_bulk_stream_becomes_one_frame() {
+fn bulk_stream_becomes_one_frame() {
     for first in [Packet::TCP, Packet::TCP.v6(), Packet::UDP, Packet::UDP.v6()] {
         let mut stream = vec![Packet { payload_len: 1380, ..first }];
         while stream.len() < 40 {
@@ -26,7 +26,7 @@ fn a_bulk_stream_becomes_one_frame() {
         assert_eq!(batch[0].meta.gso, Some(Gso { kind, size: 1380, segments: 40 }));
         assert_eq!(batch[0].meta.ingress, FROM);
         assert_eq!(cut(&batch[0]), packets);
-        // What is written to a TAP is what a kernel would have handed over.
+        // The frame survives a virtio-net header round trip.
         let mut again = Frame::new();
         assert!(again.append(batch[0].data()));
         decode(&encode(&batch[0]), &mut again).unwrap();
@@ -36,7 +36,7 @@ fn a_bulk_stream_becomes_one_frame() {
 }
 
 #[test]
-fn a_frame_ends_at_the_longest_packet() {
+fn frame_is_limited_to_max_ip_length() {
     for first in [Packet::TCP, Packet::TCP.v6()] {
         let mut stream = vec![Packet { payload_len: 1380, ..first }];
         while stream.len() < 100 {
@@ -49,9 +49,9 @@ fn a_frame_ends_at_the_longest_packet() {
     }
 }
 
-/// How the second of two packets has to differ so that it is not merged.
+/// Each change to the second packet must prevent coalescing.
 #[test]
-fn whatever_cutting_would_not_give_back_is_not_merged() {
+fn mismatched_packets_are_not_coalesced() {
     let tcp: [Change<Packet>; 18] = [
         ("flow", |packet| packet.port += 1),
         ("host", |packet| packet.host += 1),
@@ -97,7 +97,7 @@ fn whatever_cutting_would_not_give_back_is_not_merged() {
 }
 
 #[test]
-fn an_identification_may_stand_still_only_where_it_means_nothing() {
+fn constant_ipv4_id_requires_dont_fragment() {
     for (dont_fragment, frames) in [(true, 1), (false, 3)] {
         let first = Packet { dont_fragment, identification: 0, ..Packet::TCP };
         let still = |packet: &Packet| Packet { identification: 0, ..packet.next() };
@@ -105,14 +105,14 @@ fn an_identification_may_stand_still_only_where_it_means_nothing() {
         let stream = [first.build(), second.build(), still(&second).build()];
         assert_eq!(coalesce(&stream, OPTIONS).len(), frames);
     }
-    // It stands still, then counts.
+    // The ID is constant at first, then increments.
     let second = Packet { identification: 1000, ..Packet::TCP.next() };
     let stream = [Packet::TCP.build(), second.build(), second.next().build()];
     assert_eq!(coalesce(&stream, OPTIONS).len(), 2);
 }
 
 #[test]
-fn flags_that_end_or_begin_a_frame() {
+fn tcp_flags_delimit_frames() {
     let first = Packet { flags: ACK | CWR | ECE, ..Packet::TCP };
     let second = Packet { flags: ACK | ECE | PSH, ..first.next() };
     let third = Packet { flags: ACK | ECE | FIN, ..second.next() };
@@ -128,7 +128,7 @@ fn flags_that_end_or_begin_a_frame() {
 }
 
 #[test]
-fn a_short_packet_is_the_last() {
+fn short_packet_closes_frame() {
     let second = Packet { payload_len: 99, ..Packet::TCP.next() };
     let third = Packet { payload_len: 99, ..second.next() };
     let stream = [Packet::TCP.build(), second.build(), third.build()];
@@ -139,7 +139,7 @@ fn a_short_packet_is_the_last() {
 }
 
 #[test]
-fn datagrams_are_merged_only_where_they_may_be() {
+fn udp_coalescing_is_optional_and_bounded() {
     let stream = [Packet::UDP.build(), Packet::UDP.next().build()];
     assert_eq!(coalesce(&stream, OPTIONS).len(), 1);
     assert_eq!(coalesce(&stream, Options { merge_udp: false, ..OPTIONS }).len(), 2);
@@ -153,7 +153,7 @@ fn datagrams_are_merged_only_where_they_may_be() {
 }
 
 #[test]
-fn datagrams_without_checksum_stay_as_they_are() {
+fn udp_without_checksum_is_not_coalesced() {
     let mut stream = [Packet::UDP.build(), Packet::UDP.next().build()];
     for packet in &mut stream {
         packet[40..42].fill(0);
@@ -165,7 +165,7 @@ fn datagrams_without_checksum_stay_as_they_are() {
 }
 
 #[test]
-fn flows_do_not_mix_and_are_told_apart_by_ingress() {
+fn flows_are_separated_by_ingress() {
     let second = Packet::TCP.next().build();
     let mut pool = Pool::new(4);
     let mut batch = Batch::new();
@@ -187,7 +187,7 @@ fn flows_do_not_mix_and_are_told_apart_by_ingress() {
 }
 
 #[test]
-fn a_fragment_is_not_overtaken() {
+fn fragment_is_not_overtaken() {
     let mut fragment = Packet { payload_len: 96, ..Packet::UDP }.build();
     fragment[20] = 0x20;
     checksum::set_ipv4_header(&mut fragment[14..34]);
@@ -197,7 +197,7 @@ fn a_fragment_is_not_overtaken() {
 }
 
 #[test]
-fn damaged_packets_are_refused_and_leave_no_trace() {
+fn corrupt_packets_leave_batch_unchanged() {
     let mut pool = Pool::new(1);
     let mut batch = Batch::new();
     let mut coalescer = Coalescer::new(OPTIONS);
@@ -219,7 +219,7 @@ fn damaged_packets_are_refused_and_leave_no_trace() {
     assert_eq!(batch[0].packets(), 2);
 }
 
-/// What a kernel VTEP over a device with checksum offload sends.
+/// A packet as sent by a kernel VTEP over a device with checksum offload.
 fn partial(packet: &Packet) -> Vec<u8> {
     super_frame(packet, 0).0.data().to_vec()
 }
@@ -238,7 +238,7 @@ fn partial_checksums_are_accepted_and_merged() {
 }
 
 #[test]
-fn an_oversize_partial_segment_becomes_a_super_frame_again() {
+fn oversize_partial_segment_is_restored_as_gso() {
     for first in [Packet::TCP, Packet::TCP.v6()] {
         let packet = Packet { payload_len: 60_000, options: vec![1; 12], ..first };
         let batch = coalesce(&[partial(&packet)], OPTIONS);
@@ -251,7 +251,7 @@ fn an_oversize_partial_segment_becomes_a_super_frame_again() {
         let payload: Vec<u8> =
             cut.iter().flat_map(|packet| &packet[14 + headers_len..]).copied().collect();
         assert_eq!(payload, packet.build()[14 + headers_len..]);
-        // With a checksum of its own it is what it is: a packet that is too long.
+        // With a complete checksum, it is just an oversize packet.
         assert_eq!(coalesce(&[packet.build()], OPTIONS)[0].meta.gso, None);
     }
     let datagram = Packet { payload_len: 60_000, ..Packet::UDP };
@@ -262,7 +262,7 @@ fn an_oversize_partial_segment_becomes_a_super_frame_again() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_fine(
+    fn arbitrary_bytes_do_not_panic(
         packets in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..120), 1..8),
     ) {
         let mut pool = Pool::new(8);

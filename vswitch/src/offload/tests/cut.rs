@@ -1,4 +1,4 @@
-//! What a kernel hands over is checked, and cut as a network card would.
+//! Tests of virtio-net header validation and segmentation.
 
 use proptest::prelude::*;
 
@@ -30,7 +30,7 @@ fn packets() -> impl Strategy<Value = Packet> {
 
 proptest! {
     #[test]
-    fn a_cut_is_what_a_network_card_would_send(packet in packets(), size in 3u16..3000) {
+    fn segmentation_matches_hardware(packet in packets(), size in 3u16..3000) {
         let (mut frame, header) = super_frame(&packet, size);
         decode(&header, &mut frame).unwrap();
         let size = usize::from(size);
@@ -39,7 +39,7 @@ proptest! {
         let last = cut.len() - 1;
         for (ix, got) in cut.iter().enumerate() {
             assert_sound(got);
-            // Built anew from what must be true of packet `ix`.
+            // Build the expected packet `ix` independently.
             let ahead = ix * size;
             let mut flags = packet.flags;
             if ix != 0 {
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn a_partial_checksum_is_completed(packet in packets(), padding in 0usize..30) {
+    fn partial_checksum_is_completed(packet in packets(), padding in 0usize..30) {
         let (mut frame, header) = super_frame(&packet, 0);
         let header = VnetHeader { gso_type: 0, ..header };
         prop_assert!(frame.append(&vec![0xff; padding]));
@@ -72,7 +72,7 @@ proptest! {
     }
 
     #[test]
-    fn encode_gives_back_what_decode_took(packet in packets(), size in 100u16..3000) {
+    fn vnet_header_round_trips(packet in packets(), size in 100u16..3000) {
         let (mut frame, header) = super_frame(&packet, size);
         decode(&header, &mut frame).unwrap();
         let got = encode(&frame);
@@ -88,9 +88,9 @@ proptest! {
         prop_assert_eq!(VnetHeader::from_slice(&got.to_bytes()), Some(got));
     }
 
-    /// Whatever the header says and wherever it points, there is an answer, and cutting works.
+    /// No header may cause a panic in decoding or segmentation.
     #[test]
-    fn hostile_headers_are_fine(
+    fn hostile_headers_do_not_panic(
         packet in packets(),
         bytes in any::<[u8; 10]>(),
         keep in any::<[bool; 10]>(),
@@ -115,7 +115,7 @@ proptest! {
             let packets = cut(&frame);
             prop_assert!(packets.len() <= usize::from(SEGMENTS_MAX));
             for packet in packets {
-                // Addresses, which may have been checked, are not what a checksum is written to.
+                // Completing a checksum must not overwrite an address that was already validated.
                 prop_assert_eq!(ip_of(&packet).source, ip_of(&before).source);
             }
             encode(&frame);
@@ -124,7 +124,7 @@ proptest! {
 }
 
 #[test]
-fn contradicting_headers_are_refused() {
+fn inconsistent_headers_are_rejected() {
     let cases: [Change<VnetHeader>; 12] = [
         ("segmentation without checksum", |header| header.flags = 0),
         ("size zero", |header| header.gso_size = U16::ZERO),
@@ -132,7 +132,7 @@ fn contradicting_headers_are_refused() {
         ("TCP over the other IP", |header| header.gso_type = 4),
         ("UDP fragmentation", |header| header.gso_type = 3),
         ("UDP segmentation of TCP", |header| header.gso_type = 5),
-        ("ECN of nothing", |header| header.gso_type = 0x80),
+        ("ECN without GSO", |header| header.gso_type = 0x80),
         ("unknown type", |header| header.gso_type = 9),
         ("start in the IP header", |header| header.csum_start = U16::new(26)),
         ("start behind the frame", |header| header.csum_start = U16::new(65_535)),
@@ -152,7 +152,7 @@ fn contradicting_headers_are_refused() {
 
 /// A pod may have tunnels of its own.
 #[test]
-fn a_checksum_inside_a_tunnel_is_completed() {
+fn inner_tunnel_checksum_is_completed() {
     let inner = Packet::TCP.build();
     let outer = Packet { payload_len: 8 + inner.len(), ..Packet::UDP };
     let (mut frame, header) = super_frame(&outer, 0);
@@ -168,7 +168,7 @@ fn a_checksum_inside_a_tunnel_is_completed() {
     decode(&header, &mut frame).unwrap();
     assert_eq!(encode(&frame).csum_start, header.csum_start);
     assert_eq!(cut(&frame)[0][inner_at..], inner);
-    // Not in the UDP header, and not where the tunnel's packet would be cut.
+    // A checksum offset into the UDP ports is rejected, and so is GSO with an inner checksum.
     let ports = VnetHeader { csum_start: U16::new(34), csum_offset: U16::new(2), ..header };
     assert_eq!(decode(&ports, &mut frame), Err(Reason::BadOffload));
     let cut = VnetHeader { gso_type: 5, gso_size: U16::new(10), ..header };
@@ -176,14 +176,14 @@ fn a_checksum_inside_a_tunnel_is_completed() {
 }
 
 #[test]
-fn a_udp_length_that_differs_from_the_packet_is_refused() {
+fn udp_length_mismatch_is_rejected() {
     let (mut frame, header) = super_frame(&Packet { payload_len: 5000, ..Packet::UDP }, 1000);
     frame.data_mut()[38..40].copy_from_slice(&100u16.to_be_bytes());
     assert_eq!(decode(&header, &mut frame), Err(Reason::BadOffload));
 }
 
 #[test]
-fn a_fragment_has_no_checksum_to_complete() {
+fn partial_checksum_on_fragment_is_rejected() {
     let (mut frame, header) = super_frame(&Packet { payload_len: 808, ..Packet::UDP }, 1000);
     frame.data_mut()[20] = 0x20;
     checksum::set_ipv4_header(&mut frame.data_mut()[14..34]);
@@ -191,7 +191,7 @@ fn a_fragment_has_no_checksum_to_complete() {
 }
 
 #[test]
-fn what_sctp_leaves_to_its_device_is_done() {
+fn offloaded_sctp_crc_is_computed() {
     let (mut frame, header) = super_frame(&Packet { payload_len: 30, ..Packet::UDP }, 0);
     frame.data_mut()[23] = 132;
     checksum::set_ipv4_header(&mut frame.data_mut()[14..34]);
@@ -202,7 +202,7 @@ fn what_sctp_leaves_to_its_device_is_done() {
     expected[8..12].copy_from_slice(&crc.to_le_bytes());
     decode(&header, &mut frame).unwrap();
     assert_eq!((frame.meta.checksum, &frame.data()[34..]), (Checksum::Filled, &expected[..]));
-    // Elsewhere, and what would have to be cut.
+    // Other offsets and GSO are rejected.
     let ports = VnetHeader { csum_offset: U16::new(2), ..header };
     assert_eq!(decode(&ports, &mut frame), Err(Reason::BadOffload));
     let long = VnetHeader { gso_type: 5, gso_size: U16::new(10), ..header };
@@ -210,7 +210,7 @@ fn what_sctp_leaves_to_its_device_is_done() {
 }
 
 #[test]
-fn the_kernels_word_for_a_checksum_is_taken() {
+fn data_valid_flag_is_trusted() {
     let mut frame = Frame::new();
     assert!(frame.append(&Packet::TCP.build()));
     decode(&VnetHeader { flags: 2, ..VnetHeader::NONE }, &mut frame).unwrap();

@@ -1,4 +1,4 @@
-//! Frames of local ports are merged as packets out of the tunnel are, where that changes nothing on their way.
+//! Tests of coalescing frames from local ports.
 
 use proptest::prelude::*;
 
@@ -8,7 +8,7 @@ use crate::ix::PortIx;
 
 const PORT: Ingress = Ingress::Port(PortIx(3));
 
-/// Frames as a port's source makes them, and the pool that they are from.
+/// A batch of frames from a port, and their pool.
 struct Port {
     pool: Pool,
     batch: Batch,
@@ -30,11 +30,11 @@ impl Port {
         self.receive(&packet.build(), Checksum::Verified, None);
     }
 
-    /// Merges what was received; what the frames are then, each cut into packets.
+    /// Coalesces the batch and returns the packets of each resulting frame.
     #[track_caller]
     fn merge(&mut self) -> Vec<Vec<Vec<u8>>> {
         Coalescer::new(OPTIONS).merge(&mut self.batch, &mut self.pool);
-        assert_eq!(self.pool.in_use(), self.batch.len(), "each buffer is a frame's or free");
+        assert_eq!(self.pool.in_use(), self.batch.len(), "no buffer is leaked");
         self.batch.iter().map(cut).collect()
     }
 }
@@ -66,9 +66,9 @@ fn packets() -> impl Strategy<Value = Vec<Packet>> {
 }
 
 proptest! {
-    /// None of these can be fragmented, and nothing else sets a port's frames apart.
+    /// These packets cannot be fragmented, which is the only extra condition for port frames.
     #[test]
-    fn frames_are_merged_as_packets_of_a_datagram_are(packets in packets()) {
+    fn port_and_tunnel_coalescing_agree(packets in packets()) {
         let mut port = Port::new();
         let (mut pool, mut pushed) = (Pool::new(200), Batch::new());
         let mut coalescer = Coalescer::new(OPTIONS);
@@ -87,7 +87,7 @@ proptest! {
 }
 
 #[test]
-fn the_flows_of_a_port_become_a_frame_each() {
+fn each_flow_becomes_one_frame() {
     let firsts = [Packet::TCP, Packet::TCP.v6(), Packet::UDP, Packet::UDP.v6()];
     let mut port = Port::new();
     let mut sent = vec![Vec::new(); firsts.len()];
@@ -105,7 +105,7 @@ fn the_flows_of_a_port_become_a_frame_each() {
 }
 
 #[test]
-fn a_super_frame_stays_as_it_is_and_where_it_is() {
+fn gso_frame_keeps_content_and_position() {
     let first = Packet { payload_len: 100, ..Packet::TCP };
     let large = Packet { payload_len: 1000, ..first.next() };
     let after =
@@ -126,13 +126,13 @@ fn a_super_frame_stays_as_it_is_and_where_it_is() {
 }
 
 #[test]
-fn what_the_port_left_to_be_summed_is_merged_and_what_it_carries_is_not() {
+fn only_verified_or_own_partial_checksums_coalesce() {
     for (packet, offset) in
         [(Packet::TCP, 16), (Packet::UDP, 6), (Packet::TCP.v6(), 16), (Packet::UDP.v6(), 6)]
     {
         let transport = u16::try_from(ip_of(&packet.build()).transport_offset).unwrap();
         let own = Checksum::Partial { start: transport, offset };
-        // In what a tunnel of the pod's carries.
+        // The checksum of a packet inside a pod's own tunnel.
         let carried = Checksum::Partial { start: transport + 40, offset };
         for (checksum, frames) in
             [(own, 1), (Checksum::Verified, 1), (carried, 2), (Checksum::Filled, 2)]
@@ -151,9 +151,9 @@ fn what_the_port_left_to_be_summed_is_merged_and_what_it_carries_is_not() {
     }
 }
 
-/// On a narrow path a packet would be fragmented, and each of them by itself.
+/// On a path with a smaller MTU, each packet would have to be fragmented individually.
 #[test]
-fn what_may_be_fragmented_is_merged_only_if_it_never_needs_to_be() {
+fn fragmentable_packets_coalesce_only_if_small() {
     for (dont_fragment, ip_len, frames) in [(true, 577, 1), (false, 576, 1), (false, 577, 2)] {
         for packet in [Packet::TCP, Packet::UDP] {
             let payload_len = ip_len - if packet.is_tcp { 40 } else { 28 };
@@ -169,7 +169,7 @@ fn what_may_be_fragmented_is_merged_only_if_it_never_needs_to_be() {
 }
 
 #[test]
-fn nothing_overtakes_in_its_flow() {
+fn flow_order_is_preserved() {
     let first = Packet { payload_len: 96, ..Packet::UDP };
     let fragment = Packet { fragment: Some((0, true)), dont_fragment: false, ..first.next() };
     let empty = Packet { payload_len: 0, ..Packet::TCP.next() };
@@ -188,14 +188,14 @@ fn nothing_overtakes_in_its_flow() {
 }
 
 #[test]
-fn what_is_no_packet_of_a_flow_stays_in_its_place() {
+fn non_flow_frames_keep_their_position() {
     let arp =
         [&[0xff; 6][..], &[2, 0, 0, 0, 0, 1, 8, 6, 0, 1, 8, 0, 6, 4, 0, 1], &[0; 20]].concat();
     let mut port = Port::new();
     port.receive_packet(&Packet::TCP);
     port.receive(&arp, Checksum::Filled, None);
     port.receive(&[1, 2, 3], Checksum::Filled, None);
-    // Padding is lost with the merge, or it would stand in the middle.
+    // Padding must be removed, or it would end up inside the payload.
     let second = [&Packet::TCP.next().build()[..], &[0; 6]].concat();
     port.receive(&second, Checksum::Verified, None);
     Coalescer::new(OPTIONS).merge(&mut port.batch, &mut port.pool);
@@ -206,7 +206,7 @@ fn what_is_no_packet_of_a_flow_stays_in_its_place() {
 }
 
 #[test]
-fn a_batch_leaves_nothing_for_the_next() {
+fn no_state_carries_over_between_batches() {
     let mut coalescer = Coalescer::new(OPTIONS);
     let mut port = Port::new();
     for packet in [Packet::TCP, Packet::TCP.next()] {

@@ -1,4 +1,4 @@
-//! Cutting gives packets whose every checksum etherparse confirms, and gives back what was coalesced.
+//! Offload tests and their helpers. Checksums are verified with etherparse.
 
 use etherparse::{
     IpHeaders, IpNumber, Ipv4Extensions, Ipv4Header, Ipv6Extensions, Ipv6FragmentHeader,
@@ -20,10 +20,10 @@ mod cut;
 mod merge;
 mod roundtrip;
 
-/// A change to a thing, and its name.
+/// A named mutation.
 type Change<T> = (&'static str, fn(&mut T));
 
-/// A TCP segment or UDP datagram, in words.
+/// A description of a TCP segment or UDP datagram.
 #[derive(Debug, Clone, PartialEq)]
 struct Packet {
     is_ipv4: bool,
@@ -123,7 +123,7 @@ impl Packet {
             flow_label: self.flow_label.try_into().unwrap(),
             ..Default::default()
         };
-        // The kind of what follows is filled in when the packet is written.
+        // The next-header value is filled in when the packet is written.
         let next_header = IpNumber::default();
         // Padding of six bytes (RFC 8200 §4.2).
         let options = Ipv6RawExtHeader::new_raw(next_header, &[1, 4, 0, 0, 0, 0]).unwrap();
@@ -253,7 +253,7 @@ fn cut(frame: &Frame) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// What a pod's kernel hands over: `packet` with its checksum left to do, and the header in front.
+/// Builds `packet` as a pod's kernel sends it, with a partial checksum and a virtio-net header.
 fn super_frame(packet: &Packet, size: u16) -> (Frame, VnetHeader) {
     let bytes = packet.build();
     let ip = ip_of(&bytes);

@@ -1,12 +1,11 @@
-//! Cutting what was coalesced gives back what came in, whatever that was.
+//! Property tests that segmentation reverses coalescing.
 //!
-//! Several senders' packets, with everything in them that may end a merge, arrive interleaved, late and twice, out
-//! of the tunnel or from pods. They are coalesced, and the frames are cut: by [`Cut`], or, where several become
-//! one long write, as Linux does. What comes out is compared with what came in, flow by flow and
-//! byte by byte, but for what [`crate::offload`] says may change: in packets that were merged, PSH moves to the
-//! last one, and an IPv4 identification that means nothing counts up even if it stood still.
+//! Packets from several senders arrive interleaved, reordered and duplicated, from the tunnel or
+//! from pods, with every variation that can end coalescing. They are coalesced and then segmented,
+//! by [`Cut`] or, for BIG TCP writes, by a model of Linux. The output must match the input byte for
+//! byte in each flow, except for the PSH and IPv4 ID changes that [`crate::offload`] allows.
 //!
-//! The limits of the coalescer are in [`limits`], and the properties hold whatever they are.
+//! The properties must hold for all coalescer settings, which [`limits`] generates.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
@@ -21,16 +20,16 @@ use super::coalesce::{FROM, OPTIONS};
 use super::*;
 
 proptest! {
-    // Each has some hundred packets.
+    // Each case has a few hundred packets.
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 2, ..Default::default() })]
 
     #[test]
-    fn cutting_gives_back_what_was_coalesced(stream in streams(), options in limits()) {
+    fn segmentation_reverses_coalescing(stream in streams(), options in limits()) {
         check(&stream, options)?;
     }
 
     #[test]
-    fn coalescing_gives_back_what_was_cut(packet in super_packets(), size in 1u16..1350) {
+    fn coalescing_reverses_segmentation(packet in super_packets(), size in 1u16..1350) {
         let most = if packet.is_tcp { SEGMENTS_MAX } else { UDP_SEGMENTS_MAX };
         let least = packet.payload_len.div_ceil(usize::from(most));
         let size = usize::from(size).max(least).min(packet.payload_len - 1);
@@ -49,9 +48,9 @@ proptest! {
     }
 }
 
-/// That everything comes back means something only if much is merged.
+/// The round trip is only meaningful if many packets are coalesced.
 #[test]
-fn the_streams_are_worth_something() {
+fn generated_streams_exercise_coalescing() {
     let mut runner = TestRunner::deterministic();
     let mut draw = |limits: Options| {
         let mut sum = Merged::default();
@@ -73,7 +72,7 @@ fn the_streams_are_worth_something() {
 }
 
 #[test]
-fn more_flows_than_places_are_fine() {
+fn more_flows_than_entries_round_trip() {
     let send = |packet: Packet| Sent { ingress: FROM, what: What::Packet(packet, Form::Plain) };
     let first = |port| Packet { port, ..Packet::TCP };
     let two = (0..200).flat_map(|port| [first(port), first(port).next()]);
@@ -89,7 +88,7 @@ fn more_flows_than_places_are_fine() {
     assert!(merged.packets >= 400, "{merged:?}");
 }
 
-/// Everything that a coalescer can be asked to do.
+/// Generates coalescer settings.
 fn limits() -> impl Strategy<Value = Options> {
     let mtu = prop_oneof![2 => Just(OPTIONS.mtu), 1 => Just(8950), 1 => 576u16..1500];
     (any::<bool>(), mtu).prop_map(|(merge_udp, mtu)| {
@@ -100,17 +99,17 @@ fn limits() -> impl Strategy<Value = Options> {
     })
 }
 
-/// What arrives at a coalescer, and how it goes on.
+/// The input and environment of one test case.
 #[derive(Debug, Clone)]
 struct Stream {
     sent: Vec<Sent>,
-    /// Whether it arrives in frames of a port, and not in datagrams out of the tunnel.
+    /// Whether packets come from a port instead of the tunnel.
     is_local: bool,
-    /// What the kernel takes that it goes to.
+    /// BIG TCP support of the receiving kernel.
     long: LongFrames,
-    /// After so many packets, the frames are finished and leave.
+    /// Packets per batch.
     batch_len: usize,
-    /// So many frames fit into the pool. Packets for which there is none are refused.
+    /// Pool size. Packets are dropped when it is exhausted.
     pool_len: usize,
 }
 
@@ -132,7 +131,8 @@ enum What {
 #[derive(Debug, Clone, Copy)]
 enum Form {
     Plain,
-    /// With the checksum left to do, if it fits the MTU: longer TCP segments are taken for super-frames.
+    /// With a partial checksum, if it fits the MTU. Longer TCP segments would be treated as GSO
+    /// frames.
     Partial,
     /// UDP over IPv4 without a checksum.
     Unsummed,
@@ -151,17 +151,17 @@ struct Flow {
     numbering: Numbering,
 }
 
-/// How a sender goes on with the IPv4 identification.
+/// How a sender assigns IPv4 IDs.
 #[derive(Debug, Clone, Copy)]
 enum Numbering {
     Counts,
     StandsStill,
     CountsBy(u16),
-    /// As if at random.
+    /// Pseudo-randomly.
     Jumps,
 }
 
-/// Something that happens.
+/// One event in a stream.
 #[derive(Debug, Clone)]
 enum Step {
     /// A flow sends some packets. The first one, or all from it on, deviate.
@@ -180,13 +180,13 @@ enum Lasts {
     FromNowOn,
 }
 
-/// How a packet differs from what its sender's last one lets expect.
+/// How a packet differs from the expected next packet of its flow.
 #[derive(Debug, Clone)]
 enum Deviation {
     Size(usize),
-    /// Ahead is a gap; back is a retransmission, or overlaps.
+    /// A positive offset is a gap, and a negative one is a retransmission or overlap.
     Sequence(i32),
-    /// Of TCP.
+    /// TCP flags.
     Flags(u8),
     Acknowledgment,
     Window(u16),
@@ -210,7 +210,7 @@ fn streams() -> impl Strategy<Value = Stream> {
     let flows =
         prop_oneof![prop::collection::vec(flow(), 1..3), prop::collection::vec(flow(), 3..7)];
     let all = streams_of(flows, prop::collection::vec(step(1usize..200), 1..40));
-    // Long writes need many full packets in a row.
+    // BIG TCP writes need many consecutive full-size packets.
     let bulk = flow().prop_filter_map("bulk", |mut flow| {
         flow.next.payload_len = 1380;
         matches!(flow.numbering, Numbering::Counts | Numbering::StandsStill).then_some(vec![flow])
@@ -254,7 +254,8 @@ fn streams_of(
         )
 }
 
-/// Ports and hosts are few, so that there are also two senders in one flow, and one flow from two nodes.
+/// Ports and hosts are few, so that there are also two senders in one flow, and one flow from two
+/// nodes.
 fn flow() -> impl Strategy<Value = Flow> {
     let payload_len =
         prop_oneof![1 => 1usize..40, 1 => 40usize..600, 2 => Just(1380), 1 => 7000usize..8800];
@@ -296,7 +297,7 @@ fn timestamp_option(value: u32, echo: u32) -> Vec<u8> {
     [&[1, 1, 8, 10][..], &value.to_be_bytes(), &echo.to_be_bytes()].concat()
 }
 
-/// A step in which a flow sends so many packets; few ones more often than many.
+/// Generates a step with a packet count in `packets`, biased towards small counts.
 fn step(packets: Range<usize>) -> impl Strategy<Value = Step> {
     let Range { start, end } = packets;
     let packets = prop_oneof![6 => start..start + 5, 3 => start..start + 30, 1 => start..end];
@@ -307,7 +308,7 @@ fn step(packets: Range<usize>) -> impl Strategy<Value = Step> {
 }
 
 fn deviation() -> impl Strategy<Value = Deviation> {
-    // What Linux sends, and anything.
+    // Flag combinations that Linux sends, and arbitrary ones.
     let flags = prop_oneof![
         Just(ACK),
         Just(ACK | PSH),
@@ -347,7 +348,7 @@ fn deviation() -> impl Strategy<Value = Deviation> {
     ]
 }
 
-/// What is sent in one step. The flow goes on behind it.
+/// Returns the packets of one step and advances the flow.
 fn play(flows: &mut [Flow], step: &Step) -> Vec<Sent> {
     let (flow, deviation, packets) = match step {
         Step::Send { flow, deviation, packets } => (flow, deviation, *packets),
@@ -410,7 +411,7 @@ impl Deviation {
             Self::Fragment(at, more) => packet.fragment = Some((at, more)),
             Self::Form(other) => *form = other,
         }
-        // Only the end of a fragmented packet may be odd (RFC 791 §3.2).
+        // Only the last fragment's length may be other than a multiple of eight (RFC 791 §3.2).
         if packet.fragment.is_some_and(|(_, more)| more) {
             let header_len = if packet.is_tcp { 20 + packet.options.len() } else { 8 };
             packet.payload_len = (header_len + packet.payload_len).next_multiple_of(8) - header_len;
@@ -419,7 +420,7 @@ impl Deviation {
 }
 
 impl Sent {
-    /// Its bytes as they arrive, and as they have to leave.
+    /// Returns the input bytes and the expected output bytes.
     fn bytes(&self, options: Options) -> (Vec<u8>, Vec<u8>) {
         let (packet, form) = match &self.what {
             What::Packet(packet, form) => (packet, *form),
@@ -472,12 +473,12 @@ impl Sent {
     }
 }
 
-/// What has to stay in order.
+/// Identifies packets that must stay in order.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Key {
     ingress: Ingress,
     addresses: (IpAddr, IpAddr),
-    /// Protocol and ports; of a fragment, which may be of any flow, none.
+    /// Protocol and ports, or `None` for a fragment, which may belong to any flow.
     flow: Option<(u8, (u16, u16))>,
 }
 
@@ -500,20 +501,20 @@ impl Key {
     }
 }
 
-/// What a coalescer did.
+/// Coalescing statistics.
 #[derive(Debug, Default)]
 struct Merged {
-    /// Super-frames: TCP over IPv4, TCP over IPv6, UDP.
+    /// GSO frames: TCP over IPv4, TCP over IPv6, UDP.
     kinds: [usize; 3],
     /// Packets in them.
     packets: usize,
-    /// Of those, the ones in which something changed that means nothing.
+    /// Coalesced packets whose PSH flag or IPv4 ID changed.
     rewritten: usize,
     /// Packets that became frames of their own.
     alone: usize,
     /// Length of the longest write.
     longest: usize,
-    /// Writes of several super-frames.
+    /// BIG TCP writes.
     chains: usize,
 }
 
@@ -544,10 +545,10 @@ impl Merged {
     }
 }
 
-/// Coalesces the stream, cuts what comes of it, and compares.
+/// Coalesces the stream, segments the result, and compares it with the input.
 fn check(stream: &Stream, options: Options) -> Result<Merged, TestCaseError> {
     let mut merged = Merged::default();
-    // Keys and bytes of what was taken, and how many of the first came out.
+    // The accepted packets, and whether each has been output.
     let mut came: Vec<(Key, Vec<u8>)> = Vec::new();
     let mut is_out: Vec<bool> = Vec::new();
     let mut pool = Pool::new(stream.pool_len.min(stream.batch_len));
@@ -582,12 +583,12 @@ fn check(stream: &Stream, options: Options) -> Result<Merged, TestCaseError> {
             merged.rewritten += compare(&came, &write)?;
         }
         prop_assert_eq!(pool.in_use(), 0);
-        prop_assert!(is_out.iter().all(|out| *out), "what was taken, comes out");
+        prop_assert!(is_out.iter().all(|out| *out), "every accepted packet is output");
     }
     Ok(merged)
 }
 
-/// A frame of a port, as the kernel hands it over.
+/// Builds a frame as read from a port.
 fn read(packet: &[u8], ingress: Ingress, pool: &mut Pool) -> Result<Frame, Reason> {
     let mut frame = pool.take().ok_or(Reason::PoolEmpty)?;
     assert!(frame.append(packet));
@@ -605,7 +606,7 @@ fn read(packet: &[u8], ingress: Ingress, pool: &mut Pool) -> Result<Frame, Reaso
     Ok(frame)
 }
 
-/// What is written to a device at once.
+/// One write to a device.
 struct Write {
     ingress: Ingress,
     kind: Option<GsoKind>,
@@ -614,13 +615,13 @@ struct Write {
     packets: Vec<Vec<u8>>,
 }
 
-/// Writes frames as the sink of a TAP does, and cuts what it writes.
+/// Writes frames as a TAP sink does, and segments each write.
 fn writes(frames: impl Iterator<Item = Frame>, long: LongFrames, pool: &mut Pool) -> Vec<Write> {
     let mut chain = Chain::new(long);
     let mut writes = Vec::new();
     let mut ingress = FROM;
     for frame in frames {
-        // A flow out of two nodes is two here.
+        // The same flow from two nodes counts as two flows here.
         if frame.meta.ingress != ingress {
             flush(&mut chain, ingress, pool, &mut writes);
             ingress = frame.meta.ingress;
@@ -672,7 +673,7 @@ impl Write {
     }
 }
 
-/// Cuts a long TCP segment, written with a virtio-net header, as the kernel does that gets it.
+/// Segments a BIG TCP write, including its virtio-net header, as Linux does.
 fn cut_as_linux(kind: GsoKind, bytes: &[u8]) -> Vec<Vec<u8>> {
     let header = VnetHeader::from_slice(bytes).unwrap();
     let mut frame = bytes[VnetHeader::LEN..].to_vec();
@@ -683,7 +684,7 @@ fn cut_as_linux(kind: GsoKind, bytes: &[u8]) -> Vec<Vec<u8>> {
     let whole = frame.len() - if kind == GsoKind::Tcp4 { 14 } else { 14 + 40 };
     assert_eq!(len, u16::try_from(whole).unwrap_or(0));
     if frame[20] == 0 && kind == GsoKind::Tcp6 {
-        // RFC 2675 §2: a hop-by-hop header with one option. The kernel takes it away
+        // RFC 2675 §2: a hop-by-hop header with one option, which the kernel removes
         // (`ipv6_hopopt_jumbo_remove`, include/net/ipv6.h).
         assert_eq!(frame[54..58], [6, 0, 0xc2, 4]);
         let long = u32::from_be_bytes(frame[58..62].try_into().unwrap());
@@ -720,7 +721,7 @@ fn cut_as_linux(kind: GsoKind, bytes: &[u8]) -> Vec<Vec<u8>> {
         packet[at + 16..at + 18].copy_from_slice(&sum.to_be_bytes());
         packet
     };
-    // The sum of the pseudo header, of which the length is part, is what the kernel goes on from.
+    // The kernel starts from the pseudo-header sum, which includes the length.
     let ip = ip_of(&packet((0, &payload[..size])));
     let segment_len = frame.len() - at;
     let partial = checksum::pseudo_header(ip.source, ip.destination, 6, segment_len).fold();
@@ -728,7 +729,7 @@ fn cut_as_linux(kind: GsoKind, bytes: &[u8]) -> Vec<Vec<u8>> {
     payload.chunks(size).enumerate().map(packet).collect()
 }
 
-/// The next `count` packets of the flow `key`. Everything must be out already that they may not overtake.
+/// Takes the next `count` input packets of the flow `key`, checking that they overtake nothing.
 fn take<'a>(
     came: &'a [(Key, Vec<u8>)],
     is_out: &mut [bool],
@@ -747,11 +748,11 @@ fn take<'a>(
             break;
         }
     }
-    prop_assert_eq!(taken.len(), count, "{:?} overtakes, or is more than came in", key);
+    prop_assert_eq!(taken.len(), count, "{:?} was reordered or duplicated", key);
     Ok(taken)
 }
 
-/// Compares the packets of one write with those that it was made of. Gives how many were changed.
+/// Compares the packets of one write with their input, and returns how many changed.
 fn compare(came: &[&[u8]], write: &Write) -> Result<usize, TestCaseError> {
     let went = &write.packets[..];
     if let ([came], [went]) = (came, went) {
@@ -800,7 +801,7 @@ fn without_checksums(packet: &[u8], ip: &wire::Ip) -> Vec<u8> {
     packet
 }
 
-/// What a pod hands over to be cut, and what a coalescer may merge again.
+/// Generates GSO payloads whose segments can be coalesced again.
 fn super_packets() -> impl Strategy<Value = Packet> {
     let flags = prop::sample::subsequence(vec![PSH, FIN, ECE, CWR], 0..=4);
     (any::<[bool; 3]>(), any::<(u16, u32)>(), flags, 0usize..=10, 2usize..65_400).prop_map(
