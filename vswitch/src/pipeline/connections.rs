@@ -1,8 +1,8 @@
-//! TCP connections that are older than what the switch remembers.
+//! Adoption of TCP connections that predate connection tracking.
 //!
-//! A segment does not say which end began, and policies judge a connection by that. So before a pod is judged for the first
-//! time, and before it has its port again after a restart, whoever can asks the pod's own kernel for its connections, and
-//! tells here what it said.
+//! Policies depend on which side opened a connection, which a single segment does not reveal. So
+//! the control plane reads a pod's connections from its kernel and registers them here, both before
+//! policies first apply to the pod and before its port is reattached after a restart.
 
 use std::time::Instant;
 
@@ -10,8 +10,9 @@ use crate::flows::{FlowProtocol, FlowTable, Tuple};
 use crate::service::{Class, Decision, Protocol, Target, decide};
 use crate::tables::Tables;
 
-/// Enters connections, each as its client's segments come in, so that `tables` judge them in that direction. Left out are
-/// those that are known, and those to Services: a client's next segment is served anew.
+/// Tracks `connections`, given as client-to-server tuples, so that policies are evaluated in that
+/// direction. Skips connections that are already tracked, and connections to Services, which are
+/// load balanced again on the client's next segment.
 pub fn take_up(
     tables: &Tables,
     flows: &FlowTable,

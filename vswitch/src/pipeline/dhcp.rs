@@ -1,10 +1,10 @@
-//! Answers DHCP (RFC 2131), so that a virtual machine behind a port configures itself.
+//! A DHCP server (RFC 2131) for virtual machines attached to ports.
 //!
-//! Nothing is handed out and nothing is remembered here: a port has its address before anybody asks, and whoever asks
-//! on it is told of that one. The lease can be renewed for as long as the port has the address.
+//! The server is stateless: each port already has its address, and any client on the port is
+//! offered that one. The lease is renewable as long as the port keeps the address.
 //!
-//! The address stands alone (`/32`), as every pod's does. What that means for the routes is said twice: as classless
-//! routes (RFC 3442), and as a router for clients that do not know these.
+//! The address is a `/32`, as for pods. Routes are sent both as classless routes (RFC 3442) and as
+//! a router option for clients that lack support for them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,9 +18,9 @@ use crate::wire::{
     self, ETHERNET_LEN, Fragment, Ip, Transport, checksum, ethernet, field_16, ipv4, udp,
 };
 
-/// Whether the packet is a client's question: to everybody, or to the switch, which is the server that it was told of.
+/// Whether the packet is a DHCP client message, either broadcast or addressed to the switch.
 ///
-/// The node is no client of its own switch.
+/// The host port is not served.
 pub fn is_question(asker: &PortEntry, ip: &Ip) -> bool {
     let ports = Transport::Udp { source: CLIENT_PORT, destination: SERVER_PORT };
     asker.kind == PortKind::Pod
@@ -29,9 +29,9 @@ pub fn is_question(asker: &PortEntry, ip: &Ip) -> bool {
         && [Ipv4Addr::BROADCAST, ROUTER_V4].map(IpAddr::V4).contains(&ip.destination)
 }
 
-/// Answers the question in `frame` in place, for the port that it came from.
+/// Replaces the request in `frame` with the reply for the port that it came from.
 ///
-/// `ip` is what [`crate::wire::parse`] found in `frame`, and [is a question](is_question).
+/// `ip` is the result of [`crate::wire::parse`] for `frame`, and must satisfy [`is_question`].
 pub fn answer(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut Frame) -> Verdict {
     const IGNORED: Verdict = Verdict::Drop(Reason::DhcpIgnored);
     if ip.source != IpAddr::from(Ipv4Addr::UNSPECIFIED) && !asker.addresses.contains(&ip.source) {
@@ -48,7 +48,7 @@ pub fn answer(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut Frame) ->
     let (Some(own), Some(gateway)) = (own, tables.node.gateway_v4) else { return IGNORED };
     let kind = match question.kind {
         DISCOVER => OFFER,
-        // The client has chosen another server's offer, which it cannot have got here.
+        // The client selected another server.
         REQUEST if question.server.is_some_and(|server| server != ROUTER_V4) => return IGNORED,
         REQUEST if question.wanted() == own => ACK,
         REQUEST => NAK,
@@ -86,19 +86,19 @@ pub fn answer(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut Frame) ->
     Verdict::Answered
 }
 
-/// What a client says (RFC 2131 §2).
+/// A client message (RFC 2131 §2).
 struct Question {
     kind: u8,
     transaction: [u8; 4],
     wants_broadcast: bool,
     client: Mac,
-    /// The address that it has and can be reached under; zero if none.
+    /// The client's current address (`ciaddr`), or zero.
     client_address: Ipv4Addr,
-    /// The address that it asks for.
+    /// The requested address.
     requested: Option<Ipv4Addr>,
-    /// The server that it has chosen.
+    /// The server that the client selected.
     server: Option<Ipv4Addr>,
-    /// What it calls itself.
+    /// The client identifier.
     identifier: ArrayVec<u8, { OPTION_LEN_MAX }>,
 }
 
@@ -117,7 +117,7 @@ impl Question {
         let message = &datagram[udp::HEADER_LEN..];
         let options = message.get(OPTIONS..)?;
         let address = |at: usize| Ipv4Addr::from([0, 1, 2, 3].map(|ix| message[at + ix]));
-        // What comes through a relay is not from this link.
+        // Relayed messages are not from this link.
         let is_from_here = address(RELAY_ADDRESS).is_unspecified();
         if message[..3] != [FROM_CLIENT, ETHERNET, 6]
             || message[COOKIE..OPTIONS] != MAGIC
@@ -139,7 +139,7 @@ impl Question {
         Some(question)
     }
 
-    /// Walks the options (RFC 2132 §2). `None` if one passes the end.
+    /// Parses the options (RFC 2132 §2). Returns `None` if one is truncated.
     fn read_options(&mut self, mut options: &[u8]) -> Option<()> {
         while let [code, rest @ ..] = options {
             options = match *code {
@@ -167,19 +167,19 @@ impl Question {
         }
     }
 
-    /// The address that is to be confirmed: one that was offered, or one that the client has.
+    /// The address to confirm: the requested one, or else the client's current one.
     fn wanted(&self) -> Ipv4Addr {
         self.requested.unwrap_or(self.client_address)
     }
 }
 
-/// A message of the server.
+/// A server message.
 struct Reply {
     bytes: ArrayVec<u8, REPLY_LEN_MAX>,
 }
 
 impl Reply {
-    /// The parts that every answer has.
+    /// Builds the fields common to all replies.
     fn to(question: &Question, kind: u8) -> Self {
         let mut reply = Self { bytes: [0; OPTIONS].into_iter().collect() };
         let header = &mut reply.bytes;
@@ -207,10 +207,10 @@ impl Reply {
         self.bytes.extend(value.iter().copied());
     }
 
-    /// Writes it over `frame`, with the headers in front.
+    /// Overwrites `frame` with the reply and its headers.
     fn write(mut self, frame: &mut Frame, mac: Mac, target: Ipv4Addr) {
         self.bytes.push(END);
-        // RFC 1542 §2.1: some clients take nothing shorter.
+        // RFC 1542 §2.1: some clients reject shorter messages.
         let message_len = self.bytes.len().max(MESSAGE_LEN_MIN);
         let datagram_len = udp::HEADER_LEN + message_len;
         frame.set_len(ETHERNET_LEN + ipv4::HEADER_LEN + datagram_len);
@@ -233,7 +233,8 @@ impl Reply {
     }
 }
 
-/// The gateway is on the link, and everything else behind it (RFC 3442): prefix length, the prefix' bytes, router.
+/// Encodes an on-link route to the gateway and a default route through it. Each is a prefix length,
+/// the prefix bytes and a router (RFC 3442).
 fn routes(gateway: Ipv4Addr) -> [u8; 14] {
     let [a, b, c, d] = gateway.octets();
     [32, a, b, c, d, 0, 0, 0, 0, 0, a, b, c, d]
@@ -242,23 +243,23 @@ fn routes(gateway: Ipv4Addr) -> [u8; 14] {
 const SERVER_PORT: u16 = 67;
 const CLIENT_PORT: u16 = 68;
 
-/// How long a client may use its address before it asks again. It does so after half of that, and so learns of another
-/// MTU, gateway or name server; and it stays reachable while the daemon is away for less.
+/// Lease time. Clients renew after half of it, which picks up MTU, gateway and DNS changes. They
+/// stay reachable through any shorter daemon outage.
 const LEASE_S: u32 = 3600;
 
-/// Most name servers that are told.
+/// Maximum number of DNS servers advertised.
 const NAME_SERVERS_MAX: usize = 3;
 
-/// Longest value of an option: its length is a byte.
+/// Maximum length of an option value.
 const OPTION_LEN_MAX: usize = 255;
 
-/// The header, what the client calls itself, and about 60 bytes of our own.
+/// Room for the header, the client identifier, and about 60 bytes of other options.
 const REPLY_LEN_MAX: usize = OPTIONS + 2 + OPTION_LEN_MAX + 80;
 
 /// RFC 1542 §2.1.
 const MESSAGE_LEN_MIN: usize = 300;
 
-// Where things stand in a message (RFC 2131 §2).
+// Field offsets (RFC 2131 §2).
 const FLAGS: usize = 10;
 const CLIENT_ADDRESS: usize = 12;
 const YOUR_ADDRESS: usize = 16;
@@ -275,7 +276,7 @@ const ETHERNET: u8 = 1;
 /// RFC 2131 §3.
 const MAGIC: [u8; 4] = [99, 130, 83, 99];
 
-// Kinds of messages (RFC 2132 §9.6).
+// Message types (RFC 2132 §9.6).
 const DISCOVER: u8 = 1;
 const OFFER: u8 = 2;
 const REQUEST: u8 = 3;
@@ -334,7 +335,7 @@ mod tests {
         builder.build()
     }
 
-    /// A client's message: what it is, its own address, and its other options.
+    /// Builds a client message with the given type, client address and options.
     fn question(kind: u8, client: Ipv4Addr, options: &[u8]) -> Vec<u8> {
         let mut message = vec![0; OPTIONS];
         message[..8].copy_from_slice(&[FROM_CLIENT, ETHERNET, 6, 0, 0xca, 0xfe, 0xba, 0xbe]);
@@ -347,7 +348,7 @@ mod tests {
         message
     }
 
-    /// Asks on the port of [`machine`].
+    /// Sends `message` from the port of [`machine`].
     fn ask(source: Ipv4Addr, target: Ipv4Addr, message: &[u8]) -> (Verdict, Frame) {
         let len = u16::try_from(message.len()).unwrap();
         #[rustfmt::skip]
@@ -371,8 +372,8 @@ mod tests {
         (verdict, frame)
     }
 
-    /// Where an answer goes, its kind, and the address in it.
-    fn told(frame: &Frame) -> (Ipv4Addr, u8, Ipv4Addr) {
+    /// Returns a reply's destination, message type and assigned address.
+    fn reply_fields(frame: &Frame) -> (Ipv4Addr, u8, Ipv4Addr) {
         let Ok(wire::Headers { network: Network::Ip(ip), .. }) = wire::parse(frame.data()) else {
             panic!("no packet");
         };
@@ -386,11 +387,11 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_is_offered_the_address_of_its_port() {
+    fn discover_is_offered_port_address() {
         let message = question(DISCOVER, ANY, &[CLIENT_IDENTIFIER, 2, 0, 7]);
         let (verdict, frame) = ask(ANY, Ipv4Addr::BROADCAST, &message);
         assert_eq!(verdict, Verdict::Answered);
-        assert_eq!(told(&frame), (OWN, OFFER, OWN));
+        assert_eq!(reply_fields(&frame), (OWN, OFFER, OWN));
         assert_eq!((&frame.data()[..6], &frame.data()[6..12]), (&MAC.0[..], &Mac::ROUTER.0[..]));
         let message = &frame.data()[ETHERNET_LEN + 28..];
         assert_eq!(message.len(), MESSAGE_LEN_MIN.max(message.len()));
@@ -412,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_ports_own_address_is_confirmed() {
+    fn only_port_address_is_acknowledged() {
         let ask_for = |address: Ipv4Addr| [&[50, 4][..], &address.octets()].concat();
         let other = Ipv4Addr::new(10, 244, 1, 3);
         let everybody = Ipv4Addr::BROADCAST;
@@ -427,17 +428,17 @@ mod tests {
         ] {
             let (verdict, frame) = ask(source, target, &question(REQUEST, client, &options));
             assert_eq!(verdict, Verdict::Answered, "{options:?}");
-            assert_eq!(told(&frame), expected, "{options:?}");
+            assert_eq!(reply_fields(&frame), expected, "{options:?}");
         }
         let (verdict, frame) = ask(OWN, everybody, &question(INFORM, OWN, &[]));
-        assert_eq!((verdict, told(&frame)), (Verdict::Answered, (OWN, ACK, ANY)));
+        assert_eq!((verdict, reply_fields(&frame)), (Verdict::Answered, (OWN, ACK, ANY)));
         let mut deaf = question(DISCOVER, ANY, &[]);
         deaf[FLAGS] = 0x80;
-        assert_eq!(told(&ask(ANY, everybody, &deaf).1), (everybody, OFFER, OWN));
+        assert_eq!(reply_fields(&ask(ANY, everybody, &deaf).1), (everybody, OFFER, OWN));
     }
 
     #[test]
-    fn what_has_no_answer_gets_none() {
+    fn invalid_messages_are_dropped() {
         let ignored = Verdict::Drop(Reason::DhcpIgnored);
         let everybody = Ipv4Addr::BROADCAST;
         let verdict = |source, message: &[u8]| ask(source, everybody, message).0;
@@ -465,12 +466,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_options_are_read(options in prop::collection::vec(any::<u8>(), 0..600)) {
+        fn arbitrary_options_do_not_panic(options in prop::collection::vec(any::<u8>(), 0..600)) {
             ask(ANY, Ipv4Addr::BROADCAST, &question(DISCOVER, ANY, &options));
         }
 
         #[test]
-        fn the_longest_identifier_fits(len in 0_u8..=255) {
+        fn any_client_identifier_fits(len in 0_u8..=255) {
             let options = [&[CLIENT_IDENTIFIER, len][..], &vec![1; len.into()]].concat();
             let (verdict, _) = ask(ANY, Ipv4Addr::BROADCAST, &question(DISCOVER, ANY, &options));
             prop_assert_eq!(verdict, Verdict::Answered);

@@ -1,8 +1,8 @@
-//! What would become of a packet, and why, without one: made of the functions that the pipeline is made of.
+//! Dry runs of the pipeline, which predict a packet's outcome using the data path's own functions.
 
 use std::net::IpAddr;
 
-use crate::pipeline::switch::{Foreseen, foresee};
+use crate::pipeline::switch::{Prediction, predict};
 use crate::service::{
     Choice, Class, Decision, Endpoint, EndpointState, FrontendKind, Protocol, Service, Target,
     TrafficPolicy, decide, must_masquerade,
@@ -11,32 +11,32 @@ use crate::tables::{PortKind, Tables};
 use crate::verdict::Reason;
 use crate::wire::{Fragment, Ip, Transport};
 
-/// The first packet of a connection that there is not.
+/// The first packet of a hypothetical connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Question {
-    /// Who asks.
+    /// Source address.
     pub from: IpAddr,
-    /// Where it sends to; an address of the same family.
+    /// Destination address, in the same family.
     pub to: IpAddr,
-    /// The port that it sends to.
+    /// Destination port.
     pub port: u16,
     /// The protocol.
     pub protocol: Protocol,
 }
 
-/// How a packet ends.
+/// The predicted outcome of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// It goes on.
+    /// The packet is forwarded.
     Forward,
-    /// It ends at the switch, and its sender is told.
+    /// The packet is dropped and the sender gets a reset or an ICMP error.
     Reject,
-    /// It ends at the switch in silence.
+    /// The packet is dropped silently.
     Drop,
 }
 
 impl Outcome {
-    /// As it stands in answers.
+    /// The name used in API responses.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Forward => "forward",
@@ -46,46 +46,46 @@ impl Outcome {
     }
 }
 
-/// What would become of a packet, and why.
+/// The predicted outcome of a packet and its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// Whom the switch takes the client for, which decides whose traffic policy counts.
+    /// The client's class, which selects the traffic policy.
     pub class: Class,
-    /// How it ends.
+    /// The outcome.
     pub outcome: Outcome,
     /// `namespace/name:port` of the Service that it was sent to, if any.
     pub service: Option<String>,
-    /// By which kind of the Service's addresses it came, and which traffic policy counts there. `None` without a
-    /// Service, and where it was refused before that mattered.
+    /// The kind of frontend matched and its traffic policy. `None` if no Service matched, or the
+    /// packet was rejected before endpoint selection.
     pub choice: Option<(FrontendKind, TrafficPolicy)>,
-    /// Who may get it: all endpoints that may be chosen; without a Service the destination itself.
+    /// The eligible endpoints, or the destination itself if it is not a Service.
     pub endpoints: Vec<(IpAddr, u16)>,
-    /// Whether the switch takes the client's place towards any of them.
+    /// Whether SNAT applies for any of the endpoints.
     pub masquerade: bool,
-    /// The reason of a drop, as counters name it.
+    /// The drop reason, as used in counters.
     pub drop: Option<Reason>,
-    /// Why, for people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
-/// Explains what the switch of the client's node would do with the packet. `tables` are that node's.
+/// Predicts how the client's node would handle the packet. `tables` must be that node's tables.
 pub fn explain(tables: &Tables, question: &Question) -> Explanation {
     let class = Class::of(tables, question.from);
     let target = Target { address: question.to, port: Some((question.protocol, question.port)) };
     match decide(tables, class, question.from, target) {
         Decision::Pass => {
             let to = (question.to, question.port);
-            let foreseen = foresee_packet(tables, class, question, to, false);
-            let ends = Explanation::ends(class, None, &foreseen);
+            let prediction = predict_packet(tables, class, question, to, false);
+            let ends = Explanation::ends(class, None, &prediction);
             Explanation { endpoints: if ends.drop.is_none() { vec![to] } else { vec![] }, ..ends }
         }
         Decision::HandOn => {
             let to = (question.to, question.port);
-            let foreseen = match tables.masquerade().for_family_of(question.to) {
-                Some(_) => foresee_packet(tables, class, question, to, true),
-                None => Foreseen::Dropped(Reason::NatPorts),
+            let prediction = match tables.masquerade().for_family_of(question.to) {
+                Some(_) => predict_packet(tables, class, question, to, true),
+                None => Prediction::Dropped(Reason::NatPorts),
             };
-            let ends = Explanation::ends(class, None, &foreseen);
+            let ends = Explanation::ends(class, None, &prediction);
             let endpoints = if ends.drop.is_none() { vec![to] } else { vec![] };
             Explanation { endpoints, masquerade: true, ..ends }
         }
@@ -116,15 +116,15 @@ fn explain_choice(
     let all = || service.members(pool).map(|endpoint| (endpoint.address, endpoint.port));
     let masquerades = |address: IpAddr| must_masquerade(tables, class, question.from, address);
     let masquerade = all().any(|(address, _)| masquerades(address));
-    // If none of them can be reached, it matters why.
-    let foreseen = all().map(|endpoint| {
+    // If no endpoint is reachable, report the reason.
+    let prediction = all().map(|endpoint| {
         if masquerades(endpoint.0) && tables.masquerade().for_family_of(endpoint.0).is_none() {
-            return Foreseen::Dropped(Reason::NatPorts);
+            return Prediction::Dropped(Reason::NatPorts);
         }
-        foresee_packet(tables, class, question, endpoint, true)
+        predict_packet(tables, class, question, endpoint, true)
     });
-    let best = foreseen.min_by_key(|foreseen| !matches!(foreseen, Foreseen::Forwarded(_)));
-    let best = best.unwrap_or(Foreseen::Dropped(Reason::NoEndpoint));
+    let best = prediction.min_by_key(|prediction| !matches!(prediction, Prediction::Forwarded(_)));
+    let best = best.unwrap_or(Prediction::Dropped(Reason::NoEndpoint));
     let mut made = Explanation {
         choice: Some((kind, policy)),
         endpoints: all().collect(),
@@ -132,41 +132,43 @@ fn explain_choice(
         ..Explanation::ends(class, name(Some(service)), &best)
     };
     if made.drop.is_none() {
-        made.reason = whom(choice);
+        made.reason = describe_endpoints(choice);
     }
     made
 }
 
-/// Who may be chosen, and why not others.
-fn whom(choice: &Choice<'_>) -> String {
+/// Describes the eligible endpoints and why others are excluded.
+fn describe_endpoints(choice: &Choice<'_>) -> String {
     let Choice { service, pool, policy, .. } = choice;
     let known = &service.spec().endpoints;
     let of_state = |state| known.iter().filter(|endpoint| endpoint.state == state).count();
     let is_draining = |endpoint: &Endpoint| endpoint.state == EndpointState::Draining;
-    let (whose, wherefrom) = match policy {
-        TrafficPolicy::Cluster => ("of the cluster", ""),
-        TrafficPolicy::Local => ("on this node", " here"),
+    let (scope, location) = match policy {
+        TrafficPolicy::Cluster => ("in the cluster", ""),
+        TrafficPolicy::Local => ("on this node", " on this node"),
     };
     let why = if service.members(pool).all(is_draining) {
-        format!(", which terminate: no ready one is left{wherefrom}")
+        format!(", terminating because none is ready{location}")
     } else if *policy == TrafficPolicy::Cluster && pool.len() < of_state(EndpointState::Ready) {
-        ", which are near by topology".to_owned()
+        ", preferred by topology".to_owned()
     } else {
         String::new()
     };
     let (count, known) = (pool.len(), known.len());
-    let endpoints = if count == 1 { "the one endpoint" } else { "any of the endpoints" };
-    format!("{endpoints} {whose}{why} ({count} of {known} known)")
+    let endpoints = if count == 1 { "the only eligible endpoint" } else { "any eligible endpoint" };
+    format!("{endpoints} {scope}{why} ({count} of {known} known)")
 }
 
 impl Explanation {
-    fn ends(class: Class, service: Option<String>, foreseen: &Foreseen) -> Self {
-        let (outcome, drop, reason) = match foreseen {
-            Foreseen::Forwarded(whither) => (Outcome::Forward, None, (*whither).to_owned()),
-            Foreseen::Refused(reason) => {
+    fn ends(class: Class, service: Option<String>, prediction: &Prediction) -> Self {
+        let (outcome, drop, reason) = match prediction {
+            Prediction::Forwarded(description) => {
+                (Outcome::Forward, None, (*description).to_owned())
+            }
+            Prediction::Refused(reason) => {
                 (Outcome::Reject, Some(*reason), reason.describe().to_owned())
             }
-            Foreseen::Dropped(reason) => {
+            Prediction::Dropped(reason) => {
                 (Outcome::Drop, Some(*reason), reason.describe().to_owned())
             }
         };
@@ -179,13 +181,13 @@ fn name(service: Option<&Service>) -> Option<String> {
     service.map(|service| service.name().to_owned())
 }
 
-fn foresee_packet(
+fn predict_packet(
     tables: &Tables,
     class: Class,
     question: &Question,
     (address, port): (IpAddr, u16),
     is_translated: bool,
-) -> Foreseen {
+) -> Prediction {
     let kind = match class {
         Class::Pod => PortKind::Pod,
         Class::Node | Class::Outside | Class::Peer => PortKind::Host,
@@ -208,8 +210,8 @@ fn foresee_packet(
         transport_offset: 0,
         transport,
     };
-    foresee(tables, kind, &ip, is_translated)
+    predict(tables, kind, &ip, is_translated)
 }
 
-/// Nothing depends on the client's port.
+/// The client's port does not affect the result.
 const ANY_PORT: u16 = 40_000;

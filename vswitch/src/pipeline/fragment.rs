@@ -1,22 +1,23 @@
-//! Fragments IPv4 packets for a smaller MTU (RFC 791 §3.2).
+//! IPv4 fragmentation (RFC 791 §3.2).
 //!
-//! IPv6 packets are never fragmented on their way (RFC 8200 §5).
+//! Routers never fragment IPv6 packets (RFC 8200 §5).
 
 use crate::frame::{Frame, Pool};
 use crate::verdict::Reason;
 use crate::wire::ipv4::{self, FRAGMENT_OFFSET, MORE_FRAGMENTS};
 use crate::wire::{ETHERNET_LEN, Ip, checksum, field_16};
 
-/// Cuts the IPv4 packet in `frame` so that no piece is longer than `mtu`. The first piece stays in
-/// `frame`; the others are appended to `later`, in order, in buffers from `pool`.
+/// Fragments the IPv4 packet in `frame` to fit `mtu`. The first fragment stays in `frame`. The
+/// others are allocated from `pool` and appended to `later` in order.
 ///
-/// The packet may be a fragment already. It is not a super-frame and does not have its Don't Fragment
-/// flag set; `ip` is what [`crate::wire::parse`] said of it.
+/// The packet may already be a fragment. It must not be a GSO frame or have Don't Fragment set.
+/// `ip` is the result of [`crate::wire::parse`] for it.
 ///
 /// # Errors
-/// [`Reason::TooBig`] when not even eight bytes of payload fit behind the header,
-/// [`Reason::PoolEmpty`] when buffers run out, [`Reason::BadOffload`] when the checksum cannot be
-/// completed, [`Reason::Malformed`] when a fragment passes the end of the longest packet. The frame must then be dropped; nothing is appended to `later`.
+/// [`Reason::TooBig`] if fewer than eight payload bytes fit after the header, [`Reason::PoolEmpty`]
+/// if buffers run out, [`Reason::BadOffload`] if the checksum cannot be completed, and
+/// [`Reason::Malformed`] if a fragment extends beyond the maximum packet length. On error, `later`
+/// is unchanged and the frame must be dropped.
 pub fn fragment(
     frame: &mut Frame,
     ip: &Ip,
@@ -24,7 +25,7 @@ pub fn fragment(
     pool: &mut Pool,
     later: &mut Vec<Frame>,
 ) -> Result<(), Reason> {
-    // Each piece is a part of what the checksum covers, so it can only be completed now.
+    // The checksum covers the whole packet, so complete it before fragmenting.
     checksum::complete(frame)?;
     let mtu = usize::from(mtu);
     let header_len = usize::from(frame.data()[ETHERNET_LEN] & 0x0f) * 4;
@@ -54,8 +55,8 @@ pub fn fragment(
     Ok(())
 }
 
-/// Writes the piece that starts `offset` bytes into the payload of `whole`; returns how much of the
-/// payload it carries.
+/// Writes the fragment that starts at `offset` in the payload of `whole`, and returns its payload
+/// length.
 fn write_later_piece(
     piece: &mut Frame,
     whole: &Frame,
@@ -79,22 +80,22 @@ fn write_later_piece(
         && piece.append(&header[..ipv4::HEADER_LEN])
         && piece.append(&options[..options_len])
         && piece.append(&left[..len]);
-    debug_assert!(appended, "a piece is shorter than the packet that it is a part of");
+    debug_assert!(appended, "a fragment is shorter than its packet");
     let header = &mut piece.data_mut()[ETHERNET_LEN..ETHERNET_LEN + header_len];
     finish_header(header, len, offset, len < left.len());
     len
 }
 
-/// The most payload that a piece other than the last can carry: a multiple of eight bytes.
+/// Maximum payload of a non-final fragment, which is a multiple of eight bytes.
 fn piece_len(mtu: usize, header_len: usize) -> Option<usize> {
     let len = mtu.checked_sub(header_len)? & !7;
     (len > 0).then_some(len)
 }
 
-/// Sets header length, total length, offset, More Fragments and checksum of a piece.
+/// Sets a fragment's header length, total length, offset, More Fragments flag and checksum.
 ///
-/// The header's fragment field is still that of the packet that is cut: offsets add up, and the last
-/// piece of a fragment that was not the last has More Fragments set too.
+/// The header still has the original packet's fragment field. Offsets are added to it, and an
+/// original More Fragments flag carries over to the last fragment.
 fn finish_header(header: &mut [u8], payload_len: usize, offset: usize, more: bool) {
     let words = header.len() / 4;
     let total_len = header.len() + payload_len;
@@ -108,8 +109,8 @@ fn finish_header(header: &mut [u8], payload_len: usize, offset: usize, more: boo
     checksum::set_ipv4_header(header);
 }
 
-/// The options that go into every fragment (RFC 791 §3.1: the copied flag), padded to whole words.
-/// An option that passes the end ends the list, as it does for a receiver.
+/// Returns the options with the copied flag (RFC 791 §3.1), padded to whole words. A truncated
+/// option ends the list, as it would at the receiver.
 fn copied_options(mut options: &[u8]) -> ([u8; OPTIONS_LEN_MAX], usize) {
     let mut copied = [END_OF_OPTIONS; OPTIONS_LEN_MAX];
     let mut copied_len = 0;
@@ -144,7 +145,7 @@ mod tests {
     use crate::frame::Checksum;
     use crate::wire::{self, Network};
 
-    /// A packet with these options, flags and offset, and a payload that tells its place.
+    /// Builds a packet with these options, flags and offset, and a position-dependent payload.
     fn packet(options: &[u8], field: u16, payload_len: usize) -> Frame {
         let header_len = 20 + options.len();
         let mut bytes = vec![2; 12];
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_cut_at_multiples_of_eight() {
+    fn fragments_are_multiples_of_eight() {
         let mut frame = packet(&[], 0, 3000);
         let (result, later) = cut(&mut frame, 1400);
         assert_eq!(result, Ok(()));
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fragment_is_cut_again() {
+    fn fragment_can_be_refragmented() {
         for (more, last) in [(MORE_FRAGMENTS, true), (0, false)] {
             let mut frame = packet(&[], more | 100, 1600);
             let (_, later) = cut(&mut frame, 820);
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn only_options_with_the_copied_flag_go_into_later_fragments() {
+    fn later_fragments_have_only_copied_options() {
         // No operation; record route (7), not copied; router alert (148), copied; end.
         let options = [1, 7, 7, 4, 0, 0, 0, 0, 148, 4, 0, 0];
         let mut frame = packet(&options, 0, 3000);
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_cut_is_refused() {
+    fn failure_leaves_frame_unchanged() {
         let mut frame = packet(&[], 0, 3000);
         let whole = frame.data().to_vec();
         assert_eq!(cut(&mut frame, 27).0, Err(Reason::TooBig));
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checksum_is_filled_in_before_the_cut() {
+    fn checksum_is_completed_before_fragmenting() {
         let mut bytes = Vec::new();
         etherparse::PacketBuilder::ethernet2([2; 6], [4; 6])
             .ipv4([10, 0, 0, 1], [10, 0, 0, 2], 64)
@@ -268,13 +269,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_fit_and_make_the_whole(
+        fn fragments_fit_mtu_and_reassemble(
             words in 0usize..=10,
             options in prop::collection::vec(any::<u8>(), 40),
             payload_len in 0usize..4000,
             mtu in 100u16..2000,
         ) {
-            // Options of any sense that a parser lets through: no operations, then arbitrary data in one.
+            // Turn the random bytes into one option that the parser accepts.
             let mut options = options[..words * 4].to_vec();
             if let [kind, len, ..] = &mut options[..] {
                 *kind = (*kind | 4) & !1;

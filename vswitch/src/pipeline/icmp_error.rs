@@ -1,8 +1,8 @@
 //! ICMP (RFC 792, RFC 1812 §4.3) and ICMPv6 (RFC 4443) errors.
 //!
-//! In order: [`may_answer`] says whether a packet may be answered with an error at all, [`RateLimit`]
-//! whether one may be sent now, [`copy_first_packet`] turns what the switch holds back into a packet
-//! as its sender put it on the wire, and [`write()`] builds the error that quotes it.
+//! To send an error, check that the packet is eligible with [`may_answer`], take a token from the
+//! [`RateLimit`], get the packet's wire form with [`copy_first_packet`], and build the error with
+//! [`write()`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
@@ -14,30 +14,30 @@ use crate::wire::{
     ETHERNET_LEN, Fragment, Headers, Ip, Transport, checksum, ethernet, icmp, ipv4, ipv6,
 };
 
-/// What an error says.
+/// The kind of ICMP error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Error {
-    /// There is no way to the destination.
+    /// No route to the destination.
     NetUnreachable,
-    /// The destination would be here or on another node, but nobody holds the address.
+    /// The destination is in the cluster but is not assigned.
     HostUnreachable,
-    /// Nobody listens at the port.
+    /// The destination port is closed.
     PortUnreachable,
     /// The packet is not allowed.
     Prohibited,
-    /// TTL or hop limit ran out.
+    /// The TTL or hop limit expired.
     TimeExceeded,
-    /// The packet is longer than the way ahead takes.
+    /// The packet exceeds the next hop's MTU.
     TooBig {
-        /// The longest that it takes: the next-hop MTU (RFC 1191 §4, RFC 4443 §3.2).
+        /// The next-hop MTU (RFC 1191 §4, RFC 4443 §3.2).
         mtu: u16,
     },
 }
 
 /// Whether a packet may be answered with an error (RFC 1812 §4.3.2.7, RFC 4443 §2.4 e).
 ///
-/// Not when it was sent to a group or from what is not one host, not when it is a later fragment, and
-/// not when it is, or may be, an error itself. A link-layer broadcast never comes this far.
+/// This excludes multicast and broadcast destinations, sources that are not a single host, later
+/// fragments, and packets that may be errors themselves. Link-layer broadcasts are dropped earlier.
 pub fn may_answer(ip: &Ip) -> bool {
     !is_group(ip.destination)
         && is_one_host(ip.source)
@@ -49,11 +49,11 @@ fn may_be_error(ip: &Ip) -> bool {
     match (ip.protocol, ip.transport) {
         (icmp::PROTOCOL_V4, Transport::Icmp { kind, .. }) => !matches!(
             kind,
-            // Echo and its reply, timestamp and its reply: the queries that are left in use.
+            // Echo and timestamp requests and replies, the only queries still in use.
             0 | 8 | 13 | 14
         ),
         (icmp::PROTOCOL_V6, Transport::Icmp { kind, .. }) => kind < 128 || kind == V6_REDIRECT,
-        // An ICMP message whose type is not there.
+        // An ICMP message truncated before its type.
         (icmp::PROTOCOL_V4 | icmp::PROTOCOL_V6, _) => true,
         _ => false,
     }
@@ -74,7 +74,7 @@ fn is_one_host(address: IpAddr) -> bool {
     !(local || is_group(address) || address.is_unspecified() || address.is_loopback())
 }
 
-/// A token bucket: so many errors per second, and at most one second's worth at once.
+/// A token bucket for errors, with a burst of one second.
 #[derive(Debug)]
 pub struct RateLimit {
     per_s: u64,
@@ -106,11 +106,11 @@ impl RateLimit {
     }
 }
 
-/// Copies the packet that an error is to quote into the empty `quote`: what the sender of `frame` put, or
-/// would have put, on a wire. Of a super-frame that is the first packet; its checksum is filled in.
+/// Copies the packet to quote into the empty `quote`, in wire form with a complete checksum. For a
+/// GSO frame, this is its first segment.
 ///
 /// # Errors
-/// [`Reason::BadOffload`] when the frame's meta data contradicts its bytes.
+/// [`Reason::BadOffload`] if the frame's metadata does not match its data.
 pub fn copy_first_packet(
     frame: &Frame,
     headers: &Headers,
@@ -122,7 +122,7 @@ pub fn copy_first_packet(
     Ok(())
 }
 
-/// From whom an error is, and to whom: the sender of the packet that it is about.
+/// The source and destination of an error. The destination is the offending packet's sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ends {
     /// An ICMP error.
@@ -142,7 +142,7 @@ pub enum Ends {
 }
 
 impl Ends {
-    /// From `source` to `target`, if they are of one family.
+    /// Returns `None` if `source` and `target` are in different families.
     pub fn new(source: IpAddr, target: IpAddr) -> Option<Self> {
         match (source, target) {
             (IpAddr::V4(source), IpAddr::V4(target)) => Some(Self::V4 { source, target }),
@@ -217,16 +217,16 @@ const NANOS: u64 = 1_000_000_000;
 
 const ICMP_LEN: usize = 8;
 
-/// ICMPv6 Redirect (RFC 4861 §4.5): RFC 4443 §2.4 e.2 treats it as an error.
+/// ICMPv6 Redirect (RFC 4861 §4.5), which RFC 4443 §2.4 e.2 treats as an error.
 const V6_REDIRECT: u8 = 137;
 
 /// The precedence that errors are sent with (RFC 1812 §4.3.2.5).
 const INTERNETWORK_CONTROL: u8 = 0xc0;
 
-/// So that the error is not longer than 576 bytes (RFC 1812 §4.3.2.3).
+/// Limits the error to 576 bytes (RFC 1812 §4.3.2.3).
 const V4_QUOTE_LEN_MAX: usize = 576 - ipv4::HEADER_LEN - ICMP_LEN;
 
-/// So that the error is not longer than the smallest MTU (RFC 4443 §2.4 c).
+/// Limits the error to the minimum IPv6 MTU (RFC 4443 §2.4 c).
 const V6_QUOTE_LEN_MAX: usize = 1280 - ipv6::HEADER_LEN - ICMP_LEN;
 
 #[cfg(test)]
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_answered() {
+    fn only_eligible_packets_get_errors() {
         let (a, b) = ("10.244.1.2", "10.244.1.3");
         let (a6, b6) = ("fd00::2", "fd00::3");
         assert!(may_answer(&ip(a, b)));
@@ -299,9 +299,9 @@ mod tests {
         assert_eq!(take(0), 10);
         assert_eq!(take(99), 0);
         assert_eq!(take(100), 1);
-        assert_eq!(take(50), 0, "time that goes backwards gives nothing");
+        assert_eq!(take(50), 0, "an earlier time adds no tokens");
         assert_eq!(take(1100), 10);
-        assert_eq!(take(1_000_000), 10, "an idle hour is worth no more than a second");
+        assert_eq!(take(1_000_000), 10, "the burst is capped at one second");
     }
 
     fn written(error: Error, ends: Ends, packet: &[u8]) -> Vec<u8> {
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_written_byte_by_byte() {
+    fn error_matches_expected_bytes() {
         let ends =
             Ends::V4 { source: Ipv4Addr::new(10, 244, 1, 1), target: Ipv4Addr::new(10, 244, 1, 2) };
         let packet = [0x45, 0, 0, 28, 1, 2, 3, 4];
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_has_its_type_and_code_and_right_checksums() {
+    fn errors_have_correct_type_code_and_checksum() {
         let v4 = Ends::V4 { source: [10, 0, 0, 1].into(), target: [10, 0, 0, 2].into() };
         let v6 =
             Ends::V6 { source: "fd00::1".parse().unwrap(), target: "fd00::2".parse().unwrap() };
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_super_frame_the_first_packet_is_quoted_as_on_a_wire() {
+    fn gso_frame_is_quoted_by_first_segment() {
         let mut bytes = Vec::new();
         etherparse::PacketBuilder::ethernet2([2; 6], [4; 6])
             .ipv6([1; 16], [2; 16], 9)
@@ -373,6 +373,6 @@ mod tests {
         let Network::Ip(ip) = wire::parse(quote.data()).unwrap().network else { panic!() };
         assert_eq!((ip.len, ip.ttl), (40 + 20 + 1000, 9));
         assert!(checksum::is_right(ip.source, ip.destination, 6, &quote.data()[54..]));
-        assert_eq!(frame.data(), bytes, "the frame itself is left as it was");
+        assert_eq!(frame.data(), bytes, "the frame is unchanged");
     }
 }

@@ -1,15 +1,15 @@
-//! Other addresses and ports for a packet, whatever it looks like.
+//! Address and port translation (NAT).
 //!
-//! Nothing but header fields and checksums changes, so a super-frame stays one. Checksums are updated and
-//! never computed anew: a packet that came damaged leaves damaged.
+//! Only header fields and checksums change, so GSO frames stay intact. Checksums are updated
+//! incrementally and never recomputed, so corruption remains detectable.
 //!
 //! | checksum | what happens |
 //! |---|---|
 //! | filled in | updated for addresses and ports (RFC 1624) |
-//! | partial (`NEEDS_CSUM`, all super-frames) | the field holds the pseudo-header's sum: updated for the addresses |
+//! | partial (`NEEDS_CSUM`, all GSO frames) | the field holds the pseudo-header's sum: updated for the addresses |
 //! | UDP's zero | stays zero |
 //! | SCTP's CRC | covers the ports: updated if they change |
-//! | in a first fragment | as in a whole packet, which it is part of |
+//! | in a first fragment | updated as for an unfragmented packet |
 
 use std::net::IpAddr;
 
@@ -20,12 +20,12 @@ use crate::verdict::Reason;
 use crate::wire::checksum::{Change, Sum};
 use crate::wire::{ETHERNET_LEN, Fragment, Ip, Transport, icmp, ipv4, ipv6, sctp, tcp, udp};
 
-/// Gives the packet in `frame`, of which [`crate::wire::parse`] said `ip`, the addresses and ports of `to`. A later
-/// fragment has no ports, and gets the addresses.
+/// Rewrites the packet in `frame` with the addresses and ports of `to`. `ip` is the result of
+/// [`crate::wire::parse`]. Later fragments have no ports, so only their addresses change.
 ///
 /// # Errors
-/// [`Reason::FragmentUnknown`] for a fragment of an SCTP packet whose ports would change: its CRC covers what is
-/// in the others. The frame is then as it was.
+/// [`Reason::FragmentUnknown`] for an SCTP fragment whose ports would change, because its CRC also
+/// covers the other fragments. The frame is unchanged on error.
 #[inline(always)]
 pub fn translate(frame: &mut Frame, ip: &Ip, to: &Packed) -> Result<(), Reason> {
     match ip.transport {
@@ -40,7 +40,7 @@ pub fn translate(frame: &mut Frame, ip: &Ip, to: &Packed) -> Result<(), Reason> 
     Ok(())
 }
 
-/// A TCP segment or UDP datagram, or the first fragment of one, with its checksum at `OFFSET`.
+/// Translates a TCP or UDP packet, or its first fragment, whose checksum is at `OFFSET`.
 #[inline(always)]
 fn translate_summed<const OFFSET: usize>(frame: &mut Frame, ip: &Ip, to: &Packed) {
     let is_partial = is_partial(frame, ip);
@@ -71,18 +71,19 @@ fn translate_sctp(frame: &mut Frame, ip: &Ip, to: &Packed) -> Result<(), Reason>
     Ok(())
 }
 
-/// The packet that an ICMP error is about, as far as the error quotes it.
+/// The packet quoted in an ICMP error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quoted {
     /// Its tuple.
     pub tuple: Tuple,
-    /// Where it begins, from the start of the frame.
+    /// Its offset in the frame.
     start: usize,
-    /// Where its layer 4 header begins.
+    /// Offset of its layer 4 header in the frame.
     transport: usize,
 }
 
-/// What an ICMP error in `frame` quotes; `None` if it is no error, is a fragment, or does not quote ports.
+/// Parses the packet quoted by the ICMP error in `frame`. Returns `None` if the frame is not an
+/// error, is a fragment, or quotes no ports.
 pub fn quoted(frame: &[u8], ip: &Ip) -> Option<Quoted> {
     if !is_error(ip) || ip.fragment != Fragment::Whole {
         return None;
@@ -114,8 +115,8 @@ pub fn quoted(frame: &[u8], ip: &Ip) -> Option<Quoted> {
     Some(Quoted { tuple, start, transport: start + transport })
 }
 
-/// The protocol and ports of the packet that is quoted from its layer 4 header on; an echo's identifier stands for the
-/// port of who asked.
+/// Reads the protocol and ports from a quoted layer 4 header. An echo identifier is used as the
+/// requester's port.
 fn quoted_ports(header: &[u8], protocol: u8, is_ipv4: bool) -> Option<(FlowProtocol, [u16; 2])> {
     if let Some(protocol) = Protocol::from_number(protocol) {
         let [a, b, c, d] = *header.first_chunk()?;
@@ -133,23 +134,23 @@ fn quoted_ports(header: &[u8], protocol: u8, is_ipv4: bool) -> Option<(FlowProto
     Some((FlowProtocol::Echo, ports))
 }
 
-/// Where an ICMP error goes that travels with the packets which leave as `to`, and came as `from`, in this direction of
-/// their flow.
+/// Returns the translated source and destination of an ICMP error that travels in `direction`,
+/// where the flow's packets are translated from `from` to `to`.
 pub fn error_addresses(
     ip: &Ip,
     direction: Direction,
     from: &Tuple,
     to: &Tuple,
 ) -> (IpAddr, IpAddr) {
-    // The endpoint's node believes this one nobody on a client's way whose place it takes. Any other router speaks for
-    // itself.
+    // On an SNAT flow, errors from the client's side need the SNAT address too, or the endpoint's
+    // node would drop them. Other routers keep their own address.
     let is_masqueraded = direction == Direction::Original && to.source.0 != from.source.0;
     let is_translated = is_masqueraded || ip.source == from.source.0;
     (if is_translated { to.source.0 } else { ip.source }, to.destination.0)
 }
 
-/// Gives the ICMP error in `frame` its addresses, and what it quotes the tuple of a packet that came from where
-/// the error goes: `to` inverted. `direction` is the error's within the flow.
+/// Translates the ICMP error in `frame` and rewrites its quoted packet to the inverse of `to`.
+/// `direction` is the error's direction within the flow.
 pub fn translate_error(
     frame: &mut Frame,
     ip: &Ip,
@@ -161,10 +162,10 @@ pub fn translate_error(
     let (source, destination) = error_addresses(ip, direction, &quoted.tuple.inverse(), to);
     let end = ETHERNET_LEN + ip.len;
     let data = frame.data_mut();
-    // The ports are not looked at.
+    // The ports are unused.
     let outer = Tuple { source: (source, 0), destination: (destination, 0), ..*to }.packed();
     let outer = set_addresses(&mut data[ETHERNET_LEN..], &outer);
-    // All that changes: the headers, and of layer 4's as much as is quoted of the longest.
+    // The bytes that can change: the quoted IP header and up to a TCP header's length of layer 4.
     let changing = quoted.start..end.min(quoted.transport + tcp::HEADER_LEN);
     let before = Sum::of(&data[changing.clone()]);
 
@@ -173,7 +174,7 @@ pub fn translate_error(
     let packed = quote.packed();
     let inner = set_addresses(header, &packed);
     let change = set_ports(rest, packed.port_bytes(), inner);
-    // As far as it is quoted. SCTP's cannot be known: only its beginning is here.
+    // Update the quoted checksum if present. An SCTP CRC would need the whole packet.
     let offset = match quote.protocol {
         FlowProtocol::Tcp => Some(tcp::CHECKSUM_OFFSET),
         FlowProtocol::Udp => Some(udp::CHECKSUM_OFFSET),
@@ -196,8 +197,7 @@ pub fn translate_error(
     }
 }
 
-/// Whether the field holds the pseudo-header's sum. What a packet carries may be partial, too, and is no concern
-/// of its own checksum.
+/// Whether the packet's own checksum is partial, as opposed to that of an encapsulated packet.
 #[inline]
 fn is_partial(frame: &Frame, ip: &Ip) -> bool {
     matches!(frame.meta.checksum, Checksum::Partial { start, .. }
@@ -214,7 +214,7 @@ fn is_error(ip: &Ip) -> bool {
     }
 }
 
-/// Writes addresses into the header of an IP packet of the same family, and IPv4's checksum.
+/// Writes the addresses into an IP header of the same family, and updates the IPv4 checksum.
 #[inline(always)]
 fn set_addresses(packet: &mut [u8], to: &Packed) -> Change {
     if to.is_v4() {
@@ -245,13 +245,14 @@ fn replace<const N: usize>(place: &mut [u8; N], with: &[u8; N], change: Change) 
     change
 }
 
-/// The first bytes of a header that has as many.
+/// The first `N` bytes of a header that is known to be long enough.
 #[inline]
 fn first_chunk_mut<const N: usize>(bytes: &mut [u8]) -> &mut [u8; N] {
     bytes.first_chunk_mut().expect("the packet was parsed")
 }
 
-/// A UDP checksum of zero means none, and one that comes out as zero is sent as its other form (RFC 768).
+/// Updates a checksum. For UDP, zero means no checksum, and a computed zero is sent as 0xffff
+/// (RFC 768).
 #[inline]
 fn update(change: Change, is_udp: bool, field: [u8; 2]) -> [u8; 2] {
     if is_udp && field == [0; 2] {
@@ -270,7 +271,7 @@ fn write_at(bytes: &mut [u8], offset: usize, change: impl FnOnce([u8; 2]) -> [u8
 
 const V4_CHECKSUM_OFFSET: usize = 10;
 
-/// Where in an ICMP error the packet begins that it is about (RFC 792, RFC 4443 §3).
+/// Offset of the quoted packet in an ICMP error (RFC 792, RFC 4443 §3).
 const QUOTE_OFFSET: usize = 8;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Answers ARP (RFC 826) and IPv6 neighbor discovery (RFC 4861), so that neither ever has to be flooded.
+//! Proxy ARP (RFC 826) and IPv6 neighbor discovery (RFC 4861), so that neither is ever flooded.
 //!
-//! Nothing is learned and nothing expires: an address is answered for when [`Tables::route`] says that
-//! somebody holds it, always with the switch's own [`Mac::ROUTER`], and never to the port that holds
-//! it itself. The reply is written over the request.
+//! The responder is stateless. It answers with [`Mac::ROUTER`] for any address that
+//! [`Tables::route`] reports as assigned, except the requesting port's own. The reply overwrites
+//! the request.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -16,8 +16,8 @@ use crate::wire::{
     self, ETHERNET_LEN, Fragment, Ip, Transport, arp, checksum, ethernet, icmp, ipv6,
 };
 
-/// Whether the packet is a neighbor discovery message. Such a message is for the link and is never
-/// forwarded, whatever its addresses.
+/// Whether the packet is a neighbor discovery message. These are link-local and are never
+/// forwarded, regardless of their addresses.
 #[inline]
 pub fn is_discovery(ip: &Ip) -> bool {
     ip.source.is_ipv6()
@@ -50,8 +50,8 @@ pub fn answer_arp(tables: &Tables, asker: &PortEntry, frame: &mut Frame) -> Verd
 
 /// Answers the neighbor solicitation in `frame` in place, for the port that it came from.
 ///
-/// Other discovery messages end here: addresses and routes of pods are static, so there is no router to
-/// solicit, and nothing that a pod advertises is believed.
+/// Other discovery messages are dropped. Pod addresses and routes are static, so router
+/// solicitations are unnecessary and advertisements from pods are not trusted.
 pub fn answer_discovery(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut Frame) -> Verdict {
     match ip.transport {
         Transport::Icmp { kind: NEIGHBOR_SOLICITATION, .. } => {}
@@ -80,11 +80,11 @@ pub fn answer_discovery(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut
     Verdict::Answered
 }
 
-/// Whether somebody holds `target`, and not (only) the asker. A probe for the asker's own address thus
-/// gets no answer, and one for an address of somebody else shows that it is taken.
+/// Whether `target` is assigned, and not to the requester. Duplicate address detection therefore
+/// gets no answer for the requester's own address, and a conflict for any other assigned one.
 ///
-/// The gateway addresses are the pods' next hop, and so always there for them, even while the host's port
-/// is not. The host is not told so: it has to find them free in order to take them.
+/// The gateway addresses are the pods' next hop, so pods get an answer even while the host port is
+/// missing. The host does not, because it must find them free in order to configure them.
 fn is_held_by_another(tables: &Tables, asker: &PortEntry, target: IpAddr) -> bool {
     let is_gateway = match target {
         IpAddr::V4(v4) => tables.node.gateway_v4 == Some(v4),
@@ -98,7 +98,7 @@ fn is_held_by_another(tables: &Tables, asker: &PortEntry, target: IpAddr) -> boo
     is_held && !asker.addresses.contains(&target)
 }
 
-/// Whether the port may use `source` as its own. The host may ask with any address that it has.
+/// Whether the port may use `source`. The host may use any address.
 fn may_use(asker: &PortEntry, source: IpAddr) -> bool {
     match asker.kind {
         PortKind::Pod => asker.addresses.contains(&source),
@@ -128,7 +128,7 @@ struct Solicitation {
     target: Ipv6Addr,
 }
 
-/// Reads a solicitation and checks all that RFC 4861 §7.1.1 asks for.
+/// Parses and validates a solicitation (RFC 4861 §7.1.1).
 fn read_solicitation(ip: &Ip, frame: &Frame) -> Option<Solicitation> {
     let (IpAddr::V6(source), IpAddr::V6(destination)) = (ip.source, ip.destination) else {
         return None;
@@ -161,7 +161,8 @@ fn read_solicitation(ip: &Ip, frame: &Frame) -> Option<Solicitation> {
     Some(Solicitation { source, target })
 }
 
-/// Walks the options (RFC 4861 §4.6). `None` if one has no length or passes the end.
+/// Whether a source link-layer address option is present (RFC 4861 §4.6). Returns `None` if an
+/// option is truncated or has zero length.
 fn has_source_link_address(mut options: &[u8]) -> Option<bool> {
     let mut found = false;
     while let [kind, units, ..] = *options {
@@ -175,7 +176,7 @@ fn has_source_link_address(mut options: &[u8]) -> Option<bool> {
     options.is_empty().then_some(found)
 }
 
-/// The group that a node listens to for solicitations of `target` (RFC 4291 §2.7.1).
+/// The solicited-node multicast address of `target` (RFC 4291 §2.7.1).
 fn solicited_node_group(target: Ipv6Addr) -> Ipv6Addr {
     let [.., a, b, c] = target.octets();
     Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c])
@@ -183,7 +184,7 @@ fn solicited_node_group(target: Ipv6Addr) -> Ipv6Addr {
 
 /// Writes the advertisement that answers `request` (RFC 4861 §7.2.4).
 ///
-/// Its source is the target itself: it is the one address that every stack looks up.
+/// The source is the target address, which is the one address that every stack looks up.
 fn write_advertisement(frame: &mut Frame, asker: Mac, request: &Solicitation) {
     let probe = request.source.is_unspecified();
     let (mac, destination, flags) = if probe {
@@ -283,7 +284,7 @@ mod tests {
         frame
     }
 
-    /// "Who has `target`? Tell `sender`", padded as a card pads it.
+    /// Builds an ARP request, padded to the minimum Ethernet length.
     fn who_has(mac: Mac, sender: [u8; 4], target: [u8; 4]) -> Frame {
         #[rustfmt::skip]
         let bytes = [
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arp_request_gets_a_literal_reply() {
+    fn arp_reply_matches_expected_bytes() {
         let mut frame = who_has(ASKER, [10, 244, 1, 2], [10, 244, 1, 3]);
         assert_eq!(answer_arp(&tables(), &pod(2), &mut frame), Verdict::Answered);
         #[rustfmt::skip]
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn arp_is_answered_for_what_exists_and_for_nobody_else() {
+    fn arp_is_answered_only_for_assigned_addresses() {
         let own = [10, 244, 1, 2];
         let ignored = Verdict::Drop(Reason::NeighborIgnored);
         for (sender, target, expected) in [
@@ -357,7 +358,7 @@ mod tests {
         }
     }
 
-    /// A neighbor solicitation with the given options, right in every other respect.
+    /// Builds a neighbor solicitation that is valid except possibly for `options`.
     fn solicitation(source: &str, target: &str, options: &[u8]) -> Vec<u8> {
         let target: Ipv6Addr = target.parse().unwrap();
         let source: Ipv6Addr = source.parse().unwrap();
@@ -426,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn discovery_is_answered_for_what_exists_and_for_nobody_else() {
+    fn discovery_is_answered_only_for_assigned_addresses() {
         let ignored = Verdict::Drop(Reason::NeighborIgnored);
         for (source, target, expected) in [
             (OWN, "fd00:10:244:1::1", Verdict::Answered),
@@ -458,7 +459,7 @@ mod tests {
             ("an option without length", solicitation(OWN, OTHER, &[1, 0, 0, 0, 0, 0, 0, 0])),
             ("an option that passes the end", solicitation(OWN, OTHER, &[1, 2, 0, 0, 0, 0, 0, 0])),
             ("an option cut short", solicitation(OWN, OTHER, &[1])),
-            ("a link address of nobody", solicitation("::", OTHER, &LINK)),
+            ("a link address without a source", solicitation("::", OTHER, &LINK)),
             ("a group as target", solicitation(OWN, "ff02::1", &LINK)),
         ] {
             assert_eq!(ask(&bytes).0, ignored, "{what}");

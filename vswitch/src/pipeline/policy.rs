@@ -1,36 +1,37 @@
-//! The policy stage of the pipeline: whether the policies for both ends let a packet through.
+//! The policy enforcement stage, which checks a packet against the policies of both ends.
 //!
 //! ```text
-//!                        ┌── of a flow that the policies in force admitted ────────────────► passes
-//!  packet of a pod ──────┤── of another flow ── judged anew ── yes: noted ─────────────────► passes
-//!  that is judged        │                          └─ no: noted ──────────────────────────► dropped
-//!                        └── of none ── judge ── yes: flow entered ────────────────────────► passes
-//!                                        └─ no ────────────────────────────────────────────► dropped
+//!  packet ─┬─ flow allowed by the active policies ──────────────► pass
+//!          ├─ other flow ── re-evaluate ─┬─ allow: record ──────► pass
+//!          │                             └─ deny: record ───────► drop
+//!          └─ no flow ───── evaluate ────┬─ allow: insert flow ─► pass
+//!                                        └─ deny ───────────────► drop
 //! ```
 //!
-//! It stands behind Services and before anything is written: judged is who really sends and who really receives.
-//! Each node applies the rules of its own pods, the sender's egress here and the receiver's ingress there. One case is
-//! different: where this switch takes the place of a client towards a pod elsewhere (a NodePort, from outside), nobody
-//! else sees the client, so this one applies the ingress rules of that pod. The pod's node lets pass what comes from the
-//! address by which another node takes clients' places; it is believed from that node alone. And where a pod elsewhere has
-//! sent to a port of this node (a NodePort under `Local`, a host port), its own node has not seen to whom that leads, so
-//! this one applies the sender's egress rules, too.
+//! The stage runs after Service load balancing and before the packet is rewritten, so it sees the
+//! real client and endpoint. Each node enforces the rules of its own pods: egress at the sender's
+//! node and ingress at the receiver's. There are two exceptions. When this node applies SNAT
+//! towards a remote pod (an external client using a NodePort), only this node sees the client, so
+//! it enforces that pod's ingress rules. The pod's node then allows traffic from the SNAT address,
+//! which it accepts only from the node that owns it. When a remote pod sends to a port of this node
+//! (a `Local` NodePort or a host port), its own node has not seen the endpoint, so this node also
+//! enforces the sender's egress rules.
 //!
-//! | | |
+//! | case | handling |
 //! |---|---|
-//! | a flow | is judged in the direction in which it began, with the generation of policies that did so noted. Any other generation judges its next packet anew, in whichever direction that goes ([`Established::Recheck`]) |
-//! | a flow that is not admitted any more | is kept, so that what is sent on in either direction is not taken for the beginning of another flow, or for a reply to one |
-//! | a packet that asks for a connection | is never a reply: a SYN, an INIT or an echo request against a flow's direction is judged for itself |
-//! | a TCP segment of no flow | is the first packet of one, whatever it says. Connections that are older are entered before ([`connections`]) |
-//! | an ICMP error | goes with the flow of the packet which it is about; about none, it is judged as a packet without ports |
-//! | later fragments | follow the first, which has the ports; without it they are dropped |
-//! | a pod that nobody has told of yet | matches no selector. Where that might let through what a rule about labels denies, it waits ([`Reason::PolicyPending`]) |
+//! | a flow | Evaluated in its original direction, and tagged with the policy generation. After a change, its next packet in either direction is re-evaluated ([`Established::Recheck`]). |
+//! | a flow that is now denied | Stays tracked, so that further packets are not mistaken for a new flow or a reply to one. |
+//! | a connection request | Never counts as a reply. A SYN, INIT or echo request in the reply direction is evaluated separately. |
+//! | an untracked TCP segment | Starts a flow, whatever its flags. Older connections are adopted beforehand ([`connections`]). |
+//! | an ICMP error | Follows the flow of the quoted packet. Without one, it is evaluated as a packet without ports. |
+//! | later fragments | Follow the first fragment, and are dropped without it. |
+//! | an unknown pod | Matches no selector. If that could bypass a label-based deny rule, its packets are dropped ([`Reason::PolicyPending`]). |
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::flows::{
-    self, Direction as Way, FlowProtocol, FlowTable, Hit, NewFlow, Refused, Ticks, Tuple,
+    self, Direction as FlowDirection, FlowProtocol, FlowTable, Hit, NewFlow, Refused, Ticks, Tuple,
 };
 use crate::frame::Frame;
 #[cfg(doc)]
@@ -46,7 +47,7 @@ use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
 use crate::wire::{Fragment, Ip, Transport, icmp, sctp, tcp, udp};
 
-/// What the stage works with.
+/// Inputs of the stage.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stage<'t> {
     pub(crate) tables: &'t Tables,
@@ -54,37 +55,37 @@ pub(crate) struct Stage<'t> {
     pub(crate) now: Ticks,
 }
 
-/// A packet, as the stages before found it.
+/// A packet with the results of the earlier stages.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Packet<'p> {
     pub(crate) frame: &'p Frame,
-    /// As its sender wrote it.
+    /// The IP header before translation.
     pub(crate) ip: &'p Ip,
     pub(crate) translated: Option<&'p Translated>,
-    /// The flow that it is of, or that it is an error about.
+    /// The packet's flow or, for an ICMP error, that of the quoted packet.
     pub(crate) hit: Option<&'p Hit>,
 }
 
-/// Who really sends what to whom.
+/// The real source and destination: before SNAT and after DNAT.
 #[derive(Debug, Clone, Copy)]
 struct Ends {
     from: IpAddr,
     to: IpAddr,
     protocol: FlowProtocol,
-    /// The receiver's.
+    /// The destination port.
     port: u16,
-    /// Whether this switch has translated the packet, and chosen its receiver or its port.
+    /// Whether this node translated the packet.
     is_translated: bool,
-    /// Whether the receiver sees this switch in place of the sender.
+    /// Whether this node applies SNAT.
     is_masqueraded: bool,
 }
 
-/// What the rules say that this node applies.
+/// The verdicts for the directions that this node enforces.
 #[derive(Debug, Clone, Copy)]
 struct Sides<'t> {
     egress: Option<Ruling<'t>>,
     ingress: Option<Ruling<'t>>,
-    /// Whether somebody has to be known first.
+    /// Whether the verdict depends on a pod that is not known yet.
     is_pending: bool,
 }
 
@@ -104,7 +105,7 @@ impl Sides<'_> {
 }
 
 impl<'t> Stage<'t> {
-    /// Finds out whether the packet goes on.
+    /// Checks whether policies allow the packet.
     #[inline]
     pub(crate) fn admit(&self, packet: &Packet<'_>) -> Result<(), Reason> {
         if let Some(hit) = packet.hit
@@ -116,15 +117,15 @@ impl<'t> Stage<'t> {
         self.admit_slowly(packet)
     }
 
-    /// Whether a flow is admitted without asking any rule.
+    /// Whether the flow is allowed without evaluating any rule.
     #[inline]
     pub(crate) fn stays(&self, hit: &Hit) -> bool {
         hit.is_admitted(self.policies().generation())
             || (self.tables.established() == Established::Keep && hit.was_admitted())
     }
 
-    /// Lets a whole packet of a flow pass that is admitted, unless it may ask for a connection against the flow's
-    /// direction.
+    /// Passes an unfragmented packet of an allowed flow, unless it may open a connection in the
+    /// reply direction.
     #[inline]
     fn goes_on(&self, packet: &Packet<'_>, hit: &Hit) -> bool {
         let ip = packet.ip;
@@ -133,7 +134,8 @@ impl<'t> Stage<'t> {
             return false;
         }
         let mark = flows::mark(packet.frame, ip);
-        let asks = hit.direction == Way::Reply && flows::opens(hit.packed().protocol(), mark);
+        let asks =
+            hit.direction == FlowDirection::Reply && flows::opens(hit.packed().protocol(), mark);
         if !asks && hit.is_plain() {
             self.note(packet, hit, mark);
         }
@@ -148,7 +150,7 @@ impl<'t> Stage<'t> {
         }
         if let Some(tuple) = Tuple::of(ip) {
             let admitted = match packet.hit {
-                Some(hit) => self.follow(packet, hit, &tuple),
+                Some(hit) => self.check_tracked(packet, hit, &tuple),
                 None => self.begin(packet, &tuple),
             };
             return admitted.inspect(|()| self.note_fragment(packet, tuple));
@@ -171,11 +173,11 @@ impl<'t> Stage<'t> {
         }
     }
 
-    /// A packet of a flow, which travels with `tuple`.
-    fn follow(&self, packet: &Packet<'_>, hit: &Hit, tuple: &Tuple) -> Result<(), Reason> {
+    /// Checks a packet of a tracked flow. `tuple` is the packet's own tuple.
+    fn check_tracked(&self, packet: &Packet<'_>, hit: &Hit, tuple: &Tuple) -> Result<(), Reason> {
         let mark = flows::mark(packet.frame, packet.ip);
         let opens = flows::opens(tuple.protocol, mark) || is_echo_request(packet.ip);
-        if opens && hit.direction == Way::Reply {
+        if opens && hit.direction == FlowDirection::Reply {
             let ends = Ends {
                 from: tuple.source.0,
                 to: hit.to().destination.0,
@@ -186,11 +188,11 @@ impl<'t> Stage<'t> {
             };
             let is_stopped = hit.is_plain() && !hit.was_admitted();
             if is_stopped && self.sides(&ends).verdict().is_ok() {
-                // A connection in place of one that is not admitted any more.
+                // A new connection replaces the one that is now denied.
                 self.flows.remove(hit);
                 return self.begin(packet, tuple);
             }
-            return self.judge(&ends, packet.frame.packets());
+            return self.evaluate(&ends, packet.frame.packets());
         }
         self.recheck(packet, hit, tuple)?;
         if hit.is_plain() {
@@ -199,7 +201,8 @@ impl<'t> Stage<'t> {
         Ok(())
     }
 
-    /// An error about a packet of a flow. Serve has seen that it goes to who sent that packet.
+    /// Checks an ICMP error for a flow. The Service stage has verified that it is addressed to the
+    /// quoted packet's sender.
     fn admit_error(&self, packet: &Packet<'_>, hit: &Hit) -> Result<(), Reason> {
         let quoted = match packet.translated.and_then(Translated::quoted) {
             Some(quoted) => Some(quoted.tuple),
@@ -211,14 +214,14 @@ impl<'t> Stage<'t> {
         }
     }
 
-    /// Whether a flow is still admitted, of which a packet travels with `tuple`.
+    /// Re-evaluates the flow if policies have changed. `tuple` is the packet's own tuple.
     fn recheck(&self, packet: &Packet<'_>, hit: &Hit, tuple: &Tuple) -> Result<(), Reason> {
         if self.stays(hit) {
             return Ok(());
         }
         let generation = self.policies().generation();
         let ends = match hit.direction {
-            Way::Original => Ends {
+            FlowDirection::Original => Ends {
                 from: tuple.source.0,
                 to: hit.to().destination.0,
                 protocol: tuple.protocol,
@@ -226,7 +229,7 @@ impl<'t> Stage<'t> {
                 is_translated: !hit.is_plain(),
                 is_masqueraded: hit.to().source.0 != tuple.source.0,
             },
-            Way::Reply => Ends {
+            FlowDirection::Reply => Ends {
                 from: hit.to().destination.0,
                 to: tuple.source.0,
                 protocol: tuple.protocol,
@@ -235,14 +238,14 @@ impl<'t> Stage<'t> {
                 is_masqueraded: hit.to().destination.0 != tuple.destination.0,
             },
         };
-        match self.judge(&ends, packet.frame.packets()) {
+        match self.evaluate(&ends, packet.frame.packets()) {
             Ok(()) => {
                 self.flows.set_admitted(hit, generation);
                 Ok(())
             }
             Err(reason) => {
-                // Without the flow, nothing would tell its next segment from a reply to the other end. What was
-                // entered for this packet alone, to translate it, takes no room.
+                // Keep the flow, or its next segment could be mistaken for a reply. A NAT entry
+                // that has seen no reply is removed so that it does not occupy a slot.
                 if hit.is_plain() || hit.is_established() {
                     self.flows.set_denied(hit, self.now);
                 } else {
@@ -253,11 +256,11 @@ impl<'t> Stage<'t> {
         }
     }
 
-    /// The first packet of a flow, or the first that is seen of one.
+    /// Evaluates the first observed packet of a flow, and tracks the flow if it is allowed.
     fn begin(&self, packet: &Packet<'_>, tuple: &Tuple) -> Result<(), Reason> {
         let ends = Ends::of(tuple);
         let sides = self.sides(&ends);
-        self.tell(&ends, &sides, packet.frame.packets());
+        self.report(&ends, &sides, packet.frame.packets());
         sides.verdict()?;
         let services = self.tables.services().generation();
         let new = NewFlow::plain(*tuple, services, self.policies().generation());
@@ -269,7 +272,8 @@ impl<'t> Stage<'t> {
         Ok(())
     }
 
-    /// A packet without ports that is not about another. Those that may be answered begin a flow.
+    /// Checks a packet without ports that is not an error for a flow. Starts a flow if a reply is
+    /// possible.
     fn admit_portless(&self, packet: &Packet<'_>) -> Result<(), Reason> {
         let ip = packet.ip;
         if is_cut(ip) {
@@ -278,8 +282,10 @@ impl<'t> Stage<'t> {
         let tuple = Tuple::of_portless(packet.frame.data(), ip);
         let admitted = match tuple {
             Some(tuple) => match self.flows.find(&tuple, self.now) {
-                Some(hit) => self.follow(packet, &hit, &tuple),
-                None if is_echo_reply(ip) => self.judge(&Ends::of(&tuple), packet.frame.packets()),
+                Some(hit) => self.check_tracked(packet, &hit, &tuple),
+                None if is_echo_reply(ip) => {
+                    self.evaluate(&Ends::of(&tuple), packet.frame.packets())
+                }
                 None => self.begin(packet, &tuple),
             },
             None => {
@@ -291,7 +297,7 @@ impl<'t> Stage<'t> {
                     is_translated: false,
                     is_masqueraded: false,
                 };
-                self.judge(&ends, packet.frame.packets())
+                self.evaluate(&ends, packet.frame.packets())
             }
         };
         let anything = || Tuple {
@@ -308,14 +314,14 @@ impl<'t> Stage<'t> {
         self.flows.note(hit, self.now, packets, bytes, mark);
     }
 
-    /// Judges, and counts and tells what comes of it.
-    fn judge(&self, ends: &Ends, packets: u64) -> Result<(), Reason> {
+    /// Evaluates the rules, then counts and reports the result.
+    fn evaluate(&self, ends: &Ends, packets: u64) -> Result<(), Reason> {
         let sides = self.sides(ends);
-        self.tell(ends, &sides, packets);
+        self.report(ends, &sides, packets);
         sides.verdict()
     }
 
-    /// Asks the rules that this node applies.
+    /// Evaluates the rules that this node enforces.
     fn sides(&self, ends: &Ends) -> Sides<'t> {
         let (tables, policies) = (self.tables, self.policies());
         let is_here = |address| matches!(tables.route(address), Route::Port(_));
@@ -325,10 +331,10 @@ impl<'t> Stage<'t> {
         let question =
             Question { from: ends.from, to: ends.to, traffic: ends.traffic(), is_own_node };
         let to_elsewhere = ends.is_masqueraded && tables.is_pod_elsewhere(ends.to);
-        // Its node has asked the rules for the client.
+        // The node that applied SNAT has already evaluated the real client.
         let is_decided = to_here && tables.is_masquerade_elsewhere(ends.from);
         let asks_ingress = to_elsewhere || (to_here && !is_decided);
-        // Its node has asked the rules about the address that it sent to.
+        // The sender's node only evaluated the address before DNAT.
         let from_elsewhere = ends.is_translated && tables.is_pod_elsewhere(ends.from);
         let asks_egress = from_here || from_elsewhere;
         let is_pending = (asks_egress && self.waits_for(Direction::Egress, ends.from, ends.to))
@@ -342,7 +348,7 @@ impl<'t> Stage<'t> {
         }
     }
 
-    /// Whether the rules of `own` cannot decide about `peer` before its labels are known.
+    /// Whether the rules of `own` need the labels of `peer`, which are not known yet.
     fn waits_for(&self, direction: Direction, own: IpAddr, peer: IpAddr) -> bool {
         let rules = self.policies().subject(own).and_then(|subject| subject.rules(direction));
         rules.is_some_and(|rules| {
@@ -352,14 +358,14 @@ impl<'t> Stage<'t> {
         })
     }
 
-    /// Counts what was decided, and tells what was denied.
-    fn tell(&self, ends: &Ends, sides: &Sides<'_>, packets: u64) {
+    /// Counts the verdicts and reports denials.
+    fn report(&self, ends: &Ends, sides: &Sides<'_>, packets: u64) {
         if sides.is_pending {
             return;
         }
         let egress = sides.egress.map(|ruling| (Direction::Egress, ruling));
         let passes = sides.egress.is_none_or(|ruling| ruling.passes());
-        // What its sender may not send was not decided by its receiver's rules.
+        // An egress denial is not counted against the receiver's rules.
         let ingress = sides.ingress.filter(|_| passes).map(|ruling| (Direction::Ingress, ruling));
         for (direction, ruling) in egress.into_iter().chain(ingress) {
             ruling.count(direction, packets);
@@ -375,7 +381,7 @@ impl<'t> Stage<'t> {
             Direction::Egress => (ends.from, ends.to),
             Direction::Ingress => (ends.to, ends.from),
         };
-        // Who is denied something has rules.
+        // A denial implies that the pod is in the table.
         let Some(subject) = of(own) else { return };
         self.flows.denials().push(Denial {
             direction,
@@ -400,7 +406,7 @@ impl<'t> Stage<'t> {
 }
 
 impl Ends {
-    /// Those of a packet that is not translated.
+    /// The ends of an untranslated packet.
     fn of(tuple: &Tuple) -> Self {
         let (to, port) = tuple.destination;
         let port = if tuple.protocol.service().is_some() { port } else { 0 };
@@ -435,7 +441,7 @@ fn echo(ip: &Ip) -> Option<icmp::Echo> {
     }
 }
 
-/// Whether the first fragment ends before its ports, or its type.
+/// Whether the first fragment ends before its ports or ICMP type.
 fn is_cut(ip: &Ip) -> bool {
     let own_icmp = if ip.source.is_ipv4() { icmp::PROTOCOL_V4 } else { icmp::PROTOCOL_V6 };
     ip.transport == Transport::Other

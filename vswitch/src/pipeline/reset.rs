@@ -1,4 +1,4 @@
-//! TCP resets: how the switch refuses a connection (RFC 9293 §3.5.2).
+//! TCP resets for rejected connections (RFC 9293 §3.5.2).
 
 use std::net::IpAddr;
 
@@ -6,9 +6,10 @@ use crate::frame::{Checksum, Frame, Ingress};
 use crate::wire::tcp::flag::{ACK, FIN, RST, SYN};
 use crate::wire::{ETHERNET_LEN, Fragment, Ip, Transport, checksum, ethernet, ipv4, ipv6, tcp};
 
-/// Writes the reset that answers the segment in `frame`, which [`crate::wire::parse`] found to be `ip`, into the empty
-/// `reply`: from where the segment was sent to. The MAC addresses are left zero. Returns whether there is
-/// one: a reset is not answered.
+/// Writes a reset for the segment in `frame` into the empty `reply`, using the segment's
+/// destination as the source and leaving the MAC addresses zero. `ip` is the result of
+/// [`crate::wire::parse`]. Returns `false` if no reset is due, as for a segment that is itself a
+/// reset.
 pub(crate) fn write(reply: &mut Frame, frame: &Frame, ip: &Ip) -> bool {
     let Transport::Tcp { header_len, .. } = ip.transport else { return false };
     let segment = frame.data().get(ip.transport_offset..ETHERNET_LEN + ip.len);

@@ -1,38 +1,40 @@
-//! The Service stage of the pipeline: to whom a packet really goes, and as whom.
+//! The Service load balancing stage, which selects an endpoint and decides on DNAT and SNAT.
 //!
 //! ```text
-//!                      ┌── of a flow? ── reply ──────────────────────────────► translated back
-//!  packet ─ may it be ─┤        └─ from the client ── still right? ── yes ───► translated
-//!           to Service ┤                                  └─ no: forgotten
-//!           or a flow  └── to a Service ◄──────────────────┘
-//!              │                └─ decide ── choose ── flow entered ─────────► translated
-//!              │ no                    └────────────────────────────────────► refused
-//!              ▼
-//!            plain, after a handful of instructions
+//!  packet ─┬─ no flow, not a Service ──────────────────────────► unchanged (a few instructions)
+//!          ├─ tracked flow ─┬─ reply ──────────────────────────► reverse NAT
+//!          │                └─ from the client ─┬─ still valid ► NAT
+//!          │                                    └─ stale: remove the flow
+//!          │                                         │
+//!          └─ to a Service ── decide ◄───────────────┘
+//!                               ├─ select endpoint, insert flow ► NAT
+//!                               └───────────────────────────────► reject
 //! ```
 //!
-//! For a packet of a flow that was found right by the Services in force, one look at the table of flows is all: see
-//! [`Stage::serve`]. All others take [`Stage::serve_slowly`], which would find the same.
+//! A packet of a flow that was validated against the active Services needs only one flow lookup:
+//! see [`Stage::serve`]. All others take [`Stage::serve_slowly`], which would give the same result.
 //!
-//! **No stale state.** A flow says by which generation of Services it was last found right. With any other, its next
-//! packet from the client is judged anew ([`Stage::is_right`]):
+//! **Revalidation.** Each flow records the Service generation that last validated it. After a
+//! change, the client's next packet is checked again ([`Stage::is_right`]):
 //!
-//! | the flow | stays with its endpoint |
+//! | flow | keeps its endpoint |
 //! |---|---|
-//! | UDP, or TCP and SCTP not answered yet | while the Service has it, it serves (ready or draining), and the traffic policy allows it |
-//! | a new TCP SYN or SCTP INIT on an old flow | while it may be chosen, and the old connection has not begun to close |
-//! | TCP and SCTP, answered | always, as with kube-proxy. If nobody has the endpoint's address any more, TCP is reset at once |
+//! | UDP, or unreplied TCP and SCTP | while the endpoint is in the Service, is ready or draining, and is allowed by the traffic policy |
+//! | a new TCP SYN or SCTP INIT on an old flow | while the endpoint is eligible and the old connection is not closing |
+//! | established TCP and SCTP | always, as with kube-proxy. If the endpoint's address is no longer assigned, TCP is reset immediately |
 //!
-//! Otherwise it is forgotten, and the packet is the first of a new flow: it goes to another endpoint, is
-//! refused, or is nobody's.
+//! Otherwise the flow is removed and the packet starts a new one, which may go to another endpoint,
+//! be rejected, or match no Service.
 //!
-//! **Past a Service**, straight to an endpoint, a client may use the port that it uses through the Service: its kernel sees two
-//! destinations, and the endpoint's one client. The replies to both would look the same, so the connection past it is a flow,
-//! too, and whichever is the later one has a port of its own towards the endpoint. If that is the one through the Service, the
-//! earlier one is found out by the endpoint's answer, which is none to a request ([`Stage::make_way`]).
+//! **Direct connections.** A client may use the same source port for a Service and for a direct
+//! connection to its endpoint. The replies would have the same tuple, so the direct connection is
+//! tracked too, and the later of the two gets a different source port. If the direct connection
+//! came first, it is detected when the endpoint's reply does not answer the connection request
+//! ([`Stage::track_direct`]).
 //!
-//! Policies on who may reach whom are asked behind this stage, about who really sends and receives ([`crate::pipeline::policy`]).
-//! The flows that they follow are in the same table, so what is found here is handed on.
+//! Policies are enforced after this stage, on the real client and endpoint
+//! ([`crate::pipeline::policy`]). Both stages use the same flow table, so the lookup result is
+//! passed on.
 
 use std::net::IpAddr;
 
@@ -50,35 +52,35 @@ use crate::tables::{PortKind, Tables};
 use crate::verdict::Reason;
 use crate::wire::{self, Fragment, Ip, Transport, sctp, tcp};
 
-/// What the stage works with.
+/// Inputs of the stage.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stage<'t> {
     pub(crate) tables: &'t Tables,
     pub(crate) flows: &'t FlowTable,
     pub(crate) now: Ticks,
-    /// Whose port the packet comes in by; `None` for what other nodes send, who have decided already save about
-    /// what only this node can.
+    /// The kind of ingress port, or `None` for tunnel traffic. The sending node has already load
+    /// balanced that, except for frontends that only this node serves.
     pub(crate) client: Option<PortKind>,
-    /// A number that differs from packet to packet. It may be foreseen.
+    /// A per-packet counter for random choices. It is predictable.
     pub(crate) chance: u64,
 }
 
-/// What the stage finds. It is large, so it is looked at where it is, and not moved.
+/// The result of the stage. It is large, so it is borrowed instead of moved.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Served {
-    /// The packet is what it seems. It may be of a flow that is followed.
+    /// The packet needs no NAT. It may belong to a tracked flow.
     Plain(Option<Hit>),
-    /// It goes elsewhere, or comes from elsewhere.
+    /// The packet needs NAT.
     Translated(Translated),
-    /// It ends here.
-    Refused(Turned),
+    /// The packet is rejected or dropped.
+    Refused(Rejection),
 }
 
-/// How a packet is turned away.
+/// Why and how a packet is rejected.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Turned {
+pub(crate) struct Rejection {
     pub(crate) reason: Reason,
-    /// Whether its sender is told.
+    /// Whether the sender gets a reset or an ICMP error.
     pub(crate) is_told: bool,
 }
 
@@ -87,14 +89,15 @@ pub(crate) struct Turned {
 pub(crate) enum Translated {
     /// A packet of the flow, with its ports.
     Packet(Hit),
-    /// A later fragment of one, with its new addresses: it does not know the flow.
+    /// A later fragment, with its translated addresses but no flow reference.
     Fragment(Packed),
-    /// An ICMP error about a packet that answers those of the flow.
+    /// An ICMP error that quotes a packet of the flow's opposite direction.
     Error(Quoted, Hit),
 }
 
 impl Translated {
-    /// Where the packet goes. The port, too: a pod must not reach what it may not by way of a Service.
+    /// The destination after DNAT. It includes the port, so that a pod cannot use a Service to
+    /// reach a blocked one.
     #[inline]
     pub(crate) fn destination(&self) -> (IpAddr, u16) {
         let to = match self {
@@ -104,7 +107,7 @@ impl Translated {
         (to.destination(), to.destination_port())
     }
 
-    /// The flow, if this is a packet of it that knows, or an error about one.
+    /// The flow, except for a later fragment.
     #[inline]
     pub(crate) fn hit(&self) -> Option<&Hit> {
         match self {
@@ -113,7 +116,7 @@ impl Translated {
         }
     }
 
-    /// What the error quotes that this is.
+    /// The quoted packet, if this is an ICMP error.
     pub(crate) fn quoted(&self) -> Option<&Quoted> {
         match self {
             Self::Error(quoted, _) => Some(quoted),
@@ -121,7 +124,7 @@ impl Translated {
         }
     }
 
-    /// Whether the packet is a client's.
+    /// Whether the packet is from the client.
     pub(crate) fn is_original(&self) -> bool {
         matches!(self, Self::Packet(hit) if hit.direction == Direction::Original)
     }
@@ -142,11 +145,12 @@ impl Translated {
 }
 
 impl<'t> Stage<'t> {
-    /// Finds out what becomes of the packet in `frame`. `found` is its flow, if it has ports and is whole.
+    /// Load balances the packet in `frame`. `found` is its flow, if it is unfragmented and has
+    /// ports.
     #[inline]
     pub(crate) fn serve(&self, frame: &Frame, ip: &Ip, found: Option<&Hit>) -> Served {
         match found {
-            // Most packets end here, or with the next one.
+            // Most packets take this arm or the next.
             None if !self.may_be_asked(ip)
                 && !self.may_be_about_flow(frame, ip)
                 && !self.may_be_handed_on(ip) =>
@@ -164,8 +168,8 @@ impl<'t> Stage<'t> {
         }
     }
 
-    /// Whether the packet may have to do with a flow although its own addresses and ports do not say so: as a fragment
-    /// of one of its packets, as an error about one, or because the replies to both look the same.
+    /// Whether the packet may relate to a flow despite a lookup miss: as a fragment, as an ICMP
+    /// error, or because its replies would collide with the flow's.
     #[inline(always)]
     fn may_be_about_flow(&self, frame: &Frame, ip: &Ip) -> bool {
         if self.flows.is_empty() {
@@ -180,7 +184,8 @@ impl<'t> Stage<'t> {
             }
     }
 
-    /// Whether the packet may be to a Service. Seldom wrong if it says yes, and never if it says no.
+    /// Whether the packet may be addressed to a Service. False positives are rare, and there are no
+    /// false negatives.
     #[inline(always)]
     fn may_be_asked(&self, ip: &Ip) -> bool {
         let may_ask = self.client.is_some() || self.tables.services().decides_for_peers();
@@ -192,7 +197,7 @@ impl<'t> Stage<'t> {
         self.client == Some(PortKind::Host) && is_handed_on(self.tables, ip.source, ip.destination)
     }
 
-    /// Whether a packet goes where its flow went so far, as far as that can be said at once.
+    /// A quick check that the packet can use its flow without revalidation.
     #[inline]
     fn goes_on(&self, hit: &Hit, frame: &Frame, ip: &Ip) -> bool {
         let is_checked = hit.is_checked(self.tables.services().generation());
@@ -212,7 +217,7 @@ impl<'t> Stage<'t> {
         self.flows.note(hit, self.now, frame.packets(), frame.len() as u64, mark);
     }
 
-    /// Whom the packet is from.
+    /// Classifies the packet's sender.
     fn class(&self, source: IpAddr) -> Class {
         match self.client {
             Some(PortKind::Pod) => Class::Pod,
@@ -230,7 +235,7 @@ impl<'t> Stage<'t> {
             Some(tuple) if ip.fragment == Fragment::Whole => {
                 self.serve_tuple(frame, ip, tuple, found.copied())
             }
-            // Nobody has looked for the flow of a first fragment.
+            // First fragments have not been looked up yet.
             Some(tuple) => self.serve_tuple(frame, ip, tuple, self.flows.find(&tuple, self.now)),
             None => match nat::quoted(frame.data(), ip) {
                 Some(quoted) => self.serve_error(ip, quoted),
@@ -254,17 +259,21 @@ impl<'t> Stage<'t> {
                 return Served::Plain(Some(hit));
             }
             if self.is_no_service(&tuple) {
-                // A reply says nothing about the address that its flow was sent to.
+                // A reply does not validate the flow's original destination.
                 if hit.direction == Direction::Original {
                     self.flows.set_checked(&hit, generation);
                 }
                 return Served::Plain(Some(hit));
             }
-            // The address has become a Service's.
+            // The address now belongs to a Service.
             self.flows.remove(&hit);
         }
         let found = found.filter(|hit| !hit.is_plain()).and_then(|hit| {
-            if is_anothers(&hit, &tuple, mark) { self.make_way(&hit, &tuple) } else { Some(hit) }
+            if is_for_older_connection(&hit, &tuple, mark) {
+                self.track_direct(&hit, &tuple)
+            } else {
+                Some(hit)
+            }
         });
         let found = found.filter(|hit| {
             let is_right = match hit.direction {
@@ -281,20 +290,20 @@ impl<'t> Stage<'t> {
             None => match self.begin(&tuple, flows::opens(tuple.protocol, mark), is_known) {
                 Ok(Some(hit)) => hit,
                 Ok(None) => return Served::Plain(None),
-                Err(turned) => return Served::Refused(turned),
+                Err(rejection) => return Served::Refused(rejection),
             },
         };
         self.note(&hit, frame, ip);
         Served::Translated(Translated::Packet(hit))
     }
 
-    /// Whether a packet is to no Service.
+    /// Whether the packet is not addressed to a Service.
     fn is_no_service(&self, tuple: &Tuple) -> bool {
         let class = self.class(tuple.source.0);
         matches!(decide(self.tables, class, tuple.source.0, target_of(tuple)), Decision::Pass)
     }
 
-    /// Whether a client's packet still goes where its flow went so far.
+    /// Whether a client's packet keeps its flow's endpoint.
     fn stays(&self, hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
         let opens = flows::opens(tuple.protocol, mark);
         let generation = self.tables.services().generation();
@@ -308,7 +317,7 @@ impl<'t> Stage<'t> {
         is_right
     }
 
-    /// The rules above, in code.
+    /// Implements the revalidation table in the module documentation.
     fn is_right(&self, hit: &Hit, tuple: &Tuple, opens: bool) -> bool {
         if opens && hit.is_closing() {
             return false;
@@ -335,9 +344,10 @@ impl<'t> Stage<'t> {
         service.is_member(pool, address, port) || (!opens && (lives_on || serves()))
     }
 
-    /// Enters the flow of a client's first packet; `None` if that is not translated. `opens` says whether it asks for a new
-    /// connection, and `is_known` whether there was a flow between the same ends until now.
-    fn begin(&self, tuple: &Tuple, opens: bool, is_known: bool) -> Result<Option<Hit>, Turned> {
+    /// Inserts the flow for a client's first packet, or returns `None` if it needs no NAT. `opens`
+    /// is whether the packet opens a connection, and `is_known` is whether it replaces a flow with
+    /// the same tuple.
+    fn begin(&self, tuple: &Tuple, opens: bool, is_known: bool) -> Result<Option<Hit>, Rejection> {
         let class = self.class(tuple.source.0);
         let client = tuple.source.0;
         let (service, endpoint) = match decide(self.tables, class, client, target_of(tuple)) {
@@ -373,24 +383,24 @@ impl<'t> Stage<'t> {
         entered.map(Some)
     }
 
-    /// Follows the connection past a Service that a reply with `tuple` belongs to, instead of the flow that `hit` says. When that
-    /// one's client asks again, its port is taken, and it is given another. `None` if there is no room: the packet is plain, and the
-    /// next one may find some.
-    fn make_way(&self, hit: &Hit, tuple: &Tuple) -> Option<Hit> {
+    /// Replaces the flow in `hit` with the direct connection that the reply `tuple` belongs to.
+    /// When the Service's client retransmits, it gets another source port. Returns `None` if the
+    /// table is full; the packet then passes unchanged and the next one retries.
+    fn track_direct(&self, hit: &Hit, tuple: &Tuple) -> Option<Hit> {
         self.flows.remove(hit);
         let generation = self.tables.services().generation();
         self.flows.set_apart(&tuple.inverse(), generation, self.now)?;
         self.flows.find(tuple, self.now)
     }
 
-    /// Whether the replies to a client would be taken for those of a flow that is translated: it has come to the same
-    /// endpoint through a Service, from the same port. Its kernel sees two destinations, and the endpoint's one client.
+    /// Whether replies to `tuple` would match a translated flow, because the client has reached the
+    /// same endpoint from the same port through a Service.
     fn is_mistakable(&self, tuple: &Tuple) -> bool {
         let reply = self.flows.find(&tuple.inverse(), self.now);
         reply.is_some_and(|hit| hit.direction == Direction::Reply && !hit.is_plain())
     }
 
-    /// Chooses an endpoint, the one that the client had last if it is to keep that.
+    /// Selects an endpoint, applying session affinity.
     fn choose(&self, choice: &Choice<'_>, tuple: &Tuple) -> Option<(IpAddr, u16)> {
         let Choice { service, pool, .. } = *choice;
         let timeout = service.spec().affinity.map(Ticks::from_duration);
@@ -408,7 +418,7 @@ impl<'t> Stage<'t> {
         Some(chosen)
     }
 
-    /// Chooses by the client's address alone, if that is wanted and the algorithm goes by it at all.
+    /// Runs the balancing algorithm. With `by_address`, Maglev hashes only the client's address.
     fn choose_anew(
         &self,
         choice: &Choice<'_>,
@@ -429,7 +439,7 @@ impl<'t> Stage<'t> {
         Some((endpoint.address, endpoint.port))
     }
 
-    /// An error about a packet of a flow goes where the packets go that answer that one.
+    /// Routes an ICMP error like a reply to the packet that it quotes.
     fn serve_error(&self, ip: &Ip, quoted: Quoted) -> Served {
         let tuple = quoted.tuple.inverse();
         let is_its_sender = ip.destination == tuple.destination.0;
@@ -452,7 +462,7 @@ impl<'t> Stage<'t> {
         }
     }
 
-    /// What becomes of a packet without ports: addresses of Services have nothing but ports.
+    /// Handles a packet without ports. Service addresses do not accept such packets.
     fn decide_portless(&self, ip: &Ip) -> Served {
         let class = self.class(ip.source);
         let target = Target { address: ip.destination, port: None };
@@ -463,9 +473,10 @@ impl<'t> Stage<'t> {
     }
 }
 
-/// Whether a reply answers something else than the request that its flow began with: the endpoint goes on with an earlier
-/// connection between the same ports. From the switch's address, no client has any past a Service.
-fn is_anothers(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
+/// Whether a reply belongs to an earlier connection on the same ports instead of answering the
+/// flow's connection request. This cannot happen with SNAT, because direct connections never use
+/// the SNAT address.
+fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
     let answers = mark & (tcp::flag::SYN | tcp::flag::RST) != 0;
     let is_tcp = tuple.protocol == FlowProtocol::Tcp;
     let is_masqueraded = hit.to().destination.0 != tuple.destination.0;
@@ -478,12 +489,12 @@ fn target_of(tuple: &Tuple) -> Target {
     Target { address, port: tuple.protocol.service().map(|protocol| (protocol, port)) }
 }
 
-fn refused(refusal: &Refusal<'_>) -> Turned {
-    Turned { reason: refusal.reason, is_told: refusal.is_told }
+fn refused(refusal: &Refusal<'_>) -> Rejection {
+    Rejection { reason: refusal.reason, is_told: refusal.is_told }
 }
 
-fn drop(reason: Reason) -> Turned {
-    Turned { reason, is_told: false }
+fn drop(reason: Reason) -> Rejection {
+    Rejection { reason, is_told: false }
 }
 
 pub(crate) fn fragment_key(frame: &Frame, ip: &Ip) -> Option<FragmentKey> {

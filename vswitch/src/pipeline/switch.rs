@@ -1,18 +1,16 @@
-//! The pipeline: what becomes of a frame, stage by stage in reading order.
+//! The forwarding pipeline, with its stages in execution order.
 //!
 //! ```text
-//!  batch ─► parse ─► link ─► neighbor ─► admit ─► guard ─► serve ─► route ─► gate ─► TTL ─► MTU ─► rewrite ─► out
-//!             │       │         │          │        │        │        │       │       │      │
-//!             ▼       ▼         ▼          ▼        ▼        ▼        ▼       ▼       ▼      ▼
-//!          Malformed  …      Answered   Spoofed  TunnelPort NoEndpoint …  PolicyDenied… TtlExpired TooBig  + an ICMP error
+//!  parse ─► link ─► neighbor ─► admit ─► guard ─► serve ─► route ─► gate ─► TTL ─► MTU ─► rewrite
 //! ```
 //!
-//! Behind neighbor, a packet of a flow about which all is decided goes straight out: see `follow`.
+//! Any stage may drop a frame, some with an ICMP error, and the neighbor stage may answer it. After
+//! that stage, packets of established flows may skip the rest: see `fast_path`.
 //!
-//! [`Switch::forward`] drains a batch and does the accounting; `decide` is the pipeline. There is no other
-//! control flow of a frame. Nothing here allocates, locks, logs or reads the clock.
+//! [`Switch::forward`] drains a batch and updates the counters, and `decide` runs the stages for
+//! one frame. Nothing here allocates, locks, logs or reads the clock.
 //!
-//! What every frame meets is inlined always: a call and the values that it hands over cost as much as what it does.
+//! Per-frame functions are always inlined, because the call overhead would equal their work.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,7 +21,7 @@ use crate::flows::{self, Entrance, FlowTable, Hit, Ticks};
 use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress, Meta};
 use crate::mac::Mac;
 use crate::pipeline::icmp_error::{self, Ends, Error, RateLimit};
-use crate::pipeline::service::{Served, Stage, Translated, Turned};
+use crate::pipeline::service::{Rejection, Served, Stage, Translated};
 use crate::pipeline::{dhcp, fragment, nat, neighbor, policy, reset};
 use crate::port::{Context, NodeIx, PortIx};
 use crate::tables::{
@@ -38,22 +36,22 @@ pub struct Switch {
     errors: RateLimit,
     /// Shared with the other workers' switches.
     flows: Arc<FlowTable>,
-    /// Counts frames, each of which may leave something to chance.
+    /// Frame counter, used as input for random endpoint selection.
     chances: u64,
-    /// The fragments of the frame at hand behind its first.
+    /// The current frame's fragments after the first.
     later_fragments: Vec<Frame>,
-    /// Nodes that sent, in the last batch, what is not theirs to send.
+    /// Nodes whose frames failed source or VTEP validation in the last batch.
     foreign: Vec<(NodeIx, Reason)>,
 }
 
 impl Switch {
-    /// Makes a switch with a flow table of its own.
+    /// Creates a switch with its own flow table.
     pub fn new(config: &Config, now: Instant) -> Self {
         Self::with_flows(config, now, Arc::new(FlowTable::new(config.flows_max, 0, now)))
     }
 
-    /// Makes a switch. It keeps nothing but a rate limit and the flows; all else that it knows comes with each
-    /// batch.
+    /// Creates a switch with a shared flow table. Its only other state is the ICMP rate limit; the
+    /// tables are passed with each batch.
     pub fn with_flows(config: &Config, now: Instant, flows: Arc<FlowTable>) -> Self {
         Self {
             errors: RateLimit::new(config.icmp_errors_per_s, now),
@@ -64,8 +62,8 @@ impl Switch {
         }
     }
 
-    /// Decides about every frame of `batch` and leaves it empty. What goes on is appended to `out`, in
-    /// order; what ends here is counted and its buffer goes back to the pool.
+    /// Processes and drains `batch`. Forwarded frames are appended to `out` in order. Dropped
+    /// frames are counted and returned to the pool.
     ///
     /// Frames in `out` have been counted as received or originated, and not yet as delivered.
     pub fn forward(
@@ -82,23 +80,23 @@ impl Switch {
             self.chances = self.chances.wrapping_add(1);
             let (ingress, packets) = (frame.meta.ingress, frame.packets());
             let verdict = self.decide(&mut round, &mut frame);
-            self.carry_out(&mut round, verdict, ingress, packets, frame);
+            self.apply_verdict(&mut round, verdict, ingress, packets, frame);
         }
     }
 
-    /// Takes the nodes that sent, in the last batch, frames which were not for this one or not from them, with
-    /// the reason for which each was dropped. Of very many in one batch some are left out.
+    /// Takes the nodes whose frames failed source or VTEP validation in the last batch, with each
+    /// drop reason. At most [`BATCH_MAX`] are recorded per batch.
     pub fn take_foreign(&mut self) -> impl Iterator<Item = (NodeIx, Reason)> {
         self.foreign.drain(..)
     }
 
-    /// The flows that are translated or judged.
+    /// The connection tracking table.
     pub fn flows(&self) -> &Arc<FlowTable> {
         &self.flows
     }
 
-    /// The pipeline. On [`Verdict::Answered`] the reply is in `frame`, for the port that asked. ICMP
-    /// errors go straight to the round's output.
+    /// Runs the pipeline for one frame. On [`Verdict::Answered`], `frame` holds the reply for the
+    /// ingress port. ICMP errors are appended directly to the round's output.
     fn decide(&mut self, round: &mut Round<'_, '_>, frame: &mut Frame) -> Verdict {
         let tables = round.context.tables;
         let sender = match find_sender(tables, frame.meta.ingress) {
@@ -106,19 +104,19 @@ impl Switch {
             Err(reason) => return Verdict::Drop(reason),
         };
 
-        // Parse: every header once; offsets can be trusted from here on.
+        // Parse: read each header once. Offsets are valid from here on.
         let parsed = wire::parse(frame.data());
         let headers = match &parsed {
             Ok(headers) => headers,
             Err(reason) => return Verdict::Drop(*reason),
         };
 
-        // Link: the frame is for the switch, and from whom it says.
+        // Link: validate the source and destination MAC addresses.
         if let Err(reason) = check_link(tables, sender, headers) {
             return Verdict::Drop(reason);
         }
 
-        // Neighbor: ARP, ND and DHCP are for the link, and end here. So does what is sent to a group.
+        // Neighbor: answer ARP, ND and DHCP, and drop other multicast.
         let ip = match (&headers.network, sender) {
             (Network::Arp, Sender::Port(asker)) => {
                 return neighbor::answer_arp(tables, asker, frame);
@@ -140,44 +138,43 @@ impl Switch {
                 Sender::Port(_) | Sender::Node(_) => Verdict::Drop(Reason::Multicast),
             };
         }
-        // Padding is of the link, too: behind a short packet it could exceed any MTU.
+        // Strip link-layer padding, which could make a short packet exceed the MTU.
         frame.set_len(ETHERNET_LEN + ip.len);
 
-        // Follow: a packet of a flow goes where the one before went, if nothing is left to decide.
+        // Fast path: use the cached egress of an established flow.
         let found = self.flows.find_packet(ip, round.ticks);
         if let Some(hit) = &found
-            && let Some(egress) = self.follow(round, sender, frame, ip, hit)
+            && let Some(egress) = self.fast_path(round, sender, frame, ip, hit)
         {
             return Verdict::Forward(egress);
         }
 
-        // Admit: the source address is the sender's.
+        // Admit: validate the source address.
         if let Err(reason) = admit(tables, sender, ip) {
             return Verdict::Drop(reason);
         }
 
-        // Guard: pods have no business with the nodes' tunnel and gossip.
+        // Guard: block pods from the nodes' VXLAN and gossip ports.
         if sender.is_pod() && is_for_tunnel(tables, ip) {
             return Verdict::Drop(Reason::TunnelPort);
         }
 
-        // Serve: to whom it really goes, and from whom it really comes. The frame keeps what its sender wrote
-        // until nothing can be refused any more.
+        // Serve: load balance Services. The frame is not rewritten until all checks have passed.
         let served = self.serve(round, sender, frame, ip, found.as_ref());
         let (translated, hit) = match &served {
             Served::Plain(hit) => (None, hit.as_ref()),
             Served::Translated(translated) => (Some(translated), translated.hit()),
-            Served::Refused(Turned { reason, is_told: false }) => return Verdict::Drop(*reason),
+            Served::Refused(Rejection { reason, is_told: false }) => return Verdict::Drop(*reason),
             Served::Refused(_) if tables.who_is_awaited() == Awaited::All => {
                 return Verdict::Drop(Reason::Awaited);
             }
-            Served::Refused(Turned { reason, is_told: true }) => {
-                return self.turn_away(round, frame, headers, ip, *reason);
+            Served::Refused(Rejection { reason, is_told: true }) => {
+                return self.reject(round, frame, headers, ip, *reason);
             }
         };
 
-        // Route: where it leaves, if anywhere.
-        let way = match translated {
+        // Route: find the egress.
+        let routed = match translated {
             None => route(tables, sender, ip),
             Some(translated) => {
                 let (address, port) = translated.destination();
@@ -187,11 +184,11 @@ impl Switch {
                 route_translated(tables, address)
             }
         };
-        let egress = match way {
-            Way::Out(egress) => egress,
-            Way::Router => return self.answer(round, frame, headers, ip, sender),
-            Way::Nowhere(reason) => return Verdict::Drop(reason),
-            Way::Unreachable(error) => {
+        let egress = match routed {
+            RouteResult::Out(egress) => egress,
+            RouteResult::Router => return self.answer(round, frame, headers, ip, sender),
+            RouteResult::Nowhere(reason) => return Verdict::Drop(reason),
+            RouteResult::Unreachable(error) => {
                 let Some(translated) = translated else {
                     return self.refuse(round, frame, headers, Reason::NoSuchAddress, error);
                 };
@@ -203,7 +200,7 @@ impl Switch {
             Err(reason) => return Verdict::Drop(reason),
         };
 
-        // Gate: the policies for both ends let it through.
+        // Gate: enforce the policies of both ends.
         let of_service = translated.map_or(Gate::OPEN, |_| tables.gate_of_translated());
         let gate = sender.gate().and(next.gate).and(of_service);
         if !gate.is_open() {
@@ -213,7 +210,7 @@ impl Switch {
             }
         }
 
-        // TTL: goes down from hop to hop.
+        // TTL: check for expiry.
         let is_hop = is_hop(sender, egress);
         if is_hop && ip.ttl <= 1 {
             return self.refuse_as(
@@ -226,7 +223,7 @@ impl Switch {
             );
         }
 
-        // MTU: what is too long is fragmented below, or refused now, as its sender sent it.
+        // MTU: reject an oversize packet before NAT, or fragment it below.
         let too_long = match packet_len_max(frame, ip) {
             Ok(len) => len > usize::from(next.mtu),
             Err(reason) => return Verdict::Drop(reason),
@@ -237,7 +234,7 @@ impl Switch {
             return self.refuse_as(round, frame, headers, Reason::TooBig, error, speaker);
         }
 
-        // Rewrite: everything that every fragment has is written before it is cut.
+        // Rewrite: update the headers before fragmenting, so that all fragments get them.
         if let Some(translated) = translated
             && let Err(reason) = translated.apply(frame, ip)
         {
@@ -255,17 +252,18 @@ impl Switch {
             }
         }
         if let Some(hit) = &found {
-            self.remember(round, frame.meta.ingress, egress, gate, hit);
+            self.cache_egress(round, frame.meta.ingress, egress, gate, hit);
         }
         Verdict::Forward(egress)
     }
 
-    /// Sends a packet of a flow where the one before it went, if that is known and nothing about this one is unusual.
+    /// The established-flow fast path: forwards an ordinary packet to its flow's cached egress.
     ///
-    /// What the stages from admit to gate say depends on the tables, the ingress and the flow alone, which are the same.
-    /// What differs from packet to packet is looked at here. Nothing is refused: that is for the stages.
+    /// The stages from admit to gate depend only on the tables, the ingress and the flow, all of
+    /// which match the cache entry. Per-packet conditions are checked here. This never drops a
+    /// packet; it returns `None` to run the full pipeline instead.
     #[inline(always)]
-    fn follow(
+    fn fast_path(
         &self,
         round: &Round<'_, '_>,
         sender: Sender<'_>,
@@ -292,9 +290,9 @@ impl Switch {
         Some(egress)
     }
 
-    /// Lets the next packets of a flow [follow](Self::follow) the one that has just passed every stage.
+    /// Caches the egress of a packet that passed every stage, for the [fast path](Self::fast_path).
     #[inline(never)]
-    fn remember(
+    fn cache_egress(
         &self,
         round: &Round<'_, '_>,
         ingress: Ingress,
@@ -304,7 +302,7 @@ impl Switch {
     ) {
         let tables = round.context.tables;
         let stage = policy::Stage { tables, flows: &self.flows, now: round.ticks };
-        // Nobody notes the packets of a flow that is neither translated nor judged any more.
+        // A flow that no longer needs NAT or policies is not refreshed, so do not cache it.
         let stays = if gate.is_open() { !hit.is_plain() } else { stage.stays(hit) };
         if let Some(entrance) = Entrance::new(tables.stamp(), ingress).filter(|_| stays) {
             self.flows.set_shortcut(hit, entrance, egress);
@@ -334,7 +332,7 @@ impl Switch {
         stage.serve(frame, ip, found)
     }
 
-    /// Asks the policies about a packet.
+    /// Runs the policy stage.
     #[inline]
     fn pass(
         &self,
@@ -350,8 +348,8 @@ impl Switch {
         stage.admit(packet)
     }
 
-    /// Tells the sender of the packet in `frame` that nobody serves it, as the one that it was sent to would.
-    fn turn_away(
+    /// Rejects the packet with a TCP reset or ICMP port unreachable from its original destination.
+    fn reject(
         &mut self,
         round: &mut Round<'_, '_>,
         frame: &Frame,
@@ -367,7 +365,7 @@ impl Switch {
         self.refuse_as(round, frame, headers, reason, Error::PortUnreachable, speaker)
     }
 
-    /// Ends a flow whose other end nobody has any more.
+    /// Handles a translated packet whose destination no longer exists.
     fn lose(
         &mut self,
         round: &mut Round<'_, '_>,
@@ -394,9 +392,9 @@ impl Switch {
         self.refuse_as(round, frame, headers, Reason::NoSuchAddress, error, speaker)
     }
 
-    /// Sends a reset to the sender of the segment in `frame`, from where that was sent to.
+    /// Sends a reset for the segment in `frame`, from its original destination.
     fn reset(&mut self, round: &mut Round<'_, '_>, frame: &Frame, ip: &Ip) {
-        let egress = way_back(round.context.tables, ip.source);
+        let egress = return_egress(round.context.tables, ip.source);
         let Ok(next) = Next::find(round.context.tables, egress) else { return };
         if !icmp_error::may_answer(ip) || !self.errors.take(round.now) {
             return;
@@ -411,8 +409,8 @@ impl Switch {
         }
     }
 
-    /// Answers a packet to the switch's own address: an echo request with its reply, DHCP, and any other segment or
-    /// datagram with an error.
+    /// Handles a packet addressed to the switch. Echo requests and DHCP get a reply, and other TCP
+    /// and UDP packets get an ICMP error.
     fn answer(
         &mut self,
         round: &mut Round<'_, '_>,
@@ -440,8 +438,7 @@ impl Switch {
         }
     }
 
-    /// Drops the packet in `frame` and, where that is right and possible, tells its sender why. `frame`
-    /// still holds the packet as it came in.
+    /// Drops the packet and sends an ICMP error if allowed. `frame` must be unmodified.
     fn refuse(
         &mut self,
         round: &mut Round<'_, '_>,
@@ -453,7 +450,7 @@ impl Switch {
         self.refuse_as(round, frame, headers, reason, error, None)
     }
 
-    /// The same, as if `speaker` said so.
+    /// Like `refuse`, with `speaker` as the error's source address.
     fn refuse_as(
         &mut self,
         round: &mut Round<'_, '_>,
@@ -483,7 +480,7 @@ impl Switch {
         if !icmp_error::may_answer(ip) {
             return None;
         }
-        let egress = way_back(tables, ip.source);
+        let egress = return_egress(tables, ip.source);
         let next = Next::find(tables, egress).ok()?;
         let ends = match speaker {
             Some(speaker) => Ends::new(speaker, ip.source)?,
@@ -513,8 +510,8 @@ impl Switch {
         }
     }
 
-    /// Does what the verdict says, and the accounting.
-    fn carry_out(
+    /// Applies the verdict and updates the counters.
+    fn apply_verdict(
         &mut self,
         round: &mut Round<'_, '_>,
         verdict: Verdict,
@@ -536,7 +533,7 @@ impl Switch {
                 counters.originated.add(1);
                 round.out.push((Egress::Port(port), frame));
             }
-            // Only ports are answered.
+            // Replies are only sent to ports.
             (Verdict::Answered, Ingress::Node(_) | Ingress::Switch) => {
                 counters.answered.add(packets);
                 round.context.pool.put(frame);
@@ -558,50 +555,54 @@ impl Switch {
     }
 }
 
-/// How the stages behind Services would end a packet.
+/// The predicted outcome of the stages after load balancing.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Foreseen {
-    /// It goes on, and whither.
+pub(crate) enum Prediction {
+    /// Forwarded, with a description of the egress.
     Forwarded(&'static str),
-    /// It ends here, and its sender is told.
+    /// Dropped with an error to the sender.
     Refused(Reason),
-    /// It ends here.
+    /// Dropped silently.
     Dropped(Reason),
 }
 
-/// Asks the stages behind Services about a packet that comes in by a port of this kind.
-pub(crate) fn foresee(tables: &Tables, kind: PortKind, ip: &Ip, is_translated: bool) -> Foreseen {
+/// Predicts the outcome of the stages after load balancing, for a packet from a `kind` port.
+pub(crate) fn predict(tables: &Tables, kind: PortKind, ip: &Ip, is_translated: bool) -> Prediction {
     let entry = PortEntry { kind, mac: Mac::HOST, mtu: u16::MAX, addresses: Vec::new() };
     let port = Port { entry, gate: Gate::OPEN };
     let sender = Sender::Port(&port);
     if sender.is_pod() && is_for_tunnel(tables, ip) {
-        return Foreseen::Dropped(Reason::TunnelPort);
+        return Prediction::Dropped(Reason::TunnelPort);
     }
-    let way = if is_translated {
+    let routed = if is_translated {
         route_translated(tables, ip.destination)
     } else {
         route(tables, sender, ip)
     };
-    match way {
-        Way::Out(Egress::Port(PortIx::HOST)) => Foreseen::Forwarded("to the node, or by way of it"),
-        Way::Out(Egress::Port(_)) => Foreseen::Forwarded("to a pod on this node"),
-        Way::Out(Egress::Node(_)) => Foreseen::Forwarded("to another node, or a pod on it"),
-        Way::Router => Foreseen::Refused(Reason::NoService),
-        Way::Nowhere(reason) => Foreseen::Dropped(reason),
-        Way::Unreachable(_) => Foreseen::Refused(Reason::NoSuchAddress),
+    match routed {
+        RouteResult::Out(Egress::Port(PortIx::HOST)) => {
+            Prediction::Forwarded("to the node, or routed through it")
+        }
+        RouteResult::Out(Egress::Port(_)) => Prediction::Forwarded("to a pod on this node"),
+        RouteResult::Out(Egress::Node(_)) => {
+            Prediction::Forwarded("to another node, or a pod on it")
+        }
+        RouteResult::Router => Prediction::Refused(Reason::NoService),
+        RouteResult::Nowhere(reason) => Prediction::Dropped(reason),
+        RouteResult::Unreachable(_) => Prediction::Refused(Reason::NoSuchAddress),
     }
 }
 
-/// What is the same for all frames of a batch.
+/// State shared by all frames of a batch.
 struct Round<'r, 'c> {
     context: &'r mut Context<'c>,
     now: Instant,
-    /// The same, as flows are told.
+    /// `now` in the flow table's time base.
     ticks: Ticks,
     out: &'r mut Vec<(Egress, Frame)>,
 }
 
-/// Who sent the frame, as far as the ingress says.
+/// The frame's sender, according to its ingress.
 #[derive(Debug, Clone, Copy)]
 enum Sender<'a> {
     Port(&'a Port),
@@ -631,12 +632,12 @@ fn find_sender(tables: &Tables, ingress: Ingress) -> Result<Sender<'_>, Reason> 
         Ingress::Node(node) => {
             tables.peer(node).map(|_| Sender::Node(node)).ok_or(Reason::NodeGone)
         }
-        // What the switch makes is sent, not received.
+        // Frames generated by the switch never re-enter the pipeline.
         Ingress::Switch => Err(Reason::PortGone),
     }
 }
 
-/// Whether the TTL of a packet goes down: switch and host are one router.
+/// Whether to decrement the TTL. The switch and the host count as one router.
 #[inline(always)]
 fn is_hop(sender: Sender<'_>, egress: Egress) -> bool {
     !sender.is_host() && egress != Egress::Port(PortIx::HOST)
@@ -670,13 +671,13 @@ fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), Reason> {
     }
 }
 
-/// Whether the packet is between two link-local addresses, the switch's being one: `ping fe80::1`.
+/// Whether the packet is from a link-local address to the switch's own, as in `ping fe80::1`.
 fn is_to_router_on_link(ip: &Ip) -> bool {
     ip.destination == ROUTER_V6 && is_link_local(ip.source)
 }
 
-/// Whether the address can never be routed. One that somebody holds can: a node may well have a
-/// link-local address that its pods use, such as a DNS cache at 169.254.20.10.
+/// Whether the address is unroutable. An assigned address is always routable, since pods may use a
+/// link-local address of the node, such as a DNS cache at 169.254.20.10.
 fn is_martian(tables: &Tables, address: IpAddr) -> bool {
     let never = match address {
         IpAddr::V4(v4) => {
@@ -713,16 +714,16 @@ fn is_group(address: IpAddr) -> bool {
 
 /// Whether the packet is, or may turn out to be, for a node's VXLAN or gossip port.
 ///
-/// Later fragments pass: a datagram's ports are in its first fragment, and without that one the rest is
-/// harmless. A first fragment that is too short for them is held back. ([`wire::parse`] refuses those
-/// of IPv6, and chains of extension headers whose end it does not see.)
+/// Later fragments pass, because they are harmless without the first fragment, which has the ports.
+/// A first fragment that is too short for its ports is blocked. ([`wire::parse`] already rejects
+/// those for IPv6, as well as truncated extension header chains.)
 #[inline(always)]
 fn is_for_tunnel(tables: &Tables, ip: &Ip) -> bool {
     let port = if let Transport::Udp { destination, .. } = ip.transport { destination } else { 0 };
     is_tunnel(tables, ip, ip.destination, port)
 }
 
-/// The same of a packet that goes to another address and port than it says.
+/// Like `is_for_tunnel`, for the destination after DNAT.
 #[inline(always)]
 fn is_tunnel(tables: &Tables, ip: &Ip, address: IpAddr, port: u16) -> bool {
     let suspicious = match ip.transport {
@@ -730,8 +731,8 @@ fn is_tunnel(tables: &Tables, ip: &Ip, address: IpAddr, port: u16) -> bool {
         Transport::Other => ip.protocol == udp::PROTOCOL && ip.fragment != Fragment::Later,
         Transport::Tcp { .. } | Transport::Sctp { .. } | Transport::Icmp { .. } => false,
     };
-    // An address outside may be that of a node which this one has not heard of. The host would send such
-    // a packet on under its own address, and the other node would take it for this node's.
+    // An external address may belong to a node that is not known yet. The host would masquerade the
+    // packet, and that node would accept it as coming from this node.
     suspicious && may_be_node(tables, address)
 }
 
@@ -744,100 +745,101 @@ fn may_be_node(tables: &Tables, address: IpAddr) -> bool {
     }
 }
 
-/// Where a packet goes.
-enum Way {
+/// The result of the route stage.
+enum RouteResult {
     Out(Egress),
     /// To the switch itself.
     Router,
-    /// Nowhere, and its sender is not told.
+    /// Drop silently.
     Nowhere(Reason),
-    /// Nowhere, and its sender is told.
+    /// Drop with an ICMP error.
     Unreachable(Error),
 }
 
 #[inline(always)]
-fn route(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Way {
+fn route(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> RouteResult {
     match (tables.route(ip.destination), sender) {
-        (Route::Port(port), _) => Way::Out(Egress::Port(port)),
+        (Route::Port(port), _) => RouteResult::Out(Egress::Port(port)),
         (Route::Node(node), Sender::Port(entry)) if entry.kind == PortKind::Pod => {
-            Way::Out(Egress::Node(node))
+            RouteResult::Out(Egress::Node(node))
         }
-        (route, sender) => route_seldom(tables, sender, ip, route),
+        (route, sender) => route_uncommon(tables, sender, ip, route),
     }
 }
 
-/// The way of what does not go from or to a pod.
+/// The less common cases of `route`.
 #[inline(never)]
-fn route_seldom(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) -> Way {
+fn route_uncommon(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) -> RouteResult {
     const HOST: Egress = Egress::Port(PortIx::HOST);
     match (route, sender) {
-        (Route::Port(port), _) => Way::Out(Egress::Port(port)),
-        // The host sends here what is for one of its ports that lead to a Service. If that is not known yet, the host
-        // itself would refuse it.
+        (Route::Port(port), _) => RouteResult::Out(Egress::Port(port)),
+        // The host steers NodePort traffic here. Until Services are loaded, returning it would make
+        // the host reject the connection.
         (Route::Host, Sender::Port(entry))
             if entry.kind == PortKind::Host && tables.who_is_awaited() == Awaited::All =>
         {
-            Way::Nowhere(Reason::Awaited)
+            RouteResult::Nowhere(Reason::Awaited)
         }
-        (Route::Host, _) => Way::Out(HOST),
-        (Route::Nobody, _) => way_to_nobody(tables),
+        (Route::Host, _) => RouteResult::Out(HOST),
+        (Route::Nobody, _) => route_unassigned(tables),
 
-        // The tunnel leads to this node, not through it.
+        // Tunnel traffic is never forwarded through this node.
         (Route::Node(_) | Route::Router | Route::Outside, Sender::Node(_)) => {
-            Way::Nowhere(Reason::NotForUs)
+            RouteResult::Nowhere(Reason::NotForUs)
         }
 
         (Route::Node(node), Sender::Port(entry)) => match entry.kind {
-            PortKind::Pod => Way::Out(Egress::Node(node)),
-            // The other node believes this one only what lives here.
+            PortKind::Pod => RouteResult::Out(Egress::Node(node)),
+            // Peers drop tunnel packets whose inner source does not belong to this node.
             PortKind::Host => match tables.route(ip.source) {
-                Route::Host | Route::Port(_) => Way::Out(Egress::Node(node)),
+                Route::Host | Route::Port(_) => RouteResult::Out(Egress::Node(node)),
                 Route::Node(_) | Route::Router | Route::Nobody | Route::Outside => {
-                    Way::Nowhere(Reason::ForeignSource)
+                    RouteResult::Nowhere(Reason::ForeignSource)
                 }
             },
         },
-        (Route::Router, Sender::Port(_)) => Way::Router,
+        (Route::Router, Sender::Port(_)) => RouteResult::Router,
         (Route::Outside, Sender::Port(_)) if is_martian(tables, ip.destination) => {
-            Way::Nowhere(Reason::Martian)
+            RouteResult::Nowhere(Reason::Martian)
         }
         (Route::Outside, Sender::Port(entry)) => match entry.kind {
-            PortKind::Pod if tables.port(PortIx::HOST).is_some() => Way::Out(HOST),
-            // The host is the way out; it does not get back what it sends here by mistake.
-            PortKind::Pod | PortKind::Host => Way::Unreachable(Error::NetUnreachable),
+            PortKind::Pod if tables.port(PortIx::HOST).is_some() => RouteResult::Out(HOST),
+            // The host is the only external route, so do not loop its own packets back to it.
+            PortKind::Pod | PortKind::Host => RouteResult::Unreachable(Error::NetUnreachable),
         },
     }
 }
 
-fn way_to_nobody(tables: &Tables) -> Way {
+fn route_unassigned(tables: &Tables) -> RouteResult {
     match tables.who_is_awaited() {
-        Awaited::Nobody => Way::Unreachable(Error::HostUnreachable),
-        Awaited::Nodes | Awaited::All => Way::Nowhere(Reason::Awaited),
+        Awaited::Nobody => RouteResult::Unreachable(Error::HostUnreachable),
+        Awaited::Nodes | Awaited::All => RouteResult::Nowhere(Reason::Awaited),
     }
 }
 
-/// Where a packet of a flow goes: the switch itself has chosen its destination.
+/// Routes a translated packet, whose destination was chosen by the switch.
 #[inline(always)]
-fn route_translated(tables: &Tables, destination: IpAddr) -> Way {
+fn route_translated(tables: &Tables, destination: IpAddr) -> RouteResult {
     const HOST: Egress = Egress::Port(PortIx::HOST);
     match tables.route(destination) {
-        Route::Port(port) => Way::Out(Egress::Port(port)),
-        Route::Node(node) => Way::Out(Egress::Node(node)),
-        Route::Host => Way::Out(HOST),
-        Route::Outside if tables.port(PortIx::HOST).is_some() => Way::Out(HOST),
-        Route::Nobody => way_to_nobody(tables),
-        Route::Outside => Way::Unreachable(Error::HostUnreachable),
-        Route::Router => Way::Nowhere(Reason::NoService),
+        Route::Port(port) => RouteResult::Out(Egress::Port(port)),
+        Route::Node(node) => RouteResult::Out(Egress::Node(node)),
+        Route::Host => RouteResult::Out(HOST),
+        Route::Outside if tables.port(PortIx::HOST).is_some() => RouteResult::Out(HOST),
+        Route::Nobody => route_unassigned(tables),
+        Route::Outside => RouteResult::Unreachable(Error::HostUnreachable),
+        Route::Router => RouteResult::Nowhere(Reason::NoService),
     }
 }
 
-/// Who tells a client what became of its packet: the Service, which is all that it knows.
+/// The source for an ICMP error to a Service's client: the Service address, since the client does
+/// not know the endpoint.
 fn speaker(translated: Option<&Translated>, written: &Ip) -> Option<IpAddr> {
     translated.filter(|translated| translated.is_original()).map(|_| written.destination)
 }
 
-/// Where an error to `sender` leaves.
-fn way_back(tables: &Tables, sender: IpAddr) -> Egress {
+/// The egress for an error to `sender`.
+fn return_egress(tables: &Tables, sender: IpAddr) -> Egress {
     match tables.route(sender) {
         Route::Port(port) => Egress::Port(port),
         Route::Node(node) => Egress::Node(node),
@@ -845,10 +847,10 @@ fn way_back(tables: &Tables, sender: IpAddr) -> Egress {
     }
 }
 
-/// From whom to whom an error goes; `None` when the switch has no address of that family.
+/// Returns the addresses for an ICMP error, or `None` if the switch has none in that family.
 ///
-/// The gateway address is the host's own, and no host believes a packet from itself. Towards it the
-/// switch uses the address that the host knows it by as a next hop.
+/// The gateway address belongs to the host, which drops packets from its own address. Errors to the
+/// host therefore use the switch's next-hop address.
 fn error_ends(tables: &Tables, egress: Egress, sender: IpAddr) -> Option<Ends> {
     let to_host = egress == Egress::Port(PortIx::HOST);
     Some(match sender {
@@ -863,7 +865,7 @@ fn error_ends(tables: &Tables, egress: Egress, sender: IpAddr) -> Option<Ends> {
     })
 }
 
-/// The next hop: all that the last stages need to know of the egress.
+/// Properties of the egress that the last stages need.
 struct Next {
     mtu: u16,
     source: Mac,
@@ -894,7 +896,7 @@ impl Next {
     }
 }
 
-/// Length of the longest IP packet that the frame stands for.
+/// Length of the IP packet or, for a GSO frame, of its longest segment.
 #[inline(always)]
 fn packet_len_max(frame: &Frame, ip: &Ip) -> Result<usize, Reason> {
     let Some(gso) = frame.meta.gso else {
@@ -919,7 +921,7 @@ fn is_echo_request(ip: &Ip) -> bool {
         && matches!(ip.transport, Transport::Icmp { kind, code: 0 } if kind == request)
 }
 
-/// Writes the reply to an echo request over it (RFC 792 p. 14, RFC 4443 §4.2).
+/// Turns an echo request into its reply in place (RFC 792 p. 14, RFC 4443 §4.2).
 fn write_echo_reply(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
     checksum::complete(frame)?;
     let data = frame.data_mut();
@@ -941,8 +943,7 @@ fn write_echo_reply(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
             V6_ECHO_REPLY
         }
     };
-    // Updated and not computed anew, so that a request that is damaged does not get a reply that looks
-    // right.
+    // Update the checksum incrementally, so that a corrupt request does not get a valid reply.
     let before = u16::from_be_bytes([message[0], message[1]]);
     message[0] = reply;
     let after = u16::from_be_bytes([message[0], message[1]]);

@@ -1,4 +1,4 @@
-//! Translated packets of every kind, with etherparse as the judge of their checksums.
+//! NAT tests. Checksums are verified with etherparse.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -53,7 +53,7 @@ fn packet(tuple: &Tuple, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A frame whose checksum is left to be done: the field holds the pseudo-header's sum.
+/// Builds a frame with a partial checksum.
 fn partial(tuple: &Tuple, payload: &[u8], gso: Option<Gso>) -> Frame {
     let mut bytes = packet(tuple, payload);
     let ip = ip_of(&frame_of(&bytes));
@@ -69,7 +69,7 @@ fn partial(tuple: &Tuple, payload: &[u8], gso: Option<Gso>) -> Frame {
     frame
 }
 
-/// The packets that the frame stands for, as on a wire.
+/// Segments the frame into wire packets.
 fn on_wire(frame: &Frame) -> Vec<Vec<u8>> {
     let headers = wire::parse(frame.data()).unwrap();
     let cut = Cut::new(frame, &headers).unwrap();
@@ -83,7 +83,7 @@ fn on_wire(frame: &Frame) -> Vec<Vec<u8>> {
 }
 
 /// Checks all checksums with etherparse, and returns the tuple and the payload.
-fn judge(bytes: &[u8]) -> (Tuple, Vec<u8>) {
+fn verify(bytes: &[u8]) -> (Tuple, Vec<u8>) {
     let packet = PacketHeaders::from_ethernet_slice(bytes).unwrap();
     let payload = packet.payload.slice().to_vec();
     let net = packet.net.unwrap();
@@ -158,31 +158,31 @@ const OFFLOADED: &[FlowProtocol] = &[FlowProtocol::Tcp, FlowProtocol::Udp];
 
 proptest! {
     #[test]
-    fn whole_packets((from, to) in pairs(ALL), payload in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn whole_packets_round_trip((from, to) in pairs(ALL), payload in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut frame = frame_of(&packet(&from, &payload));
         let ip = ip_of(&frame);
         translate(&mut frame, &ip, &to.packed()).unwrap();
-        prop_assert_eq!(judge(frame.data()), (to, payload.clone()));
-        // And back: not a byte differs, but for a UDP checksum's other zero.
+        prop_assert_eq!(verify(frame.data()), (to, payload.clone()));
+        // Translating back restores every byte, except for the form of a zero UDP checksum.
         let ip = ip_of(&frame);
         translate(&mut frame, &ip, &from.packed()).unwrap();
-        prop_assert_eq!(judge(frame.data()), (from, payload));
+        prop_assert_eq!(verify(frame.data()), (from, payload));
     }
 
     #[test]
-    fn partial_checksums(
+    fn partial_checksums_are_updated(
         (from, to) in pairs(OFFLOADED),
         payload in prop::collection::vec(any::<u8>(), 0..200),
     ) {
         let mut frame = partial(&from, &payload, None);
         let (ip, meta) = (ip_of(&frame), frame.meta);
         translate(&mut frame, &ip, &to.packed()).unwrap();
-        prop_assert_eq!(frame.meta, meta, "it is still to be done");
-        prop_assert_eq!(judge(&on_wire(&frame)[0]), (to, payload));
+        prop_assert_eq!(frame.meta, meta, "the checksum stays partial");
+        prop_assert_eq!(verify(&on_wire(&frame)[0]), (to, payload));
     }
 
     #[test]
-    fn super_frames((from, to) in pairs(OFFLOADED), len in 1001_usize..5000) {
+    fn gso_frames_are_translated((from, to) in pairs(OFFLOADED), len in 1001_usize..5000) {
         let payload: Vec<u8> = (0..len).map(|n| u8::try_from(n % 251).unwrap()).collect();
         let kind = match (from.protocol, from.source.0) {
             (FlowProtocol::Udp, _) => GsoKind::Udp,
@@ -196,7 +196,7 @@ proptest! {
         prop_assert_eq!(frame.packets(), u64::from(segments));
         let mut together = Vec::new();
         for packet in on_wire(&frame) {
-            let (tuple, part) = judge(&packet);
+            let (tuple, part) = verify(&packet);
             prop_assert_eq!(tuple, to);
             together.extend(part);
         }
@@ -204,7 +204,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_stays_damage((from, to) in pairs(ALL), at in 12_usize..40, bit in 0_u8..8) {
+    fn corruption_stays_detectable((from, to) in pairs(ALL), at in 12_usize..40, bit in 0_u8..8) {
         let mut bytes = packet(&from, &[9; 40]);
         let ip = ip_of(&frame_of(&bytes));
         let at = ip.transport_offset + 20 + at % 20;
@@ -212,13 +212,13 @@ proptest! {
         let mut frame = frame_of(&bytes);
         translate(&mut frame, &ip, &to.packed()).unwrap();
         frame.data_mut()[at] ^= 1 << bit;
-        prop_assert_eq!(judge(frame.data()).0, to, "nothing else was wrong");
+        prop_assert_eq!(verify(frame.data()).0, to, "only the flipped bit was wrong");
     }
 
-    /// What every error about a packet says after it went back through the translation: the client reads of the
-    /// packet that it sent, with checksums that are right all the way in.
+    /// After reverse translation, an error quotes the packet that the client sent, with valid
+    /// checksums at every layer.
     #[test]
-    fn errors_quote_what_their_reader_sent(
+    fn translated_error_quotes_original_packet(
         (sent, seen) in pairs(ALL),
         by_endpoint in any::<bool>(),
         direction in prop::sample::select(&[Direction::Original, Direction::Reply][..]),
@@ -226,7 +226,7 @@ proptest! {
         cut in 28_usize..200,
     ) {
         prop_assume!(sent.destination.0 != sent.source.0);
-        // The endpoint's side has the packet as `seen`, and reports it.
+        // The endpoint's side reports the packet with the tuple `seen`.
         let on_way = packet(&seen, &[3; 200]);
         let on_way = &on_way[ETHERNET_LEN..];
         let is_v4 = seen.source.0.is_ipv4();
@@ -249,7 +249,7 @@ proptest! {
         let after = ip_of(&frame);
         prop_assert_eq!((after.source, after.destination), (source, destination));
         prop_assert_eq!(destination, sent.source.0);
-        // Towards an endpoint, the switch takes the place of everybody on the client's side.
+        // Towards the endpoint, SNAT covers every sender on the client's side.
         let is_masqueraded = direction == Direction::Original && sent.destination.0 != seen.destination.0;
         let is_translated = by_endpoint || is_masqueraded;
         prop_assert_eq!(source, if is_translated { sent.destination.0 } else { router });
@@ -260,7 +260,7 @@ proptest! {
         } else {
             prop_assert!(checksum::is_right(source, destination, 58, message));
         }
-        // And what it quotes is what was sent: the ports, the addresses, the header's checksum.
+        // The quote matches the original ports, addresses and header checksum.
         prop_assert_eq!(quoted(frame.data(), &after).unwrap().tuple, sent);
         let original = packet(&sent, &[3; 200]);
         let quote = &message[8..];
@@ -268,13 +268,13 @@ proptest! {
         prop_assert_eq!(&quote[..header_len], &original[ETHERNET_LEN..ETHERNET_LEN + header_len]);
         if sent.protocol != FlowProtocol::Sctp {
             let same = quote.iter().zip(&original[ETHERNET_LEN..]).filter(|(a, b)| a == b).count();
-            // All, but for a checksum of zero in its other form.
+            // All bytes match, except for the form of a zero checksum.
             prop_assert!(same + 2 >= quote.len(), "{} of {}", same, quote.len());
         }
     }
 
     #[test]
-    fn no_bytes_in_an_error_panic(bytes in prop::collection::vec(any::<u8>(), 0..120), v6 in any::<bool>()) {
+    fn arbitrary_quotes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..120), v6 in any::<bool>()) {
         let ends = if v6 {
             Ends::new("fd00::1".parse().unwrap(), "fd00::2".parse().unwrap())
         } else {
@@ -301,7 +301,7 @@ fn v4(source: [u8; 4], destination: [u8; 4]) -> Tuple {
 }
 
 #[test]
-fn a_udp_checksum_of_none_stays_none() {
+fn zero_udp_checksum_stays_zero() {
     let from = v4([10, 0, 0, 1], [10, 0, 0, 2]);
     let mut bytes = packet(&from, b"abc");
     bytes[40..42].fill(0);
@@ -312,7 +312,7 @@ fn a_udp_checksum_of_none_stays_none() {
 }
 
 #[test]
-fn fragments_make_the_translated_packet() {
+fn translated_fragments_reassemble() {
     let (from, to) = (v4([10, 0, 0, 1], [10, 96, 0, 2]), v4([10, 0, 0, 1], [10, 244, 2, 9]));
     let mut bytes = packet(&from, &[5; 3000]);
     bytes[20] = 0; // May be fragmented.
@@ -335,7 +335,7 @@ fn fragments_make_the_translated_packet() {
 }
 
 #[test]
-fn a_fragment_of_an_sctp_packet_keeps_its_ports_or_is_refused() {
+fn sctp_fragment_cannot_change_ports() {
     let from = Tuple { protocol: FlowProtocol::Sctp, ..v4([10, 0, 0, 1], [10, 96, 0, 2]) };
     let mut bytes = packet(&from, &[5; 800]);
     bytes[20] = 0x20; // More fragments.
@@ -355,7 +355,7 @@ fn a_fragment_of_an_sctp_packet_keeps_its_ports_or_is_refused() {
 }
 
 #[test]
-fn what_is_no_error_quotes_nothing() {
+fn non_errors_have_no_quote() {
     let mut frame = Frame::new();
     let ends = Ends::new([10, 0, 0, 1].into(), [10, 0, 0, 2].into()).unwrap();
     let on_way = packet(&v4([10, 0, 0, 2], [10, 0, 0, 3]), &[0; 50]);
