@@ -1,10 +1,10 @@
-//! Sets of selectors: few of very many, most of the time.
+//! Sparse sets of selectors.
 
 /// The number of a selector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SelectorIx(pub u32);
 
-/// A set of selectors. It takes 16 bytes for each 64 neighbouring numbers of which one is in it.
+/// A set of selectors, using 16 bytes per nonempty block of 64 indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct BitSet(Box<[(u32, u64)]>);
 
@@ -15,18 +15,17 @@ impl BitSet {
         found.is_ok_and(|at| self.0[at].1 >> (selector.0 % WORD_BITS) & 1 == 1)
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// What is in it, in ascending order.
+    /// Iterates in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = SelectorIx> {
         self.0.iter().flat_map(|(word, bits)| members(*word, *bits))
     }
 
-    /// What is in both, in ascending order. Takes as many steps as the smaller set has words, times the logarithm
-    /// of the other's.
+    /// Iterates over the intersection in ascending order, in O(m log n) for sets of m ≤ n words.
     pub fn common<'s>(&'s self, other: &'s Self) -> impl Iterator<Item = SelectorIx> + 's {
         let (few, many) = if self.0.len() <= other.0.len() { (self, other) } else { (other, self) };
         few.0.iter().flat_map(|(word, bits)| {
@@ -80,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(a in sets(), b in sets(), other in 0_u32..200) {
+        fn bit_set_matches_btree_set(a in sets(), b in sets(), other in 0_u32..200) {
             let (ours, theirs) = (bits(&a), bits(&b));
             prop_assert!(ours.iter().map(|selector| selector.0).eq(a.iter().copied()));
             let common = ours.common(&theirs).map(|selector| selector.0);

@@ -1,4 +1,4 @@
-//! What was denied, on its way to whoever tells people.
+//! The queue of policy denials from the workers to the control plane.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,28 +9,28 @@ use crossbeam::queue::ArrayQueue;
 use super::{Direction, PolicyName, RuleName, Subject};
 use crate::flows::FlowProtocol;
 
-/// Packets that policies denied, one after another.
+/// A policy denial of one or more consecutive packets.
 #[derive(Debug, Clone)]
 pub struct Denial {
-    /// Whose rules they were: the sender's for egress, the receiver's for ingress.
+    /// The denying direction: the sender's egress or the receiver's ingress.
     pub direction: Direction,
-    /// Who sent, before anybody took its place.
+    /// The source before SNAT.
     pub from: IpAddr,
-    /// Who was to receive, after Services were translated.
+    /// The destination after DNAT.
     pub to: IpAddr,
     /// The protocol.
     pub protocol: FlowProtocol,
     /// The receiver's port; 0 for a protocol without ports.
     pub port: u16,
-    /// The pod with the rules.
+    /// The pod whose policies denied the packets.
     pub subject: Arc<Subject>,
     /// The pod at the other end, if it is one.
     pub peer: Option<Arc<Subject>>,
-    /// The rule that denies it; `None` if no rule of the policies that isolate the pod accepts it.
+    /// The denying rule, or `None` if the pod is isolated and no rule allows the packets.
     pub rule: Option<Arc<RuleName>>,
-    /// Whether it was only counted, and went on.
+    /// Whether the packets were forwarded anyway, in audit mode.
     pub is_audited: bool,
-    /// How many packets.
+    /// Number of packets.
     pub packets: u64,
 }
 
@@ -41,14 +41,14 @@ impl Denial {
     }
 }
 
-/// A bounded ring of them, from the workers to whoever tells. What does not fit is counted.
+/// A bounded queue of denials. Overflows are counted.
 #[derive(Debug)]
 pub struct Denials {
     ring: ArrayQueue<Denial>,
     lost: AtomicU64,
 }
 
-/// Denials that wait.
+/// Queue capacity.
 const WAITING_MAX: usize = 256;
 
 impl Denials {
@@ -62,7 +62,7 @@ impl Denials {
         }
     }
 
-    /// Whether there is room for one more.
+    /// Whether the queue has room. If not, counts one denial as lost.
     pub(crate) fn has_room(&self) -> bool {
         let has_room = !self.ring.is_full();
         if !has_room {
@@ -71,12 +71,12 @@ impl Denials {
         has_room
     }
 
-    /// Takes the oldest.
+    /// Removes and returns the oldest denial.
     pub fn take(&self) -> Option<Denial> {
         self.ring.pop()
     }
 
-    /// Takes how many did not fit since this was last asked.
+    /// Returns and resets the number of denials lost to overflow.
     pub fn take_lost(&self) -> u64 {
         self.lost.swap(0, Ordering::Relaxed)
     }

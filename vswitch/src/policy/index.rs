@@ -1,16 +1,16 @@
-//! Finds the first rule that matches, in a time that hardly depends on how many there are.
+//! An index that finds the first matching rule in nearly constant time.
 //!
 //! ```text
 //!   traffic ──► ports in order, a binary search ──► the rules for this port ─┐
 //!          └──────────────────────────────────────► the rules for all ports ─┤
 //!                                                                            ▼
-//!                                       the first of:  for everybody
+//!                                       the first of:  rules for all peers
 //!                                                      selectors: the peer's bits AND the rules'
-//!                                                      address: a binary search in ranges that do not overlap
+//!                                                      address: binary search in disjoint ranges
 //! ```
 //!
-//! Excepted blocks are cut out of the ranges beforehand. Where rules have so many ranges of ports that overlap that
-//! the index would grow out of proportion ([`ENTRIES_MAX`]), every rule is looked at instead.
+//! `except` blocks are subtracted from the ranges at build time. If overlapping port ranges would
+//! make the index exceed [`ENTRIES_MAX`], it falls back to a linear scan.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -21,11 +21,11 @@ use ipnetwork::IpNetwork;
 use super::{BitSet, Block, Peers, Rule, SelectorIx, Traffic};
 use crate::service::Protocol;
 
-/// The first match among rules.
+/// A first-match index over a list of rules.
 #[derive(Debug)]
 pub(super) enum Index {
     Compiled(Compiled),
-    /// There is none: look at each.
+    /// No index: scan all rules.
     Linear,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Compiled {
     classes: Box<[Class]>,
 }
 
-/// Which class of rules each port has.
+/// Maps ports to rule classes.
 #[derive(Debug, Default)]
 struct Ports {
     /// The first port of each range; the first range starts at 0.
@@ -66,7 +66,7 @@ impl<K> Default for Ranges<K> {
     }
 }
 
-/// Most entries of rules in all classes of one index.
+/// Maximum number of rule entries across all classes of an index.
 const ENTRIES_MAX: usize = 1 << 18;
 
 impl Index {
@@ -98,7 +98,7 @@ impl Index {
                     ));
                     u32::try_from(classes.len() - 1).unwrap_or(u32::MAX)
                 });
-                // What begins behind the last port is nobody's.
+                // Ignore the boundary after port 65 535.
                 if let Ok(start) = u16::try_from(start) {
                     starts.push(start);
                     of_range.push(class);
@@ -114,7 +114,7 @@ impl Index {
         Self::Compiled(Compiled { every_port, ports, classes: classes.into() })
     }
 
-    /// The number of the first of `rules` that matches `traffic` and a peer.
+    /// Returns the index of the first rule that matches `traffic` and the peer.
     pub(super) fn first(
         &self,
         rules: &[Rule],
@@ -155,7 +155,7 @@ impl Class {
         let mut everybody = None;
         let mut by_selector: BTreeMap<SelectorIx, u32> = BTreeMap::new();
         let (mut v4, mut v6) = (Vec::new(), Vec::new());
-        // In ascending order, so that the first rule stays.
+        // Rules are in ascending order, so the first one wins.
         for (ix, rule) in rules {
             match &rule.peers {
                 Peers::Everybody => {
@@ -201,7 +201,7 @@ impl Class {
 }
 
 impl<K: Copy + Ord> Ranges<K> {
-    /// `key` is `None` for what lies behind the last address.
+    /// `key` returns `None` for the boundary after the last address.
     fn new(ranges: Vec<(u32, u128, Option<u128>)>, key: impl Fn(u128) -> Option<K>) -> Self {
         let mut starts: Vec<(K, Option<u32>)> = Vec::new();
         sweep(ranges, |start, active| {
@@ -221,8 +221,8 @@ impl<K: Copy + Ord> Ranges<K> {
     }
 }
 
-/// Goes through ranges of numbers, each with a rule, its first number and the first behind it, and calls `visit` for
-/// every place where the set of rules changes. Stops, and returns false, when that does.
+/// Sweeps over `(rule, start, exclusive end)` ranges and calls `visit` wherever the set of active
+/// rules changes. Stops and returns `false` as soon as `visit` does.
 fn sweep(
     ranges: Vec<(u32, u128, Option<u128>)>,
     mut visit: impl FnMut(u128, &BTreeMap<u32, u32>) -> bool,
@@ -236,7 +236,7 @@ fn sweep(
     }
     let mut active: BTreeMap<u32, u32> = BTreeMap::new();
     for (at, changes) in changes {
-        // Those that begin first: a rule may end and begin at the same place.
+        // Process starts first, because a rule may end and start at the same point.
         for (rule, _) in changes.iter().filter(|(_, begins)| *begins) {
             *active.entry(*rule).or_default() += 1;
         }
@@ -266,8 +266,8 @@ fn ranges_of_ports(rules: &[Rule], protocol: Protocol) -> Vec<(u32, u128, Option
         .collect()
 }
 
-/// The ranges that are left of a block when what is excepted is taken out: each with the first address behind it, or
-/// none if it goes to the end.
+/// Subtracts a block's exceptions from it. Each remaining range has an exclusive end, or `None` if
+/// that would overflow.
 fn ranges_of_block(block: &Block) -> impl Iterator<Item = (u128, Option<u128>)> {
     let (start, end) = ends(block.cidr);
     let same_family = |except: &&IpNetwork| except.is_ipv4() == block.cidr.is_ipv4();
@@ -301,7 +301,7 @@ fn ends(network: IpNetwork) -> (u128, u128) {
     (bits(network.network()), bits(network.broadcast()))
 }
 
-/// Whether the rule matches: what the index must agree with.
+/// Whether the rule matches. This is the reference that the index must agree with.
 pub(super) fn matches(rule: &Rule, traffic: Traffic, address: IpAddr, selectors: &BitSet) -> bool {
     let port_matches = rule.ports.is_empty()
         || match traffic {

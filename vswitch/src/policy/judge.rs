@@ -1,4 +1,4 @@
-//! Whether somebody may reach somebody.
+//! Policy evaluation.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,68 +8,68 @@ use super::{
 };
 use crate::service::Protocol;
 
-/// What somebody wants to send.
+/// The protocol and port of the traffic to evaluate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Traffic {
-    /// Something to a port.
+    /// Traffic to a port.
     Port {
         /// The protocol.
         protocol: Protocol,
-        /// The receiver's port, after Services are translated.
+        /// The destination port after DNAT.
         port: u16,
     },
-    /// Something of a protocol without ports, such as ICMP. Only rules that say nothing about ports match it.
+    /// A protocol without ports, such as ICMP. Only rules without a port list match it.
     Portless,
 }
 
-/// The first packet of a flow that there is not.
+/// Input to policy evaluation: the first packet of an untracked flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Question {
-    /// Who sends, before anybody takes its place.
+    /// The source before SNAT.
     pub from: IpAddr,
-    /// Who is to receive, after Services are translated; an address of the same family.
+    /// The destination after DNAT, in the same family.
     pub to: IpAddr,
-    /// What is sent.
+    /// The protocol and port.
     pub traffic: Traffic,
-    /// Whether one of the two is a pod, and the other an address of the node that this pod is on.
+    /// Whether the traffic is between a pod and its own node.
     pub is_own_node: bool,
 }
 
-/// What the rules say, in both directions.
+/// The policy verdict for both directions.
 #[derive(Debug, Clone, Copy)]
 pub struct Judgement<'t> {
-    /// By the sender's rules.
+    /// The verdict of the sender's egress rules.
     pub egress: Ruling<'t>,
-    /// By the receiver's rules.
+    /// The verdict of the receiver's ingress rules.
     pub ingress: Ruling<'t>,
 }
 
 impl Judgement<'_> {
-    /// Whether it may go on: neither side's rules deny it, or what they deny is only counted.
+    /// Whether the traffic is forwarded: each direction allows it or is in audit mode.
     pub fn passes(&self) -> bool {
         self.egress.passes() && self.ingress.passes()
     }
 }
 
-/// What the rules of one side say.
+/// The policy verdict for one direction.
 #[derive(Debug, Clone, Copy)]
 pub struct Ruling<'t> {
-    /// Whether they deny it.
+    /// Whether the rules deny the traffic.
     pub is_denied: bool,
-    /// Whether what they deny is only counted.
+    /// Whether the denial is only counted, in audit mode.
     pub is_audited: bool,
     /// The policies of the namespace tier that isolate the pod in this direction.
     pub isolating: &'t [Arc<PolicyName>],
-    /// The rule of the admin tier that passed the question on to the next tier.
+    /// The admin rule that passed evaluation to the next tier, if any.
     pub passed: Option<&'t Arc<RuleName>>,
-    /// Why.
+    /// The reason for the verdict.
     pub why: Why<'t>,
 }
 
-/// Why a ruling is what it is.
+/// The reason for a verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why<'t> {
-    /// It is no pod, or no rule says anything about it in this direction.
+    /// The address is not a pod, or the pod has no rules in this direction.
     NoRules,
     /// A pod may always reach itself.
     Itself,
@@ -84,7 +84,7 @@ pub enum Why<'t> {
 }
 
 impl Ruling<'_> {
-    /// Whether it may go on.
+    /// Whether the traffic is forwarded.
     pub fn passes(&self) -> bool {
         !self.is_denied || self.is_audited
     }
@@ -93,7 +93,7 @@ impl Ruling<'_> {
         Ruling { is_denied: false, is_audited: false, isolating: &[], passed: None, why }
     }
 
-    /// Counts that the ruling was made, about so many packets that it denies.
+    /// Updates the rule and policy counters. `packets` is added to them on a denial.
     pub fn count(&self, direction: Direction, packets: u64) {
         if let Some(rule) = self.passed {
             rule.count_matched();
@@ -115,17 +115,17 @@ impl Ruling<'_> {
     }
 }
 
-/// Judges by the rules of both sides.
+/// Evaluates both the sender's egress rules and the receiver's ingress rules.
 pub fn judge<'t>(table: &'t PolicyTable, question: &Question) -> Judgement<'t> {
     Judgement { egress: judge_egress(table, question), ingress: judge_ingress(table, question) }
 }
 
-/// Judges by the sender's rules alone, as its node does.
+/// Evaluates only the sender's egress rules, as its node does.
 pub fn judge_egress<'t>(table: &'t PolicyTable, question: &Question) -> Ruling<'t> {
     judge_side(table, Direction::Egress, question.from, question.to, question)
 }
 
-/// Judges by the receiver's rules alone, as its node does.
+/// Evaluates only the receiver's ingress rules, as its node does.
 pub fn judge_ingress<'t>(table: &'t PolicyTable, question: &Question) -> Ruling<'t> {
     judge_side(table, Direction::Ingress, question.to, question.from, question)
 }

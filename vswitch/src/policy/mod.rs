@@ -1,4 +1,4 @@
-//! Policies on who may reach whom: what every pod is allowed to send and to receive.
+//! Network policies: the traffic that each pod may send and receive.
 //!
 //! ```text
 //!   RuleSetSpec … ──► RuleSet ──► Subject … ──► PolicyTableBuilder ──► Arc<PolicyTable> ──► Tables
@@ -7,12 +7,12 @@
 //!   Question (from, to, traffic) ─────────────────────────────────────►   judge ──► Judgement
 //! ```
 //!
-//! Everything here is as neutral as it can be: whoever makes the specs has read the objects, matched labels and
-//! resolved the names of ports. A *selector* is anything that a pod matches or does not; which are in use, and
-//! what they mean, is its maker's business, and here they are numbers.
+//! This module is independent of Kubernetes objects. The caller parses them, matches labels and
+//! resolves named ports. A *selector* is an opaque number for a predicate that a pod may match; the
+//! caller assigns the numbers and their meaning.
 //!
-//! [`judge()`] is the one place that says whether somebody may reach somebody, for the data path, explanations and
-//! whole matrices alike. The tiers are those of the Network Policy API (`policy.networking.k8s.io`):
+//! [`judge()`] is the only evaluator, shared by the data path, explanations and connectivity
+//! matrices. The tiers are those of the Network Policy API (`policy.networking.k8s.io`):
 //!
 //! | tier | rules | afterwards |
 //! |---|---|---|
@@ -20,7 +20,7 @@
 //! | namespace (`networking.k8s.io/v1`) | if a policy isolates the pod: any rule that matches accepts | if none matches: denied. A pod that is not isolated: the next tier |
 //! | baseline | in order; the first that matches accepts or denies | if none matches: accepted |
 //!
-//! Always accepted is what a pod sends to itself, and what it exchanges with its own node.
+//! Traffic from a pod to itself, and between a pod and its own node, is always allowed.
 
 mod bits;
 pub mod denial;
@@ -46,57 +46,57 @@ use crate::service::Protocol;
 /// All rules for one pod in one direction.
 #[derive(Debug, Clone, Default)]
 pub struct RuleSetSpec {
-    /// The admin tier, the most important rule first.
+    /// The admin tier, highest priority first.
     pub admin: Vec<Rule>,
     /// The namespace tier; `None` if no policy isolates the pod in this direction.
     pub namespace: Option<Isolation>,
-    /// The baseline tier, the most important rule first. A rule that passes accepts: nothing comes behind it.
+    /// The baseline tier, highest priority first. `Pass` accepts, because this is the last tier.
     pub baseline: Vec<Rule>,
 }
 
-/// What isolates a pod in one direction, and what it may do nevertheless.
+/// The policies that isolate a pod in one direction, and the traffic that they allow.
 #[derive(Debug, Clone, Default)]
 pub struct Isolation {
     /// The policies that isolate it.
     pub policies: Vec<Arc<PolicyName>>,
-    /// Their rules, all of which accept. What none of them matches is denied.
+    /// Their rules, all of which accept. Unmatched traffic is denied.
     pub rules: Vec<Rule>,
 }
 
 /// One rule.
 #[derive(Debug, Clone)]
 pub struct Rule {
-    /// Where it is written.
+    /// The policy and position that define the rule.
     pub name: Arc<RuleName>,
-    /// What becomes of what it matches.
+    /// The action for matching traffic.
     pub action: Action,
-    /// Whom it is about: senders of an ingress rule, receivers of an egress rule.
+    /// The sources of an ingress rule, or the destinations of an egress rule.
     pub peers: Peers,
-    /// Which ports of the receiver. If there are none: everything, protocols without ports included.
+    /// The destination ports. An empty list matches everything, including protocols without ports.
     pub ports: Vec<PortMatch>,
 }
 
-/// What becomes of what a rule matches.
+/// The action for traffic that matches a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// It is accepted.
+    /// Allow the traffic.
     Accept,
-    /// It is denied.
+    /// Deny the traffic.
     Deny,
     /// The next tier decides.
     Pass,
 }
 
-/// Whom a rule is about.
+/// The peers that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peers {
-    /// Everybody, in the cluster and outside.
+    /// All peers, inside and outside the cluster.
     Everybody,
-    /// Whoever matches one of these. Without any: nobody.
+    /// Peers that match any selector or block. If both lists are empty, nothing matches.
     Some {
-        /// Pods.
+        /// Pod selectors.
         selectors: Vec<SelectorIx>,
-        /// Addresses, whosesoever they are.
+        /// Address blocks, which match pods and other hosts alike.
         blocks: Vec<Block>,
     },
 }
@@ -106,11 +106,11 @@ pub enum Peers {
 pub struct Block {
     /// The block.
     pub cidr: IpNetwork,
-    /// Parts of it that are not meant.
+    /// Subnets excluded from the block.
     pub except: Vec<IpNetwork>,
 }
 
-/// Some ports of one protocol.
+/// A port range of one protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortMatch {
     /// The protocol.

@@ -1,20 +1,20 @@
-//! What policies and rules are called, and what was counted of them.
+//! Names and counters of policies and rules.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A direction, as the pod sees it that a rule is for.
+/// A traffic direction, relative to the pod that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Direction {
-    /// What the pod sends.
+    /// Traffic from the pod.
     Egress,
-    /// What it is sent.
+    /// Traffic to the pod.
     Ingress,
 }
 
 impl Direction {
-    /// As Kubernetes writes it, in lower case.
+    /// The Kubernetes name, in lower case.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Egress => "egress",
@@ -32,16 +32,16 @@ impl fmt::Display for Direction {
 /// A tier of policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Tier {
-    /// The cluster administrator's: before all others.
+    /// Cluster administrator policies, evaluated first.
     Admin,
-    /// Those of namespaces (`networking.k8s.io/v1`).
+    /// Namespaced NetworkPolicies (`networking.k8s.io/v1`).
     Namespace,
-    /// The cluster administrator's for what nobody else says anything about.
+    /// Cluster administrator defaults, used when no other tier decides.
     Baseline,
 }
 
 impl Tier {
-    /// As the Network Policy API writes it, in lower case.
+    /// The Network Policy API name, in lower case.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Admin => "admin",
@@ -57,8 +57,8 @@ impl fmt::Display for Tier {
     }
 }
 
-/// A policy's name. Whoever makes tables keeps it as long as the policy stays the same: with it goes what was
-/// counted.
+/// A policy's name and counters. Reuse it across tables while the policy is unchanged, to preserve
+/// the counters.
 #[derive(Debug)]
 pub struct PolicyName {
     tier: Tier,
@@ -68,13 +68,13 @@ pub struct PolicyName {
 }
 
 impl PolicyName {
-    /// A policy of `tier`: `namespace/name`, or its name alone if it is the cluster's.
+    /// Creates a name in `tier`: `namespace/name`, or just the name for a cluster-scoped policy.
     pub fn new(tier: Tier, name: &str) -> Arc<Self> {
         let (egress, ingress) = (Counter::default(), Counter::default());
         Arc::new(Self { tier, name: name.into(), egress, ingress })
     }
 
-    /// `namespace/name`, or the name alone of one that is the cluster's.
+    /// `namespace/name`, or just the name for a cluster-scoped policy.
     pub fn as_str(&self) -> &str {
         &self.name
     }
@@ -84,8 +84,8 @@ impl PolicyName {
         self.tier
     }
 
-    /// Packets that were denied since the policy isolates their sender or receiver, and no rule of any policy
-    /// accepts them; or that would have been, where policies are only audited.
+    /// Packets denied because this policy isolates the pod and no rule allows them. Includes
+    /// packets that were only audited.
     pub fn denied(&self, direction: Direction) -> u64 {
         self.of(direction).get()
     }
@@ -116,14 +116,15 @@ impl fmt::Display for PolicyName {
     }
 }
 
-/// A rule's name. Whoever makes tables keeps it as long as the rule stays the same: with it goes what was counted.
+/// A rule's name and counters. Reuse it across tables while the rule is unchanged, to preserve the
+/// counters.
 #[derive(Debug)]
 pub struct RuleName {
-    /// The policy that it is written in.
+    /// The policy that contains the rule.
     pub policy: Arc<PolicyName>,
-    /// For which direction.
+    /// The rule's direction.
     pub direction: Direction,
-    /// Its place in the policy's list for this direction, from 0.
+    /// Zero-based index in the policy's rules for this direction.
     pub rule: u32,
     matched: Counter,
     denied: Counter,
@@ -141,7 +142,7 @@ impl RuleName {
         })
     }
 
-    /// What was counted since the rule is what it is.
+    /// The counters since the rule last changed.
     pub fn counts(&self) -> Counts {
         Counts { matched: self.matched.get(), denied: self.denied.get() }
     }
@@ -169,17 +170,17 @@ impl fmt::Display for RuleName {
     }
 }
 
-/// What was counted of a rule.
+/// A rule's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// Times that it decided, or passed on to the next tier: once for each flow, once for each packet of what is no
-    /// flow.
+    /// Number of times that the rule decided or passed to the next tier: once per flow, or once per
+    /// untracked packet.
     pub matched: u64,
-    /// Packets that it denied, or would have where policies are only audited.
+    /// Packets denied by the rule, including those that were only audited.
     pub denied: u64,
 }
 
-/// A policy with all its rules, for whoever wants to know what was counted.
+/// A policy with all its rules, for reading their counters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     /// Its name.
@@ -188,7 +189,7 @@ pub struct Policy {
     pub rules: Vec<Arc<RuleName>>,
 }
 
-/// Counts what is seldom: workers share it.
+/// A counter for rare events, shared by all workers.
 #[derive(Debug, Default)]
 struct Counter(AtomicU64);
 

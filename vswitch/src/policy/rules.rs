@@ -1,4 +1,4 @@
-//! The rules for one pod in one direction, ready to decide.
+//! The compiled rules for one pod in one direction.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,23 +15,23 @@ pub struct RuleSet {
     baseline: Rules,
 }
 
-/// What is found for a question.
+/// The result of a rule lookup.
 #[derive(Debug, Clone, Copy)]
 pub struct Found<'r> {
-    /// The rule of the admin tier that leaves it to the next one.
+    /// The admin rule that passed evaluation to the next tier, if any.
     pub passed: Option<&'r Rule>,
-    /// What decides.
+    /// The deciding match.
     pub by: Match<'r>,
 }
 
-/// What decides.
+/// The match that decides a verdict.
 #[derive(Debug, Clone, Copy)]
 pub enum Match<'r> {
-    /// This rule.
+    /// This rule matched.
     Rule(&'r Rule),
-    /// That no rule of the isolating policies matches.
+    /// The pod is isolated and no rule matched.
     Isolated,
-    /// Nothing: no rule matches, and no policy isolates the pod.
+    /// The pod is not isolated and no rule matched.
     Nothing,
 }
 
@@ -42,7 +42,7 @@ struct Rules {
 }
 
 impl RuleSet {
-    /// Makes rules ready.
+    /// Compiles the rules.
     pub fn new(spec: RuleSetSpec) -> Self {
         let (isolating, namespace) = match spec.namespace {
             None => (None, Vec::new()),
@@ -58,7 +58,8 @@ impl RuleSet {
         self.isolating.as_deref().unwrap_or_default()
     }
 
-    /// Whether somebody may be accepted for want of labels: a rule that does not accept is about selectors.
+    /// Whether missing labels could let traffic through, because a `Deny` or `Pass` rule uses
+    /// selectors.
     pub fn needs_labels(&self) -> bool {
         let rules = self.admin.rules.iter().chain(&self.baseline.rules);
         rules.filter(|rule| rule.action != Action::Accept).any(|rule| match &rule.peers {
@@ -67,7 +68,7 @@ impl RuleSet {
         })
     }
 
-    /// What decides about `traffic` with a peer that has this address and matches these selectors.
+    /// Finds the deciding match for `traffic` and a peer with this address and these selectors.
     pub fn find(&self, traffic: Traffic, address: IpAddr, selectors: &BitSet) -> Found<'_> {
         let passed = match self.admin.first(traffic, address, selectors) {
             Some(rule) if rule.action != Action::Pass => {

@@ -1,4 +1,4 @@
-//! All pods with the rules for them, and how the table of them is put together.
+//! The table of pods and their rules, and its builder.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,41 +9,42 @@ use serde::{Deserialize, Serialize};
 
 use super::{BitSet, Direction, Policy, RuleSet, Tier};
 
-/// What the rules of a table do.
+/// The policy enforcement mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Enforcement {
-    /// Nothing, since there cannot be any: no object is ever read. No pod is waited for.
+    /// Policies are disabled. No objects are read, and pods are not blocked while they load.
     #[default]
     Off,
-    /// They are in force. A pod of this node that is not in the table can neither send nor receive.
+    /// Policies are enforced. All traffic of a local pod that is missing from the table is denied.
     On,
-    /// What they deny is counted, and goes on.
+    /// Denied traffic is counted but forwarded.
     Audit,
 }
 
-/// What becomes of flows that there are when policies change.
+/// How policy changes affect established flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Established {
-    /// The next packet of each is judged anew, in whichever direction: what is not allowed any more stops.
+    /// Re-evaluate each flow on its next packet in either direction, and block it if it is now
+    /// denied.
     #[default]
     Recheck,
-    /// What was admitted once goes on until it is over.
+    /// Keep allowed flows until they end.
     Keep,
 }
 
-/// A pod with the rules for it.
+/// A pod and its rules.
 #[derive(Debug, Clone)]
 pub struct Subject {
     /// `namespace/name`.
     pub name: Arc<str>,
     /// The selectors that the pod matches, of all that are in use.
     pub selectors: Arc<BitSet>,
-    /// For what it sends; `None` if no rule says anything about that.
+    /// Egress rules, if any.
     pub egress: Option<Arc<RuleSet>>,
-    /// For what it is sent; `None` if no rule says anything about that.
+    /// Ingress rules, if any.
     pub ingress: Option<Arc<RuleSet>>,
-    /// Whether what its rules deny is only counted.
+    /// Whether denials are only counted.
     pub audit: bool,
 }
 
@@ -56,14 +57,14 @@ impl Subject {
         }
     }
 
-    /// Whether any rule says anything about the pod. If none does, its packets are not looked at.
+    /// Whether the pod has any rules. Pods without rules skip policy evaluation.
     pub fn is_judged(&self) -> bool {
         self.egress.is_some() || self.ingress.is_some()
     }
 }
 
-/// All pods of the cluster with the rules for them: immutable, and shared between snapshots of
-/// [`crate::tables::Tables`]. A copy costs nothing, and a change what it changes.
+/// All pods in the cluster and their rules. Immutable and shared between [`crate::tables::Tables`]
+/// snapshots. Cloning is cheap, and an edit copies only the parts that change.
 #[derive(Debug, Clone)]
 pub struct PolicyTable {
     /// Changes whenever anything in the table does.
@@ -74,7 +75,7 @@ pub struct PolicyTable {
 }
 
 impl PolicyTable {
-    /// A table without rules, where there cannot be any.
+    /// An empty table with enforcement off.
     pub fn off() -> Self {
         PolicyTableBuilder::new(Enforcement::Off).build(0)
     }
@@ -84,7 +85,7 @@ impl PolicyTable {
         self.generation
     }
 
-    /// What the rules do.
+    /// The enforcement mode.
     pub fn enforcement(&self) -> Enforcement {
         self.enforcement
     }
@@ -94,81 +95,83 @@ impl PolicyTable {
         self.subjects.get(&address)
     }
 
-    /// All addresses of pods with their pods, in no order that means anything.
+    /// All pod addresses and their pods, in arbitrary order.
     pub fn subjects(&self) -> impl Iterator<Item = (IpAddr, &Arc<Subject>)> {
         self.subjects.iter().map(|(address, subject)| (*address, subject))
     }
 
-    /// How many addresses of pods there are.
+    /// Number of pod addresses.
     pub fn len(&self) -> usize {
         self.subjects.size()
     }
 
-    /// Whether there is none.
+    /// Whether the table has no pods.
     pub fn is_empty(&self) -> bool {
         self.subjects.is_empty()
     }
 
-    /// All policies, those that apply to no pod included, by tier and name.
+    /// All policies, including those that select no pod, sorted by tier and name.
     pub fn policies(&self) -> Vec<&Arc<Policy>> {
         let mut all: Vec<_> = self.policies.iter().collect();
         all.sort_unstable_by_key(|(key, _)| *key);
         all.into_iter().map(|(_, policy)| policy).collect()
     }
 
-    /// Begins a table that differs a little from this one: what is not changed is shared.
+    /// Returns a builder that starts from this table and shares its unchanged parts.
     pub fn edit(&self) -> PolicyTableBuilder {
         PolicyTableBuilder { table: self.clone() }
     }
 }
 
-/// Puts a [`PolicyTable`] together.
+/// Builder for [`PolicyTable`].
 #[derive(Debug)]
 pub struct PolicyTableBuilder {
     table: PolicyTable,
 }
 
 impl PolicyTableBuilder {
-    /// Begins a table without pods and policies.
+    /// Creates a builder for an empty table.
     pub fn new(enforcement: Enforcement) -> Self {
         let subjects = HashTrieMapSync::new_with_hasher_and_ptr_kind(RandomState::default());
         let policies = HashTrieMapSync::new_with_hasher_and_ptr_kind(RandomState::default());
         Self { table: PolicyTable { generation: 0, enforcement, subjects, policies } }
     }
 
-    /// Sets what the rules do.
+    /// Sets the enforcement mode.
     pub fn enforcement(&mut self, enforcement: Enforcement) -> &mut Self {
         self.table.enforcement = enforcement;
         self
     }
 
-    /// Sets who has `address`: a pod, with the same [`Subject`] at each of its addresses. Whoever had it before has it
-    /// no more.
+    /// Assigns `address` to a pod, replacing any previous one. Use the same [`Subject`] for all of
+    /// a pod's addresses.
     pub fn subject(&mut self, address: IpAddr, subject: Arc<Subject>) -> &mut Self {
         self.table.subjects.insert_mut(address, subject);
         self
     }
 
-    /// Takes the pod away that has `address`.
+    /// Removes the entry for `address`.
     pub fn remove_subject(&mut self, address: IpAddr) -> &mut Self {
         self.table.subjects.remove_mut(&address);
         self
     }
 
-    /// Sets a policy, for whoever wants to know what was counted. What its rules do, subjects say.
+    /// Registers a policy so that its counters can be listed. Enforcement uses only the subjects'
+    /// rules.
     pub fn policy(&mut self, policy: Arc<Policy>) -> &mut Self {
         let key = (policy.name.tier(), Arc::from(policy.name.as_str()));
         self.table.policies.insert_mut(key, policy);
         self
     }
 
-    /// Takes a policy away.
+    /// Removes a policy.
     pub fn remove_policy(&mut self, tier: Tier, name: &str) -> &mut Self {
         self.table.policies.remove_mut(&(tier, Arc::from(name)));
         self
     }
 
-    /// Finishes the table. `generation` must differ from that of every table before it that was not the same.
+    /// Builds the table. `generation` must differ from that of every earlier table with different
+    /// contents.
     pub fn build(mut self, generation: u64) -> PolicyTable {
         self.table.generation = generation;
         self.table

@@ -77,7 +77,7 @@ fn selectors() -> impl Strategy<Value = BitSet> {
 
 proptest! {
     #[test]
-    fn the_index_finds_what_looking_at_every_rule_finds(
+    fn index_matches_linear_scan(
         rules in rules(Tier::Admin),
         probes in prop::collection::vec((traffic(), addresses(), selectors()), 40),
         room in prop_oneof![Just(0_usize), Just(10), Just(1 << 18)],
@@ -91,7 +91,7 @@ proptest! {
     }
 
     #[test]
-    fn tiers_decide_one_after_the_other(
+    fn tiers_are_evaluated_in_order(
         admin in rules(Tier::Admin),
         namespace in prop::option::of(rules(Tier::Namespace)),
         baseline in rules(Tier::Baseline),
@@ -154,7 +154,8 @@ fn isolated(rules: Vec<Rule>) -> RuleSetSpec {
     RuleSetSpec { namespace: Some(Isolation { policies, rules }), ..RuleSetSpec::default() }
 }
 
-/// A pod that lets others with selector 7 in at TCP port 80, one that has it, and one that has not.
+/// Three pods: one that allows selector 7 on TCP port 80, one that matches it, and one that does
+/// not.
 fn table(audit: bool) -> PolicyTable {
     let mut builder = PolicyTableBuilder::new(Enforcement::On);
     let db =
@@ -175,7 +176,7 @@ fn question(from: u8, to: u8, protocol: Protocol, port: u16) -> Question {
 }
 
 #[test]
-fn a_judgement_says_why() {
+fn verdict_reports_reason() {
     let table = table(false);
     let ask = |question: &Question| {
         let Ruling { is_denied, isolating, why, .. } = judge(&table, question).ingress;
@@ -202,7 +203,7 @@ fn a_judgement_says_why() {
 }
 
 #[test]
-fn what_is_audited_passes_and_is_counted_as_denied() {
+fn audited_denial_passes_and_is_counted() {
     let denied = question(3, 1, Protocol::Tcp, 80);
     for (is_audited, table) in [(false, table(false)), (true, table(true))] {
         let ruling = judge_ingress(&table, &denied);
@@ -217,7 +218,7 @@ fn what_is_audited_passes_and_is_counted_as_denied() {
 }
 
 #[test]
-fn rules_count_what_they_decide() {
+fn rule_matches_are_counted() {
     let table = table(false);
     let ruling = judge_ingress(&table, &question(2, 1, Protocol::Tcp, 80));
     ruling.count(Direction::Ingress, 1);
@@ -226,7 +227,7 @@ fn rules_count_what_they_decide() {
 }
 
 #[test]
-fn a_rule_that_passes_is_counted_and_told() {
+fn pass_rule_is_counted_and_reported() {
     let name = rule_name(Tier::Admin, "to-the-team", 0);
     let pass = Rule { name: Arc::clone(&name), action: Action::Pass, ..from_selector(7, 80) };
     let spec = RuleSetSpec { admin: vec![pass], ..isolated(vec![]) };
@@ -242,7 +243,7 @@ fn a_rule_that_passes_is_counted_and_told() {
 }
 
 #[test]
-fn tables_change_piece_by_piece_and_old_ones_stay() {
+fn edit_leaves_old_table_unchanged() {
     let old = table(false);
     let name = PolicyName::new(Tier::Namespace, "shop/allow-web");
     let mut edit = old.edit();
