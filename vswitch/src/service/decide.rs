@@ -1,4 +1,4 @@
-//! What becomes of a packet to a Service.
+//! Service frontend matching and traffic policy decisions.
 
 use std::net::IpAddr;
 
@@ -6,29 +6,29 @@ use crate::service::{Family, FrontendKind, Pool, Protocol, Service, TrafficPolic
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
 
-/// Who asks. It decides which traffic policy counts.
+/// The kind of client, which selects the traffic policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Class {
     /// A pod of the cluster.
     Pod,
     /// The node itself, or a pod in its network namespace.
     Node,
-    /// The world outside, which other nodes are, too.
+    /// An external client, including other nodes.
     Outside,
-    /// What another node sends through the tunnel. That node has decided already, save about what only this one
-    /// serves.
+    /// Tunnel traffic. The sending node has already load balanced it, except for frontends that
+    /// only this node serves.
     Peer,
 }
 
 impl Class {
-    /// What comes in by the node's own interface from `source`.
+    /// Classifies a packet from `source` that arrives on the host port.
     pub(crate) fn of_host(tables: &Tables, source: IpAddr) -> Self {
         let is_own = tables.route(source) == Route::Host
             || tables.services().node_addresses().contains(&source);
         if is_own { Self::Node } else { Self::Outside }
     }
 
-    /// What `address` would be as a client, for explanations.
+    /// Classifies `address` as a client, for explanations.
     pub fn of(tables: &Tables, address: IpAddr) -> Self {
         match tables.route(address) {
             Route::Port(_) | Route::Nobody => Self::Pod,
@@ -40,25 +40,25 @@ impl Class {
     }
 }
 
-/// Where a packet was sent.
+/// A packet's original destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
     /// Destination address.
     pub address: IpAddr,
-    /// Protocol and port, if the protocol is one that Services can have.
+    /// Protocol and port, if Services support the protocol.
     pub port: Option<(Protocol, u16)>,
 }
 
-/// What becomes of a packet.
+/// How Service load balancing handles a packet.
 #[derive(Debug, Clone, Copy)]
 pub enum Decision<'t> {
-    /// It was not sent to a Service: it is routed by its destination address.
+    /// Not a Service: route by the destination address.
     Pass,
-    /// The same, but the switch takes its sender's place: see [`is_handed_on`].
+    /// Like `Pass`, but with SNAT: see [`is_handed_on`].
     HandOn,
-    /// It goes to one of these endpoints.
+    /// Send to one of these endpoints.
     Choose(Choice<'t>),
-    /// It ends here.
+    /// Reject or drop the packet.
     Refuse(Refusal<'t>),
 }
 
@@ -67,26 +67,26 @@ pub enum Decision<'t> {
 pub struct Choice<'t> {
     /// The Service.
     pub service: &'t Service,
-    /// Those of its endpoints that may be chosen. Not empty.
+    /// The eligible endpoints. Never empty.
     pub pool: &'t Pool,
-    /// By which kind of frontend it came.
+    /// The kind of frontend that matched.
     pub kind: FrontendKind,
-    /// Which of the Service's endpoints serve this client.
+    /// The traffic policy that applies to this client.
     pub policy: TrafficPolicy,
 }
 
-/// Why a packet ends at the switch.
+/// Why a packet is rejected or dropped.
 #[derive(Debug, Clone, Copy)]
 pub struct Refusal<'t> {
     /// The Service, if there is one.
     pub service: Option<&'t Service>,
-    /// Why.
+    /// The drop reason.
     pub reason: Reason,
-    /// Whether its sender is told, by a TCP reset or an ICMP error.
+    /// Whether the sender gets a TCP reset or an ICMP error.
     pub is_told: bool,
 }
 
-/// Decides what becomes of a packet of a `class` client with address `source`.
+/// Decides how to handle a packet from a client of `class` with the address `source`.
 pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> Decision<'_> {
     let table = tables.services();
     let address = meant_by(target.address);
@@ -113,8 +113,8 @@ pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> 
         None if class == Class::Peer => Decision::Pass,
         Some((service, kind)) if is_left_to_node(service, kind) && !is_own() => Decision::Pass,
         Some((service, kind)) => choose(class, source, address, service, kind),
-        // As kube-proxy does: an address that a Service has refuses its other ports, and one that no
-        // Service has is silent, since its Service may be on its way here.
+        // As in kube-proxy, reject unused ports of a Service address, but silently drop packets to
+        // an unassigned cluster IP, because its Service may not have synced yet.
         None if table.owns(address) => refuse(None, Reason::NoSuchPort),
         None if table.is_in_range(address) => drop(None, Reason::NoSuchService),
         None if class == Class::Outside
@@ -142,7 +142,7 @@ fn choose<'t>(
     }
     let policy = match (kind, class) {
         (FrontendKind::ClusterIp, _) => service.spec().internal_policy,
-        // From inside the cluster the way to an external address is cut short: neither policy counts.
+        // Clients in the cluster bypass both traffic policies for external addresses.
         (_, Class::Pod | Class::Node) => TrafficPolicy::Cluster,
         (_, Class::Outside | Class::Peer) => service.spec().external_policy,
     };
@@ -156,27 +156,27 @@ fn choose<'t>(
     Decision::Choose(Choice { service, pool, kind, policy })
 }
 
-/// Whether a packet that the node itself hands to the switch is from a machine without a daemon to a pod of another node.
-/// That node believes this one no such sender, and the pod's replies would go past this one; so the switch takes the
-/// sender's place, as it does towards endpoints of Services there.
+/// Whether a packet routed in by the host is from a machine outside the cluster to a pod on another
+/// node. Such packets need SNAT, as for remote Service endpoints: the peer would drop the foreign
+/// source, and replies would bypass this node.
 #[inline]
 pub(crate) fn is_handed_on(tables: &Tables, source: IpAddr, destination: IpAddr) -> bool {
     tables.route(source) == Route::Outside && tables.is_pod_elsewhere(destination)
 }
 
-/// Whether NodePorts of `address` are served here. Pods' packets are decided about at the pod's own node,
-/// whichever node they are for, but for those that [`is_left_to_node`].
+/// Whether this node serves the NodePorts of `address`. A pod's own node load balances its packets
+/// to any node, except as described by [`is_left_to_node`].
 fn is_node_address(tables: &Tables, class: Class, address: IpAddr) -> bool {
     is_own_address(tables, address) || (class == Class::Pod && tables.is_node(address))
 }
 
-/// Whether `address` is one of this node's that have NodePorts.
+/// Whether `address` is a NodePort address of this node.
 fn is_own_address(tables: &Tables, address: IpAddr) -> bool {
     tables.node.underlay == Some(address) || tables.services().node_addresses().contains(&address)
 }
 
-/// Whether the node that a packet is for decides about it, also when a pod of another one has sent it: under `Local`
-/// a node serves with its own endpoints, and a pod elsewhere is as any client from outside of it.
+/// Whether the destination node load balances the packet even if a remote pod sent it. With
+/// `Local`, a node uses only its own endpoints and treats remote pods as external clients.
 fn is_left_to_node(service: &Service, kind: FrontendKind) -> bool {
     kind == FrontendKind::NodePort && service.spec().external_policy == TrafficPolicy::Local
 }
@@ -189,23 +189,22 @@ fn drop(service: Option<&Service>, reason: Reason) -> Decision<'_> {
     Decision::Refuse(Refusal { service, reason, is_told: false })
 }
 
-/// Whether the endpoint at `endpoint` must see the switch in place of the client, so that its replies come back
-/// by this switch.
+/// Whether SNAT is needed so that replies from `endpoint` return through this switch.
 ///
-/// Everywhere else the client's own address is kept.
+/// In all other cases the client's address is preserved.
 pub fn must_masquerade(tables: &Tables, class: Class, source: IpAddr, endpoint: IpAddr) -> bool {
     let route = tables.route(endpoint);
     match class {
-        // Hairpin: nobody believes a packet from its own address.
+        // Hairpin: a pod drops packets from its own address.
         Class::Pod => match (tables.route(source), route) {
             (Route::Port(own), Route::Port(other)) => own == other,
             _ => source == endpoint,
         },
         Class::Node => match route {
             Route::Port(_) => false,
-            // Other nodes believe this one its own addresses, and send replies to them back through the tunnel.
+            // Peers accept this node's own addresses and reply to them through the tunnel.
             Route::Node(_) => tables.route(source) != Route::Host,
-            // The node would answer itself, and the world outside the node, without asking the switch.
+            // Replies from the node or from external hosts would bypass the switch.
             Route::Host | Route::Outside | Route::Router | Route::Nobody => true,
         },
         Class::Outside | Class::Peer => !matches!(route, Route::Port(_)),

@@ -1,19 +1,20 @@
-//! Whether an address may be one of a set, in a few instructions: the way of every frame leads through here.
+//! A fast approximate address set, consulted for every frame.
 
 use std::net::IpAddr;
 
 use crate::service::halves;
 
-/// A Bloom filter with one hash. Never wrong when it says no; says yes wrongly for about one address of sixteen.
+/// A Bloom filter with one hash. It has no false negatives, and about one false positive in
+/// sixteen.
 #[derive(Debug, Clone)]
 pub(crate) struct AddressFilter {
     bits: Box<[u64]>,
-    /// What is left of a 64-bit hash after shifting it is the number of a bit.
+    /// Right shift that turns a 64-bit hash into a bit index.
     shift: u32,
 }
 
 impl AddressFilter {
-    /// A filter that says no to everything.
+    /// An empty filter.
     pub(crate) fn empty() -> Self {
         Self::with_room(0)
     }
@@ -24,18 +25,18 @@ impl AddressFilter {
         Self { bits: vec![0; bits / WORD_BITS].into(), shift: 64 - bits.ilog2() }
     }
 
-    /// Puts `address` in.
+    /// Inserts `address`.
     pub(crate) fn insert(&mut self, address: IpAddr) {
         let (word, bit) = self.place(address);
         self.bits[word] |= bit;
     }
 
-    /// Whether nothing was put in.
+    /// Whether the filter is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.bits.iter().all(|word| *word == 0)
     }
 
-    /// Whether `address` may have been put in.
+    /// Whether `address` may have been inserted.
     #[inline]
     pub(crate) fn may_hold(&self, address: IpAddr) -> bool {
         let (word, bit) = self.place(address);
@@ -53,7 +54,7 @@ impl AddressFilter {
             }
         };
         let hash = folded.wrapping_mul(GOLDEN) >> self.shift;
-        // There are at most as many bits as memory has, so this loses nothing.
+        // The result is an index into `bits`, so it fits in `usize`.
         let ix = usize::try_from(hash).unwrap_or(0);
         (ix / WORD_BITS, 1 << (ix % WORD_BITS))
     }
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_is_found_and_most_of_the_rest_is_not() {
+    fn no_false_negatives_and_few_false_positives() {
         for v6 in [false, true] {
             let address = |n: u32| -> IpAddr {
                 if v6 {

@@ -1,23 +1,25 @@
-//! The node's loopback addresses, as the switch sees them.
+//! Substitutes for the node's loopback addresses.
 //!
-//! No packet may have them outside of a kernel (RFC 1122 §3.2.1.3, RFC 4291 §2.5.3), and a kernel drops one that comes
-//! in by an interface. So on its way to the switch, what is for a port that is served there has another destination,
-//! which the host gives it, and takes from the replies. Only the node's own packets ever have it.
+//! Loopback addresses must not appear outside a host (RFC 1122 §3.2.1.3, RFC 4291 §2.5.3), and the
+//! kernel drops them on other interfaces. The host therefore rewrites the destination of packets to
+//! a served loopback port before steering them to the switch, and reverses that for replies. Only
+//! the node's own packets use these substitutes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A loopback address and what stands for it.
+/// A loopback address and its substitutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loopback {
     /// The address itself.
     pub address: IpAddr,
-    /// Stands for it in packets whose sender has any other address of the node.
+    /// The substitute used when the source is a non-loopback address of the node.
     pub for_others: IpAddr,
-    /// Stands for it in packets whose sender has a loopback address, too; the host gives them another source.
+    /// The substitute used when the source is also a loopback address. The host rewrites that
+    /// source too.
     pub for_itself: IpAddr,
 }
 
-/// The one of each family. What stands for them lies in the ranges that the host uses for ways to the switch.
+/// The loopback address of each family. The substitutes are in the host's steering address ranges.
 pub const LOOPBACKS: [Loopback; 2] = [
     Loopback {
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -31,13 +33,13 @@ pub const LOOPBACKS: [Loopback; 2] = [
     },
 ];
 
-/// The address that is meant by `address`: itself, but for one that stands for a loopback address.
+/// Maps a substitute to its loopback address, and any other address to itself.
 pub(crate) fn meant_by(address: IpAddr) -> IpAddr {
     let stands = |one: &&Loopback| [one.for_others, one.for_itself].contains(&address);
     LOOPBACKS.iter().find(stands).map_or(address, |one| one.address)
 }
 
-/// The destinations that packets for `address` may have.
+/// The destinations with which packets for `address` may reach the switch.
 pub(crate) fn seen_as(address: IpAddr) -> impl Iterator<Item = IpAddr> {
     let loopback = LOOPBACKS.iter().find(|one| one.address == address);
     let [first, second] =

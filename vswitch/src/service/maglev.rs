@@ -1,29 +1,30 @@
-//! Maglev hashing (Eisenbud et al.: "Maglev: A Fast and Reliable Software Network Load Balancer", NSDI 2016, §3.4).
+//! Maglev hashing (Eisenbud et al.: "Maglev: A Fast and Reliable Software Network Load Balancer",
+//! NSDI 2016, §3.4).
 //!
-//! Every member has a permutation of the table's places, which follows from nothing but its identity. In turn,
-//! each takes the first place in its permutation that is still free, until all are taken. So the members'
-//! shares differ by one place at most, and when a member comes or goes few places change hands but its own.
+//! Each member has a permutation of the table's slots that depends only on its identity. Members
+//! take turns claiming the first free slot in their permutation until the table is full. Shares
+//! therefore differ by at most one slot, and adding or removing a member moves few slots other than
+//! its own.
 
 use crate::service::stable_hash;
 
-/// Which member serves a hash.
+/// A lookup table from hashes to members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Maglev {
     places: Places,
 }
 
-/// Members are numbers below their count; few of them fit into a byte.
+/// Member indexes, stored as bytes when they fit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Places {
-    /// At most one member: no choice.
+    /// At most one member, so no table is needed.
     Single,
     Few(Box<[u8]>),
     Many(Box<[u16]>),
 }
 
 impl Maglev {
-    /// Makes the table for members with these identities, which must differ and be in an order that is the same on
-    /// all nodes.
+    /// Builds the table. `identities` must be distinct and in the same order on all nodes.
     pub fn new(identities: &[u64]) -> Self {
         let len = table_len(identities.len());
         let places = if identities.len() <= 1 {
@@ -45,7 +46,7 @@ impl Maglev {
         }
     }
 
-    /// Bytes of memory that the table takes.
+    /// Memory used by the table, in bytes.
     pub fn size(&self) -> usize {
         match &self.places {
             Places::Single => 0,
@@ -55,15 +56,14 @@ impl Maglev {
     }
 }
 
-/// How many places the table for `members` members has: a prime of at least 127 for each, so that shares differ by
-/// 1 % at most, up to [`TABLE_LEN_MAX`]. None for a single member.
+/// Returns the table size for `members` members: a prime with at least 127 slots per member, so
+/// that shares differ by at most 1%, up to [`TABLE_LEN_MAX`]. Returns 0 for a single member.
 ///
-/// A place takes one byte for up to 256 members, and two for more: 1 kB for up to 8 members, 8 kB for up to 64,
-/// 131 kB for up to 512 (66 kB for half of that), 262 kB for more.
+/// A slot takes one byte for up to 256 members and two bytes above that. Tables take 1 kB for up to
+/// 8 members, 8 kB for up to 64, 66 kB for up to 256, 131 kB for up to 512, and 262 kB for more.
 ///
-/// There are few lengths because tables of different lengths have little in common: a Service that grows beyond
-/// 8, 64 or 512 endpoints, or shrinks back, spreads its new connections anew. Those that it has stay where
-/// they are.
+/// There are few sizes because resizing remaps most hashes. When a Service crosses 8, 64 or 512
+/// endpoints, new connections are redistributed. Existing connections keep their endpoints.
 pub fn table_len(members: usize) -> usize {
     match members {
         0 | 1 => 0,
@@ -74,15 +74,15 @@ pub fn table_len(members: usize) -> usize {
     }
 }
 
-/// The most places that a table has, the largest prime below a power of two like all others. It holds up to
-/// 65 535 members; their shares differ by 10 % at most for up to 13 000 of them.
+/// Maximum table size. Like the other sizes, it is the largest prime below a power of two. It
+/// supports 65 535 members, and shares differ by at most 10% for up to 13 000.
 pub const TABLE_LEN_MAX: usize = 131_071;
 
 fn narrow(member: u16) -> Option<u8> {
     u8::try_from(member).ok()
 }
 
-/// The upper bits of the product choose a place; all hashes are as likely, so all places are.
+/// Maps a hash uniformly to a slot, using the upper bits of the product.
 fn place(hash: u64, len: usize) -> usize {
     let scaled = u128::from(hash) * len as u128;
     usize::try_from(scaled >> 64).unwrap_or(0)
@@ -92,7 +92,7 @@ fn fill(identities: &[u64], len: usize) -> Vec<u16> {
     const FREE: u16 = u16::MAX;
     let len_wide = len as u64;
     let to_ix = |value: u64| usize::try_from(value).unwrap_or(0);
-    // Where each member looks next, and how far it goes from there. The length is prime, so it sees every place.
+    // Each member's next slot and stride. The length is prime, so every slot is visited.
     let mut walks: Vec<(usize, usize)> = identities
         .iter()
         .map(|identity| {
@@ -130,7 +130,7 @@ mod tests {
         (0..count).map(|member| stable_hash(7, &[member])).collect()
     }
 
-    /// Which identity serves each of many hashes.
+    /// The identity selected for each of many hashes.
     fn owners(identities: &[u64]) -> Vec<u64> {
         let table = Maglev::new(identities);
         (0..20_000).map(|n| identities[table.get(stable_hash(1, &[n]))]).collect()
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_differ_by_one_place() {
+    fn shares_differ_by_at_most_one_slot() {
         for members in [2, 3, 5, 10, 255, 256, 257, 1000] {
             let (least, most) = shares(members);
             assert!(most - least <= 1, "{members}: {least} to {most}");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn more_members_than_fit_into_a_byte_all_serve() {
+    fn more_than_256_members_are_all_used() {
         let all: std::collections::BTreeSet<u64> = owners(&identities(300)).into_iter().collect();
         assert_eq!(all.len(), 300);
     }
@@ -175,9 +175,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// The share that leaves with a member is its own; hardly anything else moves.
+        /// Removing a member moves its own share and little else.
         #[test]
-        fn few_lose_their_member(
+        fn removal_remaps_few_other_hashes(
             count in prop_oneof![3_u64..=8, 10_u64..=64, 66_u64..=100],
             leaves in any::<prop::sample::Index>(),
         ) {
@@ -189,7 +189,7 @@ mod tests {
                 .zip(owners(&after))
                 .filter(|(old, new)| *old != gone && old != new)
                 .count();
-            // The paper (§5.3) finds about 1 to 2 % at a hundred places per member.
+            // The paper (§5.3) reports about 1 to 2% at a hundred slots per member.
             prop_assert!(moved < 20_000 * 6 / 100, "{} of 20000", moved);
         }
     }

@@ -1,17 +1,17 @@
-//! Services: addresses that stand for a changing set of endpoints.
+//! Services: virtual addresses that are load balanced over a changing set of endpoints.
 //!
 //! ```text
 //!   ServicePort … ──► ServiceTableBuilder ──► Arc<ServiceTable> ──► Tables
 //!                                                    │
-//!   (who asks, where) ──────────── decide ◄──────────┘
+//!   (client, target)  ──────────── decide ◄──────────┘
 //!                                    │
 //!            Pass · Choose(pool) ─► Pool::choose ─► endpoint · Refuse(reason)
 //! ```
 //!
-//! A [`ServicePort`] is one port of a Service in one address family, as neutral as it can be: whoever makes
-//! it has read the objects, found the endpoints' states and applied topology. [`decide()`] is the one
-//! place that says what becomes of a packet to a Service, for the data path and for explanations alike. Its
-//! rules are those of kube-proxy's nftables mode; `docs/services.md` has them as a table.
+//! A [`ServicePort`] is one port of a Service in one address family. It is independent of
+//! Kubernetes objects: the caller parses them, determines endpoint states and applies topology.
+//! [`decide()`] makes all Service decisions, for both the data path and explanations. It follows
+//! the rules of kube-proxy's nftables mode, which `docs/services.md` lists.
 
 mod decide;
 mod filter;
@@ -39,7 +39,7 @@ pub use table::{Service, ServiceError, ServiceTable, ServiceTableBuilder};
 
 use crate::wire::{sctp, tcp, udp};
 
-/// A protocol that Services can have.
+/// A protocol supported by Services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Protocol {
     /// TCP.
@@ -70,7 +70,7 @@ impl Protocol {
         }
     }
 
-    /// As Kubernetes writes it.
+    /// The Kubernetes name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tcp => "TCP",
@@ -111,18 +111,18 @@ impl fmt::Display for Family {
     }
 }
 
-/// One port of a Service in one address family: all that the switch of one node needs to know of it.
+/// One port of a Service in one address family, as seen by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServicePort {
-    /// `namespace/name:port`. Together with the family it names this one among all.
+    /// `namespace/name:port`. Unique within a family.
     pub name: String,
     /// The family of all its addresses.
     pub family: Family,
     /// The protocol.
     pub protocol: Protocol,
-    /// Where clients send.
+    /// The addresses and ports that clients connect to.
     pub frontends: Vec<Frontend>,
-    /// Who serves, in any order. Each address and port once.
+    /// The endpoints, in any order. Each address and port must appear only once.
     pub endpoints: Vec<Endpoint>,
     /// For traffic to the cluster IP (`internalTrafficPolicy`).
     pub internal_policy: TrafficPolicy,
@@ -130,12 +130,12 @@ pub struct ServicePort {
     pub external_policy: TrafficPolicy,
     /// How an endpoint is chosen for a new connection.
     pub algorithm: Algorithm,
-    /// How long a client stays with the endpoint that it had last (`sessionAffinity: ClientIP`), counted from
-    /// its latest new connection. `None` for no affinity.
+    /// Session affinity timeout (`sessionAffinity: ClientIP`), counted from the client's latest new
+    /// connection. `None` disables affinity.
     pub affinity: Option<Duration>,
 }
 
-/// Where clients of a Service send.
+/// An address and port that a Service's clients connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frontend {
     /// The cluster IP.
@@ -145,20 +145,20 @@ pub enum Frontend {
         /// Port.
         port: u16,
     },
-    /// One of `externalIPs`. Only this port of the address is the Service's.
+    /// One of `externalIPs`. The Service owns only this port of the address.
     ExternalIp {
         /// Address.
         address: IpAddr,
         /// Port.
         port: u16,
     },
-    /// An address of the load balancer.
+    /// A LoadBalancer IP.
     LoadBalancer {
         /// Address.
         address: IpAddr,
         /// Port.
         port: u16,
-        /// Who may send there (`loadBalancerSourceRanges`); everybody if empty.
+        /// Allowed sources (`loadBalancerSourceRanges`). An empty list allows all.
         source_ranges: Vec<IpNetwork>,
     },
     /// A port of every node's address.
@@ -182,7 +182,7 @@ pub enum FrontendKind {
     ClusterIp,
     /// One of `externalIPs`.
     ExternalIp,
-    /// An address of the load balancer.
+    /// A LoadBalancer IP.
     LoadBalancer,
     /// A port of every node's address.
     NodePort,
@@ -190,7 +190,7 @@ pub enum FrontendKind {
     HostPort,
 }
 
-/// Somebody who serves.
+/// A Service backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Endpoint {
     /// Address.
@@ -199,9 +199,9 @@ pub struct Endpoint {
     pub port: u16,
     /// Whether it is on this node.
     pub is_local: bool,
-    /// Whether topology (hints, `trafficDistribution`) allows it for clients of this node. True for all where
-    /// topology is not in use. Traffic policy `Local` does not ask. If it is true for no ready endpoint,
-    /// topology is left aside.
+    /// Whether topology (hints, `trafficDistribution`) allows this endpoint for clients on this
+    /// node. Always true without topology. Ignored under traffic policy `Local`, or if it is false
+    /// for all ready endpoints.
     pub is_near: bool,
     /// Whether it may be chosen.
     pub state: EndpointState,
@@ -210,40 +210,41 @@ pub struct Endpoint {
 /// Whether an endpoint may be chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EndpointState {
-    /// It serves and is to be chosen.
+    /// Ready for new connections.
     Ready,
-    /// It terminates and still serves: chosen only while there is no ready one.
+    /// Terminating but still serving. Selected only if no endpoint is ready.
     Draining,
-    /// It is not to be chosen. What is connected to it stays connected.
+    /// Never selected. Existing connections are kept.
     Unavailable,
 }
 
 /// Which endpoints serve a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TrafficPolicy {
-    /// All.
+    /// All endpoints.
     Cluster,
-    /// Those on this node.
+    /// Only endpoints on this node.
     Local,
 }
 
 /// How an endpoint is chosen for a new connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Algorithm {
-    /// By a hash of the connection that is the same on all nodes, and that few connections lose their endpoint
-    /// by when others come and go. The default.
+    /// Consistent hashing: all nodes choose the same endpoint, and endpoint changes remap few
+    /// connections. The default.
     #[default]
     Maglev,
-    /// By chance.
+    /// Uniformly at random.
     Random,
-    /// The one with the fewest connections through this node, of two taken by chance.
+    /// Of two random endpoints, the one with fewer connections through this node.
     LeastConnections,
 }
 
-/// A hash that is the same on every node, on every machine and in every version: nodes choose alike by it.
+/// A hash that is stable across nodes, architectures and versions, so that all nodes select the
+/// same endpoints.
 ///
-/// Each word is mixed by the finalizer of splitmix64 (Steele, Lea, Flood: "Fast Splittable Pseudorandom Number
-/// Generators", 2014).
+/// Each word is mixed by the finalizer of splitmix64 (Steele, Lea, Flood: "Fast Splittable
+/// Pseudorandom Number Generators", 2014).
 pub fn stable_hash(seed: u64, words: &[u64]) -> u64 {
     words.iter().fold(mix(seed), |hash, word| mix(hash ^ word))
 }
@@ -274,7 +275,7 @@ pub(crate) fn fold(a: u64, b: u64) -> u64 {
 /// The upper and the lower half.
 #[inline]
 pub(crate) fn halves(bits: u128) -> [u64; 2] {
-    // Neither can be too large.
+    // Both halves fit in 64 bits.
     [bits >> 64, bits & u128::from(u64::MAX)].map(|half| u64::try_from(half).unwrap_or(0))
 }
 

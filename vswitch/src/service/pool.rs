@@ -1,11 +1,11 @@
-//! Endpoints to choose from, and how one is chosen.
+//! Endpoint pools and endpoint selection.
 
 use std::net::IpAddr;
 
 use crate::service::maglev::Maglev;
 use crate::service::{Algorithm, Endpoint, address_words, stable_hash};
 
-/// Endpoints of one Service of which any may serve a client.
+/// A Service's eligible endpoints under one traffic policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pool {
     /// Indexes of the Service's endpoints, ascending.
@@ -13,29 +13,29 @@ pub struct Pool {
     maglev: Maglev,
 }
 
-/// What a choice depends on.
+/// Inputs to endpoint selection.
 #[derive(Debug, Clone, Copy)]
 pub struct Pick {
     /// The client.
     pub client: (IpAddr, u16),
-    /// Where it sent to.
+    /// The frontend that the client connected to.
     pub frontend: (IpAddr, u16),
-    /// Only the client's address counts, because it is to find its endpoint again.
+    /// Whether to hash only the client's address, for session affinity.
     pub by_address: bool,
-    /// A number that differs from choice to choice.
+    /// A random number for this selection.
     pub chance: u64,
 }
 
 impl Pool {
-    /// Makes the pool of the endpoints for which `is_member` holds. `endpoints` must be in an order that is the same
-    /// on all nodes.
+    /// Creates a pool of the endpoints that satisfy `is_member`. `endpoints` must be in the same
+    /// order on all nodes.
     pub(super) fn new(endpoints: &[Endpoint], is_member: impl Fn(&Endpoint) -> bool) -> Self {
         let members = (0..).zip(endpoints).filter(|(_, endpoint)| is_member(endpoint));
         let members: Box<[u16]> = members.map(|(ix, _)| ix).collect();
         Self { members, maglev: Maglev::new(&[]) }
     }
 
-    /// Makes the table by which Maglev chooses.
+    /// Builds the pool's Maglev table.
     pub(super) fn with_maglev(mut self, endpoints: &[Endpoint]) -> Self {
         let identities: Vec<u64> =
             self.members.iter().map(|ix| identity(&endpoints[usize::from(*ix)])).collect();
@@ -43,17 +43,17 @@ impl Pool {
         self
     }
 
-    /// Whether there is nobody to choose.
+    /// Whether the pool has no endpoints.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// How many endpoints there are to choose from.
+    /// Number of endpoints in the pool.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Bytes of memory that the pool takes.
+    /// Memory used by the pool, in bytes.
     pub fn size(&self) -> usize {
         2 * self.members.len() + self.maglev.size()
     }
@@ -63,12 +63,13 @@ impl Pool {
         self.members.iter().map(|ix| usize::from(*ix))
     }
 
-    /// Whether endpoint `ix` is one to choose.
+    /// Whether endpoint `ix` is in the pool.
     pub(super) fn contains(&self, ix: usize) -> bool {
         u16::try_from(ix).is_ok_and(|ix| self.members.binary_search(&ix).is_ok())
     }
 
-    /// Chooses one, as its index. `connections` says how many an endpoint has.
+    /// Selects an endpoint and returns its index. `connections` returns an endpoint's connection
+    /// count.
     pub(super) fn choose(
         &self,
         algorithm: Algorithm,
@@ -87,7 +88,7 @@ impl Pool {
             Algorithm::Random => member(pick.chance),
             Algorithm::LeastConnections => {
                 let first = member(pick.chance)?;
-                // Another one, if there is another one.
+                // Pick a different second endpoint, if there is more than one.
                 let step = 1 + (pick.chance >> 32) % (count - 1).max(1);
                 let second = member(pick.chance % count + step)?;
                 Some(if connections(second) < connections(first) { second } else { first })
@@ -101,7 +102,7 @@ impl Pick {
         let [client_upper, client_lower] = address_words(self.client.0);
         let [upper, lower] = address_words(self.frontend.0);
         let client_port = if self.by_address { 0 } else { self.client.1 };
-        // A client is to find its endpoint by whichever address of the Service it comes.
+        // With affinity, all frontends of the Service must give the same endpoint.
         let frontend =
             if self.by_address { [0; 3] } else { [upper, lower, self.frontend.1.into()] };
         let [upper, lower, port] = frontend;
@@ -110,7 +111,7 @@ impl Pick {
     }
 }
 
-/// What names an endpoint on every node.
+/// An endpoint's identity, which is the same on all nodes.
 pub(super) fn identity(endpoint: &Endpoint) -> u64 {
     let [upper, lower] = address_words(endpoint.address);
     stable_hash(ENDPOINT_SEED, &[upper, lower, endpoint.port.into()])

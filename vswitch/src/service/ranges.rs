@@ -1,4 +1,4 @@
-//! Whether an address is in one of a few ranges, in a few instructions: the way of every frame leads through here.
+//! A fast membership test for a few address ranges, consulted for every frame.
 
 use std::net::IpAddr;
 
@@ -28,7 +28,7 @@ impl Ranges {
         self.v4.is_empty() && self.v6.is_empty()
     }
 
-    /// Whether `address` is in any.
+    /// Whether any range contains `address`.
     #[inline]
     pub(crate) fn contain(&self, address: IpAddr) -> bool {
         match address {
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ends_are_in_and_their_neighbors_are_not() {
+    fn range_bounds_are_inclusive() {
         let ranges = ["10.96.1.0/23", "192.0.2.7/32", "fd00:10:96::/112"];
         let ranges = Ranges::new(&ranges.map(|range| range.parse().unwrap()));
         let holds = |text: &str| ranges.contain(text.parse().unwrap());

@@ -1,4 +1,4 @@
-//! Containers whose copies share what is not changed, so that a table of very many Services is copied at once.
+//! Copy-on-write containers that make large Service tables cheap to clone.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -8,10 +8,10 @@ use foldhash::fast::{FixedState, RandomState};
 
 use crate::service::{Family, Service};
 
-/// Services in one part: to change one copies so many pointers.
+/// Services per chunk. An update copies this many pointers.
 const PART_LEN: usize = 128;
 
-/// Parts of the map of names: to change one copies so much less than all.
+/// Number of shards in the name map. An update copies one shard.
 const NAME_PARTS: usize = 512;
 
 /// Services by number.
@@ -30,7 +30,7 @@ impl Slots {
         self.parts.get(ix / PART_LEN)?.get(ix % PART_LEN)?.as_ref()
     }
 
-    /// Replaces what is at `ix`, which is not behind the end.
+    /// Replaces the entry at `ix`, which must be in bounds.
     pub(super) fn replace(
         &mut self,
         ix: usize,
@@ -40,7 +40,7 @@ impl Slots {
         std::mem::replace(part.get_mut(ix % PART_LEN)?, service)
     }
 
-    /// Makes one more place, without a Service.
+    /// Appends an empty slot.
     pub(super) fn push(&mut self) {
         if self.len.is_multiple_of(PART_LEN) {
             self.parts.push(Arc::default());
@@ -66,7 +66,7 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn new() -> Self {
-        // One empty map for all.
+        // All shards initially share one empty map.
         Self { parts: vec![Arc::default(); NAME_PARTS] }
     }
 
@@ -89,7 +89,8 @@ impl Names {
     }
 }
 
-/// The same for all copies. Names are the cluster's own, so nobody gains by crowding one part.
+/// The shard for a name. The hash is fixed so that all copies agree, which is safe because names
+/// come from the cluster.
 fn part_of(name: &str) -> usize {
     let hash = FixedState::default().hash_one(name);
     usize::try_from(hash % NAME_PARTS as u64).unwrap_or(0)
@@ -116,9 +117,9 @@ mod tests {
         }
     }
 
-    /// A copy is changed and the one that it was made of is not; what is not changed is the same in both.
+    /// Editing a copy leaves the original unchanged, and both share the unmodified Services.
     #[test]
-    fn copies_share_what_is_not_changed() {
+    fn copies_share_unchanged_services() {
         let mut builder = ServiceTableBuilder::new(Vec::new());
         for number in 0..1000 {
             builder.set(port(number)).unwrap();

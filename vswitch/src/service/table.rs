@@ -1,4 +1,4 @@
-//! All Services of a node, and how the table of them is put together.
+//! A node's Service table and its builder.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -22,20 +22,21 @@ use crate::service::{
 pub struct ServiceTable {
     /// Changes whenever anything in the table does.
     generation: u64,
-    /// Where cluster IPs are taken from.
+    /// The cluster IP ranges.
     ranges: Ranges,
-    /// Addresses in the ranges that the node itself answers.
+    /// Addresses in those ranges that the node serves itself.
     answered: Vec<IpAddr>,
-    /// Addresses of this node that have NodePorts, beside its underlay address.
+    /// This node's NodePort addresses, in addition to its underlay address.
     node_addresses: Vec<IpAddr>,
     services: Slots,
     free: Vec<u32>,
     by_name: Names,
     frontends: HashMap<Key, Place, RandomState>,
     node_ports: HashMap<(Family, Protocol, u16), u32, RandomState>,
-    /// How many frontends only this node decides about, whoever asks: host ports, and NodePorts under `Local`.
+    /// Number of frontends that only this node serves, whatever the client: host ports and `Local`
+    /// NodePorts.
     only_here: u32,
-    /// Addresses that are Services' alone, with the number of frontends there.
+    /// Addresses owned entirely by Services, with their number of frontends.
     owned: HashMap<IpAddr, u32, RandomState>,
     filter: AddressFilter,
 }
@@ -54,11 +55,11 @@ struct Place {
     kind: FrontendKind,
 }
 
-/// A [`ServicePort`], made ready to choose from.
+/// A [`ServicePort`] with its precomputed endpoint pools.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     spec: ServicePort,
-    /// Names the Service in tables that outlive this one.
+    /// An ID that is stable across tables.
     id: u64,
     /// For traffic policy `Cluster`.
     cluster: Pool,
@@ -66,12 +67,12 @@ pub struct Service {
     local: Pool,
 }
 
-/// Why a Service cannot be served.
+/// Why a Service cannot be added to the table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServiceError {
     /// Another Service has the same address and port.
-    #[error("{name}: {protocol} port {port} of {place} is {holder}'s already")]
+    #[error("{name}: {protocol} port {port} on {place} is already used by {holder}")]
     Taken {
         /// The Service.
         name: String,
@@ -81,11 +82,11 @@ pub enum ServiceError {
         port: u16,
         /// The address, or "every node".
         place: String,
-        /// Who has it.
+        /// The Service that already uses the port.
         holder: String,
     },
-    /// An address is of the other family.
-    #[error("{name}: {address} is no {family} address")]
+    /// An address is in the wrong family.
+    #[error("{name}: {address} is not an {family} address")]
     WrongFamily {
         /// The Service.
         name: String,
@@ -94,7 +95,7 @@ pub enum ServiceError {
         /// The Service's family.
         family: Family,
     },
-    /// An address can be no Service's or endpoint's.
+    /// An address is not valid for a Service or an endpoint.
     #[error("{name}: {address} cannot be the address of a Service or an endpoint")]
     ImpossibleAddress {
         /// The Service.
@@ -103,31 +104,31 @@ pub enum ServiceError {
         address: IpAddr,
     },
     /// A port is zero.
-    #[error("{name}: port 0 is no port")]
+    #[error("{name}: port must not be 0")]
     PortZero {
         /// The Service.
         name: String,
     },
     /// Too many endpoints.
-    #[error("{name}: {count} endpoints are more than {ENDPOINTS_MAX}")]
+    #[error("{name}: {count} endpoints exceed the limit of {ENDPOINTS_MAX}")]
     TooManyEndpoints {
         /// The Service.
         name: String,
-        /// How many there are.
+        /// The number of endpoints.
         count: usize,
     },
     /// Too many Services.
-    #[error("{name}: there are {SERVICES_MAX} ports of Services already")]
+    #[error("{name}: the limit of {SERVICES_MAX} Service ports is reached")]
     TooManyServices {
         /// The Service.
         name: String,
     },
 }
 
-/// Most endpoints of one Service.
+/// Maximum number of endpoints per Service.
 const ENDPOINTS_MAX: usize = 65_534;
 
-/// Most ports of Services, both families counted.
+/// Maximum number of Service ports, counting each family separately.
 const SERVICES_MAX: u32 = 1 << 20;
 
 impl Service {
@@ -155,7 +156,7 @@ impl Service {
         let finish = |pool: Pool| if needs_maglev { pool.with_maglev(all) } else { pool };
         let (cluster, local) = (finish(cluster), finish(local));
         let name = spec.name.bytes().map(u64::from).collect::<Vec<_>>();
-        // The numbers below are flows to no Service.
+        // Lower IDs are reserved for flows without a Service.
         let id = stable_hash(u64::from(spec.family == Family::V6), &name).max(SERVICE_MIN);
         Self { spec, id, cluster, local }
     }
@@ -165,12 +166,12 @@ impl Service {
         &self.spec.name
     }
 
-    /// What the Service was made from, its endpoints sorted.
+    /// The Service's specification, with its endpoints sorted.
     pub fn spec(&self) -> &ServicePort {
         &self.spec
     }
 
-    /// A number that stays the Service's for its life, across tables.
+    /// An ID that is stable across tables for the Service's lifetime.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -200,7 +201,7 @@ impl Service {
         self.endpoint_ix(address, port).is_some_and(|ix| pool.contains(ix))
     }
 
-    /// Chooses an endpoint of `pool`. `connections` says how many an endpoint has.
+    /// Selects an endpoint from `pool`. `connections` returns an endpoint's connection count.
     pub fn choose(
         &self,
         pool: &Pool,
@@ -212,12 +213,12 @@ impl Service {
         endpoints.get(pool.choose(self.spec.algorithm, pick, of)?)
     }
 
-    /// Whether anybody serves at all.
+    /// Whether any endpoint is ready or draining.
     pub fn has_endpoint(&self) -> bool {
         !self.cluster.is_empty()
     }
 
-    /// Whether `source` may send to the load balancer's address `address`.
+    /// Whether the source ranges of the LoadBalancer IP `address` allow `source`.
     pub(super) fn admits(&self, address: IpAddr, source: IpAddr) -> bool {
         let mut ranges = self.spec.frontends.iter().filter_map(|frontend| match frontend {
             Frontend::LoadBalancer { address: own, source_ranges, .. } if *own == address => {
@@ -232,7 +233,7 @@ impl Service {
         ranges.all(|ranges| ranges.is_empty() || ranges.iter().any(|range| range.contains(source)))
     }
 
-    /// Bytes of memory that the Service takes, for its name, its endpoints and its tables.
+    /// Memory used by the Service's name, endpoints and tables, in bytes.
     pub fn size(&self) -> usize {
         size_of::<Self>()
             + self.spec.name.len()
@@ -250,7 +251,7 @@ impl Service {
     }
 }
 
-/// The pool of the first kind of endpoints of which there is any.
+/// Builds a pool from the first predicate that matches any endpoint.
 fn first_not_empty(endpoints: &[Endpoint], kinds: [&dyn Fn(&Endpoint) -> bool; 3]) -> Pool {
     let found = kinds.iter().find(|is_member| endpoints.iter().any(**is_member));
     Pool::new(endpoints, |endpoint| found.is_some_and(|is_member| is_member(endpoint)))
@@ -267,7 +268,7 @@ impl ServiceTable {
         self.generation
     }
 
-    /// All Services, in no order that means anything.
+    /// All Services, in arbitrary order.
     pub fn services(&self) -> impl Iterator<Item = &Service> {
         self.services.iter().map(Arc::as_ref)
     }
@@ -277,22 +278,22 @@ impl ServiceTable {
         self.at(self.by_name.get(name, family)?)
     }
 
-    /// Begins a table that differs a little from this one: what is not changed is shared.
+    /// Returns a builder that starts from this table and shares its unchanged parts.
     pub fn edit(&self) -> ServiceTableBuilder {
         ServiceTableBuilder { table: self.clone() }
     }
 
-    /// The addresses that have NodePorts, beside the underlay addresses of nodes.
+    /// The NodePort addresses, in addition to the nodes' underlay addresses.
     pub(crate) fn node_addresses(&self) -> &[IpAddr] {
         &self.node_addresses
     }
 
-    /// Whether `address` is one that this node answers, beside those that lead to it.
+    /// Whether `address` is an additional NodePort or DNS address of this node.
     pub(crate) fn is_node_own(&self, address: IpAddr) -> bool {
         self.node_addresses.contains(&address) || self.answered.contains(&address)
     }
 
-    /// The addresses of the name server, which the node itself answers.
+    /// The DNS server addresses, which the node serves itself.
     pub(crate) fn answered(&self) -> &[IpAddr] {
         &self.answered
     }
@@ -301,7 +302,8 @@ impl ServiceTable {
         !self.node_ports.is_empty()
     }
 
-    /// Whether this node alone decides about any frontend, so that what other nodes send may be for it.
+    /// Whether any frontend is served only by this node, so that tunnel traffic may need load
+    /// balancing.
     #[inline]
     pub(crate) fn decides_for_peers(&self) -> bool {
         self.only_here > 0
@@ -311,23 +313,23 @@ impl ServiceTable {
         &self.filter
     }
 
-    /// Whether cluster IPs are taken from anywhere.
+    /// Whether any cluster IP range is configured.
     pub(crate) fn has_ranges(&self) -> bool {
         !self.ranges.is_empty()
     }
 
-    /// Whether cluster IPs are taken from where `address` is, and the node does not answer there itself.
+    /// Whether `address` is in a cluster IP range and is not served by the node itself.
     #[inline]
     pub(crate) fn is_in_range(&self, address: IpAddr) -> bool {
         self.ranges.contain(address) && !self.answered.contains(&address)
     }
 
-    /// Whether all of `address` is Services'.
+    /// Whether Services own all ports of `address`.
     pub(super) fn owns(&self, address: IpAddr) -> bool {
         self.owned.contains_key(&address)
     }
 
-    /// Who has this port of this address.
+    /// Looks up the Service for an address and port.
     pub(crate) fn frontend(
         &self,
         address: IpAddr,
@@ -338,7 +340,7 @@ impl ServiceTable {
         Some((self.at(place.service)?, place.kind))
     }
 
-    /// Who has this port of every node.
+    /// Looks up the Service for a NodePort.
     pub fn node_port(&self, family: Family, port: u16, protocol: Protocol) -> Option<&Service> {
         self.at(*self.node_ports.get(&(family, protocol, port))?)
     }
@@ -348,15 +350,15 @@ impl ServiceTable {
     }
 }
 
-/// Puts a [`ServiceTable`] together.
+/// Builder for [`ServiceTable`].
 #[derive(Debug)]
 pub struct ServiceTableBuilder {
     table: ServiceTable,
 }
 
 impl ServiceTableBuilder {
-    /// Begins with no Service. `ranges` is where cluster IPs are taken from: what is sent to an address there
-    /// that no Service has, ends at the switch.
+    /// Creates a builder for an empty table. `ranges` are the cluster IP ranges, in which packets
+    /// to unassigned addresses are dropped.
     pub fn new(ranges: Vec<IpNetwork>) -> Self {
         Self {
             table: ServiceTable {
@@ -376,20 +378,20 @@ impl ServiceTableBuilder {
         }
     }
 
-    /// Where cluster IPs are taken from.
+    /// Sets the cluster IP ranges.
     pub fn ranges(&mut self, ranges: Vec<IpNetwork>) -> &mut Self {
         self.table.ranges = Ranges::new(&ranges);
         self
     }
 
-    /// The addresses in the ranges that the node itself answers, such as its name server's: what is sent
-    /// there goes to the node.
+    /// Sets the cluster IPs that the node serves itself, such as its DNS server's. Packets to them
+    /// go to the node.
     pub fn answered(&mut self, addresses: Vec<IpAddr>) -> &mut Self {
         self.table.answered = addresses;
         self
     }
 
-    /// The addresses of this node that have NodePorts, beside its underlay address.
+    /// Sets this node's NodePort addresses, in addition to its underlay address.
     pub fn node_addresses(&mut self, addresses: Vec<IpAddr>) -> &mut Self {
         self.table.node_addresses = addresses;
         self
@@ -398,7 +400,8 @@ impl ServiceTableBuilder {
     /// Adds a Service, or replaces the one of the same name and family.
     ///
     /// # Errors
-    /// When it cannot be served; the table is then without a Service of this name.
+    /// If the Service is invalid or conflicts with another. Any previous Service with this name is
+    /// still removed.
     pub fn set(&mut self, spec: ServicePort) -> Result<(), ServiceError> {
         self.remove(&spec.name, spec.family);
         self.check(&spec)?;
@@ -438,7 +441,8 @@ impl ServiceTableBuilder {
         true
     }
 
-    /// Finishes the table. `generation` must differ from that of every table before it that was not the same.
+    /// Builds the table. `generation` must differ from that of every earlier table with different
+    /// contents.
     pub fn build(mut self, generation: u64) -> ServiceTable {
         let table = &mut self.table;
         table.generation = generation;
@@ -473,7 +477,7 @@ impl ServiceTableBuilder {
                 let family = spec.family;
                 return Err(ServiceError::WrongFamily { name: name(), address, family });
             }
-            // The node's own packets find it at its loopback address, too.
+            // Host ports are also reachable at the node's loopback address.
             if is_impossible(address) && !(is_host_port && address.is_loopback()) {
                 return Err(ServiceError::ImpossibleAddress { name: name(), address });
             }
@@ -551,7 +555,7 @@ impl ServiceTable {
 }
 
 impl Frontend {
-    /// Address and port; no address for every node's.
+    /// The address and port. A NodePort has no address.
     pub fn place(&self) -> (Option<IpAddr>, u16) {
         match self {
             Self::ClusterIp { address, port }
@@ -575,7 +579,8 @@ impl Frontend {
 }
 
 impl FrontendKind {
-    /// Whether all ports of the address are Services', used or not. An external IP may be a node's own address.
+    /// Whether Services own all ports of the address, used or not. An external IP may also be a
+    /// node's address.
     fn owns_address(self) -> bool {
         match self {
             Self::ClusterIp | Self::LoadBalancer => true,
@@ -584,8 +589,8 @@ impl FrontendKind {
     }
 }
 
-/// What Kubernetes refuses as an endpoint's address (`EndpointSlice`: not loopback, not link-local), and what
-/// names no host.
+/// Whether the address does not identify a host, or is one that Kubernetes rejects in an
+/// `EndpointSlice` (loopback or link-local).
 fn is_impossible(address: IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),

@@ -1,5 +1,4 @@
-//! Every combination of caller, frontend, policies and endpoints, against kube-proxy's rules written down
-//! naively; and what else a table of Services promises.
+//! Service table tests, including an exhaustive comparison with a simple model of kube-proxy.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -81,7 +80,7 @@ fn tables(services: Vec<ServicePort>) -> Tables {
     builder.build()
 }
 
-/// What a client learns: the endpoints that may serve it, or how it is turned away.
+/// A decision in comparable form: the eligible endpoints, or how the packet is handled instead.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Endpoints(BTreeSet<IpAddr>),
@@ -104,8 +103,8 @@ fn outcome(tables: &Tables, class: Class, source: &str, to: &str, port: u16) -> 
     }
 }
 
-/// kube-proxy's rules, in the order of its chains (nftables mode): the endpoints of each policy with the fallback
-/// to terminating ones, the short cut for clients inside, reject without endpoints, drop without local ones.
+/// A model of kube-proxy's nftables chains: endpoints per policy with fallback to terminating ones,
+/// the bypass for in-cluster clients, reject without endpoints, and drop without local ones.
 fn oracle(spec: &ServicePort, class: Class, kind: FrontendKind) -> Outcome {
     let of = |filter: &dyn Fn(&Endpoint) -> bool| -> BTreeSet<IpAddr> {
         spec.endpoints.iter().filter(|e| filter(e)).map(|e| e.address).collect()
@@ -135,7 +134,7 @@ fn oracle(spec: &ServicePort, class: Class, kind: FrontendKind) -> Outcome {
 }
 
 #[test]
-fn every_combination_ends_as_with_kube_proxy() {
+fn decisions_match_kube_proxy() {
     use EndpointState::{Draining, Ready, Unavailable};
     const STATES: [Option<EndpointState>; 4] =
         [None, Some(Ready), Some(Draining), Some(Unavailable)];
@@ -154,7 +153,7 @@ fn every_combination_ends_as_with_kube_proxy() {
         (FrontendKind::NodePort, NODE, 30080),
     ];
     let mut seen = 0;
-    // Two endpoints here and one on another node, each there or not, in any state.
+    // Two local endpoints and a remote one, each absent or in any state.
     for states in (0..64).map(|n| [STATES[n % 4], STATES[n / 4 % 4], STATES[n / 16]]) {
         let addresses = ["10.244.1.2", "10.244.1.3", "10.244.2.9"];
         let endpoints: Vec<Endpoint> = addresses
@@ -182,7 +181,7 @@ fn every_combination_ends_as_with_kube_proxy() {
 }
 
 #[test]
-fn node_ports_are_on_nodes_addresses_and_nowhere_else() {
+fn node_ports_match_only_node_addresses() {
     let tables = tables(vec![service(vec![endpoint("10.244.2.9", EndpointState::Ready)])]);
     let to = |class, source, to| outcome(&tables, class, source, to, 30080);
     let served = || Outcome::Endpoints([ip("10.244.2.9")].into());
@@ -195,7 +194,7 @@ fn node_ports_are_on_nodes_addresses_and_nowhere_else() {
 }
 
 #[test]
-fn only_machines_without_a_daemon_are_handed_on_and_only_to_pods_elsewhere() {
+fn only_external_traffic_to_remote_pods_gets_snat() {
     let tables = tables(vec![]);
     let (stranger, pod_elsewhere) = ("203.0.113.9", "10.244.2.9");
     for (class, source, to, expected) in [
@@ -211,19 +210,19 @@ fn only_machines_without_a_daemon_are_handed_on_and_only_to_pods_elsewhere() {
         let found = outcome(&tables, class, source, to, 443);
         assert_eq!(found, expected, "{class:?} {source} to {to}");
     }
-    // Replies to what has no ports would not find back.
+    // Replies could not be translated back without ports.
     let ping = Target { address: ip(pod_elsewhere), port: None };
     let decision = decide(&tables, Class::Outside, ip(stranger), ping);
     assert!(matches!(decision, Decision::Pass), "{decision:?}");
 }
 
 #[test]
-fn addresses_of_services_refuse_other_ports_and_unknown_ones_are_silent() {
+fn unused_ports_are_rejected_and_unknown_ips_dropped() {
     let tables = tables(vec![service(vec![endpoint("10.244.2.9", EndpointState::Ready)])]);
     let to = |address, port| outcome(&tables, Class::Pod, "10.244.1.2", address, port);
     assert_eq!(to(CLUSTER_IP, 81), Outcome::Reject(Reason::NoSuchPort));
     assert_eq!(to(BALANCER, 81), Outcome::Reject(Reason::NoSuchPort));
-    assert_eq!(to(EXTERNAL_IP, 81), Outcome::Pass, "it may be somebody's own address");
+    assert_eq!(to(EXTERNAL_IP, 81), Outcome::Pass, "another host may own the address");
     assert_eq!(to("10.96.0.8", 80), Outcome::Drop(Reason::NoSuchService));
     let ping = Target { address: ip(CLUSTER_IP), port: None };
     let Decision::Refuse(refusal) = decide(&tables, Class::Pod, ip("10.244.1.2"), ping) else {
@@ -236,7 +235,7 @@ fn addresses_of_services_refuse_other_ports_and_unknown_ones_are_silent() {
 }
 
 #[test]
-fn source_ranges_count_for_the_load_balancer_and_for_everybody() {
+fn source_ranges_apply_to_all_load_balancer_clients() {
     let mut spec = service(vec![endpoint("10.244.1.3", EndpointState::Ready)]);
     spec.frontends[2] = Frontend::LoadBalancer {
         address: ip(BALANCER),
@@ -253,7 +252,7 @@ fn source_ranges_count_for_the_load_balancer_and_for_everybody() {
 }
 
 #[test]
-fn topology_counts_while_a_ready_endpoint_is_near() {
+fn topology_applies_only_with_near_ready_endpoint() {
     let far = |text| Endpoint { is_near: false, ..endpoint(text, EndpointState::Ready) };
     let near = endpoint("10.244.2.9", EndpointState::Ready);
     let to = |endpoints| {
@@ -265,7 +264,7 @@ fn topology_counts_while_a_ready_endpoint_is_near() {
 }
 
 #[test]
-fn masquerade_only_where_it_must() {
+fn snat_is_used_only_when_needed() {
     let tables = tables(vec![]);
     let must = |class, source, endpoint| must_masquerade(&tables, class, ip(source), ip(endpoint));
     for (class, source, endpoint, expected) in [
@@ -323,7 +322,7 @@ fn single(spec: ServicePort) -> Arc<ServiceTable> {
 }
 
 #[test]
-fn nodes_choose_alike_whatever_order_they_hear_of_endpoints_in() {
+fn selection_is_independent_of_endpoint_order() {
     let spec = many(50, Algorithm::Maglev);
     let mut reversed = spec.clone();
     reversed.endpoints.reverse();
@@ -338,13 +337,13 @@ fn nodes_choose_alike_whatever_order_they_hear_of_endpoints_in() {
     for port in 1..2000 {
         assert_eq!(chosen(&one, port), chosen(&other, port));
     }
-    // Written down: a change would make nodes of two versions disagree.
+    // Golden values: a change would make nodes of different versions disagree.
     let golden: Vec<String> = (1..=4).map(|port| chosen(&one, port).to_string()).collect();
     assert_eq!(golden, ["10.244.2.40", "10.244.2.40", "10.244.2.9", "10.244.2.25"]);
 }
 
 #[test]
-fn every_algorithm_gives_each_endpoint_its_share() {
+fn every_algorithm_balances_evenly() {
     for algorithm in [Algorithm::Maglev, Algorithm::Random, Algorithm::LeastConnections] {
         let table = single(many(5, algorithm));
         let service = table.service("shop/web:http", Family::V4).unwrap();
@@ -368,7 +367,7 @@ fn every_algorithm_gives_each_endpoint_its_share() {
 }
 
 #[test]
-fn with_affinity_a_client_is_known_by_its_address() {
+fn affinity_hashes_only_client_address() {
     let table = single(ServicePort {
         affinity: Some(Duration::from_secs(10_800)),
         ..many(20, Algorithm::Maglev)
@@ -382,7 +381,7 @@ fn with_affinity_a_client_is_known_by_its_address() {
 }
 
 #[test]
-fn a_table_is_edited_service_by_service() {
+fn table_is_edited_incrementally() {
     let first = single(many(5, Algorithm::Maglev));
     let mut edit = first.edit();
     let db = ServicePort {
@@ -393,10 +392,13 @@ fn a_table_is_edited_service_by_service() {
     edit.set(db.clone()).unwrap();
     let taken = ServicePort { name: "shop/thief:".to_owned(), ..db };
     let error = edit.set(taken).unwrap_err();
-    assert_eq!(error.to_string(), "shop/thief:: TCP port 5432 of 10.96.0.7 is shop/db:'s already");
+    assert_eq!(
+        error.to_string(),
+        "shop/thief:: TCP port 5432 on 10.96.0.7 is already used by shop/db:"
+    );
     let second = edit.build(2);
     assert_eq!(second.services().count(), 2);
-    assert_eq!(first.services().count(), 1, "the one before is left as it was");
+    assert_eq!(first.services().count(), 1, "the old table is unchanged");
 
     let mut edit = second.edit();
     assert!(edit.remove("shop/db:", Family::V4));
@@ -412,27 +414,27 @@ fn a_table_is_edited_service_by_service() {
 }
 
 #[test]
-fn what_cannot_be_served_is_refused() {
+fn invalid_services_are_rejected() {
     let set = |change: fn(&mut ServicePort)| {
         let mut spec = many(1, Algorithm::Maglev);
         change(&mut spec);
         builder().set(spec).unwrap_err().to_string()
     };
     let v6 = set(|spec| spec.endpoints[0].address = "fd00::1".parse().unwrap());
-    assert_eq!(v6, "shop/web:http: fd00::1 is no IPv4 address");
+    assert_eq!(v6, "shop/web:http: fd00::1 is not an IPv4 address");
     let loopback = set(|spec| spec.endpoints[0].address = [127, 0, 0, 1].into());
     assert_eq!(
         loopback,
         "shop/web:http: 127.0.0.1 cannot be the address of a Service or an endpoint"
     );
-    assert_eq!(set(|spec| spec.endpoints[0].port = 0), "shop/web:http: port 0 is no port");
+    assert_eq!(set(|spec| spec.endpoints[0].port = 0), "shop/web:http: port must not be 0");
     let crowd = set(|spec| spec.endpoints = vec![spec.endpoints[0]; 65_535]);
-    assert_eq!(crowd, "shop/web:http: 65535 endpoints are more than 65534");
+    assert_eq!(crowd, "shop/web:http: 65535 endpoints exceed the limit of 65534");
 }
 
-/// The time is generous: it must hold on a busy machine, without optimization.
+/// The time limit allows for an unoptimized build on a busy machine.
 #[test]
-fn one_change_among_fifty_thousand_services_costs_little() {
+fn editing_large_table_is_fast() {
     let spec = |n: u32| {
         let address = IpAddr::from((0x0a60_0000 + n).to_be_bytes());
         let endpoints = (1..=5)
