@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-/// Time that moves only when it is told to.
+/// A manually advanced clock.
 ///
-/// It is told in [`Instant`]s, as real time is, so that the code under test needs no second notion of
-/// time. Where it starts differs from run to run; all that follows from [`Clock::elapsed`] does not.
+/// It returns [`Instant`]s, so the code under test needs no separate time type. The starting
+/// instant differs between runs, but [`Clock::elapsed`] is deterministic.
 #[derive(Debug, Clone)]
 pub struct Clock {
     start: Instant,
@@ -18,22 +18,22 @@ impl Clock {
         Self { start: Instant::now(), elapsed: Duration::ZERO }
     }
 
-    /// The time now.
+    /// The current time.
     pub fn now(&self) -> Instant {
         self.start + self.elapsed
     }
 
-    /// What has passed since the start.
+    /// Time since the start.
     pub fn elapsed(&self) -> Duration {
         self.elapsed
     }
 
-    /// Lets `time` pass.
+    /// Advances the clock by `time`.
     pub fn advance(&mut self, time: Duration) {
         self.elapsed += time;
     }
 
-    /// Lets time pass until `at`; none if that is over.
+    /// Advances the clock to `at`, unless that is in the past.
     pub fn advance_to(&mut self, at: Instant) {
         self.elapsed = self.elapsed.max(at.saturating_duration_since(self.start));
     }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_passes_when_told_and_never_backwards() {
+    fn clock_advances_monotonically() {
         let mut clock = Clock::new();
         let start = clock.now();
         assert_eq!(clock.now(), start);

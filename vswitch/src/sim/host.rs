@@ -1,4 +1,4 @@
-//! A pod or a machine: smoltcp behind an in-memory network card.
+//! A simulated pod or machine: smoltcp with an in-memory network card.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -22,28 +22,28 @@ use crate::tables::{PortEntry, PortKind};
 use crate::verdict::Reason;
 use crate::wire::{self, ETHERNET_LEN, Network, Transport, checksum};
 
-/// What a [`Host`] is made of.
+/// Configuration of a [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostConfig {
     /// Address of its interface.
     pub mac: Mac,
-    /// Longest IP packet that its interface takes.
+    /// MTU of its interface.
     pub mtu: u16,
-    /// Its addresses, at most one per family, with what it takes to be on its link. smoltcp believes ARP
-    /// replies only from there, so an IPv4 prefix has to contain the gateway. With /0 it takes everything
-    /// to be there and needs no gateway: the switch answers for all addresses. In IPv6, /128 does.
+    /// Its addresses with their on-link prefixes, at most one per family. smoltcp only accepts
+    /// on-link ARP replies, so an IPv4 prefix must contain the gateway. With /0 everything is
+    /// on-link and no gateway is needed, because the switch answers for all addresses. For IPv6,
+    /// /128 is sufficient.
     pub addresses: Vec<IpNetwork>,
     /// Its default gateways, at most one per family.
     pub gateways: Vec<IpAddr>,
-    /// Whether its interface takes TCP with unfilled checksums and, in IPv4, in super-frames, as a TAP with
-    /// offloads does.
+    /// Whether the interface offloads TCP checksums and, for IPv4, segmentation, as a TAP does.
     pub offload: bool,
-    /// Where its random numbers (ports, sequence numbers) come from.
+    /// Seed for ports and sequence numbers.
     pub seed: u64,
 }
 
 impl HostConfig {
-    /// The port of a switch that this host, as a pod, belongs to.
+    /// The switch port entry for this host as a pod.
     pub fn port_entry(&self) -> PortEntry {
         PortEntry {
             kind: PortKind::Pod,
@@ -54,9 +54,9 @@ impl HostConfig {
     }
 }
 
-/// A pod or a machine with a TCP/IP stack of its own, which checks every checksum.
+/// A pod or machine with its own TCP/IP stack, which verifies every checksum.
 ///
-/// It acts only in [`Host::poll`]; what it sends then waits for [`Host::send`].
+/// It only runs in [`Host::poll`]. Outgoing frames are queued for [`Host::send`].
 pub struct Host {
     interface: Interface,
     sockets: SocketSet<'static>,
@@ -70,11 +70,10 @@ pub struct Host {
     arrivals_max: usize,
 }
 
-/// A frame that a [`Host`] was handed.
+/// A frame delivered to a [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Arrival {
-    /// What its network card made of the frame: of a super-frame its packets, of any other one packet.
-    /// All checksums are filled in.
+    /// The frame's wire packets, with complete checksums. Only a GSO frame has more than one.
     pub packets: Vec<Vec<u8>>,
 }
 
@@ -86,24 +85,24 @@ pub struct UdpHandle(SocketHandle);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TcpHandle(SocketHandle);
 
-/// An ICMP or ICMPv6 error that a [`Host`] was sent.
+/// An ICMP or ICMPv6 error received by a [`Host`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IcmpError {
-    /// Who sent it.
+    /// Its source address.
     pub from: IpAddr,
     /// Its type.
     pub kind: u8,
     /// Its code.
     pub code: u8,
-    /// The MTU that it tells, if it tells one.
+    /// The reported MTU, if any.
     pub mtu: u32,
 }
 
 impl Host {
-    /// Makes a host.
+    /// Creates a host.
     ///
     /// # Panics
-    /// If it has more than four addresses, or gateways than one per family.
+    /// If it has more than four addresses, or more than one gateway per family.
     pub fn new(config: &HostConfig, now: Instant) -> Self {
         let mut card = Card {
             inbox: VecDeque::new(),
@@ -149,7 +148,7 @@ impl Host {
         }
     }
 
-    /// Lets the host read what it got, act, and queue what it sends. Returns whether anything happened.
+    /// Processes received frames and queues outgoing ones. Returns whether anything happened.
     pub fn poll(&mut self, now: Instant) -> bool {
         self.now = now;
         let at = self.stack_now();
@@ -157,7 +156,7 @@ impl Host {
         result == smoltcp::iface::PollResult::SocketStateChanged || !self.card.outbox.is_empty()
     }
 
-    /// When the host wants to be polled next, if nothing arrives before.
+    /// When the host next needs polling, unless a frame arrives first.
     pub fn poll_at(&mut self, now: Instant) -> Option<Instant> {
         self.now = now;
         let at = self.stack_now();
@@ -165,25 +164,25 @@ impl Host {
         Some(now + Duration::from_micros(wait.total_micros()))
     }
 
-    /// Puts the next frame that the host sends into the empty `frame`; returns whether there was one.
+    /// Puts the next frame that the host sends into the empty `frame`; returns whether there was
+    /// one.
     pub fn send(&mut self, frame: &mut Frame) -> bool {
         let Some(sent) = self.card.outbox.pop_front() else {
             return false;
         };
         let fits = frame.append(&sent.bytes);
-        assert!(fits, "the card takes no frame that is longer than FRAME_LEN_MAX");
+        assert!(fits, "frames never exceed FRAME_LEN_MAX");
         if self.card.offload {
             leave_to_card(frame, sent.segment_size);
         }
         true
     }
 
-    /// Hands the host a frame. It sees what a real stack behind a real card would: a super-frame in
-    /// packets, and every checksum filled in.
+    /// Delivers a frame as a real network card would, segmented and with complete checksums.
     ///
     /// # Errors
-    /// What [`wire::parse`] returns, and [`Reason::BadOffload`] when the frame's meta data contradicts its
-    /// bytes: no card would take it.
+    /// Any error from [`wire::parse`], or [`Reason::BadOffload`] if the frame's metadata does not
+    /// match its data.
     pub fn deliver(&mut self, frame: &Frame) -> Result<(), Reason> {
         let headers = wire::parse(frame.data())?;
         let cut = Cut::new(frame, &headers)?;
@@ -213,7 +212,7 @@ impl Host {
         self.ping_with(target, sequence, b"weft");
     }
 
-    /// Sends one echo request with `data`. Longer ones than the MTU are fragmented (IPv4 only).
+    /// Sends one echo request with `data`. IPv4 requests that exceed the MTU are fragmented.
     ///
     /// # Panics
     /// If the host has no address of the family.
@@ -238,7 +237,7 @@ impl Host {
         }
     }
 
-    /// Takes the echo replies that came in: from whom, and the sequence number.
+    /// Takes the source and sequence number of each received echo reply.
     pub fn take_echo_replies(&mut self) -> Vec<(IpAddr, u16)> {
         let socket = self.sockets.get_mut::<icmp::Socket<'_>>(self.echo);
         let mut replies = Vec::new();
@@ -251,13 +250,13 @@ impl Host {
         replies
     }
 
-    /// Takes the ICMP errors that came in, the oldest first. At most 4096 are kept, of more the latest.
+    /// Takes the received ICMP errors, oldest first. Only the latest 4096 are kept.
     pub fn take_icmp_errors(&mut self) -> Vec<IcmpError> {
         self.icmp_errors.drain(..).collect()
     }
 
-    /// From now on keeps the latest `frames_max` frames that it is handed, for
-    /// [`Host::take_arrivals`]. Zero, which is the default, keeps none.
+    /// Keeps the latest `frames_max` delivered frames for [`Host::take_arrivals`]. The default is
+    /// 0.
     pub fn watch_arrivals(&mut self, frames_max: usize) {
         self.arrivals_max = frames_max;
         self.arrivals.truncate(frames_max);
@@ -268,7 +267,7 @@ impl Host {
         self.arrivals.drain(..).rev().collect()
     }
 
-    /// Whether frames wait for [`Host::send`].
+    /// Whether frames are queued for [`Host::send`].
     pub fn is_sending(&self) -> bool {
         !self.card.outbox.is_empty()
     }
@@ -293,7 +292,7 @@ impl Host {
         socket.send_slice(data, IpEndpoint::from(to)).is_ok()
     }
 
-    /// Takes the next datagram, and from whom it is.
+    /// Takes the next datagram and its source.
     pub fn udp_receive(&mut self, socket: UdpHandle) -> Option<(SocketAddr, Vec<u8>)> {
         let socket = self.sockets.get_mut::<udp::Socket<'_>>(socket.0);
         let (data, meta) = socket.recv().ok()?;
@@ -309,7 +308,7 @@ impl Host {
         self.sockets.remove(socket.0);
     }
 
-    /// Waits at `port` for one connection.
+    /// Listens on `port` for one connection.
     ///
     /// # Panics
     /// If `port` is zero.
@@ -322,8 +321,8 @@ impl Host {
     /// Starts a connection to `target`.
     ///
     /// # Panics
-    /// If `target` is not an address and a port that can be connected to, or the host has no address of
-    /// its family.
+    /// If `target` is not an address and a port that can be connected to, or the host has no
+    /// address of its family.
     pub fn tcp_connect(&mut self, target: SocketAddr) -> TcpHandle {
         let port = self.next_port;
         self.next_port = self.next_port.checked_add(1).unwrap_or(49_152);
@@ -334,13 +333,13 @@ impl Host {
         TcpHandle(self.sockets.add(socket))
     }
 
-    /// Queues the front of `data` for sending; returns how much of it there was room for.
+    /// Queues as much of `data` as fits, and returns the number of bytes queued.
     pub fn tcp_send(&mut self, socket: TcpHandle, data: &[u8]) -> usize {
         let socket = self.sockets.get_mut::<tcp::Socket<'_>>(socket.0);
         socket.send_slice(data).unwrap_or(0)
     }
 
-    /// Takes all data that came in.
+    /// Takes all received data.
     pub fn tcp_receive(&mut self, socket: TcpHandle) -> Vec<u8> {
         let socket = self.sockets.get_mut::<tcp::Socket<'_>>(socket.0);
         let mut data = Vec::new();
@@ -356,17 +355,17 @@ impl Host {
         data
     }
 
-    /// Says that no more data follows. What was queued is still sent.
+    /// Closes the sending side. Queued data is still sent.
     pub fn tcp_close(&mut self, socket: TcpHandle) {
         self.sockets.get_mut::<tcp::Socket<'_>>(socket.0).close();
     }
 
-    /// Whether data can be sent: the connection stands.
+    /// Whether the connection is established and can send data.
     pub fn tcp_is_connected(&self, socket: TcpHandle) -> bool {
         self.sockets.get::<tcp::Socket<'_>>(socket.0).may_send()
     }
 
-    /// Whether the connection has ended, in whatever way.
+    /// Whether the connection has ended for any reason.
     pub fn tcp_is_closed(&self, socket: TcpHandle) -> bool {
         !self.sockets.get::<tcp::Socket<'_>>(socket.0).is_open()
     }
@@ -411,9 +410,9 @@ fn new_tcp_socket() -> tcp::Socket<'static> {
 
 /// The network card of a [`Host`].
 ///
-/// smoltcp forgets what it wanted to say to a neighbor whose link address it has to ask for first. A
-/// stack should keep at least one packet (RFC 1122 §2.3.2.2), so the card keeps what came in and led to
-/// the question, and hands it in once more behind the answer.
+/// smoltcp discards a reply if it must first resolve the neighbor's link address. A stack should
+/// keep at least one packet (RFC 1122 §2.3.2.2), so the card saves the packet that triggered the
+/// resolution and redelivers it after the answer.
 struct Card {
     inbox: VecDeque<Vec<u8>>,
     outbox: VecDeque<Sent>,
@@ -447,7 +446,7 @@ impl Device for Card {
         capabilities.max_transmission_unit = usize::from(self.mtu) + ETHERNET_LEN;
         if self.offload {
             capabilities.checksum.tcp = phy::Checksum::Rx;
-            // smoltcp 0.14 would drop its own IPv6 super-frames for being longer than the MTU.
+            // smoltcp 0.14 would drop its own IPv6 GSO frames for exceeding the MTU.
             capabilities.segmentation.tcpv4 = NonZeroUsize::new(FRAME_LEN_MAX);
         }
         capabilities
@@ -464,7 +463,7 @@ impl phy::RxToken for Received {
 
 struct Sending<'a> {
     card: &'a mut Card,
-    /// The packet that this is a reaction to, if any.
+    /// The received packet that triggered this one, if any.
     cause: Option<Vec<u8>>,
     segment_size: Option<NonZeroU16>,
 }
@@ -496,7 +495,7 @@ fn is_neighbor_message(frame: &[u8], operation: u8, kind: u8) -> bool {
     }
 }
 
-/// Gives a TCP frame the meta data, and the pseudo-header sum, that a kernel hands to a card with.
+/// Gives a TCP frame the offload metadata and pseudo-header sum that a kernel would.
 fn leave_to_card(frame: &mut Frame, segment_size: Option<NonZeroU16>) {
     let Ok(headers) = wire::parse(frame.data()) else { return };
     let Network::Ip(ip) = headers.network else { return };

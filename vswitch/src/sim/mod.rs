@@ -1,11 +1,11 @@
-//! A network in one process: the same switch, in-memory wires, virtual time and seeded faults.
+//! An in-process network simulation with the real switch, virtual time and seeded faults.
 //!
-//! Nothing here does I/O, sleeps or needs a privilege, and one seed gives one sequence of events, so a
-//! failure that was seen once can be seen again. The parts, each usable by itself:
+//! It does no I/O, never sleeps and needs no privileges. Runs are deterministic for a given seed,
+//! so failures are reproducible. Each part can be used on its own:
 //!
-//! | part | stands for |
+//! | part | simulates |
 //! |---|---|
-//! | [`Clock`] | time, which moves only when it is told to |
+//! | [`Clock`] | time, advanced manually |
 //! | [`Net`] | the network between nodes: loss, delay, reorder, duplication, partition |
 //! | [`Host`] | a pod or a machine, with a TCP/IP stack of its own (smoltcp) |
 //! | [`SwitchSim`] | a node: the real [`crate::pipeline::switch::Switch`] with a host on each port |
@@ -62,8 +62,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! For several nodes, take each node's frames for the others with [`SwitchSim::send_wire`], carry them
-//! (encapsulated or as they are) through one [`Net`], and hand them in with [`SwitchSim::receive`].
+//! To simulate several nodes, take each node's outgoing frames with [`SwitchSim::send_wire`], pass
+//! them through a [`Net`], optionally encapsulated, and deliver them with [`SwitchSim::receive`].
 
 mod clock;
 mod host;

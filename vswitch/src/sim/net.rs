@@ -1,4 +1,4 @@
-//! The network between nodes, with its faults.
+//! A simulated underlay network with fault injection.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -7,29 +7,29 @@ use std::time::{Duration, Instant};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-/// What may happen to a message on its way.
+/// The faults of a link.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Faults {
     /// Probability that it is lost, from 0 to 1.
     pub loss: f64,
     /// Probability that it arrives twice, from 0 to 1. Each copy has a delay of its own.
     pub duplication: f64,
-    /// How long it takes at least.
+    /// Minimum delay.
     pub delay: Duration,
-    /// How much longer it may take, evenly distributed. With jitter, messages overtake each other.
+    /// Maximum extra delay, uniformly distributed. Jitter reorders messages.
     pub jitter: Duration,
 }
 
 impl Faults {
-    /// Nothing goes wrong, and nothing takes time.
+    /// No faults and no delay.
     pub const NONE: Self =
         Self { loss: 0.0, duplication: 0.0, delay: Duration::ZERO, jitter: Duration::ZERO };
 }
 
 /// A network that carries messages of type `T` between endpoints named by `A`.
 ///
-/// What happens is decided by the seed and by the order of calls, and by nothing else. Messages arrive in
-/// the order of their times; of two at the same time, the one that was sent first.
+/// Behaviour depends only on the seed and the order of calls. Messages are delivered by arrival
+/// time, with ties in sending order.
 #[derive(Debug)]
 pub struct Net<A, T> {
     random: Xoshiro256PlusPlus,
@@ -46,31 +46,31 @@ pub struct Net<A, T> {
 pub struct Delivery<A, T> {
     /// When it arrived.
     pub at: Instant,
-    /// Who sent it.
+    /// The sender.
     pub from: A,
-    /// For whom it is.
+    /// The recipient.
     pub to: A,
     /// The message.
     pub message: T,
 }
 
-/// What became of all messages so far: sent + duplicated = delivered + lost + cut + on the way.
+/// Message counters: sent + duplicated = delivered + lost + cut + in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NetTotals {
     /// Messages that were sent.
     pub sent: u64,
-    /// Second copies that the network made.
+    /// Duplicates created by the network.
     pub duplicated: u64,
     /// Messages that arrived.
     pub delivered: u64,
-    /// Messages that were lost by chance.
+    /// Messages lost at random.
     pub lost: u64,
-    /// Messages that were sent, or were on the way, between endpoints that are cut off from each other.
+    /// Messages dropped because their link was cut, when sent or while in flight.
     pub cut: u64,
 }
 
 impl<A: Copy + Ord, T: Clone> Net<A, T> {
-    /// Makes a network without faults.
+    /// Creates a network without faults.
     pub fn new(seed: u64) -> Self {
         Self {
             random: Xoshiro256PlusPlus::seed_from_u64(seed),
@@ -83,22 +83,23 @@ impl<A: Copy + Ord, T: Clone> Net<A, T> {
         }
     }
 
-    /// Sets the faults of all ways that have none of their own.
+    /// Sets the default faults for all links.
     pub fn set_faults(&mut self, faults: Faults) {
         self.faults = faults;
     }
 
-    /// Sets the faults of the way from `from` to `to`. The way back has its own.
+    /// Sets the faults of the link from `from` to `to`, in that direction only.
     pub fn set_link(&mut self, from: A, to: A, faults: Faults) {
         self.links.insert((from, to), faults);
     }
 
-    /// Cuts the way from `from` to `to`, also for what is on it. The way back stays.
+    /// Cuts the link from `from` to `to`, in that direction only. Messages in flight are dropped
+    /// too.
     pub fn cut(&mut self, from: A, to: A) {
         self.cuts.insert((from, to));
     }
 
-    /// Cuts every way between `side` and `other`, in both directions.
+    /// Cuts all links between `side` and `other`, in both directions.
     pub fn partition(&mut self, side: &[A], other: &[A]) {
         for a in side {
             for b in other {
@@ -108,12 +109,12 @@ impl<A: Copy + Ord, T: Clone> Net<A, T> {
         }
     }
 
-    /// Mends the way from `from` to `to`.
+    /// Restores the link from `from` to `to`.
     pub fn mend(&mut self, from: A, to: A) {
         self.cuts.remove(&(from, to));
     }
 
-    /// Mends all cuts.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.cuts.clear();
     }
@@ -165,12 +166,12 @@ impl<A: Copy + Ord, T: Clone> Net<A, T> {
         None
     }
 
-    /// Messages on the way.
+    /// Number of messages in flight.
     pub fn on_the_way(&self) -> usize {
         self.on_the_way.len()
     }
 
-    /// What became of all messages so far.
+    /// The message counters.
     pub fn totals(&self) -> NetTotals {
         self.totals
     }
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_happen_as_often_as_asked() {
+    fn fault_rates_match_configuration() {
         let (arrived, totals) = run(1);
         assert!((900..1100).contains(&totals.lost), "{totals:?}");
         assert!((350..550).contains(&totals.duplicated), "{totals:?}");
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_gives_one_run() {
+    fn runs_are_deterministic() {
         assert_eq!(run(7), run(7));
         assert_ne!(run(7), run(8));
     }
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_also_stops_what_is_on_the_way() {
+    fn partition_drops_messages_in_flight() {
         let now = Instant::now();
         let later = now + Duration::from_secs(1);
         let mut net = Net::new(1);
@@ -282,7 +283,7 @@ mod tests {
         assert_eq!(net.receive(now).map(|d| d.message), Some("mended"));
         net.heal();
         net.send(now, 'a', 'b', "after");
-        assert_eq!(net.receive(now), None, "it takes its time");
+        assert_eq!(net.receive(now), None, "the message is delayed");
         assert_eq!(net.next_at(), Some(now + Duration::from_millis(10)));
         assert_eq!(net.receive(later).map(|d| d.message), Some("after"));
         assert_eq!(net.on_the_way(), 0);

@@ -1,4 +1,4 @@
-//! A node: the real switch with hosts in place of pods, and a queue in place of the tunnel.
+//! A simulated node: the real switch, with simulated hosts as pods and a queue as the tunnel.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::wire;
 
 /// The real [`Switch`] with a [`Host`] on each port.
 ///
-/// [`SwitchSim::run`] does all that can be done at one moment. Frames for other nodes then wait for
-/// [`SwitchSim::send_wire`], and packets from them go in with [`SwitchSim::receive`]. A tunnel that is to
-/// be simulated too takes frames whole with [`SwitchSim::take_wire`], hands them in with
-/// [`SwitchSim::forward_batch`], and works with [`SwitchSim::context`], as it does in a worker.
+/// [`SwitchSim::run`] does all work possible at one instant. Take frames for other nodes with
+/// [`SwitchSim::send_wire`], and deliver theirs with [`SwitchSim::receive`]. To simulate the tunnel
+/// too, use [`SwitchSim::take_wire`], [`SwitchSim::forward_batch`] and [`SwitchSim::context`],
+/// which match a worker's interface.
 #[derive(Debug)]
 pub struct SwitchSim {
     switch: Switch,
@@ -37,11 +37,11 @@ pub struct SwitchSim {
     wire: VecDeque<(NodeIx, Frame)>,
 }
 
-/// Most flows of a simulated node: there may be hundreds in one process.
+/// Flow limit of a simulated node, kept low because one process may have hundreds.
 const FLOWS_MAX: u32 = 4096;
 
 impl SwitchSim {
-    /// Makes a node without hosts.
+    /// Creates a node without hosts.
     pub fn new(config: &Config, tables: Tables, now: Instant) -> Self {
         let counters = Counters::new(1, usize::from(config.ports_max));
         let flows_max = config.flows_max.min(FLOWS_MAX);
@@ -59,8 +59,8 @@ impl SwitchSim {
         }
     }
 
-    /// Replaces the tables. As in a worker, no frame is under way within the switch when that happens;
-    /// those for nodes are dropped, because their indexes belong to the old tables.
+    /// Replaces the tables between batches, as in a worker. Frames queued for other nodes are
+    /// dropped, because their node indexes refer to the old tables.
     pub fn set_tables(&mut self, tables: Tables) {
         while let Some((_, frame)) = self.wire.pop_front() {
             self.worker.count_drop(Reason::NodeGone, frame.packets());
@@ -69,17 +69,17 @@ impl SwitchSim {
         self.tables = tables;
     }
 
-    /// The tables in force.
+    /// The active tables.
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
 
-    /// Puts a host on a port; returns the one that was there. That the port exists is up to the tables.
+    /// Attaches a host to a port and returns the previous one. The port must also be in the tables.
     pub fn attach(&mut self, port: PortIx, host: Host) -> Option<Host> {
         self.hosts.insert(port, host)
     }
 
-    /// Takes the host off a port.
+    /// Detaches the host from a port.
     pub fn detach(&mut self, port: PortIx) -> Option<Host> {
         self.hosts.remove(&port)
     }
@@ -97,16 +97,17 @@ impl SwitchSim {
         self.hosts.iter_mut().map(|(port, host)| (*port, host))
     }
 
-    /// Lets the hosts act and carries what they send, until nothing moves any more at this moment.
+    /// Polls the hosts and forwards their frames until there is no more work at this instant.
     ///
-    /// When more frames wait for other nodes than there are buffers, the rest waits with the hosts.
+    /// If frames queued for other nodes use up the buffers, the remaining frames stay queued in the
+    /// hosts.
     pub fn run(&mut self, now: Instant) {
         while self.turn(now) {}
     }
 
-    /// Lets the hosts act once and carries one batch of what they send; returns whether there may be more
-    /// to do at this moment. A simulated tunnel that empties [`SwitchSim::take_wire`] after each turn never
-    /// lets the buffers run out.
+    /// Polls the hosts once and forwards one batch. Returns whether there may be more work at this
+    /// instant. A simulated tunnel that drains [`SwitchSim::take_wire`] after each turn never
+    /// exhausts the buffers.
     pub fn turn(&mut self, now: Instant) -> bool {
         let mut moved = false;
         for host in self.hosts.values_mut() {
@@ -120,13 +121,13 @@ impl SwitchSim {
         collected || (moved && !is_starved)
     }
 
-    /// When a host wants to act next, if nothing arrives before.
+    /// When a host next needs polling, unless a frame arrives first.
     pub fn next_at(&mut self, now: Instant) -> Option<Instant> {
         self.hosts.values_mut().filter_map(|host| host.poll_at(now)).min()
     }
 
-    /// Runs one frame through the switch, and delivers. The frame's meta data says where it came from;
-    /// [`SwitchSim::make_frame`] makes one. It is counted as received.
+    /// Counts a frame as received, forwards it and delivers the result. Its metadata gives the
+    /// ingress; see [`SwitchSim::make_frame`].
     pub fn inject(&mut self, now: Instant, frame: Frame) {
         let context = self.context();
         match frame.meta.ingress {
@@ -137,21 +138,21 @@ impl SwitchSim {
         self.forward(now);
     }
 
-    /// Runs frames through the switch, and delivers. Unlike [`SwitchSim::inject`] it does not count them as
-    /// received: whoever made them in [`SwitchSim::context`], as a tunnel does, already has.
+    /// Forwards and delivers frames. Unlike [`SwitchSim::inject`], this does not count them as
+    /// received: the caller does that through [`SwitchSim::context`], as a tunnel would.
     pub fn forward_batch(&mut self, now: Instant, batch: &mut Batch) {
         self.batch.append(batch);
         self.forward(now);
     }
 
-    /// Takes the nodes that sent, in the last batch, what is not theirs to send; see
+    /// Takes the nodes whose frames failed validation in the last batch. See
     /// [`Switch::take_foreign`].
     pub fn take_foreign(&mut self) -> Vec<(NodeIx, Reason)> {
         self.switch.take_foreign().collect()
     }
 
-    /// Runs a frame that `node` has sent through the switch, and delivers it. A frame that is too long is
-    /// dropped and counted, and so is any when the buffers are used up.
+    /// Forwards and delivers a frame from `node`. It is counted as dropped if it is too long or no
+    /// buffer is available.
     pub fn receive(&mut self, now: Instant, node: NodeIx, bytes: &[u8]) {
         match self.make_frame(Ingress::Node(node), bytes) {
             Ok(frame) => self.inject(now, frame),
@@ -162,11 +163,11 @@ impl SwitchSim {
         }
     }
 
-    /// Makes a frame in a buffer of this node.
+    /// Creates a frame from this node's pool.
     ///
     /// # Errors
-    /// [`Reason::PoolEmpty`] when all buffers are in use, [`Reason::Malformed`] when the frame is longer
-    /// than any.
+    /// [`Reason::PoolEmpty`] if all buffers are in use, or [`Reason::Malformed`] if `bytes` exceeds
+    /// the maximum frame length.
     pub fn make_frame(&mut self, ingress: Ingress, bytes: &[u8]) -> Result<Frame, Reason> {
         let mut frame = self.pool.take().ok_or(Reason::PoolEmpty)?;
         if !frame.append(bytes) {
@@ -177,8 +178,8 @@ impl SwitchSim {
         Ok(frame)
     }
 
-    /// Hands every packet that waits for another node to `carry`, as it would be on a wire: super-frames
-    /// cut, checksums filled in. It then counts as delivered.
+    /// Passes each packet queued for another node to `carry`, segmented and with complete
+    /// checksums, and counts it as delivered.
     pub fn send_wire(&mut self, mut carry: impl FnMut(NodeIx, &[u8])) {
         let mut packet = Vec::new();
         while let Some((node, frame)) = self.wire.pop_front() {
@@ -198,31 +199,31 @@ impl SwitchSim {
         }
     }
 
-    /// Takes the oldest frame that waits to be sent to another node, for a tunnel that is simulated too.
-    /// Until [`SwitchSim::sent`] or [`SwitchSim::dropped`] is told of it, it counts as queued.
+    /// Takes the oldest frame queued for another node, for a simulated tunnel. It counts as queued
+    /// until it is passed to [`SwitchSim::sent`] or [`SwitchSim::dropped`].
     pub fn take_wire(&mut self) -> Option<(NodeIx, Frame)> {
         self.wire.pop_front()
     }
 
-    /// Counts a frame as delivered to its node, and gives its buffer back.
+    /// Counts a frame as delivered to its node and releases its buffer.
     pub fn sent(&mut self, frame: Frame) {
         self.worker.delivered.add(frame.packets());
         self.worker.delivered_bytes.add(frame.len() as u64);
         self.pool.put(frame);
     }
 
-    /// Counts a frame as dropped, and gives its buffer back.
+    /// Counts a frame as dropped and releases its buffer.
     pub fn dropped(&mut self, frame: Frame, reason: Reason) {
         self.worker.count_drop(reason, frame.packets());
         self.pool.put(frame);
     }
 
-    /// What a source, a sink or an uplink works with.
+    /// The context for a source, sink or uplink.
     pub fn context(&mut self) -> Context<'_> {
         Context { tables: &self.tables, pool: &mut self.pool, counters: &self.worker }
     }
 
-    /// The flows to Services.
+    /// The connection tracking table.
     pub fn flows(&self) -> &Arc<FlowTable> {
         self.switch.flows()
     }
@@ -237,7 +238,7 @@ impl SwitchSim {
         self.counters.port(port)
     }
 
-    /// Buffers in use: those of the frames that wait to be sent to other nodes.
+    /// Number of buffers in use, which hold the frames queued for other nodes.
     pub fn buffers_in_use(&self) -> usize {
         self.pool.in_use()
     }
