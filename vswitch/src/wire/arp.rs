@@ -6,9 +6,9 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use crate::verdict::Reason;
 use crate::wire::ethernet;
 
-/// Operation: who has the target address (IANA "ARP Parameters")?
+/// The request operation (IANA "ARP Parameters").
 pub const REQUEST: u16 = 1;
-/// Operation: the sender has it.
+/// The reply operation.
 pub const REPLY: u16 = 2;
 
 /// Hardware type of Ethernet.
@@ -38,10 +38,10 @@ pub struct Packet {
     pub target: [u8; 4],
 }
 
-/// Reads the packet behind an Ethernet header. Padding may follow it.
+/// Parses the packet after an Ethernet header. Trailing padding is allowed.
 ///
 /// # Errors
-/// [`Reason::Malformed`] when it is cut short or not for IPv4 over Ethernet.
+/// [`Reason::Malformed`] if it is truncated or not for IPv4 over Ethernet.
 pub fn read(bytes: &[u8]) -> Result<&Packet, Reason> {
     let (packet, _) = Packet::ref_from_prefix(bytes).map_err(|_| Reason::Malformed)?;
     let is_ours = packet.hardware.get() == ETHERNET
@@ -58,12 +58,12 @@ mod tests {
     #[rustfmt::skip]
     const WHO_HAS: [u8; 28] = [
         0, 1, 8, 0, 6, 4, 0, 1, // Ethernet, IPv4, request
-        0x0a, 0x58, 10, 244, 1, 5, 10, 244, 1, 5, // from
-        0, 0, 0, 0, 0, 0, 10, 244, 1, 1, // for
+        0x0a, 0x58, 10, 244, 1, 5, 10, 244, 1, 5, // sender
+        0, 0, 0, 0, 0, 0, 10, 244, 1, 1, // target
     ];
 
     #[test]
-    fn a_request_is_read() {
+    fn parses_request() {
         let packet = read(&WHO_HAS).unwrap();
         assert_eq!(packet.operation.get(), REQUEST);
         assert_eq!(packet.sender_mac, [0x0a, 0x58, 10, 244, 1, 5]);
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn other_kinds_and_short_packets_are_refused() {
+    fn rejects_other_types_and_short_packets() {
         assert_eq!(read(&WHO_HAS[..27]).unwrap_err(), Reason::Malformed);
         for ix in [0, 2, 4, 5] {
             let mut packet = WHO_HAS;

@@ -1,8 +1,8 @@
-//! The Internet checksum: RFC 1071 sums, RFC 1624 updates, and what TCP, UDP and ICMP make of them.
+//! The Internet checksum: sums (RFC 1071), incremental updates (RFC 1624), and their use in TCP,
+//! UDP and ICMP.
 //!
-//! A checksum that this module computes for UDP is never zero, since zero there means "none"
-//! (RFC 768). Zero and 0xffff are the same number in ones' complement, so every other protocol can
-//! take either.
+//! A computed UDP checksum is never zero, because zero means "none" (RFC 768). Other protocols
+//! accept either form, since zero and 0xffff are equal in ones' complement.
 
 use std::net::IpAddr;
 
@@ -11,10 +11,10 @@ use crate::verdict::Reason;
 use crate::wire::sum::sum_native;
 use crate::wire::{ETHERNET_LEN, Fragment, Ip, Transport, icmp, tcp, udp};
 
-/// A ones' complement sum that is still growing (RFC 1071 §1).
+/// A running ones' complement sum (RFC 1071 §1).
 ///
-/// It is kept in the byte order of the machine, which RFC 1071 §2 (B) allows, and folded at the end.
-/// Sixty-four bits cannot overflow before 16 GiB have been added.
+/// It is kept in native byte order, as RFC 1071 §2 (B) allows, and folded at the end. The 64-bit
+/// accumulator cannot overflow before 16 GiB have been added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sum(u64);
 
@@ -25,7 +25,7 @@ impl Sum {
         Self(sum_native(bytes))
     }
 
-    /// Adds `bytes`. Only the last bytes that are added may be odd in number.
+    /// Adds `bytes`. Only the last slice added may have an odd length.
     #[must_use]
     #[inline]
     pub fn add_bytes(self, bytes: &[u8]) -> Self {
@@ -46,16 +46,17 @@ impl Sum {
         Self(self.0 + u64::from(value.to_be()))
     }
 
-    /// The sum in sixteen bits. Zero only if nothing but zeros was added.
+    /// Folds the sum to 16 bits. The result is zero only if all input was zero.
     #[inline]
     pub fn fold(self) -> u16 {
         u16::from_be(self.fold_native())
     }
 
-    /// The same, in the byte order of the machine.
+    /// Folds the sum to 16 bits in native byte order.
     #[inline]
     fn fold_native(self) -> u16 {
-        // Each half added to the other: the carry out of the lower sum goes into the upper one, as it should.
+        // Adding the rotated value leaves the sum of both halves, with end-around carry, in the
+        // upper half.
         let sum = high_32(self.0.wrapping_add(self.0.rotate_left(32)));
         high_16(sum.wrapping_add(sum.rotate_left(16)))
     }
@@ -67,8 +68,8 @@ impl Sum {
     }
 }
 
-/// The sum over the pseudo-header (RFC 9293 §3.1, RFC 768, RFC 8200 §8.1): addresses, protocol, and the
-/// length of the layer 4 header and payload.
+/// The sum over the pseudo-header (RFC 9293 §3.1, RFC 768, RFC 8200 §8.1): addresses, protocol, and
+/// the length of the layer 4 header and payload.
 pub fn pseudo_header(source: IpAddr, destination: IpAddr, protocol: u8, len: usize) -> Sum {
     let addresses = Sum::default().add_address(source).add_address(destination);
     let len = u32::try_from(len).unwrap_or(u32::MAX);
@@ -90,15 +91,15 @@ pub fn internet(bytes: &[u8]) -> u16 {
     Sum::of(bytes).checksum()
 }
 
-/// The checksum of a TCP segment, UDP datagram or ICMPv6 message whose checksum field is zero. Never
-/// zero for UDP.
+/// The checksum of a TCP segment, UDP datagram or ICMPv6 message whose checksum field is zero.
+/// Never zero for UDP.
 pub fn transport(source: IpAddr, destination: IpAddr, protocol: u8, segment: &[u8]) -> u16 {
     let sum = pseudo_header(source, destination, protocol, segment.len()).add_bytes(segment);
     never_zero_for_udp(protocol, sum.checksum())
 }
 
-/// Whether the checksum in a TCP segment, UDP datagram or ICMPv6 message is right. UDP's zero, "none",
-/// is not looked for.
+/// Whether the checksum of a TCP segment, UDP datagram or ICMPv6 message is valid. A zero UDP
+/// checksum gets no special handling.
 pub fn is_right(source: IpAddr, destination: IpAddr, protocol: u8, segment: &[u8]) -> bool {
     let sum = pseudo_header(source, destination, protocol, segment.len()).add_bytes(segment);
     sum.checksum() == 0
@@ -118,13 +119,13 @@ pub fn update_u32(checksum: u16, before: u32, after: u32) -> u16 {
     !Sum::default().add_u16(!checksum).add_u32(!before).add_u32(after).fold()
 }
 
-/// Bytes that changed under a checksum: the complement of what they summed up to before, and what they do after.
+/// An incremental checksum update: the complement of the old bytes' sum plus the new bytes' sum.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Change(Sum);
 
 impl Change {
-    /// Notes that `before` became `after`, of which both begin at an even place of what is summed. `N` is a multiple of
-    /// four.
+    /// Records that `before` became `after`, at an even offset in the checksummed data. `N` must be
+    /// a multiple of four.
     #[must_use]
     #[inline(always)]
     pub fn of<const N: usize>(self, before: &[u8; N], after: &[u8; N]) -> Self {
@@ -138,13 +139,13 @@ impl Change {
         Self(Sum(sum))
     }
 
-    /// Adds what summed up to `before` and sums up to `after` now.
+    /// Records a change of data whose sum was `before` and is now `after`.
     #[must_use]
     pub fn between(self, before: Sum, after: Sum) -> Self {
         Self(Sum(self.0.0 + after.0).add_u16(!before.fold()))
     }
 
-    /// What stands in the checksum's field after the change (RFC 1624 §3, equation 3).
+    /// Returns the updated checksum field (RFC 1624 §3, equation 3).
     #[must_use]
     #[inline]
     pub fn update(self, field: [u8; 2]) -> [u8; 2] {
@@ -152,7 +153,7 @@ impl Change {
         (!sum.fold_native()).to_ne_bytes()
     }
 
-    /// The same where the folded sum stands in place of a checksum that is yet to be filled in.
+    /// Like [`Self::update`], for a field that holds the folded sum of a partial checksum.
     #[must_use]
     #[inline]
     pub fn update_sum(self, field: [u8; 2]) -> [u8; 2] {
@@ -161,8 +162,8 @@ impl Change {
     }
 }
 
-/// Fills in the checksum of an IPv4 header (RFC 791 §3.1). `header` is the header with its options and
-/// nothing else.
+/// Fills in the checksum of an IPv4 header (RFC 791 §3.1). `header` is the header with its options
+/// and nothing else.
 ///
 /// # Panics
 /// If `header` is shorter than 20 bytes.
@@ -172,26 +173,26 @@ pub fn set_ipv4_header(header: &mut [u8]) {
     header[10..12].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// What can be said of the layer 4 checksum of a packet.
+/// The result of verifying a layer 4 checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verification {
-    /// It is right.
+    /// The checksum is valid.
     Right,
-    /// There is none to check: UDP over IPv4 that has none, a fragment, or another protocol.
+    /// There is nothing to verify: IPv4 UDP without a checksum, a fragment, or another protocol.
     Absent,
-    /// The field holds the folded sum of the pseudo-header: the sender left the rest to hardware that
-    /// the packet never met. `start` and `offset` are those of [`Checksum::Partial`].
+    /// The field holds the folded pseudo-header sum, because the sender offloaded the checksum and
+    /// no device completed it. `start` and `offset` are as in [`Checksum::Partial`].
     Partial {
         /// Offset of the layer 4 header from the start of the frame.
         start: u16,
         /// Offset of the checksum from `start`.
         offset: u16,
     },
-    /// It is wrong.
+    /// The checksum is invalid.
     Wrong,
 }
 
-/// Checks the layer 4 checksum of the packet in `frame`, of which [`super::parse`] said `ip`.
+/// Verifies the layer 4 checksum of `frame`. `ip` is the result of [`super::parse`] for it.
 pub fn verify(frame: &[u8], ip: &Ip) -> Verification {
     let Some((offset, segment)) = covered(frame, ip) else {
         return Verification::Absent;
@@ -210,7 +211,7 @@ pub fn verify(frame: &[u8], ip: &Ip) -> Verification {
     if pseudo.add_bytes(segment).checksum() == 0 {
         return Verification::Right;
     }
-    // Completing it later means to sum to the end of the packet.
+    // Completion sums to the end of the packet, so the segment must end there.
     let is_completable = ip.protocol != icmp::PROTOCOL_V4
         && ip.transport_offset + segment.len() == ETHERNET_LEN + ip.len;
     match (u16::try_from(ip.transport_offset), u16::try_from(offset)) {
@@ -221,7 +222,7 @@ pub fn verify(frame: &[u8], ip: &Ip) -> Verification {
     }
 }
 
-/// The bytes that the layer 4 checksum covers, and where among them it stands. `None` if there is none.
+/// Returns the layer 4 checksum's offset and the bytes that it covers, if there is one.
 fn covered<'a>(frame: &'a [u8], ip: &Ip) -> Option<(usize, &'a [u8])> {
     if ip.fragment != Fragment::Whole {
         return None;
@@ -229,7 +230,7 @@ fn covered<'a>(frame: &'a [u8], ip: &Ip) -> Option<(usize, &'a [u8])> {
     let offset = checksum_offset(ip.transport)?;
     let segment = frame.get(ip.transport_offset..ETHERNET_LEN + ip.len)?;
     let segment = match ip.transport {
-        // What lies behind a UDP datagram in its packet is not part of it.
+        // Bytes after the UDP length are not part of the datagram.
         Transport::Udp { .. } => segment.get(..udp::len(segment)?)?,
         Transport::Tcp { .. }
         | Transport::Sctp { .. }
@@ -239,14 +240,14 @@ fn covered<'a>(frame: &'a [u8], ip: &Ip) -> Option<(usize, &'a [u8])> {
     (segment.len() >= offset + 2).then_some((offset, segment))
 }
 
-/// Where in its layer 4 header a protocol has its checksum.
+/// Offset of the checksum in the protocol's layer 4 header.
 #[inline]
 pub fn checksum_offset(transport: Transport) -> Option<usize> {
     match transport {
         Transport::Tcp { .. } => Some(tcp::CHECKSUM_OFFSET),
         Transport::Udp { .. } => Some(udp::CHECKSUM_OFFSET),
         Transport::Icmp { .. } => Some(icmp::CHECKSUM_OFFSET),
-        // SCTP has a CRC, which is not of this kind.
+        // SCTP uses a CRC instead.
         Transport::Sctp { .. } | Transport::Other => None,
     }
 }
@@ -254,8 +255,8 @@ pub fn checksum_offset(transport: Transport) -> Option<usize> {
 /// Fills in a checksum that is [`Checksum::Partial`]; does nothing if it is filled in already.
 ///
 /// # Errors
-/// [`Reason::BadOffload`] for a super-frame, which has a checksum only once it is cut, and for a frame
-/// that the meta data does not fit.
+/// [`Reason::BadOffload`] for a GSO frame, whose checksums are computed during segmentation, or if
+/// the metadata does not match the frame.
 pub fn complete(frame: &mut Frame) -> Result<(), Reason> {
     let Checksum::Partial { start, offset } = frame.meta.checksum else {
         return Ok(());
@@ -268,8 +269,8 @@ pub fn complete(frame: &mut Frame) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Fills in the checksum of a frame whose field holds the folded sum of the pseudo-header. `start` and
-/// `offset` are those of [`Checksum::Partial`].
+/// Fills in the checksum of a frame whose field holds the folded sum of the pseudo-header. `start`
+/// and `offset` are those of [`Checksum::Partial`].
 ///
 /// # Errors
 /// [`Reason::BadOffload`] when they point outside of `frame`.
@@ -315,14 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_rfc_1071() {
+    fn matches_rfc_1071_example() {
         let bytes = [0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7];
         assert_eq!(Sum::of(&bytes).fold(), 0xddf2);
         assert_eq!(internet(&bytes), 0x220d);
     }
 
     #[test]
-    fn the_example_of_rfc_1624() {
+    fn matches_rfc_1624_example() {
         assert_eq!(update(0xdd2f, 0x5555, 0x3285), 0x0000);
     }
 
@@ -351,7 +352,7 @@ mod tests {
         }
 
         #[test]
-        fn an_update_is_a_new_sum(
+        fn incremental_update_matches_recomputation(
             mut bytes in prop::collection::vec(any::<u8>(), 12..64),
             at in 0usize..4,
             after in any::<u32>(),
@@ -370,7 +371,7 @@ mod tests {
         }
 
         #[test]
-        fn what_transport_computes_is_right(
+        fn transport_checksum_verifies(
             mut segment in prop::collection::vec(any::<u8>(), 20..100),
             source in any::<u32>(),
             destination in any::<u32>(),

@@ -12,7 +12,7 @@ pub const IPV4: u16 = 0x0800;
 pub const ARP: u16 = 0x0806;
 /// EtherType of IPv6.
 pub const IPV6: u16 = 0x86dd;
-/// EtherTypes of tags: 802.1Q, 802.1ad, and the one in use before it.
+/// VLAN tag EtherTypes: 802.1Q, 802.1ad and legacy QinQ.
 const TAGS: [u16; 3] = [0x8100, 0x88a8, 0x9100];
 
 /// An Ethernet header without tag.
@@ -23,14 +23,14 @@ pub struct Header {
     pub destination: [u8; 6],
     /// Source address.
     pub source: [u8; 6],
-    /// What follows. Numbers below 0x0600 are lengths instead (IEEE 802.3-2022 §3.2.6).
+    /// The payload type. Values below 0x0600 are lengths instead (IEEE 802.3-2022 §3.2.6).
     pub ethertype: U16,
 }
 
-/// Reads the header at the start of `frame`, and returns what follows it.
+/// Parses the header at the start of `frame`, and returns it with the payload.
 ///
 /// # Errors
-/// [`Reason::Malformed`] when it is cut short, [`Reason::VlanTagged`] when a tag follows.
+/// [`Reason::Malformed`] if it is truncated, or [`Reason::VlanTagged`] if it has a VLAN tag.
 #[inline]
 pub fn read(frame: &[u8]) -> Result<(&Header, &[u8]), Reason> {
     let (header, rest) = Header::ref_from_prefix(frame).map_err(|_| Reason::Malformed)?;
@@ -58,7 +58,7 @@ mod tests {
     const FRAME: [u8; 15] = [2, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 2, 0x08, 0x06, 0x99];
 
     #[test]
-    fn a_header_is_read() {
+    fn parses_header() {
         let (header, rest) = read(&FRAME).unwrap();
         assert_eq!(header.destination, [2, 0, 0, 0, 0, 1]);
         assert_eq!(header.source, [2, 0, 0, 0, 0, 2]);
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_and_short_frames_are_refused() {
+    fn rejects_tags_and_short_frames() {
         assert_eq!(read(&FRAME[..13]).unwrap_err(), Reason::Malformed);
         for tag in [[0x81, 0x00], [0x88, 0xa8], [0x91, 0x00]] {
             let mut frame = FRAME;

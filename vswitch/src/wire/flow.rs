@@ -1,4 +1,4 @@
-//! Which packets belong together.
+//! Flow hashing.
 
 use std::hash::{BuildHasher, Hasher};
 use std::net::IpAddr;
@@ -7,11 +7,11 @@ use foldhash::fast::FixedState;
 
 use crate::wire::{Fragment, Headers, Ip, Network, Transport};
 
-/// The hash of a packet's flow. Both directions of a flow have the same.
+/// Hashes a packet's flow. Both directions have the same hash.
 ///
-/// It covers addresses, protocol and ports. Of fragments it covers the addresses only, since later ones
-/// have no ports and, over IPv6, not even the protocol: all fragments of a packet have the same hash.
-/// Frames that are not IP all have the same hash.
+/// The hash covers addresses, protocol and ports. For fragments it covers only the addresses,
+/// because later fragments have no ports and, in IPv6, no protocol. All fragments of a packet
+/// therefore hash alike, as do all non-IP frames.
 pub fn hash(headers: &Headers, seed: u64) -> u32 {
     match &headers.network {
         Network::Arp => 0,
@@ -35,7 +35,7 @@ pub fn hash_ip(ip: &Ip, seed: u64) -> u32 {
     upper_32(hasher.finish())
 }
 
-/// Source and destination port of a whole TCP, UDP or SCTP packet, otherwise zeros.
+/// Source and destination ports of an unfragmented TCP, UDP or SCTP packet, otherwise zeros.
 pub fn ports(ip: &Ip) -> (u16, u16) {
     match ip.transport {
         Transport::Tcp { source, destination, .. }

@@ -7,10 +7,10 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub const PROTOCOL_V4: u8 = 1;
 /// Protocol number of ICMPv6.
 pub const PROTOCOL_V6: u8 = 58;
-/// Where in the header the checksum stands.
+/// Offset of the checksum in the header.
 pub const CHECKSUM_OFFSET: usize = 2;
 
-/// What every message of both begins with.
+/// The header common to ICMP and ICMPv6.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct Header {
@@ -22,12 +22,12 @@ pub struct Header {
     pub checksum: U16,
 }
 
-/// Reads a header; `None` if it is cut short.
+/// Parses a header. Returns `None` if it is truncated.
 pub fn read(bytes: &[u8]) -> Option<&Header> {
     Header::ref_from_prefix(bytes).ok().map(|(header, _)| header)
 }
 
-/// A message that is answered by one that carries the same identifier.
+/// An echo message. A reply has the same identifier as its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Echo {
     /// Echo.
@@ -36,7 +36,7 @@ pub enum Echo {
     Reply,
 }
 
-/// What a message of this type is (RFC 792 p. 14, RFC 4443 §4), if it is one of these.
+/// Returns the kind of echo message for this ICMP type, if any (RFC 792 p. 14, RFC 4443 §4).
 pub fn echo(is_ipv4: bool, kind: u8) -> Option<Echo> {
     match (is_ipv4, kind) {
         (true, 8) | (false, 128) => Some(Echo::Request),
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_echo_request_is_read() {
+    fn parses_echo_request() {
         let header = read(&[8, 0, 0xf7, 0xfd, 0, 1, 0, 1]).unwrap();
         assert_eq!((header.kind, header.code), (8, 0));
         assert_eq!(header.checksum.get(), 0xf7fd);

@@ -1,8 +1,8 @@
-//! Packet formats: what a frame says, found once.
+//! Packet formats and parsing.
 //!
-//! [`parse`] looks at every header of a frame exactly once and returns where things are and what later
-//! stages need. It takes any bytes: what contradicts itself is refused, and nothing panics. After it,
-//! the offsets in [`Headers`] are known to lie inside the frame.
+//! [`parse`] reads each header of a frame once and returns the offsets and fields that later stages
+//! need. It rejects inconsistent input and never panics. The offsets in the returned [`Headers`]
+//! are guaranteed to be within the frame.
 
 pub mod arp;
 pub mod checksum;
@@ -27,11 +27,11 @@ pub use ethernet::set_macs;
 /// Length of an Ethernet header without tag.
 pub const ETHERNET_LEN: usize = 14;
 
-/// Finds out what a frame says. `frame` begins with its Ethernet header; padding may follow the packet.
+/// Parses a frame that starts with its Ethernet header. Trailing padding is allowed.
 ///
 /// # Errors
-/// [`Reason::Malformed`] when the frame contradicts itself, [`Reason::EtherType`] and
-/// [`Reason::VlanTagged`] when it is of a kind that is not carried.
+/// [`Reason::Malformed`] if the frame is inconsistent, or [`Reason::EtherType`] or
+/// [`Reason::VlanTagged`] if its type is not supported.
 pub fn parse(frame: &[u8]) -> Result<Headers, Reason> {
     if let Some(parsed) = segment::read(frame, Ok) {
         return parsed;
@@ -39,11 +39,11 @@ pub fn parse(frame: &[u8]) -> Result<Headers, Reason> {
     parse_any(frame)
 }
 
-/// The same, header by header.
+/// The general parser, which reads header by header.
 #[inline(never)]
 fn parse_any(frame: &[u8]) -> Result<Headers, Reason> {
     let (header, rest) = ethernet::read(frame)?;
-    // What each arm ends with is written where it is wanted, and not moved there.
+    // Passing a closure lets each arm build the result in place, avoiding a move.
     let with = |network| Headers {
         destination: Mac(header.destination),
         source: Mac(header.source),
@@ -57,8 +57,8 @@ fn parse_any(frame: &[u8]) -> Result<Headers, Reason> {
     }
 }
 
-/// Reads the layer 4 header at the start of `payload`. Also returns whether it is cut short, which only
-/// a first fragment's may be.
+/// Parses the layer 4 header at the start of `payload`. Also returns whether it is truncated, which
+/// is only allowed in a first fragment.
 #[inline(always)]
 fn read_transport(
     protocol: u8,
@@ -93,7 +93,7 @@ fn read_icmp(payload: &[u8]) -> Option<Transport> {
     icmp::read(payload).map(|header| Transport::Icmp { kind: header.kind, code: header.code })
 }
 
-/// Takes one from the TTL or hop limit of the IP packet in `frame`; zero stays.
+/// Decrements the TTL or hop limit of the IP packet in `frame`, unless it is zero.
 ///
 /// # Panics
 /// If [`parse`] did not find an IP packet in `frame`.
@@ -107,16 +107,16 @@ pub fn decrement_ttl(frame: &mut [u8]) {
     }
 }
 
-/// A length or an offset within one IP packet, as headers have it.
+/// Converts a length or offset within an IP packet to a 16-bit header field.
 pub(crate) fn field_16(value: usize) -> u16 {
     debug_assert!(value <= usize::from(u16::MAX), "longer than an IP packet");
     u16::try_from(value).unwrap_or(u16::MAX)
 }
 
-/// TTL and hop limit of what the switch sends (RFC 1812 §4.2.2.9: any value; 64 is the usual one).
+/// TTL and hop limit of generated packets. RFC 1812 §4.2.2.9 allows any value, and 64 is customary.
 const HOP_LIMIT: u8 = 64;
 
-/// The identification that all fragments of a packet have, if the IP packet in `frame` is one.
+/// Returns the fragment identification, if the IP packet in `frame` is a fragment.
 ///
 /// # Panics
 /// If [`parse`] did not find an IP packet in `frame`.
@@ -129,18 +129,18 @@ pub fn fragment_id(frame: &[u8], ip: &Ip) -> Option<u32> {
     }
 }
 
-/// What a frame says.
+/// The parsed headers of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Headers {
     /// Destination MAC address.
     pub destination: Mac,
     /// Source MAC address.
     pub source: Mac,
-    /// What follows the Ethernet header.
+    /// The network layer.
     pub network: Network,
 }
 
-/// What follows the Ethernet header.
+/// The network layer of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
     /// An ARP packet for IPv4 over Ethernet (RFC 826), complete.
@@ -166,20 +166,20 @@ pub struct Ip {
     pub fragment: Fragment,
     /// IPv4 Don't Fragment. Always true for IPv6.
     pub dont_fragment: bool,
-    /// The protocol behind the IPv4 header, or behind the last IPv6 extension header that could be walked
-    /// (IANA "Assigned Internet Protocol Numbers").
+    /// The protocol after the IPv4 header or the last supported IPv6 extension header (IANA
+    /// "Assigned Internet Protocol Numbers").
     pub protocol: u8,
     /// Offset of the layer 4 header from the start of the frame. With [`Fragment::Later`] there is
     /// payload instead.
     pub transport_offset: usize,
-    /// What is known of layer 4.
+    /// The parsed layer 4 header.
     pub transport: Transport,
 }
 
 /// Whether a packet is a fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fragment {
-    /// A whole packet.
+    /// An unfragmented packet.
     Whole,
     /// The first fragment: the layer 4 header is here.
     First,
@@ -187,8 +187,8 @@ pub enum Fragment {
     Later,
 }
 
-/// What is known of layer 4. A header that does not fit into a whole packet is malformed; in a first
-/// fragment it is [`Transport::Other`].
+/// A parsed layer 4 header. A truncated header is malformed in an unfragmented packet, and is
+/// [`Transport::Other`] in a first fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     /// TCP (RFC 9293).

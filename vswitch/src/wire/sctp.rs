@@ -4,18 +4,18 @@ use zerocopy::byteorder::little_endian::U32 as LittleU32;
 use zerocopy::byteorder::network_endian::{U16, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Its protocol number.
+/// The IP protocol number.
 pub const PROTOCOL: u8 = 132;
 /// Length of the common header.
 pub const HEADER_LEN: usize = 12;
-/// Where in the common header the checksum stands.
+/// Offset of the checksum in the common header.
 pub const CHECKSUM_OFFSET: usize = 8;
 
 /// Types of chunks (RFC 9260 §3.2).
 pub mod chunk {
-    /// Asks for an association.
+    /// Initiates an association.
     pub const INIT: u8 = 1;
-    /// Ends an association at once.
+    /// Aborts an association.
     pub const ABORT: u8 = 6;
     /// Ends an association that both sides have shut down.
     pub const SHUTDOWN_COMPLETE: u8 = 14;
@@ -35,7 +35,7 @@ pub struct Header {
     pub checksum: LittleU32,
 }
 
-/// Reads a common header; `None` if it is cut short.
+/// Parses a common header. Returns `None` if it is truncated.
 pub fn read(bytes: &[u8]) -> Option<&Header> {
     Header::ref_from_prefix(bytes).ok().map(|(header, _)| header)
 }
@@ -45,8 +45,8 @@ pub fn first_chunk(packet: &[u8]) -> Option<u8> {
     packet.get(HEADER_LEN).copied()
 }
 
-/// Writes other ports into `packet`. The checksum is then as right or wrong as it was: what came damaged is
-/// not made to look sound. A checksum of zero stays, which means none to those who agreed so (RFC 9653).
+/// Rewrites the ports and updates the checksum incrementally, so that corruption remains
+/// detectable. A zero checksum is kept, because peers may have agreed to omit it (RFC 9653).
 ///
 /// # Panics
 /// If `packet` is shorter than a common header.
@@ -86,7 +86,7 @@ fn crc(packet: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// A packet with one chunk, whose checksum was computed by `crc32c` over the whole with zeros in its place.
+    /// Builds a packet with one chunk and an independently computed checksum.
     fn packet(source: u16, destination: u16) -> Vec<u8> {
         let mut bytes = source.to_be_bytes().to_vec();
         bytes.extend(destination.to_be_bytes());
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_read() {
+    fn parses_packet() {
         let bytes = packet(7, 9);
         let header = read(&bytes).unwrap();
         assert_eq!((header.source.get(), header.destination.get()), (7, 9));
@@ -111,13 +111,13 @@ mod tests {
     }
 
     #[test]
-    fn the_check_value_of_rfc_3720() {
+    fn crc_matches_rfc_3720_example() {
         // RFC 3720 §B.4: 32 bytes of zeros.
         assert_eq!(crc32c::crc32c(&[0; 32]), 0x8a91_36aa);
     }
 
     #[test]
-    fn ports_change_and_the_checksum_stays_as_right_as_it_was() {
+    fn port_rewrite_preserves_checksum_validity() {
         let mut bytes = packet(7, 9);
         set_ports(&mut bytes, 7000, 9000);
         assert_eq!(bytes, packet(7000, 9000));

@@ -1,7 +1,7 @@
-//! What nearly all frames are: a whole TCP segment or UDP datagram right behind an IP header.
+//! A fast parser for the common case: unfragmented TCP or UDP directly after a plain IP header.
 //!
-//! A few comparisons tell whether a frame is one, and then everything in it is where it always is. All others, and all
-//! that are damaged, are read header by header.
+//! A few comparisons identify such a frame, and its fields are then at fixed offsets. All other
+//! frames, including malformed ones, use the general parser.
 
 use zerocopy::{FromBytes, IntoBytes};
 
@@ -9,7 +9,7 @@ use crate::mac::Mac;
 use crate::wire::checksum::Sum;
 use crate::wire::{Fragment, Headers, Ip, Network, Transport, ethernet, ipv4, ipv6, tcp, udp};
 
-/// Reads such a frame, and returns what `with` makes of it.
+/// Parses a common-case frame and passes the result to `with`.
 #[inline(always)]
 pub(super) fn read<T>(frame: &[u8], with: impl FnOnce(Headers) -> T) -> Option<T> {
     let (link, packet) = ethernet::Header::ref_from_prefix(frame).ok()?;

@@ -1,21 +1,21 @@
-//! The sum under every checksum, in the widest registers that the CPU has.
+//! The ones' complement summing loop, vectorized for the CPU.
 //!
-//! There is one loop for long packets. The compiler turns it into vector instructions, and it is compiled
-//! once more for AVX2, which doubles its speed; which of the two runs is found out at run time. Headers and
-//! small packets take fewer instructions in ordinary registers.
+//! Long packets use one auto-vectorized loop. It is also compiled for AVX2, which doubles its
+//! speed, and the variant is selected at run time. Headers and small packets use scalar code, which
+//! takes fewer instructions.
 //!
 //! Words of every width have the same sum after folding (RFC 1071 §2).
 
-// Calls a function that needs AVX2 after having looked for AVX2.
+// Calls an AVX2 function after detecting AVX2 support.
 #![allow(unsafe_code)]
 
-/// Fewer bytes than this are summed in the time that vectors take to begin and to end.
+/// Below this length, vector setup costs more than it saves.
 const WIDE_MIN: usize = 128;
 
-/// Adds up `bytes` as native words, the last one padded with zeros. The sum is small enough for millions of
-/// its like to be added to it.
+/// Sums `bytes` as native words, padding the last one with zeros. Millions of results can be added
+/// without overflow.
 ///
-/// Inlined, so that a sum of so many bytes as the compiler knows is straight code.
+/// Inlined so that constant lengths compile to straight-line code.
 #[inline]
 pub(super) fn sum_native(bytes: &[u8]) -> u64 {
     if bytes.len() < WIDE_MIN { sum_short(bytes) } else { sum_long(bytes) }
@@ -41,7 +41,7 @@ fn sum_blocks_avx2(blocks: &[[u8; 32]]) -> u64 {
     sum_lanes(blocks)
 }
 
-/// Always inlined, so that it is compiled with the features of whoever calls it.
+/// Always inlined, so that it is compiled with the caller's target features.
 #[inline(always)]
 fn sum_lanes(blocks: &[[u8; 32]]) -> u64 {
     let mut lanes = [0_u64; 8];
@@ -54,7 +54,7 @@ fn sum_lanes(blocks: &[[u8; 32]]) -> u64 {
     lanes.iter().sum()
 }
 
-/// Adds up eight bytes at a time, each carry where it belongs in ones' complement: at the low end.
+/// Sums eight bytes at a time, with end-around carry.
 #[inline]
 fn sum_short(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
@@ -77,27 +77,28 @@ mod tests {
 
     use super::*;
 
-    /// What folding keeps: the sum modulo 0xffff, of whose two zeros only nothing but zeros has the first.
+    /// The information that folding preserves: the sum modulo 0xffff, and whether all input was
+    /// zero.
     fn folded(sum: u64) -> (u64, bool) {
         (sum % 0xffff, sum == 0)
     }
 
     proptest! {
         #[test]
-        fn every_way_has_the_same_sum(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
+        fn short_and_long_sums_agree(bytes in prop::collection::vec(any::<u8>(), 0..2000)) {
             let sum = folded(sum_native(&bytes));
             prop_assert_eq!(folded(sum_short(&bytes)), sum);
             prop_assert_eq!(folded(sum_long(&bytes)), sum);
         }
 
         #[test]
-        fn all_registers_have_the_same_sum(blocks in prop::collection::vec(any::<[u8; 32]>(), 0..60)) {
+        fn avx2_and_portable_sums_agree(blocks in prop::collection::vec(any::<[u8; 32]>(), 0..60)) {
             prop_assert_eq!(sum_blocks(&blocks), sum_lanes(&blocks));
         }
     }
 
     #[test]
-    fn the_longest_frame_of_ones_does_not_overflow() {
+    fn all_ones_input_does_not_overflow() {
         let bytes = vec![0xff; 1 << 20];
         assert_eq!(sum_long(&bytes), (1 << 18) * u64::from(u32::MAX));
         assert_eq!(folded(sum_short(&bytes)), (0, false));

@@ -5,15 +5,15 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::wire::Transport;
 
-/// Its protocol number.
+/// The IP protocol number.
 pub const PROTOCOL: u8 = 6;
 /// Length of a header without options.
 pub const HEADER_LEN: usize = 20;
-/// Where in the header the sequence number stands.
+/// Offset of the sequence number in the header.
 pub const SEQUENCE_OFFSET: usize = 4;
-/// Where in the header the flags stand.
+/// Offset of the flags in the header.
 pub const FLAGS_OFFSET: usize = 13;
-/// Where in the header the checksum stands.
+/// Offset of the checksum in the header.
 pub const CHECKSUM_OFFSET: usize = 16;
 
 /// Flags, as RFC 9293 §3.1 and RFC 3168 §6.1 name them.
@@ -66,7 +66,7 @@ impl Header {
         usize::from(self.data_offset >> 4) * 4
     }
 
-    /// What later stages need of it.
+    /// Extracts the fields that later stages need.
     #[inline(always)]
     pub(super) fn transport(&self) -> Transport {
         Transport::Tcp {
@@ -77,7 +77,7 @@ impl Header {
     }
 }
 
-/// Reads a header with room for all of its options in `bytes`; `None` if there is none.
+/// Parses a header. Returns `None` if its length is invalid or its options are truncated.
 #[inline]
 pub fn read(bytes: &[u8]) -> Option<&Header> {
     let (header, _) = Header::ref_from_prefix(bytes).ok()?;
@@ -98,7 +98,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_segment_is_read() {
+    fn parses_segment() {
         let header = read(&SYN).unwrap();
         assert_eq!(header.source.get(), 40_000);
         assert_eq!(header.destination.get(), 80);
@@ -111,11 +111,11 @@ mod tests {
     }
 
     #[test]
-    fn wrong_lengths_are_refused() {
+    fn rejects_invalid_lengths() {
         assert!(read(&SYN[..19]).is_none());
         assert!(read(&SYN[..23]).is_none(), "options cut short");
         let mut segment = SYN;
         segment[12] = 0x40;
-        assert!(read(&segment).is_none(), "header shorter than a header");
+        assert!(read(&segment).is_none(), "data offset below the minimum");
     }
 }

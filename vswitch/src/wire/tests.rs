@@ -1,4 +1,4 @@
-//! What holds for all packets: nothing panics, and etherparse says the same.
+//! Parser property tests: no input panics, and results agree with etherparse.
 
 use etherparse::{
     IpFragOffset, IpHeaders, IpNumber, Ipv4Extensions, Ipv4Header, Ipv4Options, Ipv6Extensions,
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use super::checksum::Verification;
 use super::*;
 
-/// An IP header in front of `payload_len` bytes of UDP payload.
+/// Generates IPv4 and IPv6 headers with options and extension headers.
 fn ip_headers() -> impl Strategy<Value = IpHeaders> {
     let v4 = (any::<[u8; 4]>(), any::<[u8; 4]>(), any::<u8>(), any::<u8>(), 0usize..=10).prop_map(
         |(source, destination, ttl, traffic_class, options)| {
@@ -85,7 +85,7 @@ fn packets(kinds: std::ops::Range<u8>) -> impl Strategy<Value = Vec<u8>> {
     )
 }
 
-/// What every later stage relies on.
+/// Asserts the invariants that later stages rely on.
 fn assert_offsets_lie_inside(frame: &[u8], headers: &Headers) {
     let Network::Ip(ip) = headers.network else {
         return;
@@ -116,7 +116,7 @@ fn look_at(frame: &[u8]) {
             let mut changed = frame.to_vec();
             decrement_ttl(&mut changed);
             let Ok(Headers { network: Network::Ip(after), .. }) = parse(&changed) else {
-                panic!("a packet stays one when its TTL is decremented");
+                panic!("the packet must still parse after a TTL decrement");
             };
             assert_eq!(after, Ip { ttl: ip.ttl.saturating_sub(1), ..ip });
         }
@@ -125,7 +125,7 @@ fn look_at(frame: &[u8]) {
 
 proptest! {
     #[test]
-    fn any_bytes_are_fine(
+    fn arbitrary_bytes_do_not_panic(
         mut bytes in prop::collection::vec(any::<u8>(), 0..200),
         ethertype in prop::sample::select(vec![0u16, 0x0800, 0x0806, 0x86dd, 0x8100]),
     ) {
@@ -137,7 +137,7 @@ proptest! {
     }
 
     #[test]
-    fn mutated_packets_are_fine(
+    fn mutated_packets_do_not_panic(
         mut packet in packets(0..4),
         changes in prop::collection::vec((0usize..120, any::<u8>()), 0..4),
         cut in prop::option::of(0usize..200),
@@ -218,12 +218,12 @@ proptest! {
         );
     }
 
-    /// One flipped bit in what the checksum covers is always seen.
+    /// Any single flipped bit in the checksummed data is detected.
     #[test]
-    fn damage_is_seen(packet in packets(0..3), at in any::<prop::sample::Index>(), bit in 0u8..8) {
+    fn corruption_is_detected(packet in packets(0..3), at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let Network::Ip(ip) = parse(&packet).unwrap().network else { panic!("not IP") };
         let is_udp = matches!(ip.transport, Transport::Udp { .. });
-        // UDP's length and checksum decide what is covered, and whether.
+        // Skip the UDP header, whose length and checksum fields determine the coverage.
         let skip = if is_udp { udp::HEADER_LEN } else { 0 };
         prop_assume!(packet.len() > ip.transport_offset + skip);
         let mut damaged = packet.clone();
@@ -272,7 +272,7 @@ fn a_pseudo_header_sum_is_recognized() {
 }
 
 #[test]
-fn other_ethertypes_are_refused() {
+fn rejects_other_ethertypes() {
     let mut frame = [0; 60];
     assert_eq!(parse(&frame), Err(Reason::EtherType));
     frame[12..14].copy_from_slice(&[0x88, 0xcc]);

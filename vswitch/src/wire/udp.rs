@@ -5,13 +5,13 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::wire::Transport;
 
-/// Its protocol number.
+/// The IP protocol number.
 pub const PROTOCOL: u8 = 17;
 /// Length of a header.
 pub const HEADER_LEN: usize = 8;
-/// Where in the header the length stands.
+/// Offset of the length in the header.
 pub const LENGTH_OFFSET: usize = 4;
-/// Where in the header the checksum stands.
+/// Offset of the checksum in the header.
 pub const CHECKSUM_OFFSET: usize = 6;
 
 /// A UDP header.
@@ -29,28 +29,28 @@ pub struct Header {
 }
 
 impl Header {
-    /// The length that the datagram gives itself, in bytes.
+    /// The value of the length field, in bytes.
     #[inline]
     pub fn datagram_len(&self) -> usize {
         usize::from(self.length.get())
     }
 
-    /// What later stages need of it.
+    /// Extracts the fields that later stages need.
     #[inline(always)]
     pub(super) fn transport(&self) -> Transport {
         Transport::Udp { source: self.source.get(), destination: self.destination.get() }
     }
 }
 
-/// Reads a header whose length is no shorter than itself; `None` if there is none. The payload may be
-/// cut short, as in a first fragment.
+/// Parses a header. Returns `None` if it is truncated or its length field is too small. The payload
+/// may be truncated, as in a first fragment.
 #[inline]
 pub fn read(bytes: &[u8]) -> Option<&Header> {
     let (header, _) = Header::ref_from_prefix(bytes).ok()?;
     (header.datagram_len() >= HEADER_LEN).then_some(header)
 }
 
-/// The length that the datagram at the start of `bytes` gives itself.
+/// Returns the length field of the datagram at the start of `bytes`.
 pub fn len(bytes: &[u8]) -> Option<usize> {
     read(bytes).map(Header::datagram_len)
 }
@@ -62,7 +62,7 @@ mod tests {
     const QUERY: [u8; 10] = [0xd4, 0x31, 0, 53, 0, 10, 0xab, 0xcd, 1, 2];
 
     #[test]
-    fn a_datagram_is_read() {
+    fn parses_datagram() {
         let header = read(&QUERY).unwrap();
         assert_eq!(header.source.get(), 54_321);
         assert_eq!(header.destination.get(), 53);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_lengths_are_refused() {
+    fn rejects_invalid_lengths() {
         assert!(read(&QUERY[..7]).is_none());
         let mut datagram = QUERY;
         datagram[5] = 7;
