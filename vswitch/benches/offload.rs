@@ -1,4 +1,4 @@
-//! Nanoseconds per packet: cutting and coalescing; and per checksum.
+//! Time per packet for segmentation and coalescing, and time per checksum.
 
 mod support;
 #[path = "support/timing.rs"]

@@ -1,9 +1,10 @@
 //! Nanoseconds per frame in a small cluster and in a large one, and the ratio of both.
 //!
-//! Caches make the ratio larger than that of the instructions, which `tests/bench/instructions.rs` holds to
-//! 1.10; other work on the machine makes it anything. Here it is printed, not judged.
+//! Cache effects make the ratio larger than the instruction count ratio, which
+//! `tests/bench/instructions.rs` limits to 1.10. It is also sensitive to other load, so it is only
+//! printed, not asserted.
 
-#![allow(clippy::print_stdout, reason = "a benchmark prints what it found")]
+#![allow(clippy::print_stdout, reason = "benchmarks print their results")]
 
 mod support;
 #[path = "support/timing.rs"]

@@ -1,6 +1,7 @@
-//! Indexes into the tables, each a type of its own.
+//! Typed table indexes.
 
-/// Index of a local port in [`crate::tables::Tables`]. Stays with the port for its life and is reused afterwards.
+/// Index of a local port in [`crate::tables::Tables`]. Stable until the port is removed, then
+/// reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PortIx(pub u16);
 
@@ -14,7 +15,8 @@ impl PortIx {
     }
 }
 
-/// Index of another node in [`crate::tables::Tables`]. Valid only together with the tables that it was read from.
+/// Index of another node in [`crate::tables::Tables`]. Valid only together with the tables that it
+/// was read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeIx(pub u16);
 

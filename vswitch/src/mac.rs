@@ -13,7 +13,7 @@ impl Mac {
     /// The broadcast address.
     pub const BROADCAST: Self = Self([0xff; 6]);
 
-    /// The switch's own address on every port: pods and the host send to it as their next hop.
+    /// The switch's MAC address on every port. Pods and the host use it as their next hop.
     ///
     /// Locally administered; the last five bytes spell "WEFT" and an index.
     pub const ROUTER: Self = Self([0x02, b'W', b'E', b'F', b'T', 0x01]);
@@ -32,7 +32,7 @@ impl Mac {
         self.0[0] & 1 == 1
     }
 
-    /// Whether this can name one interface: not a group address and not all zero.
+    /// Whether this identifies a single interface: neither multicast nor all zeros.
     pub fn is_unicast(self) -> bool {
         !self.is_multicast() && self != Self::default()
     }
@@ -51,9 +51,9 @@ impl fmt::Debug for Mac {
     }
 }
 
-/// The text was not six hexadecimal bytes joined by colons.
+/// Error returned when a string is not six colon-separated hexadecimal bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a MAC address: write six hexadecimal bytes, such as 02:00:5e:10:00:01")]
+#[error("invalid MAC address `{0}`: expected six hexadecimal bytes, such as 02:00:5e:10:00:01")]
 pub struct InvalidMac(String);
 
 impl FromStr for Mac {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_text_is_refused() {
+    fn invalid_text_is_rejected() {
         for text in [
             "",
             "0a:58",
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn our_own_addresses_are_local_unicast() {
+    fn builtin_addresses_are_local_unicast() {
         for mac in [Mac::ROUTER, Mac::HOST] {
             assert!(mac.is_unicast());
             assert_eq!(mac.0[0] & 2, 2, "locally administered");

@@ -1,8 +1,8 @@
-//! Where frames come in and go out.
+//! Interfaces for receiving and sending frames.
 //!
-//! A port has two halves. Its [`Source`] is owned by one worker, so a flow's frames are read by one
-//! thread and keep their order. Its [`Sink`] exists once per worker, so no worker waits for another.
-//! The tunnel is the same, with an [`Uplink`] in place of the sink: its frames go to a node.
+//! A port has two halves. Its [`Source`] is owned by one worker, so each flow is read by one thread
+//! and stays in order. Each worker has its own [`Sink`], so workers never wait for each other. The
+//! tunnel works the same way, with an [`Uplink`], which addresses nodes, instead of a sink.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -14,19 +14,19 @@ pub use crate::ix::{NodeIx, PortIx};
 use crate::tables::Tables;
 use crate::verdict::Reason;
 
-/// What a source or a sink works with, borrowed for the length of one batch.
+/// Worker state that sources and sinks borrow for one batch.
 #[derive(Debug)]
 pub struct Context<'a> {
-    /// The tables in force for this batch.
+    /// The active tables for this batch.
     pub tables: &'a Tables,
-    /// The worker's buffers. Frames that end here go back to it.
+    /// The worker's buffer pool. Consumed frames are returned to it.
     pub pool: &'a mut Pool,
     /// The worker's counters.
     pub counters: &'a WorkerCounters,
 }
 
 impl Context<'_> {
-    /// Counts a frame that came in through local `port`.
+    /// Counts a frame received from local `port`.
     pub fn count_received(&self, port: PortIx, frame: &Frame) {
         let (packets, bytes) = (frame.packets(), frame.len() as u64);
         self.counters.received.add(packets);
@@ -37,7 +37,7 @@ impl Context<'_> {
         }
     }
 
-    /// Counts a frame that local `port` has taken, and puts its buffer back.
+    /// Counts a frame as delivered to local `port` and releases its buffer.
     pub fn finish_delivered(&mut self, port: PortIx, frame: Frame) {
         let (packets, bytes) = (frame.packets(), frame.len() as u64);
         self.counters.delivered.add(packets);
@@ -49,13 +49,13 @@ impl Context<'_> {
         self.pool.put(frame);
     }
 
-    /// Counts a frame that ends at local `port`, and puts its buffer back.
+    /// Counts a frame as dropped at local `port` and releases its buffer.
     pub fn finish_dropped(&mut self, port: PortIx, reason: Reason, frame: Frame) {
         self.count_dropped(port, reason, frame.packets());
         self.pool.put(frame);
     }
 
-    /// Counts packets that end at local `port`.
+    /// Counts packets dropped at local `port`.
     pub fn count_dropped(&self, port: PortIx, reason: Reason, packets: u64) {
         self.counters.count_drop(reason, packets);
         if let Some(port) = self.counters.port(port) {
@@ -66,65 +66,64 @@ impl Context<'_> {
 
 /// The receiving half of a port, or of the tunnel.
 pub trait Source: Send + std::fmt::Debug {
-    /// Readable when frames wait; the worker polls it.
+    /// The descriptor that the worker polls. Readable when frames are available.
     fn fd(&self) -> BorrowedFd<'_>;
 
-    /// Appends what waits to `batch`, until it holds [`crate::frame::BATCH_MAX`] frames, nothing
-    /// waits, or the pool is empty. Counts what it received, and what it dropped itself. On an error
-    /// `batch` holds what came before it.
+    /// Appends frames to `batch` until it holds [`crate::frame::BATCH_MAX`] frames, none are
+    /// available, or the pool is empty. Counts the frames that it receives and those that it drops.
+    /// On error, `batch` keeps the frames already read.
     ///
     /// # Errors
-    /// When the device is gone for good. The worker then stops polling the source.
+    /// If the device was removed. The worker then stops polling the source.
     fn receive(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()>;
 
-    /// Looks whether the device is still there, where reading does not tell. The worker asks about once a
-    /// second.
+    /// Checks that the device still exists, for devices whose reads do not report removal. The
+    /// worker calls this about once a second.
     ///
     /// # Errors
-    /// When the device is gone for good. The worker then stops polling the source.
+    /// If the device was removed. The worker then stops polling the source.
     fn check(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Whether frames wait that the file descriptor does not tell of, because they were read already.
-    /// The worker then comes back without waiting.
+    /// Whether the source has buffered frames, which do not make its descriptor readable. If so,
+    /// the worker calls it again without blocking.
     fn pending(&self) -> bool {
         false
     }
 
-    /// Notes that the switch dropped a frame of the last batch because `node` may not send it. Only a
-    /// tunnel's frames come from nodes.
+    /// Reports that the switch dropped a frame of the last batch because `node` is not allowed to
+    /// send it. Only called for the tunnel.
     fn note_foreign(&mut self, _tables: &Tables, _node: NodeIx, _reason: Reason) {}
 }
 
 /// The sending half of a local port, one per worker.
 pub trait Sink: Send + std::fmt::Debug {
-    /// Sends one frame or queues it until [`Sink::flush`]. Counts it as delivered or dropped and puts
-    /// its buffer back.
+    /// Sends a frame or queues it until [`Sink::flush`]. Counts it as delivered or dropped and
+    /// releases its buffer.
     fn send(&mut self, context: &mut Context<'_>, frame: Frame);
 
-    /// Sends what is queued.
+    /// Sends all queued frames.
     fn flush(&mut self, context: &mut Context<'_>);
 }
 
-/// A kind of super-frame that a device does not take whole for the time being, so it is given single
-/// packets.
+/// A GSO type that a device currently rejects, and that is therefore segmented in software.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GsoFallback {
-    /// The kind.
+    /// The rejected GSO type.
     pub kind: GsoKind,
-    /// When the first one was refused.
+    /// Time of the first rejection.
     pub since: Instant,
-    /// The first one from then on is a trial.
+    /// Earliest time at which a GSO frame is tried again.
     pub next_try: Instant,
 }
 
 /// The sending half of the tunnel, one per worker.
 pub trait Uplink: Send + std::fmt::Debug {
-    /// Sends one frame to a node, or queues it until [`Uplink::flush`]. Counts it as delivered or
-    /// dropped and puts its buffer back.
+    /// Sends a frame to a node or queues it until [`Uplink::flush`]. Counts it as delivered or
+    /// dropped and releases its buffer.
     fn send(&mut self, context: &mut Context<'_>, node: NodeIx, frame: Frame);
 
-    /// Sends what is queued.
+    /// Sends all queued frames.
     fn flush(&mut self, context: &mut Context<'_>);
 }

@@ -1,11 +1,12 @@
 //! Longest-prefix match.
 //!
-//! There is one hash table for each prefix length in use. A cluster has two or three: single addresses,
-//! leases, and its range. So a lookup takes as many probes, however many prefixes there are.
+//! There is one hash table per prefix length in use. A cluster typically has two or three (host
+//! addresses, node subnets and the cluster range), so the lookup cost does not depend on the number
+//! of prefixes.
 //!
-//! Every frame asks, so a probe is no more than two multiplications, a load and a comparison. The tables have open
-//! addressing with linear probing, are at most half full, and are hashed with keys of their own, so that whoever names
-//! prefixes does not know which ones meet.
+//! Lookups run for every frame, so a probe is just two multiplications, a load and a comparison.
+//! The tables use open addressing with linear probing and are at most half full. The hash is keyed,
+//! so collisions cannot be predicted from the prefixes.
 
 use std::hash::BuildHasher as _;
 use std::ops::BitAnd;
@@ -14,10 +15,11 @@ use foldhash::fast::FixedState;
 
 use crate::service::{fold, halves};
 
-/// Values of prefixes. `K` is an address as a number, such as [`std::net::Ipv4Addr::to_bits`] gives.
+/// A map from prefixes to values. `K` is an address as an integer, as returned by
+/// [`std::net::Ipv4Addr::to_bits`].
 #[derive(Debug, Clone)]
 pub(crate) struct PrefixMap<K, V> {
-    /// By length, the longest first.
+    /// Sorted by prefix length, longest first.
     levels: Vec<Level<K, V>>,
     keys: [u64; 3],
 }
@@ -25,18 +27,18 @@ pub(crate) struct PrefixMap<K, V> {
 /// All prefixes of one length.
 #[derive(Debug, Clone)]
 struct Level<K, V> {
-    /// As many leading ones as the prefixes are long. Of two masks the longer is the larger number.
+    /// The netmask. A longer prefix has a numerically larger mask.
     mask: K,
     len: usize,
-    /// A power of two of them.
+    /// The length is a power of two.
     places: Box<[Option<(K, V)>]>,
-    /// What is left of a hash after shifting it is a place.
+    /// Right shift that turns a hash into an index.
     shift: u32,
 }
 
 /// An address as a number.
 pub(crate) trait Address: Copy + Ord + BitAnd<Output = Self> {
-    /// Two words that differ if the addresses do.
+    /// The address as two words of hash input.
     fn halves(self) -> [u64; 2];
 }
 
@@ -54,23 +56,23 @@ impl Address for u128 {
     }
 }
 
-/// Places of a table in which there is one prefix.
+/// Initial table size.
 const PLACES_MIN: usize = 4;
 
 impl<K: Address, V: Copy> PrefixMap<K, V> {
-    /// Makes an empty map, whose keys are made of `seed`.
+    /// Creates an empty map with hash keys derived from `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         let random = FixedState::with_seed(seed);
         Self { levels: Vec::new(), keys: [0_u64, 1, 2].map(|number| random.hash_one(number) | 1) }
     }
 
-    /// The value of the longest prefix that holds `address`.
+    /// Returns the value of the longest prefix that contains `address`.
     #[inline(always)]
     pub(crate) fn get(&self, address: K) -> Option<&V> {
         for level in &self.levels {
             let key = address & level.mask;
             let mut at = level.first_place(self.keys, key);
-            // A table that is half empty has an end to every search.
+            // The table is at least half empty, so probing terminates.
             while let Some(Some((own, value))) = level.places.get(at) {
                 if *own == key {
                     return Some(value);
@@ -81,7 +83,7 @@ impl<K: Address, V: Copy> PrefixMap<K, V> {
         None
     }
 
-    /// The value of the prefix that `mask` makes of `address`: `value` if it had none.
+    /// Returns the value of the prefix `address & mask`, inserting `value` if there is none.
     pub(crate) fn get_or_insert(&mut self, address: K, mask: K, value: V) -> &mut V {
         let ix = match self.levels.binary_search_by(|level| mask.cmp(&level.mask)) {
             Ok(ix) => ix,
@@ -114,7 +116,7 @@ impl<K: Address, V: Copy> Level<K, V> {
         value
     }
 
-    /// Where `key` is, or would be.
+    /// Returns the index of `key`, or the index at which it would be inserted.
     fn find(&self, keys: [u64; 3], key: K) -> usize {
         let mut at = self.first_place(keys, key);
         while self.places[at].is_some_and(|(own, _)| own != key) {
@@ -133,13 +135,14 @@ impl<K: Address, V: Copy> Level<K, V> {
         }
     }
 
-    /// Where the search for `key` begins. The halves of a product are folded together, as foldhash does, and this
-    /// twice: addresses in a row would otherwise be one step apart, and with some keys a short one.
+    /// Returns the first index to probe for `key`. Applies foldhash's folded multiplication twice:
+    /// with one round, consecutive addresses would be a fixed stride apart, and some keys make that
+    /// stride short.
     #[inline]
     fn first_place(&self, keys: [u64; 3], key: K) -> usize {
         let [first, second] = key.halves();
         let hash = fold(fold(first ^ keys[0], second ^ keys[1]), keys[2]);
-        // There are fewer places than memory has bytes, so this loses nothing.
+        // The result is a table index, so it fits in `usize`.
         usize::try_from(hash >> self.shift).unwrap_or(0)
     }
 
@@ -154,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_prefix_counts_whichever_came_first() {
+    fn longest_prefix_wins_in_any_insertion_order() {
         let mut map = PrefixMap::new(1);
         for (address, mask, value) in [
             (0x0a01_0000_u32, 0xffff_0000, "/16"),
@@ -174,13 +177,17 @@ mod tests {
     }
 
     #[test]
-    fn many_are_found_and_no_others() {
+    fn large_map_finds_only_inserted_keys() {
         let mut map = PrefixMap::new(1);
-        // Addresses as clusters have them: in rows, and far apart by powers of two.
+        // Typical cluster addresses: consecutive runs that are powers of two apart.
         let addresses = (0..20_000_u128).map(|n| 0xfd00 << 112 | (n % 200) << 64 | (n / 200));
         for (value, address) in addresses.clone().enumerate() {
             assert_eq!(*map.get_or_insert(address, u128::MAX, value), value);
-            assert_eq!(*map.get_or_insert(address, u128::MAX, usize::MAX), value, "it was first");
+            assert_eq!(
+                *map.get_or_insert(address, u128::MAX, usize::MAX),
+                value,
+                "the first value is kept"
+            );
         }
         for (value, address) in addresses.enumerate() {
             assert_eq!(map.get(address), Some(&value));
@@ -196,9 +203,9 @@ mod tests {
         assert!(farthest < Some(200), "{farthest:?} steps to a prefix");
     }
 
-    /// A few pods in a row are what most nodes have; with any keys they must be found at once.
+    /// Most nodes have a few consecutive pod addresses. Lookups must be fast for any seed.
     #[test]
-    fn rows_of_addresses_do_not_pile_up() {
+    fn consecutive_addresses_do_not_cluster() {
         for seed in 0..200 {
             let mut map = PrefixMap::new(seed);
             let row = |n: u128| 0xfd00_0010_0244_0000 << 64 | (n + 2);

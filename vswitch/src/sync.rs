@@ -1,5 +1,5 @@
-//! Atomics and locks of what workers share: the standard library's, or loom's where it tries the orders in which
-//! threads can meet (`cargo test -p vswitch --lib --features loom loom::`).
+//! Atomics and locks shared by workers. These are the standard library's types, or loom's when
+//! model checking thread interleavings (`cargo test -p vswitch --lib --features loom loom::`).
 
 #[cfg(not(feature = "loom"))]
 pub(crate) use std::sync::{

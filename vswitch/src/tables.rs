@@ -1,7 +1,7 @@
-//! Everything that the data path needs to know, in one immutable snapshot.
+//! Immutable snapshot of the data path's forwarding state.
 //!
-//! The control side builds [`Tables`] whole from what is declared and known, and swaps them in; a
-//! worker borrows them for the length of one batch. Nothing in here is ever changed in place.
+//! The control plane builds a complete [`Tables`] and swaps it in. A worker borrows it for one
+//! batch. A snapshot is never modified in place.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -25,10 +25,10 @@ pub const ROUTER_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The switch's own IPv6 address on every port.
 pub const ROUTER_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
-/// An immutable snapshot of all that forwarding depends on.
+/// An immutable snapshot of the forwarding state.
 #[derive(Debug, Clone)]
 pub struct Tables {
-    /// Counts snapshots; a later one has a larger number.
+    /// Snapshot number. Increases with each snapshot.
     pub generation: u64,
     stamp: Stamp,
     /// This node's own addresses.
@@ -43,35 +43,35 @@ pub struct Tables {
     routes_v6: PrefixMap<u128, Route>,
     services: Arc<ServiceTable>,
     masquerade: Masquerade,
-    /// Everything that may be a Service's address, but for the ranges of cluster IPs.
+    /// All addresses that may belong to a Service, except for the cluster IP ranges.
     service_filter: AddressFilter,
-    /// Whether there is any such address or range.
+    /// Whether any Service address or range exists.
     has_service_addresses: bool,
     policies: Arc<PolicyTable>,
     established: Established,
 }
 
-/// Who is missing, and may be back at any moment, as after a restart.
+/// The destinations that may still be missing during the grace period after a restart.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Awaited {
-    /// All are there that are to be.
+    /// No grace period is active.
     #[default]
     Nobody,
-    /// Other nodes with their pods.
+    /// Other nodes and their pods.
     Nodes,
-    /// Also pods of this node, and what is known of Services.
+    /// Other nodes and their pods, local pods, and Services.
     All,
 }
 
-/// Tells snapshots apart, whoever made them and whatever they call themselves.
+/// Identifies a snapshot within the process, independently of its builder and generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp(u32);
 
 impl Stamp {
-    /// Bits that are used.
+    /// Number of bits used.
     pub(crate) const BITS: u32 = 30;
 
-    /// One that no other snapshot of this process has, as long as nobody remembers the one a billion before it.
+    /// Returns a new stamp. Stamps repeat after about a billion snapshots.
     pub(crate) fn new() -> Self {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let made = MADE.fetch_add(1, Ordering::Relaxed);
@@ -85,9 +85,9 @@ impl Stamp {
     }
 }
 
-/// The addresses by which the switch takes a client's place. Nobody else may have them; they lead to the switch.
+/// The source addresses used for SNAT. They are reserved and route to the switch.
 ///
-/// The network address of the node's lease is one that no pod is ever given.
+/// The network address of the node's subnet is suitable because it is never assigned to a pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Masquerade {
     /// For IPv4.
@@ -97,7 +97,7 @@ pub struct Masquerade {
 }
 
 impl Masquerade {
-    /// The address of the family of `address`.
+    /// Returns the SNAT address in the same family as `address`.
     pub fn for_family_of(self, address: IpAddr) -> Option<IpAddr> {
         match address {
             IpAddr::V4(_) => self.v4.map(IpAddr::V4),
@@ -110,16 +110,16 @@ impl Masquerade {
     }
 }
 
-/// This node, as the switch sees it.
+/// Addresses and ports of the local node.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Inner source MAC address of what this node sends into the tunnel.
+    /// Inner source MAC address of tunnel packets sent by this node.
     pub vtep_mac: Mac,
     /// The lease's first IPv4 address: the host's own, and the source of the switch's ICMP errors.
     pub gateway_v4: Option<Ipv4Addr>,
     /// The lease's first IPv6 address.
     pub gateway_v6: Option<Ipv6Addr>,
-    /// The underlay address. Pods of all nodes reach the node under it without NAT.
+    /// The underlay address. Pods on any node can reach it without NAT.
     pub underlay: Option<IpAddr>,
     /// UDP port that nodes receive VXLAN on.
     pub vxlan_port: u16,
@@ -130,13 +130,13 @@ pub struct Node {
 /// A local port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortEntry {
-    /// Whose port it is.
+    /// Whether the port belongs to a pod or to the host.
     pub kind: PortKind,
     /// The address of the interface at the port's other end.
     pub mac: Mac,
-    /// Longest IP packet that the interface takes.
+    /// MTU of the interface.
     pub mtu: u16,
-    /// The addresses that may send from this port, and that are delivered to it.
+    /// The port's addresses, used for both source validation and delivery.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -155,19 +155,19 @@ impl Deref for Port {
     }
 }
 
-/// Whether policies have to be asked about what somebody sends or is sent.
+/// Whether an endpoint's traffic needs policy evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Gate(u8);
 
 impl Gate {
-    /// They say nothing about it.
+    /// No policy applies.
     pub(crate) const OPEN: Self = Self(0);
-    /// They must be asked.
+    /// Policies must be evaluated.
     pub(crate) const JUDGED: Self = Self(1);
-    /// They are not known yet.
+    /// Policies are not loaded yet: deny all.
     pub(crate) const SHUT: Self = Self(2);
 
-    /// What holds for a packet that passes both.
+    /// Combines the gates of both ends of a packet.
     #[inline]
     pub(crate) fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -183,31 +183,31 @@ impl Gate {
     }
 }
 
-/// Whose port it is.
+/// The kind of interface attached to a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortKind {
-    /// A pod's (or virtual machine's): hostile, and held to its own addresses.
+    /// A pod or virtual machine. Untrusted, and restricted to its own addresses.
     Pod,
-    /// The node's own interface `weft0`: it routes for the world outside.
+    /// The host interface `weft0`, which routes to and from external networks.
     Host,
 }
 
 /// Another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Name for people.
+    /// Display name.
     pub name: String,
-    /// Where it receives VXLAN.
+    /// The node's VXLAN socket address.
     pub underlay: SocketAddr,
-    /// Inner destination MAC address of what is sent to it.
+    /// Inner destination MAC address of packets sent to the node.
     pub vtep_mac: Mac,
-    /// Longest IP packet that fits the path to it.
+    /// Path MTU to the node, for inner IP packets.
     pub mtu: u16,
-    /// The prefixes that belong to it.
+    /// Prefixes routed to the node.
     pub leases: Vec<IpNetwork>,
 }
 
-/// Where an address leads.
+/// The result of a route lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     /// To a pod on this node.
@@ -218,20 +218,20 @@ pub enum Route {
     Host,
     /// To the switch itself.
     Router,
-    /// Nowhere: it is in the cluster range, and nobody holds it.
+    /// Unassigned address in the cluster range.
     Nobody,
-    /// Out of the cluster, by way of the host.
+    /// To an external network, through the host.
     Outside,
 }
 
 impl Tables {
-    /// By which this snapshot can be told from all others.
+    /// The unique identifier of this snapshot.
     #[inline]
     pub(crate) fn stamp(&self) -> Stamp {
         self.stamp
     }
 
-    /// Who may be back at any moment.
+    /// The destinations covered by the restart grace period.
     #[inline]
     pub(crate) fn who_is_awaited(&self) -> Awaited {
         self.awaited
@@ -262,7 +262,7 @@ impl Tables {
         }
     }
 
-    /// Finds where `address` leads.
+    /// Looks up the route for `address`.
     #[inline(always)]
     pub fn route(&self, address: IpAddr) -> Route {
         let route = match address {
@@ -309,41 +309,43 @@ impl Tables {
         &self.services
     }
 
-    /// The addresses by which the switch takes a client's place.
+    /// The source addresses used for SNAT.
     pub fn masquerade(&self) -> Masquerade {
         self.masquerade
     }
 
-    /// Whether a packet to `address` may be to a Service. Seldom wrong if it says yes, and never if it says no.
+    /// Whether `address` may belong to a Service. False positives are rare, and there are no false
+    /// negatives.
     #[inline]
     pub fn may_be_service(&self, address: IpAddr) -> bool {
         self.has_service_addresses
             && (self.service_filter.may_hold(address) || self.services.is_in_range(address))
     }
 
-    /// All pods with the policies for them.
+    /// All pods and their policies.
     #[inline]
     pub fn policies(&self) -> &PolicyTable {
         &self.policies
     }
 
-    /// What becomes of flows when policies change.
+    /// How policy changes affect established flows.
     pub fn established(&self) -> Established {
         self.established
     }
 
-    /// Whether policies have to be asked about flows to Services: they may be for pods elsewhere.
+    /// The gate for Service flows. These are evaluated whenever enforcement is on, because policies
+    /// of remote pods may apply.
     #[inline]
     pub(crate) fn gate_of_translated(&self) -> Gate {
         if self.policies.enforcement() == Enforcement::Off { Gate::OPEN } else { Gate::JUDGED }
     }
 
-    /// Whether `address` is one by which the switch of another node takes a client's place.
+    /// Whether `address` is the SNAT address of another node.
     pub(crate) fn is_masquerade_elsewhere(&self, address: IpAddr) -> bool {
         self.lease_elsewhere(address).is_some_and(|lease| lease.network() == address)
     }
 
-    /// Whether `address` is a pod's on another node, as far as routes say.
+    /// Whether `address` routes to a pod on another node.
     pub(crate) fn is_pod_elsewhere(&self, address: IpAddr) -> bool {
         let is_node_own = |lease: &IpNetwork| {
             offset(address, lease.network()).is_some_and(|distance| distance <= 1)
@@ -355,7 +357,7 @@ impl Tables {
         }
     }
 
-    /// The other node's lease that holds `address`. A single address that is a pod's is no lease.
+    /// Returns the remote node subnet that contains `address`. Routes to single pods do not count.
     fn lease_elsewhere(&self, address: IpAddr) -> Option<&IpNetwork> {
         let Route::Node(node) = self.route(address) else { return None };
         let is_range = |lease: &&IpNetwork| match lease {
@@ -377,7 +379,7 @@ impl Tables {
     }
 }
 
-/// How far `address` lies behind `start`, of the same family.
+/// Returns `address - start`, if both are in the same family and the result is not negative.
 fn offset(address: IpAddr, start: IpAddr) -> Option<u128> {
     match (address, start) {
         (IpAddr::V4(a), IpAddr::V4(b)) => a.to_bits().checked_sub(b.to_bits()).map(u128::from),
@@ -386,7 +388,7 @@ fn offset(address: IpAddr, start: IpAddr) -> Option<u128> {
     }
 }
 
-/// Puts [`Tables`] together.
+/// Builder for [`Tables`].
 #[derive(Debug)]
 pub struct TablesBuilder {
     tables: Tables,
@@ -394,14 +396,14 @@ pub struct TablesBuilder {
 }
 
 impl TablesBuilder {
-    /// Starts with a node and the cluster ranges; every address in them that nobody claims later leads
-    /// to [`Route::Nobody`].
+    /// Creates a builder for a node and the cluster ranges. Addresses in these ranges resolve to
+    /// [`Route::Nobody`] unless a route is added for them.
     pub fn new(generation: u64, node: Node, ranges: &[IpNetwork]) -> Self {
         Self::with_seed(generation, node, ranges, RandomState::default().hash_one(0_u8))
     }
 
-    /// The same, with routes that are hashed by `seed` and not by chance: for who compares what two builds take. Where
-    /// others name addresses, nobody may know the seed.
+    /// Like [`Self::new`], but hashes routes with a fixed `seed` for reproducible benchmarks. The
+    /// seed must be secret if addresses come from untrusted input.
     pub fn with_seed(generation: u64, node: Node, ranges: &[IpNetwork], seed: u64) -> Self {
         let tables = Tables {
             generation,
@@ -424,72 +426,76 @@ impl TablesBuilder {
         };
         let mut builder = Self { tables, exempt: Vec::new() };
         for range in ranges {
-            builder.lead(*range, Route::Nobody);
+            builder.add_route(*range, Route::Nobody);
         }
         for router in [IpAddr::V4(ROUTER_V4), IpAddr::V6(ROUTER_V6)] {
-            builder.lead(router.into(), Route::Router);
+            builder.add_route(router.into(), Route::Router);
         }
         builder
     }
 
-    /// Says who may be back at any moment. Who sends to them is not told that nobody is there.
+    /// Sets the destinations covered by the restart grace period. Packets to them are dropped
+    /// without an ICMP error.
     pub fn awaited(&mut self, awaited: Awaited) -> &mut Self {
         self.tables.awaited = awaited;
         self
     }
 
-    /// Adds a local port. An address that an earlier port holds stays with that one.
+    /// Adds a local port. If an earlier port has the same address, the earlier port keeps it.
     pub fn port(&mut self, ix: PortIx, entry: PortEntry) -> &mut Self {
         let route = if ix == PortIx::HOST { Route::Host } else { Route::Port(ix) };
         for address in &entry.addresses {
-            self.lead((*address).into(), route);
+            self.add_route((*address).into(), route);
         }
         let ports = &mut self.tables.ports;
         if ports.len() <= ix.ix() {
             ports.resize(ix.ix() + 1, None);
         }
-        // What policies say of it is found out at the end.
+        // `build` sets the gate.
         ports[ix.ix()] = Some(Port { entry, gate: Gate::OPEN });
         self
     }
 
-    /// Says that what is behind a port is no pod, so that policies are never about it, and nobody waits for any.
+    /// Marks a port as not belonging to a pod, so that it is exempt from policies and is not
+    /// blocked while they load.
     pub fn exempt(&mut self, ix: PortIx) -> &mut Self {
         self.exempt.push(ix);
         self
     }
 
-    /// Adds another live node: its leases and its underlay address lead to it, but for what is local.
+    /// Adds a live peer with routes for its leases and underlay address. Local routes take
+    /// precedence.
     ///
     /// Returns `None`, and adds nothing, once there are 65 536 nodes.
     pub fn peer(&mut self, peer: Peer) -> Option<NodeIx> {
         let ix = NodeIx(u16::try_from(self.tables.peers.len()).ok()?);
         let address = peer.underlay.ip();
         for prefix in peer.leases.iter().copied().chain([address.into()]) {
-            self.lead(prefix, Route::Node(ix));
+            self.add_route(prefix, Route::Node(ix));
         }
         self.tables.by_underlay.insert(address, ix);
         self.tables.peers.push(peer);
         Some(ix)
     }
 
-    /// Takes up all Services. Without them there are none.
+    /// Sets the Service table. The default is empty.
     pub fn services(&mut self, services: Arc<ServiceTable>) -> &mut Self {
         self.tables.services = services;
         self
     }
 
-    /// Sets the addresses by which the switch takes a client's place. Without one of its family, a connection that
-    /// needs it is refused.
+    /// Sets the SNAT addresses. A connection that needs SNAT is dropped if its family has no
+    /// address.
     pub fn masquerade(&mut self, masquerade: Masquerade) -> &mut Self {
         self.tables.masquerade = masquerade;
         for address in masquerade.addresses() {
-            self.lead(address.into(), Route::Router);
+            self.add_route(address.into(), Route::Router);
         }
         self
     }
 
-    /// Takes up all policies, and what becomes of flows when they change. Without them there cannot be any.
+    /// Sets the policy table and how policy changes affect established flows. By default
+    /// enforcement is off.
     pub fn policies(&mut self, policies: Arc<PolicyTable>, established: Established) -> &mut Self {
         self.tables.policies = policies;
         self.tables.established = established;
@@ -511,7 +517,7 @@ impl TablesBuilder {
         self.tables
     }
 
-    /// A pod that is not known is shut off, until it is.
+    /// Sets each pod port's gate. Pods missing from the policy table fail closed.
     fn set_gates(&mut self) {
         let policies = &self.tables.policies;
         if policies.enforcement() == Enforcement::Off {
@@ -530,8 +536,8 @@ impl TablesBuilder {
         }
     }
 
-    /// Lets `prefix` lead to `route`, unless something nearer has the same prefix already.
-    fn lead(&mut self, prefix: IpNetwork, route: Route) {
+    /// Adds a route, unless a more local one exists for the same prefix.
+    fn add_route(&mut self, prefix: IpNetwork, route: Route) {
         let Tables { routes_v4, routes_v6, .. } = &mut self.tables;
         let place = match prefix {
             IpNetwork::V4(v4) => {
@@ -541,12 +547,12 @@ impl TablesBuilder {
                 routes_v6.get_or_insert(v6.ip().to_bits(), v6.mask().to_bits(), route)
             }
         };
-        let gives_way = match place {
+        let is_replaced = match place {
             Route::Port(_) | Route::Host => false,
             Route::Router => matches!(route, Route::Port(_) | Route::Host),
             Route::Node(_) | Route::Nobody | Route::Outside => true,
         };
-        if gives_way {
+        if is_replaced {
             *place = route;
         }
     }
@@ -596,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_address_finds_its_way() {
+    fn routes_resolve_for_each_address_kind() {
         let tables = tables();
         let route = |text: &str| tables.route(text.parse().unwrap());
         assert_eq!(route("10.244.1.2"), Route::Port(PortIx(4)));
@@ -613,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_known_by_their_underlay_address() {
+    fn nodes_are_found_by_underlay_address() {
         let tables = tables();
         assert!(tables.is_node("192.0.2.1".parse().unwrap()));
         assert_eq!(tables.peer_by_underlay("192.0.2.2".parse().unwrap()), Some(NodeIx(0)));
@@ -621,14 +627,14 @@ mod tests {
         assert_eq!(tables.ports().count(), 2);
     }
 
-    /// Somebody who claims addresses.
+    /// A port or peer with its addresses.
     #[derive(Debug, Clone)]
     enum Claim {
         Port(PortIx, Vec<IpAddr>),
         Peer(IpAddr, Vec<IpNetwork>),
     }
 
-    /// Addresses of which many are equal, and more have a long prefix in common.
+    /// Generates addresses that often collide or share a long prefix.
     fn address() -> impl Strategy<Value = IpAddr> {
         let v4 = prop::sample::select(&[[10, 244], [10, 245], [169, 254]][..]);
         let v6 = prop::sample::select(&[0xfd00, 0xfe80][..]);
@@ -656,37 +662,37 @@ mod tests {
         ]
     }
 
-    /// A prefix, what decides between equal ones (the highest does), and where it leads.
-    type Lead = (IpNetwork, (u8, i32), Route);
+    /// A prefix, its rank among equal prefixes (highest wins), and its route.
+    type RankedRoute = (IpNetwork, (u8, i32), Route);
 
-    /// Everything that leads somewhere. What is nearer decides; then, of ports, the first, and of nodes, the
-    /// last.
-    fn leads(ranges: &[IpNetwork], claims: &[Claim]) -> Vec<Lead> {
+    /// Lists all routes. More local routes win; ties go to the first port or the last node.
+    fn all_routes(ranges: &[IpNetwork], claims: &[Claim]) -> Vec<RankedRoute> {
         let routers = [IpAddr::V4(ROUTER_V4), IpAddr::V6(ROUTER_V6)].map(IpNetwork::from);
-        let mut leads: Vec<Lead> = routers.map(|router| (router, (2, 0), Route::Router)).into();
-        leads.extend(ranges.iter().map(|range| (*range, (0, 0), Route::Nobody)));
+        let mut all_routes: Vec<RankedRoute> =
+            routers.map(|router| (router, (2, 0), Route::Router)).into();
+        all_routes.extend(ranges.iter().map(|range| (*range, (0, 0), Route::Nobody)));
         let mut peers = 0;
         for (turn, claim) in (0..).zip(claims) {
             match claim {
                 Claim::Port(ix, addresses) => {
                     let route = if ix.0 == 0 { Route::Host } else { Route::Port(*ix) };
                     let prefixes = addresses.iter().copied().map(IpNetwork::from);
-                    leads.extend(prefixes.map(|prefix| (prefix, (3, -turn), route)));
+                    all_routes.extend(prefixes.map(|prefix| (prefix, (3, -turn), route)));
                 }
                 Claim::Peer(underlay, leases) => {
                     let route = Route::Node(NodeIx(peers));
                     let prefixes = leases.iter().copied().chain([(*underlay).into()]);
-                    leads.extend(prefixes.map(|prefix| (prefix, (1, turn), route)));
+                    all_routes.extend(prefixes.map(|prefix| (prefix, (1, turn), route)));
                     peers += 1;
                 }
             }
         }
-        leads
+        all_routes
     }
 
     proptest! {
         #[test]
-        fn an_address_leads_where_looking_at_every_claim_leads(
+        fn route_lookup_matches_linear_search(
             ranges in prop::collection::vec(prefix(), 0..3),
             claims in prop::collection::vec(claim(), 0..12),
             addresses in prop::collection::vec(address(), 50),
@@ -706,9 +712,9 @@ mod tests {
                 }
             }
             let tables = builder.build();
-            let leads = leads(&ranges, &claims);
+            let all_routes = all_routes(&ranges, &claims);
             for address in addresses {
-                let holders = leads.iter().filter(|(prefix, ..)| prefix.contains(address));
+                let holders = all_routes.iter().filter(|(prefix, ..)| prefix.contains(address));
                 let best = holders.max_by_key(|(prefix, rank, _)| (prefix.prefix(), *rank));
                 let expected = best.map_or(Route::Outside, |(.., route)| *route);
                 prop_assert_eq!(tables.route(address), expected, "{}", address);

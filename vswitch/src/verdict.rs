@@ -1,4 +1,4 @@
-//! What becomes of a frame.
+//! Pipeline verdicts and drop reasons.
 
 use std::fmt;
 
@@ -13,20 +13,21 @@ pub enum Egress {
     Node(NodeIx),
 }
 
-/// The end of a frame's way through the pipeline.
+/// The result of running a frame through the pipeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It goes on.
+    /// Forward the frame.
     Forward(Egress),
-    /// The switch itself was asked, and has answered (ARP, ND, DHCP, echo to its own address).
+    /// The switch answered the frame itself (ARP, ND, DHCP, or an echo request to its own address).
     Answered,
-    /// It ends here.
+    /// Drop the frame.
     Drop(Reason),
 }
 
 macro_rules! reasons {
     ($($(#[doc = $doc:literal])+ $name:ident => $text:literal,)+) => {
-        /// Why a frame was dropped. Every drop has exactly one, and every one has a counter.
+        /// Why a frame was dropped. Each drop has exactly one reason, and each reason has a
+        /// counter.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum Reason {
@@ -34,20 +35,20 @@ macro_rules! reasons {
         }
 
         impl Reason {
-            /// All reasons, in the order of their numbers.
+            /// All reasons, in numeric order.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// How many reasons there are.
+            /// Number of reasons.
             pub const COUNT: usize = Self::ALL.len();
 
-            /// The reason as it stands in metrics and tables.
+            /// The name used in metrics and tables.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$name => $text,)+
                 }
             }
 
-            /// One sentence for people.
+            /// A one-sentence description for users.
             pub fn describe(self) -> &'static str {
                 match self {
                     $(Self::$name => concat!($($doc),+).trim_ascii(),)+
@@ -58,9 +59,9 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// The frame is cut short, or its lengths contradict each other.
+    /// The frame is truncated or has inconsistent lengths.
     Malformed => "malformed",
-    /// Neither IPv4, IPv6 nor ARP.
+    /// The frame is not IPv4, IPv6 or ARP.
     EtherType => "ethertype",
     /// The frame carries an 802.1Q or 802.1ad tag.
     VlanTagged => "vlan_tagged",
@@ -68,35 +69,36 @@ reasons! {
     Spoofed => "spoofed",
     /// The destination MAC address is neither the switch's nor a group address.
     NotForRouter => "not_for_router",
-    /// Multicast and broadcast are not carried.
+    /// Multicast and broadcast are not forwarded.
     Multicast => "multicast",
-    /// The source or destination can never be routed: loopback, unspecified, link-local, reserved.
+    /// The source or destination is not routable (loopback, unspecified, link-local or reserved).
     Martian => "martian",
-    /// An ARP or neighbor request for an address that nobody holds, or a reply that nobody asked for.
+    /// The packet is an ARP or neighbor request for an unassigned address, or an unsolicited reply.
     NeighborIgnored => "neighbor_ignored",
-    /// A DHCP message without an answer: a release, or one that is damaged or for another server.
+    /// The DHCP message is a release, is malformed, or is for another server.
     DhcpIgnored => "dhcp_ignored",
-    /// TTL or hop limit ran out.
+    /// The TTL or hop limit expired.
     TtlExpired => "ttl_expired",
-    /// The address is in the cluster range and nobody holds it.
+    /// The destination is in the cluster range but is not assigned.
     NoSuchAddress => "no_such_address",
-    /// Nobody is there now, but this node, or another one, has only just been restarted: somebody may be back soon.
+    /// The destination is not known yet because this node or a peer has just restarted.
     Awaited => "awaited",
-    /// The packet is longer than the MTU ahead and may not be fragmented.
+    /// The packet exceeds the next-hop MTU and cannot be fragmented.
     TooBig => "too_big",
-    /// A pod sent to the VXLAN or gossip port of a node, or of an address outside that may be one.
+    /// A pod sent to the VXLAN or gossip port of a node, or of an external address that could be a
+    /// node.
     TunnelPort => "tunnel_port",
     /// The layer 4 checksum is wrong.
     BadChecksum => "bad_checksum",
-    /// The virtio-net header contradicts the frame.
+    /// The virtio-net header does not match the frame.
     BadOffload => "bad_offload",
-    /// The node itself sent from an address that the other node would have to refuse.
+    /// The host sent from a source address that the destination node would reject.
     ForeignSource => "foreign_source",
-    /// Shorter than its VXLAN and Ethernet headers.
+    /// The packet is too short for its VXLAN and Ethernet headers.
     VxlanTruncated => "vxlan_truncated",
     /// The VXLAN header's I flag is clear.
     VxlanFlag => "vxlan_flag",
-    /// The VNI is not ours.
+    /// The VNI does not match this cluster's.
     VxlanVni => "vxlan_vni",
     /// The sender is not a live member.
     VxlanNotMember => "vxlan_not_member",
@@ -104,53 +106,55 @@ reasons! {
     VxlanSource => "vxlan_source",
     /// The inner destination MAC address is not this node's VTEP address.
     VxlanVtep => "vxlan_vtep",
-    /// More path probes from one node, or from all, than are answered.
+    /// The rate limit for path probes, per node or in total, was exceeded.
     ProbeExcess => "probe_excess",
-    /// Came out of the tunnel for an address that is not on this node.
+    /// The tunnel packet's inner destination is not on this node.
     NotForUs => "not_for_us",
     /// The pod's receive queue is full.
     PortFull => "port_full",
-    /// More than the pod's rate limit lets through (`bandwidth`), and more than waits for it.
+    /// The pod's rate limit (`bandwidth`) was exceeded and its queue is full.
     RateLimit => "rate_limit",
-    /// The port was removed while the frame was on its way.
+    /// The port was removed while the frame was in flight.
     PortGone => "port_gone",
-    /// The kernel refused the frame at a port.
+    /// The kernel rejected a write to the port.
     PortError => "port_error",
     /// The underlay socket's send buffer is full.
     UnderlayFull => "underlay_full",
-    /// Longer than the path to the other node carries, though both nodes' interfaces take it (`weft status`).
+    /// The packet fits both nodes' interfaces but exceeds the path MTU between them (`weft
+    /// status`).
     PathMtu => "path_mtu",
-    /// The kernel refused to send to the other node: no route, or a firewall.
+    /// The kernel could not send to the other node (no route, or a firewall).
     UnderlayError => "underlay_error",
-    /// The tables changed and the node left while the frame was on its way.
+    /// The node was removed while the frame was in flight.
     NodeGone => "node_gone",
-    /// All buffers of the worker are in use.
+    /// All of the worker's buffers are in use.
     PoolEmpty => "pool_empty",
-    /// For the switch's own address, and neither a neighbor request nor an echo request.
+    /// The packet is addressed to the switch but is not a neighbor request or an echo request.
     NoService => "no_service",
-    /// The Service has no endpoint that serves; its client was told.
+    /// The Service has no serving endpoints, so the connection was rejected.
     NoEndpoint => "no_endpoint",
-    /// The Service has endpoints, but none on this node, and its traffic policy asks for one.
+    /// The Service's traffic policy is Local and it has no endpoints on this node.
     NoLocalEndpoint => "no_local_endpoint",
     /// The sender is not in the load balancer's source ranges.
     SourceRange => "source_range",
-    /// The address is a Service's, which does not have this port; the sender was told.
+    /// The Service does not have this port, so the connection was rejected.
     NoSuchPort => "no_such_port",
-    /// The address is in a range of cluster IPs, and no Service has it.
+    /// The destination is in a cluster IP range but is not assigned to a Service.
     NoSuchService => "no_such_service",
-    /// The endpoint of a TCP connection is gone; its client was told.
+    /// The endpoint of a TCP connection was removed, so the connection was reset.
     EndpointGone => "endpoint_gone",
-    /// There is no room for one more flow to a Service or of a pod with policies.
+    /// The connection tracking table for Services and policies is full.
     FlowsFull => "flows_full",
-    /// The switch has no address or port left to take the client's place with.
+    /// No SNAT address or port is available.
     NatPorts => "nat_ports",
-    /// A part of a fragmented packet to a Service, or of a pod that policies apply to, whose first part has not been here or is too short.
+    /// The packet is a fragment to a Service or subject to a policy, and its first fragment is
+    /// missing or too short.
     FragmentUnknown => "fragment_unknown",
-    /// The policies for the sending pod do not let it send this (`weft policies`, `weft watch`).
+    /// The sending pod's egress policies deny the packet (`weft policies`, `weft watch`).
     PolicyDeniedEgress => "policy_denied_egress",
-    /// The policies for the receiving pod do not let it be sent this (`weft policies`, `weft watch`).
+    /// The receiving pod's ingress policies deny the packet (`weft policies`, `weft watch`).
     PolicyDeniedIngress => "policy_denied_ingress",
-    /// Which policies apply to one of the two pods is not known yet.
+    /// The policies for one of the two pods are not loaded yet.
     PolicyPending => "policy_pending",
 }
 

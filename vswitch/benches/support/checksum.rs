@@ -1,4 +1,4 @@
-//! The Internet checksum over a small packet, a full one and a super-frame.
+//! The Internet checksum over a small packet, a full-size packet and a GSO frame.
 
 use std::hint::black_box;
 

@@ -1,12 +1,12 @@
-//! What is measured, described once: the clock (criterion, the files beside this directory) and the
-//! instruction counter (`tests/bench/instructions.rs`) run the same rounds.
+//! Workloads shared by the criterion benchmarks in the parent directory and the instruction counts
+//! in `tests/bench/instructions.rs`.
 //!
 //! | module | measures |
 //! |---|---|
 //! | [`pipeline`] | parsing, and `Switch::forward` in each direction |
-//! | [`offload`] | cutting and coalescing |
-//! | [`checksum`] | summing |
-//! | [`tables`] | finding a route |
+//! | [`offload`] | segmentation and coalescing |
+//! | [`checksum`] | checksums |
+//! | [`tables`] | route lookups |
 //! | [`service`] | `Switch::forward` with Services |
 //! | [`policy`] | `Switch::forward` with policies |
 //! | [`scale`] | `Switch::forward` as nodes, pods and flows grow |
@@ -24,28 +24,28 @@ pub mod scale;
 pub mod service;
 pub mod tables;
 
-/// Work that can be done again and again.
+/// A repeatable unit of benchmark work.
 pub trait Round {
-    /// Makes ready for the next round. Not measured.
+    /// Prepares the next round. Not measured.
     fn prepare(&mut self);
 
-    /// The work. Panics when its result is not what it should be.
+    /// Runs the measured work. Panics if the result is wrong.
     fn run(&mut self);
 }
 
-/// A kind of work, and how much of it there is in one [`Round`].
+/// A named benchmark and the size of its [`Round`].
 pub struct Workload {
-    /// `group/what`; of the workloads that differ only in a number, `group/what/number`.
+    /// `group/what`, or `group/what/number` for workloads that differ only in a parameter.
     pub name: String,
-    /// How many frames, packets, sums or lookups a round handles: what the cost is divided by.
+    /// Number of frames, packets, sums or lookups per round. The cost is divided by this.
     pub units: u64,
-    /// After so many rounds everything that the workload varies was seen.
+    /// Number of rounds needed to cover all of the workload's inputs.
     pub rounds: u64,
     make: Box<dyn Fn() -> Box<dyn Round> + Sync>,
 }
 
 impl Workload {
-    /// Describes work whose every round is the same.
+    /// Creates a workload whose rounds are all the same.
     pub fn new<R: Round + 'static>(
         name: impl Into<String>,
         units: usize,
@@ -59,7 +59,7 @@ impl Workload {
         }
     }
 
-    /// The work, made ready and done twice, so that nothing is left to be done only once.
+    /// Builds the workload and runs two warm-up rounds to exclude one-time costs.
     pub fn warm(&self) -> Box<dyn Round> {
         let mut round = (self.make)();
         for _ in 0..2 {
@@ -85,7 +85,7 @@ impl Growth {
     /// The largest ratio of `to` to `from` that counts as flat.
     pub const MAX: f64 = 1.10;
 
-    /// All growths in `costs`, which are names of workloads and what a unit costs.
+    /// Computes the growths from pairs of workload name and unit cost.
     pub fn all<'a>(costs: impl IntoIterator<Item = (&'a str, f64)>) -> Vec<Self> {
         let mut growths: Vec<Self> = Vec::new();
         for (name, cost) in costs {
@@ -106,7 +106,7 @@ impl Growth {
         growths
     }
 
-    /// What a unit costs with the largest number, as a multiple of the cost with the smallest.
+    /// The unit cost at the largest number divided by that at the smallest.
     pub fn ratio(&self) -> f64 {
         self.to.1 / self.from.1
     }

@@ -42,12 +42,12 @@ impl Family {
     }
 }
 
-/// A node with `pods` pods, which holds lease 0, among `nodes` others with the leases behind it.
+/// Tables for a node with lease 0 and `pods` pods, and `nodes` peers with the following leases.
 pub fn tables(nodes: u16, pods: u16) -> Tables {
     tables_with(nodes, pods, |_| {})
 }
 
-/// The same, with something added.
+/// Like `tables`, with extra entries from `add`.
 pub fn tables_with(nodes: u16, pods: u16, add: impl FnOnce(&mut TablesBuilder)) -> Tables {
     let ranges = ["10.0.0.0/14".parse().unwrap(), "fd00:10:244::/48".parse().unwrap()];
     let node = Node {

@@ -1,4 +1,4 @@
-//! Cutting super-frames, and making them.
+//! Segmentation and coalescing workloads.
 
 use std::hint::black_box;
 
@@ -19,7 +19,7 @@ pub fn workloads() -> Vec<Workload> {
     for family in Family::ALL {
         let v = family.name();
         let ends = node::from_node(family, NodeIx(0), 0);
-        // The same with `flows` different source ports.
+        // `ends` with `flows` different source ports.
         let flows = move |flows: u16| {
             (0..flows).map(move |flow| Ends { ports: (40_000 + flow, 5201), ..ends })
         };
@@ -46,7 +46,7 @@ pub fn workloads() -> Vec<Workload> {
     all
 }
 
-/// The packets that a frame stands for.
+/// Segments a frame into wire packets.
 pub fn packets_of(frame: &Frame) -> Vec<Vec<u8>> {
     let headers = wire::parse(frame.data()).unwrap();
     let cut = Cut::new(frame, &headers).unwrap();
@@ -82,7 +82,7 @@ struct Coalescing {
     pool: Pool,
     packets: Vec<Vec<u8>>,
     batch: Batch,
-    /// How many frames must come of the packets.
+    /// Expected number of coalesced frames.
     frames: usize,
 }
 

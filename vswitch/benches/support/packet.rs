@@ -1,4 +1,4 @@
-//! Packets between two addresses, and super-frames that stand for several.
+//! Builders for packets and GSO frames.
 
 use std::net::IpAddr;
 
@@ -7,16 +7,16 @@ use vswitch::frame::{Checksum, Frame, Gso, GsoKind};
 use vswitch::mac::Mac;
 use vswitch::wire::{self, Network, Transport, checksum};
 
-/// The longest IP packet that pods send.
+/// The pod MTU.
 pub const MTU: usize = 1450;
 
-/// Packets in a super-frame: so many of [`MTU`] bytes fit one UDP send.
+/// Packets per GSO frame: the number of [`MTU`]-sized packets that fit in one UDP send.
 pub const SEGMENTS: usize = 44;
 
 /// Length of the TCP header that Linux sends: with timestamps.
 const TCP_HEADER_LEN: usize = 32;
 
-/// Who speaks to whom.
+/// The addresses and ports of a flow.
 #[derive(Debug, Clone, Copy)]
 pub struct Ends {
     pub macs: (Mac, Mac),
@@ -50,7 +50,7 @@ impl Ends {
         self.tcp(self.tcp_payload_max())
     }
 
-    /// What a pod hands over as one: `segments` TCP segments of [`MTU`] bytes.
+    /// A GSO frame of `segments` TCP segments of [`MTU`] bytes each.
     pub fn super_frame(&self, segments: usize) -> Frame {
         let size = self.tcp_payload_max();
         let mut frame = Frame::new();
@@ -93,7 +93,7 @@ impl Ends {
     }
 }
 
-/// Bytes that no two segments have in common.
+/// Pseudo-random bytes, so that no two segments are equal.
 pub fn bytes(len: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_u32;
     std::iter::repeat_with(|| {

@@ -45,7 +45,7 @@ pub fn workloads() -> Vec<Workload> {
     parse.chain(forward).collect()
 }
 
-/// Which way frames go.
+/// The direction of the traffic.
 #[derive(Debug, Clone, Copy)]
 pub enum Direction {
     PortToNode,
@@ -94,7 +94,7 @@ impl Direction {
     }
 }
 
-/// A frame as it comes in, and where it must go.
+/// An input frame and its expected egress.
 pub struct Template {
     pub bytes: Vec<u8>,
     pub ingress: Ingress,
@@ -127,9 +127,9 @@ pub struct Forward {
     templates: Vec<Template>,
     /// Source ports that every template is sent with.
     source_ports: u16,
-    /// Frames made so far.
+    /// Number of frames generated so far.
     made: usize,
-    /// Where the frames at hand must go.
+    /// Expected egress of each frame in the current batch.
     expected: Vec<Egress>,
 }
 
@@ -160,12 +160,9 @@ impl Forward {
         }
     }
 
-    /// Takes back what came out, and checks it.
+    /// Checks the output and returns its buffers to the pool.
     fn take_back(&mut self) {
-        assert!(
-            self.out.iter().map(|(egress, _)| egress).eq(&self.expected),
-            "a frame went astray"
-        );
+        assert!(self.out.iter().map(|(egress, _)| egress).eq(&self.expected), "unexpected egress");
         self.expected.clear();
         for (_, frame) in self.out.drain(..) {
             self.pool.put(frame);
@@ -182,7 +179,7 @@ impl Forward {
         self.take_back();
     }
 
-    /// Sends other frames from now on, each with the source port that it has.
+    /// Replaces the templates. Their source ports are used unchanged.
     pub fn replace(&mut self, templates: Vec<Template>) {
         self.templates = templates;
         self.made = 0;
@@ -196,7 +193,7 @@ impl Forward {
         let turn = self.made / self.templates.len() % ports;
         let mut frame = self.pool.take().unwrap();
         assert!(frame.append(&template.bytes));
-        // UDP ends the frame: its header stands right before the payload.
+        // The UDP header directly precedes the payload, which ends the frame.
         let at = frame.len() - PAYLOAD - wire::udp::HEADER_LEN;
         if self.source_ports != 0 {
             let source_port = 5000 + u16::try_from(turn).unwrap();

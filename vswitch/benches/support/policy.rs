@@ -1,5 +1,5 @@
-//! What policies cost: frames of established flows of a pod that is isolated in both directions, the first frame of a
-//! flow, frames of a flow to a Service, and frames of pods that no policy applies to, beside all this.
+//! Policy workloads: established flows of a pod isolated in both directions, new flows, Service
+//! flows, and pods without policies on the same node.
 
 use std::sync::Arc;
 
@@ -16,16 +16,16 @@ use super::node::{self, Family};
 use super::pipeline::{Direction, Forward, Template};
 use super::service;
 
-/// Flows that there are.
+/// Number of established flows.
 const FLOWS: u16 = 1000;
 
-/// Source ports for flows that begin: more than are measured.
+/// Source ports for new flows. More than a measurement uses.
 const PORTS: u16 = 60_000;
 
 const NODES: u16 = 10;
 const PODS: u16 = 30;
 
-/// The pods from 0 on that policies apply to.
+/// Number of pods with policies, starting at pod 0.
 const ISOLATED: u16 = 1;
 
 pub fn workloads() -> Vec<Workload> {
@@ -55,7 +55,7 @@ pub fn workloads() -> Vec<Workload> {
     all
 }
 
-/// Frames of flows that are established: the first two of each are past.
+/// Frames of established flows, which have each seen two packets.
 fn forward(templates: Vec<Template>, source_ports: u16) -> Forward {
     let mut forward = unused(templates, source_ports);
     for _ in 0..2 {
@@ -64,7 +64,7 @@ fn forward(templates: Vec<Template>, source_ports: u16) -> Forward {
     forward
 }
 
-/// Frames of which each is the first of its flow, for as many as there are ports.
+/// Frames that each start a new flow, until the source ports run out.
 fn unused(templates: Vec<Template>, source_ports: u16) -> Forward {
     let config = Config { flows_max: 1 << 17, ..Config::default() };
     let tables = node::tables_with(NODES, PODS, |builder| {

@@ -1,6 +1,6 @@
-//! What `Switch::forward` costs in a small cluster and in a large one: it should be the same.
+//! The cost of `Switch::forward` in small and large clusters, which should be equal.
 //!
-//! Only what is named grows; the rest stays at a few.
+//! Each workload scales one dimension and keeps the others small.
 
 use vswitch::frame::BATCH_MAX;
 
@@ -8,7 +8,7 @@ use super::Workload;
 use super::node::{self, Family};
 use super::pipeline::{Direction, Forward};
 
-/// What does not grow.
+/// The size of the dimensions that are not scaled.
 const FEW: u16 = 10;
 
 pub fn workloads() -> Vec<Workload> {
@@ -19,7 +19,7 @@ pub fn workloads() -> Vec<Workload> {
             all.extend([1, 100_000].map(|flows| workload("flows", flows, direction, family)));
         }
         for direction in Direction::ALL {
-            // A pod alone on its node has no other to send to.
+            // Pod-to-pod traffic needs at least two pods.
             let least = if matches!(direction, Direction::PortToPort) { 2 } else { 1 };
             all.extend([least, 250].map(|pods| workload("pods", pods, direction, family)));
         }
@@ -32,7 +32,7 @@ fn workload(what: &str, number: u32, direction: Direction, family: Family) -> Wo
     let (nodes, pods, flows) = match what {
         "nodes" => (number, few, number * few),
         "pods" => (few, number, number * few),
-        // One flow has two ends, however many others there are to choose from.
+        // A single flow uses two ends, regardless of the cluster size.
         "flows" => (few, few, number),
         _ => unreachable!("nothing else grows"),
     };

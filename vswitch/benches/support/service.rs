@@ -1,5 +1,5 @@
-//! What a Service costs: frames of established flows in each direction, the first frame of a flow, and plain frames
-//! while there are Services and flows.
+//! Service workloads: established flows in each direction, new flows, and non-Service traffic on a
+//! node with Services and flows.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use super::pipeline::{Direction, Forward, PAYLOAD, Template};
 /// Services in a large cluster.
 const SERVICES: u32 = 10_000;
 
-/// Flows that there are.
+/// Number of established flows.
 const FLOWS: u16 = 1000;
 
-/// Source ports for flows that begin: more than are measured.
+/// Source ports for new flows. More than a measurement uses.
 const PORTS: u16 = 60_000;
 
 const NODES: u16 = 10;
@@ -55,7 +55,7 @@ pub fn workloads() -> Vec<Workload> {
     all
 }
 
-/// Frames of flows that are established: the first two of each are past.
+/// Frames of established flows, which have each seen two packets.
 fn forward(templates: Vec<Template>, source_ports: u16) -> Forward {
     let mut forward = unused(templates, source_ports);
     for _ in 0..2 {
@@ -64,7 +64,7 @@ fn forward(templates: Vec<Template>, source_ports: u16) -> Forward {
     forward
 }
 
-/// Frames of which each is the first of its flow, for as many as there are ports.
+/// Frames that each start a new flow, until the source ports run out.
 fn unused(templates: Vec<Template>, source_ports: u16) -> Forward {
     let config = Config { flows_max: 1 << 17, ..Config::default() };
     let tables = node::tables_with(NODES, PODS, add_services);
@@ -118,7 +118,7 @@ fn cluster_ip(family: Family, number: u32) -> IpAddr {
     }
 }
 
-/// A pod here and the endpoint on another node.
+/// A local client pod and a remote endpoint.
 fn server(family: Family) -> Ends {
     node::to_node(family, 0, NodeIx(0))
 }
@@ -139,7 +139,7 @@ pub fn request(family: Family) -> Template {
 
 fn reply(family: Family) -> Template {
     let pod = node::from_node(family, NodeIx(0), 0);
-    // The port of the first flow; that of the frame's source is the endpoint's.
+    // The destination is the first flow's port, and the source is the endpoint's.
     let from_endpoint = Ends { ports: (5201, 5000), ..pod };
     Template {
         bytes: from_endpoint.udp(PAYLOAD),

@@ -1,4 +1,4 @@
-//! Finding where an address leads, in the tables of a large node.
+//! Lookups in the tables of a large node.
 
 use std::hint::black_box;
 use std::net::IpAddr;
@@ -72,7 +72,7 @@ impl Round for Lookup {
     }
 }
 
-/// Which node a tunnel packet comes from.
+/// Looks up the node that sent a tunnel packet.
 struct Members {
     tables: Tables,
     addresses: Vec<IpAddr>,

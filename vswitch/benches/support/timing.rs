@@ -1,5 +1,5 @@
-//! The clock's side: hands workloads to criterion, for which one iteration is one unit (a frame, a packet,
-//! a sum or a lookup). So the times that it prints are per unit, and its throughput is units per second.
+//! Runs workloads with criterion. One iteration is one unit (a frame, packet, sum or lookup), so
+//! times are per unit and throughput is in units per second.
 
 use std::time::{Duration, Instant};
 
@@ -7,10 +7,10 @@ use criterion::{Criterion, Throughput};
 
 use super::support::{Round, Workload};
 
-/// Fewer units than these say little about the cost of one.
+/// Minimum number of units for a meaningful sample.
 const UNITS_MIN: u64 = 10_000;
 
-/// Measures the workloads. Returns, for those that were run long enough, the least that a unit took, in ns.
+/// Measures the workloads. Returns the minimum time per unit, in ns, of those that ran long enough.
 pub(crate) fn run(criterion: &mut Criterion, workloads: &[Workload]) -> Vec<(String, f64)> {
     let mut costs = Vec::new();
     for workload in workloads {
@@ -36,8 +36,8 @@ pub(crate) fn run(criterion: &mut Criterion, workloads: &[Workload]) -> Vec<(Str
     costs
 }
 
-/// How long `units` units take, of which a round has `units_per_round`: whole rounds are done, and the time
-/// scaled to the number asked for.
+/// Measures the time for `units` units by running whole rounds of `units_per_round` and scaling the
+/// result.
 fn time_of(round: &mut dyn Round, units_per_round: u64, units: u64) -> Duration {
     let rounds = units.div_ceil(units_per_round);
     let mut total = Duration::ZERO;
