@@ -8,7 +8,8 @@
 //! that stage, packets of established flows may skip the rest: see `fast_path`.
 //!
 //! [`Switch::forward`] drains a batch and updates the counters, and `decide` runs the stages for
-//! one frame. Nothing here allocates, locks, logs or reads the clock.
+//! one frame. Nothing here allocates, logs or reads the clock, and only flow table updates and
+//! fragment or affinity lookups take a lock.
 //!
 //! Per-frame functions are always inlined, because the call overhead would equal their work.
 
