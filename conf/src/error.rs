@@ -1,23 +1,23 @@
-//! How a wrong file is told: `file:line: what, why, fix`.
+//! Configuration file errors, formatted as `file:line: what, why, fix`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// One thing that is wrong with a file.
+/// A single validation error in a file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// The line, from 1. `None` when the file as a whole is meant.
+    /// The 1-based line number, or `None` if the error applies to the whole file.
     pub line: Option<usize>,
-    /// What is wrong: names the field and the value.
+    /// The offending field and value.
     pub what: String,
-    /// The rule that it breaks.
+    /// The rule that the value violates.
     pub why: String,
-    /// What to write instead.
+    /// The suggested fix.
     pub fix: String,
 }
 
 impl Problem {
-    /// A problem on a line.
+    /// Creates a problem at the given line.
     pub fn at(
         line: usize,
         what: impl Into<String>,
@@ -27,7 +27,7 @@ impl Problem {
         Self { line: Some(line), what: what.into(), why: why.into(), fix: fix.into() }
     }
 
-    /// A problem of the whole file.
+    /// Creates a problem that applies to the whole file.
     pub fn of_file(
         what: impl Into<String>,
         why: impl Into<String>,
@@ -37,7 +37,7 @@ impl Problem {
     }
 }
 
-/// Everything that is wrong with one file, in the order of the lines.
+/// All validation errors in one file, sorted by line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Errors {
     path: PathBuf,
@@ -51,12 +51,12 @@ impl Errors {
         Self { path: path.to_path_buf(), problems }
     }
 
-    /// The file.
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The problems; never empty.
+    /// Returns the problems. The slice is never empty.
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn problems_are_told_in_the_order_of_their_lines() {
+    fn problems_are_sorted_by_line() {
         let problems = vec![
             Problem::at(9, "late", "b", "c"),
             Problem::at(2, "early", "b", "c"),

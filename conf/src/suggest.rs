@@ -1,7 +1,7 @@
-//! "Did you mean": the known name that is nearest to what was written.
+//! "Did you mean" suggestions for misspelled names.
 
-/// The candidate with the smallest edit distance to `written`, if that is small enough to be a slip of
-/// the fingers: at most a third of the letters, and never more than three.
+/// Returns the candidate with the smallest edit distance to `written`, if that distance is small
+/// enough for a typo: a third of the length, clamped to between one and three edits.
 pub(crate) fn nearest<'a>(
     written: &str,
     candidates: impl IntoIterator<Item = &'a str>,
@@ -15,10 +15,10 @@ pub(crate) fn nearest<'a>(
         .map(|(_, candidate)| candidate)
 }
 
-/// Longest name worth comparing; the work grows with the product of both lengths.
+/// Maximum length of a name to compare. The cost is the product of both lengths.
 const NAME_LEN_MAX: usize = 64;
 
-/// Edit distance in which a swap of neighbours counts as one (optimal string alignment).
+/// Edit distance that counts an adjacent transposition as one edit (optimal string alignment).
 fn distance(a: &str, b: &str) -> usize {
     if a.len().max(b.len()) > NAME_LEN_MAX {
         return usize::MAX;
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_is_recognised_and_another_word_is_not() {
+    fn suggests_only_for_typos() {
         let known = ["network", "seeds", "name"];
         assert_eq!(nearest("netwrok", known), Some("network"));
         assert_eq!(nearest("seed", known), Some("seeds"));

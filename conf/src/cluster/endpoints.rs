@@ -1,4 +1,4 @@
-//! Which endpoints a Service has: the pods that it selects, and what slices say.
+//! Service endpoints, derived from selected pods and EndpointSlices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,66 +11,67 @@ use super::object::{
 };
 use super::state::one_of_each;
 
-/// All endpoints of a Service, of all its families, whatever their condition.
+/// All endpoints of a Service, in every family and condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceEndpoints {
-    /// The endpoints, each once, by address.
+    /// The endpoints, deduplicated and sorted by address.
     pub endpoints: Box<[Endpoint]>,
-    /// What is served at them, by name and protocol.
+    /// The ports, sorted by name and protocol.
     pub ports: Box<[EndpointPort]>,
 }
 
 impl ServiceEndpoints {
-    /// The port of this name and protocol.
+    /// Looks up a port by name and protocol.
     pub fn port(&self, name: &str, protocol: Protocol) -> Option<&EndpointPort> {
         self.ports.iter().find(|port| port.protocol == protocol && port.name.as_ref() == name)
     }
 
-    /// The endpoints that serve a port, each with its port number.
+    /// Returns the endpoints that serve `port`, each with its target port number.
     pub fn of_port(&self, port: &EndpointPort) -> impl Iterator<Item = (&Endpoint, u16)> {
         let at = |(ix, number): &(u32, u16)| Some((self.endpoints.get(*ix as usize)?, *number));
         port.targets.iter().filter_map(at)
     }
 }
 
-/// Somewhere that a Service is served.
+/// A backend of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Its address.
+    /// The endpoint's address.
     pub address: IpAddr,
-    /// Takes new connections: it is serving and not terminating, or the Service publishes all.
+    /// Whether it accepts new connections: it is serving and not terminating, or the Service sets
+    /// `publishNotReadyAddresses`.
     pub ready: bool,
-    /// Answers, though it may be terminating.
+    /// Whether it can handle traffic, even if it is terminating.
     pub serving: bool,
-    /// Is being deleted.
+    /// Whether it is being deleted.
     pub terminating: bool,
-    /// The name under the Service's own name, in the DNS.
+    /// The endpoint's DNS label under the Service name.
     pub hostname: Option<Arc<str>>,
-    /// The node that it is on.
+    /// The endpoint's node.
     pub node: Option<Arc<str>>,
-    /// The zone that it is in.
+    /// The endpoint's zone.
     pub zone: Option<Arc<str>>,
-    /// For clients where it is meant to be.
+    /// Topology hints.
     pub hints: Hints,
-    /// The pod behind it.
+    /// The backing pod.
     pub pod: Option<ObjectName>,
 }
 
-/// A port of a Service, as its endpoints have it.
+/// A Service port and its targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointPort {
-    /// Name of the port; empty when it has none.
+    /// The port name, or empty if unnamed.
     pub name: Arc<str>,
     /// Protocol.
     pub protocol: Protocol,
     /// `appProtocol`.
     pub app_protocol: Option<Arc<str>>,
-    /// Index in [`ServiceEndpoints::endpoints`] and port number, sorted.
+    /// Sorted pairs of an index into [`ServiceEndpoints::endpoints`] and a port number.
     pub targets: Box<[(u32, u16)]>,
 }
 
-/// Gathers a Service's endpoints, of pods only those of its `families`. An endpoint in a slice takes precedence over a
-/// pod with its address: somebody has said it in so many words.
+/// Collects a Service's endpoints. Pod addresses are limited to `families`. An endpoint in a slice
+/// is explicit, so it takes precedence over a pod with the same address.
 pub(super) fn gather<'a>(
     service: &Service,
     families: &[IpFamily],
@@ -89,7 +90,7 @@ pub(super) fn gather<'a>(
     }
     let from_slices = gathering.endpoints.len();
     for pod in pods.into_iter().filter(|pod| !pod.is_finished()) {
-        // Further ones are those of further interfaces.
+        // Additional addresses belong to secondary interfaces.
         let addresses = one_of_each(&pod.addresses);
         for address in addresses.iter().filter(|ip| families.contains(&IpFamily::of(**ip))) {
             let ports = service.ports.iter().filter_map(|port| {
@@ -111,7 +112,6 @@ pub(super) fn gather<'a>(
     gathering.finish()
 }
 
-/// What the endpoints of a slice are.
 fn from_slice(endpoint: &SliceEndpoint) -> Endpoint {
     let SliceEndpoint { address, ready, serving, terminating, .. } = *endpoint;
     Endpoint {
@@ -127,7 +127,7 @@ fn from_slice(endpoint: &SliceEndpoint) -> Endpoint {
     }
 }
 
-/// What the endpoint slice controller of Kubernetes writes for a pod.
+/// Builds the endpoint that the Kubernetes EndpointSlice controller would write for a pod.
 fn from_pod(service: &Service, pod: &PodView, address: IpAddr) -> Endpoint {
     let (serving, terminating) = (pod.is_ready(), pod.is_terminating());
     let one = |name: &Option<Arc<str>>| name.iter().cloned().collect::<Box<[_]>>();
@@ -166,7 +166,7 @@ struct Gathering {
 #[derive(Default)]
 struct GatheredPort {
     app_protocol: Option<Arc<str>>,
-    /// Index in the endpoints in the order of their finding, and port number.
+    /// Pairs of an endpoint index (in insertion order) and a port number.
     targets: BTreeSet<(usize, u16)>,
 }
 
@@ -176,8 +176,8 @@ impl Gathering {
         self.by_address.get(&address).is_some_and(|ix| *ix < count)
     }
 
-    /// Adds an endpoint. Of several with one address, as while it moves from slice to slice, the one in the
-    /// best condition counts.
+    /// Adds an endpoint. If an address appears twice, as it does while moving between slices, the
+    /// entry in the best condition wins.
     fn add(
         &mut self,
         endpoint: Endpoint,
@@ -209,7 +209,7 @@ impl Gathering {
     }
 
     fn finish(self) -> ServiceEndpoints {
-        // By address, so that the outcome does not depend on the order in which things were found.
+        // Sort by address so that the result does not depend on insertion order.
         let places: BTreeMap<usize, u32> = self.by_address.values().copied().zip(0_u32..).collect();
         let mut endpoints: Vec<_> = self.endpoints.into_iter().map(Some).collect();
         let ports = self.ports.into_iter().map(|((name, protocol), port)| {

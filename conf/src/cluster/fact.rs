@@ -1,4 +1,4 @@
-//! What is known of pods and nodes without anybody having declared it.
+//! Observed state of pods and nodes, as opposed to the state declared in objects.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -6,69 +6,69 @@ use std::sync::Arc;
 use super::labels::Labels;
 use super::object::{ContainerPort, ObjectName, Pod};
 
-/// A pod that a node of the cluster has attached, as the map tells it.
+/// An attached pod, as reported by the cluster map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodFact {
     /// Namespace and name, from `K8S_POD_NAMESPACE` and `K8S_POD_NAME`.
     pub id: ObjectName,
-    /// The node that it is on.
+    /// The node that runs the pod.
     pub node: Arc<str>,
-    /// Its addresses, the primary one first.
+    /// The pod's addresses, primary first.
     pub addresses: Box<[IpAddr]>,
-    /// Labels that the runtime told (`args.cni.labels`).
+    /// Labels passed by the container runtime (`args.cni.labels`).
     pub labels: Labels,
-    /// Whether it has no network of its own, but its node's.
+    /// Whether the pod uses the host network.
     pub host_network: bool,
-    /// When it was attached, in milliseconds since 1970. Of two nodes that claim to have the same pod, the
-    /// later is right: it was moved, and the news of its end have not come yet.
+    /// Attach time in Unix milliseconds. If two nodes report the same pod, the later one wins: the
+    /// pod has moved and its removal from the old node has not propagated yet.
     pub since_ms: u64,
 }
 
-/// A node of the cluster, as the map tells it.
+/// A node, as reported by the cluster map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeFact {
-    /// Its name.
+    /// The node name.
     pub name: Arc<str>,
-    /// Addresses that it is reached at.
+    /// The addresses at which the node is reachable.
     pub addresses: Box<[IpAddr]>,
 }
 
-/// A pod as far as it is known: what its node has attached, and what its manifest says.
+/// A pod's observed state merged with its manifest.
 ///
-/// Addresses and node are the node's word, where it has attached it. All else is the manifest's; without
-/// one, labels are what the runtime told.
+/// For an attached pod, the addresses and node come from the reporting node. Everything else comes
+/// from the manifest. Without a manifest, the labels come from the container runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodView {
     /// Namespace and name.
     pub id: ObjectName,
-    /// Its labels.
+    /// The pod's labels.
     pub labels: Labels,
-    /// The node that it is on.
+    /// The node that runs the pod.
     pub node: Option<Arc<str>>,
     /// The zone of that node.
     pub zone: Option<Arc<str>>,
-    /// Its addresses, the primary one first. A pod on the host's network has its node's.
+    /// The pod's addresses, primary first. A host-network pod has the addresses of its node.
     pub addresses: Box<[IpAddr]>,
-    /// Whether it is on its node's network.
+    /// Whether the pod uses the host network.
     pub host_network: bool,
-    /// Its manifest.
+    /// The Pod object, if there is one.
     pub manifest: Option<Arc<Pod>>,
-    /// Whether a node has attached it.
+    /// Whether a node has attached the pod.
     pub attached: bool,
 }
 
 impl PodView {
-    /// Whether it takes requests: so says its status, and without one it does.
+    /// Whether the pod is ready. A pod without a readiness status counts as ready.
     pub fn is_ready(&self) -> bool {
         self.manifest.as_ref().and_then(|pod| pod.ready).unwrap_or(true)
     }
 
-    /// Whether it is being deleted.
+    /// Whether the pod is being deleted.
     pub fn is_terminating(&self) -> bool {
         self.manifest.as_ref().is_some_and(|pod| pod.terminating)
     }
 
-    /// Whether it has ended, so that nobody answers at its addresses.
+    /// Whether the pod has terminated and no longer serves its addresses.
     pub fn is_finished(&self) -> bool {
         self.manifest.as_ref().is_some_and(|pod| pod.finished)
     }
@@ -83,7 +83,7 @@ impl PodView {
         self.manifest.as_ref()?.subdomain.as_ref()
     }
 
-    /// The ports that its containers declare.
+    /// Returns the declared container ports.
     pub fn ports(&self) -> &[ContainerPort] {
         self.manifest.as_ref().map_or(&[], |pod| &pod.ports)
     }

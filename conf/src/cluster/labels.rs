@@ -1,44 +1,44 @@
-//! Labels, and what selects by them.
+//! Labels and label selectors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// An object's labels, sorted by key. Few and short, so a slice is smaller and faster than a map; a
-/// copy shares it.
+/// An object's labels, sorted by key. Label sets are small, so a slice is more compact and faster
+/// than a map. Clones share the slice.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Vec<(Arc<str>, Arc<str>)>")]
 pub struct Labels(Arc<[(Arc<str>, Arc<str>)]>);
 
 impl Labels {
-    /// The value of a label.
+    /// Returns the value of a label.
     pub fn get(&self, key: &str) -> Option<&Arc<str>> {
         let ix = self.0.binary_search_by(|(known, _)| known.as_ref().cmp(key)).ok()?;
         self.0.get(ix).map(|(_, value)| value)
     }
 
-    /// Keys and values, by key.
+    /// Iterates over keys and values in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>)> {
         self.0.iter().map(|(key, value)| (key, value))
     }
 
-    /// The same as one slice.
+    /// Returns the key-value pairs as a sorted slice.
     pub fn pairs(&self) -> &[(Arc<str>, Arc<str>)] {
         &self.0
     }
 
-    /// How many there are.
+    /// Returns the number of labels.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no labels.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether every label of `wanted` is here, with the same value. Nothing wanted is everywhere.
+    /// Whether every label in `wanted` is present with the same value. True if `wanted` is empty.
     pub fn contains_all(&self, wanted: &Self) -> bool {
         wanted.iter().all(|(key, value)| self.get(key) == Some(value))
     }
@@ -51,15 +51,15 @@ impl From<Vec<(Arc<str>, Arc<str>)>> for Labels {
 }
 
 impl<K: Into<Arc<str>>, V: Into<Arc<str>>> FromIterator<(K, V)> for Labels {
-    /// Of several values for a key the last one counts.
+    /// If a key is repeated, the last value wins.
     fn from_iter<I: IntoIterator<Item = (K, V)>>(labels: I) -> Self {
         let labels = labels.into_iter().map(|(key, value)| (key.into(), value.into()));
         Self(labels.collect::<BTreeMap<_, _>>().into_iter().collect())
     }
 }
 
-/// A `LabelSelector`: selects what meets all of its requirements. One without requirements selects
-/// everything.
+/// A Kubernetes `LabelSelector`. It matches labels that meet all of its requirements, so an empty
+/// selector matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LabelSelector {
     /// `matchLabels`.
@@ -69,7 +69,7 @@ pub struct LabelSelector {
 }
 
 impl LabelSelector {
-    /// Whether something with these labels is selected.
+    /// Whether the selector matches `labels`.
     pub fn selects(&self, labels: &Labels) -> bool {
         labels.contains_all(&self.labels)
             && self.expressions.iter().all(|requirement| requirement.is_met(labels))
@@ -79,27 +79,27 @@ impl LabelSelector {
 /// One of a selector's `matchExpressions`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Requirement {
-    /// The label.
+    /// The label key.
     pub key: Arc<str>,
-    /// What is asked of it.
+    /// The condition on the label.
     pub operator: Operator,
 }
 
-/// What is asked of a label.
+/// The condition that a requirement places on a label.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Operator {
-    /// Has one of these values.
+    /// The label has one of these values.
     In(Box<[Arc<str>]>),
-    /// Has none of these values, or is not there.
+    /// The label is absent or has none of these values.
     NotIn(Box<[Arc<str>]>),
-    /// Is there.
+    /// The label is present.
     Exists,
-    /// Is not there.
+    /// The label is absent.
     DoesNotExist,
 }
 
 impl Requirement {
-    /// Whether these labels meet it.
+    /// Whether `labels` satisfy the requirement.
     pub fn is_met(&self, labels: &Labels) -> bool {
         let found = labels.get(&self.key);
         match &self.operator {
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_select_as_the_api_says() {
+    fn selectors_match_like_kubernetes() {
         let labels = |pairs: &[(&str, &str)]| pairs.iter().copied().collect::<Labels>();
         let web = labels(&[("app", "web"), ("tier", "front")]);
         assert_eq!(web.get("app").map(AsRef::as_ref), Some("web"));

@@ -1,15 +1,16 @@
-//! What people and the Kubernetes API declare of a cluster: Services, endpoints, pods, and the rest.
+//! The cluster model: Services, endpoints, pods and other objects from manifests or the Kubernetes
+//! API.
 //!
 //! ```text
 //!   manifests, API ── parse ──► Object ─┐
-//!                                       ├─ Change ──► ClusterState::apply ──► Delta (what is different)
-//!   map of the cluster ── PodFact ──────┘                  │
+//!                                       ├─ Change ──► ClusterState::apply ──► Delta
+//!   cluster map ── PodFact ─────────────┘                  │
 //!                                                          ▼
 //!                               ServiceView (addresses, ports, endpoints), PodView, indexes
 //! ```
 //!
-//! Everything here is pure: no files, no clocks. The same objects give the same state on every node, in
-//! whatever order they came, so that nodes agree on addresses without talking about them.
+//! This module performs no I/O and reads no clock. The same objects produce the same state in any
+//! order, so nodes agree on addresses without coordination.
 
 mod endpoints;
 mod fact;

@@ -1,139 +1,150 @@
-//! Which names Kubernetes takes, and for what.
+//! Validation of Kubernetes names and addresses.
 //!
-//! Each check says what is wrong, as the end of a sentence that begins with the value.
+//! Each error is a phrase of the form "must be ..." that the caller puts after the value.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-/// Longest DNS label (RFC 1035 §2.3.4).
+/// Maximum length of a DNS label (RFC 1035 §2.3.4).
 const LABEL_MAX: usize = 63;
 
-/// Longest DNS name, without the root's dot (RFC 1035 §2.3.4).
+/// Maximum length of a DNS name, excluding the trailing dot (RFC 1035 §2.3.4).
 const SUBDOMAIN_MAX: usize = 253;
 
-/// A label as RFC 1123 §2.1 has it: namespaces, hostnames, port names.
+/// Validates an RFC 1123 §2.1 label, as used for namespaces, hostnames and port names.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn dns1123_label(text: &str) -> Result<(), String> {
     if text.is_empty() || text.len() > LABEL_MAX || !is_label(text) {
         return Err(
-            "is no DNS label: 1 to 63 of a-z, 0-9 and -, with a letter or digit at both ends"
+            "must be an RFC 1123 label: at most 63 lowercase alphanumeric characters or '-', \
+             starting and ending with an alphanumeric character"
                 .into(),
         );
     }
     Ok(())
 }
 
-/// A label as RFC 1035 §2.3.1 has it: Services.
+/// Validates an RFC 1035 §2.3.1 label, as used for Service names.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn dns1035_label(text: &str) -> Result<(), String> {
     let starts_well = text.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
     if !starts_well || text.len() > LABEL_MAX || !is_label(text) {
-        return Err("is no name of a Service: 1 to 63 of a-z, 0-9 and -, with a letter first and a letter or \
-             digit last"
-            .into());
+        return Err(
+            "must be an RFC 1035 label: at most 63 lowercase alphanumeric characters or '-', \
+             starting with a letter and ending with an alphanumeric character"
+                .into(),
+        );
     }
     Ok(())
 }
 
-/// Labels with dots in between: most objects. As the API server does, it limits the whole and not the parts: many a
-/// pod's name is one part of more than 63 characters.
+/// Validates an RFC 1123 subdomain, as used for most object names. Like the API server, this limits
+/// only the total length: many pod names are a single label of more than 63 characters.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn dns1123_subdomain(text: &str) -> Result<(), String> {
     let good = text.len() <= SUBDOMAIN_MAX && text.split('.').all(|l| !l.is_empty() && is_label(l));
     if text.is_empty() || !good {
-        return Err("is no DNS name: 1 to 253 of a-z, 0-9, - and ., with a letter or digit at both ends of \
-             each part"
-            .into());
+        return Err(
+            "must be an RFC 1123 subdomain: at most 253 lowercase alphanumeric characters, '-' or \
+             '.', with each label starting and ending with an alphanumeric character"
+                .into(),
+        );
     }
     Ok(())
 }
 
-/// A name that can be asked for in the DNS (RFC 1035 §2.3.4).
+/// Validates a name that can appear in a DNS query (RFC 1035 §2.3.4).
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn dns_name(text: &str) -> Result<(), String> {
     dns1123_subdomain(text)?;
     match text.split('.').any(|label| label.len() > LABEL_MAX) {
-        true => Err("is no DNS name: a part of it is longer than 63 characters".into()),
+        true => Err("must not have a DNS label longer than 63 characters".into()),
         false => Ok(()),
     }
 }
 
-/// A label's key: a name of up to 63 characters, with a DNS name and `/` before it if so wanted.
+/// Validates a label key: up to 63 characters, with an optional DNS subdomain prefix and `/`.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn qualified_name(text: &str) -> Result<(), String> {
     let (prefix, name) = match text.split_once('/') {
         Some((prefix, name)) => (Some(prefix), name),
         None => (None, text),
     };
     if prefix.is_some_and(|prefix| dns1123_subdomain(prefix).is_err()) {
-        return Err("has no DNS name before its /".into());
+        return Err("must have an RFC 1123 subdomain before the '/'".into());
     }
     if name.is_empty() || !is_label_text(name) {
         return Err(
-            "is no qualified name: 1 to 63 letters, digits, - _ and ., with a letter or digit at \
-             both ends, and a DNS name and / before that if so wanted"
+            "must be a qualified name: at most 63 alphanumeric characters, '-', '_' or '.', \
+             starting and ending with an alphanumeric character, with an optional DNS subdomain \
+             prefix and '/'"
                 .into(),
         );
     }
     Ok(())
 }
 
-/// A label's value.
+/// Validates a label value.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn label_value(text: &str) -> Result<(), String> {
     if !is_label_text(text) {
-        return Err("is no label's value: at most 63 letters, digits, - _ and ., with a letter or digit at \
-             both ends"
-            .into());
+        return Err(
+            "must be a label value: at most 63 alphanumeric characters, '-', '_' or '.', starting \
+             and ending with an alphanumeric character"
+                .into(),
+        );
     }
     Ok(())
 }
 
-/// The name of a container's port, as RFC 6335 §5.1 has it.
+/// Validates a container port name (RFC 6335 §5.1).
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn service_name(text: &str) -> Result<(), String> {
     let good = (1..=15).contains(&text.len())
         && is_label(text)
         && !text.contains("--")
         && text.bytes().any(|byte| byte.is_ascii_lowercase());
     if !good {
-        return Err("is no port's name: 1 to 15 of a-z, 0-9 and -, with at least one letter, no -- and no - at \
-             the ends"
-            .into());
+        return Err(
+            "must be a port name: at most 15 lowercase alphanumeric characters or '-', with at \
+             least one letter and no leading, trailing or consecutive hyphens"
+                .into(),
+        );
     }
     Ok(())
 }
 
-/// An IP address as Kubernetes writes it: no zone, no IPv4 in IPv6, no leading zeros.
+/// Parses an IP address strictly: no zone, IPv4-mapped form or leading zeros.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn address(text: &str) -> Result<IpAddr, String> {
-    let address: IpAddr = text.parse().map_err(|_| "is no IP address".to_owned())?;
+    let address: IpAddr = text.parse().map_err(|_| "must be a valid IP address".to_owned())?;
     if let IpAddr::V6(v6) = address
         && v6.to_ipv4_mapped().is_some()
     {
-        return Err("is an IPv4 address written as IPv6: write it as IPv4".into());
+        return Err("must not be an IPv4-mapped IPv6 address; use the IPv4 form".into());
     }
     Ok(address)
 }
 
-/// An address, or a range of them, in the notation that [`address`] takes. API servers have taken others, and still
-/// send what they took: IPv4's numbers with zeros in front, which are decimal all the same, and IPv4 in IPv6.
+/// Normalizes an address or CIDR to the notation that [`address`] accepts. Older API servers
+/// accepted IPv4 octets with leading zeros (read as decimal) and IPv4-mapped IPv6 addresses, and
+/// stored objects may still contain them.
 pub fn canonical_address(text: &str) -> Cow<'_, str> {
     let (address, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
     let address = address.strip_prefix("::ffff:").filter(|_| rest.is_empty()).unwrap_or(address);
@@ -149,14 +160,14 @@ pub fn canonical_address(text: &str) -> Cow<'_, str> {
     format!("{}{rest}", numbers.join(".")).into()
 }
 
-/// An address that something can be reached at from elsewhere.
+/// Parses a unicast address that is reachable from other hosts.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns the violated rule.
 pub fn reachable_address(text: &str) -> Result<IpAddr, String> {
     let address = address(text)?;
     let problem = match address {
-        _ if address.is_unspecified() => "the address of nobody",
+        _ if address.is_unspecified() => "the unspecified address",
         _ if address.is_loopback() => "a loopback address",
         _ if address.is_multicast() => "a multicast address",
         IpAddr::V4(v4) if v4.is_link_local() => "a link-local address",
@@ -164,16 +175,16 @@ pub fn reachable_address(text: &str) -> Result<IpAddr, String> {
         IpAddr::V4(v4) if v4.is_broadcast() => "the broadcast address",
         IpAddr::V4(_) | IpAddr::V6(_) => return Ok(address),
     };
-    Err(format!("is {problem}"))
+    Err(format!("must not be {problem}"))
 }
 
-/// Whether `text` is made of what labels of the DNS are made of. Empty is.
+/// Whether `text` has the syntax of a DNS label. True for the empty string.
 fn is_label(text: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     text.bytes().all(good) && !text.starts_with('-') && !text.ends_with('-')
 }
 
-/// Whether `text` is made of what labels' values are made of. Empty is.
+/// Whether `text` has the syntax of a label value. True for the empty string.
 fn is_label_text(text: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let end = |byte: Option<&u8>| byte.is_none_or(u8::is_ascii_alphanumeric);
@@ -189,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_as_kubernetes_takes_them() {
+    fn validates_object_names() {
         let long = "a".repeat(63);
         let too_long = "a".repeat(64);
         for (text, rfc1123, rfc1035, subdomain) in [
@@ -219,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_as_kubernetes_takes_them() {
+    fn validates_labels() {
         for good in ["app", "app.kubernetes.io/name", "A_b.c-1", "9"] {
             assert!(qualified_name(good).is_ok(), "{good}");
         }
@@ -235,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn port_names_as_kubernetes_takes_them() {
+    fn validates_port_names() {
         for good in ["http", "a", "h2c", "8080-tcp", "abcdefghijklmno"] {
             assert!(service_name(good).is_ok(), "{good}");
         }
@@ -245,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_as_kubernetes_takes_them() {
+    fn validates_addresses() {
         for good in ["10.0.0.1", "fd00::1"] {
             assert!(reachable_address(good).is_ok(), "{good}");
         }
@@ -269,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn notations_that_api_servers_took_mean_what_they_took_them_for() {
+    fn normalizes_legacy_addresses() {
         for (sent, meant) in [
             ("10.96.0.011", "10.96.0.11"),
             ("010.000.0.0/08", "10.0.0.0/08"),

@@ -1,4 +1,4 @@
-//! Things that are found by namespace and name.
+//! A map keyed by namespace and name.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::object::ObjectName;
 
-/// A map by namespace and name that is asked with plain text.
+/// A map keyed by namespace and name that supports lookup by `&str`.
 #[derive(Debug, Clone)]
 pub(crate) struct Namespaced<T> {
     namespaces: BTreeMap<Arc<str>, BTreeMap<Arc<str>, T>>,
@@ -20,9 +20,9 @@ impl<T> Default for Namespaced<T> {
 }
 
 impl<T> Namespaced<T> {
-    pub(crate) fn insert(&mut self, id: &ObjectName, thing: T) -> Option<T> {
+    pub(crate) fn insert(&mut self, id: &ObjectName, value: T) -> Option<T> {
         let names = self.namespaces.entry(Arc::clone(&id.namespace)).or_default();
-        let before = names.insert(Arc::clone(&id.name), thing);
+        let before = names.insert(Arc::clone(&id.name), value);
         self.len += usize::from(before.is_none());
         before
     }

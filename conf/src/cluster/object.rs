@@ -1,6 +1,6 @@
-//! The objects of a cluster, with the fields that Weft honours and no others.
+//! Cluster objects, reduced to the fields that Weft supports.
 //!
-//! They are what is left after the checks of [`super::parse`]: a value here is valid and has its default.
+//! [`super::parse`] produces these types, so all values are validated and defaulted.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -56,7 +56,7 @@ impl ObjectKind {
         Self::BaselineAdminNetworkPolicy,
     ];
 
-    /// `kind` in a manifest.
+    /// Returns the manifest's `kind` value.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Namespace => "Namespace",
@@ -73,7 +73,7 @@ impl ObjectKind {
         }
     }
 
-    /// `apiVersion` in a manifest.
+    /// Returns the manifest's `apiVersion` value.
     pub fn api_version(self) -> &'static str {
         match self {
             Self::Namespace | Self::Node | Self::Pod | Self::Service | Self::Secret => "v1",
@@ -86,7 +86,7 @@ impl ObjectKind {
         }
     }
 
-    /// Whether it is a policy, without which pods are open.
+    /// Whether this is a network policy kind. Dropping such an object can leave pods unprotected.
     pub fn is_policy(self) -> bool {
         matches!(
             self,
@@ -121,17 +121,17 @@ impl fmt::Display for ObjectKind {
     }
 }
 
-/// What tells an object from others of its kind. Cluster-wide objects have an empty namespace.
+/// Identifies an object within its kind. Cluster-scoped objects have an empty namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ObjectName {
     /// The namespace.
     pub namespace: Arc<str>,
-    /// The name in it.
+    /// The name within the namespace.
     pub name: Arc<str>,
 }
 
 impl ObjectName {
-    /// A name in a namespace.
+    /// Creates a name from its namespace and name parts.
     pub fn new(namespace: impl Into<Arc<str>>, name: impl Into<Arc<str>>) -> Self {
         Self { namespace: namespace.into(), name: name.into() }
     }
@@ -146,12 +146,12 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// What tells an object from all others.
+/// Identifies an object across all kinds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
-    /// Its kind.
+    /// The object's kind.
     pub kind: ObjectKind,
-    /// Its name.
+    /// The object's namespace and name.
     pub id: ObjectName,
 }
 
@@ -176,17 +176,17 @@ pub enum Object {
     Service(Arc<Service>),
     /// discovery.k8s.io/v1 EndpointSlice.
     EndpointSlice(Arc<EndpointSlice>),
-    /// v1 Secret. It is never written anywhere.
+    /// v1 Secret. Never serialized.
     #[serde(skip)]
     Secret(Arc<Secret>),
     /// networking.k8s.io/v1 NetworkPolicy.
     NetworkPolicy(Arc<NetworkPolicy>),
-    /// A policy of policy.networking.k8s.io, of any kind.
+    /// Any of the policy.networking.k8s.io policy kinds.
     ClusterPolicy(Arc<ClusterPolicy>),
 }
 
 impl Object {
-    /// What tells it from all others.
+    /// Returns the object's unique key.
     pub fn key(&self) -> ObjectKey {
         let (kind, id) = match self {
             Self::Namespace(o) => (ObjectKind::Namespace, ObjectName::new("", Arc::clone(&o.name))),
@@ -211,7 +211,7 @@ impl Object {
 )]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Protocol {
-    /// TCP, the default everywhere.
+    /// TCP, the default.
     #[default]
     Tcp,
     /// UDP.
@@ -221,7 +221,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// The protocol as manifests name it.
+    /// Returns the name used in manifests.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tcp => "TCP",
@@ -230,7 +230,7 @@ impl Protocol {
         }
     }
 
-    /// The protocol's number in IP headers.
+    /// Returns the IP protocol number.
     pub fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,
@@ -246,7 +246,7 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// A family of addresses.
+/// An IP address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum IpFamily {
     /// IPv4.
@@ -258,12 +258,12 @@ pub enum IpFamily {
 }
 
 impl IpFamily {
-    /// The family of an address.
+    /// Returns the family of `address`.
     pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// The other one.
+    /// Returns the other family.
     pub fn other(self) -> Self {
         match self {
             Self::V4 => Self::V6,
@@ -271,7 +271,7 @@ impl IpFamily {
         }
     }
 
-    /// The family as manifests name it.
+    /// Returns the name used in manifests.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::V4 => "IPv4",
@@ -295,17 +295,17 @@ pub struct Service {
     pub labels: Labels,
     /// `spec.type`.
     pub kind: ServiceType,
-    /// `spec.selector`; empty when there is none: endpoints then come from slices alone.
+    /// `spec.selector`. If empty, endpoints come only from EndpointSlices.
     pub selector: Labels,
     /// `spec.ports`.
     pub ports: Box<[ServicePort]>,
     /// `spec.clusterIP` and `spec.clusterIPs`.
     pub cluster_ip: ClusterIp,
-    /// `spec.ipFamilies` as given; what is missing comes from the cluster's service ranges.
+    /// `spec.ipFamilies` as specified. Missing families are derived from the Service ranges.
     pub families: Box<[IpFamily]>,
     /// `spec.ipFamilyPolicy`.
     pub family_policy: FamilyPolicy,
-    /// `spec.externalName`, without the dot at its end; only with [`ServiceType::ExternalName`].
+    /// `spec.externalName` without a trailing dot. Only set for [`ServiceType::ExternalName`].
     pub external_name: Option<Arc<str>>,
     /// `spec.externalIPs`.
     pub external_ips: Box<[IpAddr]>,
@@ -319,22 +319,24 @@ pub struct Service {
     pub publish_not_ready: bool,
     /// `spec.trafficDistribution`.
     pub distribution: Option<TrafficDistribution>,
-    /// What concerns load balancers.
+    /// Load balancer settings and status.
     pub load_balancer: LoadBalancer,
-    /// `spec.healthCheckNodePort` as given.
+    /// `spec.healthCheckNodePort` as specified.
     pub health_check_node_port: Option<u16>,
-    /// Whether the switch serves it: not with the label `service.kubernetes.io/service-proxy-name` (something
-    /// else does) or `service.kubernetes.io/headless`. The DNS names it all the same.
+    /// Whether the switch load-balances this Service. False if it has the label
+    /// `service.kubernetes.io/service-proxy-name` (another proxy handles it) or
+    /// `service.kubernetes.io/headless`. DNS records are served either way.
     pub proxied: bool,
 }
 
 impl Service {
-    /// Whether it has no address of its own by wish, so that its name stands for its endpoints.
+    /// Whether the Service is headless: it has no cluster IP and its name resolves to its
+    /// endpoints.
     pub fn is_headless(&self) -> bool {
         self.cluster_ip == ClusterIp::Headless && self.kind != ServiceType::ExternalName
     }
 
-    /// Whether anything of it is reached from outside of the cluster.
+    /// Whether the Service is reachable from outside the cluster.
     pub fn is_external(&self) -> bool {
         match self.kind {
             ServiceType::NodePort | ServiceType::LoadBalancer => true,
@@ -343,14 +345,14 @@ impl Service {
         }
     }
 
-    /// Whether Weft gives it an address for clients outside: it is of the type, and names no other
-    /// implementation.
+    /// Whether Weft should allocate a LoadBalancer IP: the type is LoadBalancer and the class does
+    /// not select another implementation.
     pub fn wants_load_balancer(&self) -> bool {
         self.kind == ServiceType::LoadBalancer
             && self.load_balancer.class.as_deref().is_none_or(|class| class == LOAD_BALANCER_CLASS)
     }
 
-    /// Whether each of its ports has a node port.
+    /// Whether every Service port needs a node port.
     pub fn wants_node_ports(&self) -> bool {
         match self.kind {
             ServiceType::NodePort => true,
@@ -359,13 +361,14 @@ impl Service {
         }
     }
 
-    /// Whether a node port tells load balancers in front if this node has endpoints.
+    /// Whether the Service needs a health check node port, which external load balancers probe for
+    /// local endpoints.
     pub fn wants_health_check(&self) -> bool {
         self.kind == ServiceType::LoadBalancer && self.external_policy == TrafficPolicy::Local
     }
 }
 
-/// The `loadBalancerClass` that Weft serves, besides Services that name none.
+/// Weft's `loadBalancerClass`. Weft also handles Services that have no class.
 pub const LOAD_BALANCER_CLASS: &str = "weft.io/layer2";
 
 /// A Service's `spec.type`.
@@ -373,20 +376,20 @@ pub const LOAD_BALANCER_CLASS: &str = "weft.io/layer2";
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum ServiceType {
-    /// Reached at a cluster-wide address.
+    /// Exposed on a cluster IP.
     #[default]
     #[serde(rename = "ClusterIP")]
     ClusterIp,
-    /// And at a port of every node.
+    /// Exposed on a cluster IP and on a port of every node.
     NodePort,
-    /// And at an address for the world.
+    /// Like `NodePort`, and also exposed on a LoadBalancer IP.
     LoadBalancer,
-    /// Only a name for a name.
+    /// A DNS alias (CNAME) for another name.
     ExternalName,
 }
 
 impl ServiceType {
-    /// The type as manifests name it.
+    /// Returns the name used in manifests.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::ClusterIp => "ClusterIP",
@@ -400,7 +403,7 @@ impl ServiceType {
 /// A port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePort {
-    /// `name`; empty on an only port without one.
+    /// `name`. May be empty if the Service has a single port.
     pub name: Arc<str>,
     /// `protocol`.
     pub protocol: Protocol,
@@ -408,30 +411,30 @@ pub struct ServicePort {
     pub port: u16,
     /// `targetPort`.
     pub target: TargetPort,
-    /// `nodePort` as given.
+    /// `nodePort` as specified.
     pub node_port: Option<u16>,
     /// `appProtocol`.
     pub app_protocol: Option<Arc<str>>,
 }
 
-/// A port of an endpoint.
+/// The endpoint port that a Service port forwards to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TargetPort {
-    /// The same at each.
+    /// The same port number on every endpoint.
     Number(u16),
-    /// What the pod's containers call so.
+    /// A named container port, resolved per pod.
     Name(Arc<str>),
 }
 
-/// What a Service says of its own addresses.
+/// The cluster IPs that a Service requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterIp {
-    /// Nothing: they are allocated.
+    /// Unspecified: the addresses are allocated automatically.
     #[default]
     Auto,
-    /// It wants none (`None`).
+    /// No cluster IP (`clusterIP: None`).
     Headless,
-    /// One, or one of each family, the first being the primary.
+    /// One address, or one per family. The first is the primary.
     Given(Box<[IpAddr]>),
 }
 
@@ -443,46 +446,46 @@ pub enum FamilyPolicy {
     /// One family.
     #[default]
     SingleStack,
-    /// Both where the cluster has both.
+    /// Both families if the cluster is dual-stack.
     PreferDualStack,
-    /// Both, or it is refused.
+    /// Both families. The Service is rejected on a single-stack cluster.
     RequireDualStack,
 }
 
-/// Which endpoints may serve.
+/// The endpoints that may receive a Service's traffic.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum TrafficPolicy {
-    /// All of them.
+    /// All endpoints.
     #[default]
     Cluster,
-    /// Those on the node that the traffic comes to first.
+    /// Only endpoints on the node where the traffic first arrives.
     Local,
 }
 
 /// A Service's `spec.trafficDistribution`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TrafficDistribution {
-    /// Endpoints in the client's zone first. `PreferClose` is its old name.
+    /// Prefer endpoints in the client's zone. `PreferClose` is the old name.
     PreferSameZone,
-    /// Endpoints on the client's node first, then those in its zone.
+    /// Prefer endpoints on the client's node, then those in its zone.
     PreferSameNode,
 }
 
-/// What a Service says of load balancers.
+/// The load balancer fields of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadBalancer {
     /// `spec.loadBalancerClass`.
     pub class: Option<Arc<str>>,
-    /// `spec.loadBalancerIP`: the address that it wants.
+    /// `spec.loadBalancerIP`: the requested address.
     pub requested: Option<IpAddr>,
-    /// `spec.loadBalancerSourceRanges`: who may use it; empty means everybody.
+    /// `spec.loadBalancerSourceRanges`: the allowed clients. Empty allows all.
     pub source_ranges: Box<[IpNetwork]>,
     /// `spec.allocateLoadBalancerNodePorts`.
     pub node_ports: bool,
-    /// `status.loadBalancer.ingress[].ip` without `ipMode: Proxy`: given from outside, by whoever wrote the
-    /// status.
+    /// `status.loadBalancer.ingress[].ip`, excluding entries with `ipMode: Proxy`. These are
+    /// assigned by the controller that writes the status.
     pub ingress: Box<[IpAddr]>,
 }
 
@@ -499,20 +502,20 @@ pub struct EndpointSlice {
     pub endpoints: Box<[SliceEndpoint]>,
     /// `ports`.
     pub ports: Box<[SlicePort]>,
-    /// Whether the switch serves it, see [`Service::proxied`].
+    /// Whether the switch uses this slice. See [`Service::proxied`].
     pub proxied: bool,
 }
 
 /// An endpoint in a slice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SliceEndpoint {
-    /// `addresses[0]`: what further ones mean is not specified.
+    /// `addresses[0]`. Kubernetes defines no semantics for additional addresses.
     pub address: IpAddr,
-    /// `conditions.ready`; yes when not said.
+    /// `conditions.ready`. Defaults to true.
     pub ready: bool,
-    /// `conditions.serving`; the same as ready when not said.
+    /// `conditions.serving`. Defaults to the value of `ready`.
     pub serving: bool,
-    /// `conditions.terminating`; no when not said.
+    /// `conditions.terminating`. Defaults to false.
     pub terminating: bool,
     /// `hostname`.
     pub hostname: Option<Arc<str>>,
@@ -526,7 +529,7 @@ pub struct SliceEndpoint {
     pub pod: Option<ObjectName>,
 }
 
-/// For clients where an endpoint is meant to be.
+/// Topology hints: the zones and nodes whose clients should use an endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hints {
     /// `hints.forZones`.
@@ -538,7 +541,7 @@ pub struct Hints {
 /// A port of a slice's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlicePort {
-    /// `name`; empty when there is none.
+    /// `name`, or empty if unnamed.
     pub name: Arc<str>,
     /// `protocol`.
     pub protocol: Protocol,
@@ -548,7 +551,7 @@ pub struct SlicePort {
     pub app_protocol: Option<Arc<str>>,
 }
 
-/// v1 Pod, as it is declared.
+/// v1 Pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pod {
     /// Namespace and name.
@@ -563,22 +566,22 @@ pub struct Pod {
     pub subdomain: Option<Arc<str>>,
     /// `spec.hostNetwork`.
     pub host_network: bool,
-    /// `ports` of its containers and sidecars.
+    /// `ports` of the containers and sidecars.
     pub ports: Box<[ContainerPort]>,
     /// `status.podIPs`, or `status.podIP`.
     pub addresses: Box<[IpAddr]>,
-    /// The condition `Ready` in its status, where there is one.
+    /// The `Ready` condition, if the status has one.
     pub ready: Option<bool>,
-    /// `status.phase` is `Succeeded` or `Failed`: it serves nobody any more.
+    /// Whether `status.phase` is `Succeeded` or `Failed`.
     pub finished: bool,
-    /// `metadata.deletionTimestamp` is set.
+    /// Whether `metadata.deletionTimestamp` is set.
     pub terminating: bool,
 }
 
 /// A port that a container declares.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerPort {
-    /// `name`; empty when there is none.
+    /// `name`, or empty if unnamed.
     pub name: Arc<str>,
     /// `protocol`.
     pub protocol: Protocol,
@@ -610,22 +613,23 @@ pub struct Node {
     pub addresses: Box<[IpAddr]>,
     /// `spec.podCIDRs`, or `spec.podCIDR`.
     pub pod_cidrs: Box<[IpNetwork]>,
-    /// Whether it is being deleted, or about to be: load balancers in front should send it no new connections.
+    /// Whether the node is being deleted or is marked for deletion. External load balancers should
+    /// send it no new connections.
     pub leaving: bool,
-    /// Whether somebody has said that its network is there: `status.conditions` has `NetworkUnavailable` as `False`.
-    // A snapshot of an earlier version has none.
+    /// Whether the node's `NetworkUnavailable` condition is `False`.
+    // Missing from snapshots written by earlier versions.
     #[serde(default)]
     pub has_network: bool,
 }
 
 impl Node {
-    /// The zone it is in, by the label `topology.kubernetes.io/zone`.
+    /// Returns the value of the `topology.kubernetes.io/zone` label.
     pub fn zone(&self) -> Option<&Arc<str>> {
         self.labels.get("topology.kubernetes.io/zone").filter(|zone| !zone.is_empty())
     }
 }
 
-/// networking.k8s.io/v1 ServiceCIDR: where the API server takes cluster IPs from.
+/// networking.k8s.io/v1 ServiceCIDR: a range from which the API server allocates cluster IPs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceCidr {
     /// The name.
@@ -634,14 +638,14 @@ pub struct ServiceCidr {
     pub ranges: Box<[IpNetwork]>,
 }
 
-/// v1 Secret. What it holds is never printed.
+/// v1 Secret. The `Debug` output omits the values.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     /// Namespace and name.
     pub id: ObjectName,
     /// `type`.
     pub kind: Arc<str>,
-    /// `data`, decoded, and `stringData` over it.
+    /// Decoded `data`, overlaid with `stringData`.
     pub data: BTreeMap<Arc<str>, Box<[u8]>>,
 }
 

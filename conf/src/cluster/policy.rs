@@ -1,8 +1,8 @@
-//! Policies on who may reach whom: `networking.k8s.io/v1` NetworkPolicy, and the cluster-wide ones of
+//! Network policies: `networking.k8s.io/v1` NetworkPolicy and the cluster-scoped kinds of
 //! `policy.networking.k8s.io`.
 //!
-//! All kinds have the same rules here. What tells them apart is whom they are for, in which tier they stand, and
-//! what happens when none of their rules matches.
+//! All kinds share one rule type. They differ in the pods they apply to, their tier, and the
+//! default when no rule matches.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -18,43 +18,43 @@ use super::object::{Object, ObjectKind, ObjectName, Protocol};
 pub struct NetworkPolicy {
     /// Namespace and name.
     pub id: ObjectName,
-    /// `spec.podSelector`: which pods of the namespace it is for.
+    /// `spec.podSelector`: the pods in the namespace that the policy applies to.
     pub pods: LabelSelector,
-    /// `spec.ingress`. `None`: it says nothing of what pods are sent (`policyTypes`). An empty list: it isolates
-    /// them, and allows nothing.
+    /// `spec.ingress`. `None` if `policyTypes` excludes ingress. An empty list isolates the pods
+    /// and allows nothing.
     pub ingress: Option<Box<[PolicyRule]>>,
-    /// `spec.egress`, likewise.
+    /// `spec.egress`, with the same semantics as `ingress`.
     pub egress: Option<Box<[PolicyRule]>>,
-    /// Whether it stands for one that is refused, and shuts what that may have shut. A snapshot of an earlier version
-    /// does not say.
+    /// Whether this is a fail-closed substitute for a rejected policy. Missing from snapshots
+    /// written by earlier versions.
     #[serde(default)]
     pub is_closed: bool,
 }
 
-/// A policy of `policy.networking.k8s.io`, for pods of any namespace.
+/// A cluster-scoped policy of `policy.networking.k8s.io`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterPolicy {
     /// ClusterNetworkPolicy, AdminNetworkPolicy or BaselineAdminNetworkPolicy.
     pub kind: ObjectKind,
     /// The name.
     pub name: Arc<str>,
-    /// `spec.tier`, or what the kind stands for.
+    /// `spec.tier`, or the tier implied by the kind.
     pub tier: PolicyTier,
-    /// `spec.priority`, from 0 to 1000: lower ones are asked first. 0 where the kind has none.
+    /// `spec.priority`, from 0 to 1000. Lower values are evaluated first. 0 if the kind has none.
     pub priority: u16,
-    /// `spec.subject`: which pods it is for. Never those on their node's network.
+    /// `spec.subject`: the pods that the policy applies to. Excludes host-network pods.
     pub subject: PodSelection,
-    /// `spec.ingress`: the first rule that matches counts.
+    /// `spec.ingress`. The first matching rule wins.
     pub ingress: Box<[PolicyRule]>,
-    /// `spec.egress`, likewise.
+    /// `spec.egress`. The first matching rule wins.
     pub egress: Box<[PolicyRule]>,
-    /// Whether it stands for one that is refused, and shuts what that may have shut.
+    /// Whether this is a fail-closed substitute for a rejected policy.
     #[serde(default)]
     pub is_closed: bool,
 }
 
 impl NetworkPolicy {
-    /// What it does in place of one that is refused, in words.
+    /// Describes the effect of this policy as a fail-closed substitute.
     fn shuts(&self) -> String {
         let pods = if self.pods == LabelSelector::default() { "all" } else { "the selected" };
         let directions = match (&self.ingress, &self.egress) {
@@ -63,27 +63,27 @@ impl NetworkPolicy {
             (None, _) => "egress",
         };
         let namespace = &self.id.namespace;
-        format!("it isolates {pods} pods of {namespace} for {directions}, and allows nothing")
+        format!("it denies all {directions} traffic for {pods} pods in namespace {namespace}")
     }
 }
 
-/// Whether cluster-wide policies are asked before those of namespaces, or after them.
+/// Whether a cluster-scoped policy is evaluated before or after NetworkPolicies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PolicyTier {
-    /// Before them.
+    /// Evaluated before NetworkPolicies.
     Admin,
-    /// After them, and only about pods that none of them isolates.
+    /// Evaluated after NetworkPolicies, and only for pods that none of them isolates.
     Baseline,
 }
 
 impl Object {
-    /// Whether it stands for a policy that is refused.
+    /// Whether this is a fail-closed substitute for a rejected policy.
     pub fn is_closed(&self) -> bool {
         matches!(self, Self::NetworkPolicy(policy) if policy.is_closed)
             || matches!(self, Self::ClusterPolicy(policy) if policy.is_closed)
     }
 
-    /// What is shut by it, in words, where it stands for a policy that is refused.
+    /// Describes what a fail-closed substitute denies. Returns `None` for other objects.
     pub fn shuts(&self) -> Option<String> {
         if !self.is_closed() {
             return None;
@@ -91,62 +91,62 @@ impl Object {
         let what = if let Self::NetworkPolicy(policy) = self {
             policy.shuts()
         } else {
-            "whoever cannot be told is everybody where it denies, and nobody elsewhere".to_owned()
+            "invalid peers match everything in Deny rules and nothing in other rules".to_owned()
         };
-        Some(format!("no earlier version of this policy is known: until it is mended, {what}"))
+        Some(format!("this policy has no earlier valid version; until it is fixed, {what}"))
     }
 }
 
 /// One rule of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyRule {
-    /// `name`, of cluster-wide policies.
+    /// `name`. Only cluster-scoped policies have rule names.
     pub name: Option<Arc<str>>,
     /// `action`; [`PolicyAction::Accept`] in a NetworkPolicy.
     pub action: PolicyAction,
-    /// `from` or `to`. `None`: everybody, inside and outside of the cluster.
+    /// `from` or `to`. `None` matches every peer, inside or outside the cluster.
     pub peers: Option<Box<[PolicyPeer]>>,
-    /// `ports`; empty: everything, protocols without ports included.
+    /// `ports`. Empty matches all traffic, including protocols without ports.
     pub ports: Box<[PolicyPort]>,
 }
 
-/// What becomes of what a rule matches.
+/// The action for traffic that matches a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PolicyAction {
-    /// It is accepted.
+    /// Allow the traffic.
     Accept,
-    /// It is denied.
+    /// Deny the traffic.
     Deny,
-    /// The next tier decides.
+    /// Defer to the next tier.
     Pass,
 }
 
-/// One of those that a rule is about.
+/// A source or destination that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PolicyPeer {
-    /// Pods, but for those on their node's network.
+    /// Pods, excluding host-network pods.
     Pods(PodSelection),
-    /// Addresses, whosesoever they are.
+    /// An IP block, regardless of what owns the addresses.
     Block(IpBlock),
     /// The addresses of nodes.
     Nodes(LabelSelector),
 }
 
-/// Which pods are meant.
+/// A set of pods, selected by namespace and labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PodSelection {
-    /// The namespaces that they are in.
+    /// The namespaces to select from.
     pub namespaces: NamespaceSelection,
-    /// Which of the pods there.
+    /// The selector for pods in those namespaces.
     pub pods: LabelSelector,
 }
 
-/// Which namespaces are meant.
+/// A set of namespaces.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NamespaceSelection {
-    /// This one: a peer's `podSelector` alone is about the policy's own namespace.
+    /// The policy's own namespace, used when a peer has only a `podSelector`.
     Own(Arc<str>),
-    /// Those with such labels.
+    /// The namespaces that match a selector.
     Selected(LabelSelector),
 }
 
@@ -155,35 +155,35 @@ pub enum NamespaceSelection {
 pub struct IpBlock {
     /// `cidr`.
     pub cidr: IpNetwork,
-    /// `except`: each a part of `cidr`, and smaller.
+    /// `except`. Each entry is a strict subset of `cidr`.
     pub except: Box<[IpNetwork]>,
 }
 
-/// Some ports of the receiver.
+/// The destination ports that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PolicyPort {
-    /// All of a protocol, or a range.
+    /// A port range, or all ports of a protocol.
     Numbers {
         /// The protocol.
         protocol: Protocol,
-        /// The ports; from 0 for all.
+        /// The range. It starts at 0 when it matches all ports.
         ports: PortRange,
     },
-    /// Those that the receiving pod's containers call so.
+    /// A named container port of the destination pod.
     Named {
-        /// The protocol; `None` where the pod says which.
+        /// The protocol, or `None` to use the protocol of the container port.
         protocol: Option<Protocol>,
         /// The name.
         name: Arc<str>,
     },
 }
 
-/// Ports from the first to the last.
+/// An inclusive port range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PortRange {
-    /// The first.
+    /// The first port.
     pub first: u16,
-    /// The last, not less than the first.
+    /// The last port, which is at least `first`.
     pub last: u16,
 }
 
@@ -191,7 +191,7 @@ impl PortRange {
     /// All ports.
     pub const ALL: Self = Self { first: 0, last: u16::MAX };
 
-    /// The same as a range of the standard library.
+    /// Converts to a [`RangeInclusive`].
     pub fn range(self) -> RangeInclusive<u16> {
         self.first..=self.last
     }

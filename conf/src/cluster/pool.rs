@@ -1,24 +1,24 @@
-//! Numbers handed out of a fixed range by name, the same on every node without a word between them.
+//! Deterministic allocation of numbers from a fixed range, without coordination between nodes.
 //!
-//! The rule: who asks for a certain number comes first; of several who ask for the same one, the first by
-//! name has it and the others have none. Then the others, in the order of their names, take the first free
-//! number of a sequence that is derived from the name by hashing. So who has what depends on who is there,
-//! and on nothing else: not on the order in which they came, not on the past.
+//! Requests for a specific number are served first. If several claimants request the same number,
+//! the first by name gets it and the others get nothing. The remaining claimants, in name order,
+//! each take the first free number in a probe sequence derived from a hash of the name. The result
+//! therefore depends only on the current set of claimants, not on arrival order or history.
 //!
-//! [`Pool`] keeps that up to date at the cost of a change, not of a count: a newcomer displaces whoever is
-//! behind it by name, and a number that comes free goes to the first by name that would rather have had it.
-//! Because all numbers have the same opinion of who comes first, there is one outcome only.
+//! [`Pool`] maintains this assignment incrementally. A new claimant displaces any holder that sorts
+//! after it, and a released number goes to the first claimant by name that prefers it. All numbers
+//! rank claimants in the same order, so the assignment is unique.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-/// The numbers that can be had: 0 to `len` - 1.
+/// The allocatable numbers, `0..len`.
 #[derive(Debug, Clone)]
 pub(crate) struct Space {
     len: u64,
-    /// The lowest numbers, which are given out last: people choose theirs there.
+    /// Size of the low band, which is allocated last because users pick static values from it.
     low: u64,
-    /// Never given out, but to who asks for them.
+    /// Numbers that are only allocated on explicit request.
     reserved: BTreeSet<u64>,
 }
 
@@ -26,13 +26,13 @@ impl Space {
     /// # Panics
     /// When `low` is not less than `len`.
     pub(crate) fn new(len: u64, low: u64, reserved: impl IntoIterator<Item = u64>) -> Self {
-        assert!(low < len, "something is left above the low numbers");
+        assert!(low < len, "the low band must be smaller than the space");
         let reserved = reserved.into_iter().filter(|number| *number < len).collect();
         Self { len, low, reserved }
     }
 }
 
-/// Where a claimant's sequence of numbers begins, and how it goes on.
+/// The start and step of a claimant's probe sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Sequence {
     start: u64,
@@ -40,13 +40,14 @@ struct Sequence {
 }
 
 impl Sequence {
-    /// The sequence of who has this name: double hashing above the low numbers, then those in order.
+    /// Derives the sequence for `name`: double hashing above the low band, then the low band in
+    /// order.
     fn new(space: &Space, name: &str) -> Self {
         let upper = space.len - space.low;
         let start = scatter(fnv1a(name.as_bytes())) % upper;
         let mut step =
             1 + scatter(fnv1a(name.as_bytes()) ^ u64::MAX) % upper.max(2).saturating_sub(1);
-        // Only a step without common divisor comes to every number.
+        // The step must be coprime to the size for the sequence to visit every number.
         while gcd(step, upper) != 1 {
             step = step % upper + 1;
         }
@@ -66,36 +67,36 @@ impl Sequence {
 
 #[derive(Debug, Clone, Copy)]
 enum Claim {
-    /// Asks for this number.
+    /// Requests this specific number.
     Fixed(u64),
-    /// Takes any, and has come so far in its sequence.
+    /// Accepts any number, and holds the one at position `attempt` of its sequence.
     Any { sequence: Sequence, attempt: u64 },
-    /// Takes any, and there is none.
+    /// Accepts any number, but none is free.
     Exhausted { sequence: Sequence },
 }
 
-/// What a claimant has.
+/// The result of a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome<C> {
-    /// This number.
+    /// The claimant holds this number.
     Has(u64),
-    /// None: the other asks for the same one, and comes first.
+    /// Another claimant requested the same number and sorts first.
     Taken { by: C },
-    /// None: all are in use.
+    /// All numbers are in use.
     Exhausted,
 }
 
-/// See the module.
+/// An allocator that implements the rule in the module documentation.
 #[derive(Debug, Clone)]
 pub(crate) struct Pool<C> {
     space: Space,
     claims: BTreeMap<C, Claim>,
-    /// Who asks for a number.
+    /// The claimants that explicitly request each number.
     fixed: BTreeMap<u64, BTreeSet<C>>,
-    /// Who took a number.
+    /// The holder of each dynamically allocated number.
     taken: BTreeMap<u64, C>,
     takers: BTreeSet<C>,
-    /// Who would rather have had a number than the one it took.
+    /// The claimants that prefer each number to the one they hold.
     passed: BTreeMap<u64, BTreeSet<C>>,
     exhausted: BTreeSet<C>,
     changed: BTreeSet<C>,
@@ -115,7 +116,7 @@ impl<C: Ord + Clone> Pool<C> {
         }
     }
 
-    /// Asks for a certain number, which must be one of the space's.
+    /// Requests a specific number, which must be within the space.
     pub(crate) fn claim(&mut self, claimant: C, number: u64) {
         debug_assert!(number < self.space.len);
         if let Some(Claim::Fixed(before)) = self.claims.get(&claimant)
@@ -134,7 +135,7 @@ impl<C: Ord + Clone> Pool<C> {
         }
     }
 
-    /// Asks for any number, by the sequence of `name`.
+    /// Requests any number, using the probe sequence of `name`.
     pub(crate) fn request(&mut self, claimant: C, name: &str) {
         let sequence = Sequence::new(&self.space, name);
         match self.claims.get(&claimant) {
@@ -150,7 +151,7 @@ impl<C: Ord + Clone> Pool<C> {
         self.place(claimant, 0);
     }
 
-    /// Asks for nothing any more.
+    /// Withdraws a claim.
     pub(crate) fn release(&mut self, claimant: &C) {
         let Some(claim) = self.claims.remove(claimant) else { return };
         self.changed.insert(claimant.clone());
@@ -178,7 +179,7 @@ impl<C: Ord + Clone> Pool<C> {
         }
     }
 
-    /// What a claimant has. `None` when it asks for nothing.
+    /// Returns the result of a claim, or `None` if there is no such claim.
     pub(crate) fn outcome(&self, claimant: &C) -> Option<Outcome<C>> {
         Some(match self.claims.get(claimant)? {
             Claim::Fixed(number) => match self.fixed.get(number)?.first()? {
@@ -192,12 +193,12 @@ impl<C: Ord + Clone> Pool<C> {
         })
     }
 
-    /// Whose outcome may have changed since the last call.
+    /// Returns the claimants whose outcome may have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> BTreeSet<C> {
         mem::take(&mut self.changed)
     }
 
-    /// The claimants from `first` on, while `same` says so.
+    /// Returns the claimants from `first` onwards for as long as `same` holds.
     pub(crate) fn claims_from(&self, first: C, same: impl Fn(&C) -> bool) -> Vec<C> {
         self.claims
             .range(first..)
@@ -207,12 +208,12 @@ impl<C: Ord + Clone> Pool<C> {
             .collect()
     }
 
-    /// How many numbers are in use.
+    /// Returns the count of numbers in use.
     pub(crate) fn used(&self) -> usize {
         self.taken.len() + self.fixed.len()
     }
 
-    /// Gives a number to `claimant`, and one to whom it displaces, and so on.
+    /// Allocates a number to `claimant`, then to each holder that is displaced in turn.
     fn place(&mut self, mut claimant: C, mut attempt: u64) {
         loop {
             self.changed.insert(claimant.clone());
@@ -220,13 +221,13 @@ impl<C: Ord + Clone> Pool<C> {
                 Some(Claim::Any { sequence, .. } | Claim::Exhausted { sequence }) => *sequence,
                 Some(Claim::Fixed(_)) | None => return,
             };
-            // Nothing is free and nobody is behind it: it need not look.
+            // Skip the search if the pool is full and there is no holder to displace.
             let last = self.takers.last().is_none_or(|last| *last < claimant);
             let hopeless = last && self.is_full();
             let found = if hopeless { None } else { self.find(&claimant, sequence, attempt) };
             let Some((found, number)) = found else {
-                let looked_at = if hopeless { attempt } else { self.space.len };
-                self.forget_passed(&claimant, sequence, 0..looked_at);
+                let probed = if hopeless { attempt } else { self.space.len };
+                self.forget_passed(&claimant, sequence, 0..probed);
                 self.takers.remove(&claimant);
                 self.exhausted.insert(claimant.clone());
                 self.claims.insert(claimant, Claim::Exhausted { sequence });
@@ -240,14 +241,15 @@ impl<C: Ord + Clone> Pool<C> {
         }
     }
 
-    /// The first number of the sequence, from `attempt` on, that is free or taken by somebody behind.
+    /// Finds the first number from `attempt` onwards that is free or whose holder sorts after
+    /// `claimant`.
     fn find(&mut self, claimant: &C, sequence: Sequence, mut attempt: u64) -> Option<(u64, u64)> {
         loop {
             let number = sequence.number(&self.space, attempt)?;
-            let asked_for = self.fixed.contains_key(&number);
+            let requested = self.fixed.contains_key(&number);
             let taken = self.taken.get(&number).is_some_and(|taker| taker < claimant);
             if !self.space.reserved.contains(&number) {
-                if !asked_for && !taken {
+                if !requested && !taken {
                     return Some((attempt, number));
                 }
                 self.passed.entry(number).or_default().insert(claimant.clone());
@@ -256,22 +258,22 @@ impl<C: Ord + Clone> Pool<C> {
         }
     }
 
-    /// Gives another number to who had this one.
+    /// Allocates a new number to the previous holder of `number`.
     fn pass_on(&mut self, displaced: C, number: u64) {
         if let Some(attempt) = self.passed_by(&displaced, number) {
             self.place(displaced, attempt);
         }
     }
 
-    /// Notes that `claimant` does not get the number that it had, and says which attempt is next.
+    /// Records that `claimant` lost `number` and returns its next attempt.
     fn passed_by(&mut self, claimant: &C, number: u64) -> Option<u64> {
         let Some(Claim::Any { attempt, .. }) = self.claims.get(claimant) else { return None };
         self.passed.entry(number).or_default().insert(claimant.clone());
         Some(attempt + 1)
     }
 
-    /// Gives a number that came free to the first by name that would rather have it, and the number of that
-    /// one to the next, and so on.
+    /// Reassigns a released number to the first claimant by name that prefers it, then repeats with
+    /// the number which that claimant held.
     fn vacate(&mut self, mut number: u64) {
         loop {
             if self.fixed.contains_key(&number) || self.space.reserved.contains(&number) {
@@ -327,22 +329,23 @@ impl<C: Ord + Clone> Pool<C> {
     }
 
     fn is_full(&self) -> bool {
-        let asked_for = self.fixed.keys().filter(|number| !self.space.reserved.contains(number));
+        let requested = self.fixed.keys().filter(|number| !self.space.reserved.contains(number));
         let free = self.space.len - self.space.reserved.len() as u64;
-        // Counting those asked for is only needed near the end.
+        // The exact count is only needed when the pool is nearly full.
         let used = (self.taken.len() + self.fixed.len()) as u64;
-        used >= free && (self.taken.len() + asked_for.count()) as u64 >= free
+        used >= free && (self.taken.len() + requested.count()) as u64 >= free
     }
 }
 
-/// FNV-1a, 64 bits: the same for ever and everywhere, unlike the hashes of the standard library.
+/// 64-bit FNV-1a. Unlike the standard library's hashers, it is stable across versions and
+/// platforms.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// The finisher of splitmix64: FNV's upper bits alone are not scattered well.
+/// The splitmix64 finalizer, needed because FNV mixes its upper bits poorly.
 fn scatter(mut hash: u64) -> u64 {
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -359,35 +362,36 @@ mod tests {
 
     use super::*;
 
-    /// The rule, word by word.
-    fn by_the_rule(
-        space: &Space,
-        wants: &BTreeMap<u32, Option<u64>>,
-    ) -> BTreeMap<u32, Outcome<u32>> {
+    /// A naive reference implementation of the allocation rule.
+    fn reference(space: &Space, wants: &BTreeMap<u32, Option<u64>>) -> BTreeMap<u32, Outcome<u32>> {
         let mut outcomes = BTreeMap::new();
         let mut used: BTreeMap<u64, u32> = BTreeMap::new();
-        for (who, number) in wants.iter().filter_map(|(who, want)| Some((*who, (*want)?))) {
-            let first = *used.entry(number).or_insert(who);
+        for (claimant, number) in
+            wants.iter().filter_map(|(claimant, want)| Some((*claimant, (*want)?)))
+        {
+            let first = *used.entry(number).or_insert(claimant);
             let has =
-                if first == who { Outcome::Has(number) } else { Outcome::Taken { by: first } };
-            outcomes.insert(who, has);
+                if first == claimant { Outcome::Has(number) } else { Outcome::Taken { by: first } };
+            outcomes.insert(claimant, has);
         }
-        for who in wants.iter().filter(|(_, want)| want.is_none()).map(|(who, _)| *who) {
-            let sequence = Sequence::new(space, &who.to_string());
+        for claimant in
+            wants.iter().filter(|(_, want)| want.is_none()).map(|(claimant, _)| *claimant)
+        {
+            let sequence = Sequence::new(space, &claimant.to_string());
             let mut numbers = (0..).map_while(|attempt| sequence.number(space, attempt));
             let free = numbers.find(|n| !used.contains_key(n) && !space.reserved.contains(n));
             let has = free.map_or(Outcome::Exhausted, |number| {
-                used.insert(number, who);
+                used.insert(number, claimant);
                 Outcome::Has(number)
             });
-            outcomes.insert(who, has);
+            outcomes.insert(claimant, has);
         }
         outcomes
     }
 
     proptest! {
         #[test]
-        fn any_history_ends_where_the_rule_does(
+        fn any_history_matches_reference(
             steps in prop::collection::vec((0_u32..24, prop::option::of(prop::option::of(0_u64..16))), 1..120),
             low in 0_u64..8,
             reserved in prop::collection::btree_set(0_u64..16, 0..3),
@@ -395,35 +399,35 @@ mod tests {
             let space = Space::new(16, low, reserved);
             let mut pool = Pool::new(space.clone());
             let mut wants = BTreeMap::new();
-            let mut told: BTreeMap<u32, Outcome<u32>> = BTreeMap::new();
-            for (who, want) in steps {
+            let mut reported: BTreeMap<u32, Outcome<u32>> = BTreeMap::new();
+            for (claimant, want) in steps {
                 match want {
                     None => {
-                        pool.release(&who);
-                        wants.remove(&who);
+                        pool.release(&claimant);
+                        wants.remove(&claimant);
                     }
                     Some(Some(number)) => {
-                        pool.claim(who, number);
-                        wants.insert(who, Some(number));
+                        pool.claim(claimant, number);
+                        wants.insert(claimant, Some(number));
                     }
                     Some(None) => {
-                        pool.request(who, &who.to_string());
-                        wants.insert(who, None);
+                        pool.request(claimant, &claimant.to_string());
+                        wants.insert(claimant, None);
                     }
                 }
-                for who in pool.take_changed() {
-                    match pool.outcome(&who) {
-                        Some(outcome) => told.insert(who, outcome),
-                        None => told.remove(&who),
+                for claimant in pool.take_changed() {
+                    match pool.outcome(&claimant) {
+                        Some(outcome) => reported.insert(claimant, outcome),
+                        None => reported.remove(&claimant),
                     };
                 }
-                prop_assert_eq!(&told, &by_the_rule(&space, &wants));
+                prop_assert_eq!(&reported, &reference(&space, &wants));
             }
         }
     }
 
     #[test]
-    fn every_number_is_come_to_once() {
+    fn sequence_visits_every_number_once() {
         for (len, low) in [(1, 0), (2, 0), (2, 1), (3, 1), (16, 4), (254, 16), (2768, 86)] {
             let space = Space::new(len, low, []);
             for name in ["", "a", "default/web", "kube-system/kube-dns"] {
@@ -437,9 +441,9 @@ mod tests {
         }
     }
 
-    /// What was handed out must not change with a new version of Weft.
+    /// Allocations must not change between Weft versions.
     #[test]
-    fn sequences_stay_as_they_are() {
+    fn sequences_are_stable() {
         let space = Space::new(1 << 20, 256, []);
         let first = |name| {
             let sequence = Sequence::new(&space, name);
@@ -450,10 +454,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_pool_refuses_many_at_no_cost() {
+    fn full_pool_rejects_cheaply() {
         let mut pool = Pool::new(Space::new(2768, 86, []));
-        for who in 0..50_000_u32 {
-            pool.request(who, &who.to_string());
+        for claimant in 0..50_000_u32 {
+            pool.request(claimant, &claimant.to_string());
         }
         assert_eq!(pool.used(), 2768);
         assert_eq!(

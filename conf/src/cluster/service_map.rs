@@ -1,4 +1,4 @@
-//! Which addresses and ports each Service has: those that it asks for, and those that it is given.
+//! Allocation of cluster IPs, LoadBalancer IPs and node ports to Services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,26 +11,26 @@ use super::endpoints::ServiceEndpoints;
 use super::object::{ClusterIp, FamilyPolicy, IpFamily, ObjectName, Service, ServiceType};
 use super::pool::{Outcome, Pool, Space};
 
-/// Who decides what the objects leave open.
+/// The component that fills in fields which the objects leave unset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Authority {
-    /// Weft: it gives addresses and ports to Services, and computes their endpoints.
+    /// Weft allocates addresses and ports to Services and computes their endpoints.
     #[default]
     Weft,
-    /// The Kubernetes control plane: objects are complete, and nothing is added to them.
+    /// The Kubernetes control plane does so, and Weft uses the objects as they are.
     Kubernetes,
 }
 
-/// Out of what Services get addresses and ports.
+/// The pools from which Services get addresses and ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceConfig {
-    /// Who decides.
+    /// The component that allocates.
     pub authority: Authority,
-    /// At most one range of each family; the first is that of Services that do not say.
+    /// Cluster IP ranges, at most one per family. The first sets the default family.
     pub ranges: Vec<IpNetwork>,
-    /// Addresses in the ranges that are given only to Services which ask for them.
+    /// Addresses in the ranges that are only allocated on explicit request.
     pub reserved: Vec<IpAddr>,
-    /// Node ports.
+    /// The node port range.
     pub node_ports: RangeInclusive<u16>,
     /// Addresses for Services of type LoadBalancer.
     pub load_balancer_pool: Vec<IpNetwork>,
@@ -39,7 +39,8 @@ pub struct ServiceConfig {
 impl Default for ServiceConfig {
     fn default() -> Self {
         let range = IpNetwork::V4(
-            ipnetwork::Ipv4Network::new([10, 96, 0, 0].into(), 12).expect("12 is a prefix length"),
+            ipnetwork::Ipv4Network::new([10, 96, 0, 0].into(), 12)
+                .expect("12 is a valid prefix length"),
         );
         Self {
             authority: Authority::Weft,
@@ -57,36 +58,35 @@ impl ServiceConfig {
     }
 }
 
-/// A Service with everything that belongs to it.
+/// A Service with its allocated addresses, ports and endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceView {
-    /// What is declared.
+    /// The Service object.
     pub service: Arc<Service>,
-    /// Why it is not served at all, neither by the switch nor by the DNS.
+    /// Why the Service is rejected. Neither the switch nor DNS serves a rejected Service.
     pub refused: Option<ServiceProblem>,
-    /// What else it should have, and has not.
+    /// Allocation failures that do not cause rejection.
     pub problems: Box<[ServiceProblem]>,
-    /// Its families, the primary one first.
+    /// The IP families, primary first.
     pub families: Box<[IpFamily]>,
-    /// Its cluster-wide addresses, the primary one first. None when it is headless, a name for a name, or
-    /// refused.
+    /// The cluster IPs, primary first. Empty for headless, ExternalName and rejected Services.
     pub cluster_ips: Box<[IpAddr]>,
-    /// The node port of each of its ports.
+    /// The node port for each Service port.
     pub node_ports: Box<[Option<u16>]>,
-    /// Where its health is asked for.
+    /// The health check node port.
     pub health_check_node_port: Option<u16>,
-    /// Its addresses for the world.
+    /// The LoadBalancer IPs.
     pub load_balancer_ips: Box<[IpAddr]>,
-    /// Its endpoints.
+    /// The endpoints.
     pub endpoints: Arc<ServiceEndpoints>,
 }
 
-/// Why a Service has not got what it asks for.
+/// The reason why an allocation for a Service failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceProblem {
-    /// The field that asks for it.
+    /// The field that requested the allocation.
     pub field: String,
-    /// Why not, and what to do.
+    /// The cause and a suggested fix.
     pub reason: String,
 }
 
@@ -96,7 +96,7 @@ impl ServiceProblem {
     }
 
     fn address_taken(by: &ObjectName) -> Self {
-        Self::new("spec.loadBalancerIP", format!("the Service {by} has this address"))
+        Self::new("spec.loadBalancerIP", format!("address is already allocated to Service {by}"))
     }
 }
 
@@ -113,16 +113,16 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    /// The first reason is told.
+    /// Rejects the Service. Only the first reason is kept.
     fn refuse(&mut self, field: impl Into<String>, reason: String) {
         self.refused.get_or_insert_with(|| ServiceProblem::new(field, reason));
     }
 }
 
-/// One claim on a pool of node ports: the Service, and the index of the port that it is for.
+/// A node port claim: the Service and the index of its port.
 type PortClaim = (ObjectName, u16);
 
-/// All pools, and who has what of them.
+/// All pools and their current allocations.
 #[derive(Debug, Clone)]
 pub(super) struct Allocations {
     config: ServiceConfig,
@@ -152,8 +152,8 @@ impl Allocations {
         &self.config
     }
 
-    /// Takes up what a Service asks for now. Returns the Services that may have got something else by it, this
-    /// one included.
+    /// Updates a Service's claims. Returns the Services whose allocations may have changed,
+    /// including this one.
     pub(super) fn update(
         &mut self,
         id: &ObjectName,
@@ -161,8 +161,8 @@ impl Allocations {
     ) -> BTreeSet<ObjectName> {
         if self.config.authority == Authority::Weft {
             let families = service.and_then(|service| self.families(service).ok());
-            self.ask_for_addresses(id, service, &families.unwrap_or_default());
-            self.ask_for_node_ports(id, service);
+            self.claim_addresses(id, service, &families.unwrap_or_default());
+            self.claim_node_ports(id, service);
         }
         let mut changed = BTreeSet::from([id.clone()]);
         for pool in self.cluster.iter_mut().chain(&mut self.load_balancer).flatten() {
@@ -172,7 +172,7 @@ impl Allocations {
         changed
     }
 
-    fn ask_for_addresses(
+    fn claim_addresses(
         &mut self,
         id: &ObjectName,
         service: Option<&Service>,
@@ -210,7 +210,7 @@ impl Allocations {
         }
     }
 
-    fn ask_for_node_ports(&mut self, id: &ObjectName, service: Option<&Service>) {
+    fn claim_node_ports(&mut self, id: &ObjectName, service: Option<&Service>) {
         let mut wants: BTreeMap<u16, Want> = BTreeMap::new();
         if let Some(service) = service {
             for (ix, port) in service.ports.iter().enumerate() {
@@ -243,7 +243,7 @@ impl Allocations {
         }
     }
 
-    /// What a Service has now.
+    /// Returns a Service's current allocations.
     pub(super) fn addresses(&self, service: &Service) -> Addresses {
         let mut found = Addresses {
             node_ports: service.ports.iter().map(|port| port.node_port).collect(),
@@ -269,7 +269,8 @@ impl Allocations {
         found
     }
 
-    /// The families of a Service's endpoints: its own, and one that it could not choose, as there is no range of it.
+    /// Returns the families of a Service's endpoints: its own, plus any family that it could not
+    /// have selected because that family has no Service range.
     pub(super) fn endpoint_families(&self, service: &Service, own: &[IpFamily]) -> Vec<IpFamily> {
         let could_not_choose =
             |family: IpFamily| service.families.is_empty() && self.config.range(family).is_none();
@@ -317,18 +318,19 @@ impl Allocations {
         match pool.outcome(&service.id) {
             Some(Outcome::Has(number)) => found.cluster_ips.extend(pool.address(number)),
             Some(Outcome::Taken { by }) => {
-                let reason =
-                    format!("the Service {by} has this address: give each its own, or none");
+                let reason = format!(
+                    "address is already allocated to Service {by}; choose another or omit the \
+                         field"
+                );
                 found.refuse(field, reason);
             }
             Some(Outcome::Exhausted) => {
-                let reason =
-                    format!("no address of {} is free: widen [services] ranges", pool.text());
+                let reason = format!("range {} is full; extend [services] ranges", pool.text());
                 found.refuse(field, reason);
             }
             None => {
                 let reason = format!(
-                    "is not in the range {} of Services: choose another, or leave it out to be given one",
+                    "address is not in the Service range {}; choose another or omit the field",
                     pool.text()
                 );
                 found.refuse(field, reason);
@@ -343,14 +345,14 @@ impl Allocations {
         if let Some(given) = given
             && number.is_none()
         {
-            // Somebody else looks after it.
+            // The address is managed by another controller.
             found.load_balancer_ips.push(given);
             return;
         }
         let field = "spec.loadBalancerIP";
         let Some(pool) = pool else {
             if requested.is_some() {
-                let reason = "there is no [services] load_balancer_pool that it could be in";
+                let reason = "no [services] load_balancer_pool is configured for this IP family";
                 found.problems.push(ServiceProblem::new(field, reason));
             }
             return;
@@ -362,10 +364,13 @@ impl Allocations {
             }
             Some(Outcome::Taken { by }) => ServiceProblem::address_taken(&by),
             Some(Outcome::Exhausted) => {
-                let reason = format!("no address of the pool {} is free: widen it", pool.text());
+                let reason =
+                    format!("pool {} is full; extend [services] load_balancer_pool", pool.text());
                 ServiceProblem::new("spec.type", reason)
             }
-            None => ServiceProblem::new(field, format!("is not in the pool {}", pool.text())),
+            None => {
+                ServiceProblem::new(field, format!("address is not in the pool {}", pool.text()))
+            }
         };
         found.problems.push(problem);
     }
@@ -382,7 +387,7 @@ impl Allocations {
         if let Some(given) = given
             && self.node_port_number(given).is_none()
         {
-            let reason = format!("is not in the range {first}-{last} of node ports");
+            let reason = format!("port is not in the node port range {first}-{last}");
             found.refuse(field, reason);
             return None;
         }
@@ -390,13 +395,15 @@ impl Allocations {
             Outcome::Has(number) => u16::try_from(u64::from(*first) + number).ok(),
             Outcome::Taken { by: (by, _) } if by == service.id => given,
             Outcome::Taken { by: (by, _) } => {
-                let reason = format!("the Service {by} has this port: give each its own, or none");
+                let reason = format!(
+                    "port is already allocated to Service {by}; choose another or omit the field"
+                );
                 found.refuse(field, reason);
                 None
             }
             Outcome::Exhausted => {
                 let reason =
-                    format!("no port of {first}-{last} is free: widen [services] node_ports");
+                    format!("node port range {first}-{last} is full; extend [services] node_ports");
                 found.problems.push(ServiceProblem::new(field, reason));
                 None
             }
@@ -409,7 +416,7 @@ impl Allocations {
         offset.map(u64::from)
     }
 
-    /// Which families a Service has, as the API server decides it.
+    /// Determines a Service's IP families by the API server's rules.
     fn families(&self, service: &Service) -> Result<Vec<IpFamily>, ServiceProblem> {
         if service.kind == ServiceType::ExternalName {
             return Ok(Vec::new());
@@ -426,24 +433,27 @@ impl Allocations {
         let cluster = self.config.ranges.iter().map(|range| IpFamily::of(range.ip()));
         let cluster: Vec<IpFamily> = cluster.collect();
         if self.config.authority == Authority::Kubernetes {
-            // The API server has decided.
+            // The API server has already chosen the families.
             let primary = cluster.first().copied().unwrap_or(IpFamily::V4);
             return Ok(if families.is_empty() { vec![primary] } else { families });
         }
         let Some(primary) = cluster.first().copied() else {
-            return Err(ServiceProblem::new("spec.clusterIP", "there are no [services] ranges"));
+            return Err(ServiceProblem::new(
+                "spec.clusterIP",
+                "no [services] ranges are configured",
+            ));
         };
         if families.is_empty() {
             families.push(primary);
         }
         let second = families[0].other();
-        // Nobody looks for the pods of such a Service, so the cluster's families do not matter.
+        // A headless Service without a selector selects no pods, so any family is allowed.
         let is_free = service.is_headless() && service.selector.is_empty();
         if let Some(ix) = families.iter().position(|family| !cluster.contains(family))
             && !is_free
         {
             let reason = format!(
-                "there is no {} range of Services: add one to [services] ranges",
+                "no {} Service range is configured; add one to [services] ranges",
                 families[ix]
             );
             let field = if service.families.is_empty() {
@@ -463,8 +473,8 @@ impl Allocations {
             FamilyPolicy::RequireDualStack if families.len() < 2 => {
                 if !cluster.contains(&second) && !is_free {
                     let reason = format!(
-                        "there is no {second} range of Services: add one to [services] ranges, or prefer dual \
-                         stack instead of requiring it"
+                        "no {second} Service range is configured; add one to [services] ranges or \
+                         use PreferDualStack"
                     );
                     return Err(ServiceProblem::new("spec.ipFamilyPolicy", reason));
                 }
@@ -475,7 +485,7 @@ impl Allocations {
         Ok(families)
     }
 
-    /// How many addresses and node ports are in use.
+    /// Returns the number of addresses and node ports in use.
     pub(super) fn used(&self) -> Used {
         let sum = |pools: &[Option<AddressPool>; 2]| {
             pools.iter().flatten().map(|pool| pool.pool.used()).sum()
@@ -488,20 +498,22 @@ impl Allocations {
     }
 }
 
-/// What a Service of type LoadBalancer is to have of the pool.
+/// The addresses allocated to a Service of type LoadBalancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant<'a> {
     /// The Service.
     pub service: &'a Service,
-    /// Its addresses for the world, at most one of each family.
+    /// The LoadBalancer IPs, at most one per family.
     pub addresses: Vec<IpAddr>,
-    /// Why one is missing.
+    /// The reasons for any missing addresses.
     pub problems: Vec<ServiceProblem>,
 }
 
-/// Shares out `pool` among the Services of a control plane, whose cluster IPs and node ports are not looked at.
+/// Allocates LoadBalancer IPs from `pool` to the Services of a Kubernetes cluster. Cluster IPs and
+/// node ports are ignored.
 ///
-/// Who asks for an address gets it if nobody has it, who has one in its status keeps it otherwise, and all others get what is free.
+/// A Service gets the address it requests if no Service holds it. Otherwise it keeps the address in
+/// its status. The remaining Services get free addresses.
 pub fn grant_load_balancers<'a>(
     pool: &[IpNetwork],
     services: impl Iterator<Item = &'a ServiceView>,
@@ -516,12 +528,12 @@ pub fn grant_load_balancers<'a>(
     let holders: BTreeMap<IpAddr, &ObjectName> = (wanting.iter())
         .flat_map(|view| view.load_balancer_ips.iter().map(|address| (*address, &view.service.id)))
         .collect();
-    // The pool itself would decide by name, and a newcomer would take an address from under its clients.
+    // The pool alone would decide by name, letting a new Service take an address that is in use.
     let rival = |service: &Service, family| {
         let LoadBalancerWants { given, requested } = lb_wants(service, family);
         holders.get(&requested.filter(|_| given.is_none())?).copied()
     };
-    let as_asking = |view: &'a ServiceView| {
+    let with_request = |view: &'a ServiceView| {
         let mut service = Service::clone(&view.service);
         let balancer = &mut service.load_balancer;
         if let Some(asked) = balancer.requested.filter(|asked| !holders.contains_key(asked))
@@ -532,10 +544,10 @@ pub fn grant_load_balancers<'a>(
         }
         (view, service)
     };
-    let wanting: Vec<_> = wanting.into_iter().map(as_asking).collect();
+    let wanting: Vec<_> = wanting.into_iter().map(with_request).collect();
     for (ServiceView { families, .. }, service) in &wanting {
         let open = families.iter().copied().filter(|family| rival(service, *family).is_none());
-        allocations.ask_for_addresses(&service.id, Some(service), &open.collect::<Vec<_>>());
+        allocations.claim_addresses(&service.id, Some(service), &open.collect::<Vec<_>>());
     }
     let grant = |(view, service): &(&'a ServiceView, Service)| {
         let mut found = Addresses::default();
@@ -554,18 +566,18 @@ pub fn grant_load_balancers<'a>(
     wanting.iter().map(grant).collect()
 }
 
-/// How much of the pools is in use.
+/// Pool usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Used {
-    /// Cluster-wide addresses.
+    /// Cluster IPs.
     pub cluster_ips: usize,
-    /// Addresses for the world.
+    /// LoadBalancer IPs.
     pub load_balancer_ips: usize,
     /// Node ports.
     pub node_ports: usize,
 }
 
-/// What a Service says itself, where the API server has completed it.
+/// Copies the addresses and ports that the API server has filled in.
 fn declared(service: &Service, found: &mut Addresses) {
     if let ClusterIp::Given(given) = &service.cluster_ip
         && service.kind != ServiceType::ExternalName
@@ -580,14 +592,14 @@ fn declared(service: &Service, found: &mut Addresses) {
     }
 }
 
-/// The node port that is given for a port, or for another protocol of the same number.
+/// Returns the node port specified for a port, or for the same port number with another protocol.
 fn given_node_port(service: &Service, ix: usize) -> Option<u16> {
     let port = service.ports.get(ix)?;
     let same = service.ports.iter().filter(|other| other.port == port.port);
     port.node_port.or_else(|| same.into_iter().find_map(|other| other.node_port))
 }
 
-/// Which claim stands for a port: several with one node port, or one number, have one.
+/// Returns the claim index for a port. Ports with the same node port or port number share a claim.
 fn claim_of(service: &Service, ix: usize) -> u16 {
     let claim = match (given_node_port(service, ix), service.ports.get(ix)) {
         (Some(given), _) => service.ports.iter().position(|other| other.node_port == Some(given)),
@@ -597,13 +609,13 @@ fn claim_of(service: &Service, ix: usize) -> u16 {
     claim.and_then(|ix| u16::try_from(ix).ok()).unwrap_or(0)
 }
 
-/// Stands for the health check's port.
+/// The claim index of the health check node port.
 const HEALTH_CHECK: u16 = u16::MAX;
 
 struct LoadBalancerWants {
-    /// Given from outside.
+    /// Assigned in the Service's status.
     given: Option<IpAddr>,
-    /// Asked for.
+    /// Requested in `spec.loadBalancerIP`.
     requested: Option<IpAddr>,
 }
 
@@ -618,11 +630,11 @@ fn lb_wants(service: &Service, family: IpFamily) -> LoadBalancerWants {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Want {
     This(u64),
-    /// Whichever comes; for a node port, of this port of the Service.
+    /// Any free number. For a node port, the value is the Service port.
     Any(u16),
 }
 
-/// Whether the lowest addresses are left to people.
+/// Whether the lowest addresses are set aside for static assignment.
 #[derive(Clone, Copy)]
 enum Bands {
     StaticFirst,
@@ -632,13 +644,13 @@ enum Bands {
 /// Addresses of one family.
 #[derive(Debug, Clone)]
 struct AddressPool {
-    /// One after the other.
+    /// The ranges, numbered consecutively.
     ranges: Vec<IpNetwork>,
     pool: Pool<ObjectName>,
 }
 
 impl AddressPool {
-    /// `None` without an address.
+    /// Returns `None` if the ranges are empty.
     fn new(ranges: Vec<IpNetwork>, reserved: &[IpAddr], bands: Bands) -> Option<Self> {
         let len = ranges.iter().map(len_of).fold(0, u64::saturating_add);
         if len == 0 {
@@ -651,7 +663,7 @@ impl AddressPool {
         let empty = Self { ranges, pool: Pool::new(Space::new(len, low, [])) };
         let mut reserved: Vec<u64> = reserved.iter().filter_map(|ip| empty.number(*ip)).collect();
         if let Bands::StaticFirst = bands {
-            // The network's own address, and the broadcast address.
+            // Reserve the network and broadcast addresses.
             reserved.push(0);
             if empty.ranges[0].is_ipv4() && len > 2 {
                 reserved.push(len - 1);
@@ -705,7 +717,7 @@ impl AddressPool {
     }
 }
 
-/// How many addresses of a range can be handed out. Of large IPv6 ranges only the first 2^32 are.
+/// Returns the number of allocatable addresses. Large IPv6 ranges are capped at the first 2^32.
 fn len_of(range: &IpNetwork) -> u64 {
     let (width, len) = match range {
         IpNetwork::V4(v4) => (32, v4.prefix()),
@@ -721,8 +733,7 @@ fn bits(address: IpAddr) -> u128 {
     }
 }
 
-/// How many of the lowest numbers are left to people: as many as the API server leaves
-/// (`calculateRangeOffset`).
+/// Returns the size of the static band, computed like the API server's `calculateRangeOffset`.
 fn low_numbers(len: u64, part: u64, most: u64) -> u64 {
     if len <= 16 { 0 } else { (len / part).clamp(16, most) }
 }

@@ -1,4 +1,4 @@
-//! Everything that is declared and known of a cluster, found by name, kept up to date change by change.
+//! The indexed, incrementally updated state of a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,34 +17,34 @@ use super::object::{
 use super::policy::{ClusterPolicy, NetworkPolicy};
 use super::service_map::{Allocations, Authority, ServiceConfig, ServiceView, Used};
 
-/// A change of what is declared or known.
+/// A change to the declared or observed state.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// An object is there, in place of the one with the same key.
+    /// An object was created or replaced.
     Set(Object),
-    /// An object is gone.
+    /// An object was deleted.
     Remove(ObjectKey),
     /// A node has attached a pod.
     SetPod(PodFact),
-    /// A node has a pod no more.
+    /// A node has detached a pod.
     RemovePod {
         /// The pod.
         id: ObjectName,
         /// The node.
         node: Arc<str>,
     },
-    /// A node is in the map.
+    /// A node was added to or updated in the cluster map.
     SetNode(NodeFact),
-    /// A node is not in the map any more.
+    /// A node was removed from the cluster map.
     RemoveNode(Arc<str>),
 }
 
-/// What is different after changes.
+/// The objects affected by a batch of changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Delta {
-    /// Services whose [`ServiceView`] is new, other or gone.
+    /// Services whose [`ServiceView`] was added, changed or removed.
     pub services: BTreeSet<ObjectName>,
-    /// Pods whose [`PodView`] is new, other or gone.
+    /// Pods whose [`PodView`] was added, changed or removed.
     pub pods: BTreeSet<ObjectName>,
     /// Namespaces.
     pub namespaces: BTreeSet<Arc<str>>,
@@ -59,12 +59,12 @@ pub struct Delta {
 }
 
 impl Delta {
-    /// Whether nothing is different.
+    /// Whether nothing changed.
     pub fn is_empty(&self) -> bool {
         self == &Self::default()
     }
 
-    /// Adds what `later` changed.
+    /// Merges a later delta into this one.
     pub fn merge(&mut self, later: Self) {
         self.services.extend(later.services);
         self.pods.extend(later.pods);
@@ -76,10 +76,10 @@ impl Delta {
     }
 }
 
-/// The objects of a cluster, the pods and nodes that are known to be there, and what follows: each
-/// Service's addresses and endpoints.
+/// A cluster's objects, its observed pods and nodes, and the addresses and endpoints derived for
+/// each Service.
 ///
-/// What it holds depends only on what is there, not on the order of the changes that led to it.
+/// The state depends only on the current inputs, not on the order in which they were applied.
 #[derive(Debug, Clone)]
 pub struct ClusterState {
     namespaces: BTreeMap<Arc<str>, Arc<Namespace>>,
@@ -92,7 +92,7 @@ pub struct ClusterState {
     network_policies: Namespaced<Arc<NetworkPolicy>>,
     cluster_policies: BTreeMap<(ObjectKind, Arc<str>), Arc<ClusterPolicy>>,
     allocations: Allocations,
-    /// Slices by the Service that they belong to.
+    /// Slice names, indexed by Service.
     slices_of: Namespaced<BTreeSet<Arc<str>>>,
     /// Pods by each of their labels.
     pods_by_label: BTreeMap<Arc<str>, ByLabel>,
@@ -108,7 +108,7 @@ type ByLabel = BTreeMap<(Arc<str>, Arc<str>), BTreeSet<Arc<str>>>;
 #[derive(Debug, Clone, Default)]
 struct PodEntry {
     manifest: Option<Arc<Pod>>,
-    /// By node; almost always one.
+    /// One entry per reporting node; almost always a single one.
     facts: Vec<PodFact>,
     view: Option<Arc<PodView>>,
 }
@@ -140,7 +140,7 @@ impl Default for ClusterState {
 }
 
 impl ClusterState {
-    /// An empty cluster.
+    /// Creates an empty state.
     pub fn new(config: ServiceConfig) -> Self {
         Self {
             namespaces: BTreeMap::new(),
@@ -162,16 +162,16 @@ impl ClusterState {
         }
     }
 
-    /// How Services get their addresses.
+    /// Returns the Service allocation settings.
     pub fn config(&self) -> &ServiceConfig {
         self.allocations.config()
     }
 
-    /// Takes up changes, and says what is different by them.
+    /// Applies `changes` and returns the affected objects.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Delta {
         let mut work = Work::default();
         for change in changes {
-            self.take_up(change, &mut work);
+            self.apply_change(change, &mut work);
         }
         for id in work.pods {
             self.refresh_pod(&id, &mut work.delta, &mut work.services);
@@ -182,7 +182,7 @@ impl ClusterState {
         work.delta
     }
 
-    fn take_up(&mut self, change: Change, work: &mut Work) {
+    fn apply_change(&mut self, change: Change, work: &mut Work) {
         match change {
             Change::Set(Object::Namespace(namespace)) => {
                 let name = Arc::clone(&namespace.name);
@@ -328,7 +328,7 @@ impl ClusterState {
         let before = self.services.insert(&id, Arc::clone(&view));
         self.index_service(before.as_deref(), Some(&view));
         work.services.extend(self.allocations.update(&id, Some(service)));
-        // Its view is an empty one until it is made anew, which is a change in any case.
+        // The placeholder view is empty until it is rebuilt, so always report a change.
         work.delta.services.insert(id);
     }
 
@@ -356,7 +356,7 @@ impl ClusterState {
         }
     }
 
-    /// Makes a pod's view anew, and notes which Services that concerns.
+    /// Rebuilds a pod's view and adds the affected Services to `services`.
     fn refresh_pod(
         &mut self,
         id: &ObjectName,
@@ -423,7 +423,7 @@ impl ClusterState {
         })
     }
 
-    /// Makes a Service's view anew.
+    /// Rebuilds a Service's view.
     fn refresh_service(&mut self, id: &ObjectName, delta: &mut Delta) {
         let Some(before) = self.services.find(id).cloned() else { return };
         let service = Arc::clone(&before.service);
@@ -469,7 +469,7 @@ impl ClusterState {
         )
     }
 
-    /// The Services of a namespace that select a pod with these labels.
+    /// Returns the Services in `namespace` whose selector matches `labels`.
     fn selecting(&self, namespace: &str, labels: &Labels) -> Vec<ObjectName> {
         let Some(by_label) = self.services_by_label.get(namespace) else { return Vec::new() };
         let candidates = labels.pairs().iter().filter_map(|pair| by_label.get(pair)).flatten();
@@ -561,55 +561,56 @@ impl ClusterState {
         }
     }
 
-    /// A Service, by namespace and name.
+    /// Looks up a Service.
     pub fn service(&self, namespace: &str, name: &str) -> Option<&Arc<ServiceView>> {
         self.services.get(namespace, name)
     }
 
-    /// All Services, by namespace and name. Those with [`ServiceView::refused`] are among them.
+    /// Iterates over all Services by namespace and name, including rejected ones (see
+    /// [`ServiceView::refused`]).
     pub fn services(&self) -> impl Iterator<Item = &Arc<ServiceView>> {
         self.services.iter()
     }
 
-    /// The Services of a namespace.
+    /// Iterates over the Services in a namespace.
     pub fn services_in(&self, namespace: &str) -> impl Iterator<Item = &Arc<ServiceView>> {
         self.services.in_namespace(namespace)
     }
 
-    /// The Service with this cluster-wide address.
+    /// Looks up a Service by cluster IP.
     pub fn service_at(&self, address: IpAddr) -> Option<&Arc<ServiceView>> {
         self.services.find(self.services_by_address.get(&address)?.first()?)
     }
 
-    /// A pod, by namespace and name.
+    /// Looks up a pod.
     pub fn pod(&self, namespace: &str, name: &str) -> Option<&Arc<PodView>> {
         self.pods.get(namespace, name)?.view.as_ref()
     }
 
-    /// All pods, by namespace and name.
+    /// Iterates over all pods by namespace and name.
     pub fn pods(&self) -> impl Iterator<Item = &Arc<PodView>> {
         self.pods.iter().filter_map(|entry| entry.view.as_ref())
     }
 
-    /// The pods of a namespace.
+    /// Iterates over the pods in a namespace.
     pub fn pods_in(&self, namespace: &str) -> impl Iterator<Item = &Arc<PodView>> {
         self.pods.in_namespace(namespace).filter_map(|entry| entry.view.as_ref())
     }
 
-    /// The pods with this address. There is one, but for pods on a host's network, and those that have ended.
+    /// Returns the pods with this address. Only host-network and terminated pods share an address.
     pub fn pods_at(&self, address: IpAddr) -> impl Iterator<Item = &Arc<PodView>> {
         let ids = self.pods_by_address.get(&address).into_iter().flatten();
         ids.filter_map(|id| self.pods.find(id)?.view.as_ref())
     }
 
-    /// The pods of a namespace with all of these labels. Without a label, all of its pods.
+    /// Returns the pods in `namespace` that have all of `labels`. An empty set matches every pod.
     pub fn pods_selected<'a>(
         &'a self,
         namespace: &'a str,
         labels: &'a Labels,
     ) -> impl Iterator<Item = &'a PodView> {
         let by_label = self.pods_by_label.get(namespace);
-        // The label that the fewest pods have leaves the least to look at.
+        // Start from the rarest label to minimize the number of candidates.
         let of_pair = |pair| by_label.and_then(|by_label| by_label.get(pair));
         let rarest =
             labels.pairs().iter().map(of_pair).min_by_key(|names| names.map_or(0, BTreeSet::len));
@@ -622,53 +623,53 @@ impl ClusterState {
             .map(AsRef::as_ref)
     }
 
-    /// An endpoint slice, by namespace and name.
+    /// Looks up an EndpointSlice.
     pub fn slice(&self, namespace: &str, name: &str) -> Option<&Arc<EndpointSlice>> {
         self.slices.get(namespace, name)
     }
 
-    /// A Secret, by namespace and name.
+    /// Looks up a Secret.
     pub fn secret(&self, namespace: &str, name: &str) -> Option<&Arc<Secret>> {
         self.secrets.get(namespace, name)
     }
 
-    /// A NetworkPolicy, by namespace and name.
+    /// Looks up a NetworkPolicy.
     pub fn network_policy(&self, namespace: &str, name: &str) -> Option<&Arc<NetworkPolicy>> {
         self.network_policies.get(namespace, name)
     }
 
-    /// All NetworkPolicies, by namespace and name.
+    /// Iterates over all NetworkPolicies by namespace and name.
     pub fn network_policies(&self) -> impl Iterator<Item = &Arc<NetworkPolicy>> {
         self.network_policies.iter()
     }
 
-    /// A policy of the cluster, by its kind and name.
+    /// Looks up a cluster-scoped policy.
     pub fn cluster_policy(&self, kind: ObjectKind, name: &str) -> Option<&Arc<ClusterPolicy>> {
         self.cluster_policies.get(&(kind, Arc::from(name)))
     }
 
-    /// All policies of the cluster, by kind and name.
+    /// Iterates over all cluster-scoped policies by kind and name.
     pub fn cluster_policies(&self) -> impl Iterator<Item = &Arc<ClusterPolicy>> {
         self.cluster_policies.values()
     }
 
-    /// How many policies stand for one that is refused.
+    /// Returns the number of fail-closed substitutes for rejected policies.
     pub fn closed_policies(&self) -> usize {
         self.network_policies().filter(|policy| policy.is_closed).count()
             + self.cluster_policies().filter(|policy| policy.is_closed).count()
     }
 
-    /// A namespace that is declared.
+    /// Looks up a Namespace object.
     pub fn namespace(&self, name: &str) -> Option<&Arc<Namespace>> {
         self.namespaces.get(name)
     }
 
-    /// The namespaces that are declared.
+    /// Iterates over the Namespace objects.
     pub fn namespaces(&self) -> impl Iterator<Item = &Arc<Namespace>> {
         self.namespaces.values()
     }
 
-    /// Whether a namespace exists: it is declared, something is in it, or every cluster has it.
+    /// Whether a namespace exists: it is declared, contains an object, or is built in.
     pub fn has_namespace(&self, name: &str) -> bool {
         ["default", "kube-system"].contains(&name)
             || self.namespaces.contains_key(name)
@@ -679,7 +680,8 @@ impl ClusterState {
             || self.network_policies.has_namespace(name)
     }
 
-    /// The labels of a namespace. One that is not declared has the one that the API server gives to each.
+    /// Returns a namespace's labels. An undeclared namespace has only
+    /// `kubernetes.io/metadata.name`, which the API server always sets.
     pub fn namespace_labels(&self, name: &str) -> Labels {
         match self.namespaces.get(name) {
             Some(namespace) => namespace.labels.clone(),
@@ -687,17 +689,17 @@ impl ClusterState {
         }
     }
 
-    /// A Node object.
+    /// Looks up a Node object.
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         self.nodes.get(name)?.object.as_ref()
     }
 
-    /// The Node objects.
+    /// Iterates over the Node objects.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values().filter_map(|entry| entry.object.as_ref())
     }
 
-    /// All nodes that are declared or in the map, by name.
+    /// Iterates by name over all nodes that have a Node object or are in the cluster map.
     pub fn known_nodes(&self) -> impl Iterator<Item = KnownNode<'_>> {
         self.nodes.iter().map(|(name, entry)| KnownNode {
             name,
@@ -706,17 +708,17 @@ impl ClusterState {
         })
     }
 
-    /// The addresses of a node: those of its object, and without any those that the map tells.
+    /// Returns the addresses in a node's Node object, falling back to those in the cluster map.
     pub fn node_addresses(&self, name: &str) -> &[IpAddr] {
         self.nodes.get(name).map_or(&[], NodeEntry::addresses)
     }
 
-    /// The zone that a node is in.
+    /// Returns a node's zone.
     pub fn zone_of(&self, node: &str) -> Option<&Arc<str>> {
         self.nodes.get(node)?.zone()
     }
 
-    /// How many objects of a kind there are.
+    /// Returns the number of objects of a kind.
     pub fn count(&self, kind: ObjectKind) -> usize {
         match kind {
             ObjectKind::Namespace => self.namespaces.len(),
@@ -735,29 +737,29 @@ impl ClusterState {
         }
     }
 
-    /// The ranges that ServiceCIDRs declare, in the order of their names.
+    /// Returns the ranges of all ServiceCIDRs, ordered by object name.
     pub fn service_cidrs(&self) -> impl Iterator<Item = IpNetwork> {
         self.service_cidrs.values().flat_map(|cidr| cidr.ranges.iter().copied())
     }
 
-    /// How much of the pools of addresses and ports is in use.
+    /// Returns the usage of the address and port pools.
     pub fn used(&self) -> Used {
         self.allocations.used()
     }
 }
 
-/// A node, whether it is declared or only in the map.
+/// A node that has a Node object, is in the cluster map, or both.
 #[derive(Debug, Clone)]
 pub struct KnownNode<'s> {
-    /// Its name.
+    /// The node name.
     pub name: &'s Arc<str>,
-    /// `metadata.labels` of its object; none without one.
+    /// `metadata.labels` of the Node object, or empty without one.
     pub labels: Labels,
-    /// Those of its object, and without any those that the map tells.
+    /// The addresses in the Node object, falling back to those in the cluster map.
     pub addresses: &'s [IpAddr],
 }
 
-/// What is left to do for some changes.
+/// The views still to be rebuilt for a batch of changes, and the delta so far.
 #[derive(Default)]
 struct Work {
     delta: Delta,
@@ -765,7 +767,7 @@ struct Work {
     services: BTreeSet<ObjectName>,
 }
 
-/// The first address of each family.
+/// Returns the first address of each family.
 pub(super) fn one_of_each(addresses: &[IpAddr]) -> Box<[IpAddr]> {
     let mut first: Vec<IpAddr> = Vec::new();
     for address in addresses {
@@ -776,15 +778,15 @@ pub(super) fn one_of_each(addresses: &[IpAddr]) -> Box<[IpAddr]> {
     first.into()
 }
 
-/// Takes `thing` out of the set of `key`, and an empty set out of the map.
+/// Removes `value` from the set at `key`, and removes the set if it becomes empty.
 fn remove_from<K: Ord, T: Ord + ?Sized, S: Ord + std::borrow::Borrow<T>>(
     map: &mut BTreeMap<K, BTreeSet<S>>,
     key: &K,
-    thing: &T,
+    value: &T,
 ) {
-    if let Some(things) = map.get_mut(key) {
-        things.remove(thing);
-        if things.is_empty() {
+    if let Some(values) = map.get_mut(key) {
+        values.remove(value);
+        if values.is_empty() {
             map.remove(key);
         }
     }

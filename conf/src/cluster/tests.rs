@@ -1,4 +1,4 @@
-//! The state as a whole: whatever the order of changes, the outcome is that of the objects alone.
+//! Tests that the cluster state depends only on its objects, not on the order of changes.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -167,11 +167,11 @@ fn arbitrary_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// What is left of changes: the last of each thing.
+/// Reduces `changes` to the last change of each object that still exists.
 fn settled(changes: &[Change]) -> Vec<Change> {
     let mut left: std::collections::BTreeMap<String, Change> = std::collections::BTreeMap::new();
     for change in changes {
-        let (key, there) = match change {
+        let (key, exists) = match change {
             Change::Set(object) => (object.key().to_string(), true),
             Change::Remove(key) => (key.to_string(), false),
             Change::SetPod(fact) => (format!("fact {} {}", fact.id, fact.node), true),
@@ -179,7 +179,7 @@ fn settled(changes: &[Change]) -> Vec<Change> {
             Change::SetNode(fact) => (format!("node {}", fact.name), true),
             Change::RemoveNode(name) => (format!("node {name}"), false),
         };
-        if there {
+        if exists {
             left.insert(key, change.clone())
         } else {
             left.remove(&key)
@@ -188,8 +188,8 @@ fn settled(changes: &[Change]) -> Vec<Change> {
     left.into_values().collect()
 }
 
-/// Everything that can be seen of a state.
-fn look(state: &ClusterState) -> Vec<String> {
+/// Dumps everything observable about a state.
+fn dump(state: &ClusterState) -> Vec<String> {
     let mut seen: Vec<String> = Vec::new();
     seen.extend(state.services().map(|view| format!("{view:?}")));
     seen.extend(state.pods().map(|view| format!("{view:?}")));
@@ -226,10 +226,10 @@ fn small() -> ServiceConfig {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
-    /// One change at a time, some at a time, or only what is left: it is the same; and a delta names all
-    /// that is different.
+    /// Applying changes singly, in batches or in reduced form gives the same state, and each delta
+    /// lists everything that changed.
     #[test]
-    fn the_order_of_changes_does_not_matter(
+    fn state_is_order_independent(
         changes in prop::collection::vec(arbitrary_change(), 1..60),
         batch in 1_usize..8,
     ) {
@@ -251,13 +251,13 @@ proptest! {
         }
         let mut at_once = ClusterState::new(small());
         at_once.apply(settled(&changes));
-        prop_assert_eq!(look(&one_by_one), look(&at_once));
-        prop_assert_eq!(look(&in_batches), look(&at_once));
+        prop_assert_eq!(dump(&one_by_one), dump(&at_once));
+        prop_assert_eq!(dump(&in_batches), dump(&at_once));
     }
 }
 
 #[test]
-fn policies_are_told_when_they_are_different() {
+fn delta_lists_changed_policies() {
     let network = |rules: &str| {
         format!(
             "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: p, namespace: only}}, spec: \
@@ -276,7 +276,7 @@ fn policies_are_told_when_they_are_different() {
     assert_eq!(set(&mut state, &network("")), Vec::<String>::new());
     assert_eq!(set(&mut state, &network("{}")), ["NetworkPolicy only/p"]);
     assert_eq!(set(&mut state, cluster), ["AdminNetworkPolicy p"]);
-    assert!(state.has_namespace("only"), "something is in it");
+    assert!(state.has_namespace("only"), "the namespace contains an object");
     assert_eq!(state.count(ObjectKind::AdminNetworkPolicy), 1);
     assert_eq!(state.count(ObjectKind::ClusterNetworkPolicy), 0);
     for (kind, id) in [

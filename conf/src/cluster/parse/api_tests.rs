@@ -1,12 +1,12 @@
-//! Objects with all that an API server of Kubernetes 1.36 puts in them.
+//! Tests with fully populated objects, as sent by a Kubernetes 1.36 API server.
 
 use serde_json::{Value, json};
 
 use super::*;
 use crate::cluster::object::*;
 
-/// What has become of an object that a server sends.
-fn taken(kind: ObjectKind, sent: &Value) -> Object {
+/// Parses an object from the API server, which must be accepted.
+fn accepted(kind: ObjectKind, sent: &Value) -> Object {
     let object: ApiObject = serde_json::from_str(&sent.to_string()).unwrap();
     parse_api(kind, &object).unwrap_or_else(|problems| panic!("{problems:?}: {sent}")).object
 }
@@ -24,8 +24,8 @@ fn meta(name: &str, labels: &Value) -> Value {
     })
 }
 
-/// Names may begin with a digit (`RelaxedServiceNameValidation`), and addresses may have been taken by an older
-/// server in notations that a new one refuses.
+/// Names may begin with a digit (`RelaxedServiceNameValidation`), and addresses may use legacy
+/// notations that only older servers accepted.
 #[test]
 fn services() {
     let sent = json!({
@@ -48,7 +48,7 @@ fn services() {
                             "lastTransitionTime": "2026-12-01T08:00:00Z"}]
         }
     });
-    let Object::Service(service) = taken(ObjectKind::Service, &sent) else { panic!() };
+    let Object::Service(service) = accepted(ObjectKind::Service, &sent) else { panic!() };
     assert_eq!(service.id.name.as_ref(), "1st");
     let addresses = ["10.96.0.11", "fd00:10:96::b"].map(|text| text.parse().unwrap());
     assert_eq!(service.cluster_ip, ClusterIp::Given(addresses.into()));
@@ -56,9 +56,10 @@ fn services() {
     assert_eq!(service.distribution, Some(TrafficDistribution::PreferSameNode));
 }
 
-/// But for the distribution, which a later one may know, an API server of 1.34 takes all of this.
+/// A 1.34 API server accepts all of these values except the traffic distribution, which a later
+/// version may add.
 #[test]
-fn an_oddity_that_the_server_takes_does_not_cost_the_whole_object() {
+fn invalid_optional_field_is_only_a_warning() {
     let noted = |kind, mut sent: Value| {
         sent["metadata"] = meta("odd", &json!({}));
         let object: ApiObject = serde_json::from_str(&sent.to_string()).unwrap();
@@ -101,17 +102,19 @@ fn endpoint_slices() {
         ],
         "ports": [{"name": "http", "protocol": "TCP", "port": 8080, "appProtocol": "kubernetes.io/h2c"}]
     });
-    let Object::EndpointSlice(slice) = taken(ObjectKind::EndpointSlice, &sent) else { panic!() };
+    let Object::EndpointSlice(slice) = accepted(ObjectKind::EndpointSlice, &sent) else { panic!() };
     let [here, leaving] = &slice.endpoints[..] else { panic!("{slice:?}") };
     assert_eq!((here.hints.zones[0].as_ref(), here.hints.nodes[0].as_ref()), ("a", "n1"));
     assert_eq!((leaving.ready, leaving.serving, leaving.terminating), (false, true, true));
-    // A Service without pods: lists of Go are null when they are empty.
+    // A Service without pods: Go encodes empty slices as null.
     let empty = json!({
         "kind": "EndpointSlice", "apiVersion": "discovery.k8s.io/v1",
         "metadata": meta("idle-x", &json!({"kubernetes.io/service-name": "idle"})),
         "addressType": "IPv6", "endpoints": null, "ports": null
     });
-    let Object::EndpointSlice(slice) = taken(ObjectKind::EndpointSlice, &empty) else { panic!() };
+    let Object::EndpointSlice(slice) = accepted(ObjectKind::EndpointSlice, &empty) else {
+        panic!()
+    };
     assert_eq!((slice.endpoints.len(), slice.ports.len()), (0, 0));
 }
 
@@ -140,7 +143,7 @@ fn pods() {
             "resourceClaimStatuses": null, "allocatedResources": {"cpu": "1"}
         }
     });
-    let Object::Pod(pod) = taken(ObjectKind::Pod, &sent) else { panic!() };
+    let Object::Pod(pod) = accepted(ObjectKind::Pod, &sent) else { panic!() };
     assert_eq!(pod.addresses.len(), 2);
     assert_eq!(pod.ready, Some(true));
     assert_eq!(pod.ports.len(), 2);
@@ -165,7 +168,7 @@ fn nodes_and_ranges() {
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}
         }
     });
-    let Object::Node(node) = taken(ObjectKind::Node, &sent) else { panic!() };
+    let Object::Node(node) = accepted(ObjectKind::Node, &sent) else { panic!() };
     assert_eq!((node.addresses.len(), node.pod_cidrs.len()), (2, 2));
     assert!(node.has_network && !node.leaving);
     let sent = json!({
@@ -175,6 +178,6 @@ fn nodes_and_ranges() {
         "status": {"conditions": [{"type": "Ready", "status": "True", "reason": "", "message": "ready",
                                    "lastTransitionTime": "2026-12-01T08:00:00Z"}]}
     });
-    let Object::ServiceCidr(cidr) = taken(ObjectKind::ServiceCidr, &sent) else { panic!() };
+    let Object::ServiceCidr(cidr) = accepted(ObjectKind::ServiceCidr, &sent) else { panic!() };
     assert_eq!(cidr.ranges.len(), 2);
 }

@@ -1,17 +1,17 @@
-//! What stands in for a policy that is refused, where no earlier version of it is known.
+//! Fail-closed substitutes for rejected policies that have no earlier version.
 //!
-//! Without it, the pods that it was to shut would be open. So whatever of it can be read is honoured, and whatever
-//! cannot is taken for what lets the least pass:
+//! Dropping a rejected policy would leave its pods unprotected. The substitute keeps the valid
+//! parts and replaces each invalid part with the most restrictive choice:
 //!
-//! | cannot be read | taken for |
+//! | invalid part | replacement |
 //! |---|---|
-//! | a NetworkPolicy's rules | none: it isolates, and allows nothing |
-//! | its `podSelector` | all pods of the namespace |
-//! | its directions | both |
-//! | a peer of a cluster-wide policy | everybody where the rule denies, and nobody where it accepts |
-//! | a port | everything, and nothing, likewise |
-//! | any part of a rule that passes | one that denies |
-//! | whom such a policy is for, its tier, its priority | all pods, the first of all; only rules that deny are left |
+//! | rules of a NetworkPolicy | none, so the pods are isolated and nothing is allowed |
+//! | its `podSelector` | all pods in the namespace |
+//! | its `policyTypes` | both directions |
+//! | peer of a cluster-scoped policy | all peers in a Deny rule, none in an Accept rule |
+//! | port | all ports in a Deny rule, none in an Accept rule |
+//! | any part of a Pass rule | a Deny rule |
+//! | subject, tier or priority | all pods, or evaluated first; only Deny rules remain |
 
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ use crate::cluster::policy::{
     PolicyPort, PolicyRule, PolicyTier,
 };
 
-/// What stands in for an object that is refused. `None` if it is no policy, or it cannot be told whose pods it is
-/// about.
+/// Builds the substitute for a rejected object. Returns `None` if the object is not a policy or the
+/// affected pods cannot be determined.
 pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Accepted> {
     if !kind.is_policy() {
         return None;
     }
-    // What is wrong was told when the policy was read.
+    // The errors were already reported when the policy was validated.
     let report = Report::new(origin);
     let mut fields = report.root(node).fields()?;
     let id = id_of(kind, node, origin)?;
@@ -48,7 +48,7 @@ pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Ac
     Some(Accepted { object, line: node.line, notes, is_kept: true, places })
 }
 
-/// What the object is called. One of a file that has no name, or none that is possible, is told by its line.
+/// Returns the object's name. A file object without a valid name is named after its line.
 fn id_of(kind: ObjectKind, node: &Node, origin: Origin) -> Option<ObjectName> {
     let meta = |name| {
         let field = node.field("metadata").and_then(|meta| meta.field(name));
@@ -62,8 +62,8 @@ fn id_of(kind: ObjectKind, node: &Node, origin: Origin) -> Option<ObjectName> {
             text => names::dns1123_label(text).ok().map(|()| text)?,
         },
     };
-    let is_possible = |name: &&str| origin == Origin::Api || names::dns1123_subdomain(name).is_ok();
-    let name = meta("name").and_then(Node::as_text).filter(is_possible);
+    let is_valid = |name: &&str| origin == Origin::Api || names::dns1123_subdomain(name).is_ok();
+    let name = meta("name").and_then(Node::as_text).filter(is_valid);
     let name = name.map_or_else(|| format!("(line {})", node.line), str::to_owned);
     Some(ObjectName::new(namespace, name))
 }
@@ -77,7 +77,7 @@ fn network_policy(id: ObjectName, object: &mut Fields<'_>) -> NetworkPolicy {
             let (is_ingress, is_egress) = directions(&mut spec);
             (pods.unwrap_or_default(), is_ingress, is_egress)
         }
-        // One that says nothing is about ingress; here it may have said something.
+        // An empty policy isolates ingress only, but a malformed one may have meant egress too.
         None => (LabelSelector::default(), true, item.is_some() || object.has_unknown()),
     };
     NetworkPolicy {
@@ -89,7 +89,7 @@ fn network_policy(id: ObjectName, object: &mut Fields<'_>) -> NetworkPolicy {
     }
 }
 
-/// Whether a NetworkPolicy is about ingress, and about egress.
+/// Returns whether a NetworkPolicy applies to ingress and to egress.
 fn directions(spec: &mut Fields<'_>) -> (bool, bool) {
     let types = spec.get("policyTypes").filter(|item| !item.is_empty_list());
     let has_egress = spec.get("egress").is_some_and(|item| !item.is_empty_list());
@@ -102,7 +102,7 @@ fn directions(spec: &mut Fields<'_>) -> (bool, bool) {
             let types = item.alone(types).unwrap_or_else(|| vec![INGRESS, EGRESS]);
             (types.contains(&INGRESS), types.contains(&EGRESS))
         }
-        // A field that there is not may have been meant for the types, or for rules.
+        // An unknown field may be a misspelled `policyTypes` or `egress`.
         None => (true, has_egress || spec.has_unknown()),
     }
 }
@@ -116,13 +116,13 @@ fn cluster_policy(
     let tier = cluster_policy::tier(&mut spec, kind);
     let priority = cluster_policy::priority(&mut spec, kind);
     let subject = spec.get("subject").and_then(|item| item.alone(subject)).flatten();
-    // Otherwise a rule might accept what others deny, or for pods that it is not about.
+    // Otherwise a rule could override another policy's Deny, or accept for the wrong pods.
     let may_accept = tier.is_some() && priority.is_some() && subject.is_some();
     let sides = [cluster_policy::INGRESS, cluster_policy::EGRESS];
     let items = sides.map(|side| (side, spec.get(side.0)));
     let [ingress, egress] = items.map(|(side, item)| -> Box<[PolicyRule]> {
         let Some(item) = item else {
-            // A field that there is not may have been meant for the rules.
+            // An unknown field may be the misspelled rule list.
             return spec.has_unknown().then(deny_all).into_iter().collect();
         };
         if !item.is_list() {
@@ -131,7 +131,7 @@ fn cluster_policy(
         let rules = item.list(usize::MAX);
         rules.iter().map(|item| closed_rule(item, side, shape(kind), may_accept)).collect()
     });
-    let everybody = || PodSelection {
+    let all_pods = || PodSelection {
         namespaces: NamespaceSelection::Selected(LabelSelector::default()),
         pods: LabelSelector::default(),
     };
@@ -140,30 +140,31 @@ fn cluster_policy(
         name,
         tier: tier.unwrap_or(PolicyTier::Admin),
         priority: priority.unwrap_or(0),
-        subject: subject.unwrap_or_else(everybody),
+        subject: subject.unwrap_or_else(all_pods),
         ingress,
         egress,
         is_closed: true,
     })
 }
 
-/// A rule of which nothing can be read.
+/// The replacement for an entirely invalid rule.
 fn deny_all() -> PolicyRule {
     PolicyRule { name: None, action: PolicyAction::Deny, peers: None, ports: Box::default() }
 }
 
-/// A rule of a cluster-wide policy. Each keeps its place, by which it is told.
+/// Builds the substitute for one rule. Rules keep their positions because they are reported by
+/// index.
 fn closed_rule(item: &Item<'_>, side: Side, shape: &Shape, may_accept: bool) -> PolicyRule {
     let found = item.alone(|item| rule(item, side, shape)).flatten();
-    let mut rule = found.unwrap_or_else(|| legible(item, side, shape));
+    let mut rule = found.unwrap_or_else(|| salvage_rule(item, side, shape));
     if rule.action != PolicyAction::Deny && !may_accept {
         rule.peers = Some(Box::default());
     }
     rule
 }
 
-/// What can be read of a rule.
-fn legible(item: &Item<'_>, side: Side, shape: &Shape) -> PolicyRule {
+/// Builds a rule from the valid parts of an invalid one.
+fn salvage_rule(item: &Item<'_>, side: Side, shape: &Shape) -> PolicyRule {
     let Some(mut fields) = item.fields() else { return deny_all() };
     fields.pass(&["name"]);
     let action = fields.get("action").and_then(|item| item.one_of(shape.actions));
@@ -173,28 +174,31 @@ fn legible(item: &Item<'_>, side: Side, shape: &Shape) -> PolicyRule {
         .iter()
         .map(|item| item.alone(|item| peer(item, side)).filter(|found| !found.is_empty()))
         .collect();
-    let is_about_ports = fields.get(shape.ports_field).is_some();
+    let has_ports = fields.get(shape.ports_field).is_some();
     let ports = fields.list(shape.ports_field, usize::MAX);
     let ports: Vec<Option<PolicyPort>> =
         ports.iter().map(|item| item.alone(shape.port).flatten()).collect();
-    // The API's own rule: what a Pass would leave to the next tier might be accepted by the rules behind it.
-    let is_whole = !fields.has_unknown()
+    // As the API requires, an invalid Pass becomes Deny. Otherwise later rules could accept traffic
+    // that should have gone to the next tier.
+    let is_valid = !fields.has_unknown()
         && peers.iter().all(Option::is_some)
         && ports.iter().all(Option::is_some);
-    let is_left_open = action == PolicyAction::Pass && !is_whole;
+    let is_left_open = action == PolicyAction::Pass && !is_valid;
     let action = if is_left_open { PolicyAction::Deny } else { action };
     let (peers, ports) = if action == PolicyAction::Deny {
-        let is_everybody = peers.is_empty() || peers.iter().any(Option::is_none);
-        let peers = (!is_everybody).then(|| peers.into_iter().flatten().flatten().collect());
-        // Addresses have no names for their ports, and a rule with both has to deny them all the same.
-        let is_told = |port: &Option<PolicyPort>| matches!(port, Some(PolicyPort::Numbers { .. }));
-        let is_told = ports.iter().all(is_told);
-        (peers, if is_told { ports.into_iter().flatten().collect() } else { Box::default() })
+        let matches_all = peers.is_empty() || peers.iter().any(Option::is_none);
+        let peers = (!matches_all).then(|| peers.into_iter().flatten().flatten().collect());
+        // Named ports never match IP peers, which the rule must still deny, so match all ports.
+        let is_numeric =
+            |port: &Option<PolicyPort>| matches!(port, Some(PolicyPort::Numbers { .. }));
+        let is_numeric = ports.iter().all(is_numeric);
+        (peers, if is_numeric { ports.into_iter().flatten().collect() } else { Box::default() })
     } else {
         let ports: Box<[PolicyPort]> = ports.into_iter().flatten().collect();
-        // Without any it would be about all; and a field that there is not may have been meant for them.
-        let is_nobody = (is_about_ports && ports.is_empty()) || fields.has_unknown();
-        let peers = peers.into_iter().flatten().flatten().filter(|_| !is_nobody).collect();
+        // An empty port list would match all ports, and an unknown field may be the misspelled
+        // list.
+        let matches_none = (has_ports && ports.is_empty()) || fields.has_unknown();
+        let peers = peers.into_iter().flatten().flatten().filter(|_| !matches_none).collect();
         (Some(peers), ports)
     };
     PolicyRule { name: None, action, peers, ports }

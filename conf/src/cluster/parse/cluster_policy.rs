@@ -1,4 +1,4 @@
-//! The cluster-wide policies of policy.networking.k8s.io, by the schema of their custom resources:
+//! The cluster-scoped policies of policy.networking.k8s.io, validated by their CRD schemas:
 //! ClusterNetworkPolicy (v1alpha2), AdminNetworkPolicy and BaselineAdminNetworkPolicy (v1alpha1).
 
 use std::sync::Arc;
@@ -14,22 +14,23 @@ use crate::cluster::policy::{
     PolicyRule, PolicyTier, PortRange,
 };
 
-/// Most of anything in a ClusterNetworkPolicy: rules in one direction, peers and protocols of a rule.
+/// Maximum list length in a ClusterNetworkPolicy: rules per direction, peers and protocols per
+/// rule.
 const LIST_MAX: usize = 25;
 
-/// The same for the older kinds.
+/// Maximum list length in the v1alpha1 kinds.
 const OLD_LIST_MAX: usize = 100;
 
-/// Most entries of a peer's `networks`, in all kinds.
+/// Maximum number of `networks` per peer, for all kinds.
 const NETWORKS_MAX: usize = 25;
 
-/// Greatest `spec.priority`.
+/// Maximum `spec.priority`.
 const PRIORITY_MAX: i64 = 1000;
 
-/// Longest name of a rule.
+/// Maximum length of a rule name.
 const NAME_MAX: usize = 100;
 
-/// The only name that a BaselineAdminNetworkPolicy may have: there is one in a cluster.
+/// The required name of the BaselineAdminNetworkPolicy, which is a singleton.
 const ONLY_BASELINE: &str = "default";
 
 const BASELINE_ACTIONS: [(&str, PolicyAction); 2] =
@@ -41,9 +42,9 @@ const OLD_ACTIONS: [(&str, PolicyAction); 3] =
 const ACTIONS: [(&str, PolicyAction); 3] =
     [("Accept", PolicyAction::Accept), ("Deny", PolicyAction::Deny), ("Pass", PolicyAction::Pass)];
 
-/// What tells the kinds apart.
+/// The schema differences between the policy kinds.
 pub(super) struct Shape {
-    /// The tier of all policies of the kind; `None` where `spec.tier` says it.
+    /// The tier implied by the kind, or `None` if `spec.tier` sets it.
     tier: Option<PolicyTier>,
     list_max: usize,
     pub(super) actions: &'static [(&'static str, PolicyAction)],
@@ -70,7 +71,7 @@ const ADMIN_NETWORK_POLICY: Shape = Shape {
 const BASELINE_ADMIN_NETWORK_POLICY: Shape =
     Shape { tier: Some(PolicyTier::Baseline), actions: &BASELINE_ACTIONS, ..ADMIN_NETWORK_POLICY };
 
-/// The shape of one of these kinds.
+/// Returns the schema of a cluster-scoped policy kind.
 pub(super) fn shape(kind: ObjectKind) -> &'static Shape {
     if kind == ObjectKind::AdminNetworkPolicy {
         &ADMIN_NETWORK_POLICY
@@ -109,32 +110,30 @@ pub(super) fn cluster_policy(
     }))
 }
 
-/// A direction's field, and that of its rules' peers.
+/// The field names of a direction's rule list and of the peer list in each rule.
 pub(super) type Side = (&'static str, &'static str);
 
 pub(super) const INGRESS: Side = ("ingress", "from");
 pub(super) const EGRESS: Side = ("egress", "to");
 
-/// `tier`, or what the kind stands for.
+/// Reads `tier`, or returns the tier implied by the kind.
 pub(super) fn tier(spec: &mut Fields<'_>, kind: ObjectKind) -> Option<PolicyTier> {
     let tiers = [("Admin", PolicyTier::Admin), ("Baseline", PolicyTier::Baseline)];
     shape(kind).tier.or_else(|| spec.need("tier")?.one_of(&tiers))
 }
 
-/// `priority`; 0 where the kind has none.
+/// Reads `priority`, or returns 0 if the kind has none.
 pub(super) fn priority(spec: &mut Fields<'_>, kind: ObjectKind) -> Option<u16> {
     if kind == ObjectKind::BaselineAdminNetworkPolicy {
         return Some(0);
     }
-    let priority = spec.need("priority")?.whole(0, PRIORITY_MAX, "priority")?;
+    let priority = spec.need("priority")?.integer(0, PRIORITY_MAX)?;
     u16::try_from(priority).ok()
 }
 
 fn only_baseline(name: &str) -> Result<(), String> {
     if name != ONLY_BASELINE {
-        return Err(format!(
-            "is not {ONLY_BASELINE:?}: a cluster has one such policy, of that name"
-        ));
+        return Err(format!("must be {ONLY_BASELINE:?}: only one such policy may exist"));
     }
     Ok(())
 }
@@ -147,7 +146,7 @@ pub(super) fn subject(item: &Item<'_>) -> Option<PodSelection> {
     exactly_one(item, found.into_iter().collect(), "namespaces, pods")
 }
 
-/// What `namespaces` and `pods` select.
+/// Reads the `namespaces` and `pods` selectors.
 fn pods_of(fields: &mut Fields<'_>) -> Vec<PodSelection> {
     let namespaces = fields.get("namespaces").map(|item| PodSelection {
         namespaces: NamespaceSelection::Selected(selector(&item)),
@@ -163,12 +162,12 @@ fn pods_of(fields: &mut Fields<'_>) -> Vec<PodSelection> {
     namespaces.into_iter().chain(pods).collect()
 }
 
-/// The only one of `found`, or why there is none. `of` names the fields.
+/// Returns the single element of `found`, or reports an error. `of` lists the alternative fields.
 fn exactly_one<T>(item: &Item<'_>, found: Vec<T>, of: &str) -> Option<T> {
     let count = found.len();
     let mut found = found.into_iter();
     if count != 1 {
-        item.refuse(format!("has {count} of {of}: exactly one is possible"));
+        item.refuse(format!("Invalid value: must set exactly one of {of} (found {count})"));
         return None;
     }
     found.next()
@@ -185,13 +184,13 @@ pub(super) fn rule(item: &Item<'_>, side: Side, shape: &Shape) -> Option<PolicyR
         item.checked(|text| match text.chars().count() {
             0 => Ok(None),
             1..=NAME_MAX => Ok(Some(Arc::from(text))),
-            _ => Err(format!("is too long: at most {NAME_MAX} characters are possible")),
+            _ => Err(format!("must be no more than {NAME_MAX} characters")),
         })
     });
     let action = fields.need("action").and_then(|item| item.one_of(shape.actions));
     let ports_item = fields.get(shape.ports_field);
     if let Some(item) = ports_item.as_ref().filter(|item| item.is_empty_list()) {
-        item.refuse("is empty: leave it out for everything");
+        item.refuse("Invalid value: must not be empty; omit it to match all ports");
     }
     let ports = ports_item.map(|item| item.list(shape.list_max)).unwrap_or_default();
     let ports: Box<[PolicyPort]> = ports.iter().filter_map(shape.port).collect();
@@ -199,7 +198,7 @@ pub(super) fn rule(item: &Item<'_>, side: Side, shape: &Shape) -> Option<PolicyR
     let mut peers = Vec::new();
     if let Some(list) = fields.need(side.1) {
         if list.is_empty_list() {
-            list.refuse("is empty: a rule is about somebody");
+            list.refuse("Required value: must contain at least one peer");
         }
         for item in list.list(shape.list_max) {
             let found = peer(&item, side);
@@ -207,7 +206,7 @@ pub(super) fn rule(item: &Item<'_>, side: Side, shape: &Shape) -> Option<PolicyR
                 .iter()
                 .any(|peer| matches!(peer, PolicyPeer::Block(_) | PolicyPeer::Nodes(_)));
             if is_address && is_named {
-                item.refuse("has no names of ports: only pods do, and the rule has such a name");
+                item.refuse("Forbidden: networks and nodes may not be used with a named port");
             }
             peers.extend(found);
         }
@@ -217,7 +216,7 @@ pub(super) fn rule(item: &Item<'_>, side: Side, shape: &Shape) -> Option<PolicyR
     Some(PolicyRule { name: name.flatten(), action: action?, peers, ports })
 }
 
-/// One entry of `from` or `to`. One of `networks` may be several blocks.
+/// Reads one entry of `from` or `to`. A `networks` entry may yield several blocks.
 pub(super) fn peer(item: &Item<'_>, side: Side) -> Vec<PolicyPeer> {
     let Some(mut fields) = item.fields() else { return Vec::new() };
     let pods = pods_of(&mut fields).into_iter().map(|pods| vec![PolicyPeer::Pods(pods)]);
@@ -228,7 +227,7 @@ pub(super) fn peer(item: &Item<'_>, side: Side) -> Vec<PolicyPeer> {
         found.extend(fields.get("nodes").map(|item| vec![PolicyPeer::Nodes(selector(&item))]));
         if let Some(networks) = fields.get("networks") {
             if networks.is_empty_list() {
-                networks.refuse("is empty: at least one is needed");
+                networks.refuse("Required value: must contain at least one CIDR");
             }
             let networks = networks.list(NETWORKS_MAX);
             let blocks = networks.iter().filter_map(|item| item.address(cidr));
@@ -236,9 +235,7 @@ pub(super) fn peer(item: &Item<'_>, side: Side) -> Vec<PolicyPeer> {
             found.push(blocks.map(block).collect());
         }
         if let Some(domains) = fields.get("domainNames") {
-            domains.refuse(
-                "cannot be enforced: this version of Weft does not look into answers of the DNS",
-            );
+            domains.refuse("Forbidden: not supported, because Weft does not inspect DNS responses");
             return Vec::new();
         }
     }
@@ -314,13 +311,14 @@ fn old_port(item: &Item<'_>) -> Option<PolicyPort> {
     exactly_one(item, found, "portNumber, portRange, namedPort").flatten()
 }
 
-/// `start` and `end` of a range, of which the end is the greater one.
+/// Reads a port range whose `end` must be greater than its `start`.
 fn start_and_end(fields: &mut Fields<'_>) -> Option<PortRange> {
     let first = fields.need("start").and_then(|item| item.port());
     let last = fields.need("end").and_then(|item| item.port());
     let (first, last) = (first?, last?);
     if last <= first {
-        fields.refuse("end", format!("{last} is not greater than start, which is {first}"));
+        fields
+            .refuse("end", format!("Invalid value: {last}: must be greater than start ({first})"));
         return None;
     }
     Some(PortRange { first, last })

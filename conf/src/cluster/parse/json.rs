@@ -1,4 +1,4 @@
-//! JSON of an API server, as the values that YAML is read into. They have no lines.
+//! Deserialization of API server JSON into the value tree used for YAML, without line numbers.
 
 use std::fmt;
 
@@ -6,13 +6,13 @@ use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Vis
 
 use super::tree::{Entry, Node, Value};
 
-/// Who has set which field, by whom it was. It is a third of an object, and nobody asks for it.
+/// Field ownership metadata. Skipped because it is unused and makes up a third of an object.
 const MANAGED_FIELDS: &str = "managedFields";
 
-/// Where values of an API are.
+/// The line number given to values from the API server.
 const NO_LINE: usize = 0;
 
-/// A value of JSON.
+/// A JSON value.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Json(pub(crate) Node);
 
@@ -29,7 +29,7 @@ impl<'de> Visitor<'de> for JsonVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value of JSON")
+        f.write_str("a JSON value")
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {
@@ -44,7 +44,7 @@ impl<'de> Visitor<'de> for JsonVisitor {
         Ok(Value::Whole(value))
     }
 
-    // Numbers that no field can hold stay numbers that no field can hold.
+    // Saturate: the result is still out of range for every field.
     fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
         Ok(Value::Whole(i64::try_from(value).unwrap_or(i64::MAX)))
     }

@@ -1,4 +1,4 @@
-//! `metadata`, which every object has.
+//! Object `metadata`.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use crate::cluster::labels::Labels;
 use crate::cluster::names;
 use crate::cluster::object::ObjectName;
 
-/// Where objects are that do not say.
+/// The namespace of objects that specify none.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
-/// What is honoured of `metadata`.
+/// The supported `metadata` fields.
 #[derive(Debug)]
 pub(super) struct Meta<'n> {
     pub(super) name: Arc<str>,
     pub(super) namespace: Arc<str>,
     pub(super) labels: Labels,
-    /// Checked, but for the keys that somebody asks for.
+    /// Annotations with string values. Keys are not validated.
     pub(super) annotations: Vec<(&'n str, Item<'n>)>,
     pub(super) terminating: bool,
 }
@@ -27,7 +27,7 @@ impl Meta<'_> {
     }
 }
 
-/// Reads `metadata`. `None` when there is no name.
+/// Reads `metadata`. Returns `None` if the name or namespace is unusable.
 pub(super) fn meta<'n>(
     object: &mut Fields<'n>,
     check: fn(&str) -> Result<(), String>,
@@ -49,11 +49,11 @@ pub(super) fn meta<'n>(
     let name = match fields.get("name") {
         Some(name) => name.name(check),
         None if fields.get("generateName").is_some() => {
-            fields.refuse("generateName", "nobody makes names here: give it a name");
+            fields.refuse("generateName", "Forbidden: not supported; set metadata.name");
             None
         }
         None => {
-            fields.refuse("name", "is missing");
+            fields.refuse("name", "Required value");
             None
         }
     };
@@ -61,7 +61,7 @@ pub(super) fn meta<'n>(
     let namespace = match namespace {
         Some(item) if is_namespaced => item.name(names::dns1123_label),
         Some(item) => {
-            item.refuse("objects of this kind are in no namespace");
+            item.refuse("Forbidden: not allowed on a cluster-scoped kind");
             None
         }
         None if is_namespaced => Some(DEFAULT_NAMESPACE.into()),
@@ -79,11 +79,11 @@ pub(super) fn meta<'n>(
     Some(Meta { name: name?, namespace: namespace?, labels, annotations, terminating })
 }
 
-/// A map of labels.
+/// Reads a map of labels.
 pub(super) fn labels(item: &Item<'_>) -> Labels {
     let pair = |(entry, item): (&super::tree::Entry, Item<'_>)| {
         if let Err(why) = names::qualified_name(&entry.key) {
-            item.refuse(format!("{:?} {why}", super::shorten(&entry.key)));
+            item.refuse(format!("Invalid value: {:?}: {why}", super::shorten(&entry.key)));
             return None;
         }
         Some((Arc::<str>::from(entry.key.as_str()), item.name(names::label_value)?))

@@ -1,12 +1,13 @@
-//! From manifests to objects, and why not.
+//! Parsing and validation of manifests.
 //!
-//! 1. [`tree`] divides a file into documents and reads each into values that know their line.
-//! 2. This module finds out what each document is, and opens lists.
-//! 3. A reader per kind checks every field by the rules of the Kubernetes API and fills in its defaults.
+//! 1. [`tree`] splits a file into documents and parses each into values with line numbers.
+//! 2. This module identifies the kind of each document and expands lists.
+//! 3. A reader for each kind validates and defaults the fields by the Kubernetes API's rules.
 //!
-//! An object with anything wrong is refused as a whole, with all that is wrong at once; the others of its
-//! file are kept. Without a policy its pods would be open, so [`closed`] makes what stands in for one that is refused.
-//! What does not concern the network is ignored, and said to be.
+//! An invalid object is rejected as a whole and its errors are reported together. Other objects in
+//! the file are unaffected. Dropping a policy would leave its pods unprotected, so [`closed`]
+//! builds a fail-closed substitute for a rejected one. Kinds unrelated to networking are reported
+//! as ignored.
 
 mod closed;
 mod cluster_policy;
@@ -38,89 +39,90 @@ use self::tree::{Node, Value};
 use super::object::{Object, ObjectKind, Pod};
 use crate::suggest::nearest;
 
-/// Most bytes of one file of manifests: 100 000 Services in one file are below it.
+/// Maximum size of a manifest file in bytes. A file with 100,000 Services fits.
 pub const FILE_LEN_MAX: usize = 64 << 20;
 
 /// Where a manifest comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// Somebody has written it: a field that does not exist is a mistake.
+    /// A user-written file. Unknown fields are errors.
     File,
-    /// An API server has checked it, and may know more fields than this version of Weft.
+    /// An API server, which has validated the object and may know more fields than Weft does.
     Api,
 }
 
-/// What a file of manifests holds.
+/// The result of parsing a manifest file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifests {
-    /// The objects that are right.
+    /// Valid objects.
     pub accepted: Vec<Accepted>,
-    /// What cannot be honoured.
+    /// Invalid or unsupported objects.
     pub refused: Vec<Refused>,
-    /// What does not concern Weft.
+    /// Objects of kinds that Weft does not use.
     pub ignored: Vec<Ignored>,
 }
 
-/// An object that is right.
+/// A valid object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accepted {
     /// The object.
     pub object: Object,
-    /// The line that it begins on.
+    /// The object's first line.
     pub line: usize,
-    /// What of it is not honoured, though it does no harm.
+    /// Warnings about fields that are ignored without harm.
     pub notes: Vec<FieldProblem>,
-    /// Whether it is in place of what is refused: what the file held before, or what stands in for a policy.
+    /// Whether this replaces a rejected object, as its previous version or a fail-closed
+    /// substitute.
     pub is_kept: bool,
-    /// Lines of the fields that may be found wrong only when all objects are known.
+    /// Line numbers of fields that can only be validated against other objects.
     places: Box<[(String, usize)]>,
 }
 
 impl Accepted {
-    /// The line of a field, or of the object when the field is not in it.
+    /// Returns the line of `field`, or the object's first line if the field is absent.
     pub fn line_of(&self, field: &str) -> usize {
         let found = self.places.iter().find(|(name, _)| name == field);
         found.map_or(self.line, |(_, line)| *line)
     }
 }
 
-/// An object, or a whole document, that cannot be honoured.
+/// A rejected object or document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
-    /// What it is, as far as that is known.
+    /// The object's identity, as far as it is known.
     pub title: Title,
-    /// Why: at least one reason, in the order of their lines.
+    /// The errors, sorted by line. Never empty.
     pub problems: Vec<FieldProblem>,
-    /// Of a policy, what shuts all that it may have shut: for whoever knows no earlier version of it.
+    /// For a policy, a fail-closed substitute to use if no earlier version is known.
     pub closed: Option<Accepted>,
 }
 
-/// An object that does not concern Weft.
+/// An object of a kind that Weft does not use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ignored {
-    /// What it is.
+    /// The object's identity.
     pub title: Title,
-    /// The line that it begins on.
+    /// The object's first line.
     pub line: usize,
-    /// Why.
+    /// Why the object is ignored.
     pub reason: String,
-    /// Of a workload, a pod as it makes them, without an address: for questions about who would be there.
+    /// For a workload, a pod built from its template, without an address. Used for offline queries.
     pub pod: Option<Arc<Pod>>,
 }
 
-/// What an object says that it is.
+/// The kind, namespace and name that an object declares.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Title {
-    /// `kind`; empty when it does not say.
+    /// `kind`, or empty if missing.
     pub kind: String,
-    /// `metadata.namespace`, or the one that objects are in which do not say.
+    /// `metadata.namespace`, or the default namespace.
     pub namespace: String,
     /// `metadata.name`.
     pub name: String,
 }
 
 impl Title {
-    /// The title of an object, shortened for a message.
+    /// Creates a title, truncating each part for use in messages.
     pub(crate) fn new(kind: &str, namespace: &str, name: &str) -> Self {
         Self { kind: shorten(kind), namespace: shorten(namespace), name: shorten(name) }
     }
@@ -137,14 +139,14 @@ impl fmt::Display for Title {
     }
 }
 
-/// What is wrong with a field.
+/// A validation error or warning for a field.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FieldProblem {
-    /// The line of the field, or of what should have it.
+    /// The line of the field, or of its parent if the field is missing.
     pub line: usize,
-    /// Its path from the object's root; empty for the whole document.
+    /// The field path, or empty for the whole document.
     pub field: String,
-    /// What is wrong.
+    /// The message.
     pub reason: String,
 }
 
@@ -157,11 +159,11 @@ impl fmt::Display for FieldProblem {
     }
 }
 
-/// Reads the text of a file: YAML with any number of documents, or JSON, and lists of objects.
+/// Parses a file of multi-document YAML or JSON, expanding any lists of objects.
 pub fn parse(text: &str) -> Manifests {
     let mut manifests = Manifests::default();
     if text.len() > FILE_LEN_MAX {
-        let reason = format!("the file is longer than {FILE_LEN_MAX} bytes: divide it");
+        let reason = format!("file exceeds {FILE_LEN_MAX} bytes; split it into smaller files");
         manifests.refuse(Title::default(), 1, "", reason);
         return manifests;
     }
@@ -170,7 +172,7 @@ pub fn parse(text: &str) -> Manifests {
             Ok(Some(node)) => manifests.take(&node, None, 0),
             Ok(None) => {}
             Err(error) => {
-                let reason = format!("is no YAML: {}", shorten(&error.reason));
+                let reason = format!("invalid YAML: {}", shorten(&error.reason));
                 manifests.refuse(Title::default(), error.line, "", reason);
             }
         }
@@ -178,14 +180,14 @@ pub fn parse(text: &str) -> Manifests {
     manifests
 }
 
-/// What an item of a typed list is when it does not say.
+/// The default `apiVersion` and `kind` for the items of a typed list.
 #[derive(Clone, Copy)]
 struct ListOf<'n> {
     api_version: &'n str,
     kind: &'n str,
 }
 
-/// Deepest list of lists.
+/// Maximum nesting depth of lists.
 const LISTS_MAX: usize = 4;
 
 impl Manifests {
@@ -196,7 +198,7 @@ impl Manifests {
             text("apiVersion").or_else(|| list_of.map(|list| list.api_version)).unwrap_or_default();
         let title = title_of(node, kind);
         if !matches!(node.value, Value::Map(_)) {
-            let reason = format!("is {}, not an object", node.value.article());
+            let reason = format!("Invalid type: got {}, expected an object", node.value.article());
             return self.refuse(title, node.line, "", reason);
         }
         let kind_of_name = ObjectKind::ALL.into_iter().find(|known| known.as_str() == kind);
@@ -205,8 +207,8 @@ impl Manifests {
             if value.is_empty() {
                 let line = node.field(field).map_or(node.line, |node| node.line);
                 let reason = match node.field(field) {
-                    Some(_) => "is no text, or an empty one",
-                    None => "is missing",
+                    Some(_) => "Invalid value: must be a non-empty string",
+                    None => "Required value",
                 };
                 return self.refuse_as(title, line, field, reason.to_owned(), closed());
             }
@@ -226,23 +228,25 @@ impl Manifests {
             Some(known) => {
                 let line = node.field("apiVersion").map_or(node.line, |node| node.line);
                 let reason = format!(
-                    "version {:?} of {kind} is not known: write {}",
+                    "unsupported version {:?} for {kind}; use {}",
                     shorten(version),
                     known.api_version()
                 );
                 self.refuse_as(title, line, "apiVersion", reason, closed());
             }
-            None if let Some(meant) = policy_meant(group, kind) => {
+            None if let Some(meant) = misspelled_policy(group, kind) => {
                 let reason = format!(
-                    "{api_version} has no such kind: did you mean {meant} of {}?",
+                    "no such kind in {api_version}; did you mean {meant} in {}?",
                     meant.api_version()
                 );
                 let closed = closed::closed(meant, node, Origin::File);
                 self.refuse_as(title, node.line, "kind", reason, closed);
             }
-            None => match stance(group, kind) {
-                Stance::Refuse(reason) => self.refuse(title, node.line, "kind", reason.to_owned()),
-                Stance::Ignore(reason) => {
+            None => match handling(group, kind) {
+                Handling::Refuse(reason) => {
+                    self.refuse(title, node.line, "kind", reason.to_owned())
+                }
+                Handling::Ignore(reason) => {
                     self.ignored.push(Ignored {
                         title,
                         line: node.line,
@@ -254,24 +258,24 @@ impl Manifests {
         }
     }
 
-    /// Takes the items of a list.
+    /// Adds the items of a list.
     fn open(&mut self, items: &Node, of: Option<ListOf<'_>>, title: Title, depth: usize) {
         if items.value == Value::Null {
             return;
         }
         let Value::List(list) = &items.value else {
-            let reason = format!("is {}, not a list", items.value.article());
+            let reason = format!("Invalid type: got {}, expected a list", items.value.article());
             return self.refuse(title, items.line, "items", reason);
         };
         if depth >= LISTS_MAX {
-            let reason = "lists are nested too deep".to_owned();
+            let reason = "lists are nested too deeply".to_owned();
             return self.refuse(title, items.line, "items", reason);
         }
         list.iter().for_each(|item| self.take(item, of, depth + 1));
     }
 
     fn read(&mut self, kind: ObjectKind, node: &Node) {
-        match judge(kind, node, Origin::File) {
+        match validate(kind, node, Origin::File) {
             Ok(accepted) => self.accepted.push(accepted),
             Err(refused) => self.refused.push(*refused),
         }
@@ -325,12 +329,12 @@ impl ApiObject {
         self.meta("uid")
     }
 
-    /// A field of text at the top; empty when there is none.
+    /// Returns a top-level string field, or an empty string if it is missing.
     pub fn text(&self, field: &str) -> &str {
         self.0.field(field).and_then(Node::as_text).unwrap_or_default()
     }
 
-    /// A field with a number at the top.
+    /// Returns a top-level integer field.
     pub fn number(&self, field: &str) -> Option<i64> {
         if let Value::Whole(number) = self.0.field(field)?.value { Some(number) } else { None }
     }
@@ -341,16 +345,16 @@ impl ApiObject {
     }
 }
 
-/// Reads an object of an API server. Fields that are not known are no mistake there. Lines are 0.
+/// Parses an object from an API server. Unknown fields are allowed and line numbers are 0.
 ///
 /// # Errors
-/// All that is wrong with it.
+/// Returns the rejected object with its validation errors.
 pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<Refused>> {
-    judge(kind, &object.0, Origin::Api)
+    validate(kind, &object.0, Origin::Api)
 }
 
-/// Reads an object of a known kind, or says why not: at least one reason.
-fn judge(kind: ObjectKind, node: &Node, origin: Origin) -> Result<Accepted, Box<Refused>> {
+/// Validates an object of a known kind. A rejection has at least one error.
+fn validate(kind: ObjectKind, node: &Node, origin: Origin) -> Result<Accepted, Box<Refused>> {
     match object(kind, node, origin) {
         (Some(object), Findings { problems, notes, places }) if problems.is_empty() => {
             let places = places.into_boxed_slice();
@@ -358,8 +362,8 @@ fn judge(kind: ObjectKind, node: &Node, origin: Origin) -> Result<Accepted, Box<
         }
         (_, Findings { mut problems, .. }) => {
             if problems.is_empty() {
-                // Every reader says why it makes nothing; nothing is refused without a word.
-                let reason = "cannot be read".to_owned();
+                // Readers always report why they fail. This fallback guarantees a reason.
+                let reason = "invalid object".to_owned();
                 problems.push(FieldProblem { line: node.line, field: String::new(), reason });
             }
             let title = title_of(node, kind.as_str());
@@ -397,7 +401,7 @@ fn read_kind(kind: ObjectKind, root: &Item<'_>) -> Option<Object> {
     object
 }
 
-/// A pod as a workload makes them. It is the runtime's business whether anything is wrong with that.
+/// Builds a pod from a workload's template. Validation is left to the runtime.
 fn workload_pod(group: &str, kind: &str, node: &Node) -> Option<Arc<Pod>> {
     if !is_workload(group, kind) {
         return None;
@@ -410,7 +414,7 @@ fn is_workload(group: &str, kind: &str) -> bool {
     matches!((group, kind), ("apps" | "batch", _) | ("", "ReplicationController"))
 }
 
-/// What an object says of itself, whether it is right or not.
+/// Returns the identity that an object declares, whether or not it is valid.
 fn title_of(node: &Node, kind: &str) -> Title {
     let meta =
         |name| node.field("metadata").and_then(|meta| meta.field(name)).and_then(Node::as_text);
@@ -424,8 +428,9 @@ fn title_of(node: &Node, kind: &str) -> Title {
     Title::new(kind, namespace, meta("name").unwrap_or_default())
 }
 
-/// The kind of policy that a kind or its group is a slip for. Without it, its pods would be open.
-fn policy_meant(group: &str, kind: &str) -> Option<ObjectKind> {
+/// Returns the policy kind that a misspelled kind or group was meant to be. Ignoring such a
+/// document would leave its pods unprotected.
+fn misspelled_policy(group: &str, kind: &str) -> Option<ObjectKind> {
     let policies = ObjectKind::ALL.into_iter().filter(|known| known.is_policy());
     let mut policies = policies.filter(|known| {
         let of = known.api_version().split_once('/').map_or("", |(group, _)| group);
@@ -434,25 +439,25 @@ fn policy_meant(group: &str, kind: &str) -> Option<ObjectKind> {
     policies.next()
 }
 
-/// What becomes of a kind that is not read.
-enum Stance {
-    /// Who declares it counts on something that will not happen.
+/// How to handle an unsupported kind.
+enum Handling {
+    /// The author expects behavior that Weft does not provide.
     Refuse(&'static str),
-    /// It is somebody else's.
+    /// Another component handles the kind.
     Ignore(&'static str),
 }
 
-fn stance(group: &str, kind: &str) -> Stance {
+fn handling(group: &str, kind: &str) -> Handling {
     match (group, kind) {
-        ("", "Endpoints") => Stance::Refuse(
-            "Endpoints is not read, Kubernetes has deprecated it: write an EndpointSlice",
-        ),
+        ("", "Endpoints") => {
+            Handling::Refuse("Endpoints is deprecated and not supported; use an EndpointSlice")
+        }
         ("networking.k8s.io", "Ingress" | "IngressClass") | ("gateway.networking.k8s.io", _) => {
-            Stance::Ignore("this version of Weft serves no HTTP routes")
+            Handling::Ignore("HTTP routing is not supported")
         }
         _ if is_workload(group, kind) => {
-            Stance::Ignore("Weft makes no pods: it serves those that the runtime attaches")
+            Handling::Ignore("Weft does not create pods; the container runtime attaches them")
         }
-        _ => Stance::Ignore("it is no kind of the network that Weft knows"),
+        _ => Handling::Ignore("not a networking kind that Weft supports"),
     }
 }

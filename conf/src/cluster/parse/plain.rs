@@ -15,22 +15,22 @@ use crate::cluster::labels::Labels;
 use crate::cluster::names;
 use crate::cluster::object::{Namespace, Node, Secret, ServiceCidr};
 
-/// The label that the API server gives to every namespace.
+/// The label that the API server sets on every namespace.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
-/// Most bytes in a Secret (`MaxSecretSize`).
+/// Maximum size of a Secret in bytes (`MaxSecretSize`).
 const SECRET_LEN_MAX: usize = 1 << 20;
 
-/// Most addresses of a node.
+/// Maximum number of addresses per node.
 const ADDRESSES_MAX: usize = 64;
 
-/// Most taints of a node that are looked at.
+/// Maximum number of taints per node.
 const TAINTS_MAX: usize = 1000;
 
-/// Conditions of a node that are looked at; controllers add their own.
+/// Maximum number of conditions per node. Controllers add their own.
 const CONDITIONS_MAX: usize = 1000;
 
-/// What the cluster autoscaler puts on a node that it will delete (KEP-3836).
+/// The taint that the cluster autoscaler sets on a node before deleting it (KEP-3836).
 const DELETED_SOON: &str = "ToBeDeletedByClusterAutoscaler";
 
 pub(super) fn namespace(object: &mut Fields<'_>) -> Option<Arc<Namespace>> {
@@ -71,7 +71,7 @@ pub(super) fn node(object: &mut Fields<'_>) -> Option<Arc<Node>> {
             let addresses = match fields.need("type").and_then(|item| item.text()) {
                 Some("InternalIP") => &mut internal,
                 Some("ExternalIP") => &mut external,
-                // Names of the node.
+                // Hostnames and DNS names.
                 Some(_) | None => continue,
             };
             let address = fields.need("address").and_then(|item| item.address(names::address));
@@ -103,13 +103,16 @@ pub(super) fn service_cidr(object: &mut Fields<'_>) -> Option<Arc<ServiceCidr>> 
         for item in spec.list("cidrs", 2) {
             let Some(found) = item.address(range) else { continue };
             if ranges.iter().any(|known| known.is_ipv4() == found.is_ipv4()) {
-                item.refuse("is a second range of the same family: a ServiceCIDR has one of each");
+                item.refuse("Invalid value: at most one CIDR per IP family is allowed");
             }
             ranges.push(found);
         }
     }
     if ranges.is_empty() {
-        object.refuse("spec.cidrs", "has no range: give one, or one of each family".to_owned());
+        object.refuse(
+            "spec.cidrs",
+            "Required value: specify one CIDR, or one per IP family".to_owned(),
+        );
     }
     Some(Arc::new(ServiceCidr { name: meta?.name, ranges: ranges.into() }))
 }
@@ -124,13 +127,13 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
             item.refuse(why);
             continue;
         }
-        // What is wrong with it is told without telling it.
+        // Error messages must not include the secret value.
         let Some(text) = item.text() else { continue };
         match STANDARD.decode(text.split_ascii_whitespace().collect::<String>()) {
             Ok(bytes) => {
                 data.insert(entry.key.as_str().into(), bytes.into());
             }
-            Err(_) => item.refuse("is no base64: put clear text below stringData"),
+            Err(_) => item.refuse("Invalid value: must be base64; use stringData for plain text"),
         }
     }
     for (entry, item) in object.get("stringData").map(|item| item.entries()).unwrap_or_default() {
@@ -144,13 +147,16 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
     }
     let len: usize = data.values().map(|bytes| bytes.len()).sum();
     if len > SECRET_LEN_MAX {
-        object.refuse("data", format!("has {len} bytes: at most {SECRET_LEN_MAX} are possible"));
+        object.refuse(
+            "data",
+            format!("Too long: {len} bytes: must have at most {SECRET_LEN_MAX} bytes"),
+        );
     }
     let meta = meta?;
     Some(Arc::new(Secret { id: meta.id(), kind: kind.unwrap_or("Opaque").into(), data }))
 }
 
-/// A key of a Secret (`IsConfigMapKey`).
+/// Validates a Secret key (`IsConfigMapKey`).
 fn key(text: &str) -> Result<(), String> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if text.is_empty()
@@ -159,7 +165,7 @@ fn key(text: &str) -> Result<(), String> {
         || text == "."
         || text.starts_with("..")
     {
-        return Err("the key is none: 1 to 253 letters, digits, - _ and .".into());
+        return Err("Invalid key: must be 1 to 253 alphanumeric characters, '-', '_' or '.'".into());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! v1 Pod, as far as the network goes. What else it has is the kubelet's, and is not looked at.
+//! The networking fields of v1 Pod. Other fields are left to the kubelet and not validated.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use super::service::PROTOCOLS;
 use crate::cluster::names;
 use crate::cluster::object::{ContainerPort, Pod, Protocol};
 
-/// Most containers of a pod. Kubernetes sets no bound but the object's size.
+/// Maximum number of containers per pod. Kubernetes limits only the object size.
 const CONTAINERS_MAX: usize = 1000;
 
-/// Most ports of a container.
+/// Maximum number of ports per container.
 const PORTS_MAX: usize = 1000;
 
 pub(super) fn pod(object: &mut Fields<'_>) -> Option<Arc<Pod>> {
@@ -35,7 +35,8 @@ pub(super) fn pod(object: &mut Fields<'_>) -> Option<Arc<Pod>> {
     }))
 }
 
-/// A pod as a workload (Deployment, CronJob, ...) makes it, under the workload's name. `None` of what makes no pods.
+/// Builds a pod from the template of a workload (Deployment, CronJob, ...), named after the
+/// workload. Returns `None` if there is no pod template.
 pub(super) fn pod_of_workload(object: &mut Fields<'_>) -> Option<Arc<Pod>> {
     let id = meta(object, names::dns1123_subdomain, true)?.id();
     let mut spec = object.map("spec")?;
@@ -59,7 +60,7 @@ pub(super) fn pod_of_workload(object: &mut Fields<'_>) -> Option<Arc<Pod>> {
     }))
 }
 
-/// What is honoured of `spec`.
+/// The supported `spec` fields.
 struct Spec {
     node: Option<Arc<str>>,
     hostname: Option<Arc<str>>,
@@ -75,7 +76,7 @@ fn spec_of(spec: &mut Fields<'_>) -> Spec {
     let hostname = hostname.and_then(|item| item.name(names::dns1123_label));
     let subdomain = spec.get("subdomain").filter(|item| item.text() != Some(""));
     let subdomain = subdomain.and_then(|item| item.name(names::dns1123_label));
-    let host_network = spec.get("hostNetwork").and_then(|item| item.yes()).unwrap_or(false);
+    let host_network = spec.get("hostNetwork").and_then(|item| item.boolean()).unwrap_or(false);
     let mut ports = Vec::new();
     for item in spec.list("containers", CONTAINERS_MAX) {
         if let Some(mut container) = item.fields() {
@@ -84,7 +85,7 @@ fn spec_of(spec: &mut Fields<'_>) -> Spec {
     }
     for item in spec.list("initContainers", CONTAINERS_MAX) {
         let Some(mut container) = item.fields() else { continue };
-        // Sidecars: they run beside the containers, others end before these start.
+        // Only sidecars keep running. Other init containers exit before the pod starts.
         let restarts = container.get("restartPolicy");
         if restarts.is_some_and(|item| item.text() == Some("Always")) {
             container_ports(&mut container, &mut ports);
@@ -103,11 +104,10 @@ fn container_ports(container: &mut Fields<'_>, ports: &mut Vec<ContainerPort>) {
         let port = fields.need("containerPort").and_then(|item| item.port());
         let host_port = fields
             .get("hostPort")
-            .and_then(|item| item.whole(0, 65_535, "port"))
+            .and_then(|item| item.integer(0, 65_535))
             .and_then(|port| u16::try_from(port).ok().filter(|port| *port != 0));
         let host_ip = fields.get("hostIP").filter(|item| item.text() != Some(""));
-        let host_ip =
-            host_ip.and_then(|item| item.dispensable(|item| item.address(names::address)));
+        let host_ip = host_ip.and_then(|item| item.lenient(|item| item.address(names::address)));
         fields.finish();
         if let (Some(name), Some(protocol), Some(port)) = (name, protocol, port) {
             ports.push(ContainerPort { name, protocol, port, host_port, host_ip });
@@ -144,7 +144,7 @@ fn status_of(status: &mut Fields<'_>) -> Status {
     }
     match status.get("phase").and_then(|item| item.text()) {
         Some("Succeeded" | "Failed") => found.finished = true,
-        // It has not started: no container of it can be ready.
+        // The pod has not started, so none of its containers can be ready.
         Some("Pending") => found.ready = Some(found.ready.unwrap_or(false)),
         Some(_) | None => {}
     }

@@ -1,5 +1,5 @@
 //! networking.k8s.io/v1 NetworkPolicy, by the rules of `ValidateNetworkPolicy` in Kubernetes'
-//! `pkg/apis/networking/validation`, and what all kinds of policies have in common.
+//! `pkg/apis/networking/validation`, and helpers shared by all policy kinds.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::cluster::policy::{
     PolicyRule, PortRange,
 };
 
-/// Most rules of a policy in one direction, peers of a rule, and exceptions of a block. Kubernetes sets no bound
-/// but the object's size.
+/// Maximum number of rules per direction, peers per rule and exceptions per block. Kubernetes
+/// limits only the object size.
 const LIST_MAX: usize = 10_000;
 
-/// Most ports of a rule, and requirements of a selector with their values.
+/// Maximum number of ports per rule, requirements per selector and values per requirement.
 const PORTS_MAX: usize = 1000;
 
 pub(super) fn network_policy(object: &mut Fields<'_>) -> Option<Arc<NetworkPolicy>> {
@@ -28,7 +28,7 @@ pub(super) fn network_policy(object: &mut Fields<'_>) -> Option<Arc<NetworkPolic
     let meta = meta(object, names::dns1123_subdomain, true)?;
     let id = meta.id();
     let Some(item) = object.get("spec") else {
-        // The API server takes it: a policy that says nothing isolates all pods of its namespace.
+        // The API server accepts a policy without a spec. It isolates all pods in the namespace.
         let (pods, ingress) = (LabelSelector::default(), Some(Box::default()));
         return Some(Arc::new(NetworkPolicy { id, pods, ingress, egress: None, is_closed: false }));
     };
@@ -38,7 +38,7 @@ pub(super) fn network_policy(object: &mut Fields<'_>) -> Option<Arc<NetworkPolic
     let types: Vec<&str> = types.iter().filter_map(policy_type).collect();
     let ingress = rules(&mut spec, "ingress", "from", &id.namespace);
     let egress = rules(&mut spec, "egress", "to", &id.namespace);
-    // Without policyTypes, each policy is about ingress, and one that has rules for egress about that, too.
+    // Without policyTypes, a policy applies to ingress, and also to egress if it has egress rules.
     let (is_ingress, is_egress) = match &types[..] {
         [] => (true, !egress.is_empty()),
         types => (types.contains(&INGRESS), types.contains(&EGRESS)),
@@ -46,7 +46,7 @@ pub(super) fn network_policy(object: &mut Fields<'_>) -> Option<Arc<NetworkPolic
     let unused = [("ingress", &ingress, is_ingress), ("egress", &egress, is_egress)];
     for (field, rules, is_meant) in unused {
         if let Some(item) = spec.get(field).filter(|_| !is_meant && !rules.is_empty()) {
-            item.note("has no effect: spec.policyTypes does not name this direction");
+            item.note("has no effect: spec.policyTypes does not include this direction");
         }
     }
     spec.finish();
@@ -78,7 +78,7 @@ fn rules(
         let ports = fields.list("ports", PORTS_MAX).iter().filter_map(port).collect();
         let items = fields.list(peers_field, LIST_MAX);
         let peers: Vec<_> = items.iter().filter_map(|item| peer(item, namespace)).collect();
-        // None at all is everybody, whether the list is empty or not there.
+        // An empty or missing list matches all peers.
         let peers = (!items.is_empty()).then(|| peers.into());
         fields.finish();
         rules.push(PolicyRule { name: None, action: PolicyAction::Accept, peers, ports });
@@ -95,7 +95,8 @@ fn peer(item: &Item<'_>, namespace: &Arc<str>) -> Option<PolicyPeer> {
     fields.finish();
     if let Some(block_item) = block_item {
         if pods.is_some() || namespaces.is_some() {
-            block_item.refuse("stands alone: addresses, or pods, but not both");
+            block_item
+                .refuse("Forbidden: may not be combined with podSelector or namespaceSelector");
         }
         return block.map(PolicyPeer::Block);
     }
@@ -103,7 +104,7 @@ fn peer(item: &Item<'_>, namespace: &Arc<str>) -> Option<PolicyPeer> {
         (Some(selector), _) => NamespaceSelection::Selected(selector),
         (None, Some(_)) => NamespaceSelection::Own(Arc::clone(namespace)),
         (None, None) => {
-            item.refuse("says nobody: one of podSelector, namespaceSelector, ipBlock is missing");
+            item.refuse("Required value: must specify podSelector, namespaceSelector or ipBlock");
             return None;
         }
     };
@@ -122,7 +123,7 @@ fn ip_block(item: &Item<'_>) -> Option<IpBlock> {
                 && cidr.prefix() < part.prefix()
         });
         if !is_part {
-            item.refuse(format!("{part} is no part of cidr: it must lie in it, and be smaller"));
+            item.refuse(format!("Invalid value: {part}: must be a strict subset of cidr"));
         }
         except.push(part);
     }
@@ -137,7 +138,7 @@ fn port(item: &Item<'_>) -> Option<PolicyPort> {
     let port = match fields.get("port") {
         Some(item) if item.is_text() => {
             if let Some(end) = &end {
-                end.refuse("is only for ports with a number");
+                end.refuse("Forbidden: may not be specified for a named port");
             }
             let name = item.name(names::service_name);
             name.zip(protocol)
@@ -149,14 +150,16 @@ fn port(item: &Item<'_>) -> Option<PolicyPort> {
             if let (Some(first), Some(last), Some(end)) = (first, last, &end)
                 && last < first
             {
-                end.refuse(format!("{last} is less than port, which is {first}"));
+                end.refuse(format!(
+                    "Invalid value: {last}: must be greater than or equal to port ({first})"
+                ));
             }
             let range = first.zip(last).map(|(first, last)| PortRange { first, last });
             range.zip(protocol).map(|(ports, protocol)| PolicyPort::Numbers { protocol, ports })
         }
         None => {
             if let Some(end) = &end {
-                end.refuse("is the end of a range that has no beginning: port is missing");
+                end.refuse("Forbidden: may not be specified without port");
             }
             protocol.map(|protocol| PolicyPort::Numbers { protocol, ports: PortRange::ALL })
         }
@@ -170,9 +173,9 @@ pub(super) fn protocol(fields: &mut Fields<'_>) -> Option<Protocol> {
     fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS))
 }
 
-/// A range of addresses in the notation of RFC 4632 §3.1. Bits behind the prefix mean nothing.
+/// Parses a CIDR (RFC 4632 §3.1), ignoring host bits.
 pub(super) fn cidr(text: &str) -> Result<IpNetwork, String> {
-    let unlike = || "is no range of addresses like 192.0.2.0/24".to_owned();
+    let unlike = || "must be a valid CIDR, such as 192.0.2.0/24".to_owned();
     let (address, prefix) = text.split_once('/').ok_or_else(unlike)?;
     let is_number = !prefix.is_empty() && prefix.bytes().all(|byte| byte.is_ascii_digit());
     let prefix = prefix.parse().ok().filter(|_| is_number).ok_or_else(unlike)?;
@@ -214,10 +217,14 @@ fn requirement(item: &Item<'_>) -> Option<Requirement> {
     let is_given = fields.get("values").is_some_and(|item| !item.is_empty_list());
     match word {
         Some(Word::In | Word::NotIn) if !is_given => {
-            fields.refuse("values", "is missing: In and NotIn ask for at least one");
+            fields
+                .refuse("values", "Required value: must be specified when operator is In or NotIn");
         }
         Some(Word::Exists | Word::DoesNotExist) if is_given => {
-            fields.refuse("values", "Exists and DoesNotExist ask for no values");
+            fields.refuse(
+                "values",
+                "Forbidden: may not be specified when operator is Exists or DoesNotExist",
+            );
         }
         Some(_) | None => {}
     }

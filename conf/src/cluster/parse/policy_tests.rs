@@ -1,11 +1,11 @@
-//! Tables of policies: what is accepted, as what, and what is refused, with which words.
+//! Table-driven tests for policy parsing and validation messages.
 
 use super::*;
 use crate::cluster::labels::{LabelSelector, Operator};
 use crate::cluster::object::{ObjectName, Protocol};
 use crate::cluster::policy::*;
 
-/// What is said of a text: `line: field: reason`.
+/// Returns the errors in `text` as `line: field: reason`.
 fn refused(text: &str) -> Vec<String> {
     let manifests = parse(text);
     let problems = manifests.refused.iter().flat_map(|refused| &refused.problems);
@@ -19,7 +19,7 @@ fn accepted(text: &str) -> (Object, Vec<String>) {
     (one.object.clone(), one.notes.iter().map(ToString::to_string).collect())
 }
 
-/// A NetworkPolicy with these lines in its spec, of which the first is the file's 4th.
+/// Builds a NetworkPolicy whose spec starts on line 4.
 fn network(spec: &str) -> String {
     let lines: String = spec.lines().map(|line| format!("  {line}\n")).collect();
     format!(
@@ -37,14 +37,14 @@ fn only_rule(rules: Option<&[PolicyRule]>) -> PolicyRule {
     rule.clone()
 }
 
-/// Which directions a policy is about: ingress, egress.
+/// Returns whether a policy applies to ingress and to egress.
 fn directions(spec: &str) -> (bool, bool) {
     let policy = policy(spec);
     (policy.ingress.is_some(), policy.egress.is_some())
 }
 
 #[test]
-fn policy_types_default_as_the_api_server_sets_them() {
+fn policy_types_get_api_server_defaults() {
     for (spec, ingress, egress) in [
         // "policies that contain an egress section are assumed to affect egress, and all policies (whether or
         // not they contain an ingress section) are assumed to affect ingress"
@@ -53,7 +53,7 @@ fn policy_types_default_as_the_api_server_sets_them() {
         ("ingress: [{}]", true, false),
         ("egress: [{}]", true, true),
         ("egress: [{}], ingress: []", true, true),
-        // The section has to have rules: the API server looks at its length.
+        // The API server checks the length, so an empty section does not count.
         ("egress: []", true, false),
         ("policyTypes: []", true, false),
         ("policyTypes: [], egress: [{}]", true, true),
@@ -73,18 +73,18 @@ fn policy_types_default_as_the_api_server_sets_them() {
 }
 
 #[test]
-fn rules_without_effect_are_told() {
+fn ineffective_rules_produce_warning() {
     let (_, notes) = accepted(&network("policyTypes: [Ingress], egress: [{}]"));
     assert_eq!(
         notes,
-        ["spec.egress: has no effect: spec.policyTypes does not name this direction"]
+        ["spec.egress: has no effect: spec.policyTypes does not include this direction"]
     );
     let (_, notes) = accepted(&network("policyTypes: [Ingress], egress: []"));
     assert!(notes.is_empty(), "{notes:?}");
 }
 
 #[test]
-fn empty_and_missing_are_told_apart_as_the_api_does() {
+fn empty_and_missing_fields_follow_api_semantics() {
     // No rule: isolated, nothing allowed. An empty rule: everything allowed.
     assert_eq!(policy("ingress: []").ingress.as_deref(), Some(&[][..]));
     assert_eq!(policy("").ingress.as_deref(), Some(&[][..]));
@@ -105,14 +105,14 @@ fn empty_and_missing_are_told_apart_as_the_api_does() {
     let all = pods("ingress: [{from: [{namespaceSelector: {}}]}]");
     assert_eq!(all.namespaces, NamespaceSelection::Selected(everything.clone()));
     assert_eq!(all.pods, everything);
-    // Both in one entry: pods with the one in namespaces with the other.
+    // Both in one entry: both selectors must match.
     let both = pods(
         "ingress: [{from: [{namespaceSelector: {matchLabels: {x: y}}, podSelector: {matchLabels: {app: web}}}]}]",
     );
     let NamespaceSelection::Selected(namespaces) = &both.namespaces else { panic!() };
     assert_eq!(namespaces.labels.get("x").map(AsRef::as_ref), Some("y"));
     assert_eq!(both.pods.labels.get("app").map(AsRef::as_ref), Some("web"));
-    // As two entries: either.
+    // As two entries: either may match.
     let two = policy("ingress: [{from: [{namespaceSelector: {}}, {podSelector: {}}]}]");
     assert_eq!(only_rule(two.ingress.as_deref()).peers.map(|peers| peers.len()), Some(2));
 }
@@ -159,150 +159,142 @@ fn blocks_and_expressions() {
 }
 
 #[test]
-fn network_policies_that_cannot_be_honoured() {
+fn rejects_invalid_network_policies() {
     let table: &[(&str, &[&str])] = &[
         (
             "policyTypes: [ingress]",
-            &["4: spec.policyTypes[0]: \"ingress\" is none of Ingress, Egress"],
+            &["4: spec.policyTypes[0]: Unsupported value: \"ingress\": supported values: \
+                 Ingress, Egress"],
         ),
         (
             "policyTypes: [Ingress, Egress, Ingress]",
-            &["4: spec.policyTypes: has 3 entries: at most 2 are possible"],
+            &["4: spec.policyTypes: Too many: 3: must have at most 2 items"],
         ),
-        ("ingres: [{}]", &["4: spec.ingres: there is no such field: did you mean ingress?"]),
-        (
-            "ingress: [{to: [{podSelector: {}}]}]",
-            &["4: spec.ingress[0].to: there is no such field"],
-        ),
+        ("ingres: [{}]", &["4: spec.ingres: unknown field; did you mean ingress?"]),
+        ("ingress: [{to: [{podSelector: {}}]}]", &["4: spec.ingress[0].to: unknown field"]),
         (
             "ingress: [\n{from: [{}]}]",
-            &[
-                "5: spec.ingress[0].from[0]: says nobody: one of podSelector, namespaceSelector, ipBlock is missing",
-            ],
+            &["5: spec.ingress[0].from[0]: Required value: must specify podSelector, \
+                 namespaceSelector or ipBlock"],
         ),
-        ("ingress: [{from: [null]}]", &["4: spec.ingress[0].from[0]: is nothing, not a map"]),
-        ("ingress: [null]", &["4: spec.ingress[0]: is nothing, not a map"]),
+        (
+            "ingress: [{from: [null]}]",
+            &["4: spec.ingress[0].from[0]: Invalid type: got null, expected a map"],
+        ),
+        ("ingress: [null]", &["4: spec.ingress[0]: Invalid type: got null, expected a map"]),
         (
             "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/8}, podSelector: {}}]}]",
-            &["4: spec.ingress[0].from[0].ipBlock: stands alone: addresses, or pods, but not both"],
+            &["4: spec.ingress[0].from[0].ipBlock: Forbidden: may not be combined with \
+                 podSelector or namespaceSelector"],
         ),
         (
             "ingress: [{from: [{ipBlock: {}}]}]",
-            &["4: spec.ingress[0].from[0].ipBlock.cidr: is missing"],
+            &["4: spec.ingress[0].from[0].ipBlock.cidr: Required value"],
         ),
         (
             "ingress: [{from: [{ipBlock: {cidr: 10.0.0.1}}]}]",
-            &[
-                "4: spec.ingress[0].from[0].ipBlock.cidr: \"10.0.0.1\" is no range of addresses like 192.0.2.0/24",
-            ],
+            &["4: spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"10.0.0.1\": must be a \
+                 valid CIDR, such as 192.0.2.0/24"],
         ),
         (
             "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/33}}]}]",
-            &[
-                "4: spec.ingress[0].from[0].ipBlock.cidr: \"10.0.0.0/33\" is no range of addresses like 192.0.2.0/24",
-            ],
+            &["4: spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"10.0.0.0/33\": must be \
+                 a valid CIDR, such as 192.0.2.0/24"],
         ),
         (
             "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/255.0.0.0}}]}]",
-            &[
-                "4: spec.ingress[0].from[0].ipBlock.cidr: \"10.0.0.0/255.0.0.0\" is no range of addresses like \
-                 192.0.2.0/24",
-            ],
+            &["4: spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"10.0.0.0/255.0.0.0\": \
+                 must be a valid CIDR, such as 192.0.2.0/24"],
         ),
         (
             "ingress: [{from: [{ipBlock: {cidr: '::ffff:10.0.0.0/104'}}]}]",
-            &[
-                "4: spec.ingress[0].from[0].ipBlock.cidr: \"::ffff:10.0.0.0/104\" is an IPv4 address written as IPv6: \
-                 write it as IPv4",
-            ],
+            &["4: spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"::ffff:10.0.0.0/104\": \
+                 must not be an IPv4-mapped IPv6 address; use the IPv4 form"],
         ),
         (
             "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/8, except:\n [10.0.0.0/8, 11.0.0.0/16, 'fd00::/16']}}]}]",
             &[
-                "5: spec.ingress[0].from[0].ipBlock.except[0]: 10.0.0.0/8 is no part of cidr: it must lie in it, and be \
-                 smaller",
-                "5: spec.ingress[0].from[0].ipBlock.except[1]: 11.0.0.0/16 is no part of cidr: it must lie in it, and be \
-                 smaller",
-                "5: spec.ingress[0].from[0].ipBlock.except[2]: fd00::/16 is no part of cidr: it must lie in it, and be \
-                 smaller",
+                "5: spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: 10.0.0.0/8: must be \
+                 a strict subset of cidr",
+                "5: spec.ingress[0].from[0].ipBlock.except[1]: Invalid value: 11.0.0.0/16: must \
+                 be a strict subset of cidr",
+                "5: spec.ingress[0].from[0].ipBlock.except[2]: Invalid value: fd00::/16: must be \
+                 a strict subset of cidr",
             ],
         ),
         (
             "egress: [{ports: [{protocol: ICMP}]}]",
-            &["4: spec.egress[0].ports[0].protocol: \"ICMP\" is none of TCP, UDP, SCTP"],
+            &["4: spec.egress[0].ports[0].protocol: Unsupported value: \"ICMP\": supported \
+                 values: TCP, UDP, SCTP"],
         ),
         (
             "egress: [{ports: [{port: 0}]}]",
-            &["4: spec.egress[0].ports[0].port: 0 is no port: 1 to 65535"],
+            &["4: spec.egress[0].ports[0].port: Invalid value: 0: must be between 1 and 65535, \
+                 inclusive"],
         ),
         (
             "egress: [{ports: [{port: '80'}]}]",
-            &[
-                "4: spec.egress[0].ports[0].port: \"80\" is no port's name: 1 to 15 of a-z, 0-9 and -, with at least one \
-                 letter, no -- and no - at the ends",
-            ],
+            &["4: spec.egress[0].ports[0].port: Invalid value: \"80\": must be a port name: at \
+                 most 15 lowercase alphanumeric characters or '-', with at least one letter and \
+                 no leading, trailing or consecutive hyphens"],
         ),
         (
             "egress: [{ports: [{port: 80, endPort: 79}]}]",
-            &["4: spec.egress[0].ports[0].endPort: 79 is less than port, which is 80"],
+            &["4: spec.egress[0].ports[0].endPort: Invalid value: 79: must be greater than or \
+                 equal to port (80)"],
         ),
         (
             "egress: [{ports: [{port: 80, endPort: 65536}]}]",
-            &["4: spec.egress[0].ports[0].endPort: 65536 is no port: 1 to 65535"],
+            &["4: spec.egress[0].ports[0].endPort: Invalid value: 65536: must be between 1 and \
+                 65535, inclusive"],
         ),
         (
             "egress: [{ports: [{endPort: 80}]}]",
-            &[
-                "4: spec.egress[0].ports[0].endPort: is the end of a range that has no beginning: port is missing",
-            ],
+            &["4: spec.egress[0].ports[0].endPort: Forbidden: may not be specified without port"],
         ),
         (
             "egress: [{ports: [{port: http, endPort: 80}]}]",
-            &["4: spec.egress[0].ports[0].endPort: is only for ports with a number"],
+            &["4: spec.egress[0].ports[0].endPort: Forbidden: may not be specified for a named \
+                 port"],
         ),
         (
             "podSelector: {matchExpressions: [{key: a, operator: in, values: [b]}]}",
-            &[
-                "4: spec.podSelector.matchExpressions[0].operator: \"in\" is none of In, NotIn, Exists, DoesNotExist",
-            ],
+            &["4: spec.podSelector.matchExpressions[0].operator: Unsupported value: \"in\": \
+                 supported values: In, NotIn, Exists, DoesNotExist"],
         ),
         (
             "podSelector: {matchExpressions: [{key: a, operator: In}]}",
-            &[
-                "4: spec.podSelector.matchExpressions[0].values: is missing: In and NotIn ask for at least one",
-            ],
+            &["4: spec.podSelector.matchExpressions[0].values: Required value: must be \
+                 specified when operator is In or NotIn"],
         ),
         (
             "podSelector: {matchExpressions: [{key: a, operator: NotIn, values: []}]}",
-            &[
-                "4: spec.podSelector.matchExpressions[0].values: is missing: In and NotIn ask for at least one",
-            ],
+            &["4: spec.podSelector.matchExpressions[0].values: Required value: must be \
+                 specified when operator is In or NotIn"],
         ),
         (
             "podSelector: {matchExpressions: [{key: a, operator: Exists, values: [b]}]}",
-            &[
-                "4: spec.podSelector.matchExpressions[0].values: Exists and DoesNotExist ask for no values",
-            ],
+            &["4: spec.podSelector.matchExpressions[0].values: Forbidden: may not be specified \
+                 when operator is Exists or DoesNotExist"],
         ),
         (
             "podSelector: {matchExpressions: [{operator: Exists}]}",
-            &["4: spec.podSelector.matchExpressions[0].key: is missing"],
+            &["4: spec.podSelector.matchExpressions[0].key: Required value"],
         ),
         (
             "podSelector: {matchLabels: {a: b c}}",
-            &[
-                "4: spec.podSelector.matchLabels[a]: \"b c\" is no label's value: at most 63 letters, digits, - _ and ., \
-                 with a letter or digit at both ends",
-            ],
+            &["4: spec.podSelector.matchLabels[a]: Invalid value: \"b c\": must be a label \
+                 value: at most 63 alphanumeric characters, '-', '_' or '.', starting and ending \
+                 with an alphanumeric character"],
         ),
-        ("podSelector: {app: web}", &["4: spec.podSelector.app: there is no such field"]),
+        ("podSelector: {app: web}", &["4: spec.podSelector.app: unknown field"]),
     ];
     for (spec, expected) in table {
         assert_eq!(refused(&network(spec)), *expected, "{spec}");
     }
 }
 
-/// A policy of the cluster with this spec, on the file's 3rd line.
+/// Builds a cluster-scoped policy whose spec is on line 3.
 fn cluster(kind: &str, version: &str, name: &str, spec: &str) -> String {
     format!(
         "{{apiVersion: policy.networking.k8s.io/{version}, kind: {kind}, metadata: {{name: {name}}},\n\n spec: {{{spec}}}}}\n"
@@ -318,7 +310,7 @@ fn admin(spec: &str) -> String {
 }
 
 #[test]
-fn policies_of_the_cluster_in_every_form() {
+fn parses_all_cluster_policy_kinds() {
     let spec = "tier: Baseline, priority: 7, subject: {namespaces: {}}, ingress: [{name: one, action: Pass, from: \
                 [{namespaces: {}}, {pods: {namespaceSelector: {}, podSelector: {matchLabels: {a: b}}}}], protocols: \
                 [{tcp: {destinationPort: {number: 80}}}, {udp: {destinationPort: {range: {start: 1, end: 9}}}}, \
@@ -360,7 +352,7 @@ fn policies_of_the_cluster_in_every_form() {
 }
 
 #[test]
-fn policies_of_the_cluster_that_cannot_be_honoured() {
+fn rejects_invalid_cluster_policies() {
     let start = "tier: Admin, priority: 1, subject: {namespaces: {}}";
     let rule = |rule: &str| newest(&format!("{start}, egress: [{{{rule}}}]"));
     let old = |rule: &str| {
@@ -369,117 +361,114 @@ fn policies_of_the_cluster_that_cannot_be_honoured() {
     let to = "action: Accept, to: [{namespaces: {}}]";
     let from = "action: Allow, from: [{namespaces: {}}]";
     let table: Vec<(String, &[&str])> = vec![
-        (newest("priority: 1, subject: {namespaces: {}}"), &["3: spec.tier: is missing"]),
+        (newest("priority: 1, subject: {namespaces: {}}"), &["3: spec.tier: Required value"]),
         (
             newest("tier: Namespace, priority: 1, subject: {namespaces: {}}"),
-            &["3: spec.tier: \"Namespace\" is none of Admin, Baseline"],
+            &["3: spec.tier: Unsupported value: \"Namespace\": supported values: Admin, \
+                 Baseline"],
         ),
         (
             newest("tier: Admin, priority: 1001, subject: {namespaces: {}}"),
-            &["3: spec.priority: 1001 is no priority: 0 to 1000"],
+            &["3: spec.priority: Invalid value: 1001: must be between 0 and 1000, inclusive"],
         ),
-        (newest("tier: Admin, priority: 1"), &["3: spec.subject: is missing"]),
+        (newest("tier: Admin, priority: 1"), &["3: spec.subject: Required value"]),
         (
             newest("tier: Admin, priority: 1, subject: {}"),
-            &["3: spec.subject: has 0 of namespaces, pods: exactly one is possible"],
+            &["3: spec.subject: Invalid value: must set exactly one of namespaces, pods (found \
+                 0)"],
         ),
         (
             newest(
                 "tier: Admin, priority: 1, subject: {namespaces: {}, pods: {namespaceSelector: {}, podSelector: {}}}",
             ),
-            &["3: spec.subject: has 2 of namespaces, pods: exactly one is possible"],
+            &["3: spec.subject: Invalid value: must set exactly one of namespaces, pods (found \
+                 2)"],
         ),
         (
             rule("action: Allow, to: [{namespaces: {}}]"),
-            &["3: spec.egress[0].action: \"Allow\" is none of Accept, Deny, Pass"],
+            &["3: spec.egress[0].action: Unsupported value: \"Allow\": supported values: \
+                 Accept, Deny, Pass"],
         ),
-        (rule("action: Deny"), &["3: spec.egress[0].to: is missing"]),
+        (rule("action: Deny"), &["3: spec.egress[0].to: Required value"]),
         (
             rule("action: Deny, to: []"),
-            &["3: spec.egress[0].to: is empty: a rule is about somebody"],
+            &["3: spec.egress[0].to: Required value: must contain at least one peer"],
         ),
         (
             rule("action: Deny, to: [{}]"),
-            &[
-                "3: spec.egress[0].to[0]: has 0 of namespaces, pods, nodes, networks: exactly one is possible",
-            ],
+            &["3: spec.egress[0].to[0]: Invalid value: must set exactly one of namespaces, \
+                 pods, nodes, networks (found 0)"],
         ),
         (
             rule("action: Accept, to: [{domainNames: [example.org]}]"),
-            &[
-                "3: spec.egress[0].to[0].domainNames: cannot be enforced: this version of Weft does not look into answers \
-             of the DNS",
-            ],
+            &["3: spec.egress[0].to[0].domainNames: Forbidden: not supported, because Weft does \
+                 not inspect DNS responses"],
         ),
         (
             rule("action: Deny, to: [{networks: []}]"),
-            &["3: spec.egress[0].to[0].networks: is empty: at least one is needed"],
+            &["3: spec.egress[0].to[0].networks: Required value: must contain at least one CIDR"],
         ),
         (
             rule(
                 "action: Deny, to: [{networks: [10.0.0.0/8]}], protocols: [{destinationNamedPort: web}]",
             ),
-            &[
-                "3: spec.egress[0].to[0]: has no names of ports: only pods do, and the rule has such a name",
-            ],
+            &["3: spec.egress[0].to[0]: Forbidden: networks and nodes may not be used with a \
+                 named port"],
         ),
         (
             rule(&format!("{to}, protocols: []")),
-            &["3: spec.egress[0].protocols: is empty: leave it out for everything"],
+            &["3: spec.egress[0].protocols: Invalid value: must not be empty; omit it to match \
+                 all ports"],
         ),
         (
             rule(&format!("{to}, protocols: [{{}}]")),
-            &[
-                "3: spec.egress[0].protocols[0]: has 0 of tcp, udp, sctp, destinationNamedPort: exactly one is possible",
-            ],
+            &["3: spec.egress[0].protocols[0]: Invalid value: must set exactly one of tcp, udp, \
+                 sctp, destinationNamedPort (found 0)"],
         ),
         (
             rule(&format!("{to}, protocols: [{{tcp: {{}}}}]")),
-            &["3: spec.egress[0].protocols[0].tcp.destinationPort: is missing"],
+            &["3: spec.egress[0].protocols[0].tcp.destinationPort: Required value"],
         ),
         (
             rule(&format!("{to}, protocols: [{{tcp: {{destinationPort: {{}}}}}}]")),
-            &[
-                "3: spec.egress[0].protocols[0].tcp.destinationPort: has 0 of number, range: exactly one is possible",
-            ],
+            &["3: spec.egress[0].protocols[0].tcp.destinationPort: Invalid value: must set \
+                 exactly one of number, range (found 0)"],
         ),
         (
             rule(&format!(
                 "{to}, protocols: [{{tcp: {{destinationPort: {{range: {{start: 2, end: 2}}}}}}}}]"
             )),
-            &[
-                "3: spec.egress[0].protocols[0].tcp.destinationPort.range.end: 2 is not greater than start, which is 2",
-            ],
+            &["3: spec.egress[0].protocols[0].tcp.destinationPort.range.end: Invalid value: 2: \
+                 must be greater than start (2)"],
         ),
         (
             rule(&format!("{to}, name: {}", "x".repeat(101))),
-            &[
-                "3: spec.egress[0].name: \"xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…\" is too long: at most \
-             100 characters are possible",
-            ],
+            &["3: spec.egress[0].name: Invalid value: \
+                 \"xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx…\": must be no \
+                 more than 100 characters"],
         ),
         (
             newest(&format!("{start}, ingress: [{{action: Deny, from: [{{nodes: {{}}}}]}}]")),
             &[
-                "3: spec.ingress[0].from[0]: has 0 of namespaces, pods: exactly one is possible",
-                "3: spec.ingress[0].from[0].nodes: there is no such field",
+                "3: spec.ingress[0].from[0]: Invalid value: must set exactly one of namespaces, \
+                 pods (found 0)",
+                "3: spec.ingress[0].from[0].nodes: unknown field",
             ],
         ),
         (
             old("action: Accept, from: [{namespaces: {}}]"),
-            &["3: spec.ingress[0].action: \"Accept\" is none of Allow, Deny, Pass"],
+            &["3: spec.ingress[0].action: Unsupported value: \"Accept\": supported values: \
+                 Allow, Deny, Pass"],
         ),
         (
             old(&format!("{from}, ports: [{{}}]")),
-            &[
-                "3: spec.ingress[0].ports[0]: has 0 of portNumber, portRange, namedPort: exactly one is possible",
-            ],
+            &["3: spec.ingress[0].ports[0]: Invalid value: must set exactly one of portNumber, \
+                 portRange, namedPort (found 0)"],
         ),
         (
             cluster("BaselineAdminNetworkPolicy", "v1alpha1", "other", "subject: {namespaces: {}}"),
-            &[
-                "1: metadata.name: \"other\" is not \"default\": a cluster has one such policy, of that name",
-            ],
+            &["1: metadata.name: Invalid value: \"other\": must be \"default\": only one such \
+                 policy may exist"],
         ),
         (
             cluster(
@@ -488,12 +477,13 @@ fn policies_of_the_cluster_that_cannot_be_honoured() {
                 "default",
                 "subject: {namespaces: {}}, ingress: [{action: Pass, from: [{namespaces: {}}]}]",
             ),
-            &["3: spec.ingress[0].action: \"Pass\" is none of Allow, Deny"],
+            &["3: spec.ingress[0].action: Unsupported value: \"Pass\": supported values: Allow, \
+                 Deny"],
         ),
         (
             cluster("ClusterNetworkPolicy", "v1alpha1", "p", ""),
-            &["1: apiVersion: version \"v1alpha1\" of ClusterNetworkPolicy is not known: write \
-             policy.networking.k8s.io/v1alpha2"],
+            &["1: apiVersion: unsupported version \"v1alpha1\" for ClusterNetworkPolicy; use \
+                 policy.networking.k8s.io/v1alpha2"],
         ),
     ];
     for (text, expected) in table {
@@ -501,7 +491,7 @@ fn policies_of_the_cluster_that_cannot_be_honoured() {
     }
 }
 
-/// What stands in for the one object of a text, which is refused.
+/// Returns the fail-closed substitute for the single rejected object in `text`.
 fn closed(text: &str) -> Option<Object> {
     let manifests = parse(text);
     let [one] = &manifests.refused[..] else { panic!("{text}: {manifests:?}") };
@@ -511,7 +501,7 @@ fn closed(text: &str) -> Option<Object> {
 }
 
 #[test]
-fn a_network_policy_that_is_refused_shuts_its_pods() {
+fn rejected_network_policy_fails_closed() {
     let selected = r#"podSelector: {matchLabels: {app: "db"}},"#;
     for (spec, is_selected, ingress, egress) in [
         (format!("{selected} ingress: [{{form: []}}]"), true, true, false),
@@ -539,7 +529,7 @@ fn a_network_policy_that_is_refused_shuts_its_pods() {
 }
 
 #[test]
-fn a_policy_is_shut_as_far_as_it_can_be_told_which_it_is() {
+fn substitute_requires_identifiable_policy() {
     let text = |api_version: &str, meta: &str, spec: &str| {
         format!("{{{api_version} kind: NetworkPolicy, metadata: {{{meta}}}, {spec}}}")
     };
@@ -553,7 +543,7 @@ fn a_policy_is_shut_as_far_as_it_can_be_told_which_it_is() {
         (text(right, "name: p, namespace: a", "sepc: {}"), Some("a/p")),
         (text(right, "name: p", "spec: {}").replace("Policy", "Polciy"), Some("default/p")),
         (text("apiVersion: networking.k8s.oi/v1,", "name: p", "spec: {}"), Some("default/p")),
-        // Nobody is in such a namespace.
+        // An invalid namespace cannot contain pods.
         (text(right, "name: p, namespace: A", "spec: {}"), None),
         (text(right, "name: p, namespace: 1", "spec: {}"), None),
         (
@@ -568,7 +558,7 @@ fn a_policy_is_shut_as_far_as_it_can_be_told_which_it_is() {
 }
 
 #[test]
-fn policies_of_others_are_theirs() {
+fn third_party_policies_are_ignored() {
     for (api_version, kind) in [
         ("crd.projectcalico.org/v1", "NetworkPolicy"),
         ("cilium.io/v2", "CiliumNetworkPolicy"),
@@ -580,7 +570,7 @@ fn policies_of_others_are_theirs() {
 }
 
 #[test]
-fn a_cluster_policy_that_is_refused_is_closed_rule_by_rule() {
+fn rejected_cluster_policy_fails_closed_per_rule() {
     let policy = |spec: &str| {
         let text = format!(
             "{{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {{name: p}}, spec: {{{spec}}}}}"
@@ -592,7 +582,7 @@ fn a_cluster_policy_that_is_refused_is_closed_rule_by_rule() {
     let domains = r#"{domainNames: ["example.com"]}"#;
     let pods = "{namespaces: {}}";
     let tcp = "{tcp: {destinationPort: {number: 80}}}";
-    // Action and peers of the only rule, and how many ports: `None` is everybody.
+    // Expected action, peer count (`None` matches all peers) and port count of the single rule.
     for (rule, action, peers, ports) in [
         (format!("action: Deny, to: [{domains}]"), PolicyAction::Deny, None, 0),
         (
@@ -639,7 +629,7 @@ fn a_cluster_policy_that_is_refused_is_closed_rule_by_rule() {
         assert_eq!(found.peers.as_ref().map(|peers| peers.len()), peers, "{rule}");
         assert_eq!(found.ports.len(), ports, "{rule}");
     }
-    // Who it is for is not known: it denies for all, and accepts for none.
+    // With an invalid subject, Deny rules apply to all pods and Accept rules to none.
     let accept_and_deny =
         format!("egress: [{{action: Accept, to: [{pods}]}}, {{action: Deny, to: [{pods}]}}]");
     let found =
@@ -652,14 +642,14 @@ fn a_cluster_policy_that_is_refused_is_closed_rule_by_rule() {
     let peers: Vec<_> =
         found.egress.iter().map(|rule| rule.peers.as_ref().unwrap().len()).collect();
     assert_eq!(peers, [0, 1]);
-    // Rules that are not there may be under a name that there is not.
+    // A missing rule list may be hidden under a misspelled field name.
     let found = policy(&format!("{head} {accept_and_deny}, ingres: []"));
     assert_eq!((found.ingress.len(), found.egress.len()), (1, 2));
     assert_eq!((found.ingress[0].action, &found.ingress[0].peers), (PolicyAction::Deny, &None));
 }
 
 #[test]
-fn what_a_newer_api_server_knows_is_closed() {
+fn unknown_peer_type_fails_closed() {
     let text = r#"{"metadata":{"name":"p"},"spec":{"tier":"Admin","priority":1,"subject":{"namespaces":{}},
         "ingress":[{"action":"Deny","from":[{"newOnes":{}}]},{"action":"Accept","from":[{"newOnes":{}}]}]}}"#;
     let object: ApiObject = serde_json::from_str(text).unwrap();

@@ -1,4 +1,4 @@
-//! Reading fields of a manifest: what is there, what it has to be, and where it is wrong.
+//! Typed access to manifest fields, with errors reported by field path and line.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use super::{FieldProblem, Origin};
 use crate::cluster::names;
 use crate::suggest::nearest;
 
-/// Most problems of one object that are told.
+/// Maximum number of errors reported per object.
 const PROBLEMS_MAX: usize = 20;
 
-/// What reading an object has found.
+/// Collects errors and warnings while an object is read.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) origin: Origin,
@@ -20,14 +20,14 @@ pub(crate) struct Report {
     places: RefCell<Vec<(String, usize)>>,
 }
 
-/// What a [`Report`] ends as.
+/// The contents of a finished [`Report`].
 #[derive(Debug)]
 pub(crate) struct Findings {
-    /// Why the object is refused.
+    /// Errors that cause the object to be rejected.
     pub(crate) problems: Vec<FieldProblem>,
-    /// What of it is not honoured.
+    /// Warnings about ignored fields.
     pub(crate) notes: Vec<FieldProblem>,
-    /// Lines of the fields that may be refused later.
+    /// Line numbers of fields that may be rejected later.
     pub(crate) places: Vec<(String, usize)>,
 }
 
@@ -75,27 +75,28 @@ impl<'n> Item<'n> {
         self.report.refuse(self.node.line, self.path.clone(), reason);
     }
 
-    /// Says that this is accepted, but not honoured.
+    /// Warns that this field is accepted but ignored.
     pub(crate) fn note(&self, reason: impl Into<String>) {
         let (line, field) = (self.node.line, self.path.clone());
         self.report.notes.borrow_mut().push(FieldProblem { line, field, reason: reason.into() });
     }
 
-    /// Remembers the line, for what is found out later.
+    /// Records the line number for errors that are detected later.
     pub(crate) fn place(&self) {
         self.report.places.borrow_mut().push((self.path.clone(), self.node.line));
     }
 
-    /// Reads this by itself: nothing if anything of it is refused, of which nobody is told.
+    /// Reads this value in isolation. Returns `None` on any error, without reporting it.
     pub(crate) fn alone<T>(&self, read: impl FnOnce(&Item<'_>) -> T) -> Option<T> {
         let report = Report::new(self.report.origin);
         let found = read(&report.root(self.node));
         report.finish().problems.is_empty().then_some(found)
     }
 
-    /// Reads a field in which an API server may let anything stand, and without which the rest is still right. From there,
-    /// what cannot be read is noted and left out: refusing the object would cut off what kube-proxy serves.
-    pub(crate) fn dispensable<T>(&self, read: impl FnOnce(&Item<'_>) -> Option<T>) -> Option<T> {
+    /// Reads a non-essential field that the API server does not validate. For API objects, an
+    /// invalid value is dropped with a warning, because rejecting the object would break traffic
+    /// that kube-proxy serves.
+    pub(crate) fn lenient<T>(&self, read: impl FnOnce(&Item<'_>) -> Option<T>) -> Option<T> {
         if self.report.origin == Origin::File {
             return read(self);
         }
@@ -116,31 +117,34 @@ impl<'n> Item<'n> {
             Value::Text(text) => Some(text),
             Value::Whole(_) | Value::Float(_) | Value::Bool(_) => {
                 self.refuse(format!(
-                    "is {}, not text: put it in quotes",
+                    "Invalid type: got {}, expected a string; put it in quotes",
                     self.node.value.article()
                 ));
                 None
             }
             Value::Null | Value::List(_) | Value::Map(_) => {
-                self.refuse(format!("is {}, not text", self.node.value.article()));
+                self.refuse(format!(
+                    "Invalid type: got {}, expected a string",
+                    self.node.value.article()
+                ));
                 None
             }
         }
     }
 
-    /// Text that passes a check; what does not is refused with the check's words after it.
+    /// Reads a string and validates it with `check`, whose error is appended to the message.
     pub(crate) fn checked<T>(&self, check: impl Fn(&'n str) -> Result<T, String>) -> Option<T> {
         let text = self.text()?;
         match check(text) {
             Ok(value) => Some(value),
             Err(why) => {
-                self.refuse(format!("{:?} {why}", shorten(text)));
+                self.refuse(format!("Invalid value: {:?}: {why}", shorten(text)));
                 None
             }
         }
     }
 
-    /// An address or a range of them that passes a check. An API server may have taken it in another notation.
+    /// Reads an address or CIDR. Legacy notations from an API server are normalized first.
     pub(crate) fn address<T>(&self, check: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         self.checked(|text| match self.report.origin {
             Origin::File => check(text),
@@ -148,27 +152,31 @@ impl<'n> Item<'n> {
         })
     }
 
-    /// A name that passes a check.
+    /// Reads a name and validates it with `check`.
     pub(crate) fn name(&self, check: fn(&str) -> Result<(), String>) -> Option<Arc<str>> {
         self.checked(|text| check(text).map(|()| Arc::from(text)))
     }
 
-    /// A whole number within bounds. `what` completes "… is no".
-    pub(crate) fn whole(&self, min: i64, max: i64, what: &str) -> Option<i64> {
+    /// Reads an integer in `min..=max`.
+    pub(crate) fn integer(&self, min: i64, max: i64) -> Option<i64> {
         let Value::Whole(number) = self.node.value else {
             let article = self.node.value.article();
-            self.refuse(format!("is {article}, not a whole number from {min} to {max}"));
+            self.refuse(format!(
+                "Invalid type: got {article}, expected an integer from {min} to {max}"
+            ));
             return None;
         };
         if !(min..=max).contains(&number) {
-            self.refuse(format!("{number} is no {what}: {min} to {max}"));
+            self.refuse(format!(
+                "Invalid value: {number}: must be between {min} and {max}, inclusive"
+            ));
             return None;
         }
         Some(number)
     }
 
     pub(crate) fn port(&self) -> Option<u16> {
-        self.whole(1, 65_535, "port").and_then(|port| u16::try_from(port).ok())
+        self.integer(1, 65_535).and_then(|port| u16::try_from(port).ok())
     }
 
     pub(crate) fn is_text(&self) -> bool {
@@ -183,33 +191,43 @@ impl<'n> Item<'n> {
         matches!(&self.node.value, Value::List(items) if items.is_empty())
     }
 
-    pub(crate) fn yes(&self) -> Option<bool> {
-        let Value::Bool(yes) = self.node.value else {
-            self.refuse(format!("is {}, not true or false", self.node.value.article()));
+    pub(crate) fn boolean(&self) -> Option<bool> {
+        let Value::Bool(value) = self.node.value else {
+            self.refuse(format!(
+                "Invalid type: got {}, expected a boolean",
+                self.node.value.article()
+            ));
             return None;
         };
-        Some(yes)
+        Some(value)
     }
 
-    /// One of these words.
+    /// Reads a string that must be one of `words`.
     pub(crate) fn one_of<T: Copy>(&self, words: &[(&str, T)]) -> Option<T> {
         let text = self.text()?;
         let found = words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value);
         if found.is_none() {
             let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-            self.refuse(format!("{:?} is none of {}", shorten(text), words.join(", ")));
+            self.refuse(format!(
+                "Unsupported value: {:?}: supported values: {}",
+                shorten(text),
+                words.join(", ")
+            ));
         }
         found
     }
 
-    /// The items of a list with at most `max` of them.
+    /// Reads a list of at most `max` items.
     pub(crate) fn list(&self, max: usize) -> Vec<Self> {
         let Value::List(items) = &self.node.value else {
-            self.refuse(format!("is {}, not a list", self.node.value.article()));
+            self.refuse(format!(
+                "Invalid type: got {}, expected a list",
+                self.node.value.article()
+            ));
             return Vec::new();
         };
         if items.len() > max {
-            self.refuse(format!("has {} entries: at most {max} are possible", items.len()));
+            self.refuse(format!("Too many: {}: must have at most {max} items", items.len()));
             return Vec::new();
         }
         let item = |(ix, node): (usize, &'n Node)| Self {
@@ -222,7 +240,7 @@ impl<'n> Item<'n> {
 
     pub(crate) fn fields(&self) -> Option<Fields<'n>> {
         let Value::Map(entries) = &self.node.value else {
-            self.refuse(format!("is {}, not a map", self.node.value.article()));
+            self.refuse(format!("Invalid type: got {}, expected a map", self.node.value.article()));
             return None;
         };
         Some(Fields {
@@ -234,7 +252,7 @@ impl<'n> Item<'n> {
         })
     }
 
-    /// Keys and values of a map of anything.
+    /// Reads a map with arbitrary keys.
     pub(crate) fn entries(&self) -> Vec<(&'n Entry, Self)> {
         let Some(fields) = self.fields() else { return Vec::new() };
         let item = |entry: &'n Entry| {
@@ -245,7 +263,7 @@ impl<'n> Item<'n> {
     }
 }
 
-/// The fields of a map, which notes those that nobody asks for.
+/// The fields of a map. Tracks which were read in order to detect unknown ones.
 #[derive(Debug)]
 pub(crate) struct Fields<'n> {
     entries: &'n [Entry],
@@ -256,7 +274,7 @@ pub(crate) struct Fields<'n> {
 }
 
 impl<'n> Fields<'n> {
-    /// A field. `null` is the same as not being there.
+    /// Returns a field, treating `null` as absent.
     pub(crate) fn get(&mut self, name: &'static str) -> Option<Item<'n>> {
         self.asked.push(name);
         let entry = self.entries.iter().find(|entry| entry.key == name)?;
@@ -266,56 +284,56 @@ impl<'n> Fields<'n> {
         Some(Item { node: &entry.value, path: self.path_of(name), report: self.report })
     }
 
-    /// A field that must be there.
+    /// Returns a required field, reporting an error if it is absent.
     pub(crate) fn need(&mut self, name: &'static str) -> Option<Item<'n>> {
         let found = self.get(name);
         if found.is_none() {
-            self.refuse(name, "is missing");
+            self.refuse(name, "Required value");
         }
         found
     }
 
-    /// A field that is a map. Nothing when there is none.
+    /// Returns an optional field that must be a map.
     pub(crate) fn map(&mut self, name: &'static str) -> Option<Self> {
         self.get(name)?.fields()
     }
 
-    /// The items of a field that is a list.
+    /// Returns the items of an optional field that must be a list.
     pub(crate) fn list(&mut self, name: &'static str, max: usize) -> Vec<Item<'n>> {
         self.get(name).map(|item| item.list(max)).unwrap_or_default()
     }
 
-    /// Refuses a field, whether it is there or not.
+    /// Reports an error for a field, which need not be present.
     pub(crate) fn refuse(&self, name: &str, reason: impl Into<String>) {
         let entry = self.entries.iter().find(|entry| entry.key == name);
         let line = entry.map_or(self.line, |entry| entry.value.line);
         self.report.refuse(line, self.path_of(name), reason);
     }
 
-    /// Names fields that are right, and do not concern Weft.
+    /// Marks fields as valid but unused by Weft.
     pub(crate) fn pass(&mut self, names: &[&'static str]) {
         self.asked.extend(names);
     }
 
-    /// The fields that nobody has asked for. Those of an API server are right: a newer one may know more than this
-    /// version of Weft.
+    /// Returns the fields that were never read. API objects have none, because a newer server may
+    /// know more fields than this version of Weft.
     fn unknown(&self) -> impl Iterator<Item = &'n Entry> {
         let entries = if self.report.origin == Origin::Api { &[] } else { self.entries };
         entries.iter().filter(|entry| !self.asked.contains(&entry.key.as_str()))
     }
 
-    /// Whether there are fields that nobody has asked for.
+    /// Whether there are unknown fields.
     pub(crate) fn has_unknown(&self) -> bool {
         self.unknown().next().is_some()
     }
 
-    /// Refuses the fields that nobody has asked for.
+    /// Reports an error for each unknown field.
     pub(crate) fn finish(self) {
         for entry in self.unknown() {
             let path = self.path_of(&shorten(&entry.key));
             let reason = match nearest(&entry.key, self.asked.iter().copied()) {
-                Some(guess) => format!("there is no such field: did you mean {guess}?"),
-                None => "there is no such field".to_owned(),
+                Some(guess) => format!("unknown field; did you mean {guess}?"),
+                None => "unknown field".to_owned(),
             };
             self.report.refuse(entry.line, path, reason);
         }
@@ -326,7 +344,7 @@ impl<'n> Fields<'n> {
     }
 }
 
-/// Text for a message.
+/// Truncates text to 64 characters for use in a message.
 pub(crate) fn shorten(text: &str) -> String {
     if text.chars().count() <= 64 {
         return text.to_owned();

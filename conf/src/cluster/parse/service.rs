@@ -16,14 +16,14 @@ use crate::cluster::object::{
     ServicePort, ServiceType, TargetPort, TrafficDistribution, TrafficPolicy,
 };
 
-/// Labels that take a Service away from the switch.
+/// Labels that exclude a Service from the switch's load balancing.
 pub(super) const NOT_PROXIED: [&str; 2] =
     ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
 
-/// `sessionAffinityConfig.clientIP.timeoutSeconds` when it is not said: three hours.
+/// Default for `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
 const AFFINITY_DEFAULT_S: u32 = 10_800;
 
-/// Most ports of a Service. Kubernetes sets no bound but the object's size.
+/// Maximum number of ports per Service. Kubernetes limits only the object size.
 const PORTS_MAX: usize = 1000;
 
 pub(super) const PROTOCOLS: [(&str, Protocol); 3] =
@@ -43,7 +43,7 @@ const DISTRIBUTIONS: [(&str, TrafficDistribution); 3] = [
 pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Service>> {
     let name_check = match root.origin() {
         Origin::File => names::dns1035_label,
-        // Newer API servers take names that begin with a digit (RelaxedServiceNameValidation).
+        // Newer API servers accept names that begin with a digit (RelaxedServiceNameValidation).
         Origin::Api => names::dns1123_label,
     };
     let meta = meta(object, name_check, true);
@@ -59,7 +59,7 @@ pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Se
             ("ExternalName", ServiceType::ExternalName),
         ])
     });
-    // Without its type nothing else of it can be judged.
+    // The remaining fields cannot be validated without the type.
     let kind = kind?;
     let cluster_ip = cluster_ip(&mut spec, kind);
     let (families, family_policy) = families(&mut spec, kind, &cluster_ip);
@@ -76,17 +76,17 @@ pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Se
     let external_policy = spec.get("externalTrafficPolicy").and_then(|item| {
         let policy = item.one_of(&POLICIES)?;
         if !is_external {
-            item.refuse("only Services that are reached from outside have one");
+            item.refuse("Forbidden: may only be set for externally accessible Services");
         }
         Some(policy)
     });
     let external_policy = external_policy.unwrap_or_default();
     let internal_policy = spec.get("internalTrafficPolicy").and_then(|item| item.one_of(&POLICIES));
     let affinity_s = affinity(&mut spec);
-    let publish_not_ready = spec.get("publishNotReadyAddresses").and_then(|item| item.yes());
+    let publish_not_ready = spec.get("publishNotReadyAddresses").and_then(|item| item.boolean());
     let distribution = spec
         .get("trafficDistribution")
-        .and_then(|item| item.dispensable(|item| item.one_of(&DISTRIBUTIONS)));
+        .and_then(|item| item.lenient(|item| item.one_of(&DISTRIBUTIONS)));
     let load_balancer = load_balancer(&mut spec, kind, status);
     let health_check_node_port = health_check_node_port(&mut spec, kind, external_policy, &ports);
     spec.finish();
@@ -97,7 +97,10 @@ pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Se
             .contains(key)
             && !item.text().is_some_and(|mode| mode.eq_ignore_ascii_case("disabled"))
         {
-            item.note("Weft does not divide zones by their CPUs: set spec.trafficDistribution");
+            item.note(
+                "CPU-weighted topology hints are not supported; set spec.trafficDistribution \
+                 instead",
+            );
         }
     }
     Some(Arc::new(Service {
@@ -122,7 +125,7 @@ pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Se
     }))
 }
 
-/// Whether these labels leave a Service, or its slices, to the switch.
+/// Whether the switch handles a Service or EndpointSlice with these labels.
 pub(super) fn is_proxied(labels: &Labels) -> bool {
     NOT_PROXIED.iter().all(|label| labels.get(label).is_none())
 }
@@ -135,22 +138,23 @@ fn cluster_ip(spec: &mut Fields<'_>, kind: ServiceType) -> ClusterIp {
     if let Some(first) = single.as_ref().or_else(|| list.first()) {
         first.place();
         if kind == ServiceType::ExternalName {
-            first.refuse("a Service of type ExternalName has no address");
+            first.refuse("Forbidden: may not be set for ExternalName Services");
             return ClusterIp::Auto;
         }
     }
     if let (Some(single), Some(first)) = (&single, list.first())
         && single.text() != first.text()
     {
-        first.refuse("the first of clusterIPs must be the same as clusterIP");
+        first.refuse("Invalid value: must match spec.clusterIP");
         return ClusterIp::Auto;
     }
     let items: Vec<_> = if list.is_empty() { single.into_iter().collect() } else { list };
     if items.iter().any(|item| item.text() == Some("None")) {
         if items.len() > 1 {
-            items[0].refuse("None stands alone");
+            items[0].refuse("Invalid value: None must be the only entry");
         } else if kind != ServiceType::ClusterIp {
-            items[0].refuse(format!("a Service of type {} needs an address", kind.as_str()));
+            items[0]
+                .refuse(format!("Invalid value: may not be None for {} Services", kind.as_str()));
         }
         return ClusterIp::Headless;
     }
@@ -159,7 +163,7 @@ fn cluster_ip(spec: &mut Fields<'_>, kind: ServiceType) -> ClusterIp {
         item.place();
         let Some(address) = item.address(names::address) else { continue };
         if given.iter().any(|other| IpFamily::of(*other) == IpFamily::of(address)) {
-            item.refuse("is a second address of the same family");
+            item.refuse("Invalid value: at most one address per IP family is allowed");
         }
         given.push(address);
     }
@@ -186,13 +190,13 @@ fn families(
         item.place();
         let Some(family) = item.one_of(&FAMILIES) else { continue };
         if families.contains(&family) {
-            item.refuse("is there twice");
+            item.refuse("Duplicate value");
         }
         families.push(family);
     }
     if kind == ServiceType::ExternalName {
         for item in policy_item.iter().chain(&items) {
-            item.refuse("a Service of type ExternalName has no addresses");
+            item.refuse("Forbidden: may not be set for ExternalName Services");
         }
         return (families, FamilyPolicy::SingleStack);
     }
@@ -202,15 +206,15 @@ fn families(
     };
     for ((address, family), item) in given.iter().zip(&families).zip(&items) {
         if IpFamily::of(*address) != *family {
-            item.refuse(format!("{family} is not the family of {address}"));
+            item.refuse(format!("Invalid value: {family}: does not match the family of {address}"));
         }
     }
     let count = given.len().max(families.len());
     if policy == Some(FamilyPolicy::SingleStack) && count > 1 {
-        spec.refuse("ipFamilyPolicy", "SingleStack is one family, and two are given");
+        spec.refuse("ipFamilyPolicy", "Invalid value: SingleStack does not allow two IP families");
     }
-    // As the API server does: who gives two means two; nobody looks after a headless Service without
-    // selector, so it may have both.
+    // Default like the API server: two addresses or families imply dual-stack, and so does a
+    // headless Service without a selector.
     let policy = policy.unwrap_or_else(|| {
         let is_free = *cluster_ip == ClusterIp::Headless && spec.get("selector").is_none();
         if count > 1 || is_free {
@@ -228,7 +232,10 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
         && !is_headless
         && kind != ServiceType::ExternalName
     {
-        spec.refuse("ports", "a Service has at least one port, unless it is headless");
+        spec.refuse(
+            "ports",
+            "Required value: only headless and ExternalName Services may have no ports",
+        );
     }
     let items = list.map(|item| item.list(PORTS_MAX)).unwrap_or_default();
     let (mut names_seen, mut ports_seen, mut node_ports_seen) =
@@ -240,12 +247,15 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
         let name = match name {
             Some(item) => item.name(names::dns1123_label).inspect(|name| {
                 if !names_seen.insert(Arc::clone(name)) {
-                    item.refuse(format!("{name:?} is the name of another port"));
+                    item.refuse(format!("Duplicate value: {name:?}"));
                 }
             }),
             None => {
                 if items.len() > 1 {
-                    fields.refuse("name", "is missing: of several ports each has a name");
+                    fields.refuse(
+                        "name",
+                        "Required value: a Service with multiple ports must name each port",
+                    );
                 }
                 Some("".into())
             }
@@ -257,7 +267,7 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
             if let Some(protocol) = protocol
                 && !ports_seen.insert((protocol, port))
             {
-                item.refuse(format!("{protocol} {port} is there twice"));
+                item.refuse(format!("Duplicate value: {protocol} {port}"));
             }
             Some(port)
         });
@@ -268,19 +278,19 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
         };
         let node_port = fields.get("nodePort").and_then(|item| {
             item.place();
-            let node_port = item.whole(0, 65_535, "port")?;
+            let node_port = item.integer(0, 65_535)?;
             let node_port = u16::try_from(node_port).ok().filter(|port| *port != 0)?;
             match kind {
                 ServiceType::NodePort | ServiceType::LoadBalancer => {}
                 ServiceType::ClusterIp | ServiceType::ExternalName => item.refuse(format!(
-                    "a Service of type {} has no node ports: set spec.type to NodePort",
+                    "Forbidden: may not be set when type is {}; set spec.type to NodePort",
                     kind.as_str()
                 )),
             }
             if let Some(protocol) = protocol
                 && !node_ports_seen.insert((protocol, node_port))
             {
-                item.refuse(format!("{protocol} {node_port} is there twice"));
+                item.refuse(format!("Duplicate value: {protocol} {node_port}"));
             }
             Some(node_port)
         });
@@ -311,9 +321,9 @@ fn external_ips(spec: &mut Fields<'_>) -> Vec<IpAddr> {
 
 fn external_name(spec: &mut Fields<'_>, kind: ServiceType) -> Option<Arc<str>> {
     if kind != ServiceType::ExternalName {
-        // Kubernetes takes it for any type, and it means nothing.
+        // Kubernetes accepts and ignores this field on other types.
         if let Some(item) = spec.get("externalName").filter(|item| item.text() != Some("")) {
-            item.note(format!("a Service of type {} has no use for it", kind.as_str()));
+            item.note(format!("ignored for Services of type {}", kind.as_str()));
         }
         return None;
     }
@@ -331,13 +341,11 @@ fn affinity(spec: &mut Fields<'_>) -> Option<u32> {
     let mut timeout = None;
     if let Some(item) = spec.get("sessionAffinityConfig") {
         if wanted != Some(true) {
-            item.refuse("is only for sessionAffinity: ClientIP");
+            item.refuse("Forbidden: may only be set when sessionAffinity is ClientIP");
         }
         if let Some(mut fields) = item.fields() {
             if let Some(mut client) = fields.map("clientIP") {
-                timeout = client
-                    .get("timeoutSeconds")
-                    .and_then(|item| item.whole(1, 86_400, "timeout in seconds"));
+                timeout = client.get("timeoutSeconds").and_then(|item| item.integer(1, 86_400));
                 client.finish();
             }
             fields.finish();
@@ -351,7 +359,7 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
     let is_one = kind == ServiceType::LoadBalancer;
     let only = |item: &Item<'_>| {
         if !is_one {
-            item.refuse("is only for Services of type LoadBalancer");
+            item.refuse("Forbidden: may only be set when type is LoadBalancer");
         }
     };
     let class = spec.get("loadBalancerClass").and_then(|item| {
@@ -359,7 +367,7 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
         let class = item.name(names::qualified_name)?;
         if class.as_ref() != LOAD_BALANCER_CLASS {
             item.note(format!(
-                "another implementation serves this class; Weft's is {LOAD_BALANCER_CLASS}"
+                "this class is left to another controller; Weft's class is {LOAD_BALANCER_CLASS}"
             ));
         }
         Some(class)
@@ -367,7 +375,7 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
     let requested = spec.get("loadBalancerIP").filter(|item| item.text() != Some(""));
     let requested = requested.and_then(|item| {
         item.place();
-        item.dispensable(|item| item.address(names::reachable_address))
+        item.lenient(|item| item.address(names::reachable_address))
     });
     let ranges = spec.get("loadBalancerSourceRanges").map(|item| {
         let items = item.list(PORTS_MAX);
@@ -378,7 +386,7 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
     });
     let node_ports = spec.get("allocateLoadBalancerNodePorts").and_then(|item| {
         only(&item);
-        item.yes()
+        item.boolean()
     });
     LoadBalancer {
         class,
@@ -389,14 +397,16 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
     }
 }
 
-/// A range as Kubernetes writes it. Bits after the prefix do not matter, as in kube-proxy.
+/// Parses a CIDR. Host bits are ignored, as in kube-proxy.
 pub(super) fn range(text: &str) -> Result<IpNetwork, String> {
     let text = text.trim();
     let range: IpNetwork = match text.split_once('/') {
-        Some(_) => text.parse().map_err(|_| "is no range like 192.0.2.0/24".to_owned())?,
-        None => return Err("is no range: a / and a length are missing".into()),
+        Some(_) => {
+            text.parse().map_err(|_| "must be a valid CIDR, such as 192.0.2.0/24".to_owned())?
+        }
+        None => return Err("must be a CIDR with a prefix length, such as 192.0.2.0/24".into()),
     };
-    IpNetwork::new(range.network(), range.prefix()).map_err(|_| "is no range".into())
+    IpNetwork::new(range.network(), range.prefix()).map_err(|_| "must be a valid CIDR".into())
 }
 
 fn health_check_node_port(
@@ -407,24 +417,27 @@ fn health_check_node_port(
 ) -> Option<u16> {
     let item = spec.get("healthCheckNodePort")?;
     item.place();
-    let port = u16::try_from(item.whole(0, 65_535, "port")?).ok().filter(|port| *port != 0)?;
+    let port = u16::try_from(item.integer(0, 65_535)?).ok().filter(|port| *port != 0)?;
     if kind != ServiceType::LoadBalancer || policy != TrafficPolicy::Local {
-        item.refuse("is only for type LoadBalancer with externalTrafficPolicy Local");
+        item.refuse(
+            "Forbidden: may only be set when type is LoadBalancer and externalTrafficPolicy is \
+             Local",
+        );
     }
     if ports.iter().any(|other| other.node_port == Some(port)) {
-        item.refuse(format!("{port} is the node port of one of its ports"));
+        item.refuse(format!("Invalid value: {port}: already used as a nodePort of this Service"));
     }
     Some(port)
 }
 
-/// The addresses that somebody has given to its load balancer.
+/// Reads the LoadBalancer IPs from the status.
 fn status(object: &mut Fields<'_>) -> Vec<IpAddr> {
     let Some(mut status) = object.map("status") else { return Vec::new() };
     let Some(mut load_balancer) = status.map("loadBalancer") else { return Vec::new() };
     let mut addresses = Vec::new();
     for item in load_balancer.list("ingress", PORTS_MAX) {
         let Some(mut fields) = item.fields() else { continue };
-        // A proxy in front ends connections itself, so traffic to its address must go there.
+        // A proxying load balancer terminates connections, so traffic for its IP must reach it.
         let is_proxy = fields.get("ipMode").is_some_and(|item| item.text() == Some("Proxy"));
         let address = fields.get("ip").and_then(|item| item.address(names::address));
         addresses.extend(address.filter(|_| !is_proxy));

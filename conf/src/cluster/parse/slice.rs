@@ -13,19 +13,19 @@ use crate::cluster::object::{
     EndpointSlice, Hints, IpFamily, ObjectName, Protocol, SliceEndpoint, SlicePort,
 };
 
-/// Most endpoints of a slice (`maxEndpoints`).
+/// Maximum number of endpoints per slice (`maxEndpoints`).
 const ENDPOINTS_MAX: usize = 1000;
 
-/// Most addresses of an endpoint (`maxAddresses`).
+/// Maximum number of addresses per endpoint (`maxAddresses`).
 const ADDRESSES_MAX: usize = 100;
 
-/// Most ports of a slice (`maxPorts`).
+/// Maximum number of ports per slice (`maxPorts`).
 const PORTS_MAX: usize = 20_000;
 
-/// Most hints of an endpoint (`maxZoneHints`, `maxNodeHints`).
+/// Maximum number of hints per endpoint (`maxZoneHints`, `maxNodeHints`).
 const HINTS_MAX: usize = 8;
 
-/// Which Service a slice belongs to.
+/// The label that names a slice's Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 pub(super) fn slice(object: &mut Fields<'_>) -> Option<Arc<EndpointSlice>> {
@@ -34,11 +34,17 @@ pub(super) fn slice(object: &mut Fields<'_>) -> Option<Arc<EndpointSlice>> {
         "IPv4" => Some(IpFamily::V4),
         "IPv6" => Some(IpFamily::V6),
         "FQDN" => {
-            item.refuse("names as endpoints are not served, as by kube-proxy: give addresses");
+            item.refuse(
+                "Unsupported value: FQDN endpoints are not proxied (as in kube-proxy); use IPv4 \
+                 or IPv6",
+            );
             None
         }
         other => {
-            item.refuse(format!("{:?} is none of IPv4, IPv6", super::shorten(other)));
+            item.refuse(format!(
+                "Unsupported value: {:?}: supported values: IPv4, IPv6",
+                super::shorten(other)
+            ));
             None
         }
     });
@@ -67,7 +73,7 @@ fn endpoint(
     let items = fields.need("addresses").map(|item| {
         let items = item.list(ADDRESSES_MAX);
         if items.is_empty() {
-            item.refuse("is empty: an endpoint has an address");
+            item.refuse("Required value: must contain at least one address");
         }
         items
     });
@@ -79,7 +85,7 @@ fn endpoint(
             if let Some(family) = family
                 && IpFamily::of(address) != family
             {
-                item.refuse(format!("{address} is no {family} address"));
+                item.refuse(format!("Invalid value: {address}: must be an {family} address"));
             }
             Some(address)
         })
@@ -87,13 +93,13 @@ fn endpoint(
     if addresses.len() > 1
         && let Some(second) = items.iter().flatten().nth(1)
     {
-        second.note("only an endpoint's first address is served, as by kube-proxy");
+        second.note("ignored: only the first address of an endpoint is used, as in kube-proxy");
     }
     let (mut ready, mut serving, mut terminating) = (None, None, None);
     if let Some(mut conditions) = fields.map("conditions") {
-        ready = conditions.get("ready").and_then(|item| item.yes());
-        serving = conditions.get("serving").and_then(|item| item.yes());
-        terminating = conditions.get("terminating").and_then(|item| item.yes());
+        ready = conditions.get("ready").and_then(|item| item.boolean());
+        serving = conditions.get("serving").and_then(|item| item.boolean());
+        terminating = conditions.get("terminating").and_then(|item| item.boolean());
         conditions.finish();
     }
     let ready = ready.unwrap_or(true);
@@ -101,7 +107,7 @@ fn endpoint(
     let hostname = hostname.and_then(|item| item.name(names::dns1123_label));
     let node = fields.get("nodeName").and_then(|item| item.name(names::dns1123_subdomain));
     let zone =
-        fields.get("zone").and_then(|item| item.dispensable(|item| item.name(names::label_value)));
+        fields.get("zone").and_then(|item| item.lenient(|item| item.name(names::label_value)));
     let mut hints = Hints::default();
     if let Some(mut given) = fields.map("hints") {
         hints.zones = places(&mut given, "forZones", names::label_value);
@@ -123,7 +129,7 @@ fn endpoint(
     })
 }
 
-/// The names in a list of hints.
+/// Reads the names in a list of hints.
 fn places(
     hints: &mut Fields<'_>,
     field: &'static str,
@@ -136,14 +142,14 @@ fn places(
             && let Some(name) = item.name(check)
             && !places.insert(Arc::clone(&name))
         {
-            item.refuse(format!("{name:?} is there twice"));
+            item.refuse(format!("Duplicate value: {name:?}"));
         }
         fields.finish();
     }
     places.into_iter().collect()
 }
 
-/// The pod that an endpoint is. What else it may be does not matter here.
+/// Reads `targetRef`. Targets other than pods are ignored.
 fn target(item: &Item<'_>, namespace: &Arc<str>) -> Option<ObjectName> {
     let mut fields = item.fields()?;
     fields.pass(&["apiVersion", "uid", "resourceVersion", "fieldPath"]);
@@ -169,13 +175,13 @@ fn ports(object: &mut Fields<'_>) -> Vec<SlicePort> {
         };
         let protocol =
             fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
-        let port = fields.get("port").and_then(|item| item.dispensable(|item| item.port()));
+        let port = fields.get("port").and_then(|item| item.lenient(|item| item.port()));
         let app_protocol =
             fields.get("appProtocol").and_then(|item| item.name(names::qualified_name));
         if let Some(name) = &name
             && !seen.insert(Arc::clone(name))
         {
-            fields.refuse("name", format!("{name:?} is the name of another port"));
+            fields.refuse("name", format!("Duplicate value: {name:?}"));
         }
         fields.finish();
         if let (Some(name), Some(protocol)) = (name, protocol) {

@@ -1,15 +1,15 @@
-//! Tables of manifests: what is accepted, with which defaults, and what is refused, with which words.
+//! Table-driven tests for manifest defaults and validation messages.
 
 use super::*;
 use crate::cluster::object::*;
 
-/// What is said of a text: `line: title: field: reason`.
+/// Returns the errors in `text` as `line: title: field: reason`.
 fn refused(text: &str) -> Vec<String> {
     let manifests = parse(text);
-    let said = manifests.refused.iter().flat_map(|refused| {
+    let messages = manifests.refused.iter().flat_map(|refused| {
         refused.problems.iter().map(|p| format!("{}: {}: {p}", p.line, refused.title))
     });
-    said.collect()
+    messages.collect()
 }
 
 fn accepted(text: &str) -> Object {
@@ -31,7 +31,7 @@ fn service(lines: &str) -> Service {
 }
 
 #[test]
-fn a_service_gets_the_defaults_of_the_api_server() {
+fn service_gets_api_server_defaults() {
     let plain = service("ports:\n- port: 80\n");
     assert_eq!(plain.id.to_string(), "default/web");
     assert_eq!(plain.kind, ServiceType::ClusterIp);
@@ -87,7 +87,7 @@ fn a_service_gets_the_defaults_of_the_api_server() {
 }
 
 #[test]
-fn a_service_that_says_everything() {
+fn service_with_all_fields() {
     let text = "\
 apiVersion: v1
 kind: Service
@@ -139,9 +139,10 @@ status:
     assert_eq!(
         notes,
         [
-            "7: metadata.annotations[service.kubernetes.io/topology-mode]: Weft does not divide zones by \
-             their CPUs: set spec.trafficDistribution",
-            "24: spec.loadBalancerClass: another implementation serves this class; Weft's is weft.io/layer2"
+            "7: metadata.annotations[service.kubernetes.io/topology-mode]: CPU-weighted topology \
+             hints are not supported; set spec.trafficDistribution instead",
+            "24: spec.loadBalancerClass: this class is left to another controller; Weft's class \
+             is weft.io/layer2"
         ]
     );
     assert_eq!(manifests.accepted[0].line_of("spec.clusterIP"), 12);
@@ -150,228 +151,238 @@ status:
 }
 
 #[test]
-fn services_that_cannot_be_honoured() {
+fn rejects_invalid_services() {
     let web = "Service default/web";
     let table: &[(&str, &[&str])] = &[
         (
             "selector: {app: web}",
-            &["6: {web}: spec.ports: a Service has at least one port, unless it is headless"],
+            &["6: {web}: spec.ports: Required value: only headless and ExternalName Services \
+                 may have no ports"],
         ),
-        ("ports: [{port: 0}]", &["6: {web}: spec.ports[0].port: 0 is no port: 1 to 65535"]),
-        ("ports: [{port: 65536}]", &["6: {web}: spec.ports[0].port: 65536 is no port: 1 to 65535"]),
+        (
+            "ports: [{port: 0}]",
+            &["6: {web}: spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, \
+             inclusive"],
+        ),
+        (
+            "ports: [{port: 65536}]",
+            &["6: {web}: spec.ports[0].port: Invalid value: 65536: must be between 1 and 65535, \
+             inclusive"],
+        ),
         (
             "ports: [{port: \"80\"}]",
-            &["6: {web}: spec.ports[0].port: is text, not a whole number from 1 to 65535"],
+            &["6: {web}: spec.ports[0].port: Invalid type: got a string, expected an integer \
+                 from 1 to 65535"],
         ),
-        ("ports:\n- name: a", &["7: {web}: spec.ports[0].port: is missing"]),
+        ("ports:\n- name: a", &["7: {web}: spec.ports[0].port: Required value"]),
         (
             "ports:\n- port: 80\n- port: 81",
             &[
-                "7: {web}: spec.ports[0].name: is missing: of several ports each has a name",
-                "8: {web}: spec.ports[1].name: is missing: of several ports each has a name",
+                "7: {web}: spec.ports[0].name: Required value: a Service with multiple ports must \
+                 name each port",
+                "8: {web}: spec.ports[1].name: Required value: a Service with multiple ports must \
+                 name each port",
             ],
         ),
         (
             "ports:\n- {name: a, port: 80}\n- {name: a, port: 81}",
-            &["8: {web}: spec.ports[1].name: \"a\" is the name of another port"],
+            &["8: {web}: spec.ports[1].name: Duplicate value: \"a\""],
         ),
         (
             "ports:\n- {name: a, port: 80}\n- {name: b, port: 80}",
-            &["8: {web}: spec.ports[1].port: TCP 80 is there twice"],
+            &["8: {web}: spec.ports[1].port: Duplicate value: TCP 80"],
         ),
         (
             "ports: [{name: Web, port: 80}]",
-            &[
-                "6: {web}: spec.ports[0].name: \"Web\" is no DNS label: 1 to 63 of a-z, 0-9 and -, with a letter or \
-               digit at both ends",
-            ],
+            &["6: {web}: spec.ports[0].name: Invalid value: \"Web\": must be an RFC 1123 label: \
+                 at most 63 lowercase alphanumeric characters or '-', starting and ending with an \
+                 alphanumeric character"],
         ),
         (
             "ports: [{port: 80, protocol: tcp}]",
-            &["6: {web}: spec.ports[0].protocol: \"tcp\" is none of TCP, UDP, SCTP"],
+            &["6: {web}: spec.ports[0].protocol: Unsupported value: \"tcp\": supported values: \
+                 TCP, UDP, SCTP"],
         ),
         (
             "ports: [{port: 80, targetPort: -1}]",
-            &["6: {web}: spec.ports[0].targetPort: -1 is no port: 1 to 65535"],
+            &["6: {web}: spec.ports[0].targetPort: Invalid value: -1: must be between 1 and \
+                 65535, inclusive"],
         ),
         (
             "ports: [{port: 80, targetPort: http_port}]",
-            &[
-                "6: {web}: spec.ports[0].targetPort: \"http_port\" is no port's name: 1 to 15 of a-z, 0-9 and -, with at \
-               least one letter, no -- and no - at the ends",
-            ],
+            &["6: {web}: spec.ports[0].targetPort: Invalid value: \"http_port\": must be a port \
+                 name: at most 15 lowercase alphanumeric characters or '-', with at least one \
+                 letter and no leading, trailing or consecutive hyphens"],
         ),
         (
             "ports: [{port: 80, nodePort: 30000}]",
-            &[
-                "6: {web}: spec.ports[0].nodePort: a Service of type ClusterIP has no node ports: set spec.type to \
-               NodePort",
-            ],
+            &["6: {web}: spec.ports[0].nodePort: Forbidden: may not be set when type is \
+                 ClusterIP; set spec.type to NodePort"],
         ),
         (
             "ports: [{port: 80, tagetPort: 8080}]",
-            &[
-                "6: {web}: spec.ports[0].tagetPort: there is no such field: did you mean targetPort?",
-            ],
+            &["6: {web}: spec.ports[0].tagetPort: unknown field; did you mean targetPort?"],
         ),
         (
             "ports: [{port: 80}]\nselectors: {a: b}",
-            &["7: {web}: spec.selectors: there is no such field: did you mean selector?"],
+            &["7: {web}: spec.selectors: unknown field; did you mean selector?"],
         ),
         (
             "ports: [{port: 80}]\nselector: {app: 1}",
-            &["7: {web}: spec.selector[app]: is a number, not text: put it in quotes"],
+            &["7: {web}: spec.selector[app]: Invalid type: got a number, expected a string; put \
+                 it in quotes"],
         ),
         (
             "ports: [{port: 80}]\nselector: {app: true}",
-            &["7: {web}: spec.selector[app]: is true or false, not text: put it in quotes"],
+            &["7: {web}: spec.selector[app]: Invalid type: got a boolean, expected a string; \
+                 put it in quotes"],
         ),
         (
             "ports: [{port: 80}]\nselector: {-a: b}",
-            &[
-                "7: {web}: spec.selector[-a]: \"-a\" is no qualified name: 1 to 63 letters, digits, - _ and ., with a \
-               letter or digit at both ends, and a DNS name and / before that if so wanted",
-            ],
+            &["7: {web}: spec.selector[-a]: Invalid value: \"-a\": must be a qualified name: at \
+                 most 63 alphanumeric characters, '-', '_' or '.', starting and ending with an \
+                 alphanumeric character, with an optional DNS subdomain prefix and '/'"],
         ),
         (
             "ports: [{port: 80}]\ntype: Loadbalancer",
-            &[
-                "7: {web}: spec.type: \"Loadbalancer\" is none of ClusterIP, NodePort, LoadBalancer, ExternalName",
-            ],
+            &["7: {web}: spec.type: Unsupported value: \"Loadbalancer\": supported values: \
+                 ClusterIP, NodePort, LoadBalancer, ExternalName"],
         ),
         (
             "ports: [{port: 80}]\nclusterIP: none",
-            &["7: {web}: spec.clusterIP: \"none\" is no IP address"],
+            &["7: {web}: spec.clusterIP: Invalid value: \"none\": must be a valid IP address"],
         ),
         (
             "ports: [{port: 80}]\nclusterIP: 10.96.0.010",
-            &["7: {web}: spec.clusterIP: \"10.96.0.010\" is no IP address"],
+            &["7: {web}: spec.clusterIP: Invalid value: \"10.96.0.010\": must be a valid IP \
+                 address"],
         ),
         (
             "ports: [{port: 80}]\nclusterIP: ::ffff:10.96.0.1",
-            &[
-                "7: {web}: spec.clusterIP: \"::ffff:10.96.0.1\" is an IPv4 address written as IPv6: write it as IPv4",
-            ],
+            &["7: {web}: spec.clusterIP: Invalid value: \"::ffff:10.96.0.1\": must not be an \
+                 IPv4-mapped IPv6 address; use the IPv4 form"],
         ),
         (
             "ports: [{port: 80}]\nclusterIP: 10.96.0.1\nclusterIPs: [10.96.0.2]",
-            &[
-                "8: {web}: spec.clusterIPs[0]: the first of clusterIPs must be the same as clusterIP",
-            ],
+            &["8: {web}: spec.clusterIPs[0]: Invalid value: must match spec.clusterIP"],
         ),
         (
             "ports: [{port: 80}]\nclusterIPs: [10.96.0.1, 10.96.0.2]",
-            &["7: {web}: spec.clusterIPs[1]: is a second address of the same family"],
+            &["7: {web}: spec.clusterIPs[1]: Invalid value: at most one address per IP family \
+                 is allowed"],
         ),
         (
             "ports: [{port: 80}]\nclusterIPs: [None, 10.96.0.2]",
-            &["7: {web}: spec.clusterIPs[0]: None stands alone"],
+            &["7: {web}: spec.clusterIPs[0]: Invalid value: None must be the only entry"],
         ),
         (
             "ports: [{port: 80}]\ntype: NodePort\nclusterIP: None",
-            &["8: {web}: spec.clusterIP: a Service of type NodePort needs an address"],
+            &["8: {web}: spec.clusterIP: Invalid value: may not be None for NodePort Services"],
         ),
         (
             "ports: [{port: 80}]\nipFamilies: [IPv4, IPv4]",
-            &["7: {web}: spec.ipFamilies[1]: is there twice"],
+            &["7: {web}: spec.ipFamilies[1]: Duplicate value"],
         ),
         (
             "ports: [{port: 80}]\nipFamilies: [ipv4]",
-            &["7: {web}: spec.ipFamilies[0]: \"ipv4\" is none of IPv4, IPv6"],
+            &["7: {web}: spec.ipFamilies[0]: Unsupported value: \"ipv4\": supported values: \
+                 IPv4, IPv6"],
         ),
         (
             "ports: [{port: 80}]\nipFamilies: [IPv6]\nclusterIP: 10.96.0.1",
-            &["7: {web}: spec.ipFamilies[0]: IPv6 is not the family of 10.96.0.1"],
+            &["7: {web}: spec.ipFamilies[0]: Invalid value: IPv6: does not match the family of \
+                 10.96.0.1"],
         ),
         (
             "ports: [{port: 80}]\nipFamilies: [IPv6, IPv4]\nipFamilyPolicy: SingleStack",
-            &["8: {web}: spec.ipFamilyPolicy: SingleStack is one family, and two are given"],
+            &["8: {web}: spec.ipFamilyPolicy: Invalid value: SingleStack does not allow two IP \
+                 families"],
         ),
         (
             "ports: [{port: 80}]\nexternalIPs: [127.0.0.1, 169.254.1.1, x]",
             &[
-                "7: {web}: spec.externalIPs[0]: \"127.0.0.1\" is a loopback address",
-                "7: {web}: spec.externalIPs[1]: \"169.254.1.1\" is a link-local address",
-                "7: {web}: spec.externalIPs[2]: \"x\" is no IP address",
+                "7: {web}: spec.externalIPs[0]: Invalid value: \"127.0.0.1\": must not be a \
+                 loopback address",
+                "7: {web}: spec.externalIPs[1]: Invalid value: \"169.254.1.1\": must not be a \
+                 link-local address",
+                "7: {web}: spec.externalIPs[2]: Invalid value: \"x\": must be a valid IP address",
             ],
         ),
         (
             "ports: [{port: 80}]\nexternalTrafficPolicy: Local",
-            &[
-                "7: {web}: spec.externalTrafficPolicy: only Services that are reached from outside have one",
-            ],
+            &["7: {web}: spec.externalTrafficPolicy: Forbidden: may only be set for externally \
+                 accessible Services"],
         ),
         (
             "ports: [{port: 80}]\ninternalTrafficPolicy: local",
-            &["7: {web}: spec.internalTrafficPolicy: \"local\" is none of Cluster, Local"],
+            &["7: {web}: spec.internalTrafficPolicy: Unsupported value: \"local\": supported \
+                 values: Cluster, Local"],
         ),
         (
             "ports: [{port: 80}]\nsessionAffinity: ClientIP\nsessionAffinityConfig: {clientIP: {timeoutSeconds: 0}}",
-            &[
-                "8: {web}: spec.sessionAffinityConfig.clientIP.timeoutSeconds: 0 is no timeout in seconds: 1 to 86400",
-            ],
+            &["8: {web}: spec.sessionAffinityConfig.clientIP.timeoutSeconds: Invalid value: 0: \
+                 must be between 1 and 86400, inclusive"],
         ),
         (
             "ports: [{port: 80}]\nsessionAffinity: ClientIP\nsessionAffinityConfig: {clientIP: {timeoutSeconds: 86401}}",
-            &[
-                "8: {web}: spec.sessionAffinityConfig.clientIP.timeoutSeconds: 86401 is no timeout in seconds: 1 to 86400",
-            ],
+            &["8: {web}: spec.sessionAffinityConfig.clientIP.timeoutSeconds: Invalid value: \
+                 86401: must be between 1 and 86400, inclusive"],
         ),
         (
             "ports: [{port: 80}]\nsessionAffinityConfig: {clientIP: {timeoutSeconds: 5}}",
-            &["7: {web}: spec.sessionAffinityConfig: is only for sessionAffinity: ClientIP"],
+            &["7: {web}: spec.sessionAffinityConfig: Forbidden: may only be set when \
+                 sessionAffinity is ClientIP"],
         ),
         (
             "ports: [{port: 80}]\nloadBalancerSourceRanges: [10.0.0.0/8]",
-            &["7: {web}: spec.loadBalancerSourceRanges: is only for Services of type LoadBalancer"],
+            &["7: {web}: spec.loadBalancerSourceRanges: Forbidden: may only be set when type is \
+                 LoadBalancer"],
         ),
         (
             "ports: [{port: 80}]\ntype: LoadBalancer\nloadBalancerSourceRanges: [10.0.0.0, 10.0.0.0/33]",
             &[
-                "8: {web}: spec.loadBalancerSourceRanges[0]: \"10.0.0.0\" is no range: a / and a length are missing",
-                "8: {web}: spec.loadBalancerSourceRanges[1]: \"10.0.0.0/33\" is no range like 192.0.2.0/24",
+                "8: {web}: spec.loadBalancerSourceRanges[0]: Invalid value: \"10.0.0.0\": must be \
+                 a CIDR with a prefix length, such as 192.0.2.0/24",
+                "8: {web}: spec.loadBalancerSourceRanges[1]: Invalid value: \"10.0.0.0/33\": must \
+                 be a valid CIDR, such as 192.0.2.0/24",
             ],
         ),
         (
             "ports: [{port: 80}]\nallocateLoadBalancerNodePorts: false",
-            &[
-                "7: {web}: spec.allocateLoadBalancerNodePorts: is only for Services of type LoadBalancer",
-            ],
+            &["7: {web}: spec.allocateLoadBalancerNodePorts: Forbidden: may only be set when \
+                 type is LoadBalancer"],
         ),
         (
             "ports: [{port: 80}]\ntype: LoadBalancer\nhealthCheckNodePort: 30000",
-            &[
-                "8: {web}: spec.healthCheckNodePort: is only for type LoadBalancer with externalTrafficPolicy Local",
-            ],
+            &["8: {web}: spec.healthCheckNodePort: Forbidden: may only be set when type is \
+                 LoadBalancer and externalTrafficPolicy is Local"],
         ),
-        ("type: ExternalName", &["6: {web}: spec.externalName: is missing"]),
+        ("type: ExternalName", &["6: {web}: spec.externalName: Required value"]),
         (
             "type: ExternalName\nexternalName: 10.0.0._1",
-            &[
-                "7: {web}: spec.externalName: is no DNS name: 1 to 253 of a-z, 0-9, - and ., with a letter or digit at \
-               both ends of each part",
-            ],
+            &["7: {web}: spec.externalName: Invalid value: must be an RFC 1123 subdomain: at \
+                 most 253 lowercase alphanumeric characters, '-' or '.', with each label starting \
+                 and ending with an alphanumeric character"],
         ),
         (
             "type: ExternalName\nexternalName: a.example\nclusterIP: 10.96.0.1",
-            &["8: {web}: spec.clusterIP: a Service of type ExternalName has no address"],
+            &["8: {web}: spec.clusterIP: Forbidden: may not be set for ExternalName Services"],
         ),
         (
             "ports: [{port: 80}]\ntrafficDistribution: Close",
-            &[
-                "7: {web}: spec.trafficDistribution: \"Close\" is none of PreferClose, PreferSameZone, PreferSameNode",
-            ],
+            &["7: {web}: spec.trafficDistribution: Unsupported value: \"Close\": supported \
+                 values: PreferClose, PreferSameZone, PreferSameNode"],
         ),
-        ("ports: {port: 80}", &["6: {web}: spec.ports: is a map, not a list"]),
-        ("ports: [80]", &["6: {web}: spec.ports[0]: is a number, not a map"]),
+        ("ports: {port: 80}", &["6: {web}: spec.ports: Invalid type: got a map, expected a list"]),
+        ("ports: [80]", &["6: {web}: spec.ports[0]: Invalid type: got a number, expected a map"]),
     ];
     for (lines, expected) in table {
         let found = refused(&spec(lines));
-        // The quoted value stands in some messages only for exactness of the rest.
+        // The expected externalName message omits the quoted value.
         let expected: Vec<String> =
             expected.iter().map(|line| line.replace("{web}", web)).collect();
         let relevant: Vec<String> =
-            found.iter().map(|line| line.replace("\"10.0.0._1\" ", "")).collect();
+            found.iter().map(|line| line.replace("\"10.0.0._1\": ", "")).collect();
         assert!(expected.iter().all(|line| relevant.contains(line)), "{lines}\n{found:#?}");
         assert!(parse(&spec(lines)).accepted.is_empty(), "{lines}");
         assert_eq!(relevant.len(), expected.len(), "{lines}\n{found:#?}");
@@ -379,58 +390,59 @@ fn services_that_cannot_be_honoured() {
 }
 
 #[test]
-fn documents_that_are_no_objects() {
+fn rejects_invalid_documents() {
     let table: &[(&str, &[&str])] = &[
-        ("kind: Service\n", &["1: Service: apiVersion: is missing"]),
-        ("apiVersion: v1\n", &["1: document: kind: is missing"]),
-        ("- a\n", &["1: document: is a list, not an object"]),
-        ("hello\n", &["1: document: is text, not an object"]),
-        ("a: [\n", &["1: document: is no YAML: unclosed bracket '['"]),
+        ("kind: Service\n", &["1: Service: apiVersion: Required value"]),
+        ("apiVersion: v1\n", &["1: document: kind: Required value"]),
+        ("- a\n", &["1: document: Invalid type: got a list, expected an object"]),
+        ("hello\n", &["1: document: Invalid type: got a string, expected an object"]),
+        ("a: [\n", &["1: document: invalid YAML: unclosed bracket '['"]),
         (
             "apiVersion: v1\nkind: Service\nspec: {ports: [{port: 80}]}\n",
-            &["1: Service: metadata: is missing"],
+            &["1: Service: metadata: Required value"],
         ),
         (
             "apiVersion: v1\nkind: Service\nmetadata: {generateName: a-}\nspec: {ports: [{port: 80}]}\n",
-            &["3: Service: metadata.generateName: nobody makes names here: give it a name"],
+            &["3: Service: metadata.generateName: Forbidden: not supported; set metadata.name"],
         ),
         (
             "apiVersion: v1\nkind: Service\nmetadata: {name: 1a, lables: {}}\nspec: {ports: [{port: 80}]}\n",
             &[
-                "3: Service default/1a: metadata.lables: there is no such field: did you mean labels?",
-                "3: Service default/1a: metadata.name: \"1a\" is no name of a Service: 1 to 63 of a-z, 0-9 and -, with \
-                 a letter first and a letter or digit last",
+                "3: Service default/1a: metadata.lables: unknown field; did you mean labels?",
+                "3: Service default/1a: metadata.name: Invalid value: \"1a\": must be an RFC 1035 \
+                 label: at most 63 lowercase alphanumeric characters or '-', starting with a \
+                 letter and ending with an alphanumeric character",
             ],
         ),
         (
             "apiVersion: v1\nkind: Service\nmetadata: {name: a, namespace: A_b}\nspec: {ports: [{port: 80}]}\n",
-            &[
-                "3: Service A_b/a: metadata.namespace: \"A_b\" is no DNS label: 1 to 63 of a-z, 0-9 and -, with a letter \
-               or digit at both ends",
-            ],
+            &["3: Service A_b/a: metadata.namespace: Invalid value: \"A_b\": must be an RFC \
+                 1123 label: at most 63 lowercase alphanumeric characters or '-', starting and \
+                 ending with an alphanumeric character"],
         ),
         (
             "apiVersion: v2\nkind: Service\nmetadata: {name: a}\n",
-            &["1: Service default/a: apiVersion: version \"v2\" of Service is not known: write v1"],
+            &["1: Service default/a: apiVersion: unsupported version \"v2\" for Service; use v1"],
         ),
         (
             "apiVersion: discovery.k8s.io/v1beta1\nkind: EndpointSlice\nmetadata: {name: a}\n",
-            &[
-                "1: EndpointSlice default/a: apiVersion: version \"v1beta1\" of EndpointSlice is not known: write \
-               discovery.k8s.io/v1",
-            ],
+            &["1: EndpointSlice default/a: apiVersion: unsupported version \"v1beta1\" for \
+                 EndpointSlice; use discovery.k8s.io/v1"],
         ),
         (
             "apiVersion: v1\nkind: Namespace\nmetadata: {name: a, namespace: b}\n",
-            &["3: Namespace a: metadata.namespace: objects of this kind are in no namespace"],
+            &["3: Namespace a: metadata.namespace: Forbidden: not allowed on a cluster-scoped \
+                 kind"],
         ),
         (
             "apiVersion: v1\nkind: Endpoints\nmetadata: {name: a}\n",
-            &[
-                "1: Endpoints a: kind: Endpoints is not read, Kubernetes has deprecated it: write an EndpointSlice",
-            ],
+            &["1: Endpoints a: kind: Endpoints is deprecated and not supported; use an \
+                 EndpointSlice"],
         ),
-        ("apiVersion: v1\nkind: List\nitems: 1\n", &["3: List: items: is a number, not a list"]),
+        (
+            "apiVersion: v1\nkind: List\nitems: 1\n",
+            &["3: List: items: Invalid type: got a number, expected a list"],
+        ),
     ];
     for (text, expected) in table {
         assert_eq!(refused(text), *expected, "{text}");
@@ -438,7 +450,7 @@ fn documents_that_are_no_objects() {
 }
 
 #[test]
-fn other_kinds_are_ignored_and_named() {
+fn other_kinds_are_reported_as_ignored() {
     let text = "\
 apiVersion: apps/v1
 kind: Deployment
@@ -454,23 +466,24 @@ metadata: {name: web}
 ";
     let manifests = parse(text);
     assert_eq!((manifests.accepted.len(), manifests.refused.len()), (0, 0));
-    let said: Vec<String> = manifests
+    let messages: Vec<String> = manifests
         .ignored
         .iter()
         .map(|i| format!("{}: {}: {}", i.line, i.title, i.reason))
         .collect();
     assert_eq!(
-        said,
+        messages,
         [
-            "1: Deployment prod/web: Weft makes no pods: it serves those that the runtime attaches",
-            "5: Service default/web: it is no kind of the network that Weft knows",
-            "9: Ingress web: this version of Weft serves no HTTP routes",
+            "1: Deployment prod/web: Weft does not create pods; the container runtime attaches \
+             them",
+            "5: Service default/web: not a networking kind that Weft supports",
+            "9: Ingress web: HTTP routing is not supported",
         ]
     );
 }
 
 #[test]
-fn lists_are_opened() {
+fn lists_are_expanded() {
     let text = "\
 apiVersion: v1
 kind: List
@@ -508,14 +521,14 @@ items:
         );
     }
     assert!(
-        refused(&nested)[0].ends_with("items: lists are nested too deep"),
+        refused(&nested)[0].ends_with("items: lists are nested too deeply"),
         "{:?}",
         refused(&nested)
     );
 }
 
 #[test]
-fn json_is_a_manifest_too() {
+fn accepts_json_manifests() {
     let text = r#"{
   "kind": "ServiceList", "apiVersion": "v1",
   "items": [
@@ -525,11 +538,15 @@ fn json_is_a_manifest_too() {
 }"#;
     let manifests = parse(text);
     assert_eq!(manifests.accepted[0].object.key().to_string(), "Service a/web");
-    assert_eq!(refused(text), ["5: Service a/db: spec.ports[0].port: 0 is no port: 1 to 65535"]);
+    assert_eq!(
+        refused(text),
+        ["5: Service a/db: spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, \
+         inclusive"]
+    );
 }
 
 #[test]
-fn one_wrong_object_leaves_its_neighbours() {
+fn invalid_object_does_not_affect_others() {
     let text = format!(
         "{}---\nkind: [\n---\n{}---\napiVersion: v1\nkind: Namespace\nmetadata: {{name: last}}\n",
         spec("ports: [{port: 80}]"),
@@ -545,14 +562,15 @@ fn one_wrong_object_leaves_its_neighbours() {
     assert_eq!(
         refused(&text),
         [
-            "8: document: is no YAML: unclosed bracket '['",
-            "15: Service default/web: spec.ports[0].port: -80 is no port: 1 to 65535",
+            "8: document: invalid YAML: unclosed bracket '['",
+            "15: Service default/web: spec.ports[0].port: Invalid value: -80: must be between 1 \
+             and 65535, inclusive",
         ]
     );
 }
 
 #[test]
-fn an_endpoint_slice_with_its_conditions() {
+fn endpoint_slice_conditions() {
     let text = "\
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
@@ -597,51 +615,58 @@ ports:
 }
 
 #[test]
-fn slices_that_cannot_be_honoured() {
+fn rejects_invalid_slices() {
     let slice = |lines: &str| {
         format!(
             "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata: {{name: s}}\n{lines}\n"
         )
     };
     let table = [
-        ("endpoints: []", "1: {s}: addressType: is missing"),
+        ("endpoints: []", "1: {s}: addressType: Required value"),
         (
             "addressType: FQDN",
-            "4: {s}: addressType: names as endpoints are not served, as by kube-proxy: give addresses",
+            "4: {s}: addressType: Unsupported value: FQDN endpoints are not proxied (as in \
+             kube-proxy); use IPv4 or IPv6",
         ),
-        ("addressType: IPv5", "4: {s}: addressType: \"IPv5\" is none of IPv4, IPv6"),
+        (
+            "addressType: IPv5",
+            "4: {s}: addressType: Unsupported value: \"IPv5\": supported values: IPv4, IPv6",
+        ),
         (
             "addressType: IPv4\nendpoints: [{addresses: []}]",
-            "5: {s}: endpoints[0].addresses: is empty: an endpoint has an address",
+            "5: {s}: endpoints[0].addresses: Required value: must contain at least one address",
         ),
-        ("addressType: IPv4\nendpoints: [{}]", "5: {s}: endpoints[0].addresses: is missing"),
+        ("addressType: IPv4\nendpoints: [{}]", "5: {s}: endpoints[0].addresses: Required value"),
         (
             "addressType: IPv4\nendpoints: [{addresses: ['fd00::1']}]",
-            "5: {s}: endpoints[0].addresses[0]: fd00::1 is no IPv4 address",
+            "5: {s}: endpoints[0].addresses[0]: Invalid value: fd00::1: must be an IPv4 address",
         ),
         (
             "addressType: IPv6\nendpoints: [{addresses: ['fe80::1']}]",
-            "5: {s}: endpoints[0].addresses[0]: \"fe80::1\" is a link-local address",
+            "5: {s}: endpoints[0].addresses[0]: Invalid value: \"fe80::1\": must not be a \
+             link-local address",
         ),
         (
             "addressType: IPv4\nendpoints: [{addresses: [10.0.0.1], conditions: {ready: maybe}}]",
-            "5: {s}: endpoints[0].conditions.ready: is text, not true or false",
+            "5: {s}: endpoints[0].conditions.ready: Invalid type: got a string, expected a \
+             boolean",
         ),
         (
             "addressType: IPv4\nendpoints: [{addresses: [10.0.0.1], node: n1}]",
-            "5: {s}: endpoints[0].node: there is no such field",
+            "5: {s}: endpoints[0].node: unknown field",
         ),
         (
             "addressType: IPv4\nports: [{port: 0}]",
-            "5: {s}: ports[0].port: 0 is no port: 1 to 65535",
+            "5: {s}: ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive",
         ),
         (
             "addressType: IPv4\nports: [{port: 1}, {port: 2}]",
-            "5: {s}: ports[1].name: \"\" is the name of another port",
+            "5: {s}: ports[1].name: Duplicate value: \"\"",
         ),
         (
             "addressType: IPv4\nports: [{port: 1, protocol: ICMP}]",
-            "5: {s}: ports[0].protocol: \"ICMP\" is none of TCP, UDP, SCTP",
+            "5: {s}: ports[0].protocol: Unsupported value: \"ICMP\": supported values: TCP, UDP, \
+             SCTP",
         ),
     ];
     for (lines, expected) in table {
@@ -652,12 +677,12 @@ fn slices_that_cannot_be_honoured() {
     let found = refused(&slice(&format!("addressType: IPv4\nendpoints: [{many}]")));
     assert_eq!(
         found,
-        ["5: EndpointSlice default/s: endpoints: has 1001 entries: at most 1000 are possible"]
+        ["5: EndpointSlice default/s: endpoints: Too many: 1001: must have at most 1000 items"]
     );
 }
 
 #[test]
-fn a_pod_as_the_network_sees_it() {
+fn pod_networking_fields() {
     let text = "\
 apiVersion: v1
 kind: Pod
@@ -716,9 +741,11 @@ status:
     assert_eq!(
         refused(wrong),
         [
-            "5: Pod default/a: spec.hostname: \"A\" is no DNS label: 1 to 63 of a-z, 0-9 and -, with a letter or digit \
-             at both ends",
-            "7: Pod default/a: spec.containers[0].ports[0].containerPort: 0 is no port: 1 to 65535",
+            "5: Pod default/a: spec.hostname: Invalid value: \"A\": must be an RFC 1123 label: at \
+             most 63 lowercase alphanumeric characters or '-', starting and ending with an \
+             alphanumeric character",
+            "7: Pod default/a: spec.containers[0].ports[0].containerPort: Invalid value: 0: must \
+             be between 1 and 65535, inclusive",
         ]
     );
 }
@@ -761,8 +788,10 @@ stringData: {tls.key: new}
     assert_eq!(
         refused(wrong),
         [
-            "4: Secret default/tls: data[a b]: the key is none: 1 to 253 letters, digits, - _ and .",
-            "4: Secret default/tls: data[c]: is no base64: put clear text below stringData",
+            "4: Secret default/tls: data[a b]: Invalid key: must be 1 to 253 alphanumeric \
+             characters, '-', '_' or '.'",
+            "4: Secret default/tls: data[c]: Invalid value: must be base64; use stringData for \
+             plain text",
         ]
     );
 }
@@ -780,7 +809,9 @@ fn service_cidrs_have_one_range_of_each_family() {
     };
     assert_eq!((both.name.as_ref(), both.ranges.len()), ("more", 2));
     let wrong = |list: &str| refused(&cidrs(list)).join("\n");
-    assert!(wrong("[10.43.0.0/16, 10.44.0.0/16]").contains("spec.cidrs[1]: is a second range"));
-    assert!(wrong("[]").contains("spec.cidrs: has no range"));
+    assert!(
+        wrong("[10.43.0.0/16, 10.44.0.0/16]").contains("spec.cidrs[1]: Invalid value: at most one")
+    );
+    assert!(wrong("[]").contains("spec.cidrs: Required value"));
     assert!(wrong("[10.43.0.0]").contains("spec.cidrs[0]"));
 }

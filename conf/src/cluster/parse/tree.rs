@@ -1,4 +1,4 @@
-//! YAML and JSON as values that know their line.
+//! A YAML and JSON value tree with line numbers.
 
 use std::fmt;
 
@@ -6,22 +6,22 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-/// Deepest nesting of a document. The deepest field that is honoured is at 8.
+/// Maximum nesting depth of a document. The deepest supported field is at depth 8.
 const DEPTH_MAX: usize = 64;
 
-/// Most values that aliases (`*name`) may stand for in one document. Nobody writes manifests with more, and a
-/// few lines of aliases of aliases stand for billions.
+/// Maximum number of values that aliases (`*name`) may expand to in one document. Real manifests
+/// stay below this, whereas a few lines of nested aliases can expand to billions.
 const ALIASED_MAX: usize = 10_000;
 
-/// A value and where it is.
+/// A value and its location.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Node {
-    /// Counted from 1. An aliased value is where the alias stands.
+    /// The 1-based line number. An aliased value has the line of the alias.
     pub(crate) line: usize,
     pub(crate) value: Value,
 }
 
-/// What YAML has.
+/// A YAML value.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Value {
     Null,
@@ -42,20 +42,20 @@ pub(crate) struct Entry {
 }
 
 impl Value {
-    /// What it is, with an article.
+    /// Returns the type name with its article, for use in messages.
     pub(crate) fn article(&self) -> &'static str {
         match self {
-            Self::Null => "nothing",
-            Self::Bool(_) => "true or false",
+            Self::Null => "null",
+            Self::Bool(_) => "a boolean",
             Self::Whole(_) | Self::Float(_) => "a number",
-            Self::Text(_) => "text",
+            Self::Text(_) => "a string",
             Self::List(_) => "a list",
             Self::Map(_) => "a map",
         }
     }
 }
 
-/// A document that cannot be read.
+/// A syntax error in a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SyntaxError {
     pub(crate) line: usize,
@@ -65,15 +65,15 @@ pub(crate) struct SyntaxError {
 /// One document of a file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Document<'t> {
-    /// Line of the file that it begins on, counted from 1.
+    /// The 1-based line of the file on which the document starts.
     line: usize,
     text: &'t str,
 }
 
-/// Divides a file into its documents.
+/// Splits a file into documents.
 ///
-/// A line that begins with `---` ends a document wherever it stands, even in the middle of quoted text
-/// (YAML 1.2.2 §9.1.2, `c-forbidden`). So a document with an error does not take the others with it.
+/// A line that starts with `---` always ends a document, even inside a quoted string (YAML 1.2.2
+/// §9.1.2, `c-forbidden`). A syntax error therefore affects only its own document.
 pub(crate) fn documents(text: &str) -> impl Iterator<Item = Document<'_>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut documents = Vec::new();
@@ -91,17 +91,17 @@ pub(crate) fn documents(text: &str) -> impl Iterator<Item = Document<'_>> {
 }
 
 impl Document<'_> {
-    /// Nothing but comments and directives.
+    /// Whether the document contains only comments and directives.
     fn is_blank(&self) -> bool {
         let text = self.text.strip_prefix("---").unwrap_or(self.text);
         let mut lines = text.lines().map(str::trim);
         lines.all(|line| line.is_empty() || line.starts_with(['#', '%']))
     }
 
-    /// Reads it. `None` when it holds nothing.
+    /// Parses the document. Returns `None` if it is null.
     pub(crate) fn read(&self) -> Result<Option<Node>, SyntaxError> {
         let before = self.line - 1;
-        // Every value takes a byte at least, but for those that aliases stand for.
+        // Every value takes at least one byte, except those expanded from aliases.
         let len = self.text.len();
         let options = serde_saphyr::options! {
             budget: serde_saphyr::budget! {
@@ -125,9 +125,10 @@ impl Document<'_> {
             Err(error) => {
                 let at = error.location().and_then(|at| usize::try_from(at.line()).ok());
                 let reason = error.to_string();
-                // The line is told apart from the reason, and counts from the file's beginning.
+                // Strip the parser's line number, which is relative to the document.
                 let reason = reason.split(" at line ").next().unwrap_or(&reason).trim().to_owned();
-                // What is not closed is missed at the end, which may be past the last line.
+                // An unclosed construct is reported at the end of input, possibly past the last
+                // line.
                 let last = self.text.lines().count();
                 Err(SyntaxError { line: before + at.unwrap_or(1).clamp(1, last), reason })
             }
@@ -190,7 +191,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value of YAML")
+        f.write_str("a YAML value")
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {
@@ -213,7 +214,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
         Ok(Value::Whole(value))
     }
 
-    // Numbers that no field can hold stay numbers that no field can hold.
+    // Saturate: the result is still out of range for every field.
     fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
         Ok(Value::Whole(i64::try_from(value).unwrap_or(i64::MAX)))
     }
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn values_know_their_line_in_the_file() {
+    fn values_have_file_line_numbers() {
         let text = "# first\n---\na: 1\n---\n# second\nb:\n  - x\n  - c: yes\n    \"d\": \"1\"\n--- {e: null}\n";
         let read: Vec<Node> = read(text).into_iter().map(|node| node.unwrap().unwrap()).collect();
         assert_eq!(read.len(), 3);
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_read_too() {
+    fn parses_json() {
         let text = "{\n\t\"kind\": \"List\",\n\t\"items\": [\n\t\t{\"a\": [1, 2.5, true, null, \"x\"]}\n\t]\n}\n";
         let node = read(text).remove(0).unwrap().unwrap();
         let Value::List(items) = &node.field("items").unwrap().value else { panic!("{node:?}") };
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_document_leaves_the_others_whole() {
+    fn syntax_error_affects_one_document() {
         let read = read("a: 1\n---\nb: [\n---\nc: \"x\n---\nd: 2\n");
         let whole: Vec<bool> = read.iter().map(Result::is_ok).collect();
         assert_eq!(whole, [true, false, false, true]);
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn bombs_are_refused() {
+    fn rejects_yaml_bombs() {
         let mut laughs = String::from("a: &a [x,x,x,x,x,x,x,x,x]\n");
         for (before, name) in "abcdefgh".chars().zip("bcdefghi".chars()) {
             let aliases = vec![format!("*{before}"); 9].join(",");
@@ -319,14 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_twice_is_an_error() {
+    fn rejects_duplicate_keys() {
         let (line, reason) = read("a: 1\nb: 2\na: 3\n").remove(0).unwrap_err();
         assert_eq!(line, 3);
         assert!(reason.starts_with("duplicate mapping key: a"), "{reason}");
     }
 
     #[test]
-    fn nothing_is_no_document() {
+    fn skips_empty_documents() {
         assert!(read("").is_empty());
         assert!(read("# a\n---\n# b\n---\n\n").is_empty());
         assert_eq!(read("null\n"), [Ok(None)]);
