@@ -1,10 +1,10 @@
-//! The objects of many files: which of them are in force, and what is wrong with the others.
+//! The objects in a manifest directory: the active definitions and the errors in the others.
 //!
-//! Pure: files come in as what [`parse`](crate::cluster::parse::parse) makes of them, and changes of objects
-//! go out. Of several definitions of one object the first counts, by the file's name and then by its place in
-//! the file. A change that is refused leaves an object as it was, as an API server would: a slip of the pen
-//! opens nobody's pods and stops nobody's Service. A policy of which no earlier version is known shuts what it can be
-//! known to be about.
+//! This module performs no I/O. It takes the output of [`parse`](crate::cluster::parse::parse) and
+//! returns object changes. If an object is defined more than once, the first definition by file
+//! name and position wins. As with an API server, a rejected update leaves the previous version
+//! active, so a typo neither exposes pods nor takes down a Service. A rejected policy with no
+//! earlier version fails closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::suggest::nearest;
 #[derive(Debug, Default)]
 pub struct Directory {
     files: BTreeMap<String, File>,
-    /// Where each object is defined: file, and index in its accepted ones.
+    /// The definitions of each object, as a file name and an index into its accepted objects.
     definitions: BTreeMap<ObjectKey, BTreeSet<(String, usize)>>,
     /// Why the directory as a whole cannot be read.
     problem: Option<String>,
@@ -29,18 +29,18 @@ pub struct Directory {
 #[derive(Debug, Default)]
 struct File {
     manifests: Manifests,
-    /// Why it could not be read; what it held before is kept.
+    /// The read error, if any. The file's previous objects stay active.
     unreadable: Option<String>,
 }
 
 impl Directory {
-    /// A directory without files.
+    /// Creates an empty directory.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes up what a file holds now. Returns what changes by it. What it held of an object whose new
-    /// definition is refused stays in force; a policy that it did not hold is shut.
+    /// Replaces a file's contents and returns the resulting changes. If an object's new definition
+    /// is rejected, its previous version stays active. A rejected policy without one fails closed.
     pub fn set_file(&mut self, file: &str, mut manifests: Manifests) -> Vec<Change> {
         let kept = self.files.get(file).map(|before| kept(&before.manifests, &manifests));
         let kept = kept.unwrap_or_default();
@@ -51,22 +51,22 @@ impl Directory {
         self.replace(file, Some(new))
     }
 
-    /// Takes up that a file cannot be read. What it held stays in force: nobody has removed it.
+    /// Marks a file as unreadable. Its objects stay active because they were not deleted.
     pub fn set_unreadable(&mut self, file: &str, reason: String) {
         self.files.entry(file.to_owned()).or_default().unreadable = Some(reason);
     }
 
-    /// Takes up that a file is gone, and its objects with it.
+    /// Removes a file and its objects.
     pub fn remove_file(&mut self, file: &str) -> Vec<Change> {
         self.replace(file, None)
     }
 
-    /// Takes up why the directory cannot be read, or that it can be. Objects stay in force.
+    /// Sets or clears the directory's read error. Objects stay active.
     pub fn set_problem(&mut self, problem: Option<String>) {
         self.problem = problem;
     }
 
-    /// Why the directory cannot be read.
+    /// Returns the directory's read error.
     pub fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
     }
@@ -76,7 +76,7 @@ impl Directory {
         let new_objects = new.as_ref().map(|file| &file.manifests.accepted[..]).unwrap_or_default();
         let keys: BTreeSet<ObjectKey> =
             old.iter().chain(new_objects).map(|found| found.object.key()).collect();
-        let before: Vec<_> = keys.iter().map(|key| self.in_force(key).cloned()).collect();
+        let before: Vec<_> = keys.iter().map(|key| self.active(key).cloned()).collect();
         for found in old.iter().map(|found| found.object.key()).collect::<BTreeSet<_>>() {
             if let Some(places) = self.definitions.get_mut(&found) {
                 places.retain(|(place, _)| place != file);
@@ -95,7 +95,7 @@ impl Directory {
         };
         let mut changes = Vec::new();
         for (key, before) in keys.into_iter().zip(before) {
-            match (before, self.in_force(&key)) {
+            match (before, self.active(&key)) {
                 (Some(before), Some(after)) if before.object == after.object => {}
                 (_, Some(after)) => changes.push(Change::Set(after.object.clone())),
                 (Some(_), None) => changes.push(Change::Remove(key)),
@@ -105,9 +105,9 @@ impl Directory {
         changes
     }
 
-    /// The definition of an object that counts, with its file and its place in there: the first that is not merely
-    /// kept.
-    fn counting(&self, key: &ObjectKey) -> Option<(&str, usize, &Accepted)> {
+    /// Returns the winning definition of an object with its file and index. Current definitions
+    /// take precedence over those kept from before a rejected update.
+    fn winning(&self, key: &ObjectKey) -> Option<(&str, usize, &Accepted)> {
         let places = self.definitions.get(key)?.iter();
         let found = places.filter_map(|(file, ix)| {
             let found = self.files.get(file)?.manifests.accepted.get(*ix)?;
@@ -116,24 +116,24 @@ impl Directory {
         found.min_by_key(|(file, ix, found)| (found.is_kept, found.object.is_closed(), *file, *ix))
     }
 
-    fn in_force(&self, key: &ObjectKey) -> Option<&Accepted> {
-        self.counting(key).map(|(.., found)| found)
+    fn active(&self, key: &ObjectKey) -> Option<&Accepted> {
+        self.winning(key).map(|(.., found)| found)
     }
 
-    /// A pod of each workload that the files hold, as it would make them, with the workload's kind.
+    /// Returns the kind and a template pod of each workload in the files.
     pub fn workload_pods(&self) -> impl Iterator<Item = (&str, &Arc<Pod>)> {
         let ignored = self.files.values().flat_map(|file| &file.manifests.ignored);
         ignored.filter_map(|ignored| Some((ignored.title.kind.as_str(), ignored.pod.as_ref()?)))
     }
 
-    /// What cannot be honoured.
+    /// Returns the errors of all rejected objects.
     pub fn refused(&self, state: &ClusterState) -> Vec<RefusedObject> {
-        // Most directories have nothing of it, and this is asked at every change.
+        // This runs on every change and most directories have no errors, so skip the listing.
         if self.counts(state).refused == 0 { Vec::new() } else { self.listing(state).refused }
     }
 
-    /// Everything that the files hold, and what became of it. `state` knows what is wrong with Services
-    /// only beside others.
+    /// Lists every object with its status. `state` supplies the errors that arise from conflicts
+    /// between Services.
     pub fn listing(&self, state: &ClusterState) -> Listing {
         let mut listing = Listing::default();
         listing.problems.extend(self.problem.clone());
@@ -147,7 +147,7 @@ impl Directory {
         if let Some(reason) = &file.unreadable {
             let title = Title::default();
             let is_known = !file.manifests.accepted.is_empty();
-            let reason = format!("{reason}{}", if is_known { "" } else { PERHAPS_OPEN });
+            let reason = format!("{reason}{}", if is_known { "" } else { POLICY_WARNING });
             let problem = FieldProblem { line: 0, field: String::new(), reason };
             listing.refused.push(RefusedObject::new(name, &title, &problem));
         }
@@ -160,7 +160,7 @@ impl Directory {
                 && refused.title.kind.is_empty()
                 && !is_known
             {
-                last.reason.push_str(PERHAPS_OPEN);
+                last.reason.push_str(POLICY_WARNING);
             }
         }
         for ignored in &file.manifests.ignored {
@@ -176,14 +176,16 @@ impl Directory {
         for (ix, found) in file.manifests.accepted.iter().enumerate() {
             let key = found.object.key();
             let title = title(&key);
-            if let Some((other, other_ix, counts)) = self.counting(&key)
+            if let Some((other, other_ix, counts)) = self.winning(&key)
                 && (other, other_ix) != (name, ix)
             {
                 if found.is_kept {
                     continue;
                 }
                 let at = counts.line;
-                let reason = format!("is defined already, at {other}:{at}: remove one of them");
+                let reason = format!(
+                    "Duplicate value: already defined at {other}:{at}; remove one definition"
+                );
                 let problem =
                     FieldProblem { line: found.line, field: "metadata.name".into(), reason };
                 listing.refused.push(RefusedObject::new(name, &title, &problem));
@@ -219,7 +221,7 @@ impl Directory {
         }
     }
 
-    /// How many objects there are of each fate. Cheaper than a [`Listing`].
+    /// Counts objects by status. Cheaper than building a [`Listing`].
     pub fn counts(&self, state: &ClusterState) -> Counts {
         let mut counts = Counts { files: self.files.len(), ..Counts::default() };
         for file in self.files.values() {
@@ -232,12 +234,12 @@ impl Directory {
             + state.services().filter(|view| view.refused.is_some()).count();
         counts.accepted = counts.accepted.saturating_sub(refused_later);
         counts.refused += refused_later;
-        // What stands in for something refused was counted with that.
+        // Replacements were already counted with the rejected objects that they replace.
         for (name, file) in &self.files {
             let found = file.manifests.accepted.iter().enumerate();
             for (ix, found) in found.filter(|(_, found)| found.is_kept) {
-                let counting = self.counting(&found.object.key());
-                if counting.is_none_or(|(file, other, _)| (file, other) != (name, ix)) {
+                let winning = self.winning(&found.object.key());
+                if winning.is_none_or(|(file, other, _)| (file, other) != (name, ix)) {
                     counts.refused -= 1;
                 } else if found.object.is_closed() {
                     counts.accepted = counts.accepted.saturating_sub(1);
@@ -248,10 +250,10 @@ impl Directory {
     }
 }
 
-/// What is said of a document that names nothing, and of which nothing earlier is known.
-const PERHAPS_OPEN: &str = "; if it holds policies, their pods are open";
+/// Appended to the error for an unidentifiable document that has no earlier version.
+const POLICY_WARNING: &str = "; any policies in it are not enforced";
 
-/// Whether it is unknown which object is meant.
+/// Whether the errors make it impossible to identify the object.
 fn is_unknown(refused: &Refused) -> bool {
     let names = ["kind", "metadata", "metadata.name", "metadata.namespace"];
     refused.title.kind.is_empty()
@@ -259,7 +261,7 @@ fn is_unknown(refused: &Refused) -> bool {
         || refused.problems.iter().any(|problem| names.contains(&problem.field.as_str()))
 }
 
-/// What stands in for the policies that are refused and of which no earlier version is kept.
+/// Returns the fail-closed substitutes for rejected policies that have no earlier version.
 fn closed(kept: &[Accepted], refused: &mut [Refused]) -> Vec<Accepted> {
     let mut found = Vec::new();
     for refused in refused {
@@ -277,12 +279,13 @@ fn closed(kept: &[Accepted], refused: &mut [Refused]) -> Vec<Accepted> {
     found
 }
 
-/// What stays in force of what a file held: the objects whose new definition is refused, and, where it is
-/// unknown which object is meant, every one that is not there any more.
+/// Returns the previous objects of a file that stay active: those whose new definition is rejected
+/// and, if a rejected object cannot be identified, all that are now missing.
 fn kept(before: &Manifests, now: &Manifests) -> Vec<Accepted> {
     let is_unknown = now.refused.iter().any(is_unknown);
-    // What stood in for a policy makes way for what does now. Where a document is no YAML, nobody can tell what does.
-    let is_illegible = now.refused.iter().any(|refused| refused.title.kind.is_empty());
+    // A new substitute replaces the old one. After a syntax error there is none, so keep the old
+    // one.
+    let is_unparsable = now.refused.iter().any(|refused| refused.title.kind.is_empty());
     let closed = now.refused.iter().filter_map(|refused| refused.closed.as_ref());
     let closed: BTreeSet<_> = closed.map(|found| found.object.key()).collect();
     let refused: BTreeSet<_> = now.refused.iter().map(|refused| &refused.title).collect();
@@ -290,12 +293,12 @@ fn kept(before: &Manifests, now: &Manifests) -> Vec<Accepted> {
     let kept = before.accepted.iter().filter(|found| {
         let key = found.object.key();
         let title = title(&key);
-        let is_misspelt = || now.ignored.iter().any(|ignored| is_slip(&ignored.title, &title));
+        let is_misspelt = || now.ignored.iter().any(|ignored| is_typo(&ignored.title, &title));
         !defined.contains(&key)
             && (is_unknown || refused.contains(&title) || is_misspelt())
-            && (!found.object.is_closed() || (is_illegible && !closed.contains(&key)))
+            && (!found.object.is_closed() || (is_unparsable && !closed.contains(&key)))
     });
-    let reason = "is as it was before this file was changed: its new definition is refused";
+    let reason = "the new definition was rejected; the previous version stays active";
     kept.map(|found| {
         let problem =
             FieldProblem { line: found.line, field: String::new(), reason: reason.to_owned() };
@@ -309,8 +312,8 @@ fn kept(before: &Manifests, now: &Manifests) -> Vec<Accepted> {
     .collect()
 }
 
-/// Whether a document that does not concern Weft was meant for this object: its group or its kind is written wrongly.
-fn is_slip(ignored: &Title, object: &Title) -> bool {
+/// Whether an ignored document is probably `object` with a misspelled group or kind.
+fn is_typo(ignored: &Title, object: &Title) -> bool {
     ignored.name == object.name
         && (ignored.namespace.is_empty() || ignored.namespace == object.namespace)
         && nearest(&ignored.kind, [object.kind.as_str()]).is_some()
@@ -320,12 +323,12 @@ fn title(key: &ObjectKey) -> Title {
     Title::new(key.kind.as_str(), &key.id.namespace, &key.id.name)
 }
 
-/// What of an object is not honoured, in a line.
+/// Formats a warning about a field.
 pub(super) fn note(field: &str, reason: &str) -> String {
     format!("{field}: {reason}")
 }
 
-/// What became of a Service beside others.
+/// Returns the Service's view if `key` refers to a Service.
 pub(super) fn service_view<'s>(
     state: &'s ClusterState,
     key: &ObjectKey,
@@ -335,65 +338,65 @@ pub(super) fn service_view<'s>(
     Some(view)
 }
 
-/// How many objects there are of each fate.
+/// Object counts by status.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Files of manifests.
+    /// Manifest files.
     pub files: usize,
-    /// Objects in force.
+    /// Active objects.
     pub accepted: usize,
-    /// Objects, and documents, that cannot be honoured.
+    /// Rejected objects and documents.
     pub refused: usize,
-    /// Objects that do not concern Weft.
+    /// Objects of kinds that Weft does not use.
     pub ignored: usize,
 }
 
-/// Everything that a directory holds.
+/// All objects of a source, grouped by status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
-    /// What is in force.
+    /// Active objects.
     pub accepted: Vec<AcceptedObject>,
-    /// What cannot be honoured: one entry for each reason.
+    /// Rejected objects, with one entry per error.
     pub refused: Vec<RefusedObject>,
-    /// What does not concern Weft.
+    /// Objects of kinds that Weft does not use.
     pub ignored: Vec<IgnoredObject>,
     /// Why the directory as a whole cannot be read.
     pub problems: Vec<String>,
 }
 
-/// An object in force.
+/// An active object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptedObject {
-    /// File, from the directory on; empty for an object of an API server.
+    /// The path relative to the directory, or empty for an API object.
     pub file: String,
-    /// Line that the object begins on; 0 without a file.
+    /// The object's first line, or 0 for an API object.
     pub line: usize,
     /// `kind`.
     pub kind: String,
-    /// Namespace; empty for cluster-wide objects.
+    /// The namespace, or empty for a cluster-scoped object.
     pub namespace: String,
     /// Name.
     pub name: String,
-    /// What of it is not honoured.
+    /// Warnings about fields that are not applied.
     pub notes: Vec<String>,
 }
 
-/// A reason why an object cannot be honoured.
+/// One error of a rejected object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedObject {
-    /// File, from the directory on; empty for an object of an API server.
+    /// The path relative to the directory, or empty for an API object.
     pub file: String,
-    /// Line of what is wrong; 0 for the whole file.
+    /// The line of the error, or 0 if it applies to the whole file.
     pub line: usize,
-    /// `kind`, as far as it is known.
+    /// `kind`, if known.
     pub kind: String,
-    /// Namespace, as far as it is known.
+    /// The namespace, if known.
     pub namespace: String,
-    /// Name, as far as it is known.
+    /// The name, if known.
     pub name: String,
-    /// Path of the field; empty for the whole document.
+    /// The field path, or empty for the whole document.
     pub field: String,
-    /// What is wrong, and what to do.
+    /// The cause and a suggested fix.
     pub reason: String,
 }
 
@@ -412,7 +415,8 @@ impl RefusedObject {
 }
 
 impl fmt::Display for RefusedObject {
-    /// `file:line: field: reason`, or `kind namespace/name: field: reason` of what comes from no file.
+    /// Formats as `file:line: field: reason`, or `kind namespace/name: field: reason` for API
+    /// objects.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.file.is_empty() {
             let (kind, namespace, name) =
@@ -431,20 +435,20 @@ impl fmt::Display for RefusedObject {
     }
 }
 
-/// An object that does not concern Weft.
+/// An object of a kind that Weft does not use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IgnoredObject {
-    /// File, from the directory on; empty for an object of an API server.
+    /// The path relative to the directory, or empty for an API object.
     pub file: String,
-    /// Line that the object begins on; 0 without a file.
+    /// The object's first line, or 0 for an API object.
     pub line: usize,
     /// `kind`.
     pub kind: String,
-    /// Namespace, where it has one.
+    /// The namespace, if any.
     pub namespace: String,
     /// Name.
     pub name: String,
-    /// Why.
+    /// Why the object is ignored.
     pub reason: String,
 }
 
@@ -499,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_changes() {
+    fn only_differences_produce_changes() {
         let mut cluster = Cluster::new();
         let (a, b) = (service("a", ""), service("b", ""));
         assert_eq!(cluster.set("x.yaml", &format!("{a}{b}")), 2);
@@ -514,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_definition_counts_and_the_next_takes_over() {
+    fn first_definition_wins_until_removed() {
         let mut cluster = Cluster::new();
         cluster.set("b.yaml", &service("web", ", clusterIP: 10.96.1.2"));
         cluster.set("a.yaml", &(service("web", ", clusterIP: 10.96.1.1") + &service("web", "")));
@@ -526,8 +530,10 @@ mod tests {
         assert_eq!(
             cluster.refused(),
             [
-                "a.yaml:6: metadata.name: is defined already, at a.yaml:1: remove one of them",
-                "b.yaml:1: metadata.name: is defined already, at a.yaml:1: remove one of them",
+                "a.yaml:6: metadata.name: Duplicate value: already defined at a.yaml:1; remove \
+                 one definition",
+                "b.yaml:1: metadata.name: Duplicate value: already defined at a.yaml:1; remove \
+                 one definition",
             ]
         );
         cluster.remove("a.yaml");
@@ -536,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_is_refused_leaves_the_object_as_it_was() {
+    fn rejected_update_keeps_previous_version() {
         let mut cluster = Cluster::new();
         let (a, b) = (service("a", ""), service("b", ""));
         cluster.set("x.yaml", &format!("{a}{b}"));
@@ -548,21 +554,21 @@ mod tests {
             let notes = &cluster.directory.listing(&cluster.state).accepted[1].notes;
             assert_eq!(
                 *notes,
-                ["is as it was before this file was changed: its new definition is refused"]
+                ["the new definition was rejected; the previous version stays active"]
             );
         }
-        // What is taken out is gone, also beside what is refused.
+        // A deleted object is removed even if another object in the file is rejected.
         assert_eq!(cluster.set("x.yaml", &a.replace("port: 80", "prot: 80")), 1);
         assert_eq!(cluster.accepted(), ["x.yaml:1 a"]);
         assert_eq!(cluster.set("x.yaml", ""), 1);
         assert!(cluster.accepted().is_empty());
-        // What was never right never was in force.
+        // An object that was never valid has no version to keep.
         cluster.set("x.yaml", &a.replace("port: 80", "prot: 80"));
         assert!(cluster.accepted().is_empty());
     }
 
     #[test]
-    fn a_file_that_is_no_yaml_any_more_takes_nothing_out_of_force() {
+    fn syntax_error_keeps_previous_objects() {
         let mut cluster = Cluster::new();
         let (a, b) = (service("a", ""), service("b", ""));
         cluster.set("x.yaml", &format!("{a}{b}"));
@@ -571,12 +577,12 @@ mod tests {
         assert_eq!(cluster.accepted(), ["x.yaml:1 a", "x.yaml:6 b"]);
         assert_eq!(cluster.refused().len(), 1, "{:?}", cluster.refused());
         assert!(
-            cluster.refused()[0].starts_with("x.yaml:9: is no YAML: "),
+            cluster.refused()[0].starts_with("x.yaml:9: invalid YAML: "),
             "{:?}",
             cluster.refused()
         );
 
-        // What cannot be read at all has not changed.
+        // An unreadable file is treated as unchanged.
         cluster.directory.set_unreadable("x.yaml", "Permission denied".into());
         assert_eq!(cluster.accepted(), ["x.yaml:1 a", "x.yaml:6 b"]);
         assert_eq!(cluster.refused()[0], "x.yaml: Permission denied");
@@ -585,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_what_names_an_object_takes_nothing_out_of_force() {
+    fn typo_in_object_identity_keeps_previous_version() {
         let policy = |name: &str| {
             format!(
                 "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata:\n  name: {name}\nspec: {{podSelector: {{}}}}\n"
@@ -617,21 +623,21 @@ mod tests {
             }
             assert_eq!(cluster.set("x.yaml", &policy("other")), 2, "{wrong}");
         }
-        // Another kind is meant as it is written.
+        // An unrelated kind is not treated as a typo.
         let mut cluster = Cluster::new();
         cluster.set("x.yaml", &policy("p"));
         assert_eq!(cluster.set("x.yaml", &policy("p").replace("NetworkPolicy", "Ingress")), 1);
     }
 
     #[test]
-    fn a_policy_that_was_never_right_shuts_its_pods() {
+    fn never_valid_policy_fails_closed() {
         let policy = |name: &str, spec: &str| {
             format!(
                 "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: {name}}}\nspec: {{podSelector: {{}}, {spec}}}\n---\n"
             )
         };
         let (right, wrong) = (policy("p", "ingress: [{}]"), policy("p", "ingres: [{}]"));
-        let in_force = |cluster: &Cluster| {
+        let active = |cluster: &Cluster| {
             let policy = cluster.state.network_policy("default", "p")?;
             assert_eq!(policy.is_closed, policy.egress.is_some());
             Some(policy.is_closed)
@@ -639,43 +645,43 @@ mod tests {
         let mut cluster = Cluster::new();
         for round in 0..2 {
             assert_eq!(cluster.set("x.yaml", &format!("# {round}\n{wrong}")), 1 - round);
-            assert_eq!(in_force(&cluster), Some(true));
+            assert_eq!(active(&cluster), Some(true));
             assert!(cluster.accepted().is_empty());
             assert_eq!(
                 cluster.refused(),
                 [
-                    "x.yaml:5: spec.ingres: there is no such field: did you mean ingress?",
-                    "x.yaml:2: no earlier version of this policy is known: until it is mended, it isolates all pods \
-                     of default for ingress and egress, and allows nothing",
+                    "x.yaml:5: spec.ingres: unknown field; did you mean ingress?",
+                    "x.yaml:2: this policy has no earlier valid version; until it is fixed, it \
+                     denies all ingress and egress traffic for all pods in namespace default",
                 ]
             );
             assert_eq!(cluster.directory.counts(&cluster.state).refused, 1);
         }
         let mut other = Cluster::new();
         other.set("x.yaml", "kind: ]");
-        assert!(other.refused()[0].ends_with("; if it holds policies, their pods are open"));
-        // A file that is no YAML any more opens nothing.
+        assert!(other.refused()[0].ends_with("; any policies in it are not enforced"));
+        // A syntax error keeps the substitute active.
         assert_eq!(cluster.set("x.yaml", "kind: ]"), 0);
-        assert_eq!(in_force(&cluster), Some(true));
-        // Another file has it right, and then this one.
+        assert_eq!(active(&cluster), Some(true));
+        // A valid definition appears in another file, then in this one.
         assert_eq!(cluster.set("y.yaml", &right), 1);
-        assert_eq!((in_force(&cluster), cluster.refused().len()), (Some(false), 1));
+        assert_eq!((active(&cluster), cluster.refused().len()), (Some(false), 1));
         assert_eq!(cluster.directory.counts(&cluster.state).refused, 1);
         assert_eq!(cluster.remove("y.yaml"), 1);
         assert_eq!(cluster.set("x.yaml", &right), 1);
-        assert_eq!(in_force(&cluster), Some(false));
-        // An earlier version is better than nothing.
+        assert_eq!(active(&cluster), Some(false));
+        // An earlier valid version is preferred to a substitute.
         assert_eq!(cluster.set("x.yaml", &wrong), 0);
-        assert_eq!(in_force(&cluster), Some(false));
-        // One more that is wrong does not take the place of what is there.
+        assert_eq!(active(&cluster), Some(false));
+        // A second, invalid policy does not displace the valid one.
         assert_eq!(cluster.set("x.yaml", &(right + &policy("q", "ingres: []"))), 1);
-        assert_eq!(in_force(&cluster), Some(false));
+        assert_eq!(active(&cluster), Some(false));
         assert!(cluster.state.network_policy("default", "q").unwrap().is_closed);
         assert_eq!(cluster.set("x.yaml", ""), 2);
     }
 
     #[test]
-    fn what_is_kept_makes_way_for_what_is_defined() {
+    fn new_definition_replaces_kept_version() {
         let mut cluster = Cluster::new();
         let address = |cluster: &Cluster| {
             cluster.state.service("default", "web").unwrap().cluster_ips[0].to_string()
@@ -689,7 +695,7 @@ mod tests {
         assert_eq!(
             cluster.refused().len(),
             2,
-            "only what is wrong with it: {:?}",
+            "expected only validation errors: {:?}",
             cluster.refused()
         );
         assert_eq!(cluster.remove("b.yaml"), 1);
@@ -697,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicts_are_told_at_their_line() {
+    fn conflicts_are_reported_at_field_line() {
         let mut cluster = Cluster::new();
         let text = "apiVersion: v1\nkind: Service\nmetadata: {name: NAME}\nspec:\n  ports: [{port: 80}]\n  clusterIP: IP\n---\n";
         let service =
@@ -710,9 +716,10 @@ mod tests {
         assert_eq!(
             cluster.refused(),
             [
-                "x.yaml:6: spec.clusterIP: the Service default/a has this address: give each its own, or none",
-                "x.yaml:20: spec.clusterIP: is not in the range 10.96.0.0/12 of Services: choose another, or \
-                 leave it out to be given one",
+                "x.yaml:6: spec.clusterIP: address is already allocated to Service default/a; \
+                 choose another or omit the field",
+                "x.yaml:20: spec.clusterIP: address is not in the Service range 10.96.0.0/12; \
+                 choose another or omit the field",
             ]
         );
         cluster.set("x.yaml", &service("b", "10.96.0.9"));
@@ -720,7 +727,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_given_is_a_note() {
+    fn exhausted_pool_produces_warning() {
         let config = ServiceConfig { node_ports: 30_000..=30_000, ..ServiceConfig::default() };
         let mut cluster = Cluster::new();
         cluster.state = ClusterState::new(config);
@@ -730,7 +737,8 @@ mod tests {
         assert_eq!(listing.accepted[0].notes, Vec::<String>::new());
         assert_eq!(
             listing.accepted[1].notes,
-            ["spec.ports[0].nodePort: no port of 30000-30000 is free: widen [services] node_ports"]
+            ["spec.ports[0].nodePort: node port range 30000-30000 is full; extend [services] \
+                 node_ports"]
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Where objects come from: a directory of manifests, or the API server of a Kubernetes cluster. Both are kept
-//! in step with what is there, and tell the same changes of the same objects.
+//! Object sources: a manifest directory or a Kubernetes API server. Both are watched and produce
+//! the same kind of changes.
 
 #[cfg(feature = "kube")]
 pub mod kubernetes;
@@ -17,13 +17,14 @@ use crate::cluster::parse::parse;
 use crate::cluster::{ClusterState, ServiceConfig};
 use scan::{Found, Scanner};
 
-/// Reads a directory of manifests, or one file, once: for questions that need no daemon.
+/// Loads a manifest directory or a single file once, for offline queries.
 ///
 /// # Errors
-/// When it cannot be read at all. What is wrong in it is told by [`Directory::listing`].
+/// Fails if `path` cannot be read. [`Directory::listing`] reports errors in the contents.
 pub fn load(path: &Path, config: ServiceConfig) -> Result<(Directory, ClusterState), String> {
     let (mut directory, mut state) = (Directory::new(), ClusterState::new(config));
-    let found = if path.is_dir() { Scanner::new(path).scan()? } else { vec![scan::look_at(path)?] };
+    let found =
+        if path.is_dir() { Scanner::new(path).scan()? } else { vec![scan::read_one(path)?] };
     let mut changes = Vec::new();
     for found in found {
         match found {
@@ -36,18 +37,18 @@ pub fn load(path: &Path, config: ServiceConfig) -> Result<(Directory, ClusterSta
     Ok((directory, state))
 }
 
-/// Objects with what became of each, wherever they come from. Copies are of the same ones.
+/// A shared handle to the objects of either source and their status.
 #[derive(Debug, Clone)]
 pub enum Objects {
-    /// Of a directory.
+    /// Objects from a manifest directory.
     Manifests(SharedDirectory),
-    /// Of an API server.
+    /// Objects from an API server.
     #[cfg(feature = "kube")]
     Kubernetes(kubernetes::SharedObjects),
 }
 
 impl Objects {
-    /// How many objects there are of each fate.
+    /// Counts objects by status.
     pub fn counts(&self, state: &ClusterState) -> Counts {
         match self {
             Self::Manifests(directory) => directory.lock().counts(state),
@@ -56,7 +57,7 @@ impl Objects {
         }
     }
 
-    /// What cannot be honoured.
+    /// Returns the errors of all rejected objects.
     pub fn refused(&self, state: &ClusterState) -> Vec<RefusedObject> {
         match self {
             Self::Manifests(directory) => directory.lock().refused(state),
@@ -65,7 +66,7 @@ impl Objects {
         }
     }
 
-    /// Every object, and what became of it.
+    /// Lists every object with its status.
     pub fn listing(&self, state: &ClusterState) -> Listing {
         match self {
             Self::Manifests(directory) => directory.lock().listing(state),

@@ -1,4 +1,4 @@
-//! Looking at a directory: which files are new, other or gone since the last look.
+//! Directory scanning that detects added, changed and removed files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,17 +9,17 @@ use std::time::{Duration, SystemTime};
 
 use crate::cluster::parse::FILE_LEN_MAX;
 
-/// Most files of a directory.
+/// Maximum number of manifest files.
 const FILES_MAX: usize = 10_000;
 
-/// Deepest directory below the first.
+/// Maximum depth of subdirectories.
 const DEPTH_MAX: usize = 16;
 
-/// A file that was written so shortly before it was looked at may be written again in the same tick of the
-/// file system's clock, and then looks the same.
+/// A file modified less than this long before a scan may be written again within the same timestamp
+/// tick, which would leave its metadata unchanged.
 const UNSURE: Duration = Duration::from_secs(2);
 
-/// Looks at a directory again and again.
+/// Scans a directory and tracks its files between scans.
 #[derive(Debug)]
 pub struct Scanner {
     root: PathBuf,
@@ -29,11 +29,11 @@ pub struct Scanner {
 #[derive(Debug)]
 struct Known {
     stamp: Stamp,
-    /// The file may have changed without showing it: it is read again.
+    /// Whether the file may have changed with the same metadata and must be read again.
     unsure: bool,
 }
 
-/// What a file looks like from outside.
+/// The file metadata used to detect changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     device: u64,
@@ -55,65 +55,65 @@ impl Stamp {
     }
 }
 
-/// What a look has found.
+/// A change detected by a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
-    /// A file is new or other, and holds this.
+    /// A file was added or changed.
     Text {
-        /// Its name, from the directory on.
+        /// The path relative to the directory.
         file: String,
-        /// What it holds.
+        /// The file's contents.
         text: String,
     },
-    /// A file is there, and cannot be read.
+    /// A file exists but cannot be read.
     Unreadable {
-        /// Its name, from the directory on.
+        /// The path relative to the directory.
         file: String,
-        /// Why.
+        /// The read error.
         reason: String,
     },
-    /// A file is gone.
+    /// A file was removed.
     Gone {
-        /// Its name, from the directory on.
+        /// The path relative to the directory.
         file: String,
     },
 }
 
 impl Scanner {
-    /// Nothing is known of the directory yet.
+    /// Creates a scanner for `root` with no known files.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into(), known: BTreeMap::new() }
     }
 
-    /// The directory.
+    /// Returns the scanned directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Looks at all files: `.yaml`, `.yml` and `.json`, in the directory and those below it. Names that begin
-    /// with a dot are left out, and links to directories are not followed below the first.
+    /// Scans recursively for `.yaml`, `.yml` and `.json` files. Names that start with a dot are
+    /// skipped, and symlinks to directories are not followed below the root.
     ///
     /// # Errors
-    /// When the directory itself cannot be read. Nothing is then found to be gone.
+    /// Fails if the root cannot be read or has too many files. No files are reported as removed
+    /// then.
     pub fn scan(&mut self) -> Result<Vec<Found>, String> {
-        let unreadable = |error: io::Error| {
-            format!("the directory {} cannot be read: {error}", self.root.display())
-        };
+        let unreadable =
+            |error: io::Error| format!("cannot read directory {}: {error}", self.root.display());
         let mut paths = BTreeMap::new();
         let mut problems = Vec::new();
         list(&self.root, "", 0, &mut paths, &mut problems).map_err(unreadable)?;
         if paths.len() > FILES_MAX {
             return Err(format!(
-                "the directory {} has more than {FILES_MAX} files: put several objects in one",
+                "directory {} has more than {FILES_MAX} files; combine objects into fewer files",
                 self.root.display()
             ));
         }
         let mut found = Vec::new();
         for (file, path) in &paths {
-            self.look_at(file, path, &mut found);
+            self.check_file(file, path, &mut found);
         }
         for (directory, reason) in problems {
-            // What is in it is not known, which is not the same as gone.
+            // Do not report the files in an unreadable subdirectory as removed.
             let below = format!("{directory}/");
             for file in self.known.keys().filter(|file| file.starts_with(&below)) {
                 paths.insert(file.clone(), PathBuf::new());
@@ -129,7 +129,7 @@ impl Scanner {
         Ok(found)
     }
 
-    fn look_at(&mut self, file: &str, path: &Path, found: &mut Vec<Found>) {
+    fn check_file(&mut self, file: &str, path: &Path, found: &mut Vec<Found>) {
         let outcome = fs::metadata(path).and_then(|metadata| {
             let stamp = Stamp::of(&metadata);
             let same =
@@ -146,13 +146,13 @@ impl Scanner {
                 self.known.insert(file.to_owned(), Known { stamp, unsure });
                 found.push(Found::Text { file: file.to_owned(), text });
             }
-            // It went away, or a link in it, since it was listed: the next look will tell.
+            // The file or a parent symlink was removed after listing. The next scan settles it.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !is_link(path) => {
                 self.known.remove(file);
                 found.push(Found::Gone { file: file.to_owned() });
             }
             Err(error) => {
-                // It is tried again with every look.
+                // Forget the file so that every scan retries it.
                 self.known.remove(file);
                 found.push(Found::Unreadable { file: file.to_owned(), reason: error.to_string() });
             }
@@ -160,15 +160,15 @@ impl Scanner {
     }
 }
 
-/// Looks at one file.
+/// Reads a single manifest file.
 ///
 /// # Errors
-/// When it cannot be read.
-pub(super) fn look_at(path: &Path) -> Result<Found, String> {
+/// Fails if the file cannot be read.
+pub(super) fn read_one(path: &Path) -> Result<Found, String> {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
     match read(path) {
         Ok(text) => Ok(Found::Text { file: name.unwrap_or_default(), text }),
-        Err(error) => Err(format!("{} cannot be read: {error}", path.display())),
+        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
     }
 }
 
@@ -176,7 +176,7 @@ fn is_link(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_symlink())
 }
 
-/// Lists the files of a directory by their names from the first one on.
+/// Recursively collects manifest files, keyed by their path relative to the root.
 fn list(
     directory: &Path,
     name: &str,
@@ -189,7 +189,7 @@ fn list(
         let file_name = entry.file_name();
         let Some(own) = file_name.to_str() else {
             let shown = format!("{name}{}", file_name.to_string_lossy());
-            problems.push((shown, "the name is not UTF-8".to_owned()));
+            problems.push((shown, "file name is not UTF-8".to_owned()));
             continue;
         };
         if own.starts_with('.') || files.len() > FILES_MAX {
@@ -204,7 +204,7 @@ fn list(
                 problems.push((full, error.to_string()));
             }
         } else if ["yaml", "yml", "json"].iter().any(|end| has_extension(own, end)) {
-            // Links are followed: kubelets mount configuration as links to files that change places.
+            // Follow file symlinks: the kubelet updates mounted configuration by swapping them.
             files.insert(full, path);
         }
     }
@@ -215,18 +215,20 @@ fn has_extension(name: &str, extension: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, found)| found.eq_ignore_ascii_case(extension))
 }
 
-/// Reads a file that is text of a bearable length.
+/// Reads a regular UTF-8 file of at most `FILE_LEN_MAX` bytes.
 fn read(path: &Path) -> io::Result<String> {
     let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
-        return Err(invalid("is no file".into()));
+        return Err(invalid("not a regular file".into()));
     }
     let max = u64::try_from(FILE_LEN_MAX).unwrap_or(u64::MAX);
     let mut bytes = Vec::new();
     File::open(path)?.take(max.saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() > FILE_LEN_MAX {
-        return Err(invalid(format!("is longer than {FILE_LEN_MAX} bytes: divide it")));
+        return Err(invalid(format!(
+            "file exceeds {FILE_LEN_MAX} bytes; split it into smaller files"
+        )));
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = error.utf8_error().valid_up_to();
@@ -250,13 +252,13 @@ mod tests {
         found.iter().map(name).collect()
     }
 
-    /// Files that are old enough to be sure of.
+    /// Treats all files as old enough for their metadata to be trusted.
     fn settle(scanner: &mut Scanner) {
         scanner.known.values_mut().for_each(|known| known.unsure = false);
     }
 
     #[test]
-    fn files_come_change_and_go() {
+    fn detects_added_changed_and_removed_files() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         let mut scanner = Scanner::new(root);
@@ -280,7 +282,7 @@ mod tests {
         );
         settle(&mut scanner);
         assert_eq!(names(&scanner.scan().unwrap()), Vec::<String>::new());
-        // An editor's way: a new file, moved into place.
+        // Replace the file by renaming, as editors do.
         fs::write(root.join(".a.tmp"), "A").unwrap();
         fs::rename(root.join(".a.tmp"), root.join("a.yaml")).unwrap();
         fs::remove_dir_all(root.join("sub")).unwrap();
@@ -288,13 +290,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_written_twice_in_one_tick_is_read_twice() {
+    fn detects_rewrite_within_one_tick() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.yaml");
         fs::write(&path, "one").unwrap();
         let mut scanner = Scanner::new(folder.path());
         assert_eq!(names(&scanner.scan().unwrap()), ["a.yaml=one"]);
-        // The same length, and the clock stands still.
+        // Keep the same length and timestamp.
         let stamp = fs::metadata(&path).unwrap();
         fs::write(&path, "two").unwrap();
         File::options()
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_swapped_as_kubelets_do() {
+    fn follows_kubelet_symlink_swap() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         for (version, text) in [("..1", "one"), ("..2", "two")] {
@@ -324,13 +326,13 @@ mod tests {
         symlink("..2", root.join("..new")).unwrap();
         fs::rename(root.join("..new"), root.join("..data")).unwrap();
         assert_eq!(names(&scanner.scan().unwrap()), ["a.yaml=two"]);
-        // A link to nothing is a file that cannot be read, not one that is gone.
+        // A dangling symlink is reported as unreadable, not as removed.
         fs::remove_file(root.join("..data")).unwrap();
         assert!(names(&scanner.scan().unwrap())[0].starts_with("a.yaml!No such file"));
     }
 
     #[test]
-    fn what_cannot_be_read_is_told() {
+    fn reports_read_errors() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         fs::write(root.join("a.yaml"), b"a: 1\nb: \xff\n").unwrap();
@@ -338,7 +340,7 @@ mod tests {
         let mut scanner = Scanner::new(root);
         assert_eq!(names(&scanner.scan().unwrap()), ["a.yaml!line 2 is not UTF-8"]);
         fs::remove_dir_all(root).unwrap();
-        assert!(scanner.scan().unwrap_err().contains("cannot be read: No such file"));
+        assert!(scanner.scan().unwrap_err().contains(": No such file"));
         fs::create_dir(root).unwrap();
     }
 }

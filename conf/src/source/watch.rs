@@ -1,8 +1,8 @@
-//! Watching a directory: a thread that tells of changes as they happen.
+//! A background thread that watches a manifest directory.
 //!
-//! The kernel's notices (inotify) say *when* to look, never what has changed: what is there is found by
-//! looking ([`Scanner`]), after things have been quiet for a moment, and every few seconds in any case. So a
-//! notice that is lost, or a file system without notices, costs time and nothing else.
+//! inotify events only trigger a scan; the [`Scanner`] determines what changed. Scans run after a
+//! short debounce delay and every few seconds regardless. A lost event or a file system without
+//! inotify therefore only delays an update.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,30 +20,29 @@ use super::scan::{Found, Scanner};
 use crate::cluster::Change;
 use crate::cluster::parse::parse;
 
-/// Nothing must have happened for this long before the directory is looked at: who writes a file in pieces
-/// shall finish.
+/// Debounce delay before a scan, so that a file written in pieces can be completed.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// The same when the last that happened was the end of something: a file was closed, moved into place or removed. It is for
-/// those who change several files at once.
+/// Shorter debounce delay after a file is closed, renamed or removed. It batches changes to several
+/// files.
 const QUIET_WHOLE: Duration = Duration::from_millis(20);
 
-/// And in any case after this long, when things do not become quiet.
+/// Maximum debounce delay when events keep arriving.
 const QUIET_MAX: Duration = Duration::from_secs(1);
 
-/// How often the directory is looked at without a notice.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Interval between scans when there are no events.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What has changed in a directory.
+/// A batch of changes from a source.
 #[derive(Debug)]
 pub struct Update {
-    /// Objects that are new, other or gone. May be empty: then only what is wrong is different.
+    /// Added, changed and removed objects. Empty if only the errors changed.
     pub changes: Vec<Change>,
-    /// How many files were read for it.
+    /// The number of files read for this update.
     pub files: usize,
 }
 
-/// A directory that is watched until this is dropped.
+/// Watches a directory until dropped.
 #[derive(Debug)]
 pub struct Watcher {
     directory: SharedDirectory,
@@ -52,40 +51,40 @@ pub struct Watcher {
 }
 
 enum Notice {
-    /// Something has happened. Look when there was nothing more for this long.
-    Look(Duration),
+    /// A file system event occurred. Scan once no event has arrived for this long.
+    Scan(Duration),
     Stop,
 }
 
 impl Watcher {
-    /// Reads a directory, and calls `deliver` with what changes from then on, on a thread of its own. What is
-    /// there at first is returned. A directory that does not exist is a problem of [`Directory`], and is
-    /// watched as soon as it does.
+    /// Reads a directory and returns its initial contents, then calls `deliver` from a background
+    /// thread for each later change. A missing directory is reported through [`Directory`] and
+    /// watched once it exists.
     ///
     /// # Errors
-    /// When no thread can be made.
+    /// Fails if the thread cannot be spawned.
     pub fn start(
         root: impl Into<PathBuf>,
         deliver: impl FnMut(Update) + Send + 'static,
     ) -> std::io::Result<(Self, Update)> {
         let directory = SharedDirectory::default();
         let (stop, notices) = mpsc::channel();
-        let mut looker = Looker {
+        let mut scan_loop = ScanLoop {
             scanner: Scanner::new(root),
             directory: directory.clone(),
             watch: None,
             notice: stop.clone(),
         };
-        // Before the first look: what changes after it is noticed.
-        looker.keep_watch();
-        let first = looker.look().unwrap_or(Update { changes: Vec::new(), files: 0 });
+        // Start watching before the first scan so that no change is missed.
+        scan_loop.refresh_watch();
+        let first = scan_loop.scan().unwrap_or(Update { changes: Vec::new(), files: 0 });
         let thread = thread::Builder::new()
             .name("weft-manifests".into())
-            .spawn(move || looker.run(&notices, deliver))?;
+            .spawn(move || scan_loop.run(&notices, deliver))?;
         Ok((Self { directory, stop, thread: Some(thread) }, first))
     }
 
-    /// The files, and what is wrong with them.
+    /// Returns a handle to the files and their errors.
     pub fn directory(&self) -> SharedDirectory {
         self.directory.clone()
     }
@@ -93,43 +92,43 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        // Without a receiver the thread has ended already.
+        // Sending fails only if the thread has already exited.
         let _ = self.stop.send(Notice::Stop);
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
         {
-            // A panic there has been reported by itself.
+            // A panic in the thread has already been reported.
             let _ = thread.join();
         }
     }
 }
 
-/// A directory's files, which are looked at and changed in turns.
+/// A [`Directory`] shared behind a mutex.
 #[derive(Debug, Clone, Default)]
 pub struct SharedDirectory(Arc<Mutex<Directory>>);
 
 impl SharedDirectory {
-    /// Waits for one's turn.
+    /// Locks the directory.
     ///
-    /// A panic of whoever had it leaves files that are taken up again when they change.
+    /// Poisoning is ignored: files affected by a panic are reloaded when they next change.
     pub fn lock(&self) -> MutexGuard<'_, Directory> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct Looker {
+struct ScanLoop {
     scanner: Scanner,
     directory: SharedDirectory,
-    /// Device and inode of what is watched, and who watches it.
+    /// The device and inode of the watched directory, and its inotify watcher.
     watch: Option<((u64, u64), RecommendedWatcher)>,
     notice: Sender<Notice>,
 }
 
-impl Looker {
+impl ScanLoop {
     fn run(mut self, notices: &Receiver<Notice>, mut deliver: impl FnMut(Update)) {
         loop {
-            match notices.recv_timeout(LOOK_EVERY) {
-                Ok(Notice::Look(quiet)) => {
+            match notices.recv_timeout(SCAN_INTERVAL) {
+                Ok(Notice::Scan(quiet)) => {
                     if !wait_for_quiet(notices, quiet) {
                         return;
                     }
@@ -137,15 +136,15 @@ impl Looker {
                 Err(RecvTimeoutError::Timeout) => {}
                 Ok(Notice::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             }
-            self.keep_watch();
-            if let Some(update) = self.look() {
+            self.refresh_watch();
+            if let Some(update) = self.scan() {
                 deliver(update);
             }
         }
     }
 
-    /// Watches the directory that is at the path now, which may be another one than before.
-    fn keep_watch(&mut self) {
+    /// Watches the directory now at the root path, which may have been replaced.
+    fn refresh_watch(&mut self) {
         let root = self.scanner.root();
         let Some(identity) = identity(root) else {
             self.watch = None;
@@ -155,23 +154,23 @@ impl Looker {
             return;
         }
         let notice = self.notice.clone();
-        let tell = move |event: notify::Result<notify::Event>| {
-            // An error means that notices were lost.
+        let on_event = move |event: notify::Result<notify::Event>| {
+            // An error means that events were lost.
             if let Some(quiet) = event.map_or(Some(QUIET), |event| quiet_after(event.kind)) {
-                // The thread has ended: nobody wants to know.
-                let _ = notice.send(Notice::Look(quiet));
+                // Sending fails only if the thread has exited.
+                let _ = notice.send(Notice::Scan(quiet));
             }
         };
-        let watcher = notify::recommended_watcher(tell).and_then(|mut watcher| {
+        let watcher = notify::recommended_watcher(on_event).and_then(|mut watcher| {
             watcher.watch(root, RecursiveMode::Recursive)?;
             Ok(watcher)
         });
-        // Without notices, looking every few seconds has to do.
+        // If inotify is unavailable, rely on periodic scans.
         self.watch = watcher.ok().map(|watcher| (identity, watcher));
     }
 
-    /// Looks at the directory. `None` when nothing is different.
-    fn look(&mut self) -> Option<Update> {
+    /// Scans the directory. Returns `None` if nothing changed.
+    fn scan(&mut self) -> Option<Update> {
         let found = self.scanner.scan();
         let mut update = Update { changes: Vec::new(), files: 0 };
         let found = match found {
@@ -191,7 +190,7 @@ impl Looker {
         for found in found {
             match found {
                 Found::Text { file, text } => {
-                    // Nobody waits for this lock while a large file is parsed.
+                    // Parse outside the lock, since a large file takes a while.
                     let manifests = parse(&text);
                     update.changes.extend(self.directory.lock().set_file(&file, manifests));
                     update.files += 1;
@@ -208,7 +207,7 @@ impl Looker {
     }
 }
 
-/// How long to wait for more; `None` when somebody has only read, as looking does itself.
+/// Returns the debounce delay for an event, or `None` for reads, which scans cause themselves.
 fn quiet_after(kind: EventKind) -> Option<Duration> {
     match kind {
         EventKind::Access(AccessKind::Close(AccessMode::Write))
@@ -226,14 +225,14 @@ fn identity(root: &Path) -> Option<(u64, u64)> {
     Some((metadata.dev(), metadata.ino()))
 }
 
-/// Waits until nothing more happens for as long as the last notice says. False when it is time to stop.
+/// Waits until events stop for the delay set by the latest one. Returns false on shutdown.
 fn wait_for_quiet(notices: &Receiver<Notice>, mut quiet: Duration) -> bool {
     let deadline = Instant::now() + QUIET_MAX;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         match notices.recv_timeout(quiet.min(left)) {
-            Ok(Notice::Look(_)) if left.is_zero() => return true,
-            Ok(Notice::Look(longer)) => quiet = longer,
+            Ok(Notice::Scan(_)) if left.is_zero() => return true,
+            Ok(Notice::Scan(longer)) => quiet = longer,
             Err(RecvTimeoutError::Timeout) => return true,
             Ok(Notice::Stop) | Err(RecvTimeoutError::Disconnected) => return false,
         }

@@ -1,7 +1,7 @@
-//! Requests to an API server: who it is, who this is, and what comes back.
+//! The API server client: server selection, credentials and requests.
 //!
-//! A token and a CA from files are read again every minute, by `kube_client`. What else a kubeconfig names is
-//! read again when the server refuses who this is, or nobody answers.
+//! `kube_client` reloads token and CA files every minute. The rest of the kubeconfig is reloaded
+//! when the server rejects the credentials or is unreachable.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,32 +19,32 @@ use kube_client::{Client, Config};
 use super::reflector::Failure;
 use super::wire;
 
-/// How long a connection may take to be made.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// Connection timeout.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long an answer may take.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// Response timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a watch may be silent. Servers send bookmarks every minute; one that is not heard for so long is
-/// not there any more, or the way to it is not.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
+/// Idle timeout of a watch. Servers send a bookmark every minute, so a longer silence means that
+/// the server or the network path is down.
+const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Most bytes of an answer. A chunk of 500 objects, as large as they may be, is below it.
-const ANSWER_LEN_MAX: usize = 768 << 20;
+/// Maximum response size in bytes. A page of 500 objects of maximum size fits.
+const RESPONSE_LEN_MAX: usize = 768 << 20;
 
-/// Most bytes of a line of a watch: etcd holds no object of more than 1.5 MB.
+/// Maximum size of a watch event in bytes. etcd limits objects to 1.5 MB.
 const LINE_LEN_MAX: usize = 16 << 20;
 
 /// How to reach an API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
-    /// The file that says it; `None` within a pod, whose service account does.
+    /// The kubeconfig file, or `None` to use the pod's service account.
     pub kubeconfig: Option<PathBuf>,
-    /// Servers to be asked instead of the one that is told there, in this order: `https://address:port`.
+    /// Servers (`https://address:port`) to try in order instead of the configured one.
     pub servers: Vec<String>,
-    /// The kubelet's kubeconfig: without `servers`, the one that it names is asked.
+    /// The kubelet's kubeconfig. Its server is used if `servers` is empty.
     pub kubelet: Option<PathBuf>,
-    /// How often credentials are read again at most.
+    /// Minimum interval between credential reloads.
     pub renew_pause: Duration,
 }
 
@@ -59,7 +59,7 @@ impl Default for Access {
     }
 }
 
-/// API servers that are asked one after the other.
+/// A client that fails over between API servers.
 #[derive(Debug, Clone)]
 pub struct Api {
     access: Arc<Access>,
@@ -81,17 +81,17 @@ impl fmt::Debug for Current {
 }
 
 impl Api {
-    /// Reads who is to be asked and who this is. Nobody is asked yet.
+    /// Loads the server addresses and credentials without connecting.
     ///
     /// # Errors
-    /// When that cannot be read; in words.
+    /// Returns a message if the configuration cannot be loaded.
     pub async fn new(access: Access) -> Result<Self, String> {
         let clients = clients(&access).await?;
         let current = Current { clients, ix: 0, made: Instant::now(), renewing: false };
         Ok(Self { access: Arc::new(access), current: Arc::new(Mutex::new(current)) })
     }
 
-    /// The server that is asked at present.
+    /// Returns the URL of the current server.
     pub fn server(&self) -> String {
         let current = self.lock();
         current.clients[current.ix].0.clone()
@@ -101,18 +101,18 @@ impl Api {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for something that is answered at once.
+    /// Sends a GET request and returns the response body.
     ///
     /// # Errors
-    /// When there is no answer, or it says no.
+    /// Fails if the server is unreachable or returns an error status.
     pub async fn get(&self, path: &str) -> Result<Vec<u8>, Failure> {
         self.call(Method::GET, path, None).await
     }
 
-    /// Sends a JSON body of this media type.
+    /// Sends a request with a JSON body of the given media type.
     ///
     /// # Errors
-    /// When there is no answer, or it says no.
+    /// Fails if the server is unreachable or returns an error status.
     pub async fn send(
         &self,
         method: Method,
@@ -133,25 +133,27 @@ impl Api {
             let response = self.open(method, path, body).await?;
             collect(response).await
         };
-        match tokio::time::timeout(ANSWER_MAX, answer).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
             Ok(answer) => answer,
-            Err(_elapsed) => {
-                Err(Failure::Unreachable(format!("no answer within {} s", ANSWER_MAX.as_secs())))
-            }
+            Err(_elapsed) => Err(Failure::Unreachable(format!(
+                "no response within {} s",
+                RESPONSE_TIMEOUT.as_secs()
+            ))),
         }
     }
 
     /// Opens a watch.
     ///
     /// # Errors
-    /// When there is no answer, or it says no.
+    /// Fails if the server is unreachable or returns an error status.
     pub async fn watch(&self, path: &str) -> Result<Lines, Failure> {
         let opened = self.open(Method::GET, path, None);
-        match tokio::time::timeout(ANSWER_MAX, opened).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, opened).await {
             Ok(response) => Ok(Lines::new(response?)),
-            Err(_elapsed) => {
-                Err(Failure::Unreachable(format!("no answer within {} s", ANSWER_MAX.as_secs())))
-            }
+            Err(_elapsed) => Err(Failure::Unreachable(format!(
+                "no response within {} s",
+                RESPONSE_TIMEOUT.as_secs()
+            ))),
         }
     }
 
@@ -175,14 +177,14 @@ impl Api {
             None => Body::empty(),
         };
         let request = request.body(body).map_err(|error| {
-            Failure::Unreachable(format!("{path} cannot be asked for: {error}"))
+            Failure::Unreachable(format!("cannot build request for {path}: {error}"))
         })?;
         let response = match client.send(request).await {
             Ok(response) => response,
             Err(error) => {
-                self.turn_from(ix);
+                self.fail_over(ix);
                 self.renew();
-                return Err(Failure::Unreachable(advised(words(&error))));
+                return Err(Failure::Unreachable(with_hint(error_chain(&error))));
             }
         };
         let status = response.status();
@@ -198,15 +200,15 @@ impl Api {
         Err(wire::failure(status.as_u16(), retry_after.map(Duration::from_secs), &body))
     }
 
-    /// Asks the next server from now on, unless somebody has turned from this one already.
-    fn turn_from(&self, ix: usize) {
+    /// Fails over to the next server, unless another request has already left server `ix`.
+    fn fail_over(&self, ix: usize) {
         let mut current = self.lock();
         if current.ix == ix {
             current.ix = (ix + 1) % current.clients.len();
         }
     }
 
-    /// Reads credentials again, beside whatever goes on.
+    /// Reloads the credentials in the background.
     fn renew(&self) {
         {
             let mut current = self.lock();
@@ -226,35 +228,37 @@ impl Api {
                     current.ix %= clients.len();
                     current.clients = clients;
                 }
-                Err(error) => tracing::warn!("the API server's clients stay as they are: {error}"),
+                Err(error) => tracing::warn!(
+                    "cannot reload API server credentials; keeping the current ones: {error}"
+                ),
             }
         });
     }
 }
 
-/// One client for each server; at least one.
+/// Creates one client per server. The result is never empty.
 async fn clients(access: &Access) -> Result<Vec<(String, Client)>, String> {
     let mut config = match &access.kubeconfig {
         Some(file) => {
             let read = Kubeconfig::read_from(file)
-                .map_err(|error| format!("{} cannot be used: {error}", file.display()))?;
+                .map_err(|error| format!("cannot load kubeconfig {}: {error}", file.display()))?;
             Config::from_custom_kubeconfig(read, &KubeConfigOptions::default())
                 .await
-                .map_err(|error| format!("{} cannot be used: {error}", file.display()))?
+                .map_err(|error| format!("cannot load kubeconfig {}: {error}", file.display()))?
         }
         None => Config::incluster_env().map_err(|error| {
             format!(
-                "this is no pod with a service account ({error}): set kubeconfig under [objects], or run weftd \
-                 as in conf/kubernetes/weft.yaml"
+                "cannot load in-cluster configuration ({error}); set kubeconfig under [objects], \
+                 or deploy weftd with conf/kubernetes/weft.yaml"
             )
         })?,
     };
-    // As client-go, take off the end of line that people leave in a file. The file is read again when the server
-    // refuses the token.
+    // Like client-go, trim whitespace around the token. The file is reloaded when the server
+    // rejects the token.
     let auth = &mut config.auth_info;
     if let Some(file) = &auth.token_file {
         let text = std::fs::read_to_string(file);
-        let text = text.map_err(|error| format!("{file} cannot be read: {error}"))?;
+        let text = text.map_err(|error| format!("cannot read token file {file}: {error}"))?;
         if text.trim() != text {
             auth.token = Some(text.trim().to_owned().into());
             auth.token_file = None;
@@ -263,7 +267,8 @@ async fn clients(access: &Access) -> Result<Vec<(String, Client)>, String> {
     let mut urls = Vec::new();
     let kubelets = access.kubelet.as_deref().filter(|_| access.servers.is_empty());
     for server in access.servers.iter().chain(&kubelets.and_then(server_of)) {
-        let url: Uri = server.parse().map_err(|error| format!("{server} is no URL: {error}"))?;
+        let url: Uri =
+            server.parse().map_err(|error| format!("invalid API server URL {server}: {error}"))?;
         urls.push(url);
     }
     if urls.is_empty() {
@@ -273,8 +278,8 @@ async fn clients(access: &Access) -> Result<Vec<(String, Client)>, String> {
         let name = url.to_string().trim_end_matches('/').to_owned();
         let mut config = config.clone();
         config.cluster_url = url;
-        config.connect_timeout = Some(CONNECT_MAX);
-        // When to try again is decided by who asks.
+        config.connect_timeout = Some(CONNECT_TIMEOUT);
+        // The caller handles retries.
         config.default_retry = false;
         let client = Client::try_from(config).map_err(|error| format!("{name}: {error}"))?;
         Ok((name, client))
@@ -282,11 +287,11 @@ async fn clients(access: &Access) -> Result<Vec<(String, Client)>, String> {
     urls.into_iter().map(client).collect()
 }
 
-/// The server that a kubeconfig names. A file that is not there, or cannot be used, names none.
+/// Returns the server in a kubeconfig, or `None` if the file is missing or invalid.
 fn server_of(kubeconfig: &Path) -> Option<String> {
     let read = Kubeconfig::read_from(kubeconfig);
-    let read =
-        read.map_err(|error| tracing::info!("{} is not used: {error}", kubeconfig.display()));
+    let read = read
+        .map_err(|error| tracing::info!("ignoring kubeconfig {}: {error}", kubeconfig.display()));
     read.ok()?.clusters.into_iter().find_map(|named| named.cluster?.server)
 }
 
@@ -294,9 +299,9 @@ async fn collect(response: Response<Body>) -> Result<Vec<u8>, Failure> {
     let mut stream = response.into_body().into_data_stream();
     let mut bytes = Vec::new();
     while let Some(chunk) = stream.next().await {
-        let chunk = chunk.map_err(|error| Failure::Unreachable(words(&error)))?;
-        if bytes.len() + chunk.len() > ANSWER_LEN_MAX {
-            let text = format!("an answer has more than {ANSWER_LEN_MAX} bytes");
+        let chunk = chunk.map_err(|error| Failure::Unreachable(error_chain(&error)))?;
+        if bytes.len() + chunk.len() > RESPONSE_LEN_MAX {
+            let text = format!("response exceeds {RESPONSE_LEN_MAX} bytes");
             return Err(Failure::Unreachable(text));
         }
         bytes.extend_from_slice(&chunk);
@@ -304,21 +309,21 @@ async fn collect(response: Response<Body>) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// The same, with what to do where people can do something.
-fn advised(text: String) -> String {
+/// Appends a suggested fix to common TLS errors.
+fn with_hint(text: String) -> String {
     let advice = if text.contains("UnknownIssuer") || text.contains("BadSignature") {
-        ". Its certificate is not of the CA that this node was given: certificate-authority in the kubeconfig, \
-         or the service account's ca.crt"
+        ". The server certificate is not signed by the configured CA; check certificate-authority \
+         in the kubeconfig or the service account's ca.crt"
     } else if text.contains("not valid for name") || text.contains("NotValidForName") {
-        ". Name it under api_servers in [objects] as its certificate does"
+        ". Set api_servers under [objects] to a name in the server certificate"
     } else {
         ""
     };
     text + advice
 }
 
-/// An error with all its causes, each said once.
-fn words(error: &dyn std::error::Error) -> String {
+/// Formats an error with its chain of causes, omitting repeats.
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -332,13 +337,13 @@ fn words(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// The lines of a watch.
+/// A watch response, split into lines.
 pub struct Lines {
     stream: futures_util::stream::BoxStream<'static, Result<Vec<u8>, Failure>>,
     buffer: Vec<u8>,
-    /// Up to here the buffer is given out.
+    /// Offset up to which the buffer has been consumed.
     used: usize,
-    /// Up to here there is no line's end in it.
+    /// Offset up to which the buffer has been searched for a newline.
     searched: usize,
 }
 
@@ -352,12 +357,12 @@ impl Lines {
     fn new(response: Response<Body>) -> Self {
         let stream = response.into_body().into_data_stream().map(|chunk| match chunk {
             Ok(chunk) => Ok(chunk.to_vec()),
-            Err(error) => Err(Failure::Unreachable(words(&error))),
+            Err(error) => Err(Failure::Unreachable(error_chain(&error))),
         });
         Self { stream: stream.boxed(), buffer: Vec::new(), used: 0, searched: 0 }
     }
 
-    /// The next line, if one is there already.
+    /// Returns the next complete line in the buffer, if any.
     pub fn ready(&mut self) -> Option<&[u8]> {
         let at = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
         let Some(at) = at else {
@@ -372,19 +377,19 @@ impl Lines {
         Some(&self.buffer[begin..end])
     }
 
-    /// Waits for more. False when the watch has ended, or nobody says anything any more; what is left is no
-    /// whole line then. May be cancelled.
+    /// Waits for more data. Returns false if the watch ended or timed out, in which case any
+    /// remaining data is an incomplete line. Cancel-safe.
     ///
     /// # Errors
-    /// When the connection breaks, or a line has no end.
+    /// Fails if the connection breaks or a line exceeds the size limit.
     pub async fn more(&mut self) -> Result<bool, Failure> {
-        let Ok(chunk) = tokio::time::timeout(SILENCE_MAX, self.stream.next()).await else {
+        let Ok(chunk) = tokio::time::timeout(WATCH_IDLE_TIMEOUT, self.stream.next()).await else {
             return Ok(false);
         };
         let Some(chunk) = chunk else { return Ok(false) };
         self.buffer.extend_from_slice(&chunk?);
         if self.buffer.len() - self.used > LINE_LEN_MAX {
-            let text = format!("an event has more than {LINE_LEN_MAX} bytes");
+            let text = format!("watch event exceeds {LINE_LEN_MAX} bytes");
             return Err(Failure::Unreachable(text));
         }
         Ok(true)

@@ -1,8 +1,9 @@
-//! The API server of a Kubernetes cluster as the source of objects.
+//! The Kubernetes API server as an object source.
 //!
-//! Each kind has a task, which does what its [`reflector`] says and passes on what changes. Everything that
-//! decides is pure: [`resource`] (what is watched), [`wire`] (paths and answers), [`store`] (the objects),
-//! [`reflector`] (when to ask for what), [`snapshot`] (what is kept for a start without the server). [`client`] is the way to the server.
+//! One task per kind runs the requests that its [`reflector`] chooses and forwards the changes.
+//! [`client`] performs the I/O. The logic is free of I/O: [`resource`] (watched kinds), [`wire`]
+//! (request paths and responses), [`store`] (object cache), [`reflector`] (list and watch state
+//! machine) and [`snapshot`] (on-disk cache for starting without the server).
 
 pub mod client;
 pub mod objects;
@@ -27,71 +28,72 @@ use self::reflector::{Failure, Step};
 use super::watch::Update;
 use crate::cluster::{Change, ObjectKind};
 
-/// Updates that may wait to be taken up; further ones wait at the server.
+/// Capacity of the update queue. When it is full, backpressure reaches the server.
 const UPDATES_MAX: usize = 16;
 
-/// Most events that are taken up at once.
+/// Maximum number of watch events applied in one batch.
 const BATCH_LEN_MAX: usize = 1000;
 
-/// What one kind has to tell.
+/// An update from the task of one kind.
 #[derive(Debug)]
-struct News {
-    /// The place of the kind.
+struct KindUpdate {
+    /// The index of the kind.
     ix: usize,
     update: Update,
-    /// Whether with this all of the kind was told once.
+    /// Whether the kind's initial list is complete as of this update.
     complete: bool,
 }
 
-/// The tasks that keep objects in step, until this is dropped.
+/// The list and watch tasks, which run until this value is dropped.
 #[derive(Debug)]
 pub struct Source {
     objects: SharedObjects,
-    updates: mpsc::Receiver<News>,
-    /// Ends with this.
+    updates: mpsc::Receiver<KindUpdate>,
+    /// Aborts the tasks on drop.
     _tasks: JoinSet<()>,
 }
 
 impl Source {
-    /// Starts to keep objects in step with a server, whether it can be reached or not. Must be called within a
-    /// tokio runtime.
+    /// Starts syncing objects from an API server, which need not be reachable yet. Must be called
+    /// within a tokio runtime.
     pub fn start(api: Api, timing: Timing, seed: u64) -> Self {
         Self::resume(SharedObjects::new(api, timing, seed))
     }
 
-    /// The same with objects that may know something already. Must be called within a tokio runtime.
+    /// Like [`Source::start`], but with objects that may have been restored from a snapshot. Must
+    /// be called within a tokio runtime.
     pub fn resume(objects: SharedObjects) -> Self {
         let (send, updates) = mpsc::channel(UPDATES_MAX);
         let mut tasks = JoinSet::new();
         for ix in 0..objects.len() {
-            tasks.spawn(follow(objects.clone(), ix, send.clone()));
+            tasks.spawn(sync_kind(objects.clone(), ix, send.clone()));
         }
         Self { objects, updates, _tasks: tasks }
     }
 
-    /// The objects, and how they stand.
+    /// Returns a handle to the objects and their sync status.
     pub fn objects(&self) -> SharedObjects {
         self.objects.clone()
     }
 
-    /// Waits for the next change: of objects, or, when it is empty, of how they stand. Whoever asks takes it up
-    /// before it asks what is known. May be cancelled.
+    /// Waits for the next update. An empty update means that only the sync status changed. The
+    /// caller must apply the update before it queries the sync status. Cancel-safe.
     pub async fn next(&mut self) -> Update {
         match self.updates.recv().await {
-            Some(News { ix, update, complete }) => {
+            Some(KindUpdate { ix, update, complete }) => {
                 if complete {
                     self.objects.set_passed_on(ix);
                 }
                 update
             }
-            // The tasks end with this, and not before.
+            // The tasks only end when the source is dropped.
             None => std::future::pending().await,
         }
     }
 }
 
-/// Keeps one kind in step for ever.
-async fn follow(objects: SharedObjects, ix: usize, updates: mpsc::Sender<News>) {
+/// Lists and watches one kind until the source is dropped.
+async fn sync_kind(objects: SharedObjects, ix: usize, updates: mpsc::Sender<KindUpdate>) {
     let kind = objects.lock(ix).resource().kind;
     let mut returns = objects.returns();
     while !updates.is_closed() {
@@ -105,7 +107,7 @@ async fn follow(objects: SharedObjects, ix: usize, updates: mpsc::Sender<News>) 
         match (step, path) {
             (Step::Wait(until), _) => tokio::select! {
                 () = sleep_until(until.into()) => {}
-                // The sender is one of the objects.
+                // Cannot fail: `objects` owns the sender.
                 _ = returns.changed() => {}
             },
             (Step::List { .. }, Some(path)) => list(&objects, ix, kind, &path, &updates).await,
@@ -121,27 +123,29 @@ async fn list(
     ix: usize,
     kind: ObjectKind,
     path: &str,
-    updates: &mpsc::Sender<News>,
+    updates: &mpsc::Sender<KindUpdate>,
 ) {
     let page = match objects.api().get(path).await {
         Ok(body) => {
-            // A chunk of pods takes some milliseconds.
+            // Parsing a page of pods takes several milliseconds.
             let read = tokio::task::spawn_blocking(move || wire::page(kind, &body)).await;
-            read.unwrap_or_else(|_panic| Err(Failure::Unreachable("its list is no list".into())))
+            read.unwrap_or_else(|_panic| {
+                Err(Failure::Unreachable("cannot parse the list response".into()))
+            })
         }
         Err(failure) => Err(failure),
     };
-    let (was_away, changes) = match page {
+    let (was_unreachable, changes) = match page {
         Ok(page) => {
             let mut reflector = objects.lock(ix);
             (reflector.is_unreachable(), reflector.listed(page))
         }
         Err(failure) => return fail(objects, ix, failure, updates).await,
     };
-    if was_away {
+    if was_unreachable {
         objects.returned(Instant::now());
     }
-    tell(objects, ix, changes, updates).await;
+    send_update(objects, ix, changes, updates).await;
 }
 
 async fn watch(
@@ -149,23 +153,23 @@ async fn watch(
     ix: usize,
     kind: ObjectKind,
     path: &str,
-    updates: &mpsc::Sender<News>,
+    updates: &mpsc::Sender<KindUpdate>,
 ) {
     let mut lines = match objects.api().watch(path).await {
         Ok(lines) => lines,
         Err(failure) => return fail(objects, ix, failure, updates).await,
     };
-    let (was_away, had_trouble) = {
+    let (was_unreachable, had_trouble) = {
         let mut reflector = objects.lock(ix);
         let before = (reflector.is_unreachable(), reflector.trouble().is_some());
         reflector.watching(Instant::now());
         before
     };
-    if was_away {
+    if was_unreachable {
         objects.returned(Instant::now());
     }
     if had_trouble {
-        tell(objects, ix, Vec::new(), updates).await;
+        send_update(objects, ix, Vec::new(), updates).await;
     }
     loop {
         match lines.more().await {
@@ -174,9 +178,9 @@ async fn watch(
             Err(failure) => return fail(objects, ix, failure, updates).await,
         }
         loop {
-            let (count, changes, failure) = take_up(objects, ix, kind, &mut lines);
+            let (count, changes, failure) = apply_events(objects, ix, kind, &mut lines);
             if !changes.is_empty() {
-                tell(objects, ix, changes, updates).await;
+                send_update(objects, ix, changes, updates).await;
             }
             if let Some(failure) = failure {
                 return fail(objects, ix, failure, updates).await;
@@ -188,8 +192,9 @@ async fn watch(
     }
 }
 
-/// Takes up the events that are there. Returns how many, what they change, and why there will be no more.
-fn take_up(
+/// Applies buffered watch events. Returns their count, the changes and any failure that ends the
+/// watch.
+fn apply_events(
     objects: &SharedObjects,
     ix: usize,
     kind: ObjectKind,
@@ -213,19 +218,24 @@ fn take_up(
     (count, changes, failure)
 }
 
-async fn fail(objects: &SharedObjects, ix: usize, failure: Failure, updates: &mpsc::Sender<News>) {
+async fn fail(
+    objects: &SharedObjects,
+    ix: usize,
+    failure: Failure,
+    updates: &mpsc::Sender<KindUpdate>,
+) {
     let changes = objects.lock(ix).failed(failure, Instant::now());
-    tell(objects, ix, changes, updates).await;
+    send_update(objects, ix, changes, updates).await;
 }
 
-async fn tell(
+async fn send_update(
     objects: &SharedObjects,
     ix: usize,
     changes: Vec<Change>,
-    updates: &mpsc::Sender<News>,
+    updates: &mpsc::Sender<KindUpdate>,
 ) {
     let complete = objects.lock(ix).is_complete();
     let update = Update { changes, files: 0 };
-    // Nobody listens any more when the source is dropped, and the task ends.
-    let _ = updates.send(News { ix, update, complete }).await;
+    // Sending fails only if the source was dropped, which also ends this task.
+    let _ = updates.send(KindUpdate { ix, update, complete }).await;
 }

@@ -1,4 +1,4 @@
-//! The objects of an API server, which are looked at and changed in turns; what became of each.
+//! The shared cache of API server objects and their status.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,32 +16,32 @@ use crate::source::manifests::{
     AcceptedObject, Counts, Listing, RefusedObject, note, service_view,
 };
 
-/// The objects of an API server. Copies are of the same ones.
+/// A shared handle to the objects of an API server.
 #[derive(Debug, Clone)]
 pub struct SharedObjects {
     api: Api,
     reflectors: Arc<[Mutex<Reflector>]>,
-    /// Of which kinds a complete list was passed on, so that whoever takes up changes in order has it.
+    /// Per kind, whether a complete list has been delivered to the consumer of the updates.
     passed_on: Arc<[AtomicBool]>,
-    /// How often the server has answered again after it had not.
+    /// Counts how often the server has become reachable again.
     returns: watch::Sender<u64>,
 }
 
-/// How the objects stand with the API server.
+/// The sync status of the API server connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
-    /// The server that is asked at present.
+    /// The current server.
     pub server: String,
-    /// Whether all objects were passed on once.
+    /// Whether the initial list of every kind has been delivered.
     pub complete: bool,
-    /// Since when something of it may be old.
+    /// The time since which some objects may be stale.
     pub stale_since: Option<Instant>,
-    /// Why, in words.
+    /// The reason why they may be stale.
     pub reason: Option<String>,
 }
 
 impl SharedObjects {
-    /// Nothing is known yet. The seed spreads the pauses of many nodes.
+    /// Creates an empty cache. `seed` randomizes the backoff so that nodes do not retry together.
     pub fn new(api: Api, timing: Timing, seed: u64) -> Self {
         let now = Instant::now();
         let reflector = |(ix, resource): (u64, &Resource)| {
@@ -52,9 +52,9 @@ impl SharedObjects {
         Self { api, reflectors, passed_on, returns: watch::Sender::new(0) }
     }
 
-    /// Takes up what is remembered of the server, before anything is asked of it: objects that are in force from now
-    /// on, and stay as they are until their kind is listed. Those of kinds that are not watched are left out.
-    /// Returns what changes by it.
+    /// Restores objects from a snapshot and returns the resulting changes. Must be called before
+    /// the first request. The objects stay active until their kind is listed. Unwatched kinds are
+    /// skipped.
     pub fn restore(&self, remembered: Vec<Object>) -> Vec<Change> {
         let mut changes = Vec::new();
         for object in remembered {
@@ -68,13 +68,13 @@ impl SharedObjects {
         changes
     }
 
-    /// Forgets a pod of which nothing is known but what is remembered. Returns what changes by it.
+    /// Removes a pod that is known only from the snapshot, and returns the resulting change.
     pub fn forget_remembered_pod(&self, id: &ObjectName) -> Option<Change> {
         let ix = WATCHED.iter().position(|resource| resource.kind == ObjectKind::Pod)?;
         self.lock(ix).forget_remembered(id)
     }
 
-    /// All objects that are in force, kind by kind.
+    /// Returns all active objects, grouped by kind.
     pub fn in_force(&self) -> Vec<Object> {
         let mut objects = Vec::new();
         for reflector in self.reflectors.iter().map(lock) {
@@ -84,51 +84,51 @@ impl SharedObjects {
         objects
     }
 
-    /// Who is asked.
+    /// Returns the API client.
     pub fn api(&self) -> &Api {
         &self.api
     }
 
-    /// How many kinds there are.
+    /// Returns the number of watched kinds.
     pub(super) fn len(&self) -> usize {
         self.reflectors.len()
     }
 
-    /// Waits for one's turn with a kind.
+    /// Locks the reflector of one kind.
     pub(super) fn lock(&self, ix: usize) -> MutexGuard<'_, Reflector> {
         lock(&self.reflectors[ix])
     }
 
-    /// Tells when the server answers again after it had not.
+    /// Subscribes to notifications that the server is reachable again.
     pub(super) fn returns(&self) -> watch::Receiver<u64> {
         self.returns.subscribe()
     }
 
-    /// Lets all kinds ask that wait for the server to answer: it does.
+    /// Signals that the server is reachable again, so that kinds in backoff retry immediately.
     pub fn returned(&self, now: Instant) {
         self.reflectors.iter().for_each(|reflector| lock(reflector).heard_of(now));
         self.returns.send_modify(|count| *count += 1);
     }
 
-    /// Notes that all objects of a kind were passed on once.
+    /// Records that the initial list of a kind has been delivered.
     pub(super) fn set_passed_on(&self, ix: usize) {
         self.passed_on[ix].store(true, Ordering::Release);
     }
 
-    /// Whether all objects of a kind were passed on once.
+    /// Whether the initial list of `kind` has been delivered.
     pub fn is_known(&self, kind: ObjectKind) -> bool {
         let mut kinds = WATCHED.iter().zip(self.passed_on.iter());
         kinds
             .any(|(resource, passed_on)| resource.kind == kind && passed_on.load(Ordering::Acquire))
     }
 
-    /// `metadata.uid` of an object, where the server has told it.
+    /// Returns an object's `metadata.uid`, if the server has sent it.
     pub fn uid(&self, kind: ObjectKind, id: &ObjectName) -> Option<String> {
         let ix = WATCHED.iter().position(|resource| resource.kind == kind)?;
         self.lock(ix).store().uid(id)
     }
 
-    /// How the objects stand with the API server.
+    /// Returns the sync status.
     pub fn health(&self) -> Health {
         let complete = self.passed_on.iter().all(|passed_on| passed_on.load(Ordering::Acquire));
         let mut oldest: Option<(Trouble, &'static str)> = None;
@@ -147,7 +147,7 @@ impl SharedObjects {
         }
     }
 
-    /// What cannot be honoured.
+    /// Returns the errors of all rejected objects.
     pub fn refused(&self, state: &ClusterState) -> Vec<RefusedObject> {
         let mut listing = Listing::default();
         for reflector in self.reflectors.iter().map(lock) {
@@ -167,7 +167,7 @@ impl SharedObjects {
         listing.refused
     }
 
-    /// Everything that the server holds of the kinds that are watched, and what became of it.
+    /// Lists every watched object with its status.
     pub fn listing(&self, state: &ClusterState) -> Listing {
         let mut listing = Listing::default();
         for reflector in self.reflectors.iter().map(lock) {
@@ -180,7 +180,7 @@ impl SharedObjects {
         listing
     }
 
-    /// How many objects there are of each fate. Cheaper than a [`Listing`].
+    /// Counts objects by status. Cheaper than building a [`Listing`].
     pub fn counts(&self, state: &ClusterState) -> Counts {
         let mut counts = Counts::default();
         for reflector in self.reflectors.iter().map(lock) {
@@ -232,7 +232,7 @@ fn list(key: &ObjectKey, fate: &Fate, state: &ClusterState, listing: &mut Listin
     });
 }
 
-/// A panic of whoever had it leaves objects that the next list puts right.
+/// Locks a reflector, ignoring poisoning: the next list repairs any inconsistent state.
 fn lock(reflector: &Mutex<Reflector>) -> MutexGuard<'_, Reflector> {
     reflector.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,5 @@
-//! Keeps the objects of one kind in step with an API server. Pure: answers and the time come in, changes and
-//! what to ask next come out.
+//! The list and watch state machine for one kind. It performs no I/O: it takes responses and the
+//! current time, and returns changes and the next request.
 //!
 //! ```text
 //!            ┌──── expired (410) ─────────────────────────────┐
@@ -9,14 +9,14 @@
 //!     └── failure ──► Wait ──► again ◄───────┘
 //! ```
 //!
-//! 1. A list comes in chunks. Each is taken up at once; what is not in the list is removed when the last one
-//!    is there, and not before.
-//! 2. A watch goes on from the version of the list, and bookmarks move that version on. When it ends, the
-//!    next one goes on from there: nothing is listed again but for a version that the server has forgotten.
-//! 3. Whatever fails is tried again after a pause that grows, with jitter, so that a thousand nodes do not
-//!    come back at once. Two lists of one kind have a pause between them, too.
+//! 1. Lists are paginated. Each page is applied immediately, but objects missing from the list are
+//!    only removed after the last page.
+//! 2. A watch starts at the list's resource version, which bookmarks advance. The next watch
+//!    resumes from there. The kind is only listed again if the version has expired.
+//! 3. Failures are retried with exponential backoff and jitter, so that a thousand nodes do not
+//!    reconnect at once. There is also a minimum interval between lists.
 //!
-//! What is known stays in force all that time.
+//! Cached objects stay active throughout.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -28,19 +28,18 @@ use super::resource::Resource;
 use super::store::{Judged, Store};
 use crate::cluster::{Change, Object, ObjectName};
 
-/// How patient a [`Reflector`] is.
+/// Backoff and timeout settings for a [`Reflector`].
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
-    /// The first pause after a failure, and the longest. Each is twice the one before, and up to half longer
-    /// or shorter by chance.
+    /// The initial backoff. It doubles after each failure, with ±50% jitter.
     pub retry_min: Duration,
-    /// The longest pause after failures.
+    /// The maximum backoff, before jitter.
     pub retry_max: Duration,
-    /// The least time from the beginning of one list to that of the next.
+    /// The minimum interval between the starts of two lists.
     pub list_pause: Duration,
-    /// When a kind that is not served is asked for again.
+    /// The retry interval for a resource that the server does not serve.
     pub absent_pause: Duration,
-    /// How long a watch lasts at least, if the server agrees; it ends it within twice that time.
+    /// The minimum watch timeout. The requested timeout is random, up to twice this value.
     pub watch_min: Duration,
 }
 
@@ -57,48 +56,48 @@ impl Default for Timing {
     }
 }
 
-/// Objects of one answer to a list, as `kubectl` asks for.
+/// The page size for lists, matching `kubectl`.
 pub const CHUNK_LEN: u32 = 500;
 
-/// Why a request brought nothing.
+/// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// Nobody answers, or the answer broke off.
+    /// The server did not respond, or the response was truncated.
     Unreachable(String),
-    /// The server has forgotten the version, or the place in the list (410 Gone).
+    /// The resource version or continue token has expired (410 Gone).
     Expired,
-    /// The server has no such kind (404).
+    /// The server does not serve the resource (404).
     NotServed,
-    /// The server answers, and refuses.
+    /// The server returned another error status.
     Refused {
-        /// The status of HTTP.
+        /// The HTTP status code.
         status: u16,
-        /// What it says.
+        /// The error message.
         message: String,
-        /// When it wants to be asked again.
+        /// The delay from the `Retry-After` header.
         retry_after: Option<Duration>,
     },
 }
 
-/// A chunk of a list.
+/// One page of a list.
 #[derive(Debug)]
 pub struct Page {
-    /// Its objects.
+    /// The objects in the page.
     pub items: Vec<Judged>,
-    /// The version of the list.
+    /// The resource version of the list.
     pub version: String,
-    /// Where the next chunk begins; `None` in the last one.
+    /// The continue token, or `None` on the last page.
     pub next: Option<String>,
 }
 
-/// What a watch tells.
+/// A watch event with its resource version.
 #[derive(Debug)]
 pub enum Seen {
-    /// An object was made or changed.
+    /// An object was added or modified.
     Set(Judged, String),
     /// An object was deleted.
     Deleted(ObjectName, String),
-    /// All up to this version was told.
+    /// All events up to this version have been sent.
     Bookmark(String),
 }
 
@@ -106,8 +105,8 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(text) => f.write_str(text),
-            Self::Expired => f.write_str("it has forgotten what it said"),
-            Self::NotServed => f.write_str("status 404, it has none"),
+            Self::Expired => f.write_str("resource version expired"),
+            Self::NotServed => f.write_str("status 404, resource not found"),
             Self::Refused { message, .. } => f.write_str(message),
         }
     }
@@ -116,20 +115,20 @@ impl fmt::Display for Failure {
 /// What to do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing until then.
+    /// Wait until this time.
     Wait(Instant),
-    /// Ask for a chunk of the list.
+    /// Request a page of the list.
     List {
-        /// Most objects in it; `None` for all.
+        /// The page size, or `None` for an unpaginated list.
         limit: Option<u32>,
-        /// Where it begins; `None` for the first one.
+        /// The continue token, or `None` for the first page.
         from: Option<String>,
     },
-    /// Ask for what happens.
+    /// Open a watch.
     Watch {
-        /// After this version.
+        /// The resource version to resume after.
         version: String,
-        /// When the server is to end it, in seconds.
+        /// The server-side timeout in seconds.
         timeout_s: u64,
     },
 }
@@ -140,7 +139,7 @@ enum Next {
     Watch,
 }
 
-/// One kind of objects, kept in step.
+/// Keeps the objects of one kind in sync with the API server.
 #[derive(Debug)]
 pub struct Reflector {
     resource: Resource,
@@ -148,34 +147,34 @@ pub struct Reflector {
     rng: StdRng,
     store: Store,
     next: Next,
-    /// Nothing is asked before.
+    /// The earliest time for the next request.
     not_before: Instant,
-    /// All up to here is known.
+    /// The latest resource version seen.
     version: String,
     listed_at: Option<Instant>,
-    /// The next list is asked for in one piece: the server forgets its chunks faster than they are fetched.
+    /// Whether to list without pagination, because a continue token expired mid-list.
     whole: bool,
     complete: bool,
     served: bool,
     failures: u32,
     trouble: Option<Trouble>,
-    /// Whether the watch that is open has told anything.
-    told: bool,
-    /// Since when it is open.
+    /// Whether the current watch has delivered an event.
+    had_event: bool,
+    /// When the current watch was opened.
     opened: Instant,
 }
 
-/// Why what is known may be old.
+/// An ongoing failure that may leave the cache stale.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trouble {
-    /// Since when.
+    /// The time of the first failure.
     pub since: Instant,
-    /// What the last request brought.
+    /// The most recent failure.
     pub failure: Failure,
 }
 
 impl Reflector {
-    /// Nothing is known yet. The seed spreads the pauses.
+    /// Creates a reflector with an empty store. `seed` seeds the backoff jitter.
     pub fn new(resource: Resource, timing: Timing, seed: u64, now: Instant) -> Self {
         Self {
             resource,
@@ -191,23 +190,23 @@ impl Reflector {
             served: true,
             failures: 0,
             trouble: None,
-            told: false,
+            had_event: false,
             opened: now,
         }
     }
 
-    /// Takes up an object that is remembered of the server, before anything is asked of it. It stays as it is
-    /// until the first list is complete.
+    /// Restores an object from a snapshot. Must be called before the first request. The object
+    /// stays active until the first list completes.
     pub fn restore(&mut self, object: Object) {
         self.store.restore(object);
     }
 
-    /// Forgets an object of which nothing is known but what is remembered. Returns what changes by it.
+    /// Removes an object that is known only from the snapshot, and returns the resulting change.
     pub fn forget_remembered(&mut self, id: &ObjectName) -> Option<Change> {
         self.store.forget_remembered(id)
     }
 
-    /// What to do next.
+    /// Returns the next action.
     pub fn step(&mut self, now: Instant) -> Step {
         if now < self.not_before {
             return Step::Wait(self.not_before);
@@ -229,7 +228,7 @@ impl Reflector {
         }
     }
 
-    /// Takes up an answer to a list.
+    /// Applies a page of a list.
     pub fn listed(&mut self, page: Page) -> Vec<Change> {
         self.answered();
         self.failures = 0;
@@ -249,16 +248,16 @@ impl Reflector {
         changes
     }
 
-    /// Takes up that a watch is open.
+    /// Records that a watch was opened.
     pub fn watching(&mut self, now: Instant) {
         self.answered();
-        self.told = false;
+        self.had_event = false;
         self.opened = now;
     }
 
-    /// Takes up what a watch tells.
+    /// Applies a watch event.
     pub fn seen(&mut self, seen: Seen) -> Option<Change> {
-        self.told = true;
+        self.had_event = true;
         self.failures = 0;
         match seen {
             Seen::Set(judged, version) => {
@@ -277,30 +276,30 @@ impl Reflector {
         }
     }
 
-    /// Takes up that a watch has ended as watches do.
+    /// Records that a watch ended normally.
     pub fn ended(&mut self, now: Instant) {
-        // Of a kind of which there is nothing, old servers (before 1.30) may have nothing to tell for minutes.
+        // Servers before 1.30 may send nothing for minutes if a kind has no objects.
         let was_open = now.saturating_duration_since(self.opened);
-        if self.told || was_open >= self.timing.retry_max {
+        if self.had_event || was_open >= self.timing.retry_max {
             return;
         }
-        // One that ends at once, before it has told anything, would be opened again and again.
+        // Back off if the watch ended early without events, to avoid a reconnect loop.
         self.failures = self.failures.saturating_add(1);
-        self.not_before = now + self.pause();
+        self.not_before = now + self.backoff();
     }
 
-    /// Takes up that a request has failed, or that a watch broke off.
+    /// Records a failed request or a broken watch.
     pub fn failed(&mut self, failure: Failure, now: Instant) -> Vec<Change> {
         let mut changes = Vec::new();
         self.failures = self.failures.saturating_add(1);
-        let mut wait = self.pause();
+        let mut wait = self.backoff();
         match &failure {
             Failure::Expired => {
                 if let Next::List { from: Some(_) } = self.next {
                     self.whole = true;
                 }
                 self.next = Next::List { from: None };
-                // The server is well, and what was known before stays until the new list is there.
+                // The server is healthy. Cached objects stay until the new list completes.
                 let earliest = self.listed_at.map_or(now, |at| at + self.timing.list_pause);
                 wait = wait.max(earliest.saturating_duration_since(now));
             }
@@ -313,7 +312,7 @@ impl Reflector {
                 wait = self.timing.absent_pause;
             }
             Failure::NotServed => self.next = Next::List { from: None },
-            // The next chunk of a list is asked for again; the server remembers it for some minutes.
+            // Retry the same page. The continue token is valid for several minutes.
             Failure::Unreachable(_) => {}
             Failure::Refused { retry_after, .. } => {
                 wait = wait.max(retry_after.unwrap_or_default().min(self.timing.absent_pause));
@@ -329,15 +328,15 @@ impl Reflector {
         changes
     }
 
-    /// Takes up that the server answers again when it is asked for another kind: whoever only waited for that asks at
-    /// once. Nodes do so at different times, since each waits for its first answer by chance.
+    /// Ends the backoff for an unreachable server once it has responded for another kind. Nodes
+    /// still reconnect at different times because their first retry is jittered.
     pub fn heard_of(&mut self, now: Instant) {
         if self.is_unreachable() {
             self.not_before = self.not_before.min(now);
         }
     }
 
-    /// Whether the last request got no answer.
+    /// Whether the last request got no response.
     pub fn is_unreachable(&self) -> bool {
         let failure = self.trouble.as_ref().map(|trouble| &trouble.failure);
         matches!(failure, Some(Failure::Unreachable(_)))
@@ -348,40 +347,41 @@ impl Reflector {
     }
 
     fn advance(&mut self, version: String) {
-        // News may come in another order; what is known to be told is the latest.
+        // Events may arrive out of order, so keep the highest version.
         let (new, known) = (super::store::number(&version), super::store::number(&self.version));
         if !version.is_empty() && new.zip(known).is_none_or(|(new, known)| new > known) {
             self.version = version;
         }
     }
 
-    fn pause(&mut self) -> Duration {
+    fn backoff(&mut self) -> Duration {
         let doublings = self.failures.saturating_sub(1).min(16);
         let full = (self.timing.retry_min * (1 << doublings)).min(self.timing.retry_max);
         full.mul_f64(self.rng.random_range(0.5..1.5))
     }
 
-    /// What is watched.
+    /// Returns the watched resource.
     pub fn resource(&self) -> &Resource {
         &self.resource
     }
 
-    /// The objects.
+    /// Returns the object store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Whether there was a complete list once, so that what is not known is not there.
+    /// Whether the initial list has completed, so that an object missing from the store does not
+    /// exist.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
 
-    /// Whether the server has the kind at all.
+    /// Whether the server serves this resource.
     pub fn is_served(&self) -> bool {
         self.served
     }
 
-    /// Why what is known may be old.
+    /// Returns the ongoing failure, if any.
     pub fn trouble(&self) -> Option<&Trouble> {
         self.trouble.as_ref()
     }
@@ -415,7 +415,7 @@ mod tests {
         Failure::Unreachable("no route".into())
     }
 
-    /// The time at which something else than waiting is to be done, and what.
+    /// Skips any wait and returns the next request with its time.
     fn next(reflector: &mut Reflector, now: Instant) -> (Instant, Step) {
         match reflector.step(now) {
             Step::Wait(until) => (until, reflector.step(until)),
@@ -424,31 +424,33 @@ mod tests {
     }
 
     #[test]
-    fn chunks_follow_each_other_and_a_watch_follows_them() {
+    fn paginated_list_is_followed_by_watch() {
         let now = Instant::now();
         let mut reflector = reflector(NAMESPACES, now);
         assert_eq!(reflector.step(now), Step::List { limit: Some(CHUNK_LEN), from: None });
         assert_eq!(reflector.listed(page(&["a"], "5", Some("next"))).len(), 1);
         assert!(!reflector.is_complete());
-        // A chunk that fails is asked for again, not the list.
+        // Only the failed page is retried, not the whole list.
         reflector.failed(unreachable(), now);
         let (later, step) = next(&mut reflector, now);
         assert_eq!(step, Step::List { limit: Some(CHUNK_LEN), from: Some("next".into()) });
         assert_eq!(reflector.listed(page(&["b"], "5", None)).len(), 1);
         assert!(reflector.is_complete() && reflector.trouble().is_none());
-        let Step::Watch { version, timeout_s } = reflector.step(later) else { panic!("a watch") };
+        let Step::Watch { version, timeout_s } = reflector.step(later) else {
+            panic!("expected a watch")
+        };
         assert_eq!(version, "5");
         assert!((300..=600).contains(&timeout_s));
         reflector.watching(later);
         reflector.seen(Seen::Bookmark("9".into()));
         reflector.seen(Seen::Set(judged("c", 8), "8".into()));
         reflector.ended(later);
-        let Step::Watch { version, .. } = reflector.step(later) else { panic!("a watch") };
-        assert_eq!(version, "9", "what came in the wrong order moves nothing back");
+        let Step::Watch { version, .. } = reflector.step(later) else { panic!("expected a watch") };
+        assert_eq!(version, "9", "an out-of-order event must not lower the version");
     }
 
     #[test]
-    fn a_version_that_is_forgotten_costs_a_list_and_not_two() {
+    fn expired_version_triggers_one_relist() {
         let now = Instant::now();
         let mut reflector = reflector(NAMESPACES, now);
         reflector.step(now);
@@ -457,8 +459,8 @@ mod tests {
         let (later, step) = next(&mut reflector, now);
         assert_eq!(step, Step::List { limit: Some(CHUNK_LEN), from: None });
         assert!(later >= now + Timing::default().list_pause);
-        assert_eq!(reflector.store().counts(), (2, 0), "all stays until the list is complete");
-        // Forgotten in the middle: the next one comes in one piece.
+        assert_eq!(reflector.store().counts(), (2, 0), "objects stay until the list completes");
+        // If the continue token expires, the next list is unpaginated.
         assert!(reflector.listed(page(&["b"], "7", Some("next"))).is_empty());
         reflector.failed(Failure::Expired, later);
         let (_, step) = next(&mut reflector, later);
@@ -467,29 +469,29 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_to_a_bound_and_differ_from_node_to_node() {
+    fn backoff_is_bounded_and_jittered() {
         let now = Instant::now();
-        let pauses = |seed: u64| {
+        let backoffs = |seed: u64| {
             let mut reflector = Reflector::new(NAMESPACES, Timing::default(), seed, now);
             let mut at = now;
-            let pause = |_| {
+            let backoff = |_| {
                 reflector.failed(unreachable(), at);
                 let (until, _) = next(&mut reflector, at);
-                let pause = until - at;
+                let backoff = until - at;
                 at = until;
-                pause
+                backoff
             };
-            (0..12).map(pause).collect::<Vec<_>>()
+            (0..12).map(backoff).collect::<Vec<_>>()
         };
-        let one = pauses(1);
+        let one = backoffs(1);
         assert!(one[0] < Duration::from_millis(1300) && one[0] > Duration::from_millis(300));
-        assert!(one.iter().all(|pause| *pause < Duration::from_secs(46)));
-        assert!(one[9..].iter().all(|pause| *pause > Duration::from_secs(14)), "{one:?}");
-        assert_ne!(one, pauses(2));
+        assert!(one.iter().all(|backoff| *backoff < Duration::from_secs(46)));
+        assert!(one[9..].iter().all(|backoff| *backoff > Duration::from_secs(14)), "{one:?}");
+        assert_ne!(one, backoffs(2));
     }
 
     #[test]
-    fn who_waits_for_an_answer_asks_when_others_get_one() {
+    fn backoff_ends_when_server_is_reachable() {
         let now = Instant::now();
         let mut away = reflector(NAMESPACES, now);
         away.failed(unreachable(), now);
@@ -500,11 +502,11 @@ mod tests {
         let (message, retry_after) = ("busy".into(), None);
         refused.failed(Failure::Refused { status: 429, message, retry_after }, now);
         refused.heard_of(now);
-        assert!(matches!(refused.step(now), Step::Wait(_)), "it was told to wait");
+        assert!(matches!(refused.step(now), Step::Wait(_)), "a 429 response keeps its backoff");
     }
 
     #[test]
-    fn a_watch_that_was_silent_for_long_is_opened_again_at_once() {
+    fn long_idle_watch_reopens_immediately() {
         let now = Instant::now();
         let mut reflector = reflector(NAMESPACES, now);
         reflector.step(now);
@@ -512,7 +514,7 @@ mod tests {
         reflector.watching(now);
         reflector.ended(now + Duration::from_secs(1));
         let (later, _) = next(&mut reflector, now + Duration::from_secs(1));
-        assert!(later > now + Duration::from_secs(1), "one that ends at once is not");
+        assert!(later > now + Duration::from_secs(1), "a watch that ends early must back off");
         reflector.watching(later);
         let end = later + Duration::from_secs(90);
         reflector.ended(end);
@@ -520,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn trouble_is_as_old_as_its_first_failure() {
+    fn trouble_dates_from_first_failure() {
         let now = Instant::now();
         let mut reflector = reflector(NAMESPACES, now);
         reflector.failed(unreachable(), now);
@@ -531,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_asks_for_patience_gets_it() {
+    fn respects_retry_after() {
         let now = Instant::now();
         let mut reflector = reflector(NAMESPACES, now);
         let retry_after = Some(Duration::from_secs(17));
@@ -541,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_that_may_be_missing_is_empty_then() {
+    fn absent_optional_resource_is_empty() {
         let now = Instant::now();
         let mut reflector = reflector(Resource { optional: true, ..NAMESPACES }, now);
         reflector.step(now);

@@ -1,20 +1,20 @@
-//! Which kinds are watched, and where an API server has them.
+//! The watched resources and their API paths.
 
 use crate::cluster::ObjectKind;
 
-/// A kind that is watched.
+/// A watched resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Resource {
     /// The kind.
     pub kind: ObjectKind,
-    /// Its name in paths, and in the rules of a role.
+    /// The plural name used in API paths and RBAC rules.
     pub plural: &'static str,
-    /// Whether clusters may do without it: old ones, or those where nobody has installed it. Then there are
-    /// no objects of it, and that is no mistake.
+    /// Whether the resource may be absent because the cluster is old or the CRD is not installed.
+    /// An absent optional resource is treated as empty.
     pub optional: bool,
 }
 
-/// All that is watched. A new kind of [`ObjectKind`] takes one line here, and one in the role of
+/// All watched resources. A new [`ObjectKind`] needs an entry here and in the role in
 /// `conf/kubernetes/weft.yaml`.
 pub const WATCHED: &[Resource] = &[
     Resource { kind: ObjectKind::Node, plural: "nodes", optional: false },
@@ -43,12 +43,12 @@ pub const WATCHED: &[Resource] = &[
 ];
 
 impl Resource {
-    /// The API group; empty for the core.
+    /// Returns the API group, which is empty for the core group.
     pub fn group(&self) -> &'static str {
         self.kind.api_version().split_once('/').map_or("", |(group, _)| group)
     }
 
-    /// The path of all objects of the kind, in whatever namespace.
+    /// Returns the path that lists the resource across all namespaces.
     pub fn path(&self) -> String {
         let root = if self.group().is_empty() { "api" } else { "apis" };
         format!("/{root}/{}/{}", self.kind.api_version(), self.plural)
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_have_the_group_and_the_version() {
+    fn paths_include_group_and_version() {
         let paths: Vec<String> = WATCHED.iter().map(Resource::path).collect();
         assert!(paths.contains(&"/api/v1/services".to_owned()), "{paths:?}");
         assert!(paths.contains(&"/apis/discovery.k8s.io/v1/endpointslices".to_owned()));

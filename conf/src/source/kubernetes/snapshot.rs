@@ -1,5 +1,5 @@
-//! What an API server told last, as bytes for a file: a node that starts without the server goes on with it.
-//! Pure.
+//! The file format for cached API objects, which let a node start while the API server is
+//! unreachable. Performs no I/O.
 //!
 //! ```text
 //! {"format":2,"network":"prod","taken_unix_s":1800000000,"len":51234,"crc32c":305419896}
@@ -8,9 +8,9 @@
 //! …
 //! ```
 //!
-//! One line of JSON says what follows, and each line after it is an object as it is in force: what was refused is
-//! judged anew by the list that comes. Bytes that are not exactly what [`Snapshot::encode`] made are no snapshot. Secrets
-//! cannot be in it: they have no form to be written in.
+//! A JSON header line is followed by one line per active object. Rejected objects are validated
+//! again by the next list. Data that differs from what [`Snapshot::encode`] wrote is rejected.
+//! Secrets are not serializable and are never included.
 
 use std::collections::BTreeMap;
 
@@ -18,28 +18,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Object, ObjectKind};
 
-/// The format that this version writes and reads. Whatever changes the form of an object changes it, but for fields that
-/// may be missing.
+/// The format version. Increment it for any change to the serialized objects other than a new
+/// optional field.
 pub const FORMAT: u32 = 2;
 
-/// Most bytes of a snapshot: about ten times what a cluster of 1000 nodes has.
+/// Maximum snapshot size in bytes: about ten times that of a 1000-node cluster.
 pub const LEN_MAX: usize = 256 << 20;
 
-/// For how long a snapshot counts, in seconds. After a day, addresses belong to other pods, and what it says of them
-/// is rather wrong than old.
+/// Maximum age of a usable snapshot in seconds. After a day, addresses have been reassigned to
+/// other pods and the snapshot is likely to be wrong.
 pub const AGE_MAX_S: u64 = 24 * 3600;
 
-/// How far a clock may have been set back since, in seconds.
+/// Tolerance for a clock that was set back after the snapshot was taken, in seconds.
 const AHEAD_MAX_S: u64 = 600;
 
-/// Objects, and when they were as they are here.
+/// The active objects at a point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The network of the node, which no other cluster has.
+    /// The node's network name, which identifies the cluster.
     pub network: String,
-    /// By the node's clock, in seconds since 1970 (UTC).
+    /// Creation time by the node's clock, in Unix seconds.
     pub taken_unix_s: u64,
-    /// What was in force.
+    /// The active objects.
     pub objects: Vec<Object>,
 }
 
@@ -54,10 +54,10 @@ struct Header {
 }
 
 impl Snapshot {
-    /// The bytes of the file. Secrets are left out.
+    /// Serializes the snapshot, omitting Secrets.
     ///
     /// # Errors
-    /// When there are more than [`LEN_MAX`] of them; in words.
+    /// Returns a message if the objects exceed [`LEN_MAX`] bytes.
     pub fn encode(&self) -> Result<Vec<u8>, String> {
         let mut body = Vec::new();
         for object in &self.objects {
@@ -67,7 +67,7 @@ impl Snapshot {
             serde_json::to_writer(&mut body, object).map_err(|error| error.to_string())?;
             body.push(b'\n');
             if body.len() > LEN_MAX {
-                return Err(format!("the cluster's objects take more than {} MB", LEN_MAX >> 20));
+                return Err(format!("the cluster's objects exceed {} MB", LEN_MAX >> 20));
             }
         }
         let header = Header {
@@ -83,56 +83,52 @@ impl Snapshot {
         Ok(bytes)
     }
 
-    /// Reads what [`Snapshot::encode`] made.
+    /// Parses the output of [`Snapshot::encode`].
     ///
     /// # Errors
-    /// When it is something else, or damaged; in words.
+    /// Returns a message if the data is corrupt or has another format.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("it has no first line")?;
+        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("missing header line")?;
         let (first, body) = (&bytes[..end], &bytes[end + 1..]);
         let format = serde_json::from_slice::<BTreeMap<String, serde_json::Value>>(first)
-            .map_err(|error| format!("its first line is damaged: {error}"))?;
+            .map_err(|error| format!("corrupt header: {error}"))?;
         if format.get("format").and_then(serde_json::Value::as_u64) != Some(u64::from(FORMAT)) {
-            return Err(format!(
-                "it is of another version of weftd: this one reads format {FORMAT}"
-            ));
+            return Err(format!("written by another version of weftd; expected format {FORMAT}"));
         }
-        let Header { network, taken_unix_s, len, crc32c, .. } = serde_json::from_slice(first)
-            .map_err(|error| format!("its first line is damaged: {error}"))?;
+        let Header { network, taken_unix_s, len, crc32c, .. } =
+            serde_json::from_slice(first).map_err(|error| format!("corrupt header: {error}"))?;
         if (body.len(), crc32c::crc32c(body)) != (len, crc32c) {
-            return Err("it is damaged: its length or its checksum is another one".to_owned());
+            return Err("corrupt data: length or checksum mismatch".to_owned());
         }
         let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         let objects = lines.map(|line| {
-            serde_json::from_slice(line).map_err(|error| format!("an object is damaged: {error}"))
+            serde_json::from_slice(line).map_err(|error| format!("corrupt object: {error}"))
         });
         Ok(Self { network, taken_unix_s, objects: objects.collect::<Result<_, _>>()? })
     }
 
-    /// How old it is, in seconds. One that is of a time to come, as after the clock was set back a little, is new.
+    /// Returns the age in seconds, or 0 if the timestamp is in the future.
     pub fn age_s(&self, now_unix_s: u64) -> u64 {
         now_unix_s.saturating_sub(self.taken_unix_s)
     }
 
-    /// Whether this node may go on with it.
+    /// Checks whether this node can use the snapshot.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// Returns a message if it belongs to another network, is too old or is dated in the future.
     pub fn check(&self, network: &str, now_unix_s: u64) -> Result<(), String> {
         if self.network != network {
             return Err(format!(
-                "it is of the network {}, and this node is in {network}",
+                "written for the network {}, but this node is in {network}",
                 self.network
             ));
         }
         let ahead_s = self.taken_unix_s.saturating_sub(now_unix_s);
         if ahead_s > AHEAD_MAX_S {
-            return Err(format!(
-                "it is of a time to come, {ahead_s} s from now: nobody knows how old it is"
-            ));
+            return Err(format!("timestamp is {ahead_s} s in the future, so the age is unknown"));
         }
         match self.age_s(now_unix_s) {
-            age_s if age_s > AGE_MAX_S => Err(format!("it is {} h old", age_s / 3600)),
+            age_s if age_s > AGE_MAX_S => Err(format!("expired: {} h old", age_s / 3600)),
             _ => Ok(()),
         }
     }
@@ -145,7 +141,7 @@ mod tests {
     use super::*;
     use crate::cluster::parse::parse;
 
-    /// One object of each kind that is watched, with all that it may have.
+    /// One fully populated object of each watched kind.
     const ALL: &str = include_str!("snapshot_objects.yaml");
 
     fn objects() -> Vec<Object> {
@@ -159,18 +155,18 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_that_is_watched_comes_back_as_it_was() {
+    fn all_watched_kinds_round_trip() {
         let kinds: Vec<ObjectKind> = objects().iter().map(|object| object.key().kind).collect();
         for resource in super::super::resource::WATCHED {
-            assert!(kinds.contains(&resource.kind), "{} is not tried", resource.kind);
+            assert!(kinds.contains(&resource.kind), "{} is not covered", resource.kind);
         }
         let bytes = snapshot().encode().unwrap();
         assert_eq!(Snapshot::decode(&bytes).unwrap(), snapshot());
     }
 
-    /// An update must not take from a node what it knows.
+    /// An upgrade must not invalidate a node's snapshot.
     #[test]
-    fn objects_of_an_earlier_version_are_read() {
+    fn decodes_objects_from_earlier_version() {
         for object in objects() {
             let mut written = serde_json::to_value(&object).unwrap();
             let Object::Node(node) = &object else { continue };
@@ -181,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_stay_out_of_it() {
+    fn secrets_are_omitted() {
         let secret =
             "apiVersion: v1\nkind: Secret\nmetadata: {name: tls}\nstringData: {key: hidden}\n";
         let mut with = snapshot();
@@ -193,18 +189,18 @@ mod tests {
     }
 
     #[test]
-    fn others_networks_and_old_ones_do_not_count() {
+    fn rejects_foreign_or_expired_snapshot() {
         let (snapshot, taken) = (snapshot(), 1_800_000_000);
         assert!(snapshot.check("prod", taken + AGE_MAX_S).is_ok());
         assert!(snapshot.check("prod", taken - 500).is_ok(), "the clock was set back");
         assert!(snapshot.check("prod", taken + AGE_MAX_S + 1).unwrap_err().contains("24 h old"));
         let error = snapshot.check("prod", taken - 601).unwrap_err();
-        assert!(error.contains("601 s from now"), "{error}");
+        assert!(error.contains("601 s in the future"), "{error}");
         assert!(snapshot.check("test", taken).unwrap_err().contains("the network prod"));
     }
 
     #[test]
-    fn another_format_is_told() {
+    fn rejects_other_format_version() {
         let bytes = snapshot().encode().unwrap();
         let text = String::from_utf8(bytes).unwrap().replacen("\"format\":2", "\"format\":3", 1);
         let error = Snapshot::decode(text.as_bytes()).unwrap_err();
@@ -212,23 +208,23 @@ mod tests {
     }
 
     proptest! {
-        /// A file is whole, or it is none: whatever is cut off or changed in it.
+        /// Truncation or corruption never yields different objects.
         #[test]
-        fn what_is_torn_is_no_snapshot(cut: prop::sample::Index, at: prop::sample::Index, flip in 1u8..) {
+        fn detects_truncation_and_corruption(cut: prop::sample::Index, at: prop::sample::Index, flip in 1u8..) {
             let bytes = snapshot().encode().unwrap();
             let torn = &bytes[..cut.index(bytes.len())];
             prop_assert!(Snapshot::decode(torn).is_err());
             let mut changed = bytes.clone();
             let at = at.index(bytes.len());
             changed[at] ^= flip;
-            // But for what no checksum is needed to see: the first line is compared as it is.
+            // The checksum does not cover the header, whose fields are checked separately.
             if let Ok(found) = Snapshot::decode(&changed) {
                 prop_assert_eq!(found.objects, objects());
             }
         }
 
         #[test]
-        fn reading_never_panics(bytes: Vec<u8>) {
+        fn decode_never_panics(bytes: Vec<u8>) {
             let _ = Snapshot::decode(&bytes);
         }
     }

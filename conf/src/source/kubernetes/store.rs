@@ -1,14 +1,14 @@
-//! The objects of one kind, as an API server has told them. Pure.
+//! The cache of API server objects for one kind. Performs no I/O.
 
 use std::collections::BTreeMap;
 
 use crate::cluster::parse::{Accepted, ApiObject, FieldProblem, parse_api};
 use crate::cluster::{Change, Object, ObjectKey, ObjectKind, ObjectName};
 
-/// Most deleted objects that are remembered, so that late news of them raise nobody from the dead.
+/// Maximum number of tombstones, which stop late events from recreating deleted objects.
 const TOMBSTONES_MAX: usize = 4096;
 
-/// An object that was read and judged, outside of any lock.
+/// A parsed and validated object. Built outside any lock.
 #[derive(Debug)]
 pub struct Judged {
     name: ObjectName,
@@ -18,7 +18,7 @@ pub struct Judged {
 }
 
 impl Judged {
-    /// Reads an object. `None` when it has no name, which no API server sends.
+    /// Validates an object. Returns `None` if it has no name, which API servers never send.
     pub fn new(kind: ObjectKind, object: &ApiObject) -> Option<Self> {
         let name = name_of(object)?;
         let fate = match parse_api(kind, object) {
@@ -34,54 +34,55 @@ impl Judged {
     }
 }
 
-/// The name of an object, whatever else it is.
+/// Returns an object's name without validating the object.
 pub fn name_of(object: &ApiObject) -> Option<ObjectName> {
     let name = object.name();
     (!name.is_empty()).then(|| ObjectName::new(object.namespace(), name))
 }
 
-/// A version as a number. API servers count (KEP-5504), though nobody had to for long; of those that do not,
-/// whatever comes is new.
+/// Parses a resource version as a number. KEP-5504 makes versions comparable; they used to be
+/// opaque. If a version is not numeric, every event is treated as new.
 pub fn number(version: &str) -> Option<u64> {
     version.parse().ok()
 }
 
-/// A UID as a number, which takes less memory. API servers give random UUIDs (RFC 9562 §5.4); others are not kept.
+/// Packs a UID into an integer to save memory. API servers assign random UUIDs (RFC 9562 §5.4);
+/// other UIDs are not stored.
 fn uid_number(uid: &str) -> Option<u128> {
     let digits: String = uid.split('-').collect();
     let is_uuid = uid.len() == 36 && digits.len() == 32;
     u128::from_str_radix(&digits, 16).ok().filter(|_| is_uuid)
 }
 
-/// The same as a UID again.
+/// Formats a packed UID.
 fn uid_text(number: u128) -> String {
     let digits = format!("{number:032x}");
     let parts = [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &digits[part]);
     parts.join("-")
 }
 
-/// What became of an object.
+/// The validation result of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
-    /// It is in force.
+    /// The object is active.
     InForce {
         /// The object.
         object: Object,
-        /// What of it is not honoured.
+        /// Warnings about ignored fields.
         notes: Box<[FieldProblem]>,
     },
-    /// It cannot be honoured.
+    /// The object is rejected.
     Refused {
-        /// Why: at least one reason.
+        /// The errors. Never empty.
         problems: Box<[FieldProblem]>,
-        /// What is in force in its place: a policy as it was before it was changed, or what stands in for it. Without
-        /// that, pods that it shuts would be open.
+        /// For a policy, the previous version or a fail-closed substitute, which stays active so
+        /// that its pods remain protected.
         kept: Option<Object>,
     },
 }
 
 impl Fate {
-    /// What is in force of it.
+    /// Returns the active object or its replacement.
     pub fn in_force(&self) -> Option<&Object> {
         match self {
             Self::InForce { object, .. } => Some(object),
@@ -98,10 +99,10 @@ impl Fate {
 struct Entry {
     version: Option<u64>,
     uid: Option<u128>,
-    /// The list that has named it last.
+    /// The generation of the last list that contained the object.
     list: u32,
-    /// Whether the server has not told it yet since the start.
-    is_remembered: bool,
+    /// Whether the object came from a snapshot and the server has not sent it since.
+    is_restored: bool,
     fate: Fate,
 }
 
@@ -110,52 +111,53 @@ struct Entry {
 pub struct Store {
     kind: ObjectKind,
     entries: BTreeMap<ObjectName, Entry>,
-    /// With the version that they went with.
+    /// Tombstones, with the resource version of each deletion.
     deleted: BTreeMap<ObjectName, u64>,
     refused: usize,
     list: u32,
 }
 
 impl Store {
-    /// No objects.
+    /// Creates an empty store.
     pub fn new(kind: ObjectKind) -> Self {
         Self { kind, entries: BTreeMap::new(), deleted: BTreeMap::new(), refused: 0, list: 0 }
     }
 
-    /// Takes up an object that is not told by the server but remembered of it. The next complete list has the last
-    /// word about it. Must be called before anything else.
+    /// Restores an object from a snapshot. The next complete list overrides it. Must be called
+    /// before any other update.
     pub fn restore(&mut self, object: Object) {
         let name = object.key().id;
         let fate = if object.is_closed() {
             self.refused += 1;
-            let reason = "was refused before this start, and the API server has not told it since";
+            let reason = "was rejected before the restart and has not been listed since";
             let problem = FieldProblem { line: 0, field: String::new(), reason: reason.to_owned() };
             Fate::Refused { problems: Box::new([problem]), kept: Some(object) }
         } else {
             Fate::InForce { object, notes: Box::default() }
         };
-        let entry = Entry { version: None, uid: None, list: self.list, is_remembered: true, fate };
+        let entry = Entry { version: None, uid: None, list: self.list, is_restored: true, fate };
         self.entries.insert(name, entry);
     }
 
-    /// Forgets an object of which nothing is known but what is remembered: another one has its name now.
+    /// Removes an object that is known only from the snapshot, because a new object now has its
+    /// name.
     pub fn forget_remembered(&mut self, name: &ObjectName) -> Option<Change> {
-        let is_remembered = self.entries.get(name).is_some_and(|entry| entry.is_remembered);
-        if is_remembered { self.remove(name) } else { None }
+        let is_restored = self.entries.get(name).is_some_and(|entry| entry.is_restored);
+        if is_restored { self.remove(name) } else { None }
     }
 
-    /// Begins a list. What is there stays until the list is complete.
+    /// Begins a list. Existing objects stay until it completes.
     pub fn begin_list(&mut self) {
         self.list = self.list.wrapping_add(1);
     }
 
-    /// Takes up an object of the list. A list has the last word: a cluster that was set back to an earlier
-    /// state counts from there again.
+    /// Applies a listed object regardless of its version, because versions go back when a cluster
+    /// is restored to an earlier state.
     pub fn set_listed(&mut self, judged: Judged) -> Option<Change> {
         self.set(judged)
     }
 
-    /// Ends a list that is complete. What it did not name is gone.
+    /// Completes a list and removes the objects that it did not contain.
     pub fn end_list(&mut self) -> Vec<Change> {
         self.deleted.clear();
         let list = self.list;
@@ -166,7 +168,7 @@ impl Store {
         gone.into_iter().filter_map(|name| self.remove(&name)).collect()
     }
 
-    /// Takes up that an object was made or changed. News that are older than what is known are none.
+    /// Applies an add or modify event, unless it is stale.
     pub fn set_seen(&mut self, judged: Judged) -> Option<Change> {
         let known = self.entries.get(&judged.name).and_then(|entry| entry.version);
         let known = known.max(self.deleted.get(&judged.name).copied());
@@ -177,7 +179,7 @@ impl Store {
         self.set(judged)
     }
 
-    /// Takes up that an object was deleted.
+    /// Applies a delete event, unless it is stale.
     pub fn set_deleted(&mut self, name: &ObjectName, version: Option<u64>) -> Option<Change> {
         let known = self.entries.get(name).and_then(|entry| entry.version);
         if version.zip(known).is_some_and(|(new, known)| new < known) {
@@ -186,7 +188,7 @@ impl Store {
         if let Some(version) = version {
             let before = self.deleted.get(name).copied().unwrap_or(0);
             self.deleted.insert(name.clone(), version.max(before));
-            self.forget_old();
+            self.prune_tombstones();
         }
         self.remove(name)
     }
@@ -214,7 +216,7 @@ impl Store {
             }
             (None, None) => None,
         };
-        let entry = Entry { version, uid, list: self.list, is_remembered: false, fate };
+        let entry = Entry { version, uid, list: self.list, is_restored: false, fate };
         self.entries.insert(name, entry);
         change
     }
@@ -226,7 +228,7 @@ impl Store {
         gone.in_force().is_some().then_some(Change::Remove(key))
     }
 
-    fn forget_old(&mut self) {
+    fn prune_tombstones(&mut self) {
         if self.deleted.len() <= TOMBSTONES_MAX {
             return;
         }
@@ -241,7 +243,7 @@ impl Store {
         self.kind
     }
 
-    /// Every object, and what became of it, in the order of names.
+    /// Iterates over all objects and their status in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&ObjectName, &Fate)> {
         self.entries.iter().map(|(name, entry)| (name, &entry.fate))
     }
@@ -251,7 +253,7 @@ impl Store {
         self.entries.get(name)?.uid.map(uid_text)
     }
 
-    /// How many objects there are, and how many of them are refused.
+    /// Returns the total number of objects and the number of rejected ones.
     pub fn counts(&self) -> (usize, usize) {
         (self.entries.len(), self.refused)
     }
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn uids_come_back_as_they_were() {
+    fn uids_round_trip() {
         let uid = "0d1f5a2c-0000-4000-8000-00000000a001";
         assert_eq!(uid_number(uid).map(uid_text).as_deref(), Some(uid));
         for none in ["", "n1", "0d1f5a2c00004000800000000000a0011234", "é".repeat(18).as_str()] {
@@ -283,14 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_stays_until_a_list_is_complete() {
+    fn restored_objects_stay_until_list_completes() {
         let mut store = Store::new(ObjectKind::Namespace);
         for name in ["a", "b", "c"] {
             let Fate::InForce { object, .. } = namespace(name, 5, "x").fate else { panic!() };
             store.restore(object);
         }
         store.begin_list();
-        assert!(store.set_listed(namespace("a", 2, "x")).is_none(), "it is as it was");
+        assert!(store.set_listed(namespace("a", 2, "x")).is_none(), "the object is unchanged");
         assert!(matches!(store.set_listed(namespace("b", 3, "y")), Some(Change::Set(_))));
         assert_eq!(store.counts(), (3, 0));
         let gone = store.end_list();
@@ -298,14 +300,14 @@ mod tests {
     }
 
     #[test]
-    fn old_news_are_none() {
+    fn stale_events_are_ignored() {
         let mut store = Store::new(ObjectKind::Namespace);
         assert!(matches!(store.set_seen(namespace("a", 5, "x")), Some(Change::Set(_))));
         assert!(store.set_seen(namespace("a", 4, "y")).is_none());
         assert!(store.set_seen(namespace("a", 5, "y")).is_none());
         assert!(store.set_deleted(&id("a"), Some(4)).is_none());
         assert!(matches!(store.set_deleted(&id("a"), Some(7)), Some(Change::Remove(_))));
-        // Late news of what was deleted raise nobody from the dead; one made anew is another.
+        // A late event does not recreate a deleted object, but a newer one does.
         assert!(store.set_seen(namespace("a", 6, "y")).is_none());
         assert!(store.set_seen(namespace("a", 8, "y")).is_some());
         assert!(store.set_deleted(&id("a"), Some(7)).is_none());
@@ -313,17 +315,17 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_the_last_word_and_only_when_it_is_complete() {
+    fn only_complete_list_removes_objects() {
         let mut store = Store::new(ObjectKind::Namespace);
         store.begin_list();
         store.set_listed(namespace("a", 5, "x"));
         store.set_listed(namespace("b", 6, "x"));
         assert!(store.end_list().is_empty());
-        // The cluster was set back: versions are lower than before.
+        // The cluster was restored, so versions are lower than before.
         store.begin_list();
         assert!(store.set_listed(namespace("b", 2, "y")).is_some());
         assert_eq!(store.counts(), (2, 0));
-        // That list did not come to its end, and the next one names another.
+        // That list never completed, and the next one contains a different object.
         store.begin_list();
         store.set_listed(namespace("a", 3, "x"));
         let gone = store.end_list();
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_wrong_is_not_in_force_any_more() {
+    fn invalid_update_removes_object() {
         let mut store = Store::new(ObjectKind::Namespace);
         store.set_seen(namespace("a", 5, "x"));
         assert!(matches!(store.set_seen(namespace("a", 6, "no label!")), Some(Change::Remove(_))));
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_becomes_wrong_stays_as_it_was() {
+    fn invalid_policy_update_keeps_previous_version() {
         let policy = |version: u64, spec: &str| {
             let text = format!(
                 r#"{{"metadata":{{"name":"p","namespace":"a","resourceVersion":"{version}"}},"spec":{spec}}}"#
@@ -352,18 +354,18 @@ mod tests {
         let id = ObjectName::new("a", "p");
         let mut store = Store::new(ObjectKind::NetworkPolicy);
         let wrong = r#"{"podSelector":{},"ingress":[{"ports":[{"port":0}]}]}"#;
-        let Some(Change::Set(shut)) = store.set_seen(policy(1, wrong)) else {
-            panic!("nothing was there to be kept, and nothing is shut")
+        let Some(Change::Set(closed)) = store.set_seen(policy(1, wrong)) else {
+            panic!("expected a fail-closed substitute")
         };
-        assert!(shut.is_closed());
-        // Which is no earlier version, also for who remembers it.
+        assert!(closed.is_closed());
+        // A substitute does not count as an earlier version, even after a restore.
         let mut later = Store::new(ObjectKind::NetworkPolicy);
-        later.restore(shut.clone());
+        later.restore(closed.clone());
         assert_eq!(later.counts(), (1, 1));
-        assert!(later.set_listed(policy(1, wrong)).is_none(), "it is as it was");
+        assert!(later.set_listed(policy(1, wrong)).is_none(), "the object is unchanged");
         let other = wrong.replace("{},", r#"{"matchLabels":{"app":"db"}},"#);
         let Some(Change::Set(other)) = later.set_listed(policy(2, &other)) else { panic!() };
-        assert!(other.is_closed() && other != shut);
+        assert!(other.is_closed() && other != closed);
         assert_eq!(later.counts(), (1, 1));
         assert!(matches!(store.set_seen(policy(5, r#"{"podSelector":{}}"#)), Some(Change::Set(_))));
         for version in [6, 7] {
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_remembered_is_forgotten_when_asked() {
+    fn forgets_only_snapshot_objects() {
         let mut store = Store::new(ObjectKind::Namespace);
         for name in ["a", "b"] {
             let Fate::InForce { object, .. } = namespace(name, 5, "x").fate else { panic!() };
@@ -384,12 +386,12 @@ mod tests {
         }
         store.set_listed(namespace("b", 6, "x"));
         assert!(matches!(store.forget_remembered(&id("a")), Some(Change::Remove(_))));
-        assert!(store.forget_remembered(&id("b")).is_none(), "the server has told it");
+        assert!(store.forget_remembered(&id("b")).is_none(), "the server has listed it");
         assert!(matches!(store.set_listed(namespace("a", 6, "x")), Some(Change::Set(_))));
     }
 
     #[test]
-    fn few_of_the_dead_are_remembered() {
+    fn tombstones_are_bounded() {
         let mut store = Store::new(ObjectKind::Namespace);
         for version in 0..3 * TOMBSTONES_MAX as u64 {
             store.set_deleted(&id(&format!("n{version}")), Some(version));

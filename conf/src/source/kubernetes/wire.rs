@@ -1,4 +1,4 @@
-//! What is asked of an API server, and what its answers mean. Pure: paths out, bytes in.
+//! Request paths and response parsing for the Kubernetes API. Performs no I/O.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use super::store::{Judged, name_of};
 use crate::cluster::ObjectKind;
 use crate::cluster::parse::ApiObject;
 
-/// Most characters of a server's message that are kept.
+/// Maximum number of characters kept from a server's error message.
 const MESSAGE_LEN_MAX: usize = 500;
 
-/// Path and query of the request that a step asks for; `None` for a pause.
+/// Returns the path and query for a step, or `None` for [`Step::Wait`].
 pub fn request(resource: &Resource, step: &Step) -> Option<String> {
     let path = resource.path();
     let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
     match step {
         Step::Wait(_) => None,
-        // Without a version, the list is of now: what is known never goes back.
+        // Omitting resourceVersion requests the latest state, so the cache never goes back in time.
         Step::List { limit: None, from: _ } => Some(path),
         Step::List { limit: Some(limit), from: None } => Some(format!("{path}?limit={limit}")),
         Step::List { limit: Some(limit), from: Some(from) } => {
@@ -33,10 +33,10 @@ pub fn request(resource: &Resource, step: &Step) -> Option<String> {
     }
 }
 
-/// Reads the answer to a list.
+/// Parses a list response.
 ///
 /// # Errors
-/// When it is no list, as of an answer that broke off.
+/// Fails if the body is not a list, for example because it was truncated.
 pub fn page(kind: ObjectKind, body: &[u8]) -> Result<Page, Failure> {
     let List { metadata, items } = serde_json::from_slice(body).map_err(|error| garbled(&error))?;
     let items = items.unwrap_or_default();
@@ -47,10 +47,10 @@ pub fn page(kind: ObjectKind, body: &[u8]) -> Result<Page, Failure> {
     })
 }
 
-/// Reads a line of a watch. `None` for an event of a kind that means nothing here.
+/// Parses one line of a watch. Returns `None` for unknown event types.
 ///
 /// # Errors
-/// When the server says that the watch has failed, or the line is no event.
+/// Fails if the line is an error event or is malformed.
 pub fn event(kind: ObjectKind, line: &[u8]) -> Result<Option<Seen>, Failure> {
     let Event { what, object } = serde_json::from_slice(line).map_err(|error| garbled(&error))?;
     let version = object.version().to_owned();
@@ -66,7 +66,7 @@ pub fn event(kind: ObjectKind, line: &[u8]) -> Result<Option<Seen>, Failure> {
     })
 }
 
-/// What an answer with an error means. `body` is a `Status`, of which proxies in front know nothing.
+/// Classifies an error response. `body` is a `Status` object unless it comes from a proxy.
 pub fn failure(status: u16, retry_after: Option<Duration>, body: &[u8]) -> Failure {
     match serde_json::from_slice::<ApiObject>(body) {
         Ok(object) => failure_of(status, retry_after, &object),
@@ -80,7 +80,7 @@ fn failure_of(status: u16, retry_after: Option<Duration>, object: &ApiObject) ->
     let message: String = object.text("message").chars().take(MESSAGE_LEN_MAX).collect();
     match (status, object.text("reason")) {
         (410, _) | (_, "Expired" | "Gone") => Failure::Expired,
-        // The server was set back to an earlier state, and waited in vain for the version to come.
+        // The server was restored to an earlier state and timed out waiting for this version.
         (_, "Timeout") if message.contains("Too large resource version") => Failure::Expired,
         (404, _) => Failure::NotServed,
         (_, reason) => {
@@ -95,7 +95,7 @@ fn failure_of(status: u16, retry_after: Option<Duration>, object: &ApiObject) ->
 }
 
 fn garbled(error: &serde_json::Error) -> Failure {
-    Failure::Unreachable(format!("its answer cannot be read: {error}"))
+    Failure::Unreachable(format!("cannot parse response: {error}"))
 }
 
 #[derive(Deserialize)]
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_server_says_of_failures() {
+    fn classifies_error_responses() {
         let status = |code: u16, reason: &str, message: &str| {
             format!(
                 r#"{{"kind":"Status","apiVersion":"v1","metadata":{{}},"status":"Failure","message":"{message}","reason":"{reason}","code":{code}}}"#
@@ -142,13 +142,13 @@ mod tests {
         let Failure::Refused { status: 403, message, .. } =
             failure(403, None, status(403, "Forbidden", "pods is forbidden").as_bytes())
         else {
-            panic!("it is forbidden");
+            panic!("expected status 403");
         };
         assert_eq!(message, "status 403, pods is forbidden");
     }
 
     #[test]
-    fn requests_are_of_one_path() {
+    fn builds_request_paths() {
         let pods = WATCHED.iter().find(|it| it.kind == ObjectKind::Pod).unwrap();
         let list = |from: Option<&str>| Step::List { limit: Some(2), from: from.map(Into::into) };
         assert_eq!(request(pods, &list(None)).unwrap(), "/api/v1/pods?limit=2");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_lines_are_failures_and_unknown_events_are_not() {
+    fn rejects_malformed_events_and_skips_unknown_types() {
         let cut = br#"{"type":"ADDED","object":{"metadata":{"name":"a"#;
         assert!(matches!(event(ObjectKind::Pod, cut), Err(Failure::Unreachable(_))));
         let unknown = br#"{"type":"RENAMED","object":{"metadata":{"name":"a"}}}"#;
