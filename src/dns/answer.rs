@@ -1,13 +1,13 @@
-//! An answer, before it becomes a message.
+//! The contents of a DNS response before encoding.
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::SOA;
 use hickory_proto::rr::{Name, RData, Record};
 
-/// What is said to a question.
+/// The response code and records for a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// How it went (RFC 1035 §4.1.1).
+    /// The response code (RFC 1035 §4.1.1).
     pub rcode: ResponseCode,
     /// Whether this server owns the zone (the AA bit).
     pub authoritative: bool,
@@ -20,7 +20,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Records of a zone of this server.
+    /// Creates an authoritative answer.
     pub fn records(answers: Vec<Record>) -> Self {
         Self {
             rcode: ResponseCode::NoError,
@@ -31,12 +31,12 @@ impl Answer {
         }
     }
 
-    /// "There is no such record" (`NoError`) or "no such name" (`NXDomain`) in the zone with this SOA.
+    /// Creates a NODATA (`NoError`) or NXDOMAIN answer for the zone with this SOA.
     pub fn negative(rcode: ResponseCode, soa: Record) -> Self {
         Self { rcode, authorities: vec![soa], ..Self::records(Vec::new()) }
     }
 
-    /// Nothing but a code.
+    /// Creates a non-authoritative answer without records.
     pub fn failure(rcode: ResponseCode) -> Self {
         Self { rcode, authoritative: false, ..Self::records(Vec::new()) }
     }
@@ -53,12 +53,12 @@ pub fn server_name(zone: &Name) -> Name {
     server.unwrap_or_else(|_too_long| zone.clone())
 }
 
-/// The SOA record of a zone that is made up as it is asked for.
+/// Synthesizes the SOA record of a zone.
 ///
-/// Its serial says nothing, since nobody transfers the zone; its minimum is how long a negative answer may
-/// be kept (RFC 2308 §5).
+/// The serial is constant because the zone is never transferred. The minimum field is the negative
+/// caching TTL (RFC 2308 §5).
 pub fn soa(zone: &Name, ttl: u32) -> Record {
-    let person = zone.prepend_label("hostmaster").unwrap_or_else(|_too_long| zone.clone());
-    let data = SOA::new(server_name(zone), person, 1, 7200, 1800, 86_400, ttl);
+    let mailbox = zone.prepend_label("hostmaster").unwrap_or_else(|_too_long| zone.clone());
+    let data = SOA::new(server_name(zone), mailbox, 1, 7200, 1800, 86_400, ttl);
     Record::from_rdata(zone.clone(), ttl, RData::SOA(data))
 }

@@ -1,4 +1,4 @@
-//! Answers of other servers, kept for a while. Pure: it is told what time it is.
+//! An LRU cache of upstream responses. No I/O; the caller supplies the time.
 
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
@@ -9,51 +9,51 @@ use lru::LruCache;
 
 use super::answer::Answer;
 
-/// Longest that an answer is kept as fresh, whatever it says.
+/// Upper limit on how long an answer stays fresh, regardless of its TTL.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// Longest that "no such name" is kept, whatever the zone says (RFC 2308 §5 advises one to three hours;
-/// names that were just made should not be missing that long).
+/// Upper limit on negative caching. RFC 2308 §5 suggests one to three hours, which would hide newly
+/// created names for too long.
 const NEGATIVE_TTL_MAX: Duration = Duration::from_secs(30);
 
-/// How long a server's failure is kept, so that a broken zone is not asked for with each request
+/// How long SERVFAIL is cached, so that a broken zone does not cause an upstream query per request
 /// (RFC 2308 §7 permits five minutes).
 const FAILURE_TTL: Duration = Duration::from_secs(1);
 
-/// The TTL of an answer that is told although it is too old (RFC 8767 §4).
+/// The TTL given to stale answers (RFC 8767 §4).
 const STALE_TTL_S: u32 = 30;
 
-/// An answer is fetched anew before it ends when it was asked for this often, in its last tenth.
+/// An entry with this many hits is prefetched during the last tenth of its TTL.
 const PREFETCH_HITS: u32 = 3;
 
-/// A question, as the cache knows it.
+/// The cache key of a query.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Key {
-    /// The name; names that differ in case only are the same.
+    /// The name, compared case-insensitively.
     pub name: Name,
-    /// The type.
+    /// The record type.
     pub kind: RecordType,
-    /// Whether DNSSEC's records are wanted, and whether checks are left to the client.
+    /// The DNSSEC DO and CD bits.
     pub dnssec: (bool, bool),
 }
 
-/// What the cache has.
+/// The result of a cache lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hit {
-    /// A good answer; `renew` says that it is worth being fetched anew already.
+    /// An unexpired answer.
     Fresh {
-        /// The answer, with what is left of its TTLs.
+        /// The answer, with its remaining TTLs.
         answer: Answer,
-        /// Whether to fetch it in advance.
+        /// Whether the caller should prefetch it.
         renew: bool,
     },
-    /// An answer that has ended: better than none, should no server answer (RFC 8767).
+    /// An expired answer, to be served if no upstream responds (RFC 8767).
     Stale(Answer),
-    /// Nothing.
+    /// No usable entry.
     Miss,
 }
 
-/// Answers by question, at most so many; those that nobody asks for go first.
+/// A bounded cache that evicts the least recently used answer.
 #[derive(Debug)]
 pub struct Cache {
     entries: Option<LruCache<Key, Entry>>,
@@ -70,12 +70,13 @@ struct Entry {
 }
 
 impl Cache {
-    /// A cache of `capacity` answers (0: none), which tells ended ones for `stale` longer.
+    /// Creates a cache of `capacity` answers (0 disables it). Expired answers remain available for
+    /// `stale`.
     pub fn new(capacity: usize, stale: Duration) -> Self {
         Self { entries: NonZeroUsize::new(capacity).map(LruCache::new), stale }
     }
 
-    /// What is known of a question.
+    /// Looks up a query.
     pub fn get(&mut self, key: &Key, now: Instant) -> Hit {
         let Some(entries) = &mut self.entries else { return Hit::Miss };
         let Some(entry) = entries.get_mut(key) else { return Hit::Miss };
@@ -97,14 +98,14 @@ impl Cache {
         Hit::Miss
     }
 
-    /// Keeps an answer for as long as it may be.
+    /// Stores an answer if it is cacheable.
     pub fn put(&mut self, key: Key, answer: &Answer, now: Instant) {
         let Some(entries) = &mut self.entries else { return };
         let ttl = lifetime(answer);
         if ttl.is_zero() {
             return;
         }
-        // What ended may still be better than a failure.
+        // Do not replace a stale answer with a failure.
         let failed = answer.rcode == ResponseCode::ServFail;
         if failed && entries.peek(&key).is_some_and(|old| old.answer.rcode != answer.rcode) {
             return;
@@ -113,18 +114,18 @@ impl Cache {
         entries.put(key, entry);
     }
 
-    /// How many answers are kept.
+    /// Returns the number of cached answers.
     pub fn len(&self) -> usize {
         self.entries.as_ref().map_or(0, LruCache::len)
     }
 
-    /// Whether nothing is kept.
+    /// Whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// For how long an answer is good.
+/// Returns how long an answer stays fresh.
 fn lifetime(answer: &Answer) -> Duration {
     if answer.rcode == ResponseCode::ServFail {
         return FAILURE_TTL;
@@ -137,7 +138,7 @@ fn lifetime(answer: &Answer) -> Duration {
         let least = answer.answers.iter().map(|record| record.ttl).min().unwrap_or(0);
         return Duration::from_secs(u64::from(least)).min(TTL_MAX);
     }
-    // Without a SOA a negative answer must not be kept (RFC 2308 §5).
+    // A negative answer without a SOA must not be cached (RFC 2308 §5).
     let soa = answer.authorities.iter().find_map(|record| {
         let RData::SOA(soa) = &record.data else { return None };
         Some(soa.minimum.min(record.ttl))
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_ages_and_ends_and_is_still_better_than_nothing() {
+    fn answer_ages_then_goes_stale_then_expires() {
         let start = Instant::now();
         let mut cache = Cache::new(10, seconds(3600));
         cache.put(key("example.org."), &answer(60), start);
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_does_not_exist_is_soon_asked_for_again() {
+    fn negative_ttl_is_capped_and_requires_soa() {
         let start = Instant::now();
         let mut cache = Cache::new(10, Duration::ZERO);
         cache.put(key("new.org."), &negative(86_400), start);
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_many_ask_for_is_renewed_once_before_it_ends() {
+    fn popular_entry_is_prefetched_once() {
         let start = Instant::now();
         let mut cache = Cache::new(10, Duration::ZERO);
         cache.put(key("example.org."), &answer(100), start);
@@ -220,11 +221,11 @@ mod tests {
         };
         assert!(!renew(1) && !renew(2) && !renew(80));
         assert!(renew(95));
-        assert!(!renew(96), "already on its way");
+        assert!(!renew(96), "prefetch already started");
     }
 
     #[test]
-    fn a_failure_does_not_push_out_an_answer_and_the_oldest_goes_first() {
+    fn servfail_keeps_stale_entry_and_eviction_is_lru() {
         let start = Instant::now();
         let mut cache = Cache::new(2, seconds(60));
         cache.put(key("example.org."), &answer(1), start);

@@ -1,6 +1,7 @@
-//! The cluster's own zones: `cluster.local` and the reverse zones of its addresses. Pure.
+//! The cluster zones: `cluster.local` and the reverse zones of cluster addresses. No I/O.
 //!
-//! After the Kubernetes DNS specification 1.1.0; where that is silent, as CoreDNS' `kubernetes` plugin.
+//! Implements the Kubernetes DNS specification 1.1.0. Unspecified cases follow the CoreDNS
+//! `kubernetes` plugin.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,45 +16,45 @@ use super::answer::{Answer, server_name, soa};
 use super::directory::{Directory, Endpoint, Port, Target, protocol_label, undashed};
 use super::place;
 
-/// The version of the specification, as `dns-version` tells it.
+/// The specification version reported by the `dns-version` record.
 const SPECIFICATION: &str = "1.1.0";
 
 /// Which names of the form `10-244-1-7.NAMESPACE.pod` exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PodNames {
-    /// None.
+    /// No pod names exist.
     Disabled,
-    /// All whose label is an address: nobody looks whether the pod is there.
+    /// Any label that spells an address resolves, whether or not the pod exists.
     Insecure,
-    /// Those of pods that are there.
+    /// Only the names of existing pods resolve.
     Verified,
 }
 
-/// The zones that are made of the cluster's state.
+/// The zones derived from cluster state.
 #[derive(Debug)]
 pub struct ClusterZones {
     domain: Name,
     ttl: u32,
     pods: PodNames,
-    /// Where this server is by its configuration.
+    /// This server's configured addresses.
     servers: Vec<IpAddr>,
-    /// Whose reverse names are ours, with the reverse zone that contains each.
+    /// The ranges whose reverse names are served, each with its enclosing reverse zone.
     reverse: ArcSwap<Vec<(IpNetwork, Name)>>,
 }
 
-/// What the cluster's zones say to a question.
+/// The result of a lookup in local zones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
-    /// This.
+    /// A final answer.
     Answer(Answer),
-    /// The name stands for another one, which is asked next; the answer so far has the CNAME.
+    /// A CNAME: the answer so far, and the target to look up next.
     Alias(Answer, Name),
-    /// The name is not of these zones.
+    /// The name is outside these zones.
     Foreign,
 }
 
 impl ClusterZones {
-    /// The zones of `domain` and of the addresses in `ranges`. `ttl` is in seconds.
+    /// Creates the zone `domain` and the reverse zones of `ranges`. `ttl` is in seconds.
     pub fn new(
         domain: Name,
         ttl: u32,
@@ -65,7 +66,7 @@ impl ClusterZones {
         Self { domain, ttl, pods, servers, reverse }
     }
 
-    /// Takes the addresses in `ranges` for the cluster's from now on, in place of those before.
+    /// Replaces the ranges whose reverse names are served.
     pub fn set_ranges(&self, ranges: impl IntoIterator<Item = IpNetwork>) {
         self.reverse.store(Arc::new(reverse_zones(ranges)));
     }
@@ -75,7 +76,7 @@ impl ClusterZones {
         &self.domain
     }
 
-    /// The names of all these zones: the domain, then the reverse zones, each once.
+    /// Returns the distinct zone names: the domain, then the reverse zones.
     pub fn zones(&self) -> Vec<Name> {
         let mut zones = vec![self.domain.clone()];
         for (_, zone) in self.reverse.load().iter() {
@@ -86,13 +87,13 @@ impl ClusterZones {
         zones
     }
 
-    /// Whether the name is in one of these zones, whatever it stands for.
+    /// Whether `name` falls within one of these zones, even if it does not exist.
     pub fn contains(&self, name: &Name) -> bool {
         self.domain.zone_of(name) || self.reverse_zone_of(name).is_some()
     }
 
-    /// Answers a question. `None` for the directory means that the state is not known yet: then nobody is
-    /// told that a name does not exist.
+    /// Looks up a name. `directory` is `None` until the initial sync; cluster names then get
+    /// SERVFAIL instead of NXDOMAIN.
     pub fn answer(&self, directory: Option<&Directory>, name: &Name, kind: RecordType) -> Found {
         let forward = self.domain.zone_of(name);
         let reverse = self.reverse_zone_of(name);
@@ -205,9 +206,9 @@ impl ClusterZones {
     ) -> Answer {
         let base = format!("{service}.{namespace}.svc");
         match (target, rest) {
-            // An alias has nothing below it.
+            // An ExternalName Service has no subdomains.
             (Target::External(_), _) => self.no_name(),
-            // A headless service nobody serves does not exist, says the specification.
+            // The specification requires NXDOMAIN for a headless Service without endpoints.
             (Target::Headless(endpoints), _) if endpoints.is_empty() => self.no_name(),
             (_, []) if kind == RecordType::SRV => self.srv(name, &base, target, |_| true),
             (Target::Cluster { addresses, .. }, []) => {
@@ -228,7 +229,7 @@ impl ClusterZones {
                     false => self.no_name(),
                 }
             }
-            // Nothing is here, but ports are below (RFC 8020).
+            // An empty non-terminal: port names exist below it (RFC 8020).
             (_, [protocol]) if protocol.starts_with('_') => {
                 match has_port(target, |port| protocol_label(port.protocol) == *protocol) {
                     true => self.no_data(),
@@ -247,7 +248,7 @@ impl ClusterZones {
         }
     }
 
-    /// SRV records of the ports that are wanted, with the addresses of their targets beside them.
+    /// Builds SRV records for the matching ports, with target addresses in the additional section.
     fn srv(
         &self,
         name: &Name,
@@ -323,8 +324,8 @@ impl ClusterZones {
             }
         }
         if names.is_empty() {
-            // Between the zone's top and an address there are names without records.
-            return match address.is_some() || !may_lead_to_address(name) {
+            // Names between the zone apex and a full address are empty non-terminals.
+            return match address.is_some() || !is_address_prefix(name) {
                 true => negative(ResponseCode::NXDomain),
                 false => negative(ResponseCode::NoError),
             };
@@ -339,7 +340,8 @@ impl ClusterZones {
         Found::Answer(Answer::records(records.collect()))
     }
 
-    /// The addresses of the asked family; none of it is "no data", never "no name".
+    /// Answers with the addresses of the queried family, or NODATA (never NXDOMAIN) if there are
+    /// none.
     fn addresses(
         &self,
         name: &Name,
@@ -364,7 +366,7 @@ impl ClusterZones {
         }
     }
 
-    /// Records of one type, at a name that has no others.
+    /// Answers for a name that has records of only one type.
     fn only(&self, name: &Name, asked: RecordType, has: RecordType, data: Vec<RData>) -> Answer {
         if asked == RecordType::ANY {
             return self.minimal(name);
@@ -396,7 +398,7 @@ impl ClusterZones {
         Answer::negative(ResponseCode::NXDomain, soa(&self.domain, self.ttl))
     }
 
-    /// The full name of one that is relative to the domain. Kubernetes' names are short enough.
+    /// Appends the cluster domain to a relative name. Kubernetes names are short enough to fit.
     fn absolute(&self, relative: &str) -> Name {
         Name::from_ascii(relative)
             .and_then(|name| name.append_domain(&self.domain))
@@ -439,7 +441,7 @@ fn address_data(address: IpAddr) -> RData {
     }
 }
 
-/// The labels in front of the zone's name, in lower case; `None` for one that is not text.
+/// Returns the lowercased labels before the zone name, with `None` for a non-UTF-8 label.
 fn relative_labels(zone: &Name, name: &Name) -> Vec<Option<String>> {
     let count = usize::from(name.num_labels()).saturating_sub(usize::from(zone.num_labels()));
     let text = |label: &[u8]| String::from_utf8(label.to_ascii_lowercase()).ok();
@@ -454,23 +456,24 @@ fn is_reverse(name: &Name) -> bool {
     })
 }
 
-/// Whether a reverse name is the beginning of an address: nothing is below an address, or beside one.
-fn may_lead_to_address(name: &Name) -> bool {
+/// Whether a reverse name spells a valid address prefix. No other names exist in a reverse zone.
+fn is_address_prefix(name: &Name) -> bool {
     name.parse_arpa_name().is_ok()
 }
 
-/// The address that a reverse name spells out completely.
+/// Returns the address if the reverse name spells a complete one.
 fn whole_address(name: &Name) -> Option<IpAddr> {
     let net = name.parse_arpa_name().ok()?;
     (net.prefix_len() == net.max_prefix_len()).then(|| net.addr())
 }
 
-/// Each range with the reverse zone that contains it.
+/// Pairs each range with its enclosing reverse zone.
 fn reverse_zones(ranges: impl IntoIterator<Item = IpNetwork>) -> Vec<(IpNetwork, Name)> {
     ranges.into_iter().map(|range| (range, reverse_zone(range))).collect()
 }
 
-/// The smallest reverse zone that contains the whole range: cut at bytes (IPv4) or half bytes (IPv6).
+/// Returns the smallest reverse zone containing `range`, on an octet (IPv4) or nibble (IPv6)
+/// boundary.
 fn reverse_zone(range: IpNetwork) -> Name {
     let labels: Vec<String> = match range {
         IpNetwork::V4(v4) => {

@@ -1,6 +1,6 @@
-//! What the cluster's names stand for, at one moment: services, their endpoints, and pods.
+//! The index of Services, endpoints and pods that cluster names resolve against.
 //!
-//! An answer is made of one state, and changes with it at once.
+//! Each answer is built from one consistent state, and updates take effect immediately.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use conf::cluster::Protocol;
 use hickory_proto::rr::Name;
 
-/// A protocol as a label of SRV names.
+/// Returns the protocol's label in SRV names.
 pub fn protocol_label(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "_tcp",
@@ -17,39 +17,39 @@ pub fn protocol_label(protocol: Protocol) -> &'static str {
     }
 }
 
-/// A port that has a name, or the only one of its service.
+/// A named port, or the only port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
-    /// Its name; empty for the only port of a service.
+    /// The port name; may be empty for a Service's only port.
     pub name: String,
-    /// Its protocol.
+    /// The transport protocol.
     pub protocol: Protocol,
-    /// Its number: the service's own port behind a cluster address, the endpoint's behind none.
+    /// The Service port, or the endpoint's port for a headless Service.
     pub number: u16,
 }
 
-/// An endpoint of a headless service that may be told of: ready, or published although it is not.
+/// A published endpoint of a headless Service: ready, or covered by `publishNotReadyAddresses`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Its address.
+    /// The endpoint's IP address.
     pub address: IpAddr,
-    /// Its own name in the service's domain; without one, it is named by its address.
+    /// The host name within the Service's domain. Without one, the dashed address is used.
     pub hostname: Option<String>,
     /// The ports that it serves.
     pub ports: Vec<Port>,
 }
 
 impl Endpoint {
-    /// The label by which the endpoint is found: its host name, or its address with dashes.
+    /// Returns the endpoint's DNS label: its host name or its dashed address.
     pub fn label(&self) -> String {
         self.hostname.clone().unwrap_or_else(|| dashed(self.address))
     }
 }
 
-/// What a service's name stands for.
+/// What a Service name resolves to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// Addresses of the service itself.
+    /// The Service's cluster IPs.
     Cluster {
         /// One per family.
         addresses: Vec<IpAddr>,
@@ -62,29 +62,30 @@ pub enum Target {
     External(Name),
 }
 
-/// A pod, as far as names go.
+/// The pod attributes that DNS needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
-    /// Its addresses; those of the node, when it shares the node's network.
+    /// The pod's addresses; the node's for a host-network pod.
     pub addresses: Vec<IpAddr>,
-    /// Whether it shares the node's network: then nobody can be known by the address.
+    /// Whether the pod uses the host network, in which case its address does not identify it.
     pub host_network: bool,
 }
 
 /// Namespace and name, the namespace in lower case.
 pub type PodName = (String, String);
 
-/// What all names stand for. Each change costs as much as what is changed, however much else there is.
+/// An index of all cluster names. The cost of an update depends on the size of the change, not of
+/// the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Directory {
     namespaces: BTreeSet<String>,
     services: HashMap<String, BTreeMap<String, Target>>,
     pods: HashMap<PodName, Pod>,
-    /// Who has an address; several at most for those of nodes, and while one follows another.
+    /// Pods by address. Several pods share one only on the host network or during address reuse.
     pods_at: HashMap<IpAddr, Vec<PodName>>,
     /// Names relative to the cluster's domain, for each address that has any.
     names: HashMap<IpAddr, Vec<String>>,
-    /// Where the Service of the DNS says that it is.
+    /// Cluster IPs of the DNS Service.
     servers: Vec<IpAddr>,
 }
 
@@ -99,7 +100,7 @@ impl Directory {
         }
     }
 
-    /// Sets what a service's name stands for; `None` when it has none.
+    /// Sets what a Service name resolves to; `None` removes it.
     pub fn set_service(&mut self, namespace: &str, name: &str, target: Option<Target>) {
         let (namespace, name) = (namespace.to_ascii_lowercase(), name.to_ascii_lowercase());
         let services = self.services.entry(namespace.clone()).or_default();
@@ -118,7 +119,7 @@ impl Directory {
             Some(target) => {
                 for (address, full) in names_by_address(&target, &base) {
                     let names = self.names.entry(address).or_default();
-                    // Two ports of one endpoint are one name.
+                    // An endpoint with several ports has one name.
                     if !names.contains(&full) {
                         names.push(full);
                     }
@@ -132,7 +133,7 @@ impl Directory {
         }
     }
 
-    /// Sets where a pod is; `None` when it is nowhere.
+    /// Adds or replaces a pod; `None` removes it.
     pub fn set_pod(&mut self, namespace: &str, name: &str, pod: Option<Pod>) {
         let id = (namespace.to_ascii_lowercase(), name.to_owned());
         if let Some(old) = self.pods.remove(&id) {
@@ -153,22 +154,22 @@ impl Directory {
         }
     }
 
-    /// Sets where the Service of the cluster's DNS says that it is; nowhere without one.
+    /// Sets the cluster IPs of the DNS Service; empty if there is no such Service.
     pub fn set_servers(&mut self, addresses: Vec<IpAddr>) {
         self.servers = addresses;
     }
 
-    /// Where the Service of the cluster's DNS says that it is.
+    /// Returns the cluster IPs of the DNS Service.
     pub fn servers(&self) -> &[IpAddr] {
         &self.servers
     }
 
-    /// Whether anybody knows of this namespace.
+    /// Whether the namespace exists.
     pub fn has_namespace(&self, namespace: &str) -> bool {
         self.namespaces.contains(namespace)
     }
 
-    /// The service of this name, in lower case.
+    /// Looks up a Service. Both arguments must be lowercase.
     pub fn service(&self, namespace: &str, name: &str) -> Option<&Target> {
         self.services.get(namespace)?.get(name)
     }
@@ -179,29 +180,29 @@ impl Directory {
         pods.any(|(of, _)| of == namespace)
     }
 
-    /// The pod that sends from this address, when that can be only one.
+    /// Returns the pod that owns this source address, ignoring host-network pods.
     pub fn client(&self, address: IpAddr) -> Option<&PodName> {
         let mut pods = self.pods_at.get(&address)?.iter();
         pods.rfind(|id| self.pods.get(*id).is_some_and(|pod| !pod.host_network))
     }
 
-    /// Where the pod of this name is.
+    /// Looks up a pod by name.
     pub fn pod(&self, namespace: &str, name: &str) -> Option<&Pod> {
         self.pods.get(&(namespace.to_ascii_lowercase(), name.to_owned()))
     }
 
-    /// The names that lead to this address, relative to the cluster's domain.
+    /// Returns the PTR targets for an address, relative to the cluster domain.
     pub fn names_of(&self, address: IpAddr) -> &[String] {
         self.names.get(&address).map_or(&[], Vec::as_slice)
     }
 
-    /// How many services and pods there are.
+    /// Returns the numbers of Services and pods.
     pub fn size(&self) -> (usize, usize) {
         (self.services.values().map(BTreeMap::len).sum(), self.pods.len())
     }
 }
 
-/// The names that addresses of a service lead back to; `base` is its own.
+/// Returns the reverse mappings of a Service whose relative name is `base`.
 fn names_by_address(target: &Target, base: &str) -> Vec<(IpAddr, String)> {
     match target {
         Target::Cluster { addresses, .. } => {
@@ -215,12 +216,12 @@ fn names_by_address(target: &Target, base: &str) -> Vec<(IpAddr, String)> {
     }
 }
 
-/// An address as a label: `10-244-1-7`, `fd00--7`.
+/// Formats an address as a label: `10-244-1-7`, `fd00--7`.
 pub fn dashed(address: IpAddr) -> String {
     address.to_string().replace(['.', ':'], "-")
 }
 
-/// The address that such a label stands for.
+/// Parses a label produced by [`dashed`].
 pub fn undashed(label: &str) -> Option<IpAddr> {
     let v4 = label.replace('-', ".");
     v4.parse().ok().or_else(|| label.replace('-', ":").parse().ok())
@@ -231,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_labels_and_back() {
+    fn dashed_labels_round_trip() {
         for text in ["10.244.1.7", "fd00::7", "fd00:10:244:1::a", "1:2:3:4:5:6:7:8"] {
             let address: IpAddr = text.parse().unwrap();
             assert_eq!(undashed(&dashed(address)), Some(address), "{text}");
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_on_the_nodes_network_is_no_client() {
+    fn host_network_pod_is_not_a_client() {
         let mut directory = Directory::default();
         let address = IpAddr::from([192, 0, 2, 1]);
         let pod = |host_network| Some(Pod { addresses: vec![address], host_network });
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_leaves_nothing_behind() {
+    fn replacing_a_service_removes_old_reverse_names() {
         let mut directory = Directory::default();
         let [one, two] = [[10, 96, 0, 1], [10, 96, 0, 2]].map(IpAddr::from);
         let cluster = |address| Some(Target::Cluster { addresses: vec![address], ports: vec![] });
@@ -266,7 +267,7 @@ mod tests {
         directory.set_service("default", "web", cluster(two));
         assert_eq!(directory.names_of(one), ["api.default.svc"]);
         assert_eq!(directory.names_of(two), ["web.default.svc"]);
-        // A Service that becomes a name for another has no address any more, until it is one of its own again.
+        // A Service has no reverse mapping while it is of type ExternalName.
         let elsewhere = Target::External(Name::from_ascii("www.example.org.").unwrap());
         directory.set_service("default", "web", Some(elsewhere));
         assert!(directory.names_of(two).is_empty());

@@ -1,4 +1,4 @@
-//! One question to one other server, over UDP and, when the answer is cut, over TCP.
+//! A single upstream query over UDP, with TCP fallback for truncated responses.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,15 +13,15 @@ use super::answer::Answer;
 use super::cache::Key;
 use super::message::UDP_MAX;
 
-/// How long a server may take for one question, over UDP and over TCP.
+/// Per-query timeouts for UDP and TCP.
 const UDP_TIMEOUT: Duration = Duration::from_secs(2);
 const TCP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Asks. Each question has a socket of its own, so that its port is as hard to guess as its number
-/// (RFC 5452 §9.2).
+/// Sends a query to `server`. Each query uses a new socket so that the source port is as hard to
+/// guess as the query ID (RFC 5452 §9.2).
 ///
 /// # Errors
-/// When there is no answer in time, or none that belongs to the question.
+/// If no matching response arrives in time.
 pub(super) async fn ask(server: SocketAddr, question: &Key) -> io::Result<Answer> {
     let (id, bytes) = encode(question)?;
     let message = within(UDP_TIMEOUT, ask_udp(server, question, id, &bytes)).await?;
@@ -61,14 +61,14 @@ async fn ask_udp(server: SocketAddr, question: &Key, id: u16, bytes: &[u8]) -> i
         IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
     };
     let socket = UdpSocket::bind((own, 0)).await?;
-    // Connected, so that only the server itself can answer.
+    // A connected socket receives only from the server.
     socket.connect(server).await?;
     socket.send(bytes).await?;
     let mut buffer = [0; 4096];
     loop {
         let len = socket.recv(&mut buffer).await?;
-        // What does not belong to the question may be forged: go on waiting for the right one.
-        if let Some(message) = belongs(question, id, &buffer[..len]) {
+        // A mismatched response may be spoofed, so keep waiting for the real one.
+        if let Some(message) = parse_matching(question, id, &buffer[..len]) {
             return Ok(message);
         }
     }
@@ -83,11 +83,11 @@ async fn ask_tcp(server: SocketAddr, question: &Key, id: u16, bytes: &[u8]) -> i
     let len = stream.read_u16().await?;
     let mut buffer = vec![0; usize::from(len)];
     stream.read_exact(&mut buffer).await?;
-    belongs(question, id, &buffer)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "another question's answer"))
+    parse_matching(question, id, &buffer)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "response does not match query"))
 }
 
-fn belongs(question: &Key, id: u16, bytes: &[u8]) -> Option<Message> {
+fn parse_matching(question: &Key, id: u16, bytes: &[u8]) -> Option<Message> {
     let message = Message::from_vec(bytes).ok()?;
     let metadata = &message.metadata;
     let answers = metadata.id == id && metadata.message_type == MessageType::Response;

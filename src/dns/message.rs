@@ -1,58 +1,58 @@
-//! Requests and responses as bytes. Pure.
+//! Parsing of DNS requests and encoding of responses. No I/O.
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
 
 use super::answer::Answer;
 
-/// Longest response over UDP, in bytes, whatever the client says it takes: what passes everywhere without
-/// being fragmented (the DNS flag day of 2020).
+/// Maximum UDP response size in bytes, even if the client advertises more. This size avoids IP
+/// fragmentation (DNS Flag Day 2020).
 pub const UDP_MAX: u16 = 1232;
 
-/// What a client without EDNS takes over UDP (RFC 1035 §4.2.1).
+/// Maximum UDP response size for a client without EDNS (RFC 1035 §4.2.1).
 const UDP_PLAIN: u16 = 512;
 
 const HEADER_LEN: usize = 12;
 
-/// A question that can be answered.
+/// A valid, supported query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The client's number for it.
+    /// The query ID.
     pub id: u16,
-    /// The name, in the client's own letters (RFC 4343; some clients use their case as a nonce).
+    /// The name with its original case, which some clients use as a nonce (RFC 4343).
     pub name: Name,
-    /// The type of the records.
+    /// The record type.
     pub kind: RecordType,
-    /// Whether the client wants recursion, which is told back.
+    /// The RD bit, echoed in the response.
     pub recursion_desired: bool,
-    /// Whether the client leaves DNSSEC's checks to itself.
+    /// The CD bit: the client does its own DNSSEC validation.
     pub checking_disabled: bool,
-    /// What the client takes, when it speaks EDNS (RFC 6891).
+    /// The client's EDNS parameters, if any (RFC 6891).
     pub edns: Option<ClientEdns>,
 }
 
-/// What an EDNS client says about itself.
+/// EDNS parameters advertised by a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientEdns {
-    /// Longest UDP payload that it takes, in bytes.
+    /// Maximum UDP payload size, in bytes.
     pub payload: u16,
-    /// Whether it wants DNSSEC's records.
+    /// The DO bit: the client wants DNSSEC records.
     pub dnssec_ok: bool,
 }
 
-/// Why there is no [`Request`] in some bytes.
+/// The reason a message did not parse as a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unanswerable {
-    /// Nobody is waiting for an answer: it is too short for a header, or itself a response.
+    /// The message is shorter than a header or is itself a response. No reply is sent.
     Silent,
-    /// The client is told this.
+    /// The message is rejected with this code and encoded response.
     Refused(ResponseCode, Vec<u8>),
 }
 
-/// Reads a request.
+/// Parses a request.
 ///
 /// # Errors
-/// When it is none, or one of a kind that this server does not serve.
+/// If the message is malformed, is not a request or is unsupported.
 pub fn parse(bytes: &[u8]) -> Result<Request, Unanswerable> {
     let Some([high, low, flags, ..]) = bytes.get(..HEADER_LEN) else {
         return Err(Unanswerable::Silent);
@@ -69,7 +69,7 @@ pub fn parse(bytes: &[u8]) -> Result<Request, Unanswerable> {
             message.set_edns(own_edns(false));
         }
         message.queries.extend(query);
-        // A header and what was read before always fit.
+        // A header and an already parsed question always fit.
         Err(Unanswerable::Refused(code, message.to_vec().unwrap_or_default()))
     };
     if op_code != OpCode::Query {
@@ -104,14 +104,14 @@ pub fn parse(bytes: &[u8]) -> Result<Request, Unanswerable> {
     })
 }
 
-/// Writes the response to a request that came over UDP: as much of the answer as the client takes, with
-/// the TC bit when it is not all of it.
+/// Encodes a UDP response. An answer that exceeds the client's size limit is truncated and has the
+/// TC bit set.
 pub fn respond_udp(request: &Request, answer: &Answer) -> Vec<u8> {
     let taken = request.edns.map_or(UDP_PLAIN, |edns| edns.payload.clamp(UDP_PLAIN, UDP_MAX));
     respond(request, answer, usize::from(taken))
 }
 
-/// Writes the response to a request that came over TCP, without the length in front.
+/// Encodes a TCP response, without the length prefix.
 pub fn respond_tcp(request: &Request, answer: &Answer) -> Vec<u8> {
     respond(request, answer, usize::from(u16::MAX))
 }
@@ -121,7 +121,7 @@ fn respond(request: &Request, answer: &Answer, limit: usize) -> Vec<u8> {
     if whole.as_ref().is_some_and(|bytes| bytes.len() <= limit) {
         return whole.unwrap_or_default();
     }
-    // What is only a service goes first: it may be left out without a word (RFC 2181 §9).
+    // Drop the additional section first; that does not require the TC bit (RFC 2181 §9).
     let fits = |answers: usize, truncated: bool| {
         let bytes = encode(request, answer, answers, false, truncated);
         bytes.filter(|bytes| bytes.len() <= limit)
@@ -129,7 +129,7 @@ fn respond(request: &Request, answer: &Answer, limit: usize) -> Vec<u8> {
     if let Some(bytes) = fits(answer.answers.len(), false) {
         return bytes;
     }
-    // Clients that do not come back over TCP live on the part that they get: as much as there is room for.
+    // Some clients do not retry over TCP, so include as many records as fit.
     let (mut kept, mut over) = (0, answer.answers.len().min(limit / RECORD_MIN + 1));
     while over - kept > 1 {
         let middle = usize::midpoint(kept, over);
@@ -141,10 +141,11 @@ fn respond(request: &Request, answer: &Answer, limit: usize) -> Vec<u8> {
     fits(kept, true).unwrap_or_else(|| servfail(request))
 }
 
-/// Fewest bytes of a record: a compressed name, type, class, TTL, length and an IPv4 address.
+/// Minimum record size: a compressed name, type, class, TTL, length and an IPv4 address.
 const RECORD_MIN: usize = 16;
 
-/// The response with this many records of the answer; `None` if it is longer than any message can be.
+/// Encodes a response with the first `answers` records. Returns `None` if it exceeds the maximum
+/// message size.
 fn encode(
     request: &Request,
     answer: &Answer,
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_question_comes_back_letter_by_letter() {
+    fn response_preserves_name_case() {
         let request = parse(&request("WeB.deFAULT.svc.Cluster.Local.", None)).unwrap();
         let bytes = respond_udp(&request, &answer("WeB.deFAULT.svc.Cluster.Local.", 1));
         let message = Message::from_vec(&bytes).unwrap();
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_cut_and_says_so() {
+    fn oversized_udp_response_is_truncated() {
         for (edns, limit) in [(None, 512), (Some(400), 512), (Some(1000), 1000), (Some(9000), 1232)]
         {
             let request = parse(&request("all.default.svc.cluster.local.", edns)).unwrap();
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn extras_are_left_out_before_anything_is_cut() {
+    fn additionals_are_dropped_before_truncating() {
         let request = parse(&request("a.", None)).unwrap();
         let crowded = Answer { additionals: answer("b.", 100).answers, ..answer("a.", 2) };
         let message = Message::from_vec(&respond_udp(&request, &crowded)).unwrap();
@@ -253,14 +254,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_longer_than_any_message_is_cut_over_tcp_too() {
+    fn oversized_tcp_response_is_truncated() {
         let request = parse(&request("many.", None)).unwrap();
         let bytes = respond_tcp(&request, &answer("many.", 6000));
         assert!(Message::from_vec(&bytes).unwrap().metadata.truncation);
     }
 
     #[test]
-    fn what_cannot_be_served_is_told_by_its_code() {
+    fn unsupported_requests_get_matching_rcode() {
         let code = |bytes: &[u8]| match parse(bytes).unwrap_err() {
             Unanswerable::Refused(code, reply) => {
                 let message = Message::from_vec(&reply).unwrap();

@@ -1,31 +1,31 @@
-//! The name server of a node.
+//! The node-local DNS server.
 //!
-//! Pods ask it at an address that every node has for itself (`10.96.0.10`), so no question leaves the node,
-//! and none is translated on its way.
+//! Every node serves DNS at the same address (`10.96.0.10`), so a pod's query reaches the server
+//! without leaving the node and without DNAT.
 //!
 //! ```text
 //!  pod ──► server (UDP, TCP) ──► resolver ──► records   zones of the configuration   ┐
 //!             │    ▲                │ ├──────► cluster   the cluster's zones          ├ pure
-//!             ▼    │                │ │           ▲ directory: the state's names      │
-//!          message: bytes           │ ├──────► cache     answers of other servers     │
-//!                                   │ └──────► upstream  whom to ask                  ┘
-//!                                   └────────► exchange  asks one of them
+//!             ▼    │                │ │           ▲ directory: index of the state     │
+//!          message: bytes           │ ├──────► cache     upstream responses           │
+//!                                   │ └──────► upstream  server selection             ┘
+//!                                   └────────► exchange  queries one upstream
 //! ```
 //!
-//! Names of the cluster are not cached: each answer is made of the state at that moment.
+//! Cluster names are not cached: each response is built from the current cluster state.
 
 pub mod answer;
 pub mod cache;
 pub mod cluster;
 pub mod directory;
 mod exchange;
+mod limiter;
 pub mod message;
 pub mod names;
 pub mod place;
 pub mod records;
 pub mod report;
 pub mod resolver;
-mod seats;
 mod server;
 pub mod stats;
 pub mod upstream;
@@ -57,14 +57,14 @@ use self::upstream::ResolvConf;
 /// The UDP and TCP port of DNS.
 pub const PORT: u16 = 53;
 
-/// How often `resolv.conf` is looked at.
-const LOOK: Duration = Duration::from_secs(5);
+/// How often `resolv.conf` is checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often servers are asked whether they lead back here.
-const LOOP_LOOK: Duration = Duration::from_secs(60);
+/// How often upstream resolvers are probed for forwarding loops.
+const LOOP_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Makes a resolver of the configuration. `ranges` are those of pods and services, whose reverse zones are
-/// the cluster's.
+/// Builds a resolver from the configuration. `ranges` are the pod and Service CIDRs; the resolver
+/// is authoritative for their reverse zones.
 pub fn resolver(config: &DnsConfig, ranges: &[IpNetwork], secret: u64) -> Resolver {
     let pods = match config.pods {
         PodRecords::Disabled => PodNames::Disabled,
@@ -92,16 +92,18 @@ pub fn resolver(config: &DnsConfig, ranges: &[IpNetwork], secret: u64) -> Resolv
     )
 }
 
-/// A question as a person asks it: a type that is not known is refused, and a name is absolute.
+/// Parses a query from user input. The name is treated as fully qualified.
 ///
 /// # Errors
-/// What is wrong, in words.
+/// If the name is invalid or the record type is unknown.
 pub fn question(name: &str, kind: &str) -> Result<Request, String> {
-    let mut asked = Name::from_utf8(name).map_err(|error| format!("{name} is no name: {error}"))?;
+    let mut asked =
+        Name::from_utf8(name).map_err(|error| format!("invalid DNS name {name}: {error}"))?;
     asked.set_fqdn(true);
     let kind = kind.to_ascii_uppercase();
-    let kind = RecordType::from_str(&kind)
-        .map_err(|_unknown| format!("{kind} is no type of records: A, AAAA, SRV, PTR, TXT, ..."))?;
+    let kind = RecordType::from_str(&kind).map_err(|_unknown| {
+        format!("unknown record type {kind}; use A, AAAA, SRV, PTR, TXT, ...")
+    })?;
     Ok(Request {
         id: 0,
         name: asked,
@@ -112,20 +114,20 @@ pub fn question(name: &str, kind: &str) -> Result<Request, String> {
     })
 }
 
-/// The address that somebody asks from: an address, or the pod `namespace/name`.
+/// Resolves `from`, an IP address or a pod's `namespace/name`, to a client address.
 ///
 /// # Errors
-/// When there is no such pod.
+/// If `from` is neither an address nor a known pod.
 pub fn client(resolver: &Resolver, from: &str) -> Result<IpAddr, String> {
     let address = from.parse().ok().or_else(|| resolver.address_of(from));
     address.ok_or_else(|| format!("{from} is neither an address nor a known pod NAMESPACE/NAME"))
 }
 
-/// What the name server of a node answers to a question as far as `state` tells: nothing need run, and no other
-/// server is asked. `from` is the pod or address that asks.
+/// Answers a query offline from `state`, without a running daemon or upstream resolvers. `from` is
+/// the client's pod or address.
 ///
 /// # Errors
-/// What is wrong with the question, in words.
+/// If the name, record type or client is invalid.
 pub fn answer_alone(
     config: &NodeConfig,
     state: &ClusterState,
@@ -144,18 +146,18 @@ pub fn answer_alone(
     Ok(DnsAnswer::new(&answer, part))
 }
 
-/// A running name server.
+/// A running DNS server.
 #[derive(Debug)]
 pub struct Dns {
     resolver: Arc<Resolver>,
     port: u16,
     servers: BTreeMap<IpAddr, Server>,
-    /// Where it answers, for who must not ask it.
+    /// The listen addresses, which must not be used as upstreams.
     own: watch::Sender<Vec<IpAddr>>,
     upstreams: JoinHandle<()>,
 }
 
-/// What serves one address.
+/// The tasks serving one address.
 #[derive(Debug)]
 struct Server {
     stop: watch::Sender<bool>,
@@ -163,8 +165,8 @@ struct Server {
 }
 
 impl Dns {
-    /// Keeps the resolver's list of other servers true, until `stop` says so. It listens nowhere yet, and will at
-    /// `port`.
+    /// Starts the task that keeps the resolver's upstream list current until `stop` is set. No
+    /// sockets are bound until [`Self::listen`] is called, which uses `port`.
     pub fn start(
         config: &DnsConfig,
         resolver: &Arc<Resolver>,
@@ -172,7 +174,7 @@ impl Dns {
         stop: &watch::Receiver<bool>,
     ) -> Self {
         let own = watch::Sender::new(config.addresses.clone());
-        let mut upstreams = Others {
+        let mut upstreams = UpstreamWatcher {
             path: config.resolv_conf.clone(),
             fixed: config.upstreams.iter().map(|upstream| upstream.address()).collect(),
             stubs: config
@@ -186,17 +188,18 @@ impl Dns {
             own: own.subscribe(),
             seen: None,
         };
-        // Before the first question.
-        upstreams.take_up(resolver, true);
-        let upstreams = tokio::spawn(upstreams.keep(Arc::clone(resolver), stop.clone()));
+        // Load the upstreams before the first query arrives.
+        upstreams.reload(resolver, true);
+        let upstreams = tokio::spawn(upstreams.run(Arc::clone(resolver), stop.clone()));
         Self { resolver: Arc::clone(resolver), port, servers: BTreeMap::new(), own, upstreams }
     }
 
-    /// Listens at these addresses, and at no others any more. They need not be on an interface yet. Where it
-    /// listens already, nobody notices.
+    /// Sets the listen addresses, which need not be assigned to an interface yet. Listeners on
+    /// unchanged addresses are not interrupted.
     ///
     /// # Errors
-    /// When an address cannot be listened on; the others are served then, and those of before as well.
+    /// If an address cannot be bound. The remaining addresses are still served, and so are all
+    /// previous ones.
     pub fn listen(&mut self, addresses: &[IpAddr]) -> io::Result<()> {
         if *self.own.borrow() != addresses {
             self.own.send_replace(addresses.to_vec());
@@ -226,61 +229,61 @@ impl Dns {
         Ok(())
     }
 
-    /// Ends all servers and waits for their end, and for that of everything else.
+    /// Stops all listeners and background tasks and waits for them to exit.
     pub async fn stopped(self) {
-        // It may be waiting for a server that is silent.
+        // The task may be blocked on an unresponsive upstream.
         self.upstreams.abort();
         for server in self.servers.values() {
             server.stop.send_replace(true);
         }
         let servers = self.servers.into_values().flat_map(|server| server.tasks);
         for task in servers.chain([self.upstreams]) {
-            // One that panicked has ended, too; its log line is there.
+            // A panic has already been logged.
             let _ended = task.await;
         }
     }
 }
 
-/// Who is asked for what this server does not know, as far as that may change.
-struct Others {
+/// Tracks the upstream resolvers as `resolv.conf` and the listen addresses change.
+struct UpstreamWatcher {
     path: PathBuf,
     fixed: Vec<SocketAddr>,
     stubs: Vec<(Name, Vec<SocketAddr>)>,
-    /// Where this server itself answers.
+    /// This server's listen addresses.
     own: watch::Receiver<Vec<IpAddr>>,
-    /// When the file was written that was read last.
+    /// Modification time of the file when it was last read.
     seen: Option<SystemTime>,
 }
 
-impl Others {
-    /// Keeps the resolver's list of servers true.
-    async fn keep(mut self, resolver: Arc<Resolver>, mut stop: watch::Receiver<bool>) {
-        let mut look = interval(LOOK);
-        let mut next_loop_look = Instant::now() + LOOK;
+impl UpstreamWatcher {
+    /// Keeps the resolver's upstream list current and probes for forwarding loops.
+    async fn run(mut self, resolver: Arc<Resolver>, mut stop: watch::Receiver<bool>) {
+        let mut reload_timer = interval(RELOAD_INTERVAL);
+        let mut next_loop_probe = Instant::now() + RELOAD_INTERVAL;
         loop {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
-                _ = look.tick() => self.take_up(&resolver, false),
-                Ok(()) = self.own.changed() => self.take_up(&resolver, true),
+                _ = reload_timer.tick() => self.reload(&resolver, false),
+                Ok(()) = self.own.changed() => self.reload(&resolver, true),
             }
-            if Instant::now() >= next_loop_look {
-                next_loop_look = Instant::now() + LOOP_LOOK;
+            if Instant::now() >= next_loop_probe {
+                next_loop_probe = Instant::now() + LOOP_PROBE_INTERVAL;
                 for (server, looping) in resolver.look_for_loops().await {
                     if looping {
                         tracing::warn!(
                             %server,
-                            "the name server sends its questions back to this node: it is not asked. Set \
-                             upstreams or resolv_conf under [dns] to the real servers"
+                            "DNS forwarding loop detected; skipping this upstream. Set upstreams or \
+                             resolv_conf under [dns] to the real resolvers"
                         );
                     } else {
-                        tracing::info!(%server, "the name server does not lead back here any more");
+                        tracing::info!(%server, "DNS forwarding loop cleared");
                     }
                 }
             }
         }
     }
 
-    fn take_up(&mut self, resolver: &Resolver, first: bool) {
+    fn reload(&mut self, resolver: &Resolver, first: bool) {
         let written = fs::metadata(&self.path).and_then(|file| file.modified()).ok();
         if written == self.seen && !first {
             return;
@@ -292,7 +295,7 @@ impl Others {
             Err(error) => {
                 tracing::warn!(
                     path = %self.path.display(), %error,
-                    "the node's name servers cannot be read; set upstreams or resolv_conf under [dns]"
+                    "cannot read the node's DNS resolvers; set upstreams or resolv_conf under [dns]"
                 );
                 ResolvConf::default()
             }
@@ -301,9 +304,9 @@ impl Others {
         let (own, others): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|server| own.contains(&server.ip()));
         for server in own {
-            tracing::warn!(%server, "this name server is this node's own: it is not asked");
+            tracing::warn!(%server, "ignoring DNS upstream that is this server's own address");
         }
-        tracing::info!(servers = ?others, "names outside of the cluster are asked for at these servers");
+        tracing::info!(servers = ?others, "DNS upstream resolvers configured");
         let mut zones = self.stubs.clone();
         zones.push((Name::root(), others));
         resolver.set_upstreams(zones, read.search);

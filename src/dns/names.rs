@@ -1,4 +1,4 @@
-//! From the state of the cluster to its names. Pure.
+//! Conversion of cluster state into a DNS [`Directory`]. No I/O.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use hickory_proto::rr::Name;
 use super::directory::{Directory, Endpoint, Pod, Port, Target};
 use super::place;
 
-/// Takes up what is different in `state`.
+/// Applies the changes listed in `delta` to `directory`.
 pub fn update(directory: &mut Directory, state: &ClusterState, delta: &Delta) {
     for id in &delta.services {
         let view = state.service(&id.namespace, &id.name);
@@ -29,7 +29,7 @@ pub fn update(directory: &mut Directory, state: &ClusterState, delta: &Delta) {
     }
 }
 
-/// All names of a state.
+/// Builds a directory from the full cluster state.
 pub fn directory(state: &ClusterState) -> Directory {
     let mut directory = Directory::default();
     let delta = Delta {
@@ -45,7 +45,7 @@ pub fn directory(state: &ClusterState) -> Directory {
     directory
 }
 
-/// What the name of a service stands for; `None` while it is refused.
+/// Returns what a Service's name resolves to, or `None` if the Service is rejected.
 fn target(view: &ServiceView) -> Option<Target> {
     if view.refused.is_some() {
         return None;
@@ -67,7 +67,7 @@ fn target(view: &ServiceView) -> Option<Target> {
     Some(Target::Cluster { addresses: view.cluster_ips.to_vec(), ports: ports.collect() })
 }
 
-/// The endpoints that may be told of.
+/// Returns the endpoints to publish in DNS.
 fn endpoints(view: &ServiceView) -> Vec<Endpoint> {
     let all = &view.endpoints;
     let mut found: Vec<Option<Endpoint>> = all
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_the_map_have_names_and_lose_them() {
+    fn directory_tracks_added_and_removed_pods() {
         let mut state = ClusterState::default();
         let mut directory = directory(&state);
         assert!(directory.has_namespace("default") && !directory.has_namespace("lab"));

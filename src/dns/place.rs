@@ -1,8 +1,8 @@
-//! Where a node's name server answers. Pure.
+//! Selection of the DNS server's listen addresses. No I/O.
 //!
-//! Kubelets write one address into pods' `resolv.conf`, and the Service `kube-system/kube-dns` keeps that
-//! address for the DNS. So the Service has the first word, whether pods stand behind it or not, and the
-//! configuration has it for a family that the Service has no address of.
+//! Kubelets write one address into each pod's `resolv.conf`, and the `kube-system/kube-dns` Service
+//! reserves that address. The Service's cluster IPs therefore take precedence, whether or not it
+//! has endpoints. The configured address is used for a family that the Service lacks.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use conf::DnsConfig;
 use conf::cluster::{ClusterState, ObjectName};
 
-/// The Service that keeps the address of a cluster's DNS: its namespace and name.
+/// Namespace and name of the Service that reserves the cluster DNS address.
 pub const SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 
-/// Where the name server answers: at most one address of a family, IPv4 first; none where there is no name server.
+/// Returns the listen addresses: at most one per family, IPv4 first. Empty if DNS is disabled.
 pub fn addresses(config: &DnsConfig, state: &ClusterState) -> Vec<IpAddr> {
     match config.enabled {
         true => chosen(&of_service(state), &config.addresses),
@@ -21,25 +21,25 @@ pub fn addresses(config: &DnsConfig, state: &ClusterState) -> Vec<IpAddr> {
     }
 }
 
-/// The cluster IPs of the Service; none without it, and while it is refused.
+/// Returns the DNS Service's cluster IPs. Empty if the Service is missing or rejected.
 pub fn of_service(state: &ClusterState) -> Vec<IpAddr> {
     let (namespace, name) = SERVICE;
     let view = state.service(namespace, name).filter(|view| view.refused.is_none());
     view.map(|view| view.cluster_ips.to_vec()).unwrap_or_default()
 }
 
-/// Whether the Service is among these.
+/// Whether `services` includes the DNS Service.
 pub fn is_in(services: &BTreeSet<ObjectName>) -> bool {
     let (namespace, name) = SERVICE;
     services.contains(&ObjectName::new(namespace, name))
 }
 
-/// Whether this is the Service that keeps the address. That nobody else answers there is what it is for.
+/// Whether `id` is the DNS Service, which only reserves the address and needs no endpoints.
 pub fn keeps(id: &ObjectName) -> bool {
     (&*id.namespace, &*id.name) == SERVICE
 }
 
-/// Of each family, the address of the Service, or else the configured one.
+/// Picks the Service's address for each family, falling back to the configured one.
 pub fn chosen(service: &[IpAddr], configured: &[IpAddr]) -> Vec<IpAddr> {
     let of_family = |is_ipv4: bool| {
         service.iter().chain(configured).copied().find(|address| address.is_ipv4() == is_ipv4)
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_service_has_the_first_word_for_the_families_that_it_has() {
+    fn service_addresses_override_config_per_family() {
         assert_eq!(shown(&config(), ""), "10.96.0.10 fd00:10:96::a");
         let v4 = service("kube-system", "clusterIP: 10.43.0.10");
         assert_eq!(shown(&config(), &v4), "10.43.0.10 fd00:10:96::a");
@@ -94,14 +94,14 @@ mod tests {
     }
 
     #[test]
-    fn only_that_service_counts_and_only_with_addresses() {
+    fn other_namespaces_and_headless_services_are_ignored() {
         assert!(shown(&config(), &service("shop", "clusterIP: 10.43.0.10")).starts_with("10.96"));
         let headless = service("kube-system", "clusterIP: None");
         assert!(shown(&config(), &headless).starts_with("10.96.0.10"));
     }
 
     #[test]
-    fn without_a_name_server_it_is_nowhere() {
+    fn disabled_dns_has_no_addresses() {
         let config = DnsConfig { enabled: false, ..config() };
         assert_eq!(shown(&config, &service("kube-system", "clusterIP: 10.43.0.10")), "");
     }

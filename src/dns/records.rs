@@ -1,4 +1,4 @@
-//! Zones and records from the configuration. Pure.
+//! Static zones and records from the configuration. No I/O.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -8,21 +8,21 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use super::answer::{Answer, soa};
 use super::cluster::Found;
 
-/// Records that somebody wrote down, and the zones of which they are all there is.
+/// Configured records, and the zones for which they are authoritative.
 ///
-/// A name outside of these zones that has a record is answered; whatever else it may have elsewhere is
-/// hidden, as with a line in a hosts file.
+/// A record outside these zones is also served. Like a hosts file entry, it hides any upstream
+/// records for the same name.
 #[derive(Debug, Clone, Default)]
 pub struct StaticZones {
     zones: Vec<Name>,
     records: HashMap<Name, Vec<Record>>,
-    /// Names that have something below them: they exist, too.
+    /// Names that exist as zone apexes or as ancestors of a record.
     parents: BTreeSet<Name>,
     ttl: u32,
 }
 
 impl StaticZones {
-    /// These zones with these records. `ttl` is that of negative answers, in seconds.
+    /// Creates the zones. `ttl` applies to negative answers, in seconds.
     pub fn new(
         zones: impl IntoIterator<Item = Name>,
         records: impl IntoIterator<Item = Record>,
@@ -46,7 +46,7 @@ impl StaticZones {
         &self.zones
     }
 
-    /// Answers a question.
+    /// Looks up a name.
     pub fn answer(&self, name: &Name, kind: RecordType) -> Found {
         let zone = self.zone_of(name);
         let Some(records) = self.records.get(name).or_else(|| self.wildcard(name)) else {
@@ -76,7 +76,7 @@ impl StaticZones {
         if let Some((record, target)) = alias {
             return Found::Alias(Answer::records(vec![record]), target);
         }
-        // The name is ours, so that nobody else is asked for its other types.
+        // The name is local, so queries for its other types are not forwarded.
         let above = name.base_name();
         let zone = zone.unwrap_or(&above);
         Found::Answer(Answer::negative(ResponseCode::NoError, soa(zone, self.ttl)))
@@ -87,7 +87,7 @@ impl StaticZones {
         inside.max_by_key(|zone| zone.num_labels())
     }
 
-    /// What `*` stands for at this name (RFC 4592): the closest name above that exists decides.
+    /// Finds the wildcard records at the closest existing ancestor of `name` (RFC 4592).
     fn wildcard(&self, name: &Name) -> Option<&Vec<Record>> {
         if self.parents.contains(name) {
             return None;
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_has_its_answer() {
+    fn static_names_resolve() {
         for (name, kind, expected) in [
             ("db.lab.example.", RecordType::A, "192.0.2.7 192.0.2.8 "),
             ("DB.Lab.example.", RecordType::A, "192.0.2.7 192.0.2.8 "),

@@ -1,4 +1,4 @@
-//! What the name server tells about itself and its answers, as `weft dns -o json` shows it.
+//! DNS server status and answers, as printed by `weft dns -o json`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,68 +9,69 @@ use super::answer::Answer;
 use super::resolver::Resolver;
 use super::stats::{Part, code_name};
 
-/// The name server of a node.
+/// The status of a node's DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsStatus {
     /// The cluster's domain.
     pub domain: String,
-    /// Where pods find it: at the Service `kube-system/kube-dns` where there is one, else where it is configured.
+    /// Listen addresses: those of the `kube-system/kube-dns` Service if it exists, otherwise the
+    /// configured ones.
     pub addresses: Vec<IpAddr>,
-    /// Whether the state of the cluster is known; until then its names are answered with SERVFAIL.
+    /// Whether the initial sync is complete. Until then, cluster names get SERVFAIL.
     pub synced: bool,
-    /// Services that have a name.
+    /// Number of Services with a DNS name.
     pub services: usize,
-    /// Pods that are known by their addresses.
+    /// Number of pods indexed by address.
     pub pods: usize,
-    /// Answers of other servers that are kept.
+    /// Number of cached upstream answers.
     pub cached: usize,
-    /// The other servers.
+    /// Upstream resolvers.
     pub upstreams: Vec<UpstreamStatus>,
-    /// Responses so far, by zone and code.
+    /// Response counts by zone and code.
     pub responses: Vec<ResponseCount>,
-    /// Responses by how long they took: for each bound of [`super::stats::LATENCY_BOUNDS_US`], and for what
-    /// took longer.
+    /// Response counts per bucket of [`super::stats::LATENCY_BOUNDS_US`], followed by the overflow
+    /// bucket.
     pub latency: Vec<u64>,
-    /// The sum of all that, in microseconds.
+    /// Sum of all latencies, in microseconds.
     pub latency_sum_us: u64,
     /// Other totals, by name.
     pub totals: Vec<(String, u64)>,
 }
 
-/// A server that is asked for names outside of the cluster.
+/// The status of an upstream resolver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpstreamStatus {
-    /// For which zone; `.` for all.
+    /// The zone forwarded to it; `.` for the default.
     pub zone: String,
-    /// Where it is.
+    /// The resolver's address.
     pub address: SocketAddr,
-    /// Whether it answers.
+    /// Whether it is responding.
     pub healthy: bool,
-    /// Whether it leads back to this node, and is therefore not asked.
+    /// Whether it forwards queries back to this node and is therefore skipped.
     pub looping: bool,
 }
 
-/// Responses of one kind.
+/// The number of responses for one zone and code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResponseCount {
-    /// The zone that they were about; `.` for all names that are in no other, `none` for what could not be served.
+    /// The zone: `.` for names outside any other zone, `none` for invalid requests.
     pub zone: String,
-    /// What the zone is: `cluster`, `static`, `forward` or `none`.
+    /// The kind of zone: `cluster`, `static`, `forward` or `none`.
     pub part: String,
-    /// Their code.
+    /// The response code.
     pub rcode: String,
-    /// How many.
+    /// The number of responses.
     pub count: u64,
 }
 
-/// An answer.
+/// A DNS response in printable form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsAnswer {
-    /// How it went: `NOERROR`, `NXDOMAIN`, `SERVFAIL`.
+    /// The response code, such as `NOERROR`, `NXDOMAIN` or `SERVFAIL`.
     pub rcode: String,
     /// Whether this server owns the zone.
     pub authoritative: bool,
-    /// Who knows: the cluster, the configuration, or other servers.
+    /// The source of the answer: cluster state, configuration or an upstream.
     pub part: Part,
     /// The answer section.
     pub answer: Vec<DnsRecord>,
@@ -83,19 +84,19 @@ pub struct DnsAnswer {
 /// A record, as in a zone file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsRecord {
-    /// Its name.
+    /// Owner name.
     pub name: String,
-    /// For how long it may be kept, in seconds.
+    /// Time to live, in seconds.
     pub ttl: u32,
-    /// Its type.
+    /// Record type.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its data.
+    /// Record data.
     pub data: String,
 }
 
 impl DnsStatus {
-    /// The state of a resolver that answers at these addresses.
+    /// Collects the status of a resolver listening on `addresses`.
     pub fn of(resolver: &Resolver, config: &conf::DnsConfig, addresses: &[IpAddr]) -> Self {
         let totals = resolver.stats().totals();
         let known = resolver.known();
@@ -130,7 +131,7 @@ impl DnsStatus {
 }
 
 impl DnsAnswer {
-    /// An answer to be shown.
+    /// Converts an answer for display.
     pub fn new(answer: &Answer, part: Part) -> Self {
         let records = |list: &[Record]| list.iter().map(DnsRecord::from).collect();
         Self {

@@ -1,4 +1,4 @@
-//! Where an answer comes from: the cluster's zones, the configuration's, the cache, or other servers.
+//! Query resolution from static zones, cluster zones, the cache and upstream resolvers.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -20,70 +20,71 @@ use super::cache::{Cache, Hit, Key};
 use super::cluster::{ClusterZones, Found};
 use super::directory::Directory;
 use super::exchange;
+use super::limiter::{ClientLimiter, Limits, Permit};
 use super::message::Request;
 use super::records::StaticZones;
-use super::seats::{Limits, Seat, Seats};
 use super::stats::{CountedZone, Part, QueryLine, Stats, code_name, count};
 use super::upstream::{ServerStatus, Upstreams};
 
-/// Most names that an alias may lead through.
+/// Maximum length of a CNAME chain.
 const ALIASES_MAX: usize = 8;
 
-/// Most questions that wait for other servers at a time: in all, CoreDNS' default for its forwarder.
+/// Limits on queries waiting for an upstream. The total is CoreDNS's default for its forwarder.
 const WAITING: Limits = Limits { all: 1000, each: 1000 };
 
-/// How long a question may take in all; clients give up after five seconds.
+/// Overall deadline for a query. Clients give up after five seconds.
 const ANSWER_MAX: Duration = Duration::from_millis(4500);
 
-/// How long a pod's search path is walked for it. As long as can be: a client that is led on for AAAA, and not for A, asks no further.
+/// Deadline for walking a pod's search path. It is as long as possible because a client that gets a
+/// CNAME for AAAA but not for A stops searching.
 const WALK_MAX: Duration = Duration::from_secs(4);
 
-/// After this long without an answer, one that has ended is told (RFC 8767 §5).
+/// How long to wait for an upstream before serving a stale answer (RFC 8767 §5).
 const STALE_AFTER: Duration = Duration::from_millis(1800);
 
-/// Below this name, questions tell whether servers lead back here.
+/// The zone used by forwarding loop probes.
 const LOOP_ZONE: &str = "loop.weft.invalid.";
 
-/// What never changes while the server runs.
+/// Resolver settings that are fixed at startup.
 #[derive(Debug)]
 pub struct Settings {
     /// The cluster's zones.
     pub cluster: ClusterZones,
-    /// The configuration's.
+    /// The static zones from the configuration.
     pub statics: StaticZones,
-    /// Zones with servers of their own, which responses are counted for.
+    /// Stub zones, which have their own upstreams and response counters.
     pub stubs: Vec<Name>,
     /// Whether to walk pods' search paths.
     pub autopath: bool,
-    /// Most answers that are kept.
+    /// Maximum number of cached answers.
     pub cache_entries: usize,
-    /// For how long ended ones are told.
+    /// How long expired answers may be served.
     pub serve_stale: Duration,
 }
 
-/// Answers questions.
+/// Resolves DNS queries.
 #[derive(Debug)]
 pub struct Resolver {
     settings: Settings,
-    /// Absent until the first state of the cluster is known.
+    /// `None` until the initial sync of cluster state.
     directory: RwLock<Option<Directory>>,
-    /// Search domains of the node, which pods have behind those of the cluster.
+    /// The node's search domains, which follow the cluster's in a pod's search path.
     search: ArcSwap<Vec<Name>>,
     upstreams: Mutex<Upstreams>,
     cache: Mutex<Cache>,
-    /// Questions that are under way, so that equal ones wait for one answer.
-    under_way: Mutex<HashMap<Key, watch::Receiver<Option<Answer>>>>,
-    /// Whose questions wait for other servers.
-    waiting: Arc<Seats>,
+    /// Upstream queries in flight. Identical queries share one response.
+    in_flight: Mutex<HashMap<Key, watch::Receiver<Option<Answer>>>>,
+    /// Limits the queries waiting for an upstream.
+    waiting: Arc<ClientLimiter>,
     loop_name: Name,
     loops_seen: watch::Sender<u64>,
-    /// The zones that responses are counted for, by their places in the statistics. Of one part, longer ones first.
+    /// The counted zones, in the order used by `stats`: by kind, then longest first.
     zones: Vec<(Part, Name)>,
     stats: Stats,
 }
 
 impl Resolver {
-    /// A resolver that knows nothing of the cluster yet and has no other servers.
+    /// Creates a resolver without cluster state or upstreams.
     pub fn new(settings: Settings, secret: u64) -> Self {
         let loop_name = Name::from_ascii(format!("{secret:016x}.{LOOP_ZONE}"));
         let zones = counted_zones(&settings);
@@ -96,48 +97,48 @@ impl Resolver {
             search: ArcSwap::default(),
             upstreams: Mutex::default(),
             cache: Mutex::new(Cache::new(settings.cache_entries, settings.serve_stale)),
-            under_way: Mutex::default(),
-            waiting: Seats::new(WAITING),
+            in_flight: Mutex::default(),
+            waiting: ClientLimiter::new(WAITING),
             loop_name: loop_name.unwrap_or_else(|_never| Name::root()),
             loops_seen: watch::Sender::new(0),
             settings,
         }
     }
 
-    /// Takes the addresses in `ranges` for those of pods and Services from now on, in place of those before.
+    /// Replaces the pod and Service ranges.
     pub fn set_ranges(&self, ranges: impl IntoIterator<Item = IpNetwork>) {
         self.settings.cluster.set_ranges(ranges);
     }
 
-    /// Takes up changes of the cluster's state: from now on answers are made of them. The first call says
-    /// that the state is known.
+    /// Applies a change to the cluster names, effective immediately. The first call marks the
+    /// initial sync complete.
     pub fn update(&self, change: impl FnOnce(&mut Directory)) {
         let mut directory = self.directory.write().unwrap_or_else(PoisonError::into_inner);
         change(directory.get_or_insert_default());
     }
 
-    /// Takes up other servers and the node's search domains.
+    /// Replaces the upstream resolvers and the node's search domains.
     pub fn set_upstreams(&self, zones: Vec<(Name, Vec<SocketAddr>)>, search: Vec<Name>) {
         lock(&self.upstreams).set(zones);
         self.search.store(Arc::new(search));
     }
 
-    /// How the other servers are doing.
+    /// Returns the status of the upstream resolvers.
     pub fn upstreams(&self) -> Vec<ServerStatus> {
         lock(&self.upstreams).status(Instant::now())
     }
 
-    /// Counters and the log.
+    /// Returns the counters and the query log.
     pub fn stats(&self) -> &Stats {
         &self.stats
     }
 
-    /// How many answers are kept.
+    /// Returns the number of cached answers.
     pub fn cached(&self) -> usize {
         lock(&self.cache).len()
     }
 
-    /// Services and pods that are known; `None` before the first state.
+    /// Returns the numbers of known Services and pods, or `None` before the initial sync.
     pub fn known(&self) -> Option<(usize, usize)> {
         self.directory().as_ref().map(Directory::size)
     }
@@ -148,7 +149,7 @@ impl Resolver {
         self.directory().as_ref()?.pod(namespace, name)?.addresses.first().copied()
     }
 
-    /// The answer, when it takes no other server: most of them.
+    /// Answers from local data or the cache. Returns `None` if the query needs [`Self::answer`].
     pub fn answer_now(
         self: &Arc<Self>,
         request: &Request,
@@ -184,7 +185,7 @@ impl Resolver {
         }
     }
 
-    /// The answer, asking other servers where that is needed.
+    /// Answers a query, forwarding it upstream if necessary.
     pub async fn answer(self: &Arc<Self>, request: &Request, client: IpAddr) -> (Answer, Part) {
         if let Some(done) = self.answer_now(request, client) {
             return done;
@@ -213,14 +214,14 @@ impl Resolver {
                         count(&self.stats.autopath);
                         (found, Part::Forward)
                     }
-                    // That the asked name does not exist is true whatever others say, and the pod walks on by itself.
+                    // The local NXDOMAIN is still correct, and the pod continues the search itself.
                     Ok(None) | Err(_) => (answer, part),
                 }
             }
         }
     }
 
-    /// Counts a response, and tells it to those who read the log.
+    /// Counts a response and writes it to the query log.
     pub fn finish(
         &self,
         request: &Request,
@@ -248,33 +249,35 @@ impl Resolver {
         });
     }
 
-    /// The place in the statistics of the zone that a response is about.
+    /// Returns the index of the counted zone for a response.
     fn zone_of(&self, part: Part, name: &Name) -> Option<usize> {
         let is_it = |(of, zone): &(Part, Name)| *of == part && zone.zone_of(name);
         let found = self.zones.iter().position(is_it);
-        // An alias may lead from one zone to another, and a search path anywhere.
+        // A CNAME or a search path can end in a different zone.
         found.or_else(|| self.zones.iter().rposition(|(of, _)| *of == part))
     }
 
-    /// The answer of what this server itself knows; nobody else is asked. An alias that leads elsewhere is told as it
-    /// is, and names of others are a failure.
+    /// Answers from local zones only. A CNAME to an external name is returned unresolved, and
+    /// external names get SERVFAIL.
     pub fn answer_alone(&self, request: &Request, client: IpAddr) -> (Answer, Part) {
         let (found, part) = self.look_up(&request.name, request.kind);
         match found {
             Found::Foreign => (Answer::failure(ResponseCode::ServFail), Part::Forward),
-            Found::Alias(answer, target) => (self.follow_alone(answer, target, request.kind), part),
+            Found::Alias(answer, target) => {
+                (self.follow_offline(answer, target, request.kind), part)
+            }
             Found::Answer(answer) if answer.rcode == ResponseCode::NXDomain => {
                 let found = self.search_path(&request.name, client).and_then(|(base, path)| {
                     path.iter().find_map(|domain| {
-                        let candidate = below(&base, domain)?;
+                        let candidate = with_domain(&base, domain)?;
                         let answer = match self.look_up(&candidate, request.kind).0 {
                             Found::Answer(answer) => answer,
                             Found::Alias(answer, target) => {
-                                self.follow_alone(answer, target, request.kind)
+                                self.follow_offline(answer, target, request.kind)
                             }
                             Found::Foreign => return None,
                         };
-                        answer.exists().then(|| led_to(&request.name, candidate, answer))
+                        answer.exists().then(|| with_cname(&request.name, candidate, answer))
                     })
                 });
                 (found.unwrap_or(answer), part)
@@ -283,8 +286,8 @@ impl Resolver {
         }
     }
 
-    /// Follows an alias as far as it stays here.
-    fn follow_alone(&self, mut answer: Answer, mut target: Name, kind: RecordType) -> Answer {
+    /// Follows a CNAME chain until it leaves the local zones.
+    fn follow_offline(&self, mut answer: Answer, mut target: Name, kind: RecordType) -> Answer {
         for _ in 0..ALIASES_MAX {
             match self.look_up(&target, kind).0 {
                 Found::Answer(last) => return joined(answer, last),
@@ -298,10 +301,11 @@ impl Resolver {
         Answer::failure(ResponseCode::ServFail)
     }
 
-    /// Asks each other server a question that only this one is asked: who sends it here, loops.
+    /// Probes each upstream with a name unique to this server. If the probe arrives back here, that
+    /// upstream loops. Returns the servers whose loop state changed.
     pub async fn look_for_loops(&self) -> Vec<(SocketAddr, bool)> {
         let servers = lock(&self.upstreams).addresses();
-        let mut news = Vec::new();
+        let mut changes = Vec::new();
         for server in servers {
             let before = *self.loops_seen.borrow();
             let question = Key {
@@ -313,14 +317,14 @@ impl Resolver {
             let looping = *self.loops_seen.borrow() != before;
             let known = looping || answered;
             if known && lock(&self.upstreams).set_looping(server, looping, Instant::now()) {
-                news.push((server, looping));
+                changes.push((server, looping));
             }
         }
-        news
+        changes
     }
 
     fn directory(&self) -> RwLockReadGuard<'_, Option<Directory>> {
-        // A change that panicked left a state as good as any other.
+        // The directory remains usable after a panicked update.
         self.directory.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -332,7 +336,7 @@ impl Resolver {
         hit
     }
 
-    /// What this server itself has to say.
+    /// Looks up a name in the static and cluster zones.
     fn look_up(&self, name: &Name, kind: RecordType) -> (Found, Part) {
         match self.settings.statics.answer(name, kind) {
             Found::Foreign => {}
@@ -345,7 +349,7 @@ impl Resolver {
         }
     }
 
-    /// Follows an alias as long as it stays here; `None` when it leaves.
+    /// Follows a CNAME chain within the local zones. Returns `None` if it leaves them.
     fn follow_now(&self, mut answer: Answer, mut target: Name, kind: RecordType) -> Option<Answer> {
         for _ in 0..ALIASES_MAX {
             match self.look_up(&target, kind).0 {
@@ -382,7 +386,7 @@ impl Resolver {
         Answer::failure(ResponseCode::ServFail)
     }
 
-    /// The name that a pod was looking for, and the domains that it would try after this one.
+    /// Returns the name the pod originally looked up and the rest of its search path.
     fn search_path(&self, name: &Name, client: IpAddr) -> Option<(Name, Vec<Name>)> {
         if !self.settings.autopath {
             return None;
@@ -403,7 +407,7 @@ impl Resolver {
         Some((base, path))
     }
 
-    /// Tries the rest of a search path, and leads from the asked name to the one that exists.
+    /// Tries the remaining search domains and returns a CNAME to the first name that exists.
     async fn walk(
         self: &Arc<Self>,
         request: &Request,
@@ -412,19 +416,19 @@ impl Resolver {
         path: &[Name],
     ) -> Option<Answer> {
         for domain in path {
-            let Some(candidate) = below(base, domain) else { continue };
+            let Some(candidate) = with_domain(base, domain) else { continue };
             let answer = match self.look_up(&candidate, request.kind).0 {
                 Found::Answer(answer) => answer,
                 Found::Alias(answer, target) => self.follow(answer, target, request, client).await,
-                // A cluster that knows no other servers knows all names that there are for it.
+                // Without an upstream, an external name cannot exist for this cluster.
                 Found::Foreign if !self.has_servers(&candidate) => continue,
                 Found::Foreign => self.forward(&key(&candidate, request), client).await,
             };
             if answer.exists() {
-                return Some(led_to(&request.name, candidate, answer));
+                return Some(with_cname(&request.name, candidate, answer));
             }
             if answer.rcode != ResponseCode::NXDomain {
-                // Nobody knows whether the name exists there, so nothing behind it may be told.
+                // The name may exist here, so a match in a later domain could be wrong.
                 return None;
             }
         }
@@ -435,7 +439,8 @@ impl Resolver {
         !lock(&self.upstreams).choose(name, Instant::now()).is_empty()
     }
 
-    /// The answer of other servers, or the best that is known of it. Only who waits for them takes a seat.
+    /// Answers from the cache or an upstream, falling back to a stale answer. A fresh cache hit
+    /// needs no permit.
     async fn forward(self: &Arc<Self>, key: &Key, client: IpAddr) -> Answer {
         let stale = match lock(&self.cache).get(key, Instant::now()) {
             Hit::Fresh { answer, .. } => {
@@ -447,8 +452,10 @@ impl Resolver {
         };
         count(&self.stats.cache_misses);
         let fetched = match (self.waiting.take(client), &stale) {
-            (Some(seat), Some(_)) => timeout(STALE_AFTER, self.fetch(key, Some(seat))).await.ok(),
-            (Some(seat), None) => Some(self.fetch(key, Some(seat)).await),
+            (Some(permit), Some(_)) => {
+                timeout(STALE_AFTER, self.fetch(key, Some(permit))).await.ok()
+            }
+            (Some(permit), None) => Some(self.fetch(key, Some(permit)).await),
             (None, _) => {
                 count(&self.stats.overload);
                 None
@@ -465,34 +472,35 @@ impl Resolver {
         }
     }
 
-    /// Asks other servers, once for all who want to know the same. The first one's seat is taken for as long as they are asked.
-    async fn fetch(self: &Arc<Self>, key: &Key, mut seat: Option<Seat>) -> Answer {
-        let mut news = {
-            let mut under_way = lock(&self.under_way);
-            match under_way.get(key) {
-                Some(news) => news.clone(),
+    /// Queries the upstreams, sharing one request among identical queries. The first caller's
+    /// permit is held until that request ends.
+    async fn fetch(self: &Arc<Self>, key: &Key, mut permit: Option<Permit>) -> Answer {
+        let mut receiver = {
+            let mut in_flight = lock(&self.in_flight);
+            match in_flight.get(key) {
+                Some(receiver) => receiver.clone(),
                 None => {
-                    let (tell, news) = watch::channel(None);
-                    under_way.insert(key.clone(), news.clone());
-                    let (resolver, key, seat) = (Arc::clone(self), key.clone(), seat.take());
-                    // On its own, so that it ends although the first one to ask may give up.
+                    let (sender, receiver) = watch::channel(None);
+                    in_flight.insert(key.clone(), receiver.clone());
+                    let (resolver, key, permit) = (Arc::clone(self), key.clone(), permit.take());
+                    // A separate task finishes the request even if the first caller gives up.
                     tokio::spawn(async move {
-                        let answer = resolver.ask_others(&key).await;
-                        drop(seat);
+                        let answer = resolver.query_upstreams(&key).await;
+                        drop(permit);
                         lock(&resolver.cache).put(key.clone(), &answer, Instant::now());
-                        lock(&resolver.under_way).remove(&key);
-                        tell.send_replace(Some(answer));
+                        lock(&resolver.in_flight).remove(&key);
+                        sender.send_replace(Some(answer));
                     });
-                    news
+                    receiver
                 }
             }
         };
-        let answered = news.wait_for(Option::is_some).await;
+        let answered = receiver.wait_for(Option::is_some).await;
         let answer = answered.ok().and_then(|answer| answer.clone());
         answer.unwrap_or_else(|| Answer::failure(ResponseCode::ServFail))
     }
 
-    async fn ask_others(&self, key: &Key) -> Answer {
+    async fn query_upstreams(&self, key: &Key) -> Answer {
         let servers = lock(&self.upstreams).choose(&key.name, Instant::now());
         for server in servers {
             match exchange::ask(server, key).await {
@@ -510,10 +518,10 @@ impl Resolver {
     }
 }
 
-/// The zones that responses are counted for: longer ones first, so that the first that fits is the right one.
+/// Lists the counted zones, longest first, so that the first match is the most specific.
 fn counted_zones(settings: &Settings) -> Vec<(Part, Name)> {
     let cluster = settings.cluster.zones().into_iter().map(|zone| (Part::Cluster, zone));
-    // Records outside of the configuration's zones are counted for the root.
+    // Static records outside any configured zone are counted under the root.
     let root = [Part::Static, Part::Forward].map(|part| (part, Name::root()));
     let statics = settings.statics.zones().iter().map(|zone| (Part::Static, zone.clone()));
     let stubs = settings.stubs.iter().map(|zone| (Part::Forward, zone.clone()));
@@ -523,8 +531,8 @@ fn counted_zones(settings: &Settings) -> Vec<(Part, Name)> {
     zones
 }
 
-/// A name as it is along a search path.
-fn below(base: &Name, domain: &Name) -> Option<Name> {
+/// Appends a search domain to `base`.
+fn with_domain(base: &Name, domain: &Name) -> Option<Name> {
     let mut name = base.clone();
     name.set_fqdn(false);
     let mut candidate = name.append_domain(domain).ok()?;
@@ -532,14 +540,14 @@ fn below(base: &Name, domain: &Name) -> Option<Name> {
     Some(candidate)
 }
 
-/// An alias from the name that was asked for to the one that exists, and what is there.
-fn led_to(name: &Name, found: Name, answer: Answer) -> Answer {
+/// Prepends a CNAME from the queried name to the name that was found.
+fn with_cname(name: &Name, found: Name, answer: Answer) -> Answer {
     let least = answer.answers.iter().map(|record| record.ttl).min().unwrap_or(0);
     let alias = Record::from_rdata(name.clone(), least, RData::CNAME(CNAME(found)));
     joined(Answer::records(vec![alias]), answer)
 }
 
-/// What another server might do better.
+/// Whether this response code warrants trying the next upstream.
 fn is_failure(rcode: ResponseCode) -> bool {
     [ResponseCode::ServFail, ResponseCode::Refused, ResponseCode::NotImp, ResponseCode::FormErr]
         .contains(&rcode)
@@ -550,7 +558,7 @@ fn key(name: &Name, request: &Request) -> Key {
     Key { name: name.clone(), kind: request.kind, dnssec: (dnssec_ok, request.checking_disabled) }
 }
 
-/// An alias and what it leads to: the code is that of the last name (RFC 6604 §3).
+/// Joins a CNAME with its target's answer, using the last name's code (RFC 6604 §3).
 fn joined(first: Answer, last: Answer) -> Answer {
     let mut answers = first.answers;
     answers.extend(last.answers);
@@ -558,7 +566,7 @@ fn joined(first: Answer, last: Answer) -> Answer {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is behind these locks is whole after each statement.
+    // The guarded data is consistent after every statement, so poisoning is harmless.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -1,4 +1,4 @@
-//! The sockets of the name server.
+//! The UDP and TCP listeners of the DNS server.
 
 use std::io::{self, ErrorKind};
 use std::net::{Shutdown, SocketAddr, UdpSocket};
@@ -15,24 +15,24 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::answer::Answer;
+use super::limiter::{ClientLimiter, Limits};
 use super::message::{self, Request, Unanswerable};
 use super::resolver::Resolver;
-use super::seats::{Limits, Seats};
 use super::stats::count;
 
-/// Longest request, in bytes: a name and some EDNS options.
+/// Maximum request size in bytes, enough for a name and some EDNS options.
 const REQUEST_MAX: usize = 4096;
 
-/// What the kernel may keep of requests that wait, in bytes: a burst of ten thousand.
+/// UDP receive buffer size in bytes, enough for a burst of 10,000 requests.
 const RECEIVE_BUFFER: usize = 8 << 20;
 
-/// How long a connection may be silent (RFC 7766 §6.2.3 leaves that to the server).
+/// Idle timeout for TCP connections (RFC 7766 §6.2.3 leaves the value to the server).
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Most connections.
+/// Limits on concurrent TCP connections.
 const CONNECTIONS: Limits = Limits { all: 512, each: 32 };
 
-/// Serves UDP and TCP at an address, until `stop` says so.
+/// Serves UDP and TCP on `at` until `stop` is set.
 pub(super) fn serve(
     at: SocketAddr,
     resolver: &Arc<Resolver>,
@@ -42,27 +42,28 @@ pub(super) fn serve(
     let listener = bind_tcp(at)?;
     let runtime = Handle::current();
     let (answering, ending) = (Arc::clone(resolver), stop.clone());
-    let alarm = Alarm(Arc::clone(&udp));
+    let waker = WakeOnDrop(Arc::clone(&udp));
     let udp = tokio::task::spawn_blocking(move || serve_udp(&udp, &answering, &runtime, &ending));
     let tcp = serve_tcp(listener, Arc::clone(resolver), stop.clone());
     let tcp = tokio::spawn(async move {
         tcp.await;
-        drop(alarm);
+        drop(waker);
     });
     Ok(vec![udp, tcp])
 }
 
-/// Wakes the thread that reads a socket when it is dropped: the next daemon waits for the port.
-struct Alarm(Arc<UdpSocket>);
+/// Wakes the thread blocked on the socket when dropped, so that the port is released for the next
+/// daemon.
+struct WakeOnDrop(Arc<UdpSocket>);
 
-impl Drop for Alarm {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
-        // It says ENOTCONN, and wakes all the same (`inet_shutdown`, net/ipv4/af_inet.c).
+        // This returns ENOTCONN but still wakes the reader (`inet_shutdown`, net/ipv4/af_inet.c).
         let _not_connected = socket2::SockRef::from(&*self.0).shutdown(Shutdown::Read);
     }
 }
 
-/// A socket that may be bound before its address is on an interface.
+/// Binds a socket with `IP_FREEBIND`, so the address need not be on an interface yet.
 fn socket(at: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(at), kind, Some(protocol))?;
     match at {
@@ -79,9 +80,9 @@ fn socket(at: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
 
 fn bind_udp(at: SocketAddr) -> io::Result<UdpSocket> {
     let socket = socket(at, Type::DGRAM, Protocol::UDP)?;
-    // As much as the kernel grants: SO_RCVBUFFORCE needs a privilege that may be missing.
+    // Accept the kernel's cap: SO_RCVBUFFORCE needs a capability that may be missing.
     if socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER).is_err() {
-        tracing::debug!(%at, "the name server's receive buffer stays as it is");
+        tracing::debug!(%at, "cannot enlarge the DNS receive buffer");
     }
     Ok(socket.into())
 }
@@ -93,7 +94,7 @@ fn bind_tcp(at: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Answers on a thread of its own; only what takes another server goes to the runtime.
+/// Serves UDP on a dedicated thread. Only queries that need an upstream move to the runtime.
 fn serve_udp(
     socket: &Arc<UdpSocket>,
     resolver: &Arc<Resolver>,
@@ -102,14 +103,14 @@ fn serve_udp(
 ) {
     let _within = runtime.enter();
     let mut buffer = [0; REQUEST_MAX];
-    // An error means that whoever could say so is gone.
+    // `has_changed` fails once the sender is dropped.
     while !*stop.borrow() && stop.has_changed().is_ok() {
         let (len, client) = match socket.recv_from(&mut buffer) {
             Ok(received) => received,
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            // An ICMP error about an earlier answer: that client has gone.
+            // An ICMP error for an earlier response whose client has gone.
             Err(error) => {
-                tracing::debug!(%error, "the name server's socket reports an error");
+                tracing::debug!(%error, "cannot receive on the DNS socket");
                 continue;
             }
         };
@@ -142,13 +143,13 @@ fn serve_udp(
 }
 
 fn send(socket: &UdpSocket, resolver: &Resolver, client: SocketAddr, bytes: &[u8]) {
-    // Waiting for one client's queue would let all others wait.
+    // Blocking on one client's queue would stall all other clients.
     if rustix::net::sendto(socket, bytes, SendFlags::DONTWAIT, &client).is_err() {
         count(&resolver.stats().unsent);
     }
 }
 
-/// What is said to something that is no request that can be answered.
+/// Counts an invalid request and returns the error response, if one is due.
 fn refusal(resolver: &Resolver, why: &Unanswerable, began: Instant) -> Option<Vec<u8>> {
     match why {
         Unanswerable::Silent => {
@@ -162,7 +163,7 @@ fn refusal(resolver: &Resolver, why: &Unanswerable, began: Instant) -> Option<Ve
     }
 }
 
-/// Begins with another record each time, so that clients that take the first one share the load.
+/// Rotates address records to spread the load from clients that use the first one.
 fn rotated(mut answer: Answer, by: u16) -> Answer {
     let first = answer.answers.first().map(|record| (record.record_type(), record.name.clone()));
     let alike = |record: &hickory_proto::rr::Record| {
@@ -182,7 +183,7 @@ async fn serve_tcp(
     resolver: Arc<Resolver>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let connections = Seats::new(CONNECTIONS);
+    let connections = ClientLimiter::new(CONNECTIONS);
     loop {
         let accepted = tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,
@@ -191,24 +192,24 @@ async fn serve_tcp(
         let (stream, client) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%error, "a connection to the name server failed");
-                // Out of descriptors: some will be closed soon.
+                tracing::debug!(%error, "cannot accept DNS connection");
+                // Probably out of file descriptors; wait for some to be closed.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
-        let Some(seat) = connections.take(client.ip()) else {
+        let Some(permit) = connections.take(client.ip()) else {
             count(&resolver.stats().overload);
             continue;
         };
         let (resolver, mut stop) = (Arc::clone(&resolver), stop.clone());
         tokio::spawn(async move {
-            let _seat = seat;
+            let _permit = permit;
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => {}
-                ended = converse(stream, client, &resolver) => {
+                ended = serve_connection(stream, client, &resolver) => {
                     if let Err(error) = ended {
-                        tracing::debug!(%client, %error, "a connection to the name server ended");
+                        tracing::debug!(%client, %error, "DNS connection failed");
                     }
                 }
             }
@@ -216,7 +217,7 @@ async fn serve_tcp(
     }
 }
 
-async fn converse(
+async fn serve_connection(
     mut stream: TcpStream,
     client: SocketAddr,
     resolver: &Arc<Resolver>,

@@ -1,4 +1,4 @@
-//! What the name server counts, and the log of questions that somebody watches.
+//! DNS counters and the live query log.
 
 use std::array;
 use std::net::IpAddr;
@@ -10,22 +10,22 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 
-/// Which part of the names a question was about.
+/// The kind of zone that a queried name belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Part {
     /// The cluster's domain and the reverse zones of its addresses.
     Cluster,
-    /// Zones and records of the configuration.
+    /// Zones and records from the configuration.
     Static,
-    /// All others.
+    /// Names forwarded to upstream resolvers.
     Forward,
-    /// None: the request could not be served.
+    /// No zone: the request was malformed or unsupported.
     None,
 }
 
 impl Part {
-    /// The part's name in metrics.
+    /// Returns the metric label value.
     pub fn name(self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
@@ -36,106 +36,106 @@ impl Part {
     }
 }
 
-/// Response codes that are told apart: those of the header's four bits, and BADVERS.
+/// Number of response codes counted separately: the 16 header codes and BADVERS.
 const CODES: usize = 17;
 
-/// Upper bounds of the latency buckets, in microseconds; one more bucket has the rest.
+/// Upper bounds of the latency buckets, in microseconds. An extra bucket holds slower responses.
 pub const LATENCY_BOUNDS_US: [u64; 8] =
     [100, 300, 1000, 3000, 10_000, 100_000, 1_000_000, 5_000_000];
 
-/// Questions that wait for a slow reader of the log before it misses some.
+/// Number of entries buffered for a slow log reader before it misses some.
 const LOG_MAX: usize = 1024;
 
-/// A zone that responses are counted for.
+/// A zone with its own response counters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CountedZone {
-    /// Its name, as metrics show it.
+    /// The zone name, as shown in metrics.
     pub name: String,
-    /// The part of the names that it belongs to.
+    /// The kind of zone.
     pub part: Part,
 }
 
-/// Counters, written by all servers.
+/// Counters shared by all listeners.
 #[derive(Debug)]
 pub struct Stats {
-    /// Zones, with responses by code. The last is for what is in none of them.
+    /// Response counts per zone and code. The last entry counts responses outside any zone.
     zones: Vec<(CountedZone, [AtomicU64; CODES])>,
     latency: [AtomicU64; LATENCY_BOUNDS_US.len() + 1],
     latency_sum_us: AtomicU64,
-    /// Answers out of the cache.
+    /// Queries answered from the cache.
     pub cache_hits: AtomicU64,
-    /// Questions that the cache could not answer.
+    /// Queries not found in the cache.
     pub cache_misses: AtomicU64,
-    /// Answers that had ended, told because no server answered.
+    /// Expired answers served because no upstream responded.
     pub stale: AtomicU64,
-    /// Answers that were fetched before they ended.
+    /// Cache entries refreshed before expiry.
     pub prefetches: AtomicU64,
-    /// Questions that other servers did not answer.
+    /// Failed upstream queries.
     pub forward_failures: AtomicU64,
-    /// Questions refused because too many waited for other servers.
+    /// Queries and TCP connections rejected by a concurrency limit.
     pub overload: AtomicU64,
-    /// Names found along the search path of the pod that asked.
+    /// Names found by following the client pod's search path.
     pub autopath: AtomicU64,
-    /// What came in and was no request at all.
+    /// Received messages that were not DNS requests.
     pub ignored: AtomicU64,
     /// Responses that could not be sent.
     pub unsent: AtomicU64,
     log: broadcast::Sender<QueryLine>,
 }
 
-/// One line of the log.
+/// An entry in the query log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum LogLine {
-    /// A question and its answer.
+    /// A query and its result.
     Query(QueryLine),
-    /// The reader was too slow.
+    /// A gap caused by a slow reader.
     Missed {
-        /// How many questions it has missed.
+        /// Number of queries missed.
         missed: u64,
     },
 }
 
-/// One question and how it was answered.
+/// A logged query and its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueryLine {
-    /// When it was answered.
+    /// Time of the response.
     pub time: Timestamp,
-    /// Who asked.
+    /// Client address.
     pub client: IpAddr,
-    /// The pod that has this address, as `namespace/name`.
+    /// The client pod, as `namespace/name`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
-    /// The name.
+    /// Queried name.
     pub name: String,
-    /// The type.
+    /// Queried record type.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The response's code.
+    /// Response code.
     pub rcode: String,
-    /// Records in the answer.
+    /// Number of records in the answer section.
     pub answers: usize,
-    /// Which part of the names it is about.
+    /// The kind of zone that the name belongs to.
     pub part: Part,
-    /// How long it took, in microseconds.
+    /// Latency in microseconds.
     pub took_us: u64,
 }
 
-/// Totals at one moment.
+/// A snapshot of the counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Responses by zone and code; those that are zero are left out.
+    /// Non-zero response counts by zone and code.
     pub responses: Vec<(CountedZone, String, u64)>,
-    /// Responses by latency: for each bound of [`LATENCY_BOUNDS_US`], and for what took longer.
+    /// Response counts per bucket of [`LATENCY_BOUNDS_US`], followed by the overflow bucket.
     pub latency: Vec<u64>,
     /// The sum of all latencies, in microseconds.
     pub latency_sum_us: u64,
-    /// Everything else, by name.
+    /// The remaining counters, by name.
     pub others: Vec<(&'static str, u64)>,
 }
 
 impl Stats {
-    /// Nothing is counted yet. `zones` are those that responses are counted for, each by its place in the list.
+    /// Creates zeroed counters for `zones`, which are later identified by index.
     pub fn new(zones: impl IntoIterator<Item = CountedZone>) -> Self {
         let zero = || AtomicU64::new(0);
         let none = CountedZone { name: "none".to_owned(), part: Part::None };
@@ -157,7 +157,7 @@ impl Stats {
         }
     }
 
-    /// Counts a response about a name of the `zone`th zone; `None` for what is in no zone.
+    /// Counts a response for the zone at index `zone`, or outside any zone if `None`.
     pub fn responded(&self, zone: Option<usize>, rcode: ResponseCode, took: Duration) {
         let code = usize::from(u16::from(rcode)).min(CODES - 1);
         let last = self.zones.len() - 1;
@@ -170,23 +170,23 @@ impl Stats {
         self.latency_sum_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// Whether somebody reads the log.
+    /// Whether the query log has subscribers.
     pub fn is_watched(&self) -> bool {
         self.log.receiver_count() > 0
     }
 
-    /// Tells a question to those who read the log.
+    /// Sends an entry to the query log's subscribers.
     pub fn log(&self, line: QueryLine) {
-        // An error means that the last reader has just left.
+        // Sending fails only if the last subscriber has just disconnected.
         let _ = self.log.send(line);
     }
 
-    /// The questions from now on.
+    /// Subscribes to the query log.
     pub fn watch(&self) -> broadcast::Receiver<QueryLine> {
         self.log.subscribe()
     }
 
-    /// All totals.
+    /// Returns a snapshot of all counters.
     pub fn totals(&self) -> Totals {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let mut responses = Vec::new();
@@ -221,12 +221,12 @@ impl Stats {
     }
 }
 
-/// Counts one up.
+/// Increments a counter.
 pub fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// A code as dig shows it: `NOERROR`, `NXDOMAIN`.
+/// Formats a response code as dig does: `NOERROR`, `NXDOMAIN`.
 pub fn code_name(rcode: ResponseCode) -> String {
     let known = [
         (ResponseCode::NoError, "NOERROR"),

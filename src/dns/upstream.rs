@@ -1,52 +1,52 @@
-//! Which name server is asked: zones, their servers, and how these are doing. Pure.
+//! Upstream resolver selection by zone and health. No I/O.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use hickory_proto::rr::Name;
 
-/// A server that failed this often in a row is passed over.
+/// Consecutive failures after which a server is tried last.
 const FAILURES_MAX: u32 = 2;
 
-/// How long a server is passed over before it is tried again: first, and at most.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Initial and maximum backoff for a failing server.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// How long a server that leads back here is left alone.
-const LOOP_PAUSE: Duration = Duration::from_secs(60);
+/// How long a server with a forwarding loop is skipped.
+const LOOP_BACKOFF: Duration = Duration::from_secs(60);
 
-/// A server and what is known of it.
+/// An upstream resolver and its health.
 #[derive(Debug, Clone)]
 struct Server {
     address: SocketAddr,
     failures: u32,
-    pause: Duration,
-    /// Not asked before this moment.
+    backoff: Duration,
+    /// End of the current backoff.
     until: Option<Instant>,
     looping: bool,
 }
 
-/// What somebody may want to know about a server.
+/// The status of an upstream resolver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerStatus {
-    /// The zone it is asked for; the root for all.
+    /// The zone forwarded to it; the root for the default.
     pub zone: Name,
-    /// Where it is.
+    /// The resolver's address.
     pub address: SocketAddr,
-    /// Whether it is asked at present.
+    /// Whether it is neither backing off nor looping.
     pub healthy: bool,
-    /// Whether its questions come back to this server.
+    /// Whether it forwards queries back to this server.
     pub looping: bool,
 }
 
-/// Servers by zone; the root's are asked for what is in no other zone.
+/// Upstream resolvers by zone. The root zone's resolvers are the default.
 #[derive(Debug, Clone, Default)]
 pub struct Upstreams {
     zones: Vec<(Name, Vec<Server>)>,
 }
 
 impl Upstreams {
-    /// Servers by zone. Those that were known before keep what is known of them.
+    /// Replaces the resolvers. Those already known keep their health state.
     pub fn set(&mut self, zones: Vec<(Name, Vec<SocketAddr>)>) {
         let known: Vec<Server> = self.zones.drain(..).flat_map(|(_, servers)| servers).collect();
         let server = |address: SocketAddr| {
@@ -54,7 +54,7 @@ impl Upstreams {
             before.cloned().unwrap_or(Server {
                 address,
                 failures: 0,
-                pause: PAUSE_MIN,
+                backoff: BACKOFF_MIN,
                 until: None,
                 looping: false,
             })
@@ -66,8 +66,9 @@ impl Upstreams {
         self.zones.sort_by_key(|(zone, _)| std::cmp::Reverse(zone.num_labels()));
     }
 
-    /// Whom to ask for a name, the best first: those that are well in their order, then those that are due
-    /// to be tried again, then all the others except for those that lead back here.
+    /// Returns the servers to try for `name`, best first: healthy ones in configured order, then
+    /// those due for a retry, then those still backing off. Looping servers are omitted until their
+    /// backoff ends.
     pub fn choose(&self, name: &Name, now: Instant) -> Vec<SocketAddr> {
         let Some((_, servers)) = self.zones.iter().find(|(zone, _)| zone.zone_of(name)) else {
             return Vec::new();
@@ -88,38 +89,38 @@ impl Upstreams {
         ranked.into_iter().map(|(_, address)| address).collect()
     }
 
-    /// A server has answered.
+    /// Records a successful response.
     pub fn answered(&mut self, address: SocketAddr) {
         for server in self.servers(address).filter(|server| !server.looping) {
             server.failures = 0;
-            server.pause = PAUSE_MIN;
+            server.backoff = BACKOFF_MIN;
             server.until = None;
         }
     }
 
-    /// A server has not answered, or not sensibly.
+    /// Records a timeout or an error response.
     pub fn failed(&mut self, address: SocketAddr, now: Instant) {
         for server in self.servers(address) {
             server.failures = server.failures.saturating_add(1);
             if server.failures >= FAILURES_MAX {
-                server.until = Some(now + server.pause);
-                server.pause = (server.pause * 2).min(PAUSE_MAX);
+                server.until = Some(now + server.backoff);
+                server.backoff = (server.backoff * 2).min(BACKOFF_MAX);
             }
         }
     }
 
-    /// A server sends questions back to us, or does not any more. Returns whether that is news.
+    /// Records whether a server forwards queries back here. Returns whether that changed.
     pub fn set_looping(&mut self, address: SocketAddr, looping: bool, now: Instant) -> bool {
-        let mut news = false;
+        let mut changed = false;
         for server in self.servers(address) {
-            news |= server.looping != looping;
+            changed |= server.looping != looping;
             server.looping = looping;
-            server.until = looping.then(|| now + LOOP_PAUSE);
+            server.until = looping.then(|| now + LOOP_BACKOFF);
         }
-        news
+        changed
     }
 
-    /// All servers' addresses, each once.
+    /// Returns the distinct addresses of all servers.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut all: Vec<_> =
             self.zones.iter().flat_map(|(_, servers)| servers.iter().map(|s| s.address)).collect();
@@ -128,7 +129,7 @@ impl Upstreams {
         all
     }
 
-    /// How all servers are doing.
+    /// Returns the status of all servers.
     pub fn status(&self, now: Instant) -> Vec<ServerStatus> {
         let of_zone = |(zone, servers): &(Name, Vec<Server>)| {
             let status = |server: &Server| ServerStatus {
@@ -148,17 +149,17 @@ impl Upstreams {
     }
 }
 
-/// What matters to a name server in a `resolv.conf`: see resolv.conf(5).
+/// The parts of resolv.conf(5) that the DNS server uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResolvConf {
-    /// The name servers in their order.
+    /// The name servers, in file order.
     pub servers: Vec<SocketAddr>,
     /// The search domains.
     pub search: Vec<Name>,
 }
 
 impl ResolvConf {
-    /// Reads a file's text. What is not understood is left out, as libraries do.
+    /// Parses the file contents. Like libc, it ignores unrecognized entries.
     pub fn parse(text: &str) -> Self {
         let mut read = Self::default();
         for line in text.lines() {
@@ -166,13 +167,14 @@ impl ResolvConf {
             match words.next() {
                 Some("nameserver") => {
                     let word = words.next().unwrap_or_default();
-                    // A scope, as in fe80::1%eth0, needs the interface that is not known here.
+                    // Scoped addresses such as fe80::1%eth0 are skipped: the interface is unknown
+                    // here.
                     if let Ok(ip) = word.parse() {
                         read.servers.push(SocketAddr::new(ip, 53));
                     }
                 }
                 Some("search" | "domain") => {
-                    // The last line of the kind counts.
+                    // The last such line wins.
                     read.search = words.filter_map(absolute).collect();
                 }
                 Some(_) | None => {}
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_zone_decides() {
+    fn longest_zone_wins() {
         let (upstreams, now) = (upstreams(), Instant::now());
         assert_eq!(upstreams.choose(&name("a.dev.corp.example."), now), [at(4)]);
         assert_eq!(upstreams.choose(&name("CORP.example."), now), [at(3)]);
@@ -219,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_fails_is_passed_over_and_comes_back() {
+    fn failing_server_backs_off_and_recovers() {
         let (mut upstreams, now) = (upstreams(), Instant::now());
         upstreams.failed(at(1), now);
-        assert_eq!(upstreams.choose(&name("a."), now)[0], at(1), "once is no more than bad luck");
+        assert_eq!(upstreams.choose(&name("a."), now)[0], at(1), "one failure is tolerated");
         upstreams.failed(at(1), now);
         assert_eq!(upstreams.choose(&name("a."), now), [at(2), at(1)]);
-        let later = now + PAUSE_MIN;
+        let later = now + BACKOFF_MIN;
         assert_eq!(upstreams.choose(&name("a."), later), [at(2), at(1)]);
         assert!(upstreams.status(later)[2].healthy);
         upstreams.failed(at(2), later);
@@ -233,13 +235,13 @@ mod tests {
         assert_eq!(upstreams.choose(&name("a."), later), [at(1), at(2)]);
         upstreams.answered(at(1));
         assert_eq!(upstreams.choose(&name("a."), now)[0], at(1));
-        // A new list keeps what is known.
+        // Replacing the list preserves health state.
         upstreams.set(vec![(Name::root(), vec![at(2), at(1)])]);
         assert_eq!(upstreams.choose(&name("a."), later), [at(1), at(2)]);
     }
 
     #[test]
-    fn a_server_that_leads_back_here_is_not_asked_at_all() {
+    fn looping_server_is_skipped() {
         let (mut upstreams, now) = (upstreams(), Instant::now());
         assert!(upstreams.set_looping(at(1), true, now));
         assert!(!upstreams.set_looping(at(1), true, now));
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn resolv_conf_is_read_as_libraries_do() {
+    fn resolv_conf_parses_like_libc() {
         let text = "# made by hand\nnameserver 192.0.2.1\nnameserver fe80::1%eth0\nnameserver fd00::53\n\
                     domain old.example\nsearch a.example b.example.\noptions ndots:5\nnonsense\n";
         let read = ResolvConf::parse(text);

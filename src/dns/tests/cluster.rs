@@ -1,4 +1,4 @@
-//! The Kubernetes DNS specification 1.1.0, question by question.
+//! Conformance tests for the Kubernetes DNS specification 1.1.0.
 
 use conf::cluster::Protocol;
 use hickory_proto::op::ResponseCode;
@@ -61,7 +61,7 @@ fn zones(pods: PodNames) -> ClusterZones {
     )
 }
 
-/// The answer in a line: data of the records, or the code.
+/// Formats the answer as one line: the record data or the kind of negative answer.
 fn ask_of(zones: &ClusterZones, name: &str, kind: RecordType) -> String {
     let name = Name::from_ascii(name).unwrap();
     let shown = |answer: &Answer| {
@@ -91,7 +91,7 @@ fn ask_of(zones: &ClusterZones, name: &str, kind: RecordType) -> String {
 }
 
 #[test]
-fn ranges_may_change_while_the_server_runs() {
+fn ranges_can_change_at_runtime() {
     let zones = zones(PodNames::Insecure);
     let ask = || ask_of(&zones, "9.0.245.10.in-addr.arpa.", PTR);
     assert_eq!(ask(), "foreign");
@@ -102,7 +102,7 @@ fn ranges_may_change_while_the_server_runs() {
 }
 
 #[test]
-fn every_question_of_the_specification() {
+fn answers_match_specification() {
     let zones = zones(PodNames::Verified);
     for (name, kind, expected) in [
         // The zone itself.
@@ -112,7 +112,7 @@ fn every_question_of_the_specification() {
         ("cluster.local.", NS, "ns.dns.cluster.local."),
         ("ns.dns.cluster.local.", A, "10.96.0.10"),
         ("dns.cluster.local.", A, "no data"),
-        // Names that only have others below them, and names that do not exist, at every level.
+        // Empty non-terminals and nonexistent names at every level.
         ("svc.cluster.local.", A, "no data"),
         ("pod.cluster.local.", A, "no data"),
         ("default.svc.cluster.local.", A, "no data"),
@@ -124,7 +124,7 @@ fn every_question_of_the_specification() {
         ("nothing.nowhere.svc.cluster.local.", A, "no name"),
         ("default.cluster.local.", A, "no name"),
         ("www.google.com.cluster.local.", A, "no name"),
-        // A service with an address.
+        // A ClusterIP Service.
         ("web.default.svc.cluster.local.", A, "10.96.0.20"),
         ("WEB.Default.SVC.cluster.LOCAL.", A, "10.96.0.20"),
         ("web.default.svc.cluster.local.", AAAA, "no data"),
@@ -132,7 +132,7 @@ fn every_question_of_the_specification() {
         ("dual.prod.svc.cluster.local.", A, "10.96.0.21"),
         ("dual.prod.svc.cluster.local.", AAAA, "fd00:10:96::21"),
         ("x.web.default.svc.cluster.local.", A, "no name"),
-        // Its ports.
+        // SRV records for its ports.
         (
             "_http._tcp.web.default.svc.cluster.local.",
             SRV,
@@ -154,7 +154,7 @@ fn every_question_of_the_specification() {
         ),
         ("dual.prod.svc.cluster.local.", SRV, "0 100 9 dual.prod.svc.cluster.local."),
         ("_._sctp.dual.prod.svc.cluster.local.", SRV, "no name"),
-        // A service without one.
+        // A headless Service.
         ("db.default.svc.cluster.local.", A, "10.244.1.5, 10.244.2.5, 10.244.2.6"),
         ("db.default.svc.cluster.local.", AAAA, "fd00:10:244:1::5"),
         ("db-0.db.default.svc.cluster.local.", A, "10.244.1.5"),
@@ -171,7 +171,7 @@ fn every_question_of_the_specification() {
              0 33 5433 db-1.db.default.svc.cluster.local.",
         ),
         ("idle.default.svc.cluster.local.", A, "no name"),
-        // An alias.
+        // An ExternalName Service.
         ("docs.default.svc.cluster.local.", A, "docs.example.org. -> docs.example.org."),
         ("docs.default.svc.cluster.local.", CNAME, "docs.example.org."),
         ("_http._tcp.docs.default.svc.cluster.local.", SRV, "no name"),
@@ -182,7 +182,7 @@ fn every_question_of_the_specification() {
         ("10-244-1-9.prod.pod.cluster.local.", A, "no name"),
         ("10-244-1-8.default.pod.cluster.local.", A, "no name"),
         ("client.default.pod.cluster.local.", A, "no name"),
-        // Back from addresses to names.
+        // Reverse lookups.
         ("20.0.96.10.in-addr.arpa.", PTR, "web.default.svc.cluster.local."),
         ("5.1.244.10.in-addr.arpa.", PTR, "db-0.db.default.svc.cluster.local."),
         ("6.2.244.10.in-addr.arpa.", PTR, "10-244-2-6.db.default.svc.cluster.local."),
@@ -205,7 +205,7 @@ fn every_question_of_the_specification() {
         ),
         ("1.1.1.10.in-addr.arpa.", PTR, "foreign"),
         ("1.2.0.192.in-addr.arpa.", PTR, "foreign"),
-        // The rest of the world.
+        // External names.
         ("example.org.", A, "foreign"),
         ("local.", A, "foreign"),
         ("notcluster.local.", A, "foreign"),
@@ -217,7 +217,7 @@ fn every_question_of_the_specification() {
 }
 
 #[test]
-fn pods_names_follow_the_setting() {
+fn pod_names_follow_mode() {
     let unknown = "192-0-2-77.default.pod.cluster.local.";
     let known = "10-244-1-9.default.pod.cluster.local.";
     for (pods, of_unknown, of_known, of_zone) in [
@@ -234,30 +234,31 @@ fn pods_names_follow_the_setting() {
 }
 
 #[test]
-fn before_the_first_state_nothing_is_said_not_to_exist() {
+fn cluster_names_servfail_before_sync() {
     let zones = zones(PodNames::Insecure);
     for name in ["web.default.svc.cluster.local.", "cluster.local.", "1.0.244.10.in-addr.arpa."] {
         let found = zones.answer(None, &Name::from_ascii(name).unwrap(), A);
         let Found::Answer(answer) = found else { panic!("{name}: {found:?}") };
         assert_eq!(answer.rcode, ResponseCode::ServFail, "{name}");
     }
-    let world = Name::from_ascii("example.org.").unwrap();
-    assert_eq!(zones.answer(None, &world, A), Found::Foreign);
+    let external = Name::from_ascii("example.org.").unwrap();
+    assert_eq!(zones.answer(None, &external, A), Found::Foreign);
 }
 
 #[test]
-fn an_srv_answer_brings_the_addresses_of_its_targets() {
+fn srv_answer_includes_target_addresses() {
     let name = Name::from_ascii("_sql._tcp.db.default.svc.cluster.local.").unwrap();
     let found = zones(PodNames::Disabled).answer(Some(&directory()), &name, SRV);
     let Found::Answer(answer) = found else { panic!("{found:?}") };
-    let beside = answer.additionals.iter();
-    let beside: Vec<_> = beside.map(|record| format!("{} {}", record.name, record.data)).collect();
-    assert_eq!(beside.len(), 4, "{beside:?}");
-    assert!(beside.contains(&"db-1.db.default.svc.cluster.local. 10.244.2.5".to_owned()));
+    let additionals = answer.additionals.iter();
+    let additionals: Vec<_> =
+        additionals.map(|record| format!("{} {}", record.name, record.data)).collect();
+    assert_eq!(additionals.len(), 4, "{additionals:?}");
+    assert!(additionals.contains(&"db-1.db.default.svc.cluster.local. 10.244.2.5".to_owned()));
 }
 
 proptest::proptest! {
-    /// Whatever is asked, the answer is one, and belongs to the name.
+    /// Any name gets an answer whose records carry that name.
     #[test]
     fn random_names_have_answers(labels in proptest::collection::vec("[a-z0-9_-]{1,12}", 0..6)) {
         let text = labels.iter().map(|label| format!("{label}.")).collect::<String>();

@@ -1,4 +1,4 @@
-//! From manifests to answers: what objects say, as the specification has it answered.
+//! Tests that resolve names from manifests and compare with the Kubernetes DNS specification.
 
 use conf::NodeConfig;
 use conf::cluster::ClusterState;
@@ -116,7 +116,7 @@ fn state(config: &NodeConfig) -> ClusterState {
     state
 }
 
-/// Code and answers in a line; negatives bring the zone's SOA.
+/// Formats the code and answers as one line, and checks that negative answers carry a SOA.
 fn line(answer: &DnsAnswer) -> String {
     let DnsAnswer { rcode, answer, authority, .. } = answer;
     if answer.is_empty() {
@@ -130,13 +130,13 @@ fn line(answer: &DnsAnswer) -> String {
 }
 
 #[test]
-fn objects_are_answered_as_the_specification_has_it() {
+fn manifests_resolve_per_specification() {
     let config = config();
     let state = state(&config);
     for (name, kind, expected) in [
         // 2.2: the version.
         ("dns-version", "TXT", "NOERROR TXT 1.1.0"),
-        // 2.3: Services with an address, of both families.
+        // 2.3: ClusterIP Services in both families.
         ("web.default.svc", "A", "NOERROR A 10.96.0.7"),
         ("web.default.svc", "AAAA", "NOERROR AAAA fd00:10:96::7"),
         ("alone.default.svc", "AAAA", "NOERROR"),
@@ -152,9 +152,9 @@ fn objects_are_answered_as_the_specification_has_it() {
         ("_dns._udp.web.default.svc", "SRV", "NOERROR SRV 0 100 53 web.default.svc.cluster.local."),
         ("_dns._tcp.web.default.svc", "SRV", "NXDOMAIN"),
         ("alone.default.svc", "SRV", "NOERROR SRV 0 100 9 alone.default.svc.cluster.local."),
-        // Its address is another's: it is refused, and has no name.
+        // Rejected for a duplicate cluster IP, so it has no name.
         ("web-again.default.svc", "A", "NXDOMAIN"),
-        // 2.4: headless: those that are ready, under their host names.
+        // 2.4: headless Services publish ready endpoints under their host names.
         ("db.default.svc", "A", "NOERROR A 10.244.1.5"),
         ("db-0.db.default.svc", "A", "NOERROR A 10.244.1.5"),
         ("db-1.db.default.svc", "A", "NXDOMAIN"),
@@ -164,18 +164,18 @@ fn objects_are_answered_as_the_specification_has_it() {
             "SRV",
             "NOERROR SRV 0 100 5433 db-0.db.default.svc.cluster.local.",
         ),
-        // Or all, when that is asked for. They are not members of the subdomain `peers`.
+        // `publishNotReadyAddresses` publishes all pods. They are not in the subdomain `peers`.
         ("peers.default.svc", "A", "NOERROR A 10.244.1.5, A 10.244.1.6, A 10.244.1.7"),
         ("10-244-1-6.peers.default.svc", "A", "NOERROR A 10.244.1.6"),
-        // Endpoints that somebody wrote down: one name may be several's.
+        // A manual EndpointSlice, in which endpoints can share a host name.
         ("made.default.svc", "A", "NOERROR A 192.0.2.21, A 192.0.2.22, A 192.0.2.23"),
         ("one.made.default.svc", "A", "NOERROR A 192.0.2.21, A 192.0.2.22"),
         ("192-0-2-23.made.default.svc", "A", "NOERROR A 192.0.2.23"),
-        // 2.5: names for names, here or elsewhere.
+        // 2.5: ExternalName Services with external and cluster targets.
         ("docs.default.svc", "A", "NOERROR CNAME docs.example.org."),
         ("docs.default.svc", "CNAME", "NOERROR CNAME docs.example.org."),
         ("inner.default.svc", "A", "NOERROR A 10.96.0.7, CNAME web.default.svc.cluster.local."),
-        // Names between, and names that are not.
+        // Empty non-terminals and nonexistent names.
         ("default.svc", "A", "NOERROR"),
         ("empty.svc", "A", "NOERROR"),
         ("svc", "A", "NOERROR"),
@@ -210,19 +210,19 @@ fn objects_are_answered_as_the_specification_has_it() {
 }
 
 #[test]
-fn questions_without_sense_say_why() {
+fn invalid_queries_report_the_cause() {
     let config = config();
     let state = state(&config);
     let fault = |name: &str, kind: &str, from: Option<&str>| {
         super::answer_alone(&config, &state, (name, kind), from).unwrap_err()
     };
-    assert!(fault("a..b", "A", None).contains("is no name"));
-    assert!(fault("a", "WHAT", None).contains("is no type of records"));
+    assert!(fault("a..b", "A", None).contains("invalid DNS name"));
+    assert!(fault("a", "WHAT", None).contains("unknown record type"));
     assert!(fault("a", "A", Some("default/nobody")).contains("neither an address nor a known pod"));
 }
 
 #[test]
-fn pods_keep_a_family_in_which_there_are_no_services() {
+fn headless_service_resolves_family_without_service_range() {
     let mut config = config();
     config.services.ranges.truncate(1);
     let state = state(&config);

@@ -1,4 +1,4 @@
-//! The resolver and its sockets, with name servers of the test's own on loopback.
+//! Tests of the resolver and its listeners against fake upstreams on loopback.
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU8, AtomicUsize};
@@ -17,17 +17,17 @@ fn name(text: &str) -> Name {
     Name::from_ascii(text).unwrap()
 }
 
-/// What a fake server says to a name: addresses, or a code.
-type Says = fn(&str) -> Result<Vec<[u8; 4]>, ResponseCode>;
+/// Maps a name to a fake upstream's addresses or error code.
+type Responder = fn(&str) -> Result<Vec<[u8; 4]>, ResponseCode>;
 
-/// A name server that knows nothing but what the test says.
+/// A scripted upstream resolver.
 struct Fake {
     at: SocketAddr,
     asked: Arc<AtomicUsize>,
 }
 
 impl Fake {
-    async fn start(says: Says) -> Self {
+    async fn start(responder: Responder) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let at = socket.local_addr().unwrap();
         let listener = TcpListener::bind(at).await.unwrap();
@@ -38,8 +38,8 @@ impl Fake {
             loop {
                 let (len, client) = socket.recv_from(&mut buffer).await.unwrap();
                 count.fetch_add(1, Ordering::Relaxed);
-                let mut reply = respond(&buffer[..len], says);
-                // More than fits is to be had over TCP.
+                let mut reply = respond(&buffer[..len], responder);
+                // Force large answers to TCP.
                 if reply.answers.len() > 20 {
                     reply.answers.clear();
                     reply.metadata.truncation = true;
@@ -54,7 +54,7 @@ impl Fake {
                 let len = stream.read_u16().await.unwrap();
                 let mut bytes = vec![0; usize::from(len)];
                 stream.read_exact(&mut bytes).await.unwrap();
-                let reply = respond(&bytes, says).to_vec().unwrap();
+                let reply = respond(&bytes, responder).to_vec().unwrap();
                 stream.write_u16(u16::try_from(reply.len()).unwrap()).await.unwrap();
                 stream.write_all(&reply).await.unwrap();
             }
@@ -67,11 +67,11 @@ impl Fake {
     }
 }
 
-fn respond(request: &[u8], says: Says) -> Message {
+fn respond(request: &[u8], responder: Responder) -> Message {
     let request = Message::from_vec(request).unwrap();
     let query = request.queries[0].clone();
     let mut reply = Message::new(request.metadata.id, MessageType::Response, OpCode::Query);
-    match says(&query.name.to_ascii().to_ascii_lowercase()) {
+    match responder(&query.name.to_ascii().to_ascii_lowercase()) {
         Ok(addresses) => {
             for address in addresses {
                 let data = RData::A(A(Ipv4Addr::from(address)));
@@ -128,14 +128,14 @@ fn ask(of: &str) -> Request {
     }
 }
 
-/// The answer in a line.
+/// Formats the answer as one line.
 async fn shown(resolver: &Arc<Resolver>, of: &str, client: IpAddr) -> String {
     let (answer, _) = resolver.answer(&ask(of), client).await;
     let data: Vec<_> = answer.answers.iter().map(|record| record.data.to_string()).collect();
     format!("{} {}", code_name(answer.rcode), data.join(" ")).trim().to_owned()
 }
 
-fn world(name: &str) -> Result<Vec<[u8; 4]>, ResponseCode> {
+fn example_org(name: &str) -> Result<Vec<[u8; 4]>, ResponseCode> {
     match name {
         "www.example.org." => Ok(vec![[192, 0, 2, 1], [192, 0, 2, 2]]),
         "docs.example.org." => Ok(vec![[192, 0, 2, 3]]),
@@ -147,8 +147,8 @@ fn world(name: &str) -> Result<Vec<[u8; 4]>, ResponseCode> {
 }
 
 #[tokio::test]
-async fn names_of_others_are_asked_for_once() {
-    let server = Fake::start(world).await;
+async fn upstream_answers_are_cached_and_shared() {
+    let server = Fake::start(example_org).await;
     let resolver = resolver();
     resolver.set_upstreams(vec![(Name::root(), vec![server.at])], Vec::new());
     for _ in 0..3 {
@@ -159,7 +159,7 @@ async fn names_of_others_are_asked_for_once() {
         assert_eq!(shown(&resolver, "none.example.org.", CLIENT).await, "NXDOMAIN");
     }
     assert_eq!(server.asked(), 2);
-    // Many at a time want to know the same.
+    // Concurrent identical queries share one upstream request.
     let all = (0..50).map(|_| shown(&resolver, "docs.example.org.", CLIENT));
     for answer in futures_join(all).await {
         assert_eq!(answer, "NOERROR 192.0.2.3");
@@ -188,8 +188,8 @@ async fn futures_join<T: Send + 'static>(
 }
 
 #[tokio::test]
-async fn what_was_cut_is_had_over_tcp() {
-    let server = Fake::start(world).await;
+async fn truncated_response_is_retried_over_tcp() {
+    let server = Fake::start(example_org).await;
     let resolver = resolver();
     resolver.set_upstreams(vec![(Name::root(), vec![server.at])], Vec::new());
     let (answer, _) = resolver.answer(&ask("many.example.org."), CLIENT).await;
@@ -197,11 +197,11 @@ async fn what_was_cut_is_had_over_tcp() {
 }
 
 #[tokio::test]
-async fn a_server_that_fails_is_outdone_by_the_next() {
+async fn failing_upstream_falls_back_to_next() {
     fn broken(_: &str) -> Result<Vec<[u8; 4]>, ResponseCode> {
         Err(ResponseCode::ServFail)
     }
-    let (bad, good) = (Fake::start(broken).await, Fake::start(world).await);
+    let (bad, good) = (Fake::start(broken).await, Fake::start(example_org).await);
     let resolver = resolver();
     resolver.set_upstreams(vec![(Name::root(), vec![bad.at, good.at])], Vec::new());
     assert_eq!(shown(&resolver, "docs.example.org.", CLIENT).await, "NOERROR 192.0.2.3");
@@ -214,12 +214,12 @@ async fn a_server_that_fails_is_outdone_by_the_next() {
 }
 
 #[tokio::test]
-async fn nobody_to_ask_is_a_failure_and_not_the_absence_of_a_name() {
+async fn external_name_servfails_without_upstreams() {
     assert_eq!(shown(&resolver(), "www.example.org.", CLIENT).await, "SERVFAIL");
 }
 
 #[tokio::test]
-async fn without_other_servers_a_name_that_is_nowhere_does_not_exist() {
+async fn missing_service_is_nxdomain_without_upstreams() {
     let resolver = resolver();
     for asked in ["nothing.default.svc.cluster.local.", "a.b.default.svc.cluster.local."] {
         assert_eq!(shown(&resolver, asked, CLIENT).await, "NXDOMAIN", "{asked}");
@@ -227,7 +227,7 @@ async fn without_other_servers_a_name_that_is_nowhere_does_not_exist() {
 }
 
 #[tokio::test]
-async fn a_service_that_is_not_there_does_not_exist_although_other_servers_are_silent() {
+async fn missing_service_is_nxdomain_when_upstream_times_out() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let resolver = resolver();
     resolver.set_upstreams(vec![(Name::root(), vec![silent.local_addr().unwrap()])], Vec::new());
@@ -235,7 +235,7 @@ async fn a_service_that_is_not_there_does_not_exist_although_other_servers_are_s
 }
 
 #[test]
-fn alone_it_answers_what_it_knows_and_follows_what_stays_here() {
+fn offline_answer_uses_only_local_zones() {
     let resolver = resolver();
     for (asked, expected) in [
         ("10-244-1-9.default.pod.cluster.local.", "NOERROR 10.244.1.9"),
@@ -293,8 +293,8 @@ fn responses_are_counted_by_zone() {
 }
 
 #[tokio::test]
-async fn an_external_name_costs_a_pod_one_question() {
-    let server = Fake::start(world).await;
+async fn autopath_resolves_external_name_in_one_query() {
+    let server = Fake::start(example_org).await;
     let resolver = resolver();
     let search = vec![name("corp.example.")];
     resolver.set_upstreams(vec![(Name::root(), vec![server.at])], search);
@@ -303,10 +303,10 @@ async fn an_external_name_costs_a_pod_one_question() {
         shown(&resolver, first, CLIENT).await,
         "NOERROR www.example.org. 192.0.2.1 192.0.2.2"
     );
-    assert_eq!(server.asked(), 2, "the node's own search domain, then the name itself");
-    // Somebody else's search path is not known.
-    let stranger = IpAddr::from([192, 0, 2, 99]);
-    assert_eq!(shown(&resolver, first, stranger).await, "NXDOMAIN");
+    assert_eq!(server.asked(), 2, "the node's search domain, then the bare name");
+    // The search path of a client that is not a pod is unknown.
+    let unknown_client = IpAddr::from([192, 0, 2, 99]);
+    assert_eq!(shown(&resolver, first, unknown_client).await, "NXDOMAIN");
     // A name that exists without this type ends the search.
     assert_eq!(
         shown(&resolver, "empty.example.org.default.svc.cluster.local.", CLIENT).await,
@@ -316,24 +316,24 @@ async fn an_external_name_costs_a_pod_one_question() {
         shown(&resolver, "none.example.org.default.svc.cluster.local.", CLIENT).await,
         "NXDOMAIN"
     );
-    // Where a server fails, the pod goes on by itself, and is told so at that name.
+    // After an upstream failure, the pod gets NXDOMAIN and continues the search itself.
     assert_eq!(
         shown(&resolver, "broken.example.org.default.svc.cluster.local.", CLIENT).await,
         "NXDOMAIN"
     );
-    // A name of another namespace is found on the way, too.
+    // The search also finds namespace-qualified Service names.
     assert_eq!(
         shown(&resolver, "docs.default.default.svc.cluster.local.", CLIENT).await,
         "NOERROR docs.default.svc.cluster.local. docs.example.org. 192.0.2.3"
     );
 }
 
-/// However many names one pod asks for of servers that are silent.
+/// One pod floods an unresponsive upstream with queries.
 #[tokio::test]
-async fn one_pod_s_questions_leave_room_for_the_others() {
+async fn one_pod_cannot_starve_others() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let corp = (name("corp.example."), vec![silent.local_addr().unwrap()]);
-    let server = Fake::start(world).await;
+    let server = Fake::start(example_org).await;
     let resolver = resolver();
     resolver.set_upstreams(vec![corp, (Name::root(), vec![server.at])], Vec::new());
     let greedy = IpAddr::from([10, 244, 1, 66]);
@@ -345,10 +345,10 @@ async fn one_pod_s_questions_leave_room_for_the_others() {
     }
     let deadline = Instant::now() + Duration::from_secs(60);
     while resolver.stats().overload.load(Ordering::Relaxed) == 0 {
-        assert!(Instant::now() < deadline, "all were taken up");
+        assert!(Instant::now() < deadline, "no query was rejected");
         tokio::task::yield_now().await;
     }
-    // What this server knows itself takes no room.
+    // Local answers need no permit.
     let known = "10-244-1-9.default.pod.default.svc.cluster.local.";
     let found = "NOERROR 10-244-1-9.default.pod.cluster.local. 10.244.1.9";
     assert_eq!(shown(&resolver, known, CLIENT).await, found);
@@ -356,8 +356,8 @@ async fn one_pod_s_questions_leave_room_for_the_others() {
 }
 
 #[tokio::test]
-async fn an_alias_is_followed_wherever_it_leads_but_not_in_circles() {
-    let server = Fake::start(world).await;
+async fn cname_chains_resolve_and_cycles_fail() {
+    let server = Fake::start(example_org).await;
     let resolver = resolver();
     resolver.set_upstreams(vec![(Name::root(), vec![server.at])], Vec::new());
     assert_eq!(
@@ -372,7 +372,7 @@ async fn an_alias_is_followed_wherever_it_leads_but_not_in_circles() {
 }
 
 #[tokio::test]
-async fn when_all_servers_fail_an_old_answer_is_told() {
+async fn stale_answer_is_served_when_upstreams_fail() {
     static PHASE: AtomicU8 = AtomicU8::new(0);
     fn once(_: &str) -> Result<Vec<[u8; 4]>, ResponseCode> {
         match PHASE.load(Ordering::Relaxed) {
@@ -384,8 +384,8 @@ async fn when_all_servers_fail_an_old_answer_is_told() {
     let resolver = resolver();
     resolver.set_upstreams(vec![(Name::root(), vec![server.at])], Vec::new());
     let question = key(&name("old.example.org."), &ask("old.example.org."));
-    let answer = resolver.ask_others(&question).await;
-    // Kept since longer than it may be.
+    let answer = resolver.query_upstreams(&question).await;
+    // Insert an entry that has already expired.
     let past = Instant::now().checked_sub(Duration::from_secs(90)).unwrap();
     lock(&resolver.cache).put(question, &answer, past);
     PHASE.store(1, Ordering::Relaxed);
@@ -393,7 +393,7 @@ async fn when_all_servers_fail_an_old_answer_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_leads_back_here_is_found_out() {
+async fn forwarding_loop_is_detected() {
     let config = conf::DnsConfig {
         addresses: vec![IpAddr::from([127, 53, 1, 1])],
         upstreams: vec!["127.53.1.9:5300".parse().unwrap()],
@@ -404,8 +404,8 @@ async fn a_server_that_leads_back_here_is_found_out() {
     let mut dns = crate::dns::Dns::start(&config, &resolver, 5300, &stopped);
     dns.listen(&config.addresses).unwrap();
     let itself: SocketAddr = "127.53.1.1:5300".parse().unwrap();
-    assert_eq!(resolver.upstreams().len(), 1, "known before the first question");
-    // In the configuration its own address would be left out; a proxy in between would hide it.
+    assert_eq!(resolver.upstreams().len(), 1, "upstreams load before the first query");
+    // Configuration would filter out the server's own address, but not a proxy that forwards to it.
     resolver.set_upstreams(vec![(Name::root(), vec![itself])], Vec::new());
     assert_eq!(resolver.look_for_loops().await, [(itself, true)]);
     assert_eq!(resolver.look_for_loops().await, []);
@@ -416,7 +416,7 @@ async fn a_server_that_leads_back_here_is_found_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn questions_are_answered_over_udp_and_tcp() {
+async fn serves_udp_and_tcp() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     let config = conf::DnsConfig {

@@ -1,21 +1,22 @@
-//! Seats that clients share, so that no one of them can take what all need.
+//! A concurrency limit that keeps one client from starving the others.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// How many seats there are, and who may have them.
+/// Maximum numbers of concurrent permits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// Of all clients.
+    /// Limit across all clients.
     pub(super) all: usize,
-    /// Of one client. Nor may one have more than are free, so that there are always some for others.
+    /// Limit per client. A client also gets no more permits once it holds as many as remain free,
+    /// which leaves some for others.
     pub(super) each: usize,
 }
 
-/// The seats, and who has them.
+/// Tracks the permits held by each client.
 #[derive(Debug)]
-pub(super) struct Seats {
+pub(super) struct ClientLimiter {
     limits: Limits,
     taken: Mutex<Taken>,
 }
@@ -23,25 +24,24 @@ pub(super) struct Seats {
 #[derive(Debug, Default)]
 struct Taken {
     all: usize,
-    /// Clients without one are not in here.
+    /// Contains only clients that hold a permit.
     each: HashMap<IpAddr, usize>,
 }
 
-/// A client's right to be served, until it is dropped.
+/// One unit of a client's concurrency, released on drop.
 #[derive(Debug)]
-pub(super) struct Seat {
-    seats: Arc<Seats>,
+pub(super) struct Permit {
+    limiter: Arc<ClientLimiter>,
     client: IpAddr,
 }
 
-impl Seats {
-    /// All are free.
+impl ClientLimiter {
     pub(super) fn new(limits: Limits) -> Arc<Self> {
         Arc::new(Self { limits, taken: Mutex::default() })
     }
 
-    /// A seat for `client`, if it may have one.
-    pub(super) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Seat> {
+    /// Acquires a permit for `client`, or returns `None` if it is at its limit.
+    pub(super) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
         let Limits { all, each } = self.limits;
         let mut taken = self.taken();
         let own = taken.each.get(&client).copied().unwrap_or(0);
@@ -50,18 +50,18 @@ impl Seats {
         }
         taken.all += 1;
         taken.each.insert(client, own + 1);
-        Some(Seat { seats: Arc::clone(self), client })
+        Some(Permit { limiter: Arc::clone(self), client })
     }
 
     fn taken(&self) -> MutexGuard<'_, Taken> {
-        // Nothing in here panics halfway.
+        // Updates cannot panic partway, so a poisoned lock holds consistent data.
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Seat {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.seats.taken();
+        let mut taken = self.limiter.taken();
         taken.all -= 1;
         if let Some(own) = taken.each.get_mut(&self.client) {
             *own -= 1;
@@ -77,17 +77,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_takes_what_all_need() {
-        let seats = Seats::new(Limits { all: 16, each: 16 });
+    fn one_client_cannot_exhaust_permits() {
+        let limiter = ClientLimiter::new(Limits { all: 16, each: 16 });
         let client = |last: u8| IpAddr::from([10, 244, 1, last]);
-        let take = |last: u8| std::iter::from_fn(|| seats.take(client(last))).collect::<Vec<_>>();
+        let take = |last: u8| std::iter::from_fn(|| limiter.take(client(last))).collect::<Vec<_>>();
         let greedy = [1, 2, 3, 4, 5].map(take);
         assert_eq!(greedy.each_ref().map(Vec::len), [8, 4, 2, 1, 1]);
         drop(greedy);
-        assert!(seats.taken().each.is_empty());
+        assert!(limiter.taken().each.is_empty());
         assert_eq!(take(1).len(), 8);
-        let seats = Seats::new(Limits { all: 16, each: 2 });
-        let taken: Vec<_> = std::iter::from_fn(|| seats.take(client(1))).collect();
+        let limiter = ClientLimiter::new(Limits { all: 16, each: 2 });
+        let taken: Vec<_> = std::iter::from_fn(|| limiter.take(client(1))).collect();
         assert_eq!(taken.len(), 2);
     }
 }
