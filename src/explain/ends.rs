@@ -1,4 +1,4 @@
-//! Both ends of a question: from the words that name them to addresses and ports.
+//! Resolution of a query's source and destination to addresses and ports.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,36 +8,36 @@ use conf::cluster::{PodView, Protocol, ServiceView};
 use super::evaluate::Known;
 use super::world::pod_at;
 
-/// Who sends.
+/// The source of a packet.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
-    /// What it is, for people.
+    /// A human-readable description.
     pub(super) title: String,
     /// Its addresses, the primary one first.
     pub(super) addresses: Vec<IpAddr>,
-    /// The node that it is on, or is.
+    /// The source node, or the node that hosts the source.
     pub(super) node: Option<Arc<str>>,
 }
 
-/// Where it sends to.
+/// The destination of a packet.
 #[derive(Debug, Clone)]
 pub(super) enum Destination {
-    /// Addresses.
+    /// A destination with known addresses.
     Addresses {
-        /// Whose they are, for people.
+        /// A human-readable description.
         title: String,
         /// The primary one first.
         addresses: Vec<IpAddr>,
-        /// The pod that has them.
+        /// The pod that owns the addresses.
         pod: Option<Arc<PodView>>,
-        /// The Service that has them.
+        /// The Service that owns the addresses.
         service: Option<Arc<ServiceView>>,
     },
-    /// A Service by its name, which may or may not have addresses.
+    /// A Service given by name. It may have no address.
     Service(Arc<ServiceView>),
 }
 
-/// What somebody calls an end of the question.
+/// A parsed source or destination argument.
 enum Name<'n> {
     Address(IpAddr),
     Node(&'n str),
@@ -58,14 +58,12 @@ impl<'n> Name<'n> {
             ["service" | "svc", namespace, name] => Ok(Self::Service(namespace, name)),
             [namespace, name] => Ok(Self::PodOrService(namespace, name)),
             [node] if !node.is_empty() => Ok(Self::Node(node)),
-            _ => Err(format!(
-                "{text} names nobody: give an address, NAMESPACE/NAME, or the name of a node"
-            )),
+            _ => Err(format!("invalid name {text}: use an address, NAMESPACE/NAME or a node name")),
         }
     }
 }
 
-/// Finds who sends.
+/// Resolves the source argument.
 pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
     match Name::parse(text)? {
         Name::Address(address) => Ok(caller_at(known, address)),
@@ -82,13 +80,13 @@ pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
         Name::Pod(namespace, name) | Name::PodOrService(namespace, name) => {
             let pod = known.state.pod(namespace, name).ok_or_else(|| {
                 let is_service = known.state.service(namespace, name).is_some();
-                let hint = if is_service { ": a Service does not send" } else { "" };
-                format!("there is no pod {namespace}/{name}{hint}")
+                let hint = if is_service { ": a Service cannot be a source" } else { "" };
+                format!("pod {namespace}/{name} not found{hint}")
             })?;
             if pod.addresses.is_empty() {
                 return Err(format!(
-                    "the pod {namespace}/{name} has no address: its manifest needs status.podIP, or a node must \
-                     have attached it"
+                    "pod {namespace}/{name} has no address: set status.podIP in its manifest or \
+                     attach it to a node"
                 ));
             }
             Ok(Caller {
@@ -98,7 +96,7 @@ pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
             })
         }
         Name::Service(namespace, name) => Err(format!(
-            "the Service {namespace}/{name} does not send; name a pod, a node or an address"
+            "Service {namespace}/{name} cannot be a source; use a pod, a node or an address"
         )),
     }
 }
@@ -111,12 +109,12 @@ fn caller_at(known: &Known<'_>, address: IpAddr) -> Caller {
     let node = node_at(known, address);
     let title = match &node {
         Some(node) => format!("node {node}, or its subnet"),
-        None => "somebody outside of the cluster".to_owned(),
+        None => "an external client".to_owned(),
     };
     Caller { title, addresses, node }
 }
 
-/// The node that an address is of: its own, or out of its subnet.
+/// Returns the node that has `address` as a host address or within its subnet.
 pub(super) fn node_at(known: &Known<'_>, address: IpAddr) -> Option<Arc<str>> {
     let declared = || known.state.nodes().find(|node| node.addresses.contains(&address));
     known.world.node_at(address).or_else(|| declared().map(|node| &node.name)).cloned()
@@ -131,7 +129,7 @@ fn node_addresses(known: &Known<'_>, node: &str) -> Vec<IpAddr> {
     addresses
 }
 
-/// Finds where it sends to.
+/// Resolves the destination argument.
 pub(super) fn destination(known: &Known<'_>, text: &str) -> Result<Destination, String> {
     let state = known.state;
     match Name::parse(text)? {
@@ -165,18 +163,16 @@ pub(super) fn destination(known: &Known<'_>, text: &str) -> Result<Destination, 
         Name::Service(namespace, name) => state
             .service(namespace, name)
             .map(|view| Destination::Service(Arc::clone(view)))
-            .ok_or_else(|| format!("there is no Service {namespace}/{name}")),
+            .ok_or_else(|| format!("Service {namespace}/{name} not found")),
         Name::Pod(namespace, name) => state
             .pod(namespace, name)
             .map(to_pod)
-            .unwrap_or_else(|| Err(format!("there is no pod {namespace}/{name}"))),
+            .unwrap_or_else(|| Err(format!("pod {namespace}/{name} not found"))),
         Name::PodOrService(namespace, name) => {
             match (state.service(namespace, name), state.pod(namespace, name)) {
                 (Some(view), _) => Ok(Destination::Service(Arc::clone(view))),
                 (None, Some(pod)) => to_pod(pod),
-                (None, None) => {
-                    Err(format!("there is neither a Service nor a pod {namespace}/{name}"))
-                }
+                (None, None) => Err(format!("Service or pod {namespace}/{name} not found")),
             }
         }
     }
@@ -194,7 +190,8 @@ fn to_pod(pod: &Arc<PodView>) -> Result<Destination, String> {
     })
 }
 
-/// The addresses of both ends, of one family: the destination's first that the sender has one for.
+/// Picks source and destination addresses of the same family, in the destination's order of
+/// preference.
 pub(super) fn pair(
     caller: &Caller,
     addresses: &[IpAddr],
@@ -209,7 +206,7 @@ pub(super) fn pair(
             None => "no",
         };
         format!(
-            "{} has only {} addresses, {title} only {}: they cannot talk",
+            "no common IP family: {} has {} addresses, {title} has {} addresses",
             caller.title,
             families(&caller.addresses),
             families(addresses)
@@ -217,17 +214,17 @@ pub(super) fn pair(
     })
 }
 
-/// A protocol as people write it.
+/// Parses a protocol name, ignoring case.
 pub(super) fn protocol(text: &str) -> Result<Protocol, String> {
     match text.to_ascii_uppercase().as_str() {
         "TCP" => Ok(Protocol::Tcp),
         "UDP" => Ok(Protocol::Udp),
         "SCTP" => Ok(Protocol::Sctp),
-        _ => Err(format!("{text} is no protocol of Services: TCP, UDP or SCTP")),
+        _ => Err(format!("unsupported protocol {text}: use TCP, UDP or SCTP")),
     }
 }
 
-/// The port that is meant, among those that have names: name, protocol, number.
+/// Resolves a port number, or a port name in `named` (name, protocol, number).
 pub(super) fn port(
     text: &str,
     protocol: Option<Protocol>,
@@ -235,7 +232,7 @@ pub(super) fn port(
 ) -> Result<(Protocol, u16), String> {
     if let Ok(number) = text.parse::<u16>() {
         if number == 0 {
-            return Err("port 0 is no port".to_owned());
+            return Err("invalid port 0: use 1 to 65535".to_owned());
         }
         return Ok((protocol.unwrap_or_default(), number));
     }
@@ -244,7 +241,9 @@ pub(super) fn port(
         .filter(|(name, of, _)| *name == text && protocol.is_none_or(|protocol| protocol == *of));
     match (found.next(), named) {
         (Some((_, protocol, number)), _) => Ok((*protocol, *number)),
-        (None, []) => Err(format!("{text} is no number, and the destination names no ports")),
+        (None, []) => {
+            Err(format!("port {text} is not a number, and the destination has no named ports"))
+        }
         (None, _) => {
             let names: Vec<String> =
                 named.iter().map(|(name, of, number)| format!("{name} ({number}/{of})")).collect();
@@ -265,7 +264,7 @@ pub(super) fn pod_ports(pod: &PodView) -> Vec<(&str, Protocol, u16)> {
 }
 
 fn pod_title(pod: &PodView) -> String {
-    let network = if pod.host_network { " in the network of its node" } else { "" };
+    let network = if pod.host_network { " (host network)" } else { "" };
     match &pod.node {
         Some(node) => format!("pod {}{network} on {node}", pod.id),
         None => format!("pod {}{network}", pod.id),
@@ -276,8 +275,8 @@ pub(super) fn no_node(known: &Known<'_>, node: &str) -> String {
     const SHOWN: usize = 20;
     let names: Vec<&str> = known.world.names().map(AsRef::as_ref).take(SHOWN).collect();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    // Who leaves the namespace out means a pod.
+    // The user may have meant a pod and omitted its namespace.
     let pod = known.state.pods().find(|pod| pod.id.name.as_ref() == node);
-    let hint = pod.map(|pod| format!("; do you mean the pod {}?", pod.id)).unwrap_or_default();
-    format!("there is no node {node}; known are: {names}{hint}")
+    let hint = pod.map(|pod| format!("; did you mean pod {}?", pod.id)).unwrap_or_default();
+    format!("node {node} not found; known nodes: {names}{hint}")
 }

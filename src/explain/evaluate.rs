@@ -1,4 +1,4 @@
-//! From a question to its answer.
+//! Evaluation of a [`Query`] against a node's switch tables.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use conf::NodeConfig;
 use conf::cluster::{ClusterState, Protocol, ServicePort, ServiceType, ServiceView};
-use vswitch::pipeline::explain::{Explanation, Outcome, Question, explain as ask_switch};
+use vswitch::pipeline::explain::{Explanation, Outcome, Question, explain as explain_in_switch};
 use vswitch::service::{
     self, Class, Decision, EndpointState, Family, FrontendKind, Target, TrafficPolicy, decide,
 };
@@ -19,23 +19,23 @@ use super::world::World;
 use super::{Answer, Candidate, Details, Explained, Query, Verdict};
 use crate::compile::endpoints::port_name;
 
-/// Most nodes that are asked when none is named.
+/// Maximum number of nodes compared when the query names none.
 const NODES_MAX: usize = 64;
 
-/// What an answer is made of.
+/// The cluster data that a query is evaluated against.
 #[derive(Debug, Clone, Copy)]
 pub struct Known<'k> {
-    /// The configuration, which is the same on all nodes as far as it matters here.
+    /// The node configuration. The settings used here are the same on all nodes.
     pub config: &'k NodeConfig,
-    /// The objects of the cluster.
+    /// The cluster's objects.
     pub state: &'k ClusterState,
-    /// Its nodes.
+    /// The cluster's topology.
     pub world: &'k World,
-    /// The node that is asked, with the tables that are in force there.
+    /// The local node and its active tables, when called from a daemon.
     pub own: Option<(&'k str, &'k Tables)>,
 }
 
-/// One packet, in addresses.
+/// A packet with resolved addresses and port.
 #[derive(Debug, Clone, Copy)]
 struct Packet {
     from: IpAddr,
@@ -44,10 +44,10 @@ struct Packet {
     port: u16,
 }
 
-/// Answers a question.
+/// Evaluates a query.
 ///
 /// # Errors
-/// When it cannot be understood: nobody has the name, or it is not clear whose switch decides.
+/// If a name cannot be resolved, or the result depends on a node that the query does not specify.
 pub fn explain(known: &Known<'_>, query: &Query) -> Result<Explained, String> {
     let caller = ends::caller(known, &query.from)?;
     let protocol = query.protocol.as_deref().map(ends::protocol).transpose()?;
@@ -61,7 +61,7 @@ pub fn explain(known: &Known<'_>, query: &Query) -> Result<Explained, String> {
             let (protocol, port) = ends::port(&query.port, protocol, &named)?;
             let (from, to) = ends::pair(&caller, &addresses, &title)?;
             let packet = Packet { from, to, protocol, port };
-            let mut explained = decided_one(known, query, &caller, &title, packet)?;
+            let mut explained = evaluate_one(known, query, &caller, &title, packet)?;
             explained.details.notes.extend(service.and_then(|view| other_protocol(&view, &packet)));
             Ok(explained)
         }
@@ -99,7 +99,7 @@ fn to_service(
     };
     if let Some(problem) = &view.refused {
         let reason = format!(
-            "the Service is refused ({}: {}): it has neither an address nor a name",
+            "the Service was rejected ({}: {}), so it has no address or DNS name",
             problem.field, problem.reason
         );
         return Ok(unaddressed(Verdict::Reject, reason));
@@ -107,8 +107,8 @@ fn to_service(
     if service.kind == ServiceType::ExternalName {
         let target = service.external_name.as_deref().unwrap_or_default();
         let reason = format!(
-            "it is a name for a name: the DNS answers CNAME {target}, and the client connects to that itself; the \
-             switch translates nothing"
+            "ExternalName Service: DNS returns CNAME {target} and the client connects to it \
+             directly, without NAT"
         );
         return Ok(unaddressed(Verdict::Forward, reason));
     }
@@ -117,20 +117,20 @@ fn to_service(
     }
     let (from, to) = ends::pair(caller, &view.cluster_ips, &title)?;
     let packet = Packet { from, to, protocol, port };
-    let mut explained = decided_one(known, query, caller, &title, packet)?;
+    let mut explained = evaluate_one(known, query, caller, &title, packet)?;
     let notes = &mut explained.details.notes;
     notes.extend(other_protocol(view, &packet));
     if !service.proxied {
         notes.push(
-            "it has the label service.kubernetes.io/service-proxy-name or service.kubernetes.io/headless: \
-             this switch leaves it to others"
+            "the switch ignores this Service because it has the label \
+             service.kubernetes.io/service-proxy-name or service.kubernetes.io/headless"
                 .to_owned(),
         );
     }
     Ok(explained)
 }
 
-/// A Service without addresses: the DNS names its endpoints, and the client connects to one of them itself.
+/// Explains a headless Service: DNS returns its endpoints and the client connects directly.
 fn to_headless(
     known: &Known<'_>,
     query: &Query,
@@ -146,7 +146,7 @@ fn to_headless(
         None => format!("{id}:{port}"),
     };
     let by_name = query.port.parse::<u16>().is_err();
-    // By its name, a port is looked up as SRV, which tells each endpoint's own; a number is what the client dials.
+    // A named port resolves through SRV to each endpoint's port. A number is dialed as is.
     let offered = declared.and_then(|port| view.endpoints.port(&port.name, port.protocol));
     let offered: Vec<(IpAddr, u16)> = match offered {
         Some(offered) => view
@@ -166,8 +166,8 @@ fn to_headless(
     let differing = offered.iter().find(|(_, number)| *number != port);
     if let (false, Some((address, number))) = (by_name, differing) {
         notes.push(format!(
-            "port {port} of the Service is port {number} of {address}: without a cluster address nobody translates \
-             it, so dial {number}, or look the port up as SRV"
+            "Service port {port} is port {number} on {address}, but a headless Service does not \
+             translate ports; dial {number} or look up the SRV record"
         ));
     }
     let packet = |address: &IpAddr| {
@@ -177,7 +177,7 @@ fn to_headless(
     };
     let packets: Vec<Packet> = named.iter().filter_map(packet).collect();
     let mut explained: Option<Explained> = None;
-    for one in decided(known, query, caller, &title, &packets)? {
+    for one in evaluate(known, query, caller, &title, &packets)? {
         match &mut explained {
             None => explained = Some(one),
             Some(all) if all.answer.verdict > one.answer.verdict => {
@@ -216,8 +216,8 @@ fn to_headless(
     let count = explained.answer.endpoints.len();
     if explained.answer.verdict == Verdict::Forward {
         explained.answer.reason = format!(
-            "headless: the DNS answers the addresses of its {count} ready endpoints, and the client connects to one \
-             of them without translation"
+            "headless: DNS returns the addresses of {count} ready endpoints and the client \
+             connects to one directly, without NAT"
         );
     }
     explained.answer.service = Some(service);
@@ -226,30 +226,30 @@ fn to_headless(
     Ok(explained)
 }
 
-/// That the Service has the port under another protocol.
+/// Returns a hint if the Service has this port only under another protocol.
 fn other_protocol(view: &ServiceView, packet: &Packet) -> Option<String> {
     let ports = view.service.ports.iter().filter(|port| port.port == packet.port);
     let others: Vec<&str> = ports.map(|port| port.protocol.as_str()).collect();
     let is_hidden = !others.is_empty() && !others.contains(&packet.protocol.as_str());
     is_hidden.then(|| {
         let (port, others) = (packet.port, others.join(" and "));
-        format!("port {port} of {} is {others}: say --proto", view.service.id)
+        format!("port {port} of {} is {others}: specify --proto", view.service.id)
     })
 }
 
-fn decided_one(
+fn evaluate_one(
     known: &Known<'_>,
     query: &Query,
     caller: &Caller,
     title: &str,
     packet: Packet,
 ) -> Result<Explained, String> {
-    let mut one = decided(known, query, caller, title, &[packet])?;
-    one.pop().ok_or_else(|| "no packet is asked about".to_owned())
+    let mut one = evaluate(known, query, caller, title, &[packet])?;
+    one.pop().ok_or_else(|| "no packet to evaluate".to_owned())
 }
 
-/// Asks the switch that decides about packets of one sender.
-fn decided(
+/// Picks the deciding node and evaluates packets from one source on it.
+fn evaluate(
     known: &Known<'_>,
     query: &Query,
     caller: &Caller,
@@ -269,7 +269,7 @@ fn decided(
     if let Some(node) = caller.node.clone().filter(is_known).or_else(destination).filter(is_known) {
         return Ok(at(&node));
     }
-    // From outside, to an address that any node may serve.
+    // An external client and an address that any node may serve.
     if let Some((own, _)) = known.own {
         return Ok(at(own));
     }
@@ -282,7 +282,7 @@ fn decided(
     for node in nodes.take(NODES_MAX) {
         if answers(&at(node)) != answers(&found) {
             return Err(format!(
-                "the answer differs from node to node: say with --node where the packet comes in ({})",
+                "the result differs between nodes; select the ingress node with --node ({})",
                 known.world.names().take(20).map(AsRef::as_ref).collect::<Vec<_>>().join(", ")
             ));
         }
@@ -293,7 +293,7 @@ fn decided(
     Ok(found)
 }
 
-/// Asks the switch of one node.
+/// Evaluates packets against one node's tables.
 fn at_node(
     known: &Known<'_>,
     node: &str,
@@ -308,10 +308,13 @@ fn at_node(
             Cow::Owned(known.world.tables(node, known.state, known.config, &targets))
         }
     };
-    packets.iter().map(|packet| ask(known, (node, &tables), caller, title, packet)).collect()
+    packets
+        .iter()
+        .map(|packet| evaluate_packet(known, (node, &tables), caller, title, packet))
+        .collect()
 }
 
-fn ask(
+fn evaluate_packet(
     known: &Known<'_>,
     (node, tables): (&str, &Tables),
     caller: &Caller,
@@ -327,7 +330,7 @@ fn ask(
         node: Some(node.to_owned()),
         ..Details::default()
     };
-    if let Some(reason) = beside_the_switch(tables, &question) {
+    if let Some(reason) = bypass_reason(tables, &question) {
         details.node = None;
         let answer = Answer {
             verdict: Verdict::Forward,
@@ -340,12 +343,12 @@ fn ask(
         };
         return Explained { answer, details };
     }
-    let explanation = ask_switch(tables, &question);
-    tell_rule(&explanation, &mut details);
-    tell_source(tables, &explanation, from, &mut details);
-    tell_candidates(known, tables, &explanation, to, &mut details);
+    let explanation = explain_in_switch(tables, &question);
+    describe_rule(&explanation, &mut details);
+    describe_source(tables, &explanation, from, &mut details);
+    describe_candidates(known, tables, &explanation, to, &mut details);
     if explanation.service.is_none() {
-        details.notes.extend(left_to_node(tables, &question));
+        details.notes.extend(remote_node_port_note(tables, &question));
     }
     let endpoints = explanation.endpoints.iter();
     let answer = Answer {
@@ -371,23 +374,23 @@ fn ask(
     explained
 }
 
-/// That the packet is for a Service all the same, which the node that it goes to will find.
-fn left_to_node(tables: &Tables, question: &Question) -> Option<String> {
+/// Returns a note if the destination is a NodePort that only the receiving node will resolve.
+fn remote_node_port_note(tables: &Tables, question: &Question) -> Option<String> {
     let Question { to, port, protocol, .. } = *question;
     let service = tables.services().node_port(Family::of(to), port, protocol)?;
     let is_left = tables.is_node(to) && service.spec().external_policy == TrafficPolicy::Local;
     is_left.then(|| {
         format!(
-            "port {port} is a node port of {}, with externalTrafficPolicy Local: the node at {to} serves it with its \
-             own endpoints, or not at all",
+            "port {port} is a node port of {} with externalTrafficPolicy Local: the node at {to} \
+             forwards it only to its local endpoints",
             service.spec().name
         )
     })
 }
 
-/// Why a packet does not come by the switch at all: the node, or the world, sends it to neither a pod nor a
-/// Service, and the kernel of the node routes or delivers it.
-fn beside_the_switch(tables: &Tables, question: &Question) -> Option<&'static str> {
+/// Returns the reason if a packet bypasses the switch. The kernel routes or delivers packets from a
+/// node or an external client that are not for a pod or a Service.
+fn bypass_reason(tables: &Tables, question: &Question) -> Option<&'static str> {
     let class = Class::of(tables, question.from);
     let target = Target { address: question.to, port: Some((question.protocol, question.port)) };
     let is_plain = matches!(decide(tables, class, question.from, target), Decision::Pass);
@@ -395,20 +398,20 @@ fn beside_the_switch(tables: &Tables, question: &Question) -> Option<&'static st
         return None;
     }
     match tables.route(question.to) {
-        Route::Host => Some("to the node itself: its kernel takes it, and no switch is asked"),
-        Route::Outside => Some("to neither a pod nor a Service: the node's kernel routes it"),
+        Route::Host => Some("delivered locally by the node's kernel, bypassing the switch"),
+        Route::Outside => Some("not for a pod or a Service: routed by the node's kernel"),
         Route::Node(_) if tables.is_node(question.to) => {
-            Some("from machine to machine: the underlay carries it, and no switch is asked")
+            Some("host-to-host traffic uses the underlay, bypassing the switch")
         }
         Route::Node(_) | Route::Port(_) | Route::Router | Route::Nobody => None,
     }
 }
 
-fn tell_rule(explanation: &Explanation, details: &mut Details) {
+fn describe_rule(explanation: &Explanation, details: &mut Details) {
     let class = match explanation.class {
         Class::Pod => "a pod",
         Class::Node => "the node itself",
-        Class::Outside => "the world outside",
+        Class::Outside => "an external client",
         Class::Peer => "another node, through the tunnel",
     };
     let Some((kind, policy)) = explanation.choice else {
@@ -426,39 +429,42 @@ fn tell_rule(explanation: &Explanation, details: &mut Details) {
         FrontendKind::NodePort => "a node port",
         FrontendKind::HostPort => "a host port",
     };
-    let counts = match (kind, explanation.class) {
-        (FrontendKind::ClusterIp, _) => format!("internalTrafficPolicy counts, which is {policy}"),
-        (_, Class::Outside | Class::Peer) => format!("externalTrafficPolicy counts, which is {policy}"),
+    let detail = match (kind, explanation.class) {
+        (FrontendKind::ClusterIp, _) => format!("internalTrafficPolicy {policy} applies"),
+        (_, Class::Outside | Class::Peer) => format!("externalTrafficPolicy {policy} applies"),
         (_, Class::Pod | Class::Node) => {
-            "the way out and back in is cut short: all endpoints, whatever externalTrafficPolicy says"
-                .to_owned()
+            "in-cluster traffic uses all endpoints, regardless of externalTrafficPolicy".to_owned()
         }
     };
-    details.rule = Some(format!("from {class} to {frontend}: {counts}"));
+    details.rule = Some(format!("from {class} to {frontend}: {detail}"));
 }
 
-fn tell_source(tables: &Tables, explanation: &Explanation, from: IpAddr, details: &mut Details) {
+fn describe_source(
+    tables: &Tables,
+    explanation: &Explanation,
+    from: IpAddr,
+    details: &mut Details,
+) {
     if explanation.outcome != Outcome::Forward {
         return;
     }
     let switch = tables.masquerade().for_family_of(from);
     let switch = switch.map_or_else(|| "the switch".to_owned(), |address| address.to_string());
     let pairs = explanation.endpoints.iter();
-    let counts = pairs
+    let masqueraded = pairs
         .filter(|(address, _)| service::must_masquerade(tables, explanation.class, from, *address))
         .count();
-    details.source = Some(match (explanation.masquerade, counts == explanation.endpoints.len()) {
-        (true, true) => format!("seen as {switch}, so that replies come back by this switch"),
-        (true, false) => {
-            format!(
-                "seen as {switch} by those from where replies would not come back by this switch"
-            )
-        }
-        (false, _) => format!("kept: {from}"),
-    });
+    details.source =
+        Some(match (explanation.masquerade, masqueraded == explanation.endpoints.len()) {
+            (true, true) => format!("SNAT to {switch}, so that replies return through this switch"),
+            (true, false) => {
+                format!("SNAT to {switch} for endpoints whose replies would bypass this switch")
+            }
+            (false, _) => format!("kept: {from}"),
+        });
 }
 
-fn tell_candidates(
+fn describe_candidates(
     known: &Known<'_>,
     tables: &Tables,
     explanation: &Explanation,
@@ -489,8 +495,8 @@ fn tell_candidates(
             EndpointState::Ready | EndpointState::Draining if is_local && !endpoint.is_local => {
                 "is not on this node, and the policy is Local"
             }
-            EndpointState::Draining => "terminates, and others are ready",
-            EndpointState::Ready => "is farther away than others",
+            EndpointState::Draining => "is terminating, and others are ready",
+            EndpointState::Ready => "is excluded by topology hints",
         };
         details.candidates.push(Candidate {
             endpoint: SocketAddr::new(endpoint.address, endpoint.port).to_string(),
@@ -508,7 +514,7 @@ fn tell_candidates(
     }
     if let Some(affinity) = spec.affinity {
         details.notes.push(format!(
-            "sessionAffinity ClientIP: a client keeps its endpoint until it has not connected for {} s",
+            "sessionAffinity ClientIP: a client keeps its endpoint for {} s after its last connection",
             affinity.as_secs()
         ));
     }

@@ -1,17 +1,18 @@
-//! Who may reach whom, through what, and why: answered without a packet.
+//! Reachability analysis for `weft explain`: predicts a packet's path without sending one.
 //!
 //! ```text
-//!   Query (names) ── ends ──► addresses, whose node decides
-//!                                   │            world: the nodes, from the map or from manifests
+//!   Query (names) ── ends ──► addresses, deciding node
+//!                                   │            world: topology from gossip or manifests
 //!                                   ▼               │
-//!          vswitch::pipeline::explain ◄── Tables of that node ◄── the same compile, the same decide as the switch's
+//!          vswitch::pipeline::explain ◄── Tables of that node ◄── compile
 //!                │
 //!                ▼
-//!            Explained: the answer, and what it was made of
+//!            Explained: verdict and supporting details
 //! ```
 //!
-//! Pure. The daemon asks it with what it knows, and for its own node with the very tables that are in force; the
-//! command line asks it with manifests, and nothing need run.
+//! Tables are compiled and evaluated by the same code that the switch uses. The module does no I/O.
+//! The daemon passes its live state, including the active tables of its own node; the CLI can pass
+//! manifests instead and needs no daemon.
 
 mod ends;
 mod evaluate;
@@ -24,79 +25,79 @@ use crate::policy::explain::SideAnswer;
 
 pub use evaluate::{Known, explain};
 
-/// Which packet is meant, in the words of whoever asks.
+/// The packet to explain, as entered by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Query {
-    /// Who sends: an address, `NAMESPACE/POD`, or a node's name.
+    /// Source: an address, `NAMESPACE/POD` or a node name.
     pub from: String,
-    /// Where to: an address, `NAMESPACE/SERVICE`, `NAMESPACE/POD`, or a node's name.
+    /// Destination: an address, `NAMESPACE/SERVICE`, `NAMESPACE/POD` or a node name.
     pub to: String,
     /// The port, by number or by name.
     pub port: String,
-    /// `TCP`, `UDP` or `SCTP`. Without it TCP; a port that is given by name has a protocol of its own.
+    /// `TCP`, `UDP` or `SCTP`. Defaults to the protocol of a named port, otherwise TCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
-    /// The node whose switch decides; without it, the sender's own.
+    /// The node whose switch handles the packet. Defaults to the source's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
 
-/// How the packet ends.
+/// The outcome for a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// It goes on, to one of the endpoints.
+    /// Forwarded to one of the endpoints.
     Forward,
-    /// It goes no further, and its sender is told at once.
+    /// Discarded, with an immediate error to the sender.
     Reject,
-    /// It goes no further, in silence.
+    /// Discarded silently.
     Drop,
 }
 
 /// The answer, as `weft explain -o json` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// How the packet ends.
+    /// The outcome for the packet.
     pub verdict: Verdict,
-    /// `namespace/name:port` of the Service that it is for; `None` when it is for none.
+    /// The destination Service as `namespace/name:port`, if any.
     pub service: Option<String>,
-    /// All that may be chosen to receive it, as `address:port`. Without a Service, the destination itself.
+    /// The eligible endpoints as `address:port`, or the destination itself if it is not a Service.
     pub endpoints: Vec<String>,
-    /// Whether any of them sees the switch's address in place of the sender's.
+    /// Whether SNAT applies for any of the endpoints.
     pub masquerade: bool,
-    /// Why, for people.
+    /// A human-readable reason for the verdict.
     pub reason: String,
-    /// What policies say of what the sender sends; `None` when no endpoint is left to send to.
+    /// The egress policy result; `None` if there is no endpoint to evaluate.
     pub egress: Option<SideAnswer>,
-    /// What policies say of what the endpoint is sent: one that the sender reaches, if there is any.
+    /// The ingress policy result, for a reachable endpoint if there is one.
     pub ingress: Option<SideAnswer>,
 }
 
-/// An answer with what it was made of.
+/// An answer with supporting details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explained {
     /// The answer.
     pub answer: Answer,
-    /// What it was made of.
+    /// How the answer was reached.
     pub details: Details,
 }
 
-/// What an answer was made of.
+/// The details behind an answer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Details {
-    /// The sender: what it is, its address, its node.
+    /// Description of the source, with its address and node.
     pub from: String,
-    /// The destination: what it is, address, port and protocol.
+    /// Description of the destination, with its address, port and protocol.
     pub to: String,
-    /// Whose switch decides; `None` when no switch has a say.
+    /// The node whose switch decides; `None` if the packet bypasses the switch.
     pub node: Option<String>,
-    /// What the sender is to that switch, and which traffic policy therefore counts.
+    /// How the switch classifies the source, and which traffic policy applies.
     pub rule: Option<String>,
-    /// Why the sender's address is kept, or not.
+    /// Whether the source address is preserved, and why.
     pub source: Option<String>,
-    /// What else is worth knowing.
+    /// Additional remarks.
     pub notes: Vec<String>,
-    /// All endpoints of the Service's port, with whether each may be chosen, and why not.
+    /// All endpoints of the Service port, with their eligibility.
     pub candidates: Vec<Candidate>,
 }
 
@@ -105,15 +106,15 @@ pub struct Details {
 pub struct Candidate {
     /// `address:port`.
     pub endpoint: String,
-    /// The pod behind it, as `namespace/name`.
+    /// The backing pod, as `namespace/name`.
     pub pod: Option<String>,
-    /// Its node.
+    /// The endpoint's node.
     pub node: Option<String>,
     /// `ready`, `terminating` or `not ready`.
     pub state: String,
-    /// Whether it may be chosen.
+    /// Whether the endpoint is eligible.
     pub chosen: bool,
-    /// Why not.
+    /// Why it is ineligible or denied by policy; otherwise empty.
     pub why: String,
 }
 

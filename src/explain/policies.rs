@@ -1,4 +1,4 @@
-//! What policies say of a connection, to each of the endpoints that it may go to.
+//! Network policy evaluation for each candidate endpoint of a connection.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -18,7 +18,7 @@ use crate::compile::policy_mode;
 use crate::policy::Evaluator;
 use crate::policy::explain::PolicyAnswer;
 
-/// Adds it to an answer of the switch. What no policy lets through is dropped, whatever the answer was before.
+/// Adds policy results to `explained`. The verdict becomes `Drop` if every endpoint is denied.
 pub(super) fn add(
     known: &Known<'_>,
     from: IpAddr,
@@ -48,28 +48,28 @@ pub(super) fn add(
             candidate.why = format!("then denied: {}", denial(answer).1);
         }
     }
-    // If any is reached, that is the answer; if none is, the first one's reason is as good as any.
+    // Report an allowed endpoint if there is one, otherwise the first denial.
     let is_dropped = denied == answers.len();
-    let Some((_, told)) = answers.into_iter().find(|(_, answer)| is_dropped || answer.passes())
+    let Some((_, reported)) = answers.into_iter().find(|(_, answer)| is_dropped || answer.passes())
     else {
         return;
     };
     if is_dropped {
-        let (reason, why) = denial(&told);
+        let (reason, why) = denial(&reported);
         explained.answer.verdict = Verdict::Drop;
         explained.answer.endpoints.clear();
-        explained.answer.reason = format!("policies deny it: {why} ({reason})");
+        explained.answer.reason = format!("denied by policy: {why} ({reason})");
     } else if denied > 0 {
         explained.details.notes.push(format!(
-            "policies deny {denied} of the {} endpoints: a connection that is given one of these gets no answer",
+            "policies deny {denied} of the {} endpoints: connections sent to them time out",
             endpoints.len()
         ));
     }
-    explained.answer.egress = Some(told.egress);
-    explained.answer.ingress = Some(told.ingress);
+    explained.answer.egress = Some(reported.egress);
+    explained.answer.ingress = Some(reported.ingress);
 }
 
-/// Which side denies, and why. The sender's is asked first.
+/// Returns the drop reason and its explanation. Egress is checked first.
 fn denial(answer: &PolicyAnswer) -> (Reason, &str) {
     if answer.egress.verdict.passes() {
         return (Reason::PolicyDeniedIngress, &answer.ingress.reason);
@@ -77,8 +77,8 @@ fn denial(answer: &PolicyAnswer) -> (Reason, &str) {
     (Reason::PolicyDeniedEgress, &answer.egress.reason)
 }
 
-/// Whether one of the two is a pod, and the other an address of the node that this pod is on, be it of its machine or
-/// out of its subnet.
+/// Whether one address is a pod's and the other belongs to that pod's node, either as a host
+/// address or within its subnet.
 fn is_own_node(known: &Known<'_>, from: IpAddr, to: IpAddr) -> bool {
     let is_on = |pod: IpAddr, node: IpAddr| {
         let on = pod_at(known.state, pod).and_then(|view| view.node.as_ref());

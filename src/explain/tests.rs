@@ -1,4 +1,4 @@
-//! The evaluator against a statement of kube-proxy's rules that is made of nothing of it, and against the switch.
+//! Tests of the evaluator against an independent model of kube-proxy and against the switch.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -84,7 +84,7 @@ impl Cluster {
     }
 
     fn fault(&self, from: &str, to: &str, port: &str) -> String {
-        self.try_ask(&query(from, to, port)).expect_err("an answer")
+        self.try_ask(&query(from, to, port)).expect_err("the query should fail")
     }
 
     fn tables(&self, node: &str, to: &str, port: u16) -> Tables {
@@ -103,24 +103,24 @@ fn query(from: &str, to: &str, port: &str) -> Query {
     }
 }
 
-/// Who asks.
+/// The kind of client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Client {
     Pod,
     Node,
     HostPod,
-    World,
+    External,
 }
 
 impl Client {
-    const ALL: [Self; 4] = [Self::Pod, Self::Node, Self::HostPod, Self::World];
+    const ALL: [Self; 4] = [Self::Pod, Self::Node, Self::HostPod, Self::External];
 
     fn name(self) -> &'static str {
         match self {
             Self::Pod => "default/client",
             Self::Node => "n1",
             Self::HostPod => "default/host",
-            Self::World => "203.0.113.9",
+            Self::External => "203.0.113.9",
         }
     }
 
@@ -128,19 +128,19 @@ impl Client {
         match self {
             Self::Pod => "10.244.1.9",
             Self::Node | Self::HostPod => "192.0.2.11",
-            Self::World => "203.0.113.9",
+            Self::External => "203.0.113.9",
         }
     }
 
     fn ingress(self) -> Ingress {
         match self {
             Self::Pod => Ingress::Port(PortIx(1)),
-            Self::Node | Self::HostPod | Self::World => Ingress::Port(PortIx::HOST),
+            Self::Node | Self::HostPod | Self::External => Ingress::Port(PortIx::HOST),
         }
     }
 }
 
-/// By which of the Service's addresses.
+/// The Service frontend that the client connects to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Front {
     Cluster,
@@ -209,18 +209,18 @@ fn manifests(internal: &str, external: &str, protocol: &str, ends: &[End]) -> St
     text
 }
 
-/// What kube-proxy would do, said anew: verdict, endpoints, masquerade.
+/// Models kube-proxy independently. Returns the verdict, the endpoints and whether SNAT applies.
 fn expected(
     (client, front): (Client, Front),
     (internal, external): (&str, &str),
     ends: &[End],
 ) -> (Verdict, Vec<String>, bool) {
     if front == Front::OtherNodePort && external == "Local" {
-        // A pod of another node is a client from outside there, which that node decides about.
+        // The receiving node decides, and treats a pod from another node as an external client.
         let (to, port) = front.target();
         return (Verdict::Forward, vec![format!("{to}:{port}")], false);
     }
-    let from_inside = client != Client::World;
+    let from_inside = client != Client::External;
     let policy = if front == Front::Cluster {
         internal
     } else if from_inside {
@@ -244,8 +244,8 @@ fn expected(
     if chosen.is_empty() {
         return (Verdict::Drop, Vec::new(), false);
     }
-    // Nobody here talks to itself, and replies to this node's own addresses come back.
-    let masquerade = client == Client::World && chosen.iter().any(|(_, end)| !end.0);
+    // No client here is its own endpoint, and replies to this node's addresses return without SNAT.
+    let masquerade = client == Client::External && chosen.iter().any(|(_, end)| !end.0);
     let mut names: Vec<String> =
         chosen.iter().map(|(ix, end)| format!("{}:8080", address(*ix, *end))).collect();
     names.sort();
@@ -265,7 +265,7 @@ fn run_switch(tables: &Tables, client: Client, (to, port): (&str, u16), protocol
     let mut switch = Switch::new(&config, now);
     let (mut pool, counters) = (Pool::new(256), Counters::new(1, 16));
     let worker = counters.worker(0);
-    let (mut sent, mut told) = (0, 0);
+    let (mut sent, mut rejected) = (0, 0);
     for source_port in 2000..2040 {
         let address = |text: &str| text.parse::<std::net::Ipv4Addr>().unwrap().octets();
         let step = PacketBuilder::ethernet2(Mac::HOST.0, Mac::ROUTER.0).ipv4(
@@ -288,28 +288,28 @@ fn run_switch(tables: &Tables, client: Client, (to, port): (&str, u16), protocol
         let before = counters.sum().originated;
         let mut context = Context { tables, pool: &mut pool, counters: &worker };
         switch.forward(&mut context, now, &mut batch, &mut out);
-        let is_told = counters.sum().originated > before;
-        told += usize::from(is_told);
-        sent += usize::from(!is_told && !out.is_empty());
+        let is_rejected = counters.sum().originated > before;
+        rejected += usize::from(is_rejected);
+        sent += usize::from(!is_rejected && !out.is_empty());
     }
     let flows = switch.flows().view(now, 1000, |_| true);
     let shown = |(address, port): (IpAddr, u16)| format!("{address}:{port}");
     let client: IpAddr = client.address().parse().unwrap();
     Seen {
-        verdict: match (sent, told) {
+        verdict: match (sent, rejected) {
             (40, 0) => Verdict::Forward,
             (0, 40) => Verdict::Reject,
             (0, 0) => Verdict::Drop,
-            mixed => panic!("not all packets end alike: {mixed:?}"),
+            mixed => panic!("packets had different verdicts: {mixed:?}"),
         },
         endpoints: flows.iter().map(|flow| shown(flow.endpoint)).collect(),
         masquerade: flows.iter().any(|flow| flow.seen_as.0 != client),
     }
 }
 
-/// Every client × frontend × pair of policies × set of endpoints: the answer is kube-proxy's, and the switch does it.
+/// Checks every client × frontend × policy pair × endpoint set against the model and the switch.
 #[test]
-fn every_combination_is_answered_as_kube_proxy_would_and_as_the_switch_does() {
+fn all_combinations_match_kube_proxy_and_switch() {
     use State::{NotReady, Ready, Terminating};
     let (here, there) = (true, false);
     let sets: [&[End]; 11] = [
@@ -334,7 +334,8 @@ fn every_combination_is_answered_as_kube_proxy_would_and_as_the_switch_does() {
                     let cluster = Cluster::new(&[NODES, &text]);
                     for client in Client::ALL {
                         for front in Front::ALL {
-                            // What the world sends to another node comes in there.
+                            // Non-pod traffic to another node enters that node's switch, not this
+                            // one.
                             if front == Front::OtherNodePort && client != Client::Pod {
                                 continue;
                             }
@@ -344,7 +345,7 @@ fn every_combination_is_answered_as_kube_proxy_would_and_as_the_switch_does() {
                             );
                             let asking = Query {
                                 protocol: Some(protocol.to_lowercase()),
-                                node: (client == Client::World).then(|| "n1".to_owned()),
+                                node: (client == Client::External).then(|| "n1".to_owned()),
                                 ..query(client.name(), to, &port.to_string())
                             };
                             let answer = cluster.try_ask(&asking).expect(&context).answer;
@@ -358,10 +359,10 @@ fn every_combination_is_answered_as_kube_proxy_would_and_as_the_switch_does() {
                             let seen = run_switch(&tables, client, (to, port), protocol);
                             assert_eq!(seen.verdict, answer.verdict, "{context}");
                             assert_eq!(seen.masquerade, answer.masquerade, "{context}");
-                            // The flow is the other node's.
-                            let told = answer.endpoints.into_iter().filter(|_| !is_left);
-                            let told: BTreeSet<String> = told.collect();
-                            assert_eq!(seen.endpoints, told, "{context}");
+                            // The other node tracks this flow.
+                            let reported = answer.endpoints.into_iter().filter(|_| !is_left);
+                            let reported: BTreeSet<String> = reported.collect();
+                            assert_eq!(seen.endpoints, reported, "{context}");
                             asked += 1;
                         }
                     }
@@ -410,7 +411,7 @@ spec: {type: ExternalName, externalName: docs.example.org}
 ";
 
 #[test]
-fn names_lead_to_addresses_and_ports() {
+fn names_resolve_to_addresses_and_ports() {
     let cluster = Cluster::new(&[NODES, SHOP]);
     let both = ["10.244.1.5:8080", "10.244.2.5:9090"];
     for (to, port) in [("default/web", "80"), ("default/web", "http"), ("10.96.0.7", "http")] {
@@ -419,15 +420,15 @@ fn names_lead_to_addresses_and_ports() {
         assert_eq!(answer.service.as_deref(), Some("default/web:http"));
         assert_eq!(answer.endpoints, both);
     }
-    // A port has the protocol of its name.
+    // A named port implies its protocol.
     let quic = cluster.ask("default/client", "service/default/web", "quic");
     assert_eq!(quic.endpoints, ["10.244.1.5:443", "10.244.2.5:443"]);
-    // Without its name, a port is TCP's.
+    // A numeric port defaults to TCP.
     let asked = cluster.try_ask(&query("default/client", "default/web", "443")).unwrap();
     assert_eq!((asked.answer.verdict, asked.answer.service), (Verdict::Reject, None));
     assert!(asked.answer.reason.contains("no_such_port"), "{}", asked.answer.reason);
-    assert_eq!(asked.details.notes, ["port 443 of default/web is UDP: say --proto"]);
-    // To itself by way of its Service.
+    assert_eq!(asked.details.notes, ["port 443 of default/web is UDP: specify --proto"]);
+    // Hairpin: a pod reaches itself through its Service.
     let hairpin = cluster.ask("default/web-0", "default/web", "80");
     assert!(hairpin.masquerade);
     // Pods, by name or address, with their own ports.
@@ -441,12 +442,12 @@ fn names_lead_to_addresses_and_ports() {
 }
 
 #[test]
-fn services_without_an_address_say_what_they_are() {
+fn headless_and_external_name_services_are_explained() {
     let cluster = Cluster::new(&[NODES, SHOP]);
     let by_name = cluster.ask("default/client", "default/db", "sql");
     assert_eq!(by_name.service.as_deref(), Some("default/db:sql"));
     assert_eq!(by_name.endpoints, ["10.244.1.5:8080", "10.244.2.5:9090"]);
-    // A number is what the client dials, and nobody translates it.
+    // A numeric port is dialed as is, without translation.
     let asked = cluster.try_ask(&query("default/client", "default/db", "5432")).unwrap();
     assert_eq!(asked.answer.endpoints, ["10.244.1.5:5432", "10.244.2.5:5432"]);
     assert!(asked.details.notes[0].contains("dial 8080"), "{:?}", asked.details.notes);
@@ -459,16 +460,16 @@ fn services_without_an_address_say_what_they_are() {
 }
 
 #[test]
-fn without_a_service_the_destination_itself_is_the_endpoint() {
+fn non_service_destination_is_its_own_endpoint() {
     let cluster = Cluster::new(&[NODES, SHOP]);
     for (from, to, verdict) in [
         ("default/client", "10.244.2.9", Verdict::Forward),
         ("default/client", "default/far", Verdict::Forward),
         ("default/client", "198.51.100.77", Verdict::Forward),
         ("default/client", "n2", Verdict::Forward),
-        // In this node's own subnet, and nobody has it.
+        // An unallocated address in the local subnet.
         ("default/client", "10.244.1.200", Verdict::Reject),
-        // In the range of Services, and none has it.
+        // An unallocated address in the Service range.
         ("default/client", "10.96.0.99", Verdict::Drop),
         ("n1", "default/far", Verdict::Forward),
         ("n1", "198.51.100.77", Verdict::Forward),
@@ -484,24 +485,24 @@ fn without_a_service_the_destination_itself_is_the_endpoint() {
 }
 
 #[test]
-fn whose_node_decides() {
+fn deciding_node_follows_destination_or_flag() {
     let text = manifests("Cluster", "Local", "TCP", &[(true, State::Ready)]);
     let cluster = Cluster::new(&[NODES, &text]);
-    let world = "203.0.113.9";
-    // The node whose address it is.
-    assert_eq!(cluster.ask(world, "192.0.2.11", "30080").verdict, Verdict::Forward);
-    assert_eq!(cluster.ask(world, "192.0.2.12", "30080").verdict, Verdict::Drop);
-    // The load balancer's address may be at any.
-    assert!(cluster.fault(world, "198.51.100.8", "80").contains("--node"));
+    let external = "203.0.113.9";
+    // The node that owns the destination address decides.
+    assert_eq!(cluster.ask(external, "192.0.2.11", "30080").verdict, Verdict::Forward);
+    assert_eq!(cluster.ask(external, "192.0.2.12", "30080").verdict, Verdict::Drop);
+    // A LoadBalancer IP can arrive at any node.
+    assert!(cluster.fault(external, "198.51.100.8", "80").contains("--node"));
     let at =
-        |node: &str| Query { node: Some(node.to_owned()), ..query(world, "198.51.100.8", "80") };
+        |node: &str| Query { node: Some(node.to_owned()), ..query(external, "198.51.100.8", "80") };
     assert_eq!(cluster.try_ask(&at("n1")).unwrap().answer.verdict, Verdict::Forward);
     assert_eq!(cluster.try_ask(&at("n2")).unwrap().answer.verdict, Verdict::Drop);
-    assert_eq!(cluster.try_ask(&at("n9")).unwrap_err(), "there is no node n9; known are: n1, n2");
-    // Where all say the same it does not matter.
+    assert_eq!(cluster.try_ask(&at("n9")).unwrap_err(), "node n9 not found; known nodes: n1, n2");
+    // `--node` is not needed when all nodes agree.
     let text = manifests("Cluster", "Cluster", "TCP", &[]);
     let cluster = Cluster::new(&[NODES, &text]);
-    assert_eq!(cluster.ask(world, "198.51.100.8", "80").verdict, Verdict::Reject);
+    assert_eq!(cluster.ask(external, "198.51.100.8", "80").verdict, Verdict::Reject);
 }
 
 #[test]
@@ -518,35 +519,35 @@ fn manifests_need_neither_nodes_nor_pods() {
             (Verdict::Forward, &both.map(str::to_owned)[..])
         );
     }
-    // Only the slice says that there are nodes.
+    // The nodes are known only from the EndpointSlice.
     let cluster = Cluster::new(&[&text]);
     assert_eq!(cluster.ask("10.244.1.20", "default/web", "80").verdict, Verdict::Forward);
-    assert!(cluster.ask("10.244.1.20", "default/web", "80").masquerade, "it may meet itself");
+    assert!(cluster.ask("10.244.1.20", "default/web", "80").masquerade, "hairpin needs SNAT");
 }
 
 #[test]
-fn questions_without_sense_say_why() {
+fn invalid_queries_report_the_cause() {
     let cluster = Cluster::new(&[NODES, SHOP]);
     for (from, to, port, why) in [
-        ("default/nobody", "default/web", "80", "there is no pod default/nobody"),
+        ("default/nobody", "default/web", "80", "pod default/nobody not found"),
         (
             "default/web",
             "default/web",
             "80",
-            "there is no pod default/web: a Service does not send",
+            "pod default/web not found: a Service cannot be a source",
         ),
-        ("n7", "default/web", "80", "there is no node n7; known are: n1, n2"),
-        ("client", "default/web", "80", "n1, n2; do you mean the pod default/client?"),
-        ("default/client", "default/x", "80", "there is neither a Service nor a pod default/x"),
-        ("default/client", "default/web", "0", "port 0 is no port"),
+        ("n7", "default/web", "80", "node n7 not found; known nodes: n1, n2"),
+        ("client", "default/web", "80", "n1, n2; did you mean pod default/client?"),
+        ("default/client", "default/x", "80", "Service or pod default/x not found"),
+        ("default/client", "default/web", "0", "invalid port 0"),
         (
             "default/client",
             "default/web",
             "https",
             "the destination has no port https: it has http (80/TCP), quic (443/UDP)",
         ),
-        ("default/client", "a/b/c/d", "80", "a/b/c/d names nobody"),
-        ("fd00::9", "default/web", "80", "they cannot talk"),
+        ("default/client", "a/b/c/d", "80", "invalid name a/b/c/d"),
+        ("fd00::9", "default/web", "80", "no common IP family"),
     ] {
         let fault = cluster.fault(from, to, port);
         assert!(fault.contains(why), "{from} {to} {port}: {fault}");
@@ -556,17 +557,17 @@ fn questions_without_sense_say_why() {
 }
 
 #[test]
-fn an_answer_has_its_fields_in_their_order() {
+fn answer_json_has_stable_field_order() {
     let cluster = Cluster::new(&[NODES, SHOP]);
     let json = serde_json::to_string(&cluster.ask("default/client", "default/web", "80")).unwrap();
     assert_eq!(
         json,
-        r#"{"verdict":"forward","service":"default/web:http","endpoints":["10.244.1.5:8080","10.244.2.5:9090"],"masquerade":false,"reason":"any of the endpoints of the cluster (2 of 2 known)","egress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy is for the pod default/client in this direction"},"ingress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy is for the pod default/web-0 in this direction"}}"#
+        r#"{"verdict":"forward","service":"default/web:http","endpoints":["10.244.1.5:8080","10.244.2.5:9090"],"masquerade":false,"reason":"any of the endpoints of the cluster (2 of 2 known)","egress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy applies to pod default/client in this direction"},"ingress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy applies to pod default/web-0 in this direction"}}"#
     );
 }
 
 #[test]
-fn each_endpoint_says_why_it_is_not_chosen() {
+fn ineligible_endpoints_have_reasons() {
     let ends = [
         (true, State::Ready),
         (false, State::Ready),
@@ -581,7 +582,7 @@ fn each_endpoint_says_why_it_is_not_chosen() {
         seen,
         [
             (true, ""),
-            (false, "terminates, and others are ready"),
+            (false, "is terminating, and others are ready"),
             (false, "is not ready"),
             (false, "is not on this node, and the policy is Local"),
         ]
@@ -589,13 +590,13 @@ fn each_endpoint_says_why_it_is_not_chosen() {
     assert_eq!(asked.details.node.as_deref(), Some("n1"));
     assert_eq!(
         asked.details.rule.as_deref(),
-        Some("from a pod to the cluster IP: internalTrafficPolicy counts, which is Local")
+        Some("from a pod to the cluster IP: internalTrafficPolicy Local applies")
     );
     assert_eq!(asked.details.source.as_deref(), Some("kept: 10.244.1.9"));
 }
 
 #[test]
-fn policies_are_asked_about_the_real_endpoints() {
+fn policies_apply_after_dnat() {
     let policy = |name: &str, spec: &str| {
         format!(
             "---\napiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: {name}, namespace: default}}\nspec: \
@@ -605,7 +606,7 @@ fn policies_are_asked_about_the_real_endpoints() {
     let web = "podSelector: {matchLabels: {app: web}}";
     let with = |policies: &str| Cluster::new(&[NODES, SHOP, policies]);
 
-    // By the endpoint's own port, never the Service's.
+    // Policies match the endpoint's port, not the Service's.
     let by_port =
         |port: &str| with(&policy("p", &format!("{web}, ingress: [{{ports: [{port}]}}]")));
     let answer = by_port("{port: main}").ask("default/client", "default/web", "80");
@@ -621,7 +622,7 @@ fn policies_are_asked_about_the_real_endpoints() {
     assert_eq!(ingress.misses.len(), 1);
     assert!(ingress.misses[0].peer && !ingress.misses[0].port);
 
-    // Some of them: what is left is reached, and it is said that others are not.
+    // Partial denial: the packet is forwarded, and a note reports the denied endpoints.
     let query = query("default/client", "default/web", "80");
     let some = by_port("{port: 8080}").try_ask(&query).unwrap();
     assert_eq!(some.answer.verdict, Verdict::Forward);
@@ -629,7 +630,7 @@ fn policies_are_asked_about_the_real_endpoints() {
     assert!(some.details.notes[0].starts_with("policies deny 1 of the 2 endpoints"));
     assert!(some.details.candidates.iter().any(|one| one.why.starts_with("then denied: ")));
 
-    // By the real sender; its own node always; what it sends itself.
+    // Policies see the original source, always allow the pod's node, and also apply to egress.
     let outside = with(&policy(
         "p",
         &format!("{web}, ingress: [{{from: [{{ipBlock: {{cidr: 203.0.113.0/24}}}}]}}]"),

@@ -1,6 +1,7 @@
-//! The nodes of a cluster and who is on them: enough to make the tables of any node's switch. Pure.
+//! The cluster topology, with enough detail to build any node's switch tables. No I/O.
 //!
-//! For a running cluster that is what the map tells; for manifests, what Nodes, Pods and slices say.
+//! It comes from the subnet map in a running cluster, and from Nodes, Pods and EndpointSlices in
+//! manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -22,50 +23,50 @@ use crate::compile::services::ServiceTables;
 use crate::compile::{self, Inputs, Pod};
 use crate::dns::place;
 
-/// No question depends on the length of a packet.
+/// An arbitrary MTU: no query depends on packet size.
 const MTU: u16 = 1450;
 
-/// The nodes of a cluster.
+/// The nodes of a cluster, with their subnets and pods.
 #[derive(Debug, Clone, Default)]
 pub struct World {
-    nodes: BTreeMap<Arc<str>, WorldNode>,
-    /// Addresses that somebody is said to have, nobody says where.
-    elsewhere: BTreeSet<IpAddr>,
+    nodes: BTreeMap<Arc<str>, TopologyNode>,
+    /// Pod and endpoint addresses whose node is unknown.
+    unplaced: BTreeSet<IpAddr>,
 }
 
-/// A node, as far as other nodes' switches know it.
+/// A node as seen by other nodes' switches.
 #[derive(Debug, Clone, Default)]
-struct WorldNode {
+struct TopologyNode {
     underlay: Option<IpAddr>,
     leases: Vec<IpNetwork>,
-    /// The addresses of each pod with a network of its own.
+    /// The addresses of each pod that is not on the host network.
     pods: Vec<Vec<IpAddr>>,
 }
 
 impl World {
-    /// The cluster as a running node knows it.
+    /// Builds the topology from a running node's subnet map.
     pub fn of_map(map: &SubnetMap, state: &ClusterState) -> Self {
-        let mut world = Self::default();
+        let mut topology = Self::default();
         for member in map.members.values().filter(|member| member.state.is_active()) {
-            let node = WorldNode {
+            let node = TopologyNode {
                 underlay: Some(member.underlay),
                 leases: member.prefixes().collect(),
                 pods: Vec::new(),
             };
-            world.nodes.insert(member.name.as_str().into(), node);
+            topology.nodes.insert(member.name.as_str().into(), node);
         }
         for pod in state.pods().filter(|pod| pod.attached && !pod.host_network) {
-            let node = pod.node.as_ref().and_then(|node| world.nodes.get_mut(node));
+            let node = pod.node.as_ref().and_then(|node| topology.nodes.get_mut(node));
             node.into_iter().for_each(|node| node.pods.push(pod.addresses.to_vec()));
         }
-        world
+        topology
     }
 
-    /// The cluster as manifests declare it: what they say is there, is there.
+    /// Builds the topology from manifests, assuming that everything they declare exists.
     pub fn declared(state: &ClusterState) -> Self {
-        let mut world = Self::default();
+        let mut topology = Self::default();
         for node in state.nodes() {
-            let entry = world.nodes.entry(Arc::clone(&node.name)).or_default();
+            let entry = topology.nodes.entry(Arc::clone(&node.name)).or_default();
             entry.underlay = node.addresses.first().copied();
             entry.leases = node.pod_cidrs.to_vec();
         }
@@ -75,10 +76,10 @@ impl World {
             placed.extend(pod.addresses.iter().copied());
             match &pod.node {
                 Some(node) => {
-                    let entry = world.nodes.entry(Arc::clone(node)).or_default();
+                    let entry = topology.nodes.entry(Arc::clone(node)).or_default();
                     entry.pods.push(pod.addresses.to_vec());
                 }
-                None => world.elsewhere.extend(pod.addresses.iter().copied()),
+                None => topology.unplaced.extend(pod.addresses.iter().copied()),
             }
         }
         let of_nodes: BTreeSet<IpAddr> =
@@ -90,49 +91,50 @@ impl World {
             }
             match &endpoint.node {
                 Some(node) => {
-                    world.nodes.entry(Arc::clone(node)).or_default().pods.push(vec![address]);
+                    topology.nodes.entry(Arc::clone(node)).or_default().pods.push(vec![address]);
                 }
-                None => drop(world.elsewhere.insert(address)),
+                None => drop(topology.unplaced.insert(address)),
             }
         }
-        world.nodes.retain(|name, _| !name.is_empty());
-        world
+        topology.nodes.retain(|name, _| !name.is_empty());
+        topology
     }
 
-    /// The nodes' names, in their order.
+    /// Returns the node names in sorted order.
     pub fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.nodes.keys()
     }
 
-    /// Whether there is such a node.
+    /// Whether the node exists.
     pub fn has(&self, node: &str) -> bool {
         self.nodes.contains_key(node)
     }
 
-    /// Adds a node of which nothing but its name is known.
+    /// Adds a node known only by name.
     pub fn add(&mut self, node: &str) {
         self.nodes.entry(node.into()).or_default();
     }
 
-    /// The node whose own address this is, or whose subnet it is out of.
+    /// Returns the node that has `address` as its underlay address, on a pod or in a subnet.
     pub fn node_at(&self, address: IpAddr) -> Option<&Arc<str>> {
-        let is_own = |node: &WorldNode| node.underlay == Some(address);
-        let holds = |node: &WorldNode| {
+        let is_own = |node: &TopologyNode| node.underlay == Some(address);
+        let holds = |node: &TopologyNode| {
             node.pods.iter().flatten().any(|pod| *pod == address)
                 || node.leases.iter().any(|lease| lease.contains(address))
         };
-        let find = |is: &dyn Fn(&WorldNode) -> bool| self.nodes.iter().find(|(_, node)| is(node));
+        let find =
+            |is: &dyn Fn(&TopologyNode) -> bool| self.nodes.iter().find(|(_, node)| is(node));
         find(&is_own).or_else(|| find(&holds)).map(|(name, _)| name)
     }
 
-    /// An address of this family that is the node's own.
+    /// Returns one of the node's own addresses in the given family.
     pub fn address_of(&self, node: &str, is_v4: bool) -> Option<IpAddr> {
         let node = self.nodes.get(node)?;
         let gateways = node.leases.iter().filter_map(|lease| gateway(*lease));
         node.underlay.into_iter().chain(gateways).find(|address| address.is_ipv4() == is_v4)
     }
 
-    /// The tables of a node's switch, with all Services that have anything to do with one of the targets.
+    /// Builds a node's switch tables, including only the Services that may match `targets`.
     pub fn tables(
         &self,
         node: &str,
@@ -148,7 +150,7 @@ impl World {
         let ports = targets.iter().map(|(_, port)| *port).collect();
         let concerned: BTreeSet<ObjectName> = state
             .services()
-            .filter(|view| may_be_at(view, &addresses, &ports))
+            .filter(|view| may_match(view, &addresses, &ports))
             .map(|view| view.service.id.clone())
             .collect();
         let node_addresses = primary_addresses(None, state.node_addresses(node));
@@ -175,11 +177,11 @@ impl World {
             let pods = other.pods.iter().flatten().map(|pod| IpNetwork::from(*pod));
             peer(
                 name,
-                other.underlay.unwrap_or(NOWHERE),
+                other.underlay.unwrap_or(UNKNOWN_UNDERLAY),
                 other.leases.iter().copied().chain(pods).collect(),
             )
         });
-        let elsewhere = self.elsewhere.iter().map(|address| IpNetwork::from(*address)).collect();
+        let unplaced = self.unplaced.iter().map(|address| IpNetwork::from(*address)).collect();
         let inputs = Inputs {
             generation: 1,
             node: Node {
@@ -194,7 +196,7 @@ impl World {
             awaited: Awaited::Nobody,
             host_mtu: Some(MTU),
             pods: pods.collect(),
-            peers: peers.chain([peer("", NOWHERE, elsewhere)]).collect(),
+            peers: peers.chain([peer("", UNKNOWN_UNDERLAY, unplaced)]).collect(),
             services,
             policies: Arc::new(PolicyTable::off()),
             established: Established::default(),
@@ -202,11 +204,11 @@ impl World {
         compile::compile(inputs).0
     }
 
-    /// The first addresses of a node's subnets. A node without one has one all the same once it runs, so that
-    /// something near the end of the range stands for it.
+    /// Returns a node's gateway addresses. A node without a subnet would lease one when it runs, so
+    /// an unused address near the end of the range stands in.
     fn gateways(
         &self,
-        node: &WorldNode,
+        node: &TopologyNode,
         ranges: &[IpNetwork],
     ) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
         let of_family = |is_v4: bool| {
@@ -226,11 +228,11 @@ impl World {
         (v4, v6)
     }
 
-    /// The last address of a range that nobody has, and neither the one before it.
+    /// Returns the highest address in `range` that is unused and whose predecessor is also unused.
     fn unused(&self, range: IpNetwork) -> Option<IpAddr> {
         let is_free = |address: IpAddr| {
             range.contains(address)
-                && !self.elsewhere.contains(&address)
+                && !self.unplaced.contains(&address)
                 && self.node_at(address).is_none()
         };
         let below = |count: u32| -> Option<IpAddr> {
@@ -251,10 +253,10 @@ impl World {
     }
 }
 
-/// Stands for a node whose own address nobody knows.
-const NOWHERE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// Placeholder for an unknown underlay address.
+const UNKNOWN_UNDERLAY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// The first address of a subnet behind its network address.
+/// Returns the first address after a subnet's network address.
 fn gateway(lease: IpNetwork) -> Option<IpAddr> {
     Some(match lease {
         IpNetwork::V4(v4) => Ipv4Addr::from_bits(v4.network().to_bits().checked_add(1)?).into(),
@@ -262,15 +264,15 @@ fn gateway(lease: IpNetwork) -> Option<IpAddr> {
     })
 }
 
-/// Whether anything of a Service may be at one of these addresses, or, at any address, at one of these node ports.
-fn may_be_at(view: &ServiceView, addresses: &BTreeSet<IpAddr>, ports: &BTreeSet<u16>) -> bool {
+/// Whether the Service has one of `addresses`, or a node port in `ports`.
+fn may_match(view: &ServiceView, addresses: &BTreeSet<IpAddr>, ports: &BTreeSet<u16>) -> bool {
     let all = view.cluster_ips.iter().chain(&view.load_balancer_ips);
     let mut all = all.chain(&view.service.external_ips);
     all.any(|address| addresses.contains(address))
         || view.node_ports.iter().flatten().any(|port| ports.contains(port))
 }
 
-/// The pod that has an address for itself.
+/// Returns the pod that owns `address`, ignoring host-network and finished pods.
 pub fn pod_at(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodView>> {
     let mut pods = state.pods_at(address).filter(|pod| !pod.host_network && !pod.is_finished());
     pods.next()
