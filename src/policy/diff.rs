@@ -1,8 +1,8 @@
-//! What becomes different for pods when one set of manifests takes another one's place.
+//! Reachability differences between two sets of manifests.
 //!
-//! Every pair of pods that are in both is asked about what the policies of either can tell apart: each port that a
-//! rule or a container names, the ones beside it, one more, and something without ports; in every family of addresses
-//! that both pods have.
+//! Every pair of pods present in both sets is evaluated in each IP family they share. The probes
+//! cover all traffic that the policies can distinguish: each port or range named by a rule or a
+//! container, the ranges in between, and traffic without ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,13 +17,13 @@ use vswitch::service::Protocol;
 use super::{Evaluator, addresses_of, family};
 use crate::compile::policies::protocol_of;
 
-/// Most questions of one comparison, in each family of addresses.
-const QUESTIONS_MAX: usize = 50_000_000;
+/// Maximum number of evaluations per comparison and IP family.
+const PROBES_MAX: usize = 50_000_000;
 
-/// What is different.
+/// The result of a comparison.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
-    /// Pairs of pods for whom something is different.
+    /// Pod pairs whose reachability changed.
     pub pairs: Vec<PairDifference>,
     /// Pods that only the old manifests have.
     pub only_old: Vec<String>,
@@ -31,33 +31,33 @@ pub struct Difference {
     pub only_new: Vec<String>,
 }
 
-/// A pair of pods for whom something is different.
+/// A pod pair whose reachability changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PairDifference {
-    /// Who sends.
+    /// The source pod.
     pub from: String,
-    /// Who is sent to.
+    /// The destination pod.
     pub to: String,
-    /// What is allowed now and was not.
+    /// Newly allowed traffic.
     pub allowed: Vec<String>,
-    /// What is not allowed any more.
+    /// Newly denied traffic.
     pub denied: Vec<String>,
 }
 
-/// Compares.
+/// Compares reachability under the old and new manifests.
 ///
 /// # Errors
-/// When there are too many questions to ask.
+/// If there are too many pods and port ranges to compare.
 pub fn compare(old: &Evaluator, new: &Evaluator) -> Result<Difference, String> {
     let pods = |evaluator: &Evaluator| -> BTreeMap<String, Arc<PodView>> {
         evaluator.pods().map(|view| (view.id.to_string(), Arc::clone(view))).collect()
     };
     let (before, after) = (pods(old), pods(new));
     let ranges = Ranges::of([old.state(), new.state()]);
-    let questions = before.len() * before.len() * (ranges.0.len() + 1);
-    if questions > QUESTIONS_MAX {
+    let probes = before.len() * before.len() * (ranges.0.len() + 1);
+    if probes > PROBES_MAX {
         return Err(format!(
-            "{} pods and {} ranges of ports are too much to compare: divide the manifests",
+            "cannot compare {} pods over {} port ranges: too many combinations; split the manifests",
             before.len(),
             ranges.0.len()
         ));
@@ -75,7 +75,7 @@ pub fn compare(old: &Evaluator, new: &Evaluator) -> Result<Difference, String> {
             let changes: Vec<Change> = same_families(&was, &is)
                 .map(|(was, is)| {
                     let mut change = Change::of(is);
-                    for (traffic, range) in ranges.questions() {
+                    for (traffic, range) in ranges.probes() {
                         let was = old.judge(was.0, was.1, traffic).passes();
                         match (was, new.judge(is.0, is.1, traffic).passes()) {
                             (false, true) => change.allowed.push(range),
@@ -97,10 +97,10 @@ pub fn compare(old: &Evaluator, new: &Evaluator) -> Result<Difference, String> {
     Ok(difference)
 }
 
-/// A sender's address and a receiver's.
+/// Source and destination addresses.
 type Ends = (IpAddr, IpAddr);
 
-/// The old and the new addresses of one family; where the family itself is another one, of both.
+/// Pairs old and new addresses by family. If no family is shared, pairs the first of each.
 fn same_families<'e>(was: &'e [Ends], is: &'e [Ends]) -> impl Iterator<Item = (Ends, Ends)> + 'e {
     let same = is.iter().filter_map(|is| {
         let was = was.iter().find(|was| was.0.is_ipv4() == is.0.is_ipv4())?;
@@ -111,7 +111,7 @@ fn same_families<'e>(was: &'e [Ends], is: &'e [Ends]) -> impl Iterator<Item = (E
     same.chain(other.flatten())
 }
 
-/// What is different for a pair of pods in one family of addresses: places in [`Ranges`].
+/// The changes for a pod pair in one IP family, as indices into [`Ranges`].
 struct Change {
     family: &'static str,
     allowed: Vec<usize>,
@@ -124,21 +124,21 @@ impl Change {
     }
 }
 
-/// Ranges of ports, in each of which all ports are alike to every policy.
+/// Port ranges within which every policy treats all ports alike.
 #[derive(Debug)]
 struct Ranges(Vec<Range>);
 
-/// Ports of a protocol from the first to the last; `None`: what has no ports.
+/// A protocol and an inclusive port range; `None` for traffic without ports.
 type Range = Option<(Protocol, u16, u16)>;
 
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 
 impl Ranges {
     fn of<'s>(states: impl IntoIterator<Item = &'s ClusterState>) -> Self {
-        // Where a range begins. Ports begin with 1.
+        // The first port of each range. Ports start at 1.
         let mut starts: BTreeSet<(Protocol, u32)> =
             PROTOCOLS.iter().map(|protocol| (*protocol, 1)).collect();
-        let mut cut = |protocol, first: u16, last: u16| {
+        let mut split = |protocol, first: u16, last: u16| {
             starts.insert((protocol, u32::from(first).max(1)));
             starts.insert((protocol, u32::from(last) + 1));
         };
@@ -153,11 +153,11 @@ impl Ranges {
             let ports = network.chain(cluster).flat_map(|rule: &PolicyRule| rule.ports.iter());
             for port in ports {
                 if let PolicyPort::Numbers { protocol, ports } = port {
-                    cut(protocol_of(*protocol), ports.first, ports.last);
+                    split(protocol_of(*protocol), ports.first, ports.last);
                 }
             }
             for port in state.pods().flat_map(|view| view.ports()) {
-                cut(protocol_of(port.protocol), port.port, port.port);
+                split(protocol_of(port.protocol), port.port, port.port);
             }
         }
         let mut ranges = vec![None];
@@ -173,7 +173,7 @@ impl Ranges {
         Self(ranges)
     }
 
-    fn questions(&self) -> impl Iterator<Item = (Traffic, usize)> {
+    fn probes(&self) -> impl Iterator<Item = (Traffic, usize)> {
         let traffic = |range: &Range| match range {
             None => Traffic::Portless,
             Some((protocol, first, _)) => Traffic::Port { protocol: *protocol, port: *first },
@@ -181,7 +181,7 @@ impl Ranges {
         self.0.iter().enumerate().map(move |(ix, range)| (traffic(range), ix))
     }
 
-    /// What is different for people: in all families what is so in all of them, and else with the family's name.
+    /// Formats the changes, adding the family name to those that do not apply to all families.
     fn describe_all(&self, changes: &[Change], of: fn(&Change) -> &Vec<usize>) -> Vec<String> {
         let Some(first) = changes.first() else { return Vec::new() };
         let is_common =
@@ -197,7 +197,7 @@ impl Ranges {
         words
     }
 
-    /// These ranges for people: neighbours as one, and everything as one word.
+    /// Formats ranges, merging adjacent ones and abbreviating the full set as `everything`.
     fn describe(&self, found: &[usize]) -> Vec<String> {
         if found.len() == self.0.len() {
             return vec!["everything".to_owned()];

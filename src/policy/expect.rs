@@ -1,7 +1,7 @@
-//! What people expect of their policies, in a file, checked against them.
+//! Policy tests: a file of reachability expectations, checked against the policies.
 //!
 //! ```yaml
-//! manifests: ../manifests          # from here; --manifests says otherwise
+//! manifests: ../manifests          # relative to this file; --manifests overrides it
 //! checks:
 //! - {from: shop/web, to: shop/api, port: 8080, reachable: true}
 //! - {from: [shop/*, "*/probe"], to: shop/db, port: postgres, reachable: false}
@@ -21,20 +21,20 @@ use vswitch::service::Protocol;
 use super::matrix::{Probe, ProbePort};
 use super::{Evaluator, addresses_of, family};
 
-/// Longest file of expectations.
+/// Maximum size of an expectations file, in bytes.
 const FILE_LEN_MAX: usize = 1 << 20;
 
-/// Most failures that are told.
+/// Maximum number of failures reported.
 const FAILURES_MAX: usize = 1000;
 
 /// A file of expectations.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expectations {
-    /// The directory of manifests, from where the file is.
+    /// The manifest directory, relative to the expectations file.
     #[serde(default)]
     pub manifests: Option<PathBuf>,
-    /// What is expected.
+    /// The checks to run.
     pub checks: Vec<Check>,
 }
 
@@ -42,28 +42,28 @@ pub struct Expectations {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Check {
-    /// What it is about, for people.
+    /// An optional description.
     #[serde(default)]
     pub name: Option<String>,
-    /// Who sends: `namespace/pod`, with `*` for any of either, or an address.
+    /// Sources: an address or `namespace/pod`, where either part may contain `*`.
     pub from: OneOrMore<String>,
-    /// Who is sent to, likewise.
+    /// Destinations, in the same format as `from`.
     pub to: OneOrMore<String>,
     /// Ports by number or name.
     #[serde(default)]
     pub port: Option<OneOrMore<Port>>,
-    /// The protocol. ICMP stands for everything that has no ports.
+    /// The protocol. ICMP stands for all protocols without ports.
     #[serde(default)]
     pub protocol: CheckProtocol,
-    /// Whether all of these senders reach all of these receivers, or none does.
+    /// `true` if every source must reach every destination, `false` if none may.
     pub reachable: bool,
 }
 
-/// One, or a list.
+/// A single value or a list.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub enum OneOrMore<T> {
-    /// One.
+    /// A single value.
     One(T),
     /// A list.
     More(Vec<T>),
@@ -84,11 +84,11 @@ impl<T> OneOrMore<T> {
 pub enum Port {
     /// The number.
     Number(u16),
-    /// The name that the receiver's containers have for it.
+    /// The name of a container port on the destination.
     Name(String),
 }
 
-/// A protocol that can be expected.
+/// The protocol of a check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum CheckProtocol {
@@ -99,52 +99,52 @@ pub enum CheckProtocol {
     Udp,
     /// SCTP.
     Sctp,
-    /// What has no ports.
+    /// ICMP, or any other protocol without ports.
     Icmp,
 }
 
-/// What came of all checks.
+/// The results of all checks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Checks that hold.
+    /// Number of checks that passed.
     pub passed: usize,
-    /// Checks that do not.
+    /// Number of checks that failed.
     pub failed: usize,
-    /// What does not hold.
+    /// Details of the failures.
     pub failures: Vec<Failure>,
 }
 
-/// A sender and a receiver for whom a check does not hold, or a check that is about nobody.
+/// A source and destination that violate a check, or a check that matches no pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// The check's place in the file, from 0.
+    /// Zero-based index of the check in the file.
     pub check: usize,
-    /// Its name.
+    /// The check's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Who sends.
+    /// The source.
     pub from: String,
-    /// Who is sent to.
+    /// The destination.
     pub to: String,
-    /// What is sent: `TCP 80`.
+    /// The traffic, such as `TCP 80`.
     pub what: String,
-    /// What was expected.
+    /// The expected reachability.
     pub expected: bool,
-    /// Why it is not so.
+    /// Why the expectation is not met.
     pub reason: String,
 }
 
-/// Reads a file of expectations.
+/// Parses and validates an expectations file.
 ///
 /// # Errors
-/// What is wrong, with the line where that is known.
+/// If the file is invalid. The message includes the line number when it is known.
 pub fn parse(text: &str) -> Result<Expectations, String> {
     if text.len() > FILE_LEN_MAX {
-        return Err(format!("the file is longer than {FILE_LEN_MAX} bytes: divide it"));
+        return Err(format!("the file is longer than {FILE_LEN_MAX} bytes; split it"));
     }
     let found: Expectations = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     if found.checks.is_empty() {
-        return Err("checks: is empty: a test that expects nothing cannot fail".to_owned());
+        return Err("checks: is empty; add at least one check".to_owned());
     }
     for (ix, check) in found.checks.iter().enumerate() {
         let is_icmp = check.protocol == CheckProtocol::Icmp;
@@ -153,12 +153,12 @@ pub fn parse(text: &str) -> Result<Expectations, String> {
             Some(_) if is_icmp => return refuse("port: ICMP has no ports"),
             Some(ports) if ports.as_slice().is_empty() => return refuse("port: is empty"),
             None if !is_icmp => {
-                return refuse("port: is missing; for what has none write `protocol: ICMP`");
+                return refuse("port: is missing; use `protocol: ICMP` for traffic without ports");
             }
             Some(_) | None => {}
         }
         if check.from.as_slice().is_empty() || check.to.as_slice().is_empty() {
-            return refuse("from, to: an empty list is about nobody");
+            return refuse("from, to: must not be empty");
         }
     }
     Ok(found)
@@ -184,7 +184,7 @@ impl End<'_> {
 }
 
 impl Evaluator {
-    /// Checks what is expected.
+    /// Runs all checks.
     pub fn check(&self, expectations: &Expectations) -> Report {
         let mut report = Report::default();
         for (ix, check) in expectations.checks.iter().enumerate() {
@@ -217,7 +217,7 @@ impl Evaluator {
                 let ends = self.ends(pattern);
                 if ends.is_empty() {
                     let reason =
-                        format!("{pattern:?} is no pod that has an address, and no address");
+                        format!("{pattern:?} is not an address and matches no pod with an address");
                     let text = || pattern.clone();
                     failures.push(failure(text(), text(), "-".to_owned(), reason));
                 }
@@ -235,7 +235,7 @@ impl Evaluator {
                         Ok(traffic) => self.check_pair(from, to, traffic),
                         Err(why) => vec![(false, why)],
                     };
-                    // Who is to be kept out is kept out in no family, if one lets it in.
+                    // The expectation must hold in every IP family.
                     if let Some((_, why)) =
                         found.into_iter().find(|(passes, _)| *passes != check.reachable)
                     {
@@ -245,7 +245,7 @@ impl Evaluator {
             }
         }
         if asked == 0 && failures.is_empty() {
-            let reason = "it is about nobody but a pod and itself".to_owned();
+            let reason = "the only source is also the only destination".to_owned();
             failures.push(failure(String::new(), String::new(), "-".to_owned(), reason));
         }
         failures
@@ -256,13 +256,13 @@ impl Evaluator {
             return vec![End::Address(address)];
         }
         let Some((namespace, name)) = pattern.split_once('/') else { return Vec::new() };
-        let is_meant = |view: &&Arc<PodView>| {
-            is_like(&view.id.namespace, namespace) && is_like(&view.id.name, name)
+        let is_match = |view: &&Arc<PodView>| {
+            matches_glob(&view.id.namespace, namespace) && matches_glob(&view.id.name, name)
         };
-        self.pods().filter(is_meant).map(End::Pod).collect()
+        self.pods().filter(is_match).map(End::Pod).collect()
     }
 
-    /// Whether it may go on, and why or why not, in every family of addresses that both have.
+    /// Returns the result and its reason for each IP family that both ends have.
     fn check_pair(&self, from: &End<'_>, to: &End<'_>, traffic: Traffic) -> Vec<(bool, String)> {
         let of_family = |addresses: &[IpAddr], like: IpAddr| {
             addresses.iter().copied().find(|address| address.is_ipv4() == like.is_ipv4())
@@ -280,24 +280,24 @@ impl Evaluator {
             }
         };
         if found.is_empty() {
-            return vec![(false, "they have no family of addresses in common".to_owned())];
+            return vec![(false, "no common IP family".to_owned())];
         }
         let is_one = found.len() == 1;
         let answer = |(from, to): (IpAddr, IpAddr)| {
             let answer = self.explain(from, to, traffic);
             let sides = [("egress", &answer.egress), ("ingress", &answer.ingress)];
             let passes = answer.passes();
-            let told = sides.iter().filter(|(_, side)| side.verdict.passes() == passes);
-            let told: Vec<String> =
-                told.map(|(direction, side)| format!("{direction}: {}", side.reason)).collect();
-            let told = told.join("; ");
-            (passes, if is_one { told } else { format!("by {}, {told}", family(from)) })
+            let reasons = sides.iter().filter(|(_, side)| side.verdict.passes() == passes);
+            let reasons: Vec<String> =
+                reasons.map(|(direction, side)| format!("{direction}: {}", side.reason)).collect();
+            let reasons = reasons.join("; ");
+            (passes, if is_one { reasons } else { format!("over {}, {reasons}", family(from)) })
         };
         found.into_iter().map(answer).collect()
     }
 }
 
-/// What a check sends to a receiver, with its name for people. An error says why nothing can be sent.
+/// Returns the labeled traffic that a check sends to `to`, or the reason a port cannot be resolved.
 fn probes(check: &Check, to: &End<'_>) -> Vec<(String, Result<Traffic, String>)> {
     let protocol = match check.protocol {
         CheckProtocol::Tcp => Protocol::Tcp,
@@ -316,13 +316,13 @@ fn probes(check: &Check, to: &End<'_>) -> Vec<(String, Result<Traffic, String>)>
                 let port = ProbePort::Name(name.clone());
                 let found = Probe { protocol: Some(protocol), port }.traffic(view);
                 if found.is_empty() {
-                    let why = format!("{} has no {protocol} port with the name {name:?}", view.id);
+                    let why = format!("{} has no {protocol} port named {name:?}", view.id);
                     probes.push((format!("{protocol} {name}"), Err(why)));
                 }
                 probes.extend(found.into_iter().map(|one| (format!("{protocol} {name}"), Ok(one))));
             }
             (Port::Name(name), End::Address(_)) => {
-                let why = "an address has no names for its ports".to_owned();
+                let why = "a named port requires a pod as the destination".to_owned();
                 probes.push((format!("{protocol} {name}"), Err(why)));
             }
         }
@@ -330,8 +330,8 @@ fn probes(check: &Check, to: &End<'_>) -> Vec<(String, Result<Traffic, String>)>
     probes
 }
 
-/// Whether a name is like a pattern, in which `*` stands for anything.
-fn is_like(name: &str, pattern: &str) -> bool {
+/// Whether `name` matches `pattern`, in which `*` matches any substring.
+fn matches_glob(name: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(first) = parts.next() else { return false };
     let Some(mut rest) = name.strip_prefix(first) else { return false };
@@ -349,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns() {
+    fn glob_patterns_match() {
         for (name, pattern, like) in [
             ("web", "web", true),
             ("web", "we", false),
@@ -362,12 +362,12 @@ mod tests {
             ("acc", "a*c*c", true),
             ("", "*", true),
         ] {
-            assert_eq!(is_like(name, pattern), like, "{name} {pattern}");
+            assert_eq!(matches_glob(name, pattern), like, "{name} {pattern}");
         }
     }
 
     #[test]
-    fn a_file_that_makes_no_sense_is_refused() {
+    fn invalid_expectations_are_rejected() {
         let check = |text: &str| parse(&format!("checks:\n- {{{text}}}\n")).map(drop);
         assert_eq!(check("from: a/b, to: a/c, port: 80, reachable: true"), Ok(()));
         assert_eq!(check("from: [a/b, x/*], to: a/c, port: [80, http], reachable: true"), Ok(()));
@@ -377,12 +377,12 @@ mod tests {
             ("from: a/b, to: a/c, port: 1, protocol: ICMP, reachable: true", "ICMP has no ports"),
             ("from: a/b, to: a/c, port: 80", "reachable"),
             ("from: a/b, to: a/c, port: 80, reachable: true, extra: 1", "extra"),
-            ("from: [], to: a/c, port: 80, reachable: true", "about nobody"),
+            ("from: [], to: a/c, port: 80, reachable: true", "must not be empty"),
             ("from: a/b, to: a/c, port: [], reachable: true", "port: is empty"),
         ] {
             let error = check(text).unwrap_err();
             assert!(error.contains(why), "{text}: {error}");
         }
-        assert!(parse("checks: []").unwrap_err().contains("cannot fail"));
+        assert!(parse("checks: []").unwrap_err().contains("at least one check"));
     }
 }

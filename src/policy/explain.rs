@@ -1,4 +1,4 @@
-//! Why somebody may reach somebody, or may not.
+//! Explanations of policy verdicts.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,60 +10,60 @@ use vswitch::policy::{Direction, PolicyTable, Question, RuleName, Ruling, Traffi
 use super::{Evaluator, is_own_node};
 use crate::compile::policies::Miss;
 
-/// What the rules of both sides say.
+/// The policy results for both directions of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyAnswer {
-    /// The sender's.
+    /// The result of the source's egress rules.
     pub egress: SideAnswer,
-    /// The receiver's.
+    /// The result of the destination's ingress rules.
     pub ingress: SideAnswer,
 }
 
 impl PolicyAnswer {
-    /// Whether it may go on.
+    /// Whether both directions let the traffic through.
     pub fn passes(&self) -> bool {
         self.egress.verdict.passes() && self.ingress.verdict.passes()
     }
 }
 
-/// What the rules of one side say.
+/// The policy result for one direction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SideAnswer {
-    /// Whether it may go on.
+    /// The verdict for this direction.
     pub verdict: Verdict,
     /// The NetworkPolicies that isolate the pod in this direction, as `namespace/name`.
     pub isolating: Vec<String>,
-    /// The rule of the admin tier that left it to the next one.
+    /// The admin-tier `Pass` rule that deferred to the next tier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passed: Option<RuleAnswer>,
     /// The rule that decided.
     pub rule: Option<RuleAnswer>,
-    /// Why, for people.
+    /// A human-readable reason for the verdict.
     pub reason: String,
-    /// Where no rule of the isolating policies matches: what is wrong with each.
+    /// If no rule of the isolating policies matches, why each one failed to match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub misses: Vec<Miss>,
 }
 
-/// Whether something may go on.
+/// A policy verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// It may.
+    /// The traffic is allowed.
     Allow,
-    /// It may not.
+    /// The traffic is denied.
     Deny,
-    /// It may, since what is denied is only counted.
+    /// The traffic would be denied, but audit mode only counts it.
     Audit,
 }
 
 impl Verdict {
-    /// Whether it goes on.
+    /// Whether the traffic is let through.
     pub fn passes(self) -> bool {
         self != Self::Deny
     }
 
-    /// As it stands in answers.
+    /// Returns the name used in output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Allow => "allow",
@@ -78,11 +78,11 @@ impl Verdict {
 pub struct RuleAnswer {
     /// `admin`, `namespace` or `baseline`.
     pub tier: String,
-    /// The policy, as `namespace/name`, or its name alone if it is the cluster's.
+    /// The policy as `namespace/name`, or just the name if it is cluster-scoped.
     pub policy: String,
     /// `egress` or `ingress`.
     pub direction: String,
-    /// Its place in the policy's list for this direction, from 0.
+    /// Zero-based index among the policy's rules for this direction.
     pub rule: u32,
 }
 
@@ -98,12 +98,12 @@ impl From<&RuleName> for RuleAnswer {
 }
 
 impl Evaluator {
-    /// Says whether `from` may reach `to`, and why.
+    /// Explains whether `from` may reach `to`.
     pub fn explain(&self, from: IpAddr, to: IpAddr, traffic: Traffic) -> PolicyAnswer {
         self.explain_at(from, to, traffic, is_own_node(&self.state, from, to))
     }
 
-    /// The same, for whoever knows better whether one of the two is a pod and the other its node.
+    /// Like [`Self::explain`], but the caller determines whether the ends are a pod and its node.
     pub fn explain_at(
         &self,
         from: IpAddr,
@@ -126,7 +126,7 @@ impl Evaluator {
         }
     }
 
-    /// Why none of the rules matches of the policies that isolate the pod at `own`.
+    /// Lists why each rule of the policies isolating the pod at `own` fails to match.
     fn misses(
         &self,
         direction: Direction,
@@ -146,17 +146,17 @@ impl Evaluator {
 }
 
 impl SideAnswer {
-    /// Says in words what was ruled about the pod at `own`, or about whoever else is there.
+    /// Describes the ruling for the address `own`, which need not be a pod's.
     pub fn of(table: &PolicyTable, direction: Direction, ruling: &Ruling<'_>, own: IpAddr) -> Self {
-        let who = match table.subject(own) {
-            Some(subject) => format!("the pod {}", subject.name),
+        let target = match table.subject(own) {
+            Some(subject) => format!("pod {}", subject.name),
             None => own.to_string(),
         };
         let reason = match ruling.why {
             Why::NoRules if table.subject(own).is_none() => {
-                format!("{who} is no pod with an address of its own: no policy is for it")
+                format!("{target} is not a pod address, so no policy applies")
             }
-            Why::NoRules => format!("no policy is for {who} in this direction"),
+            Why::NoRules => format!("no policy applies to {target} in this direction"),
             Why::Itself => "a pod always reaches itself".to_owned(),
             Why::OwnNode => "a pod and its own node always reach each other".to_owned(),
             Why::Rule(rule) => {
@@ -167,18 +167,18 @@ impl SideAnswer {
                 let policies: Vec<&str> =
                     ruling.isolating.iter().map(|policy| policy.as_str()).collect();
                 format!(
-                    "{who} is isolated for {direction} by {}, and no rule of theirs matches",
+                    "{target} is isolated for {direction} by {}, and no rule matches",
                     policies.join(", ")
                 )
             }
             Why::NotIsolated => {
                 format!(
-                    "no NetworkPolicy isolates {who} for {direction}, and no other rule matches"
+                    "no NetworkPolicy isolates {target} for {direction}, and no other rule matches"
                 )
             }
         };
         let reason = match ruling.passed {
-            Some(rule) => format!("{} passes it on; {reason}", describe(rule)),
+            Some(rule) => format!("{} defers to the next tier; {reason}", describe(rule)),
             None => reason,
         };
         Self {
@@ -199,12 +199,12 @@ impl SideAnswer {
     }
 }
 
-/// A rule for people: `rule 0 for ingress of the NetworkPolicy default/web`.
+/// Formats a rule, such as `ingress rule 0 of policy default/web (namespace tier)`.
 fn describe(rule: &Arc<RuleName>) -> String {
     format!(
-        "rule {} for {} of the policy {} ({} tier)",
-        rule.rule,
+        "{} rule {} of policy {} ({} tier)",
         rule.direction,
+        rule.rule,
         rule.policy,
         rule.policy.tier()
     )

@@ -1,4 +1,4 @@
-//! Who may reach whom: every ordered pair of pods.
+//! The reachability matrix of all ordered pairs of pods.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,34 +12,34 @@ use vswitch::service::Protocol;
 
 use super::{Evaluator, addresses_of};
 
-/// Most pods of a matrix: four million pairs.
+/// Maximum number of pods in a matrix (four million pairs).
 pub const PODS_MAX: usize = 2000;
 
-/// What is to be sent.
+/// The traffic to test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
     /// The protocol; `None` for one without ports, such as ICMP.
     pub protocol: Option<Protocol>,
-    /// The receiver's port.
+    /// The destination port.
     pub port: ProbePort,
 }
 
-/// A receiver's port.
+/// A destination port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbePort {
-    /// This one.
+    /// A port number.
     Number(u16),
-    /// The one that the receiver's containers call so. A pod that has none is not reached there.
+    /// A container port name. A pod without that port counts as unreachable.
     Name(String),
 }
 
-/// Senders, each with its receivers, and whether it may reach them: pods as `namespace/name`.
+/// Reachability by source and then destination, both as `namespace/name`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Matrix(pub BTreeMap<String, BTreeMap<String, bool>>);
 
 impl ProbePort {
-    /// A number, or else a name.
+    /// Parses a port number, treating any other text as a name.
     pub fn parse(text: &str) -> Self {
         text.parse().map_or_else(|_| Self::Name(text.to_owned()), Self::Number)
     }
@@ -55,7 +55,7 @@ impl fmt::Display for ProbePort {
 }
 
 impl Probe {
-    /// Everything that is meant at this receiver. None when it has no port of that name.
+    /// Resolves the probe for a destination pod. Empty if the pod lacks the named port.
     pub fn traffic(&self, to: &PodView) -> Vec<Traffic> {
         let Some(protocol) = self.protocol else { return vec![Traffic::Portless] };
         match &self.port {
@@ -72,7 +72,7 @@ impl Probe {
 }
 
 impl Evaluator {
-    /// Whether a pod may reach another one, in every family of addresses that both have. `None` when there is none.
+    /// Whether `from` may reach `to` in every IP family they share. `None` if they share none.
     pub fn reaches(&self, from: &PodView, to: &PodView, probe: &Probe) -> Option<bool> {
         if from.id == to.id {
             return Some(!probe.traffic(to).is_empty());
@@ -86,7 +86,7 @@ impl Evaluator {
         (!addresses.is_empty()).then_some(all)
     }
 
-    /// The whole matrix.
+    /// Computes the matrix for all pods.
     ///
     /// # Errors
     /// When there are more than [`PODS_MAX`] pods.
@@ -94,7 +94,7 @@ impl Evaluator {
         let pods: Vec<&Arc<PodView>> = self.pods().collect();
         if pods.len() > PODS_MAX {
             return Err(format!(
-                "there are {} pods, and a matrix has at most {PODS_MAX}: ask with `weft explain`",
+                "{} pods exceed the matrix limit of {PODS_MAX}; use `weft explain` instead",
                 pods.len()
             ));
         }

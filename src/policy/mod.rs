@@ -1,7 +1,7 @@
-//! Questions about policies, asked of the objects alone: who may reach whom, why, and what a change would change.
+//! Offline network policy analysis: reachability, explanations and diffs.
 //!
-//! All answers come from [`judge`] and the rules that [`PolicyTables`] makes, which is what the switch
-//! decides with. So they cannot disagree with it.
+//! Results come from [`judge`] and the rules compiled by [`PolicyTables`]. The switch uses the same
+//! code, so the two cannot disagree.
 
 pub mod diff;
 pub mod expect;
@@ -23,7 +23,7 @@ use vswitch::policy::{Judgement, Question, Traffic, judge};
 pub use crate::api::policy as list;
 use crate::compile::policies::{Mode, PolicyTables, Scope};
 
-/// A state of the cluster with the rules for its pods.
+/// A cluster state with its compiled policy rules.
 #[derive(Debug)]
 pub struct Evaluator {
     state: ClusterState,
@@ -31,44 +31,44 @@ pub struct Evaluator {
 }
 
 impl Evaluator {
-    /// Makes the rules for the pods of `scope`, and puts them in force.
+    /// Compiles the rules for the pods in `scope`, with enforcement on.
     pub fn new(state: ClusterState, scope: Scope) -> Self {
         let tables = PolicyTables::of(&state, scope);
         Self { state, tables }
     }
 
-    /// The same, with rules that may only be counted.
+    /// Like [`Self::new`], but with an explicit mode such as audit.
     pub fn with_mode(state: ClusterState, scope: Scope, mode: Mode) -> Self {
         let mut tables = PolicyTables::new(scope, mode);
         tables.take_up_all(&state);
         Self { state, tables }
     }
 
-    /// The state.
+    /// Returns the cluster state.
     pub fn state(&self) -> &ClusterState {
         &self.state
     }
 
-    /// The rules.
+    /// Returns the compiled rules.
     pub fn tables(&self) -> &PolicyTables {
         &self.tables
     }
 
-    /// Whether `from` may reach `to`.
+    /// Evaluates the policies for traffic from `from` to `to`.
     pub fn judge(&self, from: IpAddr, to: IpAddr, traffic: Traffic) -> Judgement<'_> {
         let is_own_node = is_own_node(&self.state, from, to);
         judge(self.tables.table(), &Question { from, to, traffic, is_own_node })
     }
 
-    /// All pods that have an address and have not ended, by namespace and name. Those on their node's network are
-    /// among them: with the node's address, and as such without policies.
+    /// Returns the unfinished pods that have an address, sorted by namespace and name. This
+    /// includes host-network pods, which use the node's address and are not subject to policies.
     pub fn pods(&self) -> impl Iterator<Item = &Arc<PodView>> {
         let has_address = |view: &&Arc<PodView>| !view.is_finished() && !view.addresses.is_empty();
         self.state.pods().filter(has_address)
     }
 }
 
-/// Whether one of the two addresses is a pod's, and the other one of the node's that this pod is on.
+/// Whether one address is a pod's and the other belongs to that pod's node.
 pub fn is_own_node(state: &ClusterState, from: IpAddr, to: IpAddr) -> bool {
     let is_on = |pod: IpAddr, node: IpAddr| {
         let mut pods = state.pods_at(pod).filter(|view| !view.is_finished());
@@ -80,7 +80,7 @@ pub fn is_own_node(state: &ClusterState, from: IpAddr, to: IpAddr) -> bool {
     is_on(from, to) || is_on(to, from)
 }
 
-/// An address of each, in every family that both have.
+/// Returns a source and destination address for each family that both pods have.
 pub fn addresses_of(from: &PodView, to: &PodView) -> Vec<(IpAddr, IpAddr)> {
     let of = |view: &PodView, is_ipv4| {
         view.addresses.iter().copied().find(|address| address.is_ipv4() == is_ipv4)
@@ -89,39 +89,39 @@ pub fn addresses_of(from: &PodView, to: &PodView) -> Vec<(IpAddr, IpAddr)> {
     [true, false].into_iter().filter_map(common).collect()
 }
 
-/// The family of an address, for people.
+/// Returns the display name of an address's family.
 fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// Manifests, ready for questions.
+/// Manifests loaded for evaluation.
 #[derive(Debug)]
 pub struct Manifests {
-    /// What they declare.
+    /// The cluster state that they declare.
     pub state: ClusterState,
-    /// What became of each object.
+    /// The load status of each object.
     pub listing: Listing,
-    /// Pods that were given an address, since their manifests have none.
+    /// Pods that were assigned a placeholder address because their manifest has none.
     pub stand_ins: Vec<ObjectName>,
 }
 
-/// Which pods there are taken to be.
+/// The pods to include in an evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pods {
-    /// Those that are declared.
+    /// Only declared pods.
     Declared,
-    /// One more for each workload (Deployment, CronJob, ...), as it would make them: with its template's labels and
-    /// ports, and the workload's name.
+    /// Declared pods plus one per workload (Deployment, CronJob, ...), with the workload's name and
+    /// its template's labels and ports.
     OfWorkloads,
 }
 
 /// Reads a directory of manifests, or one file.
 ///
-/// A pod of which the manifest has no address gets one: it would have one out of the cluster's ranges if it ran, and so
-/// it has here, counted from their ends down so that it is nobody else's.
+/// A pod without an address gets one from the cluster ranges, as it would when running. These
+/// addresses are allocated from the top of each range to avoid collisions.
 ///
 /// # Errors
-/// When it cannot be read at all.
+/// If `path` cannot be read.
 pub fn read_manifests(path: &Path, config: &NodeConfig, pods: Pods) -> Result<Manifests, String> {
     let (directory, mut state) = source::load(path, config.allocation())?;
     if pods == Pods::OfWorkloads {
@@ -132,7 +132,7 @@ pub fn read_manifests(path: &Path, config: &NodeConfig, pods: Pods) -> Result<Ma
     Ok(Manifests { state, listing, stand_ins })
 }
 
-/// Adds a pod for each workload. Where another has its name, its kind goes with it: `web-cronjob`.
+/// Adds a pod for each workload. If the name is taken, the kind is appended: `web-cronjob`.
 fn add_workloads(directory: &Directory, state: &mut ClusterState) {
     for (kind, pod) in directory.workload_pods() {
         let ObjectName { namespace, name } = &pod.id;
@@ -144,7 +144,7 @@ fn add_workloads(directory: &Directory, state: &mut ClusterState) {
     }
 }
 
-/// Gives addresses to pods that have none. Returns which.
+/// Assigns addresses to pods that have none, and returns those pods.
 pub fn add_addresses(state: &mut ClusterState, ranges: &[IpNetwork]) -> Vec<ObjectName> {
     let taken: BTreeSet<IpAddr> = state.pods().flat_map(|view| &view.addresses).copied().collect();
     let lacking = state
@@ -167,7 +167,7 @@ pub fn add_addresses(state: &mut ClusterState, ranges: &[IpNetwork]) -> Vec<Obje
     added
 }
 
-/// The addresses of a range from its end on, without the last one.
+/// Iterates over a range in descending order, skipping the highest address.
 fn downwards(range: IpNetwork) -> Box<dyn Iterator<Item = IpAddr>> {
     match range {
         IpNetwork::V4(range) => {
