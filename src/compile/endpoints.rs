@@ -1,4 +1,4 @@
-//! What the switch of one node has to know of a Service, out of what is known of it in the cluster. Pure.
+//! Conversion of a Service into one node's frontends and endpoints. No I/O.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,19 +9,19 @@ use conf::cluster::{
 };
 use vswitch::service::{self, Algorithm, EndpointState, Family, Frontend};
 
-/// Where, and how, Services are served.
+/// The node context in which Services are compiled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Place {
     /// Name of the node.
     pub node: Arc<str>,
-    /// The zone that it is in.
+    /// The node's topology zone.
     pub zone: Option<Arc<str>>,
-    /// How an endpoint is chosen.
+    /// The load-balancing algorithm.
     pub balancing: Balancing,
 }
 
-/// The name of a Service's port, as the switch, its counters and people know it: `namespace/name:port`,
-/// with the port's name, or its number when it has none.
+/// Returns the name of a Service port as used in the switch, counters and output:
+/// `namespace/name:port`. An unnamed port is identified by its number.
 pub fn port_name(service: &Service, port: &ServicePort) -> String {
     if port.name.is_empty() {
         format!("{}:{}", service.id, port.port)
@@ -30,8 +30,8 @@ pub fn port_name(service: &Service, port: &ServicePort) -> String {
     }
 }
 
-/// The ports of a Service, one for each family that it has. None when the switch does not serve it: it is
-/// headless, a name for a name, refused, or somebody else's.
+/// Returns one entry per Service port and IP family. Empty if the Service is headless, of type
+/// ExternalName, rejected or handled by another proxy.
 pub fn service_ports(view: &ServiceView, place: &Place) -> Vec<service::ServicePort> {
     let service = &view.service;
     let is_served = view.refused.is_none()
@@ -87,8 +87,8 @@ fn policy(policy: TrafficPolicy) -> service::TrafficPolicy {
     }
 }
 
-/// Where clients send, in the order in which one address would be taken: its own, those for the world, the
-/// nodes'.
+/// Returns the frontends in order of precedence: cluster IPs, LoadBalancer IPs, external IPs and
+/// the node port.
 fn frontends(
     view: &ServiceView,
     (ix, service_port): (usize, &ServicePort),
@@ -139,14 +139,15 @@ fn endpoints(
     found.into_iter().map(endpoint).collect()
 }
 
-/// Which endpoints are near enough: as kube-proxy's `topologyModeFromHints`.
+/// The scope of preferred endpoints, following kube-proxy's `topologyModeFromHints`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Near {
-    /// Those that are meant for this node: every ready one has a hint for nodes, and one for this.
+    /// Endpoints hinted for this node. Requires node hints on all ready endpoints, including one
+    /// for this node.
     Node,
-    /// Those that are meant for this zone, by the same rule.
+    /// Endpoints hinted for this zone, with the same requirement for zone hints.
     Zone,
-    /// All.
+    /// All endpoints.
     All,
 }
 
@@ -187,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_chosen_as_the_configuration_says() {
+    fn algorithm_follows_configuration() {
         let web = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n\
                    spec: {clusterIP: 10.96.0.7, ports: [{port: 80}]}\n";
         let mut state = ClusterState::default();

@@ -1,32 +1,32 @@
-//! What of the Services is reached from outside of the switch, so that the host has to route it there. Pure.
+//! The Service frontends that the host must route to the switch. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use vswitch::service::{Family, Frontend, Protocol, ServicePort};
 
-/// Something that the host routes to the switch. Cluster IPs are not among it: their whole range is.
+/// A frontend that the host routes to the switch. Cluster IPs are routed as a whole range instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposed {
-    /// A port of each address of this node that has node ports.
+    /// A port on every local address that serves node ports.
     NodePort(Family, Protocol, u16),
-    /// One port of an address whose other ports are somebody else's: an external IP, or a host port.
+    /// A single port on a shared address: an external IP or a host port.
     Port(IpAddr, Protocol, u16),
-    /// All of an address: a load balancer's.
+    /// All ports of a LoadBalancer IP.
     Address(IpAddr),
 }
 
-/// All that is exposed, and what of it has changed.
+/// The set of exposed frontends, with change tracking.
 #[derive(Debug, Default)]
 pub struct Exposure {
-    /// With the number of Services' ports that expose it.
+    /// Number of Service ports that expose each frontend.
     counts: BTreeMap<Exposed, usize>,
-    /// What may be different since [`Exposure::take_changed`].
+    /// Frontends that may have changed since the last [`Exposure::take_changed`].
     changed: BTreeSet<Exposed>,
 }
 
 impl Exposure {
-    /// Takes up that a Service's port is in the table.
+    /// Records that a Service port was added to the table.
     pub(super) fn add(&mut self, port: &ServicePort) {
         for item in exposed_by(port) {
             *self.counts.entry(item).or_default() += 1;
@@ -34,7 +34,7 @@ impl Exposure {
         }
     }
 
-    /// Takes up that it is no more.
+    /// Records that a Service port was removed from the table.
     pub(super) fn remove(&mut self, port: &ServicePort) {
         for item in exposed_by(port) {
             self.changed.insert(item);
@@ -47,23 +47,23 @@ impl Exposure {
         }
     }
 
-    /// All that is exposed.
+    /// Iterates over the exposed frontends.
     pub fn iter(&self) -> impl Iterator<Item = Exposed> {
         self.counts.keys().copied()
     }
 
-    /// Whether this is exposed.
+    /// Whether `item` is exposed.
     pub fn holds(&self, item: Exposed) -> bool {
         self.counts.contains_key(&item)
     }
 
-    /// What may have come or gone since the last call.
+    /// Returns the frontends that may have been added or removed since the last call.
     pub fn take_changed(&mut self) -> BTreeSet<Exposed> {
         std::mem::take(&mut self.changed)
     }
 }
 
-/// What a port of a Service exposes.
+/// Returns the frontends that a Service port exposes.
 pub(super) fn exposed_by(port: &ServicePort) -> impl Iterator<Item = Exposed> {
     let (family, protocol) = (port.family, port.protocol);
     port.frontends.iter().filter_map(move |frontend| match *frontend {
@@ -102,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_exposed_until_its_last_port_is_gone() {
+    fn address_stays_exposed_until_last_port_is_removed() {
         let mut exposure = Exposure::default();
         let balancer = Exposed::Address([192, 0, 2, 9].into());
         let node_port = |number| Exposed::NodePort(Family::V4, Protocol::Tcp, number);
         exposure.add(&port(80));
         exposure.add(&port(443));
-        assert_eq!(exposure.take_changed().len(), 3, "no cluster IP among them");
+        assert_eq!(exposure.take_changed().len(), 3, "cluster IPs are not exposed");
         exposure.remove(&port(80));
         assert!(exposure.holds(balancer) && !exposure.holds(node_port(30_080)));
         assert_eq!(exposure.take_changed(), [node_port(30_080), balancer].into());

@@ -1,7 +1,7 @@
-//! Host ports: ports of this node's own addresses that lead to one of its pods. Pure, but for [`attach`].
+//! Host ports: ports on this node's addresses that forward to a local pod. No I/O.
 //!
-//! They are in the same table as Services, each as a Service with one endpoint. A host port comes before a node port
-//! of the same number: it is the more specific of the two.
+//! Each host port is a single-endpoint entry in the Service table. It takes precedence over a node
+//! port with the same number because it is more specific.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,25 +12,29 @@ use vswitch::service::{
     TrafficPolicy,
 };
 
-/// A port of this node that leads to one of its pods (`hostPort`; the CNI capability `portMappings`).
+/// A port on this node that forwards to a local pod (`hostPort`, the CNI `portMappings`
+/// capability).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
-    /// The node's address. `None`, `0.0.0.0` and `::` stand for all that have node ports, of the target's family.
+    /// The node address. `None`, `0.0.0.0` and `::` mean every address in the target's family that
+    /// serves node ports.
     pub address: Option<IpAddr>,
     /// Protocol.
     pub protocol: Protocol,
-    /// Port of the node.
+    /// The port on the node.
     pub port: u16,
-    /// Address and port of the pod. A pod with two families has one host port for each.
+    /// The pod's address and port. A dual-stack pod has one host port per family.
     pub target: (IpAddr, u16),
 }
 
-/// Why a pod does not get its host ports.
+/// The reason a host port was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HostPortError {
-    /// Another pod, or a Service, has it.
-    #[error("{protocol} port {port} of {place} is {holder}'s already: choose another hostPort")]
+    /// Another pod or a Service uses the port.
+    #[error(
+        "{protocol} port {port} on {place} is already used by {holder}; choose another hostPort"
+    )]
     Taken {
         /// The protocol.
         protocol: Protocol,
@@ -38,39 +42,35 @@ pub enum HostPortError {
         port: u16,
         /// The address, or "this node".
         place: String,
-        /// Who has it.
+        /// The pod or Service that uses the port.
         holder: String,
     },
-    /// The node itself could not go on without it.
-    #[error("{protocol} port {port} is the node's own, for its {purpose}: choose another hostPort")]
+    /// The node needs the port for itself.
+    #[error("{protocol} port {port} is reserved for the node's {purpose}; choose another hostPort")]
     Reserved {
         /// The protocol.
         protocol: Protocol,
         /// The port.
         port: u16,
-        /// What the node needs it for.
+        /// What the node uses the port for.
         purpose: &'static str,
     },
-    /// Nothing could ever be sent there, or it is sent past the switch.
-    #[error(
-        "hostIP {0} cannot be served: it is no address that other hosts send to, nor 127.0.0.1 or ::1"
-    )]
+    /// Traffic to this address can never reach the switch.
+    #[error("hostIP {0} cannot be served: use a routable unicast address, 127.0.0.1 or ::1")]
     Address(IpAddr),
-    /// The address is a pod's or a Service's, or might be.
-    #[error(
-        "hostIP {address} lies in {range}, which is the cluster's own: give an address of the node, or none"
-    )]
+    /// The address is in a pod or Service range.
+    #[error("hostIP {address} is in the cluster range {range}; use a node address or omit it")]
     Guarded {
         /// The address.
         address: IpAddr,
-        /// Where it lies.
+        /// The range that contains it.
         range: IpNetwork,
     },
-    /// What is sent to another host is not this node's to take.
-    #[error("hostIP {0} is no address of this node: give one of its own, or none")]
+    /// The address does not belong to this node.
+    #[error("hostIP {0} is not an address of this node; use a node address or omit it")]
     Foreign(IpAddr),
-    /// Address and target are not of one family.
-    #[error("hostIP {address} and the pod's address {target} are not of one family")]
+    /// The address and the target are in different IP families.
+    #[error("hostIP {address} and pod address {target} are in different IP families")]
     Family {
         /// The node's address.
         address: IpAddr,
@@ -78,38 +78,38 @@ pub enum HostPortError {
         target: IpAddr,
     },
     /// The pod has no address of that family.
-    #[error("hostIP {0} cannot lead to the pod, which has no address of that family")]
+    #[error("hostIP {0} cannot be served: the pod has no address in that IP family")]
     NoFamily(IpAddr),
-    /// The node itself is not on the network.
+    /// The pod is on a secondary network, which the node itself is not attached to.
     #[error(
-        "no port of the node leads to pods of the secondary network {0:?}: ask for it in the node's own network, or \
-         remove `portMappings` from `capabilities`"
+        "host ports are not supported on secondary network {0:?}; request them on the primary \
+         network, or remove `portMappings` from `capabilities`"
     )]
     Secondary(String),
-    /// No port of that protocol can lead anywhere.
-    #[error("protocol {0} is none of TCP (6), UDP (17) and SCTP (132)")]
+    /// The protocol is not supported.
+    #[error("unsupported protocol {0}: use TCP (6), UDP (17) or SCTP (132)")]
     Protocol(u8),
     /// A port is zero.
-    #[error("port 0 is no port: 1 to 65535")]
+    #[error("invalid port 0: use 1 to 65535")]
     Zero,
 }
 
-/// Whose host ports they are.
+/// The pod that owns a set of host ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owner {
-    /// What tells it from all others on this node.
+    /// An ID that is unique on this node.
     pub id: String,
-    /// What people call it.
+    /// The display name.
     pub name: String,
 }
 
-/// A port that the node keeps for itself, and what for.
+/// A port reserved for the node, with its purpose.
 pub type Reserved = (Protocol, u16, &'static str);
 
 /// The host ports of all pods of this node.
 #[derive(Debug, Default)]
 pub(super) struct HostPorts {
-    /// By the owner's id, with its name.
+    /// Owner name and ports, by owner ID.
     by_owner: BTreeMap<String, (String, Vec<HostPort>)>,
     reserved: Vec<Reserved>,
 }
@@ -119,7 +119,7 @@ impl HostPorts {
         Self { by_owner: BTreeMap::new(), reserved }
     }
 
-    /// Whether `owner` may have these, as far as other host ports go.
+    /// Validates `ports` and checks them for conflicts with other host ports.
     pub(super) fn check(&self, owner: &Owner, ports: &[HostPort]) -> Result<(), HostPortError> {
         for (ix, port) in ports.iter().enumerate() {
             self.check_one(port)?;
@@ -159,7 +159,7 @@ impl HostPorts {
         Ok(())
     }
 
-    /// Takes up the ports of `owner` in place of those that it had.
+    /// Replaces the ports of `owner` and returns the previous ones.
     pub(super) fn set(&mut self, owner: &Owner, ports: Vec<HostPort>) -> Vec<HostPort> {
         let before = if ports.is_empty() {
             self.by_owner.remove(&owner.id)
@@ -169,12 +169,12 @@ impl HostPorts {
         before.map(|(_, ports)| ports).unwrap_or_default()
     }
 
-    /// The ports of the one with this id.
+    /// Returns the ports of the owner `id`.
     pub(super) fn of(&self, id: &str) -> &[HostPort] {
         self.by_owner.get(id).map_or(&[], |(_, ports)| ports.as_slice())
     }
 
-    /// What the switch has to know of the ports of the one with this id, on a node with these addresses.
+    /// Returns the Service table entries for the owner `id`, given the node's addresses.
     pub(super) fn specs_of(
         &self,
         id: &str,
@@ -186,17 +186,17 @@ impl HostPorts {
         ports.iter().filter_map(move |port| Some((*port, port.spec(name, node)?)))
     }
 
-    /// The ids of all that have any.
+    /// Returns the IDs of all owners.
     pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
         self.by_owner.keys().map(String::as_str)
     }
 }
 
 impl HostPort {
-    /// The host ports of a pod with these addresses: without an address of the node one for each of the pod's.
+    /// Creates the host ports for a pod. Without a node address, each pod address gets one.
     ///
     /// # Errors
-    /// When the node's address has no counterpart among the pod's.
+    /// If the pod has no address in the family of `address`.
     pub fn of_pod(
         address: Option<IpAddr>,
         protocol: Protocol,
@@ -212,17 +212,17 @@ impl HostPort {
         }
     }
 
-    /// The one address that it is at, if it is not at all.
+    /// Returns the specific address, or `None` for a wildcard.
     pub(crate) fn only(&self) -> Option<IpAddr> {
         self.address.filter(|address| !address.is_unspecified())
     }
 
-    /// Whether it is the same port of the same place, wherever it leads.
+    /// Whether both have the same address, protocol and port, regardless of target.
     pub(super) fn is_at(&self, other: &Self) -> bool {
         self.meets(other) && self.only() == other.only()
     }
 
-    /// Whether one packet could be for both.
+    /// Whether one packet could match both.
     pub(crate) fn meets(&self, other: &Self) -> bool {
         self.protocol == other.protocol
             && self.port == other.port
@@ -262,7 +262,7 @@ impl HostPort {
             }],
             internal_policy: TrafficPolicy::Cluster,
             external_policy: TrafficPolicy::Cluster,
-            // There is nothing to choose.
+            // Irrelevant with a single endpoint.
             algorithm: Algorithm::Random,
             affinity: None,
         })
@@ -297,16 +297,16 @@ mod tests {
     }
 
     #[test]
-    fn one_port_of_an_address_has_one_pod() {
+    fn conflicting_host_ports_are_rejected() {
         let ports = ports();
         let error = |name: &str, port| ports.check(&owner(name), &[port]).unwrap_err().to_string();
         assert_eq!(
             error("shop/c", port(Some("192.0.2.1"), 8080, "10.244.1.4")),
-            "TCP port 8080 of 192.0.2.1 is shop/a's already: choose another hostPort"
+            "TCP port 8080 on 192.0.2.1 is already used by shop/a; choose another hostPort"
         );
         assert_eq!(
             error("shop/c", port(Some("0.0.0.0"), 8081, "10.244.1.4")),
-            "TCP port 8081 of this node is shop/b's already: choose another hostPort"
+            "TCP port 8081 on this node is already used by shop/b; choose another hostPort"
         );
         assert_eq!(
             ports.check(&owner("shop/c"), &[port(Some("192.0.2.2"), 8081, "10.244.1.4")]),
@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(
             ports.check(&owner("shop/a"), &[port(None, 8080, "10.244.1.2")]),
             Ok(()),
-            "its own"
+            "a pod does not conflict with itself"
         );
         let twice = [port(None, 9, "10.244.1.4"), port(None, 9, "10.244.1.4")];
         assert!(ports.check(&owner("shop/c"), &twice).is_err());
@@ -324,19 +324,19 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_no_host_port_is_refused() {
+    fn invalid_host_ports_are_rejected() {
         let ports = ports();
         let tunnel = HostPort { protocol: Protocol::Udp, ..port(None, 4789, "10.244.1.4") };
         for (port, error) in [
-            (port(None, 0, "10.244.1.4"), "port 0 is no port: 1 to 65535"),
-            (tunnel, "UDP port 4789 is the node's own, for its tunnel: choose another hostPort"),
+            (port(None, 0, "10.244.1.4"), "invalid port 0: use 1 to 65535"),
+            (tunnel, "UDP port 4789 is reserved for the node's tunnel; choose another hostPort"),
             (
                 port(Some("127.0.0.2"), 80, "10.244.1.4"),
-                "hostIP 127.0.0.2 cannot be served: it is no address that other hosts send to, nor 127.0.0.1 or ::1",
+                "hostIP 127.0.0.2 cannot be served: use a routable unicast address, 127.0.0.1 or ::1",
             ),
             (
                 port(Some("::"), 80, "10.244.1.4"),
-                "hostIP :: and the pod's address 10.244.1.4 are not of one family",
+                "hostIP :: and pod address 10.244.1.4 are in different IP families",
             ),
         ] {
             assert_eq!(ports.check(&owner("shop/c"), &[port]).unwrap_err().to_string(), error);
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_are_those_of_the_pods_family() {
+    fn wildcard_expands_to_node_addresses_of_same_family() {
         let node = ["192.0.2.1", "192.0.2.2", "2001:db8::1"].map(|text| text.parse().unwrap());
         let of = |name: &str| {
             let (ports, owner) = (ports(), owner(name));
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_one_for_each_family_that_is_asked_for() {
+    fn pod_gets_one_host_port_per_requested_family() {
         let pod: [IpAddr; 2] = ["10.244.1.2", "fd00::2"].map(|text| text.parse().unwrap());
         let of = |address: Option<&str>, pod: &[IpAddr]| {
             let address = address.map(|text| text.parse().unwrap());
@@ -383,7 +383,7 @@ mod tests {
         let error: HostPortError = of(Some("::"), &pod[..1]).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "hostIP :: cannot lead to the pod, which has no address of that family"
+            "hostIP :: cannot be served: the pod has no address in that IP family"
         );
     }
 }

@@ -23,16 +23,16 @@ use vswitch::tables::{
 
 use self::policies::Mode;
 
-/// Everything that the tables are made from.
+/// The inputs to table compilation.
 #[derive(Debug)]
 pub struct Inputs {
-    /// Number of the snapshot.
+    /// Generation number of the snapshot.
     pub generation: u64,
     /// This node's addresses.
     pub node: Node,
     /// The cluster ranges.
     pub ranges: Vec<IpNetwork>,
-    /// Who is missing, and may be back at any moment.
+    /// Missing nodes that are within their restart grace period.
     pub awaited: Awaited,
     /// MTU of `weft0`, once the host's port exists.
     pub host_mtu: Option<u16>,
@@ -42,9 +42,9 @@ pub struct Inputs {
     pub peers: Vec<Peer>,
     /// All Services.
     pub services: Arc<ServiceTable>,
-    /// All pods with the policies for them.
+    /// The policy rules of all pods.
     pub policies: Arc<PolicyTable>,
-    /// What becomes of flows when policies change.
+    /// How established flows are handled when policies change.
     pub established: Established,
 }
 
@@ -59,11 +59,11 @@ pub struct Pod {
     pub mtu: u16,
     /// Its addresses.
     pub addresses: Vec<IpAddr>,
-    /// Whether it is a pod of Kubernetes. Policies are about no other.
+    /// Whether this is a Kubernetes pod. Policies apply to no other containers.
     pub is_pod: bool,
 }
 
-/// Makes the tables. Nodes beyond the tables' limit are left out and counted in the second value.
+/// Builds the tables. Also returns the number of peers omitted because of the table size limit.
 pub fn compile(inputs: Inputs) -> (Tables, usize) {
     let own_addresses = host_addresses(&inputs.node);
     let masquerade = masquerade(&inputs.node);
@@ -91,8 +91,9 @@ pub fn compile(inputs: Inputs) -> (Tables, usize) {
     (builder.build(), left_out)
 }
 
-/// The addresses of a node that have node ports: its underlay address, and the first of each family that its
-/// object names, as with kube-proxy's `--nodeport-addresses primary`; for the node itself its loopback addresses, too.
+/// Returns the addresses that serve node ports: the underlay address, the Node object's first
+/// address of each family (as with kube-proxy's `--nodeport-addresses primary`), and loopback for
+/// local clients.
 pub(crate) fn primary_addresses(underlay: Option<IpAddr>, declared: &[IpAddr]) -> Vec<IpAddr> {
     let first = |is_ipv4| declared.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
     let mut addresses: Vec<IpAddr> = underlay.into_iter().collect();
@@ -102,7 +103,7 @@ pub(crate) fn primary_addresses(underlay: Option<IpAddr>, declared: &[IpAddr]) -
     addresses
 }
 
-/// What policies do by the configuration.
+/// Returns the configured policy enforcement mode.
 pub(crate) fn policy_mode(config: &PolicyConfig) -> Mode {
     let enforcement = if config.audit { Enforcement::Audit } else { Enforcement::On };
     Mode {
@@ -111,14 +112,15 @@ pub(crate) fn policy_mode(config: &PolicyConfig) -> Mode {
     }
 }
 
-/// The address right before the gateway's, which is the lease's network address: no pod is ever given it.
+/// Returns the SNAT addresses: each lease's network address, which precedes the gateway and is
+/// never allocated to a pod.
 fn masquerade(node: &Node) -> Masquerade {
     let v4 = |gateway: Ipv4Addr| Some(Ipv4Addr::from_bits(gateway.to_bits().checked_sub(1)?));
     let v6 = |gateway: Ipv6Addr| Some(Ipv6Addr::from_bits(gateway.to_bits().checked_sub(1)?));
     Masquerade { v4: node.gateway_v4.and_then(v4), v6: node.gateway_v6.and_then(v6) }
 }
 
-/// The addresses under which the node itself is reached through `weft0`.
+/// Returns the node's own addresses, which are reached through `weft0`.
 fn host_addresses(node: &Node) -> Vec<IpAddr> {
     let gateways = [node.gateway_v4.map(IpAddr::V4), node.gateway_v6.map(IpAddr::V6)];
     gateways.into_iter().chain([node.underlay]).flatten().collect()
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_its_pods_and_its_peers_are_reachable() {
+    fn tables_route_to_host_pods_and_peers() {
         let inputs = Inputs {
             generation: 7,
             node: Node {

@@ -1,9 +1,10 @@
-//! The switch's table of Services, kept in step with the state of the cluster. Pure.
+//! Incremental compilation of the switch's Service table. No I/O.
 //!
-//! An address and port belongs to one Service. Cluster IPs and node ports are handed out so; addresses that
-//! people choose (external IPs, addresses of load balancers) may be claimed by several, and the cluster IP
-//! of one may be an external IP of another. Then a cluster IP comes first, and after that the first by
-//! namespace and name: the same on every node, whatever happened before. Who claims in vain is told.
+//! Each address and port belongs to one Service. Cluster IPs and node ports are allocated uniquely,
+//! but user-chosen addresses (external IPs and LoadBalancer IPs) can conflict with each other or
+//! with a cluster IP. A cluster IP wins a conflict; otherwise the first Service by namespace and
+//! name does. The outcome is the same on every node, regardless of event order. The losing Service
+//! gets a reported problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,47 +21,47 @@ use super::exposure::{Exposed, Exposure, exposed_by};
 use super::host_ports::{HostPort, HostPortError, HostPorts, Owner, Reserved};
 use crate::dns::place;
 
-/// A place that clients send to. Node ports have no address.
+/// Identifies a frontend. Node ports have no address.
 type FrontendKey = (Option<IpAddr>, Family, Protocol, u16);
 
-/// Who claims it: cluster IPs first, then by name.
+/// A Service's claim on a frontend. Cluster IPs sort first, then claims sort by name.
 type Claim = (bool, ObjectName);
 
-/// Makes [`ServiceTable`]s, each out of the one before.
+/// Builds each [`ServiceTable`] incrementally from the previous one.
 #[derive(Debug)]
 pub struct ServiceTables {
     place: Place,
-    /// Where cluster IPs are taken from.
+    /// The cluster IP ranges.
     ranges: Vec<IpNetwork>,
-    /// Where nobody's external IPs may be: an address there is a pod's or a Service's.
-    guarded: Vec<IpNetwork>,
-    /// Where this node's name server answers, whatever is declared.
+    /// The pod and Service ranges, in which external IPs are not allowed.
+    cluster_ranges: Vec<IpNetwork>,
+    /// The local DNS server's addresses, which override any Service.
     names: Vec<IpAddr>,
     table: Arc<ServiceTable>,
     generation: u64,
-    /// What each Service has in the table, by the names of its ports.
+    /// The table entries of each Service, by port name and family.
     made: BTreeMap<ObjectName, Vec<(String, Family)>>,
     claims: BTreeMap<FrontendKey, BTreeSet<Claim>>,
     claimed: BTreeMap<ObjectName, BTreeSet<(FrontendKey, bool)>>,
     problems: BTreeMap<ObjectName, Vec<String>>,
-    /// Addresses of this node that have node ports.
+    /// This node's addresses that serve node ports.
     node_addresses: Vec<IpAddr>,
     host_ports: HostPorts,
-    /// What each pod has in the table, by its id and the names of its ports.
+    /// The host port entries of each pod, by pod ID.
     made_host_ports: BTreeMap<String, Vec<(String, Family)>>,
     exposure: Exposure,
 }
 
 impl ServiceTables {
-    /// A table without Services. `ranges` is where cluster IPs are taken from, `pods` where pods' addresses are,
-    /// and at `names` the node's name server answers.
+    /// Creates an empty table. `ranges` are the cluster IP ranges, `pods` the pod ranges and
+    /// `names` the local DNS server's addresses.
     pub fn new(place: Place, ranges: &[IpNetwork], pods: &[IpNetwork], names: Vec<IpAddr>) -> Self {
         let mut empty = ServiceTableBuilder::new(ranges.to_vec());
         empty.answered(names.clone());
         Self {
             place,
             ranges: ranges.to_vec(),
-            guarded: ranges.iter().chain(pods).copied().collect(),
+            cluster_ranges: ranges.iter().chain(pods).copied().collect(),
             names,
             table: Arc::new(empty.build(0)),
             generation: 0,
@@ -75,46 +76,45 @@ impl ServiceTables {
         }
     }
 
-    /// The same, with ports that no pod may have of the node.
+    /// Reserves node ports that pods may not use as host ports.
     #[must_use]
     pub fn with_reserved(mut self, reserved: Vec<Reserved>) -> Self {
         self.host_ports = HostPorts::new(reserved);
         self
     }
 
-    /// Where cluster IPs are taken from.
+    /// Returns the cluster IP ranges.
     pub fn ranges(&self) -> &[IpNetwork] {
         &self.ranges
     }
 
-    /// Takes up where cluster IPs are taken from now, and where pods' addresses are. Returns the new table, if that is
-    /// elsewhere than before.
+    /// Replaces the cluster IP and pod ranges. Returns the new table if they changed.
     pub fn set_ranges(
         &mut self,
         state: &ClusterState,
         ranges: Vec<IpNetwork>,
         pods: &[IpNetwork],
     ) -> Option<Arc<ServiceTable>> {
-        let guarded: Vec<IpNetwork> = ranges.iter().chain(pods).copied().collect();
-        if (&ranges, &guarded) == (&self.ranges, &self.guarded) {
+        let cluster_ranges: Vec<IpNetwork> = ranges.iter().chain(pods).copied().collect();
+        if (&ranges, &cluster_ranges) == (&self.ranges, &self.cluster_ranges) {
             return None;
         }
-        self.guarded = guarded;
+        self.cluster_ranges = cluster_ranges;
         self.ranges = ranges;
         let mut builder = self.table.edit();
         builder.ranges(self.ranges.clone());
-        // External IPs of any of them may lie there, or not any more.
+        // Any Service's external IPs may have moved into or out of the ranges.
         let affected = state.services().map(|view| view.service.id.clone()).collect();
-        self.remake(state, affected, &mut builder);
+        self.rebuild(state, affected, &mut builder);
         Some(self.finish(builder))
     }
 
-    /// Where this node's name server answers.
+    /// Returns the local DNS server's addresses.
     pub fn names(&self) -> &[IpAddr] {
         &self.names
     }
 
-    /// Takes up where this node's name server answers from now on. Returns the new table.
+    /// Replaces the local DNS server's addresses and returns the new table.
     pub fn set_names(&mut self, state: &ClusterState, names: Vec<IpAddr>) -> Arc<ServiceTable> {
         let before = std::mem::replace(&mut self.names, names);
         let is_concerned = |(address, ..): &FrontendKey| {
@@ -126,29 +126,29 @@ impl ServiceTables {
         let affected: BTreeSet<ObjectName> = affected.collect();
         let mut builder = self.table.edit();
         builder.answered(self.names.clone());
-        self.remake(state, affected, &mut builder);
+        self.rebuild(state, affected, &mut builder);
         self.finish(builder)
     }
 
-    /// What of the table the host has to route to the switch, and whether it has changed.
+    /// Returns the frontends that the host must route to the switch, with pending changes.
     pub fn exposure(&mut self) -> &mut Exposure {
         &mut self.exposure
     }
 
-    /// The addresses of this node that have node ports.
+    /// Returns this node's addresses that serve node ports.
     pub fn node_addresses(&self) -> &[IpAddr] {
         &self.node_addresses
     }
 
-    /// What is wrong with a Service that nobody else knows of.
+    /// Returns the Service problems found during compilation, which are not reported elsewhere.
     pub fn problems(&self) -> impl Iterator<Item = (&ObjectName, &str)> {
         self.problems
             .iter()
             .flat_map(|(id, texts)| texts.iter().map(move |text| (id, text.as_str())))
     }
 
-    /// Takes up that `services` may be different, and which addresses of this node have node ports.
-    /// Returns the new table.
+    /// Recompiles the changed `services`, sets the addresses that serve node ports and returns the
+    /// new table.
     pub fn update(
         &mut self,
         state: &ClusterState,
@@ -159,7 +159,7 @@ impl ServiceTables {
         let mut affected: BTreeSet<ObjectName> = services.clone();
         if zone != self.place.zone {
             self.place.zone = zone;
-            // Any of them may prefer other endpoints now.
+            // Topology hints may now select different endpoints for any Service.
             affected.extend(state.services().map(|view| view.service.id.clone()));
         }
         for id in services {
@@ -169,29 +169,30 @@ impl ServiceTables {
         if node_addresses != self.node_addresses {
             builder.node_addresses(node_addresses.clone());
             self.node_addresses = node_addresses;
-            affected.extend(self.remake_host_ports(&mut builder));
+            affected.extend(self.rebuild_host_ports(&mut builder));
         }
-        self.remake(state, affected, &mut builder);
-        // A Service may have let go of one.
+        self.rebuild(state, affected, &mut builder);
+        // A Service may have released a port that a pod is waiting for.
         let ids: Vec<String> = self.host_ports.ids().map(str::to_owned).collect();
-        ids.iter().for_each(|id| self.make_host_ports(id, &mut builder));
+        ids.iter().for_each(|id| self.add_host_ports(id, &mut builder));
         self.finish(builder)
     }
 
-    /// Whether a pod of this node may have these host ports in place of those that it has.
+    /// Checks whether a local pod can replace its host ports with `ports`.
     ///
     /// # Errors
-    /// When one of them is another pod's or a Service's, or cannot be served.
+    /// If a port is used by another pod or a Service, or cannot be served.
     pub fn check_host_ports(&self, owner: &Owner, ports: &[HostPort]) -> Result<(), HostPortError> {
         self.host_ports.check(owner, ports)?;
         let had = self.host_ports.of(&owner.id);
         for port in ports {
             if let Some(address) = port.address
-                && let Some(range) = self.guarded.iter().find(|range| range.contains(address))
+                && let Some(range) =
+                    self.cluster_ranges.iter().find(|range| range.contains(address))
             {
                 return Err(HostPortError::Guarded { address, range: *range });
             }
-            // One that has come since has to stand back.
+            // An existing host port takes precedence over a node port added later.
             let is_new = !had.iter().any(|had| port.is_at(had));
             let family = Family::of(port.target.0);
             let node_port = self.table.node_port(family, port.port, port.protocol);
@@ -217,16 +218,15 @@ impl ServiceTables {
         Ok(())
     }
 
-    /// Whether a host port is at an address that has node ports.
+    /// Whether a host port is on an address that serves node ports.
     fn is_primary(&self, port: &HostPort) -> bool {
         port.only().is_none_or(|address| self.node_addresses.contains(&address))
     }
 
-    /// Takes up the host ports of a pod of this node in place of those that it had; none remove them. Returns the new
-    /// table.
+    /// Replaces a local pod's host ports and returns the new table. An empty list removes them.
     ///
     /// # Errors
-    /// As [`Self::check_host_ports`]. Nothing is changed then.
+    /// See [`Self::check_host_ports`]. Nothing changes on error.
     pub fn set_host_ports(
         &mut self,
         state: &ClusterState,
@@ -237,8 +237,8 @@ impl ServiceTables {
         Ok(self.take_up_host_ports(state, owner, ports))
     }
 
-    /// As [`Self::set_host_ports`], for ports that the pod has had all along, before a restart. What a Service has
-    /// taken meanwhile is left out, and served when it is free.
+    /// Like [`Self::set_host_ports`], but restores ports that the pod had before a restart. A port
+    /// that a Service has since taken is not served until it is released.
     pub fn take_up_host_ports(
         &mut self,
         state: &ClusterState,
@@ -246,16 +246,16 @@ impl ServiceTables {
         ports: Vec<HostPort>,
     ) -> Arc<ServiceTable> {
         let mut builder = self.table.edit();
-        self.unmake_host_ports(&owner.id, &mut builder);
+        self.remove_host_ports(&owner.id, &mut builder);
         self.host_ports.set(owner, ports);
-        self.make_host_ports(&owner.id, &mut builder);
-        // One of them may have waited for what is free now.
+        self.add_host_ports(&owner.id, &mut builder);
+        // A Service may have been waiting for a released port.
         let waiting = self.problems.keys().cloned().collect();
-        self.remake(state, waiting, &mut builder);
+        self.rebuild(state, waiting, &mut builder);
         self.finish(builder)
     }
 
-    /// What of a pod's host ports is not served, and why.
+    /// Returns a pod's host ports that are not served, with the reasons.
     pub fn unserved_host_ports(&self, id: &str) -> Vec<(HostPort, String)> {
         let missing: Vec<_> = self.missing_host_ports(id).collect();
         if missing.is_empty() {
@@ -273,12 +273,12 @@ impl ServiceTables {
             .collect()
     }
 
-    /// The host ports of a pod.
+    /// Returns a pod's host ports.
     pub fn host_ports_of(&self, id: &str) -> &[HostPort] {
         self.host_ports.of(id)
     }
 
-    /// What is exposed of a pod's host ports.
+    /// Returns the frontends exposed by a pod's host ports.
     pub(crate) fn exposed_host_ports(&self, id: &str) -> Vec<Exposed> {
         let made = self.made_host_ports.get(id).into_iter().flatten();
         let made = made.filter_map(|(name, family)| self.table.service(name, *family));
@@ -293,9 +293,9 @@ impl ServiceTables {
         })
     }
 
-    /// Puts what is missing of a pod's host ports into the next table. What a Service has is left out, and tried
-    /// again with every change of Services.
-    fn make_host_ports(&mut self, id: &str, builder: &mut ServiceTableBuilder) {
+    /// Adds a pod's missing host ports to the next table. Ports held by a Service are skipped and
+    /// retried on every Service change.
+    fn add_host_ports(&mut self, id: &str, builder: &mut ServiceTableBuilder) {
         let missing: Vec<_> = self.missing_host_ports(id).collect();
         for (_, spec) in missing {
             match builder.set(spec.clone()) {
@@ -309,24 +309,24 @@ impl ServiceTables {
         }
     }
 
-    fn unmake_host_ports(&mut self, id: &str, builder: &mut ServiceTableBuilder) {
+    fn remove_host_ports(&mut self, id: &str, builder: &mut ServiceTableBuilder) {
         for (name, family) in self.made_host_ports.remove(id).unwrap_or_default() {
             builder.remove(&name, family);
-            self.conceal(&name, family);
+            self.unexpose(&name, family);
         }
     }
 
-    /// Makes all host ports anew, for a node with other addresses. Returns the Services that may get something else
-    /// by it.
-    fn remake_host_ports(&mut self, builder: &mut ServiceTableBuilder) -> BTreeSet<ObjectName> {
+    /// Rebuilds all host ports after the node's addresses change. Returns the Services that may be
+    /// affected.
+    fn rebuild_host_ports(&mut self, builder: &mut ServiceTableBuilder) -> BTreeSet<ObjectName> {
         let ids: Vec<String> = self.host_ports.ids().map(str::to_owned).collect();
-        ids.iter().for_each(|id| self.unmake_host_ports(id, builder));
-        ids.iter().for_each(|id| self.make_host_ports(id, builder));
+        ids.iter().for_each(|id| self.remove_host_ports(id, builder));
+        ids.iter().for_each(|id| self.add_host_ports(id, builder));
         self.problems.keys().cloned().collect()
     }
 
-    /// Makes Services anew.
-    fn remake(
+    /// Rebuilds the entries of `services`.
+    fn rebuild(
         &mut self,
         state: &ClusterState,
         services: BTreeSet<ObjectName>,
@@ -336,18 +336,18 @@ impl ServiceTables {
             services.iter().filter_map(|id| self.made.remove(id)).flatten().collect();
         for (name, family) in made {
             builder.remove(&name, family);
-            self.conceal(&name, family);
+            self.unexpose(&name, family);
         }
         for id in services {
             self.problems.remove(&id);
             if let Some(view) = view(state, &id) {
-                self.make(&id, view, builder);
+                self.add_service(&id, view, builder);
             }
         }
     }
 
-    /// Takes up that what the table has by this name is not in the next one.
-    fn conceal(&mut self, name: &str, family: Family) {
+    /// Removes an entry of the current table from the exposure.
+    fn unexpose(&mut self, name: &str, family: Family) {
         if let Some(service) = self.table.service(name, family) {
             self.exposure.remove(service.spec());
         }
@@ -359,7 +359,7 @@ impl ServiceTables {
         Arc::clone(&self.table)
     }
 
-    /// Takes up what a Service claims now, and adds to `affected` who else wins or loses by it.
+    /// Updates a Service's claims and adds competing Services to `affected`.
     fn claim(
         &mut self,
         state: &ClusterState,
@@ -391,15 +391,20 @@ impl ServiceTables {
         }
     }
 
-    fn make(&mut self, id: &ObjectName, view: &ServiceView, builder: &mut ServiceTableBuilder) {
+    fn add_service(
+        &mut self,
+        id: &ObjectName,
+        view: &ServiceView,
+        builder: &mut ServiceTableBuilder,
+    ) {
         let (mut made, mut problems) = (Vec::new(), Vec::new());
         for mut port in service_ports(view, &self.place) {
             let frontends = std::mem::take(&mut port.frontends);
             for frontend in frontends {
-                if place::keeps(id) && self.is_name_servers(&frontend) {
+                if place::keeps(id) && self.is_dns_address(&frontend) {
                     continue;
                 }
-                match self.fault(id, &port, &frontend) {
+                match self.frontend_problem(id, &port, &frontend) {
                     None => port.frontends.push(frontend),
                     Some(problem) => problems.push(problem),
                 }
@@ -424,32 +429,39 @@ impl ServiceTables {
         }
     }
 
-    /// Whether this node's own name server answers there.
-    fn is_name_servers(&self, frontend: &Frontend) -> bool {
+    /// Whether the frontend is on an address of the local DNS server.
+    fn is_dns_address(&self, frontend: &Frontend) -> bool {
         frontend.place().0.is_some_and(|address| self.names.contains(&address))
     }
 
-    /// Why a Service does not get a frontend.
-    fn fault(&self, id: &ObjectName, port: &ServicePort, frontend: &Frontend) -> Option<String> {
+    /// Returns the reason a Service cannot have this frontend, if any.
+    fn frontend_problem(
+        &self,
+        id: &ObjectName,
+        port: &ServicePort,
+        frontend: &Frontend,
+    ) -> Option<String> {
         let (key, _) = key(port, frontend);
         let (address, _, protocol, number) = key;
         if let (Frontend::ExternalIp { .. }, Some(address)) = (frontend, address)
-            && let Some(range) = self.guarded.iter().find(|range| range.contains(address))
+            && let Some(range) = self.cluster_ranges.iter().find(|range| range.contains(address))
         {
             return Some(format!(
-                "spec.externalIPs: {address} lies in {range}, which is the cluster's own: choose an address \
-                 outside of it"
+                "spec.externalIPs: {address} is in the cluster range {range}; choose an address \
+                 outside it"
             ));
         }
         if let Some(address) = address.filter(|address| self.names.contains(address)) {
             return Some(format!(
-                "at {address} each node's own name server answers: endpoints are not asked (see [dns])"
+                "{address} is served by the node-local DNS server; endpoints are not used (see [dns])"
             ));
         }
         let first = self.claims.get(&key)?.first().map(|(_, first)| first)?;
         let place = address.map_or_else(|| "every node".to_owned(), |address| address.to_string());
         (first != id).then(|| {
-            format!("{protocol} port {number} of {place} is the Service {first}'s: choose another")
+            format!(
+                "{protocol} port {number} on {place} is used by Service {first}; choose another"
+            )
         })
     }
 }
@@ -458,7 +470,7 @@ fn view<'s>(state: &'s ClusterState, id: &ObjectName) -> Option<&'s ServiceView>
     state.service(&id.namespace, &id.name).map(AsRef::as_ref)
 }
 
-/// What keeps a host port out of the table, which has no other pod's at its place.
+/// Converts a table insertion error. Conflicts with other pods were already ruled out.
 fn host_port_error(
     error: ServiceError,
     protocol: Protocol,
@@ -472,7 +484,7 @@ fn host_port_error(
     HostPortError::Taken { protocol, port, place, holder: error.to_string() }
 }
 
-/// What a frontend takes, and whether it comes second to cluster IPs.
+/// Returns a frontend's key and whether it ranks below cluster IPs.
 fn key(port: &ServicePort, frontend: &Frontend) -> (FrontendKey, bool) {
     let (address, number, is_second) = match frontend {
         Frontend::ClusterIp { address, port } => (Some(*address), *port, false),
@@ -480,7 +492,7 @@ fn key(port: &ServicePort, frontend: &Frontend) -> (FrontendKey, bool) {
             (Some(*address), *port, true)
         }
         Frontend::NodePort { port } => (None, *port, false),
-        // No Service has one.
+        // Services have no host port frontends.
         Frontend::HostPort { address, port } => (Some(*address), *port, true),
     };
     ((address, port.family, port.protocol, number), is_second)

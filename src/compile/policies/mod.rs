@@ -1,4 +1,4 @@
-//! The switch's table of policies, kept in step with the state of the cluster. Pure.
+//! Incremental compilation of the switch's policy table. No I/O.
 //!
 //! ```text
 //!   policies ──► rules (rules.rs) ─────────────────────────────┐
@@ -7,10 +7,10 @@
 //!   pods ──► for each: which selectors, which policies ──► Subject ──► PolicyTable
 //! ```
 //!
-//! A change costs what it changes. A pod that comes is compared with the selectors that can be about its namespace,
-//! and no rule is made anew for it; a policy that changes is made into rules once, and only the pods that it is for
-//! get other rules, only those that a new selector is about other selectors. Pods with the same policies share
-//! their rules.
+//! The cost of an update is proportional to the change. A new pod is matched only against selectors
+//! that can apply to its namespace, and no rule is recompiled for it. A changed policy is compiled
+//! once; only the pods it selects get new rules, and only the pods matching a new selector get new
+//! selector bits. Pods with the same policies share one rule set.
 
 mod pods;
 mod report;
@@ -28,19 +28,19 @@ use vswitch::policy::{
     Subject, Tier,
 };
 
-use self::pods::{Pod, Pods, is_meant, owner};
+use self::pods::{Pod, Pods, is_policy_subject, owner};
 pub use self::report::Miss;
 pub use self::rules::protocol_of;
 use self::rules::{Compiled, Compiler, Order, Source};
 use self::selectors::{NamedPort, Selector, Selectors, selects_namespace};
 
-/// Which pods get rules. Those that do not are still known as peers.
+/// The pods to compile rules for. Other pods are still known as peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Scope {
-    /// All.
+    /// All pods.
     #[default]
     All,
-    /// These.
+    /// Only these pods.
     Pods(BTreeSet<ObjectName>),
 }
 
@@ -53,16 +53,16 @@ impl Scope {
     }
 }
 
-/// What the rules do.
+/// The policy enforcement mode.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mode {
-    /// In general.
+    /// The default for all namespaces.
     pub enforcement: Enforcement,
-    /// Namespaces with pods for whom what is denied is only counted.
+    /// Namespaces in audit mode, where denials are counted but not enforced.
     pub audited: BTreeSet<Arc<str>>,
 }
 
-/// Makes [`PolicyTable`]s, each out of the one before.
+/// Builds each [`PolicyTable`] incrementally from the previous one.
 #[derive(Debug)]
 pub struct PolicyTables {
     scope: Scope,
@@ -73,23 +73,23 @@ pub struct PolicyTables {
     pods: Pods,
     selectors: Selectors,
     policies: BTreeMap<ObjectKey, Compiled>,
-    /// The policies of the cluster in the order in which they are asked.
+    /// Cluster-scoped policies in evaluation order.
     ordered: BTreeMap<(Tier, Order), ObjectKey>,
-    /// Rules that pods share, as long as one of them has them.
+    /// Shared rule sets, each alive while a pod uses it.
     rule_sets: BTreeMap<RuleSetKey, Weak<RuleSet>>,
-    /// When to look for rules that nobody has any more.
+    /// The size of `rule_sets` above which unused entries are removed.
     sweep_at: usize,
 }
 
-/// What the rules for a pod in one direction are made of: versions of policies, and the ports that they call by
-/// name.
+/// Identifies a pod's rule set for one direction by the policy versions and the named ports that
+/// they reference.
 type RuleSetKey = (Direction, Vec<u64>, Vec<NamedPort>);
 
-/// At so few sets of rules those that nobody has are not looked for.
+/// Minimum number of rule sets before unused ones are removed.
 const SWEEP_MIN: usize = 256;
 
 impl PolicyTables {
-    /// A table without pods and policies.
+    /// Creates an empty table.
     pub fn new(scope: Scope, mode: Mode) -> Self {
         let table = PolicyTableBuilder::new(mode.enforcement).build(0);
         Self {
@@ -107,7 +107,7 @@ impl PolicyTables {
         }
     }
 
-    /// The table for everything that a state holds: for questions that are asked once.
+    /// Compiles a complete state with enforcement on, for one-off queries.
     pub fn of(state: &ClusterState, scope: Scope) -> Self {
         let mode = Mode { enforcement: Enforcement::On, ..Mode::default() };
         let mut tables = Self::new(scope, mode);
@@ -115,7 +115,7 @@ impl PolicyTables {
         tables
     }
 
-    /// Takes up everything that a state holds.
+    /// Applies all pods and policies in `state`.
     pub fn take_up_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
         let delta = Delta {
             pods: state.pods().map(|view| view.id.clone()).collect(),
@@ -125,12 +125,12 @@ impl PolicyTables {
         self.update(state, &delta)
     }
 
-    /// The table as it was made last.
+    /// Returns the most recently built table.
     pub fn table(&self) -> &PolicyTable {
         &self.table
     }
 
-    /// How many pods, policies, and selectors there are, and sets of rules that pods share.
+    /// Returns the numbers of pods, policies, selectors and shared rule sets.
     pub fn counts(&self) -> PolicyCounts {
         let rule_sets = self.rule_sets.values().filter(|rules| rules.strong_count() > 0).count();
         PolicyCounts {
@@ -141,13 +141,12 @@ impl PolicyTables {
         }
     }
 
-    /// Takes up what is different. Returns the new table, of which the generation is the old one's if it holds the
-    /// same.
+    /// Applies `delta` and returns the new table. The generation stays the same if nothing changed.
     pub fn update(&mut self, state: &ClusterState, delta: &Delta) -> Arc<PolicyTable> {
         let mut builder = self.table.edit();
         let mut work = Work::default();
-        self.take_up_pods(state, delta, &mut work);
-        self.take_up_policies(state, delta, &mut work, &mut builder);
+        self.apply_pods(state, delta, &mut work);
+        self.apply_policies(state, delta, &mut work, &mut builder);
         self.find_selected(state, &mut work);
         let mut is_new = self.make_subjects(state, &mut work);
         is_new |= self.set_addresses(state, &work.addresses, &mut builder);
@@ -163,13 +162,13 @@ impl PolicyTables {
         Arc::new(self.table.clone())
     }
 
-    fn take_up_pods(&mut self, state: &ClusterState, delta: &Delta, work: &mut Work) {
+    fn apply_pods(&mut self, state: &ClusterState, delta: &Delta, work: &mut Work) {
         for id in &delta.pods {
             let view = state.pod(&id.namespace, &id.name);
             let unknown = self.pods.set_unknown(state, id, view.map(|view| &**view));
             work.pods_moved |= !unknown.is_empty();
             work.addresses.extend(unknown);
-            let view = view.filter(|view| is_meant(state, view));
+            let view = view.filter(|view| is_policy_subject(state, view));
             let mut pod = view.map(|view| Pod::of(view));
             let before = self.pods.get(id);
             let has_moved = before.map(|pod| (&pod.addresses, &pod.ports))
@@ -195,21 +194,21 @@ impl PolicyTables {
         }
     }
 
-    fn take_up_policies(
+    fn apply_policies(
         &mut self,
         state: &ClusterState,
         delta: &Delta,
         work: &mut Work,
         builder: &mut PolicyTableBuilder,
     ) {
-        let needs_again = |compiled: &Compiled| {
+        let needs_recompile = |compiled: &Compiled| {
             (compiled.needs_nodes && !delta.nodes.is_empty())
                 || (compiled.needs_addresses && work.pods_moved)
                 || compiled.port_names.iter().any(|name| work.port_names.contains(name))
         };
-        let again = self.policies.iter().filter(|(_, compiled)| needs_again(compiled));
+        let stale = self.policies.iter().filter(|(_, compiled)| needs_recompile(compiled));
         let keys: BTreeSet<ObjectKey> =
-            again.map(|(key, _)| key.clone()).chain(delta.policies.iter().cloned()).collect();
+            stale.map(|(key, _)| key.clone()).chain(delta.policies.iter().cloned()).collect();
         work.is_new |= !keys.is_empty();
         for key in keys {
             let before = self.policies.remove(&key);
@@ -235,14 +234,14 @@ impl PolicyTables {
                 builder.policy(Arc::clone(&compiled.policy));
                 self.policies.insert(key, compiled);
             }
-            // Only now: what both ask for stays.
+            // Release last, so that selectors used by both versions keep their index.
             for selector in before.iter().flat_map(|before| &before.selectors) {
                 self.selectors.release(selector);
             }
         }
     }
 
-    /// Finds the pods that changed policies are for, and those that new selectors are about.
+    /// Finds the pods selected by changed policies or matched by new selectors.
     fn find_selected(&self, state: &ClusterState, work: &mut Work) {
         let new =
             work.selectors.iter().map(|Selector { pods, port }| (pods.as_ref(), port.as_ref()));
@@ -273,7 +272,7 @@ impl PolicyTables {
         work.pods.extend(found);
     }
 
-    /// Makes the subjects of pods anew. Returns whether any is another.
+    /// Rebuilds the subjects of the affected pods. Returns whether any changed.
     fn make_subjects(&mut self, state: &ClusterState, work: &mut Work) -> bool {
         let ids: Vec<ObjectName> = std::mem::take(&mut work.pods).into_iter().collect();
         let mut is_new = false;
@@ -283,7 +282,7 @@ impl PolicyTables {
         is_new
     }
 
-    /// The same for pods of one namespace. `addresses` gets those of pods that are different.
+    /// Rebuilds subjects within one namespace, adding the changed pods' addresses to `addresses`.
     fn make_of_namespace(
         &mut self,
         state: &ClusterState,
@@ -339,7 +338,7 @@ impl PolicyTables {
         is_new
     }
 
-    /// Puts in the table who has these addresses now. Returns whether any has another.
+    /// Maps `addresses` to their current owners in the table. Returns whether any mapping changed.
     fn set_addresses(
         &self,
         state: &ClusterState,
@@ -363,35 +362,35 @@ impl PolicyTables {
     }
 }
 
-/// How much of everything there is.
+/// Size statistics of the policy table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PolicyCounts {
-    /// Pods that policies can be about.
+    /// Pods that policies can apply to.
     pub pods: usize,
     /// Policies.
     pub policies: usize,
-    /// Different peers that rules are about.
+    /// Distinct peer selectors.
     pub selectors: usize,
-    /// Different sets of rules that pods have.
+    /// Distinct rule sets in use.
     pub rule_sets: usize,
 }
 
-/// What is left to do for some changes.
+/// Pending work during an update.
 #[derive(Debug, Default)]
 struct Work {
-    /// Pods that may get another subject.
+    /// Pods whose subject may change.
     pods: BTreeSet<ObjectName>,
-    /// Whether any pod has other addresses or ports.
+    /// Whether any pod's addresses or ports changed.
     pods_moved: bool,
-    /// Names of ports that have other numbers.
+    /// Port names whose set of numbers changed.
     port_names: BTreeSet<Arc<str>>,
-    /// Selectors that are new.
+    /// Newly created selectors.
     selectors: Vec<Selector>,
-    /// Whom changed policies were for, and are for.
+    /// The old and new pod selections of changed policies.
     subjects: Vec<PodSelection>,
-    /// Addresses that may have another subject.
+    /// Addresses whose subject may change.
     addresses: BTreeSet<IpAddr>,
-    /// Whether something is different that no pod shows.
+    /// Whether the table changed in a way that no subject reflects.
     is_new: bool,
 }
 
@@ -407,28 +406,29 @@ fn of_namespace<'p>(
     policies.range(first..).take_while(move |(key, _)| is_in(key)).map(|(_, compiled)| compiled)
 }
 
-/// What the rules are made of that these policies have for a pod, and how. `None` when they say nothing.
+/// Returns the key and a constructor for a pod's rule set, or `None` if no policy covers
+/// `direction`.
 fn rule_set<'p>(
     direction: Direction,
     selecting: &'p [&'p Compiled],
     ports: &'p [NamedPort],
 ) -> Option<(RuleSetKey, impl FnOnce() -> RuleSetSpec + 'p)> {
-    let speaking: Vec<&Compiled> =
-        selecting.iter().copied().filter(|compiled| compiled.speaks_of(direction)).collect();
-    if speaking.is_empty() {
+    let covering: Vec<&Compiled> =
+        selecting.iter().copied().filter(|compiled| compiled.covers(direction)).collect();
+    if covering.is_empty() {
         return None;
     }
-    let versions = speaking.iter().map(|compiled| compiled.version).collect();
-    let called = ports.iter().filter(|port| {
-        direction == Direction::Ingress && speaking.iter().any(|compiled| compiled.calls(port))
+    let versions = covering.iter().map(|compiled| compiled.version).collect();
+    let referenced = ports.iter().filter(|port| {
+        direction == Direction::Ingress && covering.iter().any(|compiled| compiled.references(port))
     });
-    let key = (direction, versions, called.cloned().collect());
-    Some((key, move || spec(direction, &speaking, ports)))
+    let key = (direction, versions, referenced.cloned().collect());
+    Some((key, move || spec(direction, &covering, ports)))
 }
 
-fn spec(direction: Direction, speaking: &[&Compiled], ports: &[NamedPort]) -> RuleSetSpec {
+fn spec(direction: Direction, covering: &[&Compiled], ports: &[NamedPort]) -> RuleSetSpec {
     let mut spec = RuleSetSpec::default();
-    for compiled in speaking {
+    for compiled in covering {
         let rules = compiled.rules_for(direction, ports);
         match compiled.source.tier() {
             Tier::Admin => spec.admin.extend(rules),

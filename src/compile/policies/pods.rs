@@ -1,4 +1,4 @@
-//! The pods that policies can be about, as they were last looked at.
+//! A snapshot of the pods that policies can apply to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,45 +11,46 @@ use vswitch::service::Protocol;
 use super::rules::protocol_of;
 use super::selectors::NamedPort;
 
-/// See the module.
+/// Pods indexed by name and by named port.
 #[derive(Debug, Default)]
 pub(super) struct Pods {
     by_name: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Pod>>,
-    /// How many pods have each number for a name.
+    /// Number of pods per port name, protocol and number.
     numbers: BTreeMap<(Arc<str>, Protocol), BTreeMap<u16, usize>>,
-    /// The addresses of pods that are there, though nothing is known of them that policies ask for.
+    /// Addresses of attached pods whose Pod object has not arrived yet.
     unknown: BTreeMap<ObjectName, Box<[IpAddr]>>,
 }
 
-/// A pod, with all that its rules depend on.
+/// The pod attributes that rules depend on.
 #[derive(Debug)]
 pub(super) struct Pod {
     pub(super) labels: Labels,
     pub(super) addresses: Box<[IpAddr]>,
-    /// Sorted, each once.
+    /// Sorted and deduplicated.
     pub(super) ports: Box<[NamedPort]>,
-    /// What it has in the table. `None` until that is made.
+    /// The pod's table entry; `None` until it is built.
     pub(super) subject: Option<Arc<Subject>>,
 }
 
-/// Whether policies can be about a pod, and it is known what they ask for.
-pub(super) fn is_meant(state: &ClusterState, view: &PodView) -> bool {
+/// Whether policies can apply to the pod and its labels are known.
+pub(super) fn is_policy_subject(state: &ClusterState, view: &PodView) -> bool {
     has_addresses(view) && is_known(state, view)
 }
 
-/// Whether a pod's addresses are its own: not if it is on its node's network, or has ended.
+/// Whether a pod owns its addresses. Host-network and finished pods do not.
 fn has_addresses(view: &PodView) -> bool {
     !view.host_network && !view.is_finished()
 }
 
-/// Whether a pod's labels are known. On a Kubernetes cluster they are in its object alone, so before that is there
-/// it is nobody, and its port stays shut.
+/// Whether a pod's labels are known. On Kubernetes they come only from the Pod object; until it
+/// arrives, the pod has no identity and its port denies all traffic.
 fn is_known(state: &ClusterState, view: &PodView) -> bool {
     view.manifest.is_some() || state.config().authority == Authority::Weft
 }
 
-/// The pod that has an address. While two claim it, the one that a node has attached, and of such the first by
-/// name: the same on every node. Nobody if that one is not known: it is not who had the address before.
+/// Returns the pod that owns an address. In a conflict, an attached pod wins, then the first by
+/// name, so all nodes agree. Returns `None` if the winner's labels are unknown, so that it does not
+/// inherit the previous owner's identity.
 pub(super) fn owner(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodView>> {
     let claim = state.pods_at(address).filter(|view| has_addresses(view));
     let owner = claim.min_by_key(|view| (!view.attached, &view.id));
@@ -82,8 +83,8 @@ impl Pods {
         self.by_name.get_mut(&id.namespace)?.get_mut(&id.name)
     }
 
-    /// Takes up the addresses of a pod of which nothing else is known, or that it is none. Returns those for which
-    /// that is another answer.
+    /// Tracks the addresses of a pod while its labels are unknown. Returns the addresses whose
+    /// status may have changed.
     pub(super) fn set_unknown(
         &mut self,
         state: &ClusterState,
@@ -102,8 +103,8 @@ impl Pods {
         before.into_iter().chain(after).flatten().collect()
     }
 
-    /// Takes up what a pod is now, or that there is none, and returns what it was. `names` gets the names of ports of
-    /// which the numbers are others now.
+    /// Replaces or removes a pod and returns the previous entry. Port names whose set of numbers
+    /// changed are added to `names`.
     pub(super) fn set(
         &mut self,
         id: &ObjectName,
@@ -161,7 +162,7 @@ impl Pods {
         })
     }
 
-    /// The numbers that pods have for a name, with their protocols.
+    /// Returns the distinct ports that pods declare under `name`.
     pub(super) fn numbers(&self, name: &Arc<str>, protocol: Option<Protocol>) -> Vec<NamedPort> {
         let protocols = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter();
         let protocols = protocols.filter(|one| protocol.is_none_or(|wanted| wanted == *one));
@@ -178,7 +179,7 @@ impl Pods {
         found
     }
 
-    /// All pods that have this port, with each of their addresses.
+    /// Returns every address of the pods that declare `port`.
     pub(super) fn addresses_with<'p>(
         &'p self,
         port: &'p NamedPort,
@@ -190,7 +191,7 @@ impl Pods {
         })
     }
 
-    /// How many there are.
+    /// Returns the number of pods.
     pub(super) fn len(&self) -> usize {
         self.by_name.values().map(BTreeMap::len).sum()
     }

@@ -1,4 +1,4 @@
-//! What is told of policies: whom each is for, what was counted, and why its rules do not match.
+//! Policy reporting: selected pods, counters and reasons why rules do not match.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,16 +12,16 @@ use super::selectors::selects_namespace;
 use super::{PolicyTables, of_namespace};
 use crate::api::policy::{DirectionStatus, PolicyStatus, RuleStatus};
 
-/// A rule that does not match, and what of it.
+/// A rule that does not match, with the parts of it that do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Miss {
     /// The policy, as `namespace/name`.
     pub policy: String,
-    /// The rule's place in the policy's list for the direction, from 0.
+    /// Zero-based index among the policy's rules for the direction.
     pub rule: u32,
-    /// Whether it is about this peer.
+    /// Whether the peer matches.
     pub peer: bool,
-    /// Whether it is about what is sent.
+    /// Whether the protocol and port match.
     pub port: bool,
 }
 
@@ -29,9 +29,9 @@ impl fmt::Display for Miss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { policy, rule, peer, port } = self;
         let why = match (peer, port) {
-            (true, _) => "is about this peer, and not about this port",
-            (false, true) => "is about this port, and not about this peer",
-            (false, false) => "is about neither this peer nor this port",
+            (true, _) => "matches the peer but not the port",
+            (false, true) => "matches the port but not the peer",
+            (false, false) => "matches neither the peer nor the port",
         };
         write!(f, "rule {rule} of {policy} {why}")
     }
@@ -58,7 +58,7 @@ impl PolicyTables {
             .collect()
     }
 
-    /// The pods that a policy is for.
+    /// Returns the pods that a policy selects.
     fn pods_of(&self, state: &ClusterState, compiled: &Compiled) -> Vec<String> {
         let subject = &compiled.subject;
         let mut found = Vec::new();
@@ -73,7 +73,7 @@ impl PolicyTables {
         found
     }
 
-    /// For each rule of the NetworkPolicies that isolate a pod: what of it matches a peer, and what does not.
+    /// Reports, for each rule of the NetworkPolicies isolating a pod, whether peer and port match.
     pub fn misses(
         &self,
         id: &ObjectName,
@@ -87,15 +87,15 @@ impl PolicyTables {
         let bits = subject.map_or(&nothing, |subject| &*subject.selectors);
         let own = of_namespace(&self.policies, &id.namespace);
         let isolating = own.filter(|compiled| {
-            compiled.speaks_of(direction) && compiled.subject.pods.selects(&pod.labels)
+            compiled.covers(direction) && compiled.subject.pods.selects(&pod.labels)
         });
         let mut misses: Vec<Miss> = Vec::new();
         for compiled in isolating {
             for (name, peers, ports) in compiled.parts_for(direction, &pod.ports) {
                 let (is_peer, is_port) =
-                    (is_about_peer(peers, peer, bits), is_about_traffic(ports.as_deref(), traffic));
+                    (matches_peer(peers, peer, bits), matches_traffic(ports.as_deref(), traffic));
                 let policy = name.policy.to_string();
-                // A rule with names of ports is several.
+                // A rule with named ports expands to several; merge them again.
                 match misses.last_mut() {
                     Some(last) if last.policy == policy && last.rule == name.rule => {
                         last.peer |= is_peer;
@@ -134,7 +134,7 @@ fn status(compiled: &Compiled, direction: Direction) -> Option<DirectionStatus> 
     Some(DirectionStatus { rules: rules.collect(), denied })
 }
 
-fn is_about_peer(peers: &Peers, address: IpAddr, bits: &BitSet) -> bool {
+fn matches_peer(peers: &Peers, address: IpAddr, bits: &BitSet) -> bool {
     match peers {
         Peers::Everybody => true,
         Peers::Some { selectors, blocks } => {
@@ -147,10 +147,10 @@ fn is_about_peer(peers: &Peers, address: IpAddr, bits: &BitSet) -> bool {
     }
 }
 
-/// `None` stands for no port at all.
-fn is_about_traffic(ports: Option<&[PortMatch]>, traffic: Traffic) -> bool {
+/// `None` matches no traffic.
+fn matches_traffic(ports: Option<&[PortMatch]>, traffic: Traffic) -> bool {
     let Some(ports) = ports else { return false };
     let Traffic::Port { protocol, port } = traffic else { return ports.is_empty() };
-    let is_meant = |meant: &PortMatch| meant.protocol == protocol && meant.ports.contains(&port);
-    ports.is_empty() || ports.iter().any(is_meant)
+    let is_match = |entry: &PortMatch| entry.protocol == protocol && entry.ports.contains(&port);
+    ports.is_empty() || ports.iter().any(is_match)
 }

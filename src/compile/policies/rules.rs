@@ -1,8 +1,9 @@
-//! One policy, made into rules for the switch.
+//! Compilation of one policy into switch rules.
 //!
-//! Names of ports become numbers here. What an ingress rule calls by name is a port of the pod that the rule is for,
-//! so that is left open until the pod is known. What an egress rule calls by name is a port of whoever is sent to:
-//! for each number that any pod has for that name, there is a rule for it, about those of its peers that have it.
+//! Named ports are resolved here. In an ingress rule, the name refers to the selected pod, so
+//! resolution waits until that pod is known. In an egress rule, it refers to the destination: the
+//! rule expands to one rule per port number in use, each limited to the peers that have that
+//! number.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,7 +24,7 @@ use vswitch::service::Protocol;
 use super::pods::{Pods, owner};
 use super::selectors::{NamedPort, Selector, Selectors};
 
-/// A policy as it is declared.
+/// A policy as declared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
     Network(Arc<NetworkPolicy>),
@@ -33,51 +34,51 @@ pub(super) enum Source {
 /// Priority, name, and kind.
 pub(super) type Order = (u16, ObjectName, ObjectKind);
 
-/// A policy, made into rules.
+/// A compiled policy.
 #[derive(Debug)]
 pub(super) struct Compiled {
-    /// Differs from that of everything else that was ever compiled.
+    /// A number unique to this compilation.
     pub(super) version: u64,
     pub(super) source: Source,
-    /// The pods that it is for.
+    /// The pods that the policy selects.
     pub(super) subject: PodSelection,
-    /// Its name, and those of its rules.
+    /// The names of the policy and its rules.
     pub(super) policy: Arc<Policy>,
-    /// `None`: it says nothing about this direction.
+    /// `None` if the policy does not cover this direction.
     pub(super) ingress: Option<Vec<IngressRule>>,
     pub(super) egress: Option<Vec<Rule>>,
-    /// The selectors that its rules ask for.
+    /// The selectors used by its rules.
     pub(super) selectors: Vec<Selector>,
-    /// The names of ports that its egress rules ask for.
+    /// The port names used by its egress rules.
     pub(super) port_names: BTreeSet<Arc<str>>,
-    /// Whether the addresses of pods with such ports matter, too.
+    /// Whether the rules also depend on the addresses of pods with those ports.
     pub(super) needs_addresses: bool,
-    /// Whether its rules are about nodes.
+    /// Whether any rule has node peers.
     pub(super) needs_nodes: bool,
 }
 
-/// A rule of which the names of ports are still to be looked up at the pod that it is for.
+/// An ingress rule whose named ports are resolved per selected pod.
 #[derive(Debug)]
 pub(super) struct IngressRule {
     rule: Rule,
     names: Vec<PortName>,
 }
 
-/// A port by its name, of one protocol or of any.
+/// A port name, optionally limited to one protocol.
 type PortName = (Option<Protocol>, Arc<str>);
 
-/// What a policy is compiled with.
+/// The context for compiling a policy.
 #[derive(Debug)]
 pub(super) struct Compiler<'c> {
     pub(super) state: &'c ClusterState,
     pub(super) pods: &'c Pods,
     pub(super) selectors: &'c mut Selectors,
-    /// Selectors that nobody asked for before.
+    /// Collects the selectors created during compilation.
     pub(super) new_selectors: &'c mut Vec<Selector>,
 }
 
 impl Source {
-    /// The policy with this key.
+    /// Looks up a policy by key.
     pub(super) fn find(state: &ClusterState, key: &ObjectKey) -> Option<Self> {
         let ObjectName { namespace, name } = &key.id;
         if key.kind == ObjectKind::NetworkPolicy {
@@ -86,7 +87,7 @@ impl Source {
         state.cluster_policy(key.kind, name).cloned().map(Self::Cluster)
     }
 
-    /// All policies.
+    /// Returns the keys of all policies.
     pub(super) fn keys(state: &ClusterState) -> impl Iterator<Item = ObjectKey> {
         let network = state
             .network_policies()
@@ -98,7 +99,7 @@ impl Source {
         network.chain(cluster)
     }
 
-    /// The pods that it is for.
+    /// Returns the pods that the policy selects.
     pub(super) fn subject(&self) -> PodSelection {
         match self {
             Self::Network(policy) => PodSelection {
@@ -119,8 +120,8 @@ impl Source {
         }
     }
 
-    /// Where it stands among the policies of its tier. Of two with the same priority the first by name is asked
-    /// first, on every node.
+    /// Returns the sort key within the tier. Ties in priority are broken by name, so all nodes
+    /// agree.
     pub(super) fn order(&self) -> Order {
         match self {
             Self::Network(policy) => (0, policy.id.clone(), ObjectKind::NetworkPolicy),
@@ -130,7 +131,7 @@ impl Source {
         }
     }
 
-    /// The name that people see.
+    /// Returns the display name.
     pub(super) fn title(&self) -> String {
         match self {
             Self::Network(policy) => policy.id.to_string(),
@@ -142,7 +143,7 @@ impl Source {
         match (self, direction) {
             (Self::Network(policy), Direction::Ingress) => policy.ingress.as_deref(),
             (Self::Network(policy), Direction::Egress) => policy.egress.as_deref(),
-            // A policy of the cluster without rules for a direction does not affect it.
+            // A cluster-scoped policy without rules for a direction does not affect it.
             (Self::Cluster(policy), Direction::Ingress) => {
                 Some(&*policy.ingress).filter(|rules| !rules.is_empty())
             }
@@ -153,24 +154,24 @@ impl Source {
     }
 }
 
-/// Whose a rule is, whom it is about, and which ports; `None` for no port at all.
+/// A rule's name, peers and ports. `None` means that no port matches.
 pub(super) type Parts<'c> = (&'c Arc<RuleName>, &'c Peers, Option<Vec<PortMatch>>);
 
 impl Compiled {
-    /// Whether it says anything about a direction.
-    pub(super) fn speaks_of(&self, direction: Direction) -> bool {
+    /// Whether the policy applies to `direction`.
+    pub(super) fn covers(&self, direction: Direction) -> bool {
         match direction {
             Direction::Egress => self.egress.is_some(),
             Direction::Ingress => self.ingress.is_some(),
         }
     }
 
-    /// Whether an ingress rule calls this port of the pod that it is for by name.
-    pub(super) fn calls(&self, port: &NamedPort) -> bool {
-        self.ingress.iter().flatten().any(|rule| rule.calls(port))
+    /// Whether an ingress rule refers to this port by name.
+    pub(super) fn references(&self, port: &NamedPort) -> bool {
+        self.ingress.iter().flatten().any(|rule| rule.references(port))
     }
 
-    /// The same in parts: whose they are, whom and which ports they are about. No ports at all are `None`.
+    /// Like [`Self::rules_for`], but returns [`Parts`] and keeps rules that match no port.
     pub(super) fn parts_for(&self, direction: Direction, ports: &[NamedPort]) -> Vec<Parts<'_>> {
         match direction {
             Direction::Egress => {
@@ -185,7 +186,7 @@ impl Compiled {
         }
     }
 
-    /// Its rules for a pod with these ports.
+    /// Returns the rules for a pod with these named ports.
     pub(super) fn rules_for(&self, direction: Direction, ports: &[NamedPort]) -> Vec<Rule> {
         match direction {
             Direction::Egress => self.egress.iter().flatten().cloned().collect(),
@@ -196,8 +197,8 @@ impl Compiled {
     }
 }
 
-/// What a policy of the cluster is called: its name, with the kind before it where that is not the newest one, as
-/// `kubectl` writes it.
+/// Returns the display name of a cluster-scoped policy. Kinds other than ClusterNetworkPolicy are
+/// prefixed, as in `kubectl` output.
 pub(super) fn title(kind: ObjectKind, name: &str) -> String {
     if kind == ObjectKind::ClusterNetworkPolicy {
         return name.to_owned();
@@ -206,8 +207,8 @@ pub(super) fn title(kind: ObjectKind, name: &str) -> String {
 }
 
 impl Compiler<'_> {
-    /// Makes a policy into rules. Names of those rules stay that `before` has just so: with them goes what was
-    /// counted.
+    /// Compiles a policy. Rules unchanged from `before` keep their name objects, and with them
+    /// their counters.
     pub(super) fn compile(
         &mut self,
         source: Source,
@@ -289,7 +290,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Whom a rule is about.
+    /// Compiles a rule's peers.
     fn peers(&mut self, rule: &PolicyRule, compiled: &mut Compiled) -> Peers {
         let Some(peers) = &rule.peers else { return Peers::Everybody };
         let (mut selectors, mut blocks) = (Vec::new(), Vec::new());
@@ -313,7 +314,7 @@ impl Compiler<'_> {
         Peers::Some { selectors, blocks }
     }
 
-    /// Who of those that a rule is about has this port.
+    /// Compiles a rule's peers, limited to those that declare `port`.
     fn peers_with(
         &mut self,
         rule: &PolicyRule,
@@ -332,15 +333,15 @@ impl Compiler<'_> {
                 }
                 PolicyPeer::Block(IpBlock { cidr, except }) => {
                     compiled.needs_addresses = true;
-                    let is_meant = |(id, address): &(ObjectName, IpAddr)| {
+                    let is_in_block = |(id, address): &(ObjectName, IpAddr)| {
                         cidr.contains(*address)
                             && !except.iter().any(|except| except.contains(*address))
                             && owner(self.state, *address).is_some_and(|pod| pod.id == *id)
                     };
-                    let addresses = self.pods.addresses_with(port).filter(is_meant);
+                    let addresses = self.pods.addresses_with(port).filter(is_in_block);
                     blocks.extend(addresses.map(|(_, address)| block_of(address.into())));
                 }
-                // A node's ports have no names.
+                // Nodes have no named ports.
                 PolicyPeer::Nodes(_) => {}
             }
         }
@@ -364,16 +365,17 @@ impl Compiler<'_> {
 }
 
 impl IngressRule {
-    /// The rule for a pod with these ports. `None` when it is about ports, and the pod has none of them.
+    /// Resolves the rule for a pod. Returns `None` if the rule has only named ports and the pod has
+    /// none of them.
     fn for_pod(&self, ports: &[NamedPort]) -> Option<Rule> {
         let mut rule = self.rule.clone();
-        rule.ports.extend(ports.iter().filter(|port| self.calls(port)).map(port_match));
-        // Without any port it would be about all.
-        let is_about_nothing = rule.ports.is_empty() && !self.names.is_empty();
-        (!is_about_nothing).then_some(rule)
+        rule.ports.extend(ports.iter().filter(|port| self.references(port)).map(port_match));
+        // An empty port list would match all ports.
+        let matches_nothing = rule.ports.is_empty() && !self.names.is_empty();
+        (!matches_nothing).then_some(rule)
     }
 
-    fn calls(&self, port: &NamedPort) -> bool {
+    fn references(&self, port: &NamedPort) -> bool {
         self.names.iter().any(|(protocol, name)| {
             *name == port.name && protocol.is_none_or(|protocol| protocol == port.protocol)
         })
@@ -401,7 +403,7 @@ fn rule_names(
     rules.iter().enumerate().map(name_of).collect()
 }
 
-/// A rule's ports with a number, and those with a name.
+/// Splits a rule's ports into numeric and named ones.
 fn numbers_and_names(rule: &PolicyRule) -> (Vec<PortMatch>, Vec<PortName>) {
     let (mut numbers, mut names) = (Vec::new(), Vec::new());
     for port in &rule.ports {
@@ -434,7 +436,7 @@ pub(super) fn action(action: PolicyAction) -> Action {
     }
 }
 
-/// The same protocol, as the switch has it.
+/// Converts a protocol to the switch's type.
 pub fn protocol_of(protocol: conf::cluster::Protocol) -> Protocol {
     match protocol {
         conf::cluster::Protocol::Tcp => Protocol::Tcp,

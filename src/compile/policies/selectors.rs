@@ -1,4 +1,4 @@
-//! The peers that rules are about, each with its number, and which of them a pod matches.
+//! Indexed peer selectors and their matching against pods.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use conf::cluster::{LabelSelector, Labels};
 use vswitch::policy::{BitSet, SelectorIx};
 use vswitch::service::Protocol;
 
-/// A port that a pod's containers have a name for.
+/// A named container port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct NamedPort {
     pub(super) name: Arc<str>,
@@ -16,19 +16,19 @@ pub(super) struct NamedPort {
     pub(super) number: u16,
 }
 
-/// What a pod matches or does not.
+/// A predicate on pods.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Selector {
     /// The pods; `None` for all of them.
     pub(super) pods: Option<PodSelection>,
-    /// Of these, those that have such a port.
+    /// If set, only pods that declare this port match.
     pub(super) port: Option<NamedPort>,
 }
 
 /// All selectors in use.
 ///
-/// They are kept by namespace, so that a pod is compared with those that can be about it. A number is used once:
-/// what a pod is said to match, and nobody asks for any more, does no harm.
+/// Selectors are grouped by namespace, so that a pod is compared only with those that can match it.
+/// Indices are never reused, which makes stale bits in a pod's set harmless.
 #[derive(Debug, Default)]
 pub(super) struct Selectors {
     next: u32,
@@ -45,12 +45,12 @@ struct Entry {
 #[derive(Debug)]
 struct Use {
     ix: SelectorIx,
-    /// How many rules ask for it.
+    /// Number of rules that use the selector.
     count: usize,
 }
 
 impl Selectors {
-    /// The number of a selector, which one rule more asks for, and whether it is new.
+    /// Adds a reference to a selector. Returns its index and whether it is new.
     pub(super) fn acquire(&mut self, selector: &Selector) -> (SelectorIx, bool) {
         let next = SelectorIx(self.next);
         let entry = self.entry(selector);
@@ -64,7 +64,7 @@ impl Selectors {
         (ix, ix == next)
     }
 
-    /// One rule less asks for a selector.
+    /// Drops a reference to a selector.
     pub(super) fn release(&mut self, selector: &Selector) {
         let entry = self.entry(selector);
         let is_last = |found: &mut Use| {
@@ -101,11 +101,11 @@ impl Selectors {
         entries.entry(pods.pods.clone()).or_default()
     }
 
-    /// What can be about pods of this namespace, with these labels.
+    /// Returns the selectors that can match pods in a namespace with these labels.
     pub(super) fn of_namespace(&self, namespace: &Arc<str>, labels: &Labels) -> OfNamespace<'_> {
         let own = NamespaceSelection::Own(Arc::clone(namespace));
         let own = self.by_namespaces.get(&own);
-        // The order of the enum puts those by label behind those by name.
+        // `Selected` variants sort after `Own` variants.
         let first = NamespaceSelection::Selected(LabelSelector::default());
         let by_label = self.by_namespaces.range(first..);
         let by_label =
@@ -114,7 +114,7 @@ impl Selectors {
         OfNamespace { entries, everywhere: &self.everywhere }
     }
 
-    /// How many there are.
+    /// Returns the number of selectors.
     pub(super) fn len(&self) -> usize {
         let entries = self.by_namespaces.values().flat_map(BTreeMap::values);
         entries.chain([&self.everywhere]).map(Entry::len).sum()
@@ -136,7 +136,7 @@ impl Entry {
     }
 }
 
-/// The selectors that can be about pods of one namespace.
+/// The selectors that can match pods in one namespace.
 #[derive(Debug)]
 pub(super) struct OfNamespace<'s> {
     entries: Vec<&'s BTreeMap<LabelSelector, Entry>>,
@@ -144,7 +144,7 @@ pub(super) struct OfNamespace<'s> {
 }
 
 impl OfNamespace<'_> {
-    /// Those that a pod with these labels and ports matches.
+    /// Returns the selectors that match a pod with these labels and ports.
     pub(super) fn matched(&self, labels: &Labels, ports: &[NamedPort]) -> BitSet {
         let entries = self.entries.iter().copied().flatten();
         let entries = entries.filter(|(selector, _)| selector.selects(labels));
@@ -153,7 +153,7 @@ impl OfNamespace<'_> {
     }
 }
 
-/// Whether a namespace with these labels is meant.
+/// Whether `selection` matches a namespace with these labels.
 pub(super) fn selects_namespace(
     selection: &NamespaceSelection,
     namespace: &str,

@@ -1,4 +1,4 @@
-//! What a change costs, and what outlives it.
+//! Tests of incremental policy compilation: what is rebuilt and what is reused.
 
 use conf::cluster::parse::parse;
 use conf::cluster::{Authority, Change, ClusterState, Labels, ObjectName, PodFact, ServiceConfig};
@@ -56,7 +56,7 @@ fn policy(name: &str, spec: &str) -> String {
 }
 
 #[test]
-fn pods_with_the_same_policies_share_their_rules() {
+fn pods_with_same_policies_share_rules() {
     let mut node = Node::new();
     node.set("pods", &(pod("a", "10.0.0.1", "") + &pod("b", "10.0.0.2", "")));
     node.set("policies", &policy("p", "ingress: [{ports: [{port: 80}]}]"));
@@ -64,7 +64,7 @@ fn pods_with_the_same_policies_share_their_rules() {
     assert!(Arc::ptr_eq(a.ingress.as_ref().unwrap(), b.ingress.as_ref().unwrap()));
     assert!(a.egress.is_none());
     assert_eq!(node.tables.counts().rule_sets, 1);
-    // With a name for a port in it, only if it is the same number for both.
+    // With a named port, rules are shared only if it resolves to the same number.
     node.set("policies", &policy("p", "ingress: [{ports: [{port: http}]}]"));
     let port = |number: u16| format!("{{name: http, containerPort: {number}}}");
     node.set("pods", &(pod("a", "10.0.0.1", &port(80)) + &pod("b", "10.0.0.2", &port(81))));
@@ -72,7 +72,7 @@ fn pods_with_the_same_policies_share_their_rules() {
     assert!(!Arc::ptr_eq(a.ingress.as_ref().unwrap(), b.ingress.as_ref().unwrap()));
 }
 
-/// A pod that a node has attached, whose labels others tell.
+/// An attached pod whose labels come from its Pod object.
 fn attached(name: &str, address: &str) -> PodFact {
     PodFact {
         id: ObjectName::new("default", name),
@@ -85,7 +85,7 @@ fn attached(name: &str, address: &str) -> PodFact {
 }
 
 #[test]
-fn a_pod_that_is_not_known_yet_is_not_who_had_its_address_before() {
+fn unknown_pod_does_not_inherit_previous_identity() {
     let mut node = Node::new();
     let config = ServiceConfig { authority: Authority::Kubernetes, ..ServiceConfig::default() };
     node.state = ClusterState::new(config);
@@ -93,38 +93,38 @@ fn a_pod_that_is_not_known_yet_is_not_who_had_its_address_before() {
     node.set("a", &pod("a", "10.0.0.1", ""));
     let address: IpAddr = "10.0.0.1".parse().unwrap();
     assert!(node.subject("10.0.0.1").ingress.is_some());
-    // That `a` has ended was never heard of.
+    // The deletion of `a` was never observed.
     let delta = node.state.apply([Change::SetPod(attached("b", "10.0.0.1"))]);
     node.tables.update(&node.state, &delta);
     assert!(node.tables.table().subject(address).is_none());
     node.set("b", &pod("b", "10.0.0.1", ""));
-    assert!(node.subject("10.0.0.1").ingress.is_none(), "it is b's now");
+    assert!(node.subject("10.0.0.1").ingress.is_none(), "b owns the address");
     node.remove("b");
     assert!(node.tables.table().subject(address).is_none());
     let delta = node
         .state
         .apply([Change::RemovePod { id: ObjectName::new("default", "b"), node: "n1".into() }]);
     node.tables.update(&node.state, &delta);
-    assert!(node.subject("10.0.0.1").ingress.is_some(), "nobody else claims it");
+    assert!(node.subject("10.0.0.1").ingress.is_some(), "a is the only remaining claimant");
 }
 
 #[test]
-fn on_a_kubernetes_cluster_a_pod_without_its_object_is_nobody() {
-    for (authority, is_somebody) in [(Authority::Weft, true), (Authority::Kubernetes, false)] {
+fn kubernetes_pod_has_no_subject_without_its_object() {
+    for (authority, has_subject) in [(Authority::Weft, true), (Authority::Kubernetes, false)] {
         let mut node = Node::new();
         node.state = ClusterState::new(ServiceConfig { authority, ..ServiceConfig::default() });
         let delta = node.state.apply([Change::SetPod(attached("a", "10.0.0.1"))]);
         node.tables.update(&node.state, &delta);
         node.set("policies", &policy("p", "podSelector: {matchLabels: {app: a}}"));
         let subject = |node: &Node| node.tables.table().subject([10, 0, 0, 1].into()).cloned();
-        assert_eq!(subject(&node).is_some(), is_somebody, "{authority:?}");
+        assert_eq!(subject(&node).is_some(), has_subject, "{authority:?}");
         node.set("pods", &pod("a", "10.0.0.1", ""));
         assert!(subject(&node).is_some_and(|it| it.ingress.is_some()), "{authority:?}");
     }
 }
 
 #[test]
-fn nothing_but_what_changed_is_another() {
+fn only_changed_subjects_are_rebuilt() {
     let mut node = Node::new();
     node.set("pods", &(pod("a", "10.0.0.1", "") + &pod("b", "10.0.0.2", "")));
     node.set(
@@ -136,18 +136,18 @@ fn nothing_but_what_changed_is_another() {
     );
     let generation = node.tables.table().generation();
     let (a, b) = (node.subject("10.0.0.1"), node.subject("10.0.0.2"));
-    // A pod that is ready, or has another annotation, is no other peer.
+    // Readiness and annotations do not affect the table.
     let ready = pod("b", "10.0.0.2", "")
         .replace("podIP", "conditions: [{type: Ready, status: 'False'}], podIP");
     node.set("pods", &(pod("a", "10.0.0.1", "") + &ready));
     assert_eq!(node.tables.table().generation(), generation);
-    // A new pod leaves the others alone, with their rules.
+    // Adding a pod does not rebuild other pods' subjects.
     node.set("more", &pod("c", "10.0.0.3", ""));
     assert_ne!(node.tables.table().generation(), generation);
     assert!(
         Arc::ptr_eq(&a, &node.subject("10.0.0.1")) && Arc::ptr_eq(&b, &node.subject("10.0.0.2"))
     );
-    // A policy that goes leaves nothing.
+    // Removing a policy releases its rules and selectors.
     node.remove("p");
     assert!(!node.subject("10.0.0.1").is_judged());
     assert_eq!(node.tables.counts().selectors, 0);
@@ -157,7 +157,7 @@ fn nothing_but_what_changed_is_another() {
 }
 
 #[test]
-fn what_was_counted_of_a_rule_stays_as_long_as_the_rule() {
+fn unchanged_rules_keep_their_counters() {
     let mut node = Node::new();
     node.set("pods", &pod("a", "10.0.0.1", ""));
     node.set("p", &policy("p", "ingress: [{ports: [{port: 80}]}, {ports: [{port: 81}]}]"));
@@ -174,7 +174,7 @@ fn what_was_counted_of_a_rule_stays_as_long_as_the_rule() {
 }
 
 #[test]
-fn an_address_that_two_claim_is_the_same_ones_everywhere() {
+fn address_conflict_is_won_by_first_name() {
     let mut node = Node::new();
     node.set("b", &pod("b", "10.0.0.1", ""));
     assert_eq!(&*node.subject("10.0.0.1").name, "default/b");
@@ -185,7 +185,7 @@ fn an_address_that_two_claim_is_the_same_ones_everywhere() {
 }
 
 #[test]
-fn why_no_rule_matches() {
+fn misses_report_peer_and_port_matches() {
     let mut node = Node::new();
     node.set("pods", &(pod("a", "10.0.0.1", "") + &pod("b", "10.0.0.2", "")));
     let peers = "from: [{podSelector: {matchLabels: {app: b}}}]";

@@ -30,21 +30,21 @@ impl Node {
         let changes = self.directory.set_file(file, parse(text));
         let listing = self.directory.listing(&self.state);
         assert_eq!(listing.refused.iter().map(ToString::to_string).collect::<String>(), "");
-        self.take_up(changes);
+        self.apply_changes(changes);
     }
 
     fn remove(&mut self, file: &str) {
         let changes = self.directory.remove_file(file);
-        self.take_up(changes);
+        self.apply_changes(changes);
     }
 
-    fn take_up(&mut self, changes: Vec<Change>) {
+    fn apply_changes(&mut self, changes: Vec<Change>) {
         let Delta { services, .. } = self.state.apply(changes);
         self.table = self.tables.update(&self.state, &services, Vec::new());
     }
 
-    /// The frontends of all Services, and their endpoints with `*` local, `~` near, and their state.
-    fn look(&self) -> Vec<String> {
+    /// Formats each Service's frontends and endpoints. `*` marks local endpoints and `~` near ones.
+    fn entries(&self) -> Vec<String> {
         let mut seen: Vec<String> =
             self.table.services().map(|service| show(service.spec())).collect();
         seen.sort();
@@ -99,7 +99,7 @@ fn pod(name: &str, address: &str, node: &str, more: &str) -> String {
 }
 
 #[test]
-fn every_kind_of_frontend_with_its_endpoints() {
+fn frontends_and_endpoints_are_compiled() {
     let mut node = Node::new("n1");
     let ports = "ports: [{name: http, port: 80, targetPort: http, nodePort: 30080}, {name: dns, port: 53, \
                  protocol: UDP, nodePort: 30053}]";
@@ -115,7 +115,7 @@ fn every_kind_of_frontend_with_its_endpoints() {
     );
     node.set("pods.yaml", &(pod("a", "10.244.1.2", "n1", "") + &pod("bb", "10.244.2.2", "n2", "")));
     assert_eq!(
-        node.look(),
+        node.entries(),
         [
             "default/web:dns UDP [cluster 10.96.0.7 53, external 192.0.2.1 53, node 30053] -> \
              [10.244.1.2:53*~ ready, 10.244.2.2:53~ ready]",
@@ -125,15 +125,15 @@ fn every_kind_of_frontend_with_its_endpoints() {
     );
     let deleted = ", deletionTimestamp: 2026-01-01T00:00:00Z";
     node.set("pods.yaml", &pod("a", "10.244.1.2", "n1", deleted));
-    assert!(node.look()[1].ends_with("[10.244.1.2:8001*~ draining]"), "{:?}", node.look());
+    assert!(node.entries()[1].ends_with("[10.244.1.2:8001*~ draining]"), "{:?}", node.entries());
     node.remove("pods.yaml");
-    assert!(node.look()[1].ends_with("-> []"), "{:?}", node.look());
+    assert!(node.entries()[1].ends_with("-> []"), "{:?}", node.entries());
     node.remove("a.yaml");
-    assert!(node.look().is_empty());
+    assert!(node.entries().is_empty());
 }
 
 #[test]
-fn what_the_switch_does_not_serve() {
+fn unproxied_services_are_skipped() {
     let mut node = Node::new("n1");
     let ports = "ports: [{port: 80}]";
     node.set("a.yaml", &service("headless", &format!("clusterIP: None, {ports}")));
@@ -143,8 +143,8 @@ fn what_the_switch_does_not_serve() {
         "name: other, labels: {service.kubernetes.io/service-proxy-name: x}",
     );
     node.set("c.yaml", &other);
-    assert!(node.look().is_empty(), "{:?}", node.look());
-    // What it does not serve may become what it serves, and the other way.
+    assert!(node.entries().is_empty(), "{:?}", node.entries());
+    // A Service can switch between served and unserved types.
     node.set(
         "b.yaml",
         &service(
@@ -152,13 +152,13 @@ fn what_the_switch_does_not_serve() {
             "type: NodePort, clusterIP: 10.96.0.7, ports: [{port: 80, nodePort: 30080}]",
         ),
     );
-    assert_eq!(node.look(), ["default/name:80 TCP [cluster 10.96.0.7 80, node 30080] -> []"]);
+    assert_eq!(node.entries(), ["default/name:80 TCP [cluster 10.96.0.7 80, node 30080] -> []"]);
     node.set("b.yaml", &service("name", "type: ExternalName, externalName: example.org"));
-    assert!(node.look().is_empty(), "{:?}", node.look());
+    assert!(node.entries().is_empty(), "{:?}", node.entries());
 }
 
 #[test]
-fn hints_choose_what_is_near() {
+fn topology_hints_select_near_endpoints() {
     let mut node = Node::new("n1");
     node.set(
         "nodes.yaml",
@@ -187,7 +187,7 @@ fn hints_choose_what_is_near() {
     assert_eq!(near(&node), ["10.244.1.2", "10.244.2.2"]);
     node.set("web.yaml", &web(", trafficDistribution: PreferSameNode"));
     assert_eq!(near(&node), ["10.244.1.2"]);
-    // Nobody on this node: its zone. Nobody there either: all.
+    // Without local endpoints, fall back to the zone and then to all endpoints.
     node.set("pods.yaml", &pods.replace("nodeName: n1", "nodeName: n2"));
     assert_eq!(near(&node), ["10.244.1.2", "10.244.2.2"]);
     node.set(
@@ -195,7 +195,7 @@ fn hints_choose_what_is_near() {
         &pods.replace("nodeName: n1", "nodeName: n3").replace("nodeName: n2", "nodeName: n3"),
     );
     assert_eq!(near(&node).len(), 3);
-    // A node whose zone is not known takes part in no topology.
+    // A node without a zone ignores topology hints.
     node.set("pods.yaml", &pods);
     node.set("web.yaml", &web(", trafficDistribution: PreferClose"));
     node.set("nodes.yaml", "apiVersion: v1\nkind: Node\nmetadata: {name: n2}\n");
@@ -203,13 +203,13 @@ fn hints_choose_what_is_near() {
 }
 
 #[test]
-fn one_address_and_port_has_one_service() {
+fn frontend_conflict_is_won_by_first_name() {
     let external = |name: &str, port: u16| {
         service(name, &format!("externalIPs: [192.0.2.1], ports: [{{port: {port}}}]"))
     };
     let mut node = Node::new("n1");
     let has = |node: &Node, name: &str| {
-        node.look()
+        node.entries()
             .iter()
             .any(|line| line.starts_with(&format!("default/{name}:")) && line.contains("external"))
     };
@@ -219,14 +219,14 @@ fn one_address_and_port_has_one_service() {
     assert!(has(&node, "a") && !has(&node, "b"));
     assert_eq!(
         node.problems(),
-        ["default/b: TCP port 80 of 192.0.2.1 is the Service default/a's: choose another"]
+        ["default/b: TCP port 80 on 192.0.2.1 is used by Service default/a; choose another"]
     );
     node.set("a.yaml", &external("a", 81));
     assert!(has(&node, "a") && has(&node, "b") && node.problems().is_empty());
     node.set("a.yaml", &external("a", 80));
     node.remove("a.yaml");
     assert!(has(&node, "b") && node.problems().is_empty());
-    // The outcome does not depend on who came first.
+    // The outcome does not depend on creation order.
     let mut other = Node::new("n1");
     for file in ["c", "b"] {
         node.set(&format!("{file}.yaml"), &external(file, 80));
@@ -234,11 +234,11 @@ fn one_address_and_port_has_one_service() {
     for file in ["b", "c"] {
         other.set(&format!("{file}.yaml"), &external(file, 80));
     }
-    assert_eq!((node.look(), node.problems()), (other.look(), other.problems()));
+    assert_eq!((node.entries(), node.problems()), (other.entries(), other.problems()));
 }
 
 #[test]
-fn a_range_that_comes_while_running_is_no_place_for_external_ips() {
+fn new_range_invalidates_external_ips() {
     let mut node = Node::new("n1");
     node.set("a.yaml", &service("a", "externalIPs: [10.245.0.9], ports: [{port: 80}]"));
     assert!(node.problems().is_empty());
@@ -247,21 +247,19 @@ fn a_range_that_comes_while_running_is_no_place_for_external_ips() {
     let set = |node: &mut Node, pods: &[IpNetwork]| {
         node.tables.set_ranges(&node.state, services.clone(), pods).is_some()
     };
-    assert!(!set(&mut node, &pods[..1]), "as it was");
+    assert!(!set(&mut node, &pods[..1]), "ranges are unchanged");
     assert!(set(&mut node, &pods));
     assert_eq!(
         node.problems(),
-        [
-            "default/a: spec.externalIPs: 10.245.0.9 lies in 10.245.0.0/16, which is the cluster's own: choose an \
-          address outside of it"
-        ]
+        ["default/a: spec.externalIPs: 10.245.0.9 is in the cluster range 10.245.0.0/16; choose \
+             an address outside it"]
     );
     assert!(set(&mut node, &pods[..1]));
     assert!(node.problems().is_empty());
 }
 
 #[test]
-fn host_ports_are_served_beside_services() {
+fn host_ports_coexist_with_services() {
     let mut node = Node::new("n1");
     let here: Vec<IpAddr> = vec![[192, 0, 2, 1].into()];
     let port = |number| HostPort {
@@ -277,10 +275,10 @@ fn host_ports_are_served_beside_services() {
     };
     // The node's addresses may become known later.
     set(&mut node, "default/a", vec![port(8080)]).unwrap();
-    assert!(node.look().is_empty());
+    assert!(node.entries().is_empty());
     node.table = node.tables.update(&node.state, &BTreeSet::new(), here.clone());
     let served = "default/a:host-TCP-8080 TCP [host 192.0.2.1 8080] -> [10.244.1.2:80*~ ready]";
-    assert_eq!(node.look(), [served]);
+    assert_eq!(node.entries(), [served]);
 
     let exposed = |node: &mut Node| node.tables.exposure().iter().collect::<Vec<_>>();
     let at = |number| Exposed::Port([192, 0, 2, 1].into(), Protocol::Tcp, number);
@@ -296,24 +294,24 @@ fn host_ports_are_served_beside_services() {
         ]
     );
     set(&mut node, "default/a", vec![port(8081)]).unwrap();
-    assert!(node.problems().is_empty(), "it has what became free");
+    assert!(node.problems().is_empty(), "the Service gets the released port");
     assert_eq!(
         set(&mut node, "default/b", vec![port(8080)]).unwrap_err().to_string(),
-        "TCP port 8080 of 192.0.2.1 is default/web:8080's already: choose another hostPort"
+        "TCP port 8080 on 192.0.2.1 is already used by default/web:8080; choose another hostPort"
     );
     set(&mut node, "default/b", vec![port(8082)]).unwrap();
     set(&mut node, "default/a", Vec::new()).unwrap();
-    assert_eq!(node.look().iter().filter(|line| line.contains("host ")).count(), 1);
+    assert_eq!(node.entries().iter().filter(|line| line.contains("host ")).count(), 1);
     assert_eq!(exposed(&mut node), [at(8080), at(8082)]);
     node.tables.exposure().take_changed();
-    // What it had before a restart is kept for it until the Service lets go.
+    // A host port restored after a restart waits until the Service releases it.
     let (owner, late) =
         (Owner { id: "late".into(), name: "default/late".into() }, vec![port(8080)]);
     node.table = node.tables.take_up_host_ports(&node.state, &owner, late.clone());
     let unserved = node.tables.unserved_host_ports("late");
     assert_eq!(unserved.len(), 1);
     assert_eq!(unserved[0].0, late[0]);
-    assert!(unserved[0].1.contains("is default/web:8080's already"), "{unserved:?}");
+    assert!(unserved[0].1.contains("already used by default/web:8080"), "{unserved:?}");
     let changes = node.directory.remove_file("a.yaml");
     let delta = node.state.apply(changes);
     let addresses = node.tables.node_addresses().to_vec();
@@ -321,13 +319,13 @@ fn host_ports_are_served_beside_services() {
     assert_eq!(node.tables.unserved_host_ports("late"), []);
     assert_eq!(exposed(&mut node), [at(8080), at(8082)]);
     node.table = node.tables.take_up_host_ports(&node.state, &owner, Vec::new());
-    node.take_up(Vec::new());
+    node.apply_changes(Vec::new());
     assert_eq!(exposed(&mut node), []);
     assert_eq!(node.tables.exposure().take_changed(), [at(8080), at(8082)].into());
 }
 
 #[test]
-fn a_host_port_comes_after_the_node_ports_that_are_there() {
+fn new_host_port_cannot_take_node_port() {
     let mut node = Node::new("n1");
     let here: Vec<IpAddr> = vec![[192, 0, 2, 1].into()];
     node.table = node.tables.update(&node.state, &BTreeSet::new(), here.clone());
@@ -350,61 +348,61 @@ fn a_host_port_comes_after_the_node_ports_that_are_there() {
     let check = |port: HostPort| node.tables.check_host_ports(&owner, &[port, early[0]]);
     assert_eq!(
         check(port(None, 30080)).unwrap_err().to_string(),
-        "TCP port 30080 of every node is default/web:a's already: choose another hostPort"
+        "TCP port 30080 on every node is already used by default/web:a; choose another hostPort"
     );
-    // Node ports are not at the node's other addresses.
+    // Node ports are not served on the node's other addresses.
     assert_eq!(check(port(Some([192, 0, 2, 77].into()), 30080)), Ok(()));
-    assert_eq!(check(port(None, 30082)), Ok(()), "what was there before stays");
+    assert_eq!(check(port(None, 30082)), Ok(()), "the existing host port is kept");
     assert_eq!(
         check(port(Some([10, 244, 7, 7].into()), 80)).unwrap_err().to_string(),
-        "hostIP 10.244.7.7 lies in 10.244.0.0/16, which is the cluster's own: give an address of the node, or none"
+        "hostIP 10.244.7.7 is in the cluster range 10.244.0.0/16; use a node address or omit it"
     );
 }
 
 #[test]
-fn the_name_server_keeps_its_address() {
+fn dns_address_overrides_service() {
     let mut node = Node::new("n1");
     node.set(
         "dns.yaml",
         &service("kube-dns", "clusterIP: 10.96.0.10, ports: [{port: 53, protocol: UDP}]"),
     );
-    assert!(node.look().is_empty());
+    assert!(node.entries().is_empty());
     assert_eq!(
         node.problems(),
-        [
-            "default/kube-dns: at 10.96.0.10 each node's own name server answers: endpoints are not asked (see \
-             [dns])"
-        ]
+        ["default/kube-dns: 10.96.0.10 is served by the node-local DNS server; endpoints are \
+             not used (see [dns])"]
     );
 }
 
 #[test]
-fn nothing_is_wrong_with_the_service_that_keeps_the_name_servers_address() {
+fn kube_dns_service_reports_no_problem() {
     let mut node = Node::new("n1");
     let spec = "clusterIP: 10.96.0.10, ports: [{port: 53, protocol: UDP, name: dns}, \
                 {port: 53, protocol: TCP, name: dns-tcp}]";
     let text = service("kube-dns", spec).replace("kube-dns", "kube-dns, namespace: kube-system");
     node.set("dns.yaml", &text);
-    assert!(node.look().is_empty());
+    assert!(node.entries().is_empty());
     assert_eq!(node.problems(), Vec::<String>::new());
 }
 
 #[test]
-fn external_addresses_cannot_be_the_clusters_own() {
+fn external_ips_in_cluster_ranges_are_rejected() {
     let mut node = Node::new("n1");
     node.set("b.yaml", &service("b", "clusterIP: 10.96.0.7, ports: [{port: 80}]"));
     node.set("a.yaml", &service("a", "externalIPs: [10.96.0.7, 10.244.1.1], ports: [{port: 80}]"));
-    assert!(node.look().iter().all(|line| !line.contains("external")), "{:?}", node.look());
+    assert!(node.entries().iter().all(|line| !line.contains("external")), "{:?}", node.entries());
     assert_eq!(
         node.problems(),
         [
-            "default/a: spec.externalIPs: 10.96.0.7 lies in 10.96.0.0/12, which is the cluster's own: choose an \
-             address outside of it",
-            "default/a: spec.externalIPs: 10.244.1.1 lies in 10.244.0.0/16, which is the cluster's own: choose an \
-             address outside of it",
+            "default/a: spec.externalIPs: 10.96.0.7 is in the cluster range 10.96.0.0/12; choose \
+             an address outside it",
+            "default/a: spec.externalIPs: 10.244.1.1 is in the cluster range 10.244.0.0/16; choose \
+             an address outside it",
         ]
     );
     assert!(
-        node.look().iter().any(|line| line.starts_with("default/b:80 TCP [cluster 10.96.0.7 80]"))
+        node.entries()
+            .iter()
+            .any(|line| line.starts_with("default/b:80 TCP [cluster 10.96.0.7 80]"))
     );
 }
