@@ -1,5 +1,7 @@
-//! Connections that anybody may open: so many at a time and no more, and each for a while only. Who opens them and says
-//! nothing keeps others out for that while at most, and takes no memory beyond.
+//! A TCP listener that limits the number and lifetime of connections.
+//!
+//! Health check ports are open to any client. The limits bound both the memory that idle
+//! connections use and the time for which they can block others.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,32 +16,32 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 
-/// A listener for a port that is open to everybody.
+/// A listener with connection limits, for a publicly reachable port.
 #[derive(Debug)]
-pub(super) struct Guarded {
+pub(super) struct LimitedListener {
     listener: TcpListener,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     lifetime: Duration,
 }
 
-impl Guarded {
-    /// At most `connections_max` at a time wait for or get an answer; others wait in the kernel's queue, which has a limit
-    /// of its own. None lives longer than `lifetime`.
+impl LimitedListener {
+    /// Serves at most `connections_max` connections at a time, each for at most `lifetime`. Further
+    /// connections wait in the kernel's bounded accept queue.
     pub(super) fn new(listener: TcpListener, connections_max: usize, lifetime: Duration) -> Self {
-        Self { listener, places: Arc::new(Semaphore::new(connections_max)), lifetime }
+        Self { listener, permits: Arc::new(Semaphore::new(connections_max)), lifetime }
     }
 }
 
-impl Listener for Guarded {
+impl Listener for LimitedListener {
     type Io = Connection;
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let place = Arc::clone(&self.places).acquire_owned().await;
-        let place = place.expect("the semaphore is never closed");
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
         let (stream, address) = Listener::accept(&mut self.listener).await;
-        let end = Box::pin(sleep(self.lifetime));
-        (Connection { stream, end, _place: place }, address)
+        let deadline = Box::pin(sleep(self.lifetime));
+        (Connection { stream, deadline, _permit: permit }, address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -47,17 +49,17 @@ impl Listener for Guarded {
     }
 }
 
-/// One connection. From its end on nothing can be read, and whoever serves it lets it go.
+/// A connection whose reads and writes fail after a deadline, so that the server closes it.
 #[derive(Debug)]
 pub(super) struct Connection {
     stream: TcpStream,
-    end: Pin<Box<Sleep>>,
-    _place: OwnedSemaphorePermit,
+    deadline: Pin<Box<Sleep>>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connection {
-    fn poll_end(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        match self.end.as_mut().poll(context) {
+    fn poll_deadline(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        match self.deadline.as_mut().poll(context) {
             Poll::Ready(()) => Err(io::ErrorKind::TimedOut.into()),
             Poll::Pending => Ok(()),
         }
@@ -70,7 +72,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_end(context)?;
+        self.poll_deadline(context)?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
@@ -81,7 +83,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_end(context)?;
+        self.poll_deadline(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -104,10 +106,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_says_nothing_keeps_others_out_for_a_while_only() {
+    async fn idle_connections_time_out_and_free_their_slots() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let listener = Guarded::new(listener, 2, Duration::from_millis(200));
+        let listener = LimitedListener::new(listener, 2, Duration::from_millis(200));
         let router = Router::new().route("/", get(async || "well"));
         let server = tokio::spawn(async move { axum::serve(listener, router).await });
         let mut silent = Vec::new();
@@ -123,7 +125,7 @@ mod tests {
         for mut silent in silent {
             let mut byte = [0];
             let read = timeout(Duration::from_secs(20), silent.read(&mut byte)).await.unwrap();
-            assert!(!matches!(read, Ok(1..)), "it is closed");
+            assert!(!matches!(read, Ok(1..)), "idle connection should be closed");
         }
         server.abort();
     }

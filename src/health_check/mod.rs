@@ -1,8 +1,11 @@
-//! Answers at `healthCheckNodePort`: whether this node has endpoints of a Service, for load balancers in front of it that
-//! send only to nodes which have (`externalTrafficPolicy: Local`). On a Kubernetes cluster also where kube-proxy does:
-//! whether this node serves at all, for those that send to every node.
+//! Health check endpoints for external load balancers.
 //!
-//! Status, headers and body are those of kube-proxy (`pkg/proxy/healthcheck`: `service_health.go`, `proxy_health.go`).
+//! Each `healthCheckNodePort` reports whether this node has endpoints for a Service with
+//! `externalTrafficPolicy: Local`. On Kubernetes, kube-proxy's ports also report the health of the
+//! node itself, for load balancers that send to every node.
+//!
+//! Status codes, headers and bodies match kube-proxy (`pkg/proxy/healthcheck`: `service_health.go`,
+//! `proxy_health.go`).
 
 mod listener;
 
@@ -22,55 +25,57 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use self::listener::Guarded;
+use self::listener::LimitedListener;
 
-/// What is answered at one port.
+/// The state reported on one Service's health check port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
     /// The Service.
     pub service: ObjectName,
-    /// How many of its endpoints are on this node, and ready.
+    /// Number of ready endpoints on this node.
     pub local_endpoints: usize,
 }
 
-/// What is answered for the node, in kube-proxy's place.
+/// The node state reported on kube-proxy's health port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeHealth {
-    /// Whether it is to get new connections: it is not about to be deleted.
+    /// Whether the node should receive new connections; false if it is about to be deleted.
     pub is_eligible: bool,
 }
 
-/// What is answered at all ports.
+/// The state reported on all health check ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HealthChecks {
-    /// By port.
+    /// Service health checks by port.
     pub ports: BTreeMap<u16, HealthCheck>,
-    /// Whether this node serves Services at all.
+    /// Whether this node is serving Services.
     pub is_healthy: bool,
-    /// At the ports of kube-proxy; `None` where nobody asks there.
+    /// The state for kube-proxy's ports; `None` leaves them closed.
     pub node: Option<NodeHealth>,
 }
 
-/// Where kube-proxy tells its health (`--healthz-bind-address`), on all addresses: cloud load balancers ask there.
+/// kube-proxy's health port (`--healthz-bind-address`), bound on all addresses for cloud load
+/// balancers.
 pub const NODE_HEALTH_PORT: u16 = 10_256;
 
-/// Where kube-proxy tells of itself (`--metrics-bind-address`), on loopback addresses: tools ask there for its mode.
+/// kube-proxy's metrics port (`--metrics-bind-address`), bound on loopback for tools that query the
+/// proxy mode.
 pub const NODE_STATUS_PORT: u16 = 10_249;
 
-/// How often a port that cannot be listened on is tried again.
+/// Retry interval for ports that cannot be bound.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Connections to one port at a time: pods and the world may open them, too.
+/// Maximum concurrent connections per port. Pods and external clients can connect too.
 const CONNECTIONS_MAX: usize = 256;
 
-/// How long one of them lives: longer than an answer takes anywhere.
+/// Maximum connection lifetime, well above the time any response takes.
 const LIFETIME_MAX: Duration = Duration::from_secs(10);
 
-/// The same as on the wire at kube-proxy.
+/// The weight header that kube-proxy sends.
 const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
 
-/// Serves all ports for as long as somebody says what to answer. `problem` is told when a port cannot be listened on,
-/// and when all can be.
+/// Serves all ports until the sender of `checks` is dropped. `problem` is set while any port cannot
+/// be bound and cleared once all are.
 pub async fn run(
     mut checks: watch::Receiver<HealthChecks>,
     problem: watch::Sender<Option<String>>,
@@ -83,7 +88,7 @@ pub async fn run(
             changed = checks.changed() => if changed.is_err() {
                 return;
             },
-            // One that ended by itself is opened again below.
+            // A server that exited on its own is restarted below.
             Some(_ended) = servers.join_next() => {}
             () = sleep(RETRY), if problem.borrow().is_some() => {}
         }
@@ -109,34 +114,31 @@ pub async fn run(
                 Err(error) => problems.push((port, error)),
             }
         }
-        let told = describe(&problems);
+        let message = describe(&problems);
         problem.send_if_modified(|old| {
-            let is_new = *old != told;
-            *old = told;
+            let is_new = *old != message;
+            *old = message;
             is_new
         });
     }
 }
 
-/// What is wrong, in words, if anything is.
+/// Formats bind failures as a status problem, if there are any.
 fn describe(problems: &[(u16, io::Error)]) -> Option<String> {
     let ports: Vec<_> = problems.iter().map(|(port, error)| format!("{port} ({error})")).collect();
-    let is_kube_proxy_s =
+    let is_kube_proxy_port =
         |(port, _): &(u16, _)| [NODE_HEALTH_PORT, NODE_STATUS_PORT].contains(port);
-    let advice = match problems.iter().any(is_kube_proxy_s) {
+    let advice = match problems.iter().any(is_kube_proxy_port) {
         true => ". If kube-proxy still runs here, remove it: both serve Services",
         false => "",
     };
     (!ports.is_empty()).then(|| {
         let ports = ports.join(", ");
-        format!(
-            "load balancers and tools that ask for health get no answer at ports that cannot be listened on: \
-             {ports}{advice}"
-        )
+        format!("cannot listen on health check ports {ports}; probes to them will fail{advice}")
     })
 }
 
-/// All addresses of both families, or the loopback addresses; of one, where the other is switched off.
+/// Binds the wildcard addresses, or loopback for the status port. IPv6 is skipped if unavailable.
 fn listen(port: u16) -> io::Result<Vec<TcpListener>> {
     let (v4, v6) = match port {
         NODE_STATUS_PORT => (Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST),
@@ -175,7 +177,7 @@ async fn serve(
             }
         }
     });
-    let listener = Guarded::new(listener, CONNECTIONS_MAX, LIFETIME_MAX);
+    let listener = LimitedListener::new(listener, CONNECTIONS_MAX, LIFETIME_MAX);
     axum::serve(listener, router).await
 }
 
@@ -184,14 +186,14 @@ fn answer(checks: &HealthChecks, port: u16) -> Response {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     let HealthCheck { service, local_endpoints } = check;
-    let is_well = *local_endpoints > 0 && checks.is_healthy;
-    let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let is_ok = *local_endpoints > 0 && checks.is_healthy;
+    let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let headers = [
         (header::CONTENT_TYPE, "application/json".to_owned()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
         (WEIGHT, local_endpoints.to_string()),
     ];
-    // Names of Services need no escapes.
+    // Service names need no JSON escaping.
     let body = format!(
         "{{\n\t\"service\": {{\n\t\t\"namespace\": \"{}\",\n\t\t\"name\": \"{}\"\n\t}},\n\
          \t\"localEndpoints\": {local_endpoints},\n\t\"serviceProxyHealthy\": {}\n}}",
@@ -200,17 +202,18 @@ fn answer(checks: &HealthChecks, port: u16) -> Response {
     (status, headers, body).into_response()
 }
 
-/// `/healthz` says no when the node is about to go, so that load balancers drain it; `/livez` does not.
+/// `/healthz` fails for a node about to be deleted, so that load balancers drain it. `/livez` does
+/// not.
 fn answer_for_node(node: NodeHealth, is_healthy: bool, uri: &Uri) -> Response {
-    let is_well = match uri.path() {
+    let is_ok = match uri.path() {
         "/healthz" => is_healthy && node.is_eligible,
         "/livez" => is_healthy,
         _ => return StatusCode::NOT_FOUND.into_response(),
     };
-    let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let headers =
         [(header::CONTENT_TYPE, "application/json"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    // Kept in step all the time: it is as it was just now.
+    // The tables are updated continuously, so `lastUpdated` is always the current time.
     let now = Timestamp::now();
     let body = format!(
         "{{\"lastUpdated\": \"{now}\",\"currentTime\": \"{now}\", \"nodeEligible\": {}}}",
@@ -221,7 +224,7 @@ fn answer_for_node(node: NodeHealth, is_healthy: bool, uri: &Uri) -> Response {
 
 fn answer_status(uri: &Uri) -> Response {
     match uri.path() {
-        // None of kube-proxy's own modes.
+        // Deliberately not one of kube-proxy's mode names.
         "/proxyMode" => "weft".into_response(),
         _ => StatusCode::NOT_FOUND.into_response(),
     }
@@ -232,7 +235,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_node_s_health_is_told_in_kube_proxy_s_place() {
+    async fn node_health_matches_kube_proxy() {
         let ask = async |path: &'static str, is_healthy, is_eligible| {
             let node = NodeHealth { is_eligible };
             let response = answer_for_node(node, is_healthy, &Uri::from_static(path));
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn kube_proxy_is_named_where_its_ports_are_taken() {
+    fn bind_failure_on_kube_proxy_port_suggests_removal() {
         let taken = |port| (port, io::Error::from(io::ErrorKind::AddrInUse));
         assert_eq!(describe(&[]), None);
         let text = describe(&[taken(31_025)]).unwrap();
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn as_kube_proxy_answers() {
+    async fn service_health_matches_kube_proxy() {
         let (status, weight, body) = ask(2, true).await;
         assert_eq!((status, weight.as_str()), (200, "2"));
         assert_eq!(
