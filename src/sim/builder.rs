@@ -1,4 +1,4 @@
-//! How a cluster is made.
+//! The builder for simulated clusters.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use vswitch::sim::Faults;
 
 use super::cluster::Cluster;
 
-/// How long nodes may take to find each other and to lease their subnets.
+/// Time limit for nodes to discover each other and lease their subnets.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 
-/// Settings of a [`Cluster`] before it exists. The defaults make one node without pods, in both address
-/// families, on a wire that takes 200 µs and loses nothing.
+/// Settings for a new [`Cluster`]. The default is one dual-stack node without pods, on a lossless
+/// underlay with 200 µs of delay.
 #[derive(Debug, Clone)]
 pub struct ClusterBuilder {
     pub(super) nodes: usize,
@@ -28,13 +28,12 @@ pub struct ClusterBuilder {
     pub(super) node: NodeOptions,
 }
 
-/// What may differ from node to node.
+/// Per-node settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeOptions {
-    /// Longest IP packet that the node's underlay interface takes. Default 1500.
+    /// MTU of the node's underlay interface. Default: 1500.
     pub underlay_mtu: u16,
-    /// Whether the pods hand TCP to the switch with unfilled checksums and, in IPv4, in super-frames, as
-    /// kernels do. Default true.
+    /// Whether pods use TCP checksum offload and, for IPv4, GSO, as kernels do. Default: true.
     pub offload: bool,
 }
 
@@ -63,43 +62,43 @@ impl Default for ClusterBuilder {
 }
 
 impl ClusterBuilder {
-    /// How many nodes there are at first.
+    /// Sets the initial number of nodes.
     #[must_use]
     pub fn nodes(mut self, nodes: usize) -> Self {
         self.nodes = nodes;
         self
     }
 
-    /// How many pods each of them has at first.
+    /// Sets the initial number of pods per node.
     #[must_use]
     pub fn pods_per_node(mut self, pods: usize) -> Self {
         self.pods_per_node = pods;
         self
     }
 
-    /// Whether pods have IPv6 addresses, too: default yes, out of `fd00:10:244::/56` unless
-    /// [`ClusterBuilder::lease`] says otherwise.
+    /// Sets whether pods also get IPv6 addresses (default: true). They come from `fd00:10:244::/56`
+    /// unless [`ClusterBuilder::lease`] sets a range.
     #[must_use]
     pub fn ipv6(mut self, ipv6: bool) -> Self {
         self.ipv6 = ipv6;
         self
     }
 
-    /// Whether nodes reach each other by IPv6; default no.
+    /// Sets whether the underlay uses IPv6 (default: false).
     #[must_use]
     pub fn ipv6_underlay(mut self, ipv6: bool) -> Self {
         self.ipv6_underlay = ipv6;
         self
     }
 
-    /// What decides on everything that happens by chance.
+    /// Sets the seed for all randomness.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// How the cluster's addresses are dealt out; replaces the ranges, also those of
+    /// Sets the lease configuration. Its ranges replace the defaults, including that of
     /// [`ClusterBuilder::ipv6`].
     #[must_use]
     pub fn lease(mut self, lease: LeaseConfig) -> Self {
@@ -108,39 +107,38 @@ impl ClusterBuilder {
         self
     }
 
-    /// The clockwork of gossip.
+    /// Sets the gossip timing.
     #[must_use]
     pub fn timing(mut self, timing: Timing) -> Self {
         self.timing = timing;
         self
     }
 
-    /// The settings of the switches.
+    /// Sets the configuration of all switches.
     #[must_use]
     pub fn switch(mut self, config: Config) -> Self {
         self.switch = config;
         self
     }
 
-    /// What the underlay does to datagrams, from the first on.
+    /// Sets the underlay faults, effective from the first datagram.
     #[must_use]
     pub fn faults(mut self, faults: Faults) -> Self {
         self.faults = faults;
         self
     }
 
-    /// What nodes are like, unless they are added with options of their own.
+    /// Sets the default options for nodes.
     #[must_use]
     pub fn node_options(mut self, options: NodeOptions) -> Self {
         self.node = options;
         self
     }
 
-    /// Makes the cluster, waits (in virtual time) until all nodes agree on who holds what, and adds the
-    /// pods.
+    /// Builds the cluster, runs it in virtual time until it converges, and adds the pods.
     ///
     /// # Panics
-    /// If the nodes do not agree within a minute, or a lease has no room for the pods.
+    /// If the cluster does not converge within a minute, or a lease has no room for the pods.
     pub fn build(self) -> Cluster {
         let pods_per_node = self.pods_per_node;
         let mut cluster = self.build_unsettled();
@@ -153,8 +151,8 @@ impl ClusterBuilder {
         cluster
     }
 
-    /// Makes the cluster as it is in the moment when its nodes are started: nobody knows anybody, and
-    /// there are no pods.
+    /// Builds the cluster with its nodes just started: they have not discovered each other and have
+    /// no pods.
     pub fn build_unsettled(self) -> Cluster {
         Cluster::new(self)
     }

@@ -1,25 +1,26 @@
-//! What must hold in every simulation, whatever was done in it.
+//! Invariants that must hold in every simulation.
 
 use super::cluster::Cluster;
 
 impl Cluster {
     /// Checks that every packet is accounted for.
     ///
-    /// - On every node, in its present and in all earlier lives:
-    ///   received + originated = delivered + answered + dropped, exactly, with nothing left in a queue.
-    /// - All buffers have come back to their pool.
-    /// - On the underlay: sent + duplicated = delivered + unclaimed + lost + cut + too long + on the way.
+    /// - For every current and past daemon run: received + originated = delivered + answered +
+    ///   dropped, with nothing left in a queue.
+    /// - All buffers have returned to their pool.
+    /// - On the underlay: sent + duplicated = delivered + unclaimed + lost + cut + too long + in
+    ///   flight.
     ///
-    /// `Drop` checks it, too, unless the test is failing already.
+    /// `Drop` also runs this check, unless the thread is already panicking.
     ///
     /// # Panics
-    /// If one of these does not hold, with all that is wrong.
+    /// If an invariant is violated. The message lists all violations.
     pub fn check(&self) {
         let violations = self.violations();
-        assert!(violations.is_empty(), "not all is accounted for:\n{}", violations.join("\n"));
+        assert!(violations.is_empty(), "packet accounting failed:\n{}", violations.join("\n"));
     }
 
-    /// What [`Cluster::check`] would complain about.
+    /// Returns the violations that [`Cluster::check`] would report.
     pub fn violations(&self) -> Vec<String> {
         let machines = self.machines.iter();
         let nodes = machines

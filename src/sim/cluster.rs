@@ -1,4 +1,4 @@
-//! The cluster, and the order in which things happen.
+//! The simulated cluster and its event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,16 +25,15 @@ use super::place::{Family, Node, Place, Pod};
 use super::trace::{Trace, TraceEvent};
 use super::underlay::{Captured, Underlay, UnderlayTotals};
 
-/// The range of pods' IPv6 addresses, unless the lease configuration has one.
+/// The IPv6 pod range, unless the lease configuration has one.
 const RANGE_V6: (Ipv6Addr, u8) = (Ipv6Addr::new(0xfd00, 0x10, 0x244, 0, 0, 0, 0, 0), 56);
 
-/// Underlay addresses: the range for tests between networks (RFC 2544), and that for documentation
-/// (RFC 3849).
+/// Underlay addresses come from the benchmarking (RFC 2544) and documentation (RFC 3849) ranges.
 const UNDERLAY_V4: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 const UNDERLAY_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0);
 
-/// How often a condition is looked at.
-const LOOK: Duration = Duration::from_millis(10);
+/// How often [`Cluster::run_until`] checks its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Nodes with pods, and the network between them: see [`crate::sim`].
 #[derive(Debug)]
@@ -42,7 +41,7 @@ pub struct Cluster {
     pub(super) underlay: Underlay,
     pub(super) machines: Vec<Machine>,
     by_address: BTreeMap<IpAddr, usize>,
-    /// Where each pod that was ever added is, until it is removed.
+    /// The node and port of each pod ever added; `None` once it is removed.
     pods: Vec<Option<(usize, PortIx)>>,
     random: StdRng,
     settings: ClusterBuilder,
@@ -50,7 +49,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Settings to make a cluster with.
+    /// Returns a builder with default settings.
     pub fn builder() -> ClusterBuilder {
         ClusterBuilder::default()
     }
@@ -85,7 +84,7 @@ impl Cluster {
         self.add_node_with(self.settings.node)
     }
 
-    /// Adds and starts a node that may differ from the others.
+    /// Adds and starts a node with its own options.
     pub fn add_node_with(&mut self, options: NodeOptions) -> Node {
         let ix = self.machines.len();
         let underlay = self.underlay_address_at(ix);
@@ -115,8 +114,8 @@ impl Cluster {
         node
     }
 
-    /// Starts the daemon of a node, with what it had on disk and the pods that are still there. No effect
-    /// if it runs.
+    /// Starts a node's daemon with its persisted state and remaining pods. Does nothing if it is
+    /// already running.
     pub fn start(&mut self, node: Node) {
         if self.is_running(node) {
             return;
@@ -126,19 +125,21 @@ impl Cluster {
         self.machines[node.0].start(seed, &mut self.underlay);
     }
 
-    /// Ends the daemon of a node as `kill -9` does. Its pods, its disk and its counters' debts stay.
+    /// Stops a node's daemon as `kill -9` does. Its pods, persisted state and accounting violations
+    /// remain.
     pub fn kill(&mut self, node: Node) {
         self.note(TraceEvent::Killed(node));
         self.machines[node.0].kill();
     }
 
-    /// Lets the daemon of a node say goodbye. It ends once it has, some hundred milliseconds later.
+    /// Starts a graceful leave. The daemon exits a few hundred milliseconds later.
     pub fn leave(&mut self, node: Node) {
         self.note(TraceEvent::Leaving(node));
         self.machines[node.0].leave(&mut self.underlay);
     }
 
-    /// What a node has on its disk about gossip and lease: change it while its daemon does not run.
+    /// Returns a node's persisted gossip and lease state. Modify it only while the daemon is
+    /// stopped.
     pub fn memory(&mut self, node: Node) -> &mut Memory {
         &mut self.machines[node.0].local.memory
     }
@@ -150,7 +151,7 @@ impl Cluster {
     pub fn add_pod(&mut self, node: Node) -> Pod {
         match self.try_add_pod(node) {
             Ok(pod) => pod,
-            Err(error) => panic!("no pod could be added to {node:?}: {error}"),
+            Err(error) => panic!("cannot add a pod to {node:?}: {error}"),
         }
     }
 
@@ -169,7 +170,7 @@ impl Cluster {
         Ok(pod)
     }
 
-    /// Removes a pod; its addresses are free again. Its name must not be used afterwards.
+    /// Removes a pod and releases its addresses. The handle must not be used afterwards.
     pub fn remove_pod(&mut self, pod: Pod) {
         if let Some((node, port)) = self.pods[pod.0].take() {
             self.note(TraceEvent::PodRemoved(pod));
@@ -182,12 +183,12 @@ impl Cluster {
         (0..self.machines.len()).map(Node).collect()
     }
 
-    /// All nodes whose daemon runs.
+    /// Returns the nodes whose daemon is running.
     pub fn running(&self) -> Vec<Node> {
         self.nodes().into_iter().filter(|node| self.is_running(*node)).collect()
     }
 
-    /// Whether a node's daemon runs.
+    /// Whether a node's daemon is running.
     pub fn is_running(&self, node: Node) -> bool {
         self.machines[node.0].is_running()
     }
@@ -210,7 +211,7 @@ impl Cluster {
         Node(self.locate(pod.into()).0)
     }
 
-    /// The addresses of a pod, or those under which pods reach a node's machine.
+    /// Returns a pod's addresses, or the addresses at which pods reach a node's host.
     ///
     /// # Panics
     /// If the pod was removed.
@@ -243,17 +244,17 @@ impl Cluster {
         self.machines[node.0].local.underlay
     }
 
-    /// Where a node receives VXLAN.
+    /// Returns a node's VXLAN socket address.
     pub fn vxlan_address(&self, node: Node) -> SocketAddr {
         SocketAddr::new(self.underlay_address(node), self.machines[node.0].local.vxlan_port)
     }
 
-    /// Where a node receives gossip.
+    /// Returns a node's gossip socket address.
     pub fn gossip_address(&self, node: Node) -> SocketAddr {
         SocketAddr::new(self.underlay_address(node), self.machines[node.0].local.gossip_port)
     }
 
-    /// Inner MAC address of what a node sends to others, and of what they send to it.
+    /// Returns a node's VTEP MAC address, used in the inner header of tunneled frames.
     pub fn vtep_mac(&self, node: Node) -> Mac {
         self.machines[node.0].local.id.vtep_mac()
     }
@@ -263,7 +264,8 @@ impl Cluster {
         self.machines[node.0].local.id
     }
 
-    /// The network stack of a pod or a machine. What it is told to do happens when the cluster runs on.
+    /// Returns the network stack of a pod or host. Operations on it take effect when the simulation
+    /// next runs.
     ///
     /// # Panics
     /// If the pod was removed, or the node has never held a lease.
@@ -272,12 +274,12 @@ impl Cluster {
         self.machines[node].host(port).expect("a node that holds a lease has a stack behind weft0")
     }
 
-    /// A node's map; `None` while it is not running.
+    /// Returns a node's subnet map, or `None` if it is not running.
     pub fn map(&self, node: Node) -> Option<&SubnetMap> {
         self.gossip(node).map(|gossip| &**gossip.map())
     }
 
-    /// A node's part in gossip; `None` while it is not running.
+    /// Returns a node's gossip state machine, or `None` if it is not running.
     pub fn gossip(&self, node: Node) -> Option<&Gossip> {
         self.machines[node.0].gossip()
     }
@@ -287,7 +289,7 @@ impl Cluster {
         self.machines[node.0].switch().map(|switch| switch.tables())
     }
 
-    /// The subnets that a node holds, as it knows itself.
+    /// Returns the subnets that a node believes it holds.
     pub fn leases(&self, node: Node) -> Vec<IpNetwork> {
         self.gossip(node).map(|gossip| gossip.lease_state().held().to_vec()).unwrap_or_default()
     }
@@ -307,44 +309,44 @@ impl Cluster {
         self.totals(node).map_or(0, |totals| totals.dropped(reason))
     }
 
-    /// The counters of a pod's, or a machine's, port; all zero while the daemon is not running.
+    /// Returns the port counters of a pod or host; all zero if the daemon is not running.
     pub fn port_totals(&mut self, place: impl Into<Place>) -> PortTotals {
         let (node, port) = self.locate(place.into());
         let switch = self.machines[node].switch();
         switch.map(|switch| switch.port_totals(port)).unwrap_or_default()
     }
 
-    /// Takes the refused tunnel packets that a node has told of, with their senders.
+    /// Drains the rejected tunnel packets that a node has reported, with their senders.
     pub fn take_offences(&mut self, node: Node) -> Vec<Offence> {
         self.machines[node.0].take_offences()
     }
 
-    /// What became of all datagrams.
+    /// Returns the underlay's datagram counters.
     pub fn underlay_totals(&self) -> UnderlayTotals {
         self.underlay.totals()
     }
 
-    /// Sets what the underlay does to datagrams on all ways that have no faults of their own.
+    /// Sets the default faults for links that have none of their own.
     pub fn set_faults(&mut self, faults: Faults) {
         self.underlay.set_faults(faults);
     }
 
-    /// Sets what happens between two nodes, in both directions.
+    /// Sets the faults between two nodes, in both directions.
     pub fn set_link(&mut self, a: Node, b: Node, faults: Faults) {
         let (a, b) = (self.underlay_address(a), self.underlay_address(b));
         self.underlay.set_link(a, b, faults);
         self.underlay.set_link(b, a, faults);
     }
 
-    /// Sets the longest IP packet that passes between two nodes, in both directions. The nodes are not
-    /// told: longer ones vanish.
+    /// Sets the path MTU between two nodes, in both directions. Larger packets are dropped without
+    /// notifying the nodes.
     pub fn set_link_mtu(&mut self, a: Node, b: Node, mtu: u16) {
         let (a, b) = (self.underlay_address(a), self.underlay_address(b));
         self.underlay.set_link_mtu(a, b, mtu);
         self.underlay.set_link_mtu(b, a, mtu);
     }
 
-    /// Cuts the ways between two nodes, also for what is on them.
+    /// Cuts the link between two nodes, including datagrams in flight.
     pub fn cut(&mut self, a: Node, b: Node) {
         self.note(TraceEvent::Cut(a, b));
         let (a, b) = (self.underlay_address(a), self.underlay_address(b));
@@ -352,14 +354,14 @@ impl Cluster {
         self.underlay.cut(b, a);
     }
 
-    /// Cuts one way only: what `from` sends does not reach `to` any more.
+    /// Cuts the link in the direction from `from` to `to` only.
     pub fn cut_one_way(&mut self, from: Node, to: Node) {
         self.note(TraceEvent::Cut(from, to));
         let (from, to) = (self.underlay_address(from), self.underlay_address(to));
         self.underlay.cut(from, to);
     }
 
-    /// Cuts all ways between the nodes of `side` and those of `other`.
+    /// Cuts all links between `side` and `other`.
     pub fn partition(&mut self, side: &[Node], other: &[Node]) {
         for a in side {
             for b in other {
@@ -368,21 +370,21 @@ impl Cluster {
         }
     }
 
-    /// Mends the ways between two nodes.
+    /// Restores the link between two nodes.
     pub fn mend(&mut self, a: Node, b: Node) {
         let (a, b) = (self.underlay_address(a), self.underlay_address(b));
         self.underlay.mend(a, b);
         self.underlay.mend(b, a);
     }
 
-    /// Mends all ways.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.note(TraceEvent::Healed);
         self.underlay.heal();
     }
 
-    /// Sends a frame, from its Ethernet header on, as if a pod's or a machine's interface had. It may be
-    /// any bytes. No effect while the daemon is not running.
+    /// Injects arbitrary bytes as an Ethernet frame sent by a pod or host. Does nothing if the
+    /// daemon is not running.
     ///
     /// # Panics
     /// If the pod was removed.
@@ -390,7 +392,7 @@ impl Cluster {
         self.inject_super_frame(place, bytes, None, Checksum::Filled);
     }
 
-    /// The same for a frame that the interface leaves to be cut, or without its checksum.
+    /// Like [`Cluster::inject_frame`], with GSO and checksum offload metadata.
     ///
     /// # Panics
     /// If the pod was removed.
@@ -411,40 +413,40 @@ impl Cluster {
         self.machines[node].inject(port, bytes, describe, &mut self.underlay);
     }
 
-    /// Puts a datagram on the underlay. Its sender may be anybody, member or not.
+    /// Injects a datagram into the underlay. The sender need not be a member.
     pub fn inject_datagram(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         self.underlay.send(from, to, bytes);
     }
 
-    /// Keeps the latest `datagrams_max` datagrams that are sent from now on.
+    /// Starts capturing datagrams, retaining the latest `datagrams_max`.
     pub fn start_capture(&mut self, datagrams_max: usize) {
         self.underlay.set_capture(datagrams_max);
     }
 
-    /// Takes the datagrams that were kept, the oldest first. The capture goes on.
+    /// Drains the captured datagrams, oldest first. Capturing continues.
     pub fn take_capture(&mut self) -> Vec<Captured> {
         self.underlay.take_capture()
     }
 
-    /// What has happened so far.
+    /// Returns the event trace.
     pub fn trace(&self) -> &Trace {
         &self.underlay.trace
     }
 
-    /// How much time has passed since the cluster was made.
+    /// Returns the virtual time since the cluster was created.
     pub fn elapsed(&self) -> Duration {
         self.underlay.clock.elapsed()
     }
 
-    /// Lets time pass, and everything happen that happens in it.
+    /// Runs the simulation for `time`.
     pub fn run_for(&mut self, time: Duration) {
         let end = self.underlay.clock.now() + time;
         while self.step(end) {}
         self.underlay.clock.advance_to(end);
     }
 
-    /// Runs until `goal` is reached, but not longer than `time_max`; tells whether it was reached. The
-    /// goal is looked at every 10 ms.
+    /// Runs until `goal` holds or `time_max` elapses, checking every 10 ms. Returns whether the
+    /// goal was reached.
     pub fn run_until(&mut self, time_max: Duration, mut goal: impl FnMut(&Self) -> bool) -> bool {
         let end = self.elapsed() + time_max;
         while !goal(self) {
@@ -452,13 +454,13 @@ impl Cluster {
             if left.is_zero() {
                 return false;
             }
-            self.run_for(LOOK.min(left));
+            self.run_for(POLL_INTERVAL.min(left));
         }
         true
     }
 
-    /// Whether all running nodes hold their leases, and every one of their maps shows exactly them alive
-    /// and each other's leases where their holders believe to hold them.
+    /// Whether the cluster has converged: every running node holds its leases, and every map lists
+    /// exactly the running nodes as alive, with the leases that they hold.
     pub fn agrees(&self) -> bool {
         let running = self.running();
         let alive: BTreeSet<_> = running.iter().map(|node| self.node_id(*node)).collect();
@@ -477,16 +479,16 @@ impl Cluster {
         })
     }
 
-    /// Runs until all agree; see [`Cluster::agrees`].
+    /// Runs until the cluster converges; see [`Cluster::agrees`].
     ///
     /// # Panics
-    /// If that takes longer than `time_max`, with what each node knows.
+    /// If that takes longer than `time_max`. The message includes each node's view.
     pub fn settle(&mut self, time_max: Duration) {
         let settled = self.run_until(time_max, Self::agrees);
-        assert!(settled, "no agreement within {time_max:?}:\n{}", self.picture());
+        assert!(settled, "cluster did not converge within {time_max:?}:\n{}", self.picture());
     }
 
-    /// What each node knows, for messages of failing tests.
+    /// Formats each node's view of the cluster, for test failure messages.
     pub fn picture(&self) -> String {
         let mut lines = Vec::new();
         for machine in &self.machines {
@@ -509,7 +511,7 @@ impl Cluster {
         lines.join("\n")
     }
 
-    /// Does the next thing that happens until `end`; `false` if nothing does.
+    /// Processes the next event up to `end`. Returns `false` if there is none.
     fn step(&mut self, end: Instant) -> bool {
         let now = self.underlay.clock.now();
         let wakes = self.machines.iter().filter_map(|machine| machine.next_at(now));
@@ -527,7 +529,7 @@ impl Cluster {
         }
         for machine in &mut self.machines {
             if machine.next_at(now).is_some_and(|at| at <= now) {
-                machine.breathe(&mut self.underlay);
+                machine.poll(&mut self.underlay);
             }
         }
         true

@@ -1,7 +1,7 @@
-//! A node: the daemon's parts around one switch, and what outlives the daemon.
+//! A simulated node: the daemon's components and the state that survives a restart.
 //!
-//! A [`Life`] is what a daemon process holds in memory. Between two lives a [`Machine`] keeps what is on
-//! disk (gossip's memory, addresses) and in the kernel (pods with their interfaces).
+//! A [`Daemon`] is the in-memory state of one daemon process. Across restarts, a [`Machine`] keeps
+//! what is on disk (gossip state, addresses) and in the kernel (pods and their interfaces).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -41,15 +41,15 @@ use super::underlay::{Datagram, Underlay, packet_len};
 use crate::compile::{self, Inputs};
 use crate::control::HeldLease;
 
-/// The first of the UDP ports that VXLAN is sent from, and how many there are.
+/// The first VXLAN source port and the number of source ports.
 const SOURCE_PORT: u16 = 49_152;
 const SOURCES: u16 = 8;
 
-/// Datagrams in one send, as Linux has it (`UDP_MAX_SEGMENTS`, `linux/udp.h`).
+/// Maximum datagrams per send, as on Linux (`UDP_MAX_SEGMENTS`, `linux/udp.h`).
 const SEGMENTS_MAX: usize = 64;
 
-/// Refused tunnel packets that are kept for whoever asks.
-const KEPT_OFFENCES_MAX: usize = 4096;
+/// Maximum number of rejected tunnel packets retained for inspection.
+const REJECTIONS_MAX: usize = 4096;
 
 /// Why a pod could not be added.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -59,21 +59,21 @@ pub enum PodError {
     #[error("the node's daemon is not running")]
     NotRunning,
     /// The node holds no lease yet.
-    #[error("the node holds no lease to take an address from")]
+    #[error("the node has no lease to allocate an address from")]
     NoLease,
     /// All addresses are in use.
     #[error("no address is free in {0}")]
     Exhausted(IpNetwork),
     /// All ports are in use.
-    #[error("the node has {0} ports, the most it may have")]
+    #[error("the node has reached its limit of {0} ports")]
     TooManyPorts(u16),
 }
 
-/// A node's machine.
+/// The host that a node runs on.
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) node: Node,
-    /// With what the daemon starts; its memory is what is on disk.
+    /// The daemon's startup parameters. `memory` is its persisted state.
     pub(super) local: LocalNode,
     seeds: Vec<SocketAddr>,
     gossip: GossipConfig,
@@ -82,22 +82,22 @@ pub(super) struct Machine {
     lease: HeldLease,
     pods: BTreeMap<PortIx, compile::Pod>,
     cursors: [Option<IpAddr>; 2],
-    /// Addresses of the lease that are left to pods of other nodes.
-    lent: BTreeMap<IpAddr, NodeId>,
+    /// Addresses in this node's lease that are granted to pods on other nodes.
+    granted: BTreeMap<IpAddr, NodeId>,
     holdings: Holdings,
-    /// The hosts, while no daemon runs.
+    /// Holds the network stacks while the daemon is stopped.
     hosts: BTreeMap<PortIx, Host>,
     has_host_port: bool,
-    life: Option<Life>,
-    lives: u64,
+    daemon: Option<Daemon>,
+    runs: u64,
     offences: VecDeque<Offence>,
-    /// What was wrong at the end of earlier lives.
+    /// Accounting violations from earlier daemon runs.
     pub(super) violations: Vec<String>,
 }
 
-/// What a daemon holds in memory.
+/// The in-memory state of a running daemon.
 #[derive(Debug)]
-struct Life {
+struct Daemon {
     gossip: Gossip,
     switch: SwitchSim,
     encapsulator: Encapsulator,
@@ -108,12 +108,12 @@ struct Life {
     published: Option<Arc<SubnetMap>>,
     inbox: VecDeque<Datagram>,
     batch: Batch,
-    /// Hosts have something to do now.
-    is_stirred: bool,
+    /// Whether the network stacks need to be polled now.
+    needs_poll: bool,
     hosts_wake: Option<Instant>,
 }
 
-/// What a machine is made of.
+/// The arguments of [`Machine::new`].
 pub(super) struct Parts {
     pub(super) node: Node,
     pub(super) local: LocalNode,
@@ -135,24 +135,24 @@ impl Machine {
             lease: HeldLease::default(),
             pods: BTreeMap::new(),
             cursors: [None; 2],
-            lent: BTreeMap::new(),
+            granted: BTreeMap::new(),
             holdings: Holdings::default(),
             hosts: BTreeMap::new(),
             has_host_port: false,
-            life: None,
-            lives: 0,
+            daemon: None,
+            runs: 0,
             offences: VecDeque::new(),
             violations: Vec::new(),
         }
     }
 
-    /// Starts the daemon with what is on disk. No effect if it runs.
+    /// Starts the daemon from its persisted state. Does nothing if it is already running.
     pub(super) fn start(&mut self, seed: u64, underlay: &mut Underlay) {
-        if self.life.is_some() {
+        if self.daemon.is_some() {
             return;
         }
         let now = underlay.clock.now();
-        // From its seed, so that runs replay byte for byte; and different in each life.
+        // Derive secrets from the seed, so that runs are reproducible but each restart differs.
         let mut random = StdRng::seed_from_u64(seed);
         let secrets = Secrets::from_bytes(random.random(), random.random());
         let protection = Protection::Sealed { keys: KeyRing::new(Network::key(0)), secrets };
@@ -167,9 +167,9 @@ impl Machine {
             discard_unsent(&mut host, now);
             switch.attach(port, host);
         }
-        self.lives += 1;
+        self.runs += 1;
         self.holdings = Holdings::default();
-        self.life = Some(Life {
+        self.daemon = Some(Daemon {
             gossip,
             switch,
             encapsulator: Encapsulator::new(Vni::WEFT, SEGMENTS_MAX),
@@ -180,83 +180,82 @@ impl Machine {
             published: None,
             inbox: VecDeque::new(),
             batch: Batch::with_capacity(BATCH_MAX),
-            is_stirred: true,
+            needs_poll: true,
             hosts_wake: None,
         });
         self.publish();
-        self.breathe(underlay);
+        self.poll(underlay);
     }
 
-    /// Ends the daemon as `kill -9` does: all that is on disk or in the kernel stays. Whatever its
-    /// counters do not account for becomes a violation.
+    /// Stops the daemon as `kill -9` does, keeping disk and kernel state. Packets that its counters
+    /// do not account for are recorded as violations.
     pub(super) fn kill(&mut self) {
         self.violations.extend(self.violations_now());
-        let Some(mut life) = self.life.take() else { return };
-        self.keep_offences(&life.offences);
-        let ports: Vec<_> = life.switch.hosts().map(|(port, _)| port).collect();
+        let Some(mut daemon) = self.daemon.take() else { return };
+        self.record_rejections(&daemon.offences);
+        let ports: Vec<_> = daemon.switch.hosts().map(|(port, _)| port).collect();
         for port in ports {
-            if let Some(host) = life.switch.detach(port) {
+            if let Some(host) = daemon.switch.detach(port) {
                 self.hosts.insert(port, host);
             }
         }
     }
 
     pub(super) fn leave(&mut self, underlay: &mut Underlay) {
-        if let Some(life) = &mut self.life {
-            life.gossip.leave(underlay.clock.now());
-            self.breathe(underlay);
+        if let Some(daemon) = &mut self.daemon {
+            daemon.gossip.leave(underlay.clock.now());
+            self.poll(underlay);
         }
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.life.is_some()
+        self.daemon.is_some()
     }
 
     /// The daemon's gossip; `None` while it is not running.
     pub(super) fn gossip(&self) -> Option<&Gossip> {
-        self.life.as_ref().map(|life| &life.gossip)
+        self.daemon.as_ref().map(|daemon| &daemon.gossip)
     }
 
-    /// The counters of the present life; all zero while there is none.
+    /// Returns the running daemon's counters, or `None` if it is stopped.
     pub(super) fn totals(&self) -> Option<Totals> {
-        self.life.as_ref().map(|life| life.switch.totals())
+        self.daemon.as_ref().map(|daemon| daemon.switch.totals())
     }
 
     pub(super) fn switch(&mut self) -> Option<&mut SwitchSim> {
-        self.life.as_mut().map(|life| &mut life.switch)
+        self.daemon.as_mut().map(|daemon| &mut daemon.switch)
     }
 
     pub(super) fn take_offences(&mut self) -> Vec<Offence> {
-        if let Some(life) = &self.life {
-            let offences = Arc::clone(&life.offences);
-            self.keep_offences(&offences);
+        if let Some(daemon) = &self.daemon {
+            let offences = Arc::clone(&daemon.offences);
+            self.record_rejections(&offences);
         }
         self.offences.drain(..).collect()
     }
 
-    /// What the present life cannot account for.
+    /// Returns the running daemon's accounting violations.
     pub(super) fn violations_now(&self) -> Vec<String> {
-        let Some(life) = &self.life else { return Vec::new() };
-        let (name, lives, totals) = (&self.local.name, self.lives, life.switch.totals());
+        let Some(daemon) = &self.daemon else { return Vec::new() };
+        let (name, runs, totals) = (&self.local.name, self.runs, daemon.switch.totals());
         let mut violations = Vec::new();
         if totals.queued() != 0 {
             let queued = totals.queued();
-            violations
-                .push(format!("{name}, life {lives}: {queued} packets left over: {totals:?}"));
+            violations.push(format!("{name}, run {runs}: {queued} packets left over: {totals:?}"));
         }
-        let in_use = life.switch.buffers_in_use();
+        let in_use = daemon.switch.buffers_in_use();
         if in_use != 0 {
-            violations.push(format!("{name}, life {lives}: {in_use} buffers have not come back"));
+            violations.push(format!("{name}, run {runs}: {in_use} buffers leaked"));
         }
         violations
     }
 
-    /// The stack at a port. Whatever it is told to do happens when the cluster runs on.
+    /// Returns the stack on a port. Operations on it take effect when the simulation next runs.
     pub(super) fn host(&mut self, port: PortIx) -> Option<&mut Host> {
-        match &mut self.life {
-            Some(life) => {
-                life.is_stirred = true;
-                let mut hosts = life.switch.hosts();
+        match &mut self.daemon {
+            Some(daemon) => {
+                daemon.needs_poll = true;
+                let mut hosts = daemon.switch.hosts();
                 hosts.find(|(at, _)| *at == port).map(|(_, host)| host)
             }
             None => self.hosts.get_mut(&port),
@@ -267,14 +266,14 @@ impl Machine {
         self.pods.get(&port)
     }
 
-    /// The addresses of the machine itself, as pods reach it.
+    /// Returns the addresses at which pods reach the host.
     pub(super) fn own_addresses(&self) -> Vec<IpAddr> {
         self.pools().iter().map(Pool::gateway).chain([self.local.underlay]).collect()
     }
 
-    /// Gives a pod an address of each family and a port.
+    /// Adds a pod, allocating a port and one address per family.
     pub(super) fn add_pod(&mut self, seed: u64, now: Instant) -> Result<PortIx, PodError> {
-        if self.life.is_none() {
+        if self.daemon.is_none() {
             return Err(PodError::NotRunning);
         }
         let pools = self.pools();
@@ -285,7 +284,7 @@ impl Machine {
         for pool in &pools {
             let is_taken = |address| {
                 let held = self.pods.values().any(|pod| pod.addresses.contains(&address));
-                held || self.lent.contains_key(&address)
+                held || self.granted.contains_key(&address)
             };
             let cursor = self.cursors[usize::from(pool.prefix().is_ipv6())];
             let free = pool
@@ -303,36 +302,36 @@ impl Machine {
         let addresses: Vec<_> = addresses.into_iter().map(|(_, address)| address).collect();
         let pod = compile::Pod { port, mac: host.mac, mtu: host.mtu, addresses, is_pod: true };
         self.pods.insert(port, pod);
-        if let Some(life) = &mut self.life {
-            life.switch.attach(port, Host::new(&host, now));
+        if let Some(daemon) = &mut self.daemon {
+            daemon.switch.attach(port, Host::new(&host, now));
         }
         self.publish();
         Ok(port)
     }
 
-    /// Takes a pod away; its addresses are free again.
+    /// Removes a pod and releases its addresses.
     pub(super) fn remove_pod(&mut self, port: PortIx) {
         self.pods.remove(&port);
         self.hosts.remove(&port);
-        if let Some(life) = &mut self.life {
-            life.switch.detach(port);
+        if let Some(daemon) = &mut self.daemon {
+            daemon.switch.detach(port);
         }
         self.publish();
     }
 
-    /// Hands in a datagram that arrived; returns whether anybody listens.
+    /// Queues a received datagram. Returns whether its port has a listener.
     pub(super) fn receive(&mut self, datagram: Datagram) -> bool {
         let ports = [self.local.vxlan_port, self.local.gossip_port];
-        match &mut self.life {
-            Some(life) if ports.contains(&datagram.to.port()) => {
-                life.inbox.push_back(datagram);
+        match &mut self.daemon {
+            Some(daemon) if ports.contains(&datagram.to.port()) => {
+                daemon.inbox.push_back(datagram);
                 true
             }
             Some(_) | None => false,
         }
     }
 
-    /// Sends a frame into the switch as if the port's interface had.
+    /// Injects a frame into the switch as if it had arrived on `port`.
     pub(super) fn inject(
         &mut self,
         port: PortIx,
@@ -341,70 +340,71 @@ impl Machine {
         underlay: &mut Underlay,
     ) {
         let now = underlay.clock.now();
-        let Some(life) = &mut self.life else { return };
-        match life.switch.make_frame(Ingress::Port(port), bytes) {
+        let Some(daemon) = &mut self.daemon else { return };
+        match daemon.switch.make_frame(Ingress::Port(port), bytes) {
             Ok(mut frame) => {
                 describe(&mut frame);
-                life.switch.inject(now, frame);
-                life.empty_wire(&self.local, underlay);
+                daemon.switch.inject(now, frame);
+                daemon.flush_uplink(&self.local, underlay);
             }
-            // A card takes no longer frame; the port of a real one would not even see it.
+            // The frame is too long for an interface; a real port would never see it.
             Err(reason) => {
-                let context = life.switch.context();
+                let context = daemon.switch.context();
                 context.counters.received.add(1);
                 context.counters.count_drop(reason, 1);
             }
         }
-        life.is_stirred = true;
-        self.breathe(underlay);
+        daemon.needs_poll = true;
+        self.poll(underlay);
     }
 
-    /// When something is to be done if nothing arrives.
+    /// Returns when the next poll is due if nothing arrives.
     pub(super) fn next_at(&self, now: Instant) -> Option<Instant> {
-        let life = self.life.as_ref()?;
-        if life.is_stirred || !life.inbox.is_empty() {
+        let daemon = self.daemon.as_ref()?;
+        if daemon.needs_poll || !daemon.inbox.is_empty() {
             return Some(now);
         }
-        [life.gossip.poll_timeout(), life.hosts_wake].into_iter().flatten().min()
+        [daemon.gossip.poll_timeout(), daemon.hosts_wake].into_iter().flatten().min()
     }
 
-    /// Does all that is to be done now.
-    pub(super) fn breathe(&mut self, underlay: &mut Underlay) {
+    /// Runs one iteration of the daemon's poll loop.
+    pub(super) fn poll(&mut self, underlay: &mut Underlay) {
         let now = underlay.clock.now();
-        let Some(life) = &mut self.life else { return };
-        life.take_inbox(&self.local, now, underlay);
-        if life.gossip.poll_timeout().is_some_and(|at| at <= now) {
-            life.gossip.handle_timeout(now);
+        let Some(daemon) = &mut self.daemon else { return };
+        daemon.take_inbox(&self.local, now, underlay);
+        if daemon.gossip.poll_timeout().is_some_and(|at| at <= now) {
+            daemon.gossip.handle_timeout(now);
         }
-        self.follow_gossip(underlay);
-        if let Some(life) = &mut self.life {
-            life.run_hosts(&self.local, underlay);
-            let offences = Arc::clone(&life.offences);
-            self.keep_offences(&offences);
+        self.process_gossip(underlay);
+        if let Some(daemon) = &mut self.daemon {
+            daemon.run_hosts(&self.local, underlay);
+            let offences = Arc::clone(&daemon.offences);
+            self.record_rejections(&offences);
         }
     }
 
-    /// Saves, sends and takes up what gossip has, as its agent does.
-    fn follow_gossip(&mut self, underlay: &mut Underlay) {
+    /// Persists, sends and applies gossip's output, as the gossip agent does.
+    fn process_gossip(&mut self, underlay: &mut Underlay) {
         let now = underlay.clock.now();
-        self.tell_holdings(now);
-        let Some(life) = &mut self.life else { return };
-        while let Some(memory) = life.gossip.poll_memory() {
+        self.advertise_holdings(now);
+        let Some(daemon) = &mut self.daemon else { return };
+        while let Some(memory) = daemon.gossip.poll_memory() {
             self.local.memory = memory;
-            life.gossip.handle_saved(now);
+            daemon.gossip.handle_saved(now);
         }
         let from = SocketAddr::new(self.local.underlay, self.local.gossip_port);
-        while let Some((to, datagram)) = life.gossip.poll_transmit() {
+        while let Some((to, datagram)) = daemon.gossip.poll_transmit() {
             underlay.send(from, to, &datagram);
         }
-        while let Some(event) = life.gossip.poll_event() {
+        while let Some(event) = daemon.gossip.poll_event() {
             underlay.trace.note(underlay.clock.elapsed(), TraceEvent::Gossip(self.node, event));
         }
-        let is_new = life.published.as_ref().is_none_or(|map| !Arc::ptr_eq(map, life.gossip.map()));
-        let is_proven = life.gossip.lease_state().is_at_home();
-        let is_new = is_new || is_proven != life.was_proven;
-        life.was_proven = is_proven;
-        let held = match life.gossip.lease_state() {
+        let is_new =
+            daemon.published.as_ref().is_none_or(|map| !Arc::ptr_eq(map, daemon.gossip.map()));
+        let is_proven = daemon.gossip.lease_state().is_at_home();
+        let is_new = is_new || is_proven != daemon.was_proven;
+        daemon.was_proven = is_proven;
+        let held = match daemon.gossip.lease_state() {
             LeaseState::Held { prefixes } => Some(prefixes),
             LeaseState::Waiting
             | LeaseState::Claiming { .. }
@@ -414,7 +414,7 @@ impl Machine {
             | LeaseState::Suspended { .. }
             | LeaseState::Left => None,
         };
-        let is_over = life.gossip.has_left();
+        let is_over = daemon.gossip.has_left();
         if let Some(prefixes) = held.filter(|prefixes| HeldLease::new(prefixes) != self.lease) {
             self.lease = HeldLease::new(&prefixes);
             underlay.trace.note(underlay.clock.elapsed(), TraceEvent::Lease(self.node, prefixes));
@@ -429,32 +429,33 @@ impl Machine {
         }
     }
 
-    /// Leaves addresses to other nodes, and tells gossip of that and of the pods, as the daemon does.
-    fn tell_holdings(&mut self, now: Instant) {
-        let Some(life) = &mut self.life else { return };
-        let (own, map) = (self.local.id, life.gossip.map());
+    /// Grants requested addresses to other nodes and advertises the grants and local pods, as the
+    /// daemon does.
+    fn advertise_holdings(&mut self, now: Instant) {
+        let Some(daemon) = &mut self.daemon else { return };
+        let (own, map) = (self.local.id, daemon.gossip.map());
         let pods: BTreeSet<_> =
             self.pods.values().flat_map(|pod| pod.addresses.iter().copied()).collect();
-        if matches!(life.gossip.lease_state(), LeaseState::Held { .. }) {
-            self.lent.retain(|address, to| map.asks(*to, *address).unwrap_or(true));
+        if matches!(daemon.gossip.lease_state(), LeaseState::Held { .. }) {
+            self.granted.retain(|address, to| map.asks(*to, *address).unwrap_or(true));
             for (address, to) in map.requests(own) {
                 if !pods.contains(&address) {
-                    self.lent.entry(address).or_insert(to);
+                    self.granted.entry(address).or_insert(to);
                 }
             }
         }
-        let holdings = Holdings { pods, grants: self.lent.clone() };
+        let holdings = Holdings { pods, grants: self.granted.clone() };
         if holdings != self.holdings {
             self.holdings = holdings.clone();
-            life.gossip.set_holdings(holdings, now);
+            daemon.gossip.set_holdings(holdings, now);
         }
     }
 
-    /// Makes the machine's own stack, behind `weft0`, for the lease.
+    /// Creates the host's network stack behind `weft0` for the current lease.
     fn set_up_host(&mut self, now: Instant) {
         self.has_host_port = true;
         let addresses = self.own_addresses().into_iter().map(|address| match address {
-            // smoltcp has no routes without a gateway: everything is on its link, and the switch answers.
+            // smoltcp routes need a gateway, so make everything on-link; the switch answers ARP.
             IpAddr::V4(_) => IpNetwork::new(address, 0),
             IpAddr::V6(_) => IpNetwork::new(address, 128),
         });
@@ -464,10 +465,10 @@ impl Machine {
             addresses: addresses.flatten().collect(),
             gateways: self.lease.v6.map(|_| IpAddr::V6(ROUTER_V6)).into_iter().collect(),
             offload: self.offload,
-            seed: self.lives,
+            seed: self.runs,
         };
-        if let Some(life) = &mut self.life {
-            life.switch.attach(PortIx::HOST, Host::new(&config, now));
+        if let Some(daemon) = &mut self.daemon {
+            daemon.switch.attach(PortIx::HOST, Host::new(&config, now));
         }
     }
 
@@ -494,21 +495,21 @@ impl Machine {
         }
     }
 
-    /// Makes the tables anew and puts them in force.
+    /// Rebuilds and applies the switch tables.
     fn publish(&mut self) {
         let mut pods: Vec<_> = self.pods.values().cloned().collect();
         let (node, mtu) = (self.own_node(), self.pod_mtu());
-        let Some(life) = &mut self.life else { return };
-        life.generation += 1;
-        let map = Arc::clone(life.gossip.map());
+        let Some(daemon) = &mut self.daemon else { return };
+        daemon.generation += 1;
+        let map = Arc::clone(daemon.gossip.map());
         let cut_off = map.cut_off(self.local.id);
-        let is_suspended = life.gossip.lease_state().is_suspended();
+        let is_suspended = daemon.gossip.lease_state().is_suspended();
         for pod in &mut pods {
             pod.addresses.retain(|address| !is_suspended && !cut_off.contains(address));
         }
-        let is_proven = life.gossip.lease_state().is_at_home();
+        let is_proven = daemon.gossip.lease_state().is_at_home();
         let inputs = Inputs {
-            generation: life.generation,
+            generation: daemon.generation,
             node,
             ranges: self.gossip.lease.ranges.clone(),
             awaited: Awaited::Nobody,
@@ -525,9 +526,9 @@ impl Machine {
         };
         let (tables, left_out) = compile::compile(inputs);
         assert_eq!(left_out, 0, "a simulated cluster is small");
-        life.switch.set_tables(tables);
-        life.published = Some(map);
-        life.is_stirred = true;
+        daemon.switch.set_tables(tables);
+        daemon.published = Some(map);
+        daemon.needs_poll = true;
     }
 
     fn empty_tables(&self) -> Tables {
@@ -552,7 +553,7 @@ impl Machine {
         }
     }
 
-    /// The pools of the lease, IPv4 first. Prefixes without room for a pod have none.
+    /// Returns the lease's pools, IPv4 first, skipping prefixes too small for a pod.
     fn pools(&self) -> Vec<Pool> {
         let v4 = self.lease.v4.map(IpNetwork::V4);
         let v6 = self.lease.v6.map(IpNetwork::V6);
@@ -563,9 +564,9 @@ impl Machine {
         inner_mtu(self.local.underlay_mtu, self.local.underlay)
     }
 
-    fn keep_offences(&mut self, queue: &ArrayQueue<Offence>) {
+    fn record_rejections(&mut self, queue: &ArrayQueue<Offence>) {
         while let Some(offence) = queue.pop() {
-            if self.offences.len() == KEPT_OFFENCES_MAX {
+            if self.offences.len() == REJECTIONS_MAX {
                 self.offences.pop_front();
             }
             self.offences.push_back(offence);
@@ -573,8 +574,8 @@ impl Machine {
     }
 }
 
-impl Life {
-    /// Hands in what arrived: VXLAN in batches, as a worker does, and gossip one by one.
+impl Daemon {
+    /// Processes received datagrams: VXLAN in batches, as a worker does, and gossip one by one.
     fn take_inbox(&mut self, local: &LocalNode, now: Instant, underlay: &mut Underlay) {
         while let Some(Datagram { from, to, bytes }) = self.inbox.pop_front() {
             if to.port() == local.gossip_port {
@@ -602,32 +603,31 @@ impl Life {
         if self.batch.is_empty() {
             return;
         }
-        self.is_stirred = true;
+        self.needs_poll = true;
         self.switch.forward_batch(now, &mut self.batch);
         for (node, reason) in self.switch.take_foreign() {
             self.decapsulator.note_foreign(self.switch.tables(), node, reason);
         }
-        self.empty_wire(local, underlay);
+        self.flush_uplink(local, underlay);
     }
 
-    /// Lets the hosts act until nothing moves any more at this moment, if anything happened to them or
-    /// their time has come.
+    /// Polls the network stacks until they are idle, if they have pending work or a timer is due.
     fn run_hosts(&mut self, local: &LocalNode, underlay: &mut Underlay) {
         let now = underlay.clock.now();
-        if self.is_stirred || self.hosts_wake.is_some_and(|at| at <= now) {
-            self.is_stirred = false;
+        if self.needs_poll || self.hosts_wake.is_some_and(|at| at <= now) {
+            self.needs_poll = false;
             while self.switch.turn(now) {
-                self.empty_wire(local, underlay);
+                self.flush_uplink(local, underlay);
             }
-            self.empty_wire(local, underlay);
-            // A stack that could not do what it wants to at once does not get it done by asking again.
-            let soonest = now + HOST_PAUSE;
+            self.flush_uplink(local, underlay);
+            // Polling a blocked stack again at the same instant would make no progress.
+            let soonest = now + HOST_POLL_DELAY;
             self.hosts_wake = self.switch.next_at(now).map(|at| at.max(soonest));
         }
     }
 
-    /// Sends what waits for other nodes, as a tunnel's uplink does.
-    fn empty_wire(&mut self, local: &LocalNode, underlay: &mut Underlay) {
+    /// Sends the frames queued for other nodes, as the tunnel uplink does.
+    fn flush_uplink(&mut self, local: &LocalNode, underlay: &mut Underlay) {
         while let Some((node, frame)) = self.switch.take_wire() {
             if let Err(reason) = self.encapsulate(local, node, &frame, underlay) {
                 self.switch.dropped(frame, reason);
@@ -656,7 +656,7 @@ impl Life {
     }
 }
 
-/// Throws away what a host wanted to send while nobody read from its interface.
+/// Discards the frames that a host queued while the daemon was down.
 fn discard_unsent(host: &mut Host, now: Instant) {
     const TURNS_MAX: usize = 64;
     let mut frame = Frame::new();
@@ -670,11 +670,11 @@ fn discard_unsent(host: &mut Host, now: Instant) {
     }
 }
 
-/// How long a stack that still has something to do is left alone.
-const HOST_PAUSE: std::time::Duration = std::time::Duration::from_millis(1);
+/// Minimum delay before polling a stack that still has pending work.
+const HOST_POLL_DELAY: std::time::Duration = std::time::Duration::from_millis(1);
 
-/// Puts datagrams on the wire and counts them, as the kernel and the uplink do. What is longer than the
-/// interface takes, the kernel refuses.
+/// Sends and counts datagrams, as the uplink and the kernel do. Datagrams above the interface MTU
+/// are dropped.
 fn send(
     local: &LocalNode,
     switch: &mut SwitchSim,

@@ -1,4 +1,4 @@
-//! A whole cluster in one process: for packet-level tests, yours included.
+//! A deterministic, in-process cluster simulation for packet-level tests.
 //!
 //! ```text
 //!        node 0                                                       node 1
@@ -7,7 +7,7 @@
 //!  │  │     │      │ weft0    │                             │  │     │      │ weft0    │
 //!  │ ┌▼─────▼──────▼────────┐ │                             │ ┌▼─────▼──────▼────────┐ │
 //!  │ │ Switch with Tables   │ │  the daemon's own code:     │ │ Switch with Tables   │ │
-//!  │ └┬──────────────────▲──┘ │  switch, control::compile,  │ └┬──────────────────▲──┘ │
+//!  │ └┬──────────────────▲──┘ │  switch, compile,           │ └┬──────────────────▲──┘ │
 //!  │ Encapsulator  Decapsulator  tunnel, gossip, ipam       │ Encapsulator  Decapsulator
 //!  │  │  Gossip ─► map   │    │                             │  │  Gossip ─► map   │    │
 //!  └──┼────▲─────────────┼────┘                             └──┼────▲─────────────┼────┘
@@ -16,26 +16,26 @@
 //!  ═══ partition per pair of nodes, all by one seed; MTU; capture as pcap          ═══
 //! ```
 //!
-//! Only what is outside of the daemon is simulated: time, the underlay, and the pods' kernels. Nothing
-//! sleeps, nothing needs a privilege, and the same seed and calls give the same run to the byte
-//! ([`Cluster::trace`] proves it), so what fails once can be looked at as often as it takes.
+//! Only the daemon's environment is simulated: time, the underlay and the pods' kernels. The
+//! simulation never sleeps and needs no privileges. The same seed and calls produce a
+//! byte-identical run (compare [`Cluster::trace`]), so every failure is reproducible.
 //!
 //! ```
 //! use std::time::Duration;
 //! use weft::sim::{Cluster, Faults, Family};
 //!
-//! // Two nodes that have found each other and hold a subnet each, with one pod on either.
+//! // Two converged nodes, each with a subnet and one pod.
 //! let mut cluster = Cluster::builder().nodes(2).pods_per_node(1).seed(42).build();
 //! let [client, server] = [cluster.pods()[0], cluster.pods()[1]];
 //! let address = cluster.address(server, Family::V4).ok_or("the server has no IPv4 address")?;
 //!
-//! // On a bad wire a transfer takes longer, and all arrives.
+//! // A transfer completes despite loss and delay.
 //! cluster.set_faults(Faults { loss: 0.02, delay: Duration::from_millis(5), ..Faults::NONE });
 //! let data = vec![7; 100_000];
 //! let transfer = cluster.tcp(client, server, Family::V4, &data, Duration::from_secs(60));
 //! assert!(transfer.received == data);
 //!
-//! // Behind a cut cable the other node is dead within ten seconds, and its pods are unreachable.
+//! // Within ten seconds of a partition, the peer is declared dead and its pods are unreachable.
 //! let nodes = cluster.nodes();
 //! cluster.partition(&nodes[..1], &nodes[1..]);
 //! cluster.run_for(Duration::from_secs(10));
@@ -47,21 +47,24 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! | what a test wants | where it is |
+//! | Task | API |
 //! |---|---|
-//! | nodes that come, crash, return, leave | [`Cluster::add_node`], [`Cluster::kill`], [`Cluster::start`], [`Cluster::leave`] |
-//! | pods | [`Cluster::add_pod`], [`Cluster::remove_pod`]; [`Cluster::host`] is a pod's network stack |
-//! | traffic | [`Cluster::ping`], [`Cluster::udp`], [`Cluster::tcp`], or by hand with [`Cluster::host`] |
-//! | a bad network | [`Cluster::set_faults`], [`Cluster::set_link`], [`Cluster::set_link_mtu`], [`Cluster::partition`] |
-//! | hostile frames and datagrams | [`Cluster::inject_frame`], [`Cluster::inject_datagram`] |
-//! | what was on the wire | [`Cluster::start_capture`], [`Cluster::take_capture`], [`pcap::write`] |
-//! | what a pod was handed | [`vswitch::sim::Host::watch_arrivals`] |
-//! | what each node knows and counts | [`Cluster::map`], [`Cluster::totals`], [`Cluster::take_offences`] |
-//! | what happened, in order | [`Cluster::trace`] |
+//! | add, crash, restart or remove nodes | [`Cluster::add_node`], [`Cluster::kill`], [`Cluster::start`], [`Cluster::leave`] |
+//! | manage pods | [`Cluster::add_pod`], [`Cluster::remove_pod`]; [`Cluster::host`] is a pod's network stack |
+//! | send traffic | [`Cluster::ping`], [`Cluster::udp`], [`Cluster::tcp`], or directly through [`Cluster::host`] |
+//! | inject network faults | [`Cluster::set_faults`], [`Cluster::set_link`], [`Cluster::set_link_mtu`], [`Cluster::partition`] |
+//! | inject arbitrary frames and datagrams | [`Cluster::inject_frame`], [`Cluster::inject_datagram`] |
+//! | capture underlay traffic | [`Cluster::start_capture`], [`Cluster::take_capture`], [`pcap::write`] |
+//! | observe frames delivered to a pod | [`vswitch::sim::Host::watch_arrivals`] |
+//! | inspect node state and counters | [`Cluster::map`], [`Cluster::totals`], [`Cluster::take_offences`] |
+//! | list events in order | [`Cluster::trace`] |
 //!
-//! What differs from a real node: a pod's stack is smoltcp's, which fragments IPv4 only and takes its
-//! node's whole subnet to be on its link; a node has one worker; a killed daemon's pods lose what they
-//! send until it is started again.
+//! Differences from a real node:
+//!
+//! - There are no Services or network policies.
+//! - Pods use smoltcp, which fragments only IPv4 and treats the node's whole subnet as on-link.
+//! - Each node has one worker.
+//! - Packets that pods send while their daemon is down are lost.
 
 mod builder;
 mod check;

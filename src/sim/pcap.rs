@@ -1,7 +1,7 @@
-//! Captures as files that tcpdump and Wireshark open.
+//! Export of captures as pcap files for tcpdump and Wireshark.
 //!
-//! The format is that of libpcap 2.4 with nanoseconds, and packets that begin with their IP header
-//! (`LINKTYPE_RAW`, 101: the link types of <https://www.tcpdump.org/linktypes.html>).
+//! The format is libpcap 2.4 with nanosecond timestamps. Packets start at the IP header
+//! (`LINKTYPE_RAW`, 101; see <https://www.tcpdump.org/linktypes.html>).
 
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use vswitch::wire::checksum;
 
 use super::underlay::Captured;
 
-/// Marks nanoseconds, in the byte order of the file.
+/// The magic number for nanosecond timestamps, written in the file's byte order.
 const MAGIC: u32 = 0xa1b2_3c4d;
 const VERSION: (u16, u16) = (2, 4);
 const SNAP_LEN: u32 = 262_144;
@@ -20,10 +20,10 @@ const UDP: u8 = 17;
 const UDP_LEN: usize = 8;
 const TTL: u8 = 64;
 
-/// Writes datagrams as a capture file. Their times count from 1970.
+/// Writes datagrams as a capture file. Timestamps start at the Unix epoch.
 ///
 /// # Errors
-/// What `file` returns.
+/// If writing to `file` fails.
 pub fn write(captured: &[Captured], mut file: impl Write) -> io::Result<()> {
     file.write_all(&MAGIC.to_le_bytes())?;
     file.write_all(&VERSION.0.to_le_bytes())?;
@@ -45,8 +45,8 @@ pub fn write(captured: &[Captured], mut file: impl Write) -> io::Result<()> {
 }
 
 impl Captured {
-    /// The IP packet that the datagram travels in, as a kernel makes it: Don't Fragment is set, and all
-    /// checksums are filled in.
+    /// Builds the datagram's IP packet as a kernel would, with Don't Fragment set and all checksums
+    /// filled in.
     pub fn to_packet(&self) -> Vec<u8> {
         let (source, destination) = (self.from.ip(), self.to.ip());
         let mut segment = Vec::with_capacity(UDP_LEN + self.bytes.len());
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_are_what_others_take_them_for() {
+    fn packets_parse_with_valid_checksums() {
         for (from, to) in
             [("192.0.2.1:5000", "192.0.2.2:4789"), ("[2001:db8::1]:5000", "[2001:db8::2]:4789")]
         {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_one_header_and_one_record_per_datagram() {
+    fn file_has_header_and_one_record_per_datagram() {
         let one = captured("192.0.2.1:5000", "192.0.2.2:4789");
         let mut file = Vec::new();
         write(&[one.clone(), one.clone()], &mut file).unwrap();

@@ -1,4 +1,4 @@
-//! Names for what is in a cluster.
+//! Handles for the nodes and pods of a simulated cluster.
 
 /// A node of a [`super::Cluster`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -8,12 +8,12 @@ pub struct Node(pub(super) usize);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pod(pub(super) usize);
 
-/// Something with a network stack: a pod, or the machine that a node runs on, behind `weft0`.
+/// A network stack: a pod, or a node's host behind `weft0`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Place {
     /// A pod.
     Pod(Pod),
-    /// A node's machine.
+    /// A node's host.
     Machine(Node),
 }
 
@@ -39,7 +39,7 @@ pub enum Family {
 }
 
 impl Family {
-    /// Both.
+    /// Both families.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
     /// The family of `address`.

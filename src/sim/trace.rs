@@ -1,4 +1,4 @@
-//! What happened, so that two runs can be compared.
+//! An event trace for comparing simulation runs.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -10,19 +10,19 @@ use overlay::gossip::Event;
 
 use super::place::{Node, Place, Pod};
 
-/// Most events that are kept; of more, the latest. The digest is of all.
+/// Number of recent events retained. The digest covers all events.
 const EVENTS_MAX: usize = 65_536;
 
-/// What happened in a cluster: the latest events, and a digest of everything, datagrams included.
+/// The recent events of a cluster, and a digest of all events and datagrams.
 ///
-/// Two runs are equal, to the byte and the nanosecond, if their digests are.
+/// Runs with equal digests are identical in content and timing.
 #[derive(Debug, Clone)]
 pub struct Trace {
     events: VecDeque<(Duration, TraceEvent)>,
     digest: DefaultHasher,
 }
 
-/// Something that happened.
+/// An event in the simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TraceEvent {
@@ -30,25 +30,25 @@ pub enum TraceEvent {
     Started(Node),
     /// A daemon was killed.
     Killed(Node),
-    /// A daemon began to say goodbye.
+    /// A daemon began a graceful leave.
     Leaving(Node),
-    /// A daemon has ended after its goodbye.
+    /// A daemon exited after a graceful leave.
     Left(Node),
-    /// A node took up subnets as its own.
+    /// A node acquired a lease on these subnets.
     Lease(Node, Vec<IpNetwork>),
     /// A pod was added.
     PodAdded(Pod, Node, Vec<IpAddr>),
     /// A pod was removed.
     PodRemoved(Pod),
-    /// The way between two nodes was cut.
+    /// The link between two nodes was cut.
     Cut(Node, Node),
-    /// All ways were mended.
+    /// All links were restored.
     Healed,
-    /// Gossip had something to tell.
+    /// A node's gossip emitted an event.
     Gossip(Node, Event),
 }
 
-/// What happened to a datagram.
+/// A stage in a datagram's delivery.
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) enum Step {
     Sent,
@@ -60,12 +60,12 @@ impl Trace {
         Self { events: VecDeque::new(), digest: DefaultHasher::new() }
     }
 
-    /// What happened and when, counted from the start of the cluster, the oldest first.
+    /// Returns the events, oldest first, with their times since the cluster started.
     pub fn events(&self) -> impl Iterator<Item = &(Duration, TraceEvent)> {
         self.events.iter()
     }
 
-    /// A number that two different runs share only by an unlikely chance.
+    /// Returns a hash of the run. Different runs are very unlikely to collide.
     pub fn digest(&self) -> u64 {
         self.digest.finish()
     }

@@ -1,4 +1,4 @@
-//! Traffic between pods and machines, for tests that only want to know whether it arrives.
+//! Ping, UDP and TCP helpers for connectivity tests.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use super::place::{Family, Place};
 
-/// How often the two ends are looked at.
-const LOOK: Duration = Duration::from_millis(1);
+/// How often both ends are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How far apart echo requests are: a little more than smoltcp's questions for neighbors.
-const PING_PAUSE: Duration = Duration::from_millis(1050);
+/// Interval between echo requests, slightly above smoltcp's neighbor discovery rate limit.
+const PING_INTERVAL: Duration = Duration::from_millis(1050);
 
 /// How long [`Cluster::udp`] waits.
 const UDP_WAIT: Duration = Duration::from_secs(5);
@@ -18,30 +18,30 @@ const UDP_WAIT: Duration = Duration::from_secs(5);
 const UDP_PORTS: (u16, u16) = (5000, 6000);
 const TCP_PORT: u16 = 80;
 
-/// What the receiver of a datagram has seen of it.
+/// A datagram as seen by its receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heard {
-    /// Who sent it, as the receiver sees it.
+    /// The source address seen by the receiver.
     pub from: SocketAddr,
     /// Its payload.
     pub payload: Vec<u8>,
 }
 
-/// What became of a TCP transfer.
+/// The result of a TCP transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
-    /// What the receiver has read.
+    /// The bytes that the receiver read.
     pub received: Vec<u8>,
-    /// How long it took until that was everything, or until the time was over.
+    /// Time until the transfer completed or timed out.
     pub took: Duration,
 }
 
 impl Cluster {
-    /// Sends echo requests, about one a second, until one is answered; returns how long that one took.
-    /// `None` when none was within `time_max`.
+    /// Sends about one echo request per second until one is answered. Returns its round-trip time,
+    /// or `None` if no reply arrives within `time_max`.
     ///
-    /// Leave it two seconds at least: smoltcp asks for one neighbor a second, and forgets what it wanted
-    /// to reply meanwhile.
+    /// Allow at least two seconds: smoltcp resolves one neighbor per second and drops replies in
+    /// the meantime.
     ///
     /// # Panics
     /// If `from` has no address of the family of `to`.
@@ -63,20 +63,20 @@ impl Cluster {
             if self.elapsed() - start >= time_max {
                 return None;
             }
-            if sent.last().is_none_or(|(_, at)| self.elapsed() - *at >= PING_PAUSE) {
+            if sent.last().is_none_or(|(_, at)| self.elapsed() - *at >= PING_INTERVAL) {
                 self.ping_sequence = self.ping_sequence.wrapping_add(1);
                 let sequence = self.ping_sequence;
                 self.host(from).ping(to, sequence);
                 sent.push((sequence, self.elapsed()));
             }
-            self.run_for(LOOK);
+            self.run_for(POLL_INTERVAL);
         }
     }
 
-    /// Sends one datagram and returns what `to` heard of it within five seconds.
+    /// Sends one datagram and returns it as received by `to`, waiting up to five seconds.
     ///
     /// # Panics
-    /// If one of the two has no address of the family.
+    /// If either end has no address in `family`.
     pub fn udp(
         &mut self,
         from: impl Into<Place>,
@@ -93,7 +93,7 @@ impl Cluster {
         if self.host(from).udp_send(client, target, payload) {
             let end = self.elapsed() + UDP_WAIT;
             while heard.is_none() && self.elapsed() < end {
-                self.run_for(LOOK);
+                self.run_for(POLL_INTERVAL);
                 heard = self.host(to).udp_receive(server);
             }
         }
@@ -102,11 +102,10 @@ impl Cluster {
         heard.map(|(from, payload)| Heard { from, payload })
     }
 
-    /// Connects, sends `data`, and returns what `to` has read of it by the time that it has it all, or
-    /// `time_max` is over.
+    /// Connects and sends `data`. Returns once `to` has read all of it or `time_max` has elapsed.
     ///
     /// # Panics
-    /// If one of the two has no address of the family.
+    /// If either end has no address in `family`.
     pub fn tcp(
         &mut self,
         from: impl Into<Place>,
@@ -125,13 +124,13 @@ impl Cluster {
             if self.host(from).tcp_is_connected(client) {
                 sent += self.host(from).tcp_send(client, &data[sent..]);
             }
-            self.run_for(LOOK);
+            self.run_for(POLL_INTERVAL);
             received.extend(self.host(to).tcp_receive(server));
         }
         let took = self.elapsed() - start;
         self.host(from).tcp_close(client);
         self.host(to).tcp_close(server);
-        self.run_for(LOOK);
+        self.run_for(POLL_INTERVAL);
         Transfer { received, took }
     }
 

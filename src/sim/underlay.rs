@@ -1,4 +1,4 @@
-//! The network between the nodes.
+//! The simulated network between nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -8,42 +8,42 @@ use vswitch::sim::{Clock, Faults, Net};
 
 use super::trace::{Step, Trace};
 
-/// A UDP datagram as it was sent, before anything could happen to it.
+/// A UDP datagram as sent, before any faults are applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Captured {
-    /// When, counted from the start of the cluster.
+    /// Send time since the cluster started.
     pub at: Duration,
-    /// Who sent it.
+    /// Source address.
     pub from: SocketAddr,
-    /// For whom it is.
+    /// Destination address.
     pub to: SocketAddr,
     /// Its payload.
     pub bytes: Vec<u8>,
 }
 
-/// What became of all datagrams so far:
-/// sent + duplicated = delivered + unclaimed + lost + cut + too long + on the way.
+/// Datagram counters of the underlay: sent + duplicated = delivered + unclaimed + lost + cut + too
+/// long + in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct UnderlayTotals {
     /// Datagrams that were sent.
     pub sent: u64,
-    /// Second copies that the network made.
+    /// Duplicates created by the network.
     pub duplicated: u64,
     /// Datagrams that a running node received.
     pub delivered: u64,
-    /// Datagrams to an address or port where nobody listens.
+    /// Datagrams sent to an address or port without a listener.
     pub unclaimed: u64,
-    /// Datagrams that were lost by chance.
+    /// Datagrams dropped by random loss.
     pub lost: u64,
-    /// Datagrams between nodes that are cut off from each other.
+    /// Datagrams dropped on a cut link.
     pub cut: u64,
-    /// Datagrams that were longer than the MTU of the way, or of the receiver's interface.
+    /// Datagrams that exceeded the MTU of the path or the receiving interface.
     pub too_long: u64,
-    /// Datagrams that have not arrived yet.
+    /// Datagrams still in flight.
     pub on_the_way: u64,
 }
 
-/// A datagram on its way.
+/// A datagram in flight.
 #[derive(Debug, Clone)]
 pub(super) struct Datagram {
     pub(super) from: SocketAddr,
@@ -51,7 +51,7 @@ pub(super) struct Datagram {
     pub(super) bytes: Vec<u8>,
 }
 
-/// The network between the nodes, its time, and what is noted about it.
+/// The network between nodes, with the virtual clock and the trace.
 #[derive(Debug)]
 pub(super) struct Underlay {
     pub(super) clock: Clock,
@@ -110,7 +110,7 @@ impl Underlay {
         self.net.heal();
     }
 
-    /// Keeps the latest `datagrams_max` datagrams from now on.
+    /// Starts capturing, retaining the latest `datagrams_max` datagrams.
     pub(super) fn set_capture(&mut self, datagrams_max: usize) {
         self.capture_max = datagrams_max;
         self.capture.clear();
@@ -147,7 +147,7 @@ impl Underlay {
         Some(datagram)
     }
 
-    /// Notes that nobody took what [`Underlay::receive`] gave.
+    /// Counts a datagram from [`Underlay::receive`] that had no listener.
     pub(super) fn count_unclaimed(&mut self) {
         self.unclaimed += 1;
     }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_the_way_is_counted() {
+    fn oversized_datagrams_are_counted() {
         let mut underlay = Underlay::new(1);
         underlay.connect(at(2).ip(), 1500);
         underlay.set_link_mtu(at(1).ip(), at(2).ip(), 1000);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_capture_holds_the_latest() {
+    fn capture_retains_latest_datagrams() {
         let mut underlay = Underlay::new(1);
         underlay.send(at(1), at(2), b"before");
         underlay.set_capture(2);
