@@ -1,5 +1,7 @@
-//! The networks of a node. Each has a daemon of its own, which shares nothing with the others: what two would have to
-//! share is found out before the second one starts.
+//! Conflict detection between the networks on one node.
+//!
+//! Each network has its own daemon, and daemons share no resources. Conflicts are detected before
+//! the second daemon starts.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -13,53 +15,51 @@ use conf::{MetricsListen, NodeConfig};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-/// How long another daemon may take to say what it has. One that hangs is not to hold up this one.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Timeout for querying another daemon, so that a hung one cannot block startup.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a network has for itself on its node.
+/// The node resources that a network uses exclusively.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Footprint {
     /// Name of the network.
     pub network: String,
-    /// Whether it is beside the node's own network.
+    /// Whether this is a secondary network.
     pub secondary: bool,
-    /// The network namespace that its ports are in.
+    /// Inode of the network namespace in which its ports are bound.
     pub netns: u64,
     /// VXLAN network identifier.
     pub vni: u32,
-    /// UDP ports of the tunnel and the gossip.
+    /// The VXLAN and gossip UDP ports.
     pub udp_ports: [u16; 2],
-    /// Where metrics are served.
+    /// The metrics listen address.
     pub metrics: Option<SocketAddr>,
-    /// Directory of what survives a reboot.
+    /// The persistent state directory.
     pub state: PathBuf,
 }
 
-/// Two networks want to have the same on one node.
+/// A resource conflict between two networks on one node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the network {network:?} cannot run beside the network {other:?}, which runs on this node: both {what}"
-)]
+#[error("network {network:?} conflicts with network {other:?} running on this node: both {what}")]
 pub struct Collision {
-    /// The one that is to start.
+    /// The network being started.
     pub network: String,
-    /// The one that runs.
+    /// The network already running.
     pub other: String,
-    /// What both would have, and what to do.
+    /// The conflicting resources and how to fix the conflict.
     pub what: String,
 }
 
 impl Footprint {
-    /// What a daemon with this configuration has.
+    /// Returns the resources used by a daemon with this configuration.
     ///
     /// # Errors
-    /// When the own namespace cannot be looked at.
+    /// If the current network namespace cannot be identified.
     pub fn of(config: &NodeConfig) -> Result<Self> {
         let netns = netns::identity(Path::new("/proc/self/ns/net"));
         Ok(Self {
             network: config.network.clone(),
             secondary: config.secondary,
-            netns: netns.context("cannot tell the own network namespace")?.inode,
+            netns: netns.context("cannot identify the current network namespace")?.inode,
             vni: config.overlay.vni,
             udp_ports: [config.overlay.vxlan_port, config.overlay.gossip_port],
             metrics: match config.metrics.listen {
@@ -70,10 +70,10 @@ impl Footprint {
         })
     }
 
-    /// Checks that this network can start beside `other`.
+    /// Checks that this network can run alongside `other`.
     ///
     /// # Errors
-    /// All that both would have to have.
+    /// A [`Collision`] listing the conflicting resources.
     pub fn check_beside(&self, other: &Self) -> Result<(), Collision> {
         let collision = |what| {
             Err(Collision { network: self.network.clone(), other: other.network.clone(), what })
@@ -83,8 +83,8 @@ impl Footprint {
         }
         if !self.secondary && !other.secondary {
             return collision(
-                "would be the node's own, with its interface, its routes and its part in Services. Write `secondary = \
-                 true` at the top of the file of one of them"
+                "are primary networks, which own the node's interface, routes and Services. Set \
+                 `secondary = true` at the top of one configuration file"
                     .to_owned(),
             );
         }
@@ -108,39 +108,39 @@ impl Footprint {
         }
         match same.is_empty() {
             true => Ok(()),
-            false => collision(format!("have {}. Change that for one of them", same.join(", "))),
+            false => collision(format!("use {}. Change this in one of them", same.join(", "))),
         }
     }
 }
 
-/// Checks that a daemon with this configuration can start beside those that run on the node, whose directories are
-/// where its own is.
+/// Checks this configuration against the running daemons whose runtime directories are siblings of
+/// its own.
 ///
-/// One that does not answer is passed over: the kernel gives no port twice, either.
+/// Unresponsive daemons are skipped; the kernel still refuses to bind a port twice.
 ///
 /// # Errors
-/// With a [`Collision`].
+/// A [`Collision`] if another network uses the same resources.
 pub async fn check(config: &NodeConfig) -> Result<()> {
     let own = Footprint::of(config)?;
-    for socket in sockets_beside(&config.paths.run) {
+    for socket in sibling_sockets(&config.paths.run) {
         let is_same_place = socket == config.paths.socket();
         let client = Client::new(socket);
-        match timeout(PATIENCE, client.get::<Footprint>("/v1/network")).await {
-            // The lock on its state tells that it runs already.
+        match timeout(QUERY_TIMEOUT, client.get::<Footprint>("/v1/network")).await {
+            // The state directory lock reports a second instance of the same network.
             Ok(Ok(other)) if is_same_place && other.network == own.network => {}
             Ok(Ok(other)) => own.check_beside(&other)?,
-            Ok(Err(error)) => tracing::debug!("no network there: {error}"),
+            Ok(Err(error)) => tracing::debug!("cannot query another network's daemon: {error}"),
             Err(_elapsed) => {
                 let socket = client.socket().display();
-                tracing::warn!("the daemon behind {socket} does not say which network it is of");
+                tracing::warn!("daemon at {socket} timed out; skipping its conflict check");
             }
         }
     }
     Ok(())
 }
 
-/// The admin sockets of all networks whose directories are beside `run`, that included.
-fn sockets_beside(run: &Path) -> Vec<PathBuf> {
+/// Returns the admin sockets in `run` and its sibling directories.
+fn sibling_sockets(run: &Path) -> Vec<PathBuf> {
     let beside = run.parent().and_then(|parent| fs::read_dir(parent).ok());
     let sockets = beside.into_iter().flatten().flatten();
     let sockets = sockets.map(|entry| entry.path().join("weftd.sock"));
@@ -163,14 +163,14 @@ mod tests {
     }
 
     #[test]
-    fn networks_with_nothing_in_common_go_together() {
+    fn disjoint_networks_coexist() {
         let (own, blue) = (footprint("network = \"prod\""), blue(""));
         assert_eq!(blue.check_beside(&own), Ok(()));
         assert_eq!(own.check_beside(&blue), Ok(()));
     }
 
     #[test]
-    fn all_that_two_would_have_is_named_with_both() {
+    fn collision_names_both_networks_and_all_conflicts() {
         let own = footprint("network = \"prod\"");
         let second = footprint("network = \"test\"").check_beside(&own).unwrap_err().to_string();
         assert!(second.contains("\"test\"") && second.contains("\"prod\""), "{second}");
@@ -180,12 +180,12 @@ mod tests {
         let same = blue(same).check_beside(&own).unwrap_err();
         assert_eq!(
             same.what,
-            "have UDP port 4789 (`vxlan_port`, `gossip_port`), TCP port 9144 for metrics (`listen`), the directory \
-             /var/lib/weft (`state`). Change that for one of them"
+            "use UDP port 4789 (`vxlan_port`, `gossip_port`), TCP port 9144 for metrics (`listen`), the directory \
+             /var/lib/weft (`state`). Change this in one of them"
         );
         let green = Footprint { network: "green".to_owned(), ..blue("") };
         let same = green.check_beside(&blue("")).unwrap_err().what;
-        assert!(same.starts_with("have VNI 2 (`vni`), UDP port 20004"), "{same}");
+        assert!(same.starts_with("use VNI 2 (`vni`), UDP port 20004"), "{same}");
         let elsewhere = Footprint { netns: 0, ..green };
         assert_eq!(elsewhere.check_beside(&blue("")), Ok(()), "in another namespace");
     }
