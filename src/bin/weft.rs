@@ -1,4 +1,4 @@
-//! The command line, which is also the daemon and the CNI plugin when called `weftd` and `weft-cni`.
+//! The `weft` command line. Runs the daemon or CNI plugin when invoked as `weftd` or `weft-cni`.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What commands have in common: whom to ask, and how to write the answer.
+//! Arguments shared by commands: daemon selection and output format.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::admin::client::Admin;
 use crate::lab::{self, Labs};
 
-/// A question to a daemon, and nothing besides.
+/// Arguments of a read-only command with no options of its own.
 #[derive(Debug, Args)]
 pub(super) struct ViewArgs {
     #[command(flatten)]
@@ -21,29 +21,29 @@ pub(super) struct ViewArgs {
     pub(super) output: OutputArgs,
 }
 
-/// Which daemon to ask.
+/// Selection of the daemon to query.
 #[derive(Debug, Args)]
 pub(super) struct TargetArgs {
-    /// The daemon's admin socket
+    /// Path of the daemon's admin socket
     #[arg(long, global = true, value_name = "PATH", default_value = cni::config::DEFAULT_SOCKET)]
     #[arg(conflicts_with_all = ["lab", "node"])]
     socket: PathBuf,
 
-    /// Asks the daemon of this secondary network, and not that of the node's own
+    /// Query the daemon of this secondary network instead of the primary one
     #[arg(long, global = true, value_name = "NAME", conflicts_with_all = ["socket", "lab", "node"])]
     network: Option<String>,
 
-    /// Looks at a node of this lab [default with --node: lab]
+    /// Query a node of this lab [default with --node: lab]
     #[arg(long, global = true, value_name = "NAME", requires = "node")]
     pub(super) lab: Option<String>,
 
-    /// Looks at this node of a lab, such as n1
+    /// Query this lab node, such as n1
     #[arg(long, global = true, value_name = "NODE")]
     pub(super) node: Option<String>,
 }
 
 impl TargetArgs {
-    /// The daemon that the user has named.
+    /// Returns a client for the selected daemon.
     pub(super) fn admin(&self) -> Result<Admin> {
         Ok(match self.lab_node()? {
             Some((lab, node)) => Admin::new(lab::socket(&lab, node)),
@@ -51,7 +51,7 @@ impl TargetArgs {
         })
     }
 
-    /// The node of a lab that the user has named, behind the lab's directory.
+    /// Returns the lab directory and node name, if a lab node is selected.
     pub(super) fn lab_node(&self) -> Result<Option<(PathBuf, &str)>> {
         let Some(node) = &self.node else { return Ok(None) };
         let labs = Labs::of_user();
@@ -59,13 +59,13 @@ impl TargetArgs {
         Ok(Some((labs.dir(self.lab_name()), node)))
     }
 
-    /// The lab that a node is of.
+    /// Returns the name of the selected lab.
     pub(super) fn lab_name(&self) -> &str {
         self.lab.as_deref().unwrap_or("lab")
     }
 }
 
-/// The daemon at `socket`, or that of a secondary network.
+/// Returns a client for the daemon of the secondary `network` if given, otherwise for `socket`.
 pub(super) fn admin_of(socket: &Path, network: Option<&str>) -> Admin {
     match network {
         Some(network) => Admin::new(PathsConfig::of_secondary(network).socket()),
@@ -75,17 +75,17 @@ pub(super) fn admin_of(socket: &Path, network: Option<&str>) -> Admin {
 
 #[derive(Debug, Args)]
 pub(super) struct OutputArgs {
-    /// How to write the result
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
     output: Format,
 }
 
-/// How results are written.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Tables for people.
+    /// Human-readable tables
     Table,
-    /// JSON for programs.
+    /// Machine-readable JSON
     Json,
 }
 
@@ -94,7 +94,7 @@ impl OutputArgs {
         self.output == Format::Json
     }
 
-    /// Writes `value` as JSON, or as `table` does.
+    /// Writes `value` as JSON, or calls `table` for table output.
     pub(super) fn print<W: Write>(
         &self,
         value: &impl Serialize,

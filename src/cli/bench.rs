@@ -1,4 +1,4 @@
-//! `weft bench`: the same tests over the overlay and beside it.
+//! `weft bench`: overlay and underlay benchmarks.
 
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
@@ -16,24 +16,26 @@ use crate::api::NodeStatus;
 use crate::bench::{self, DEFAULT_PORT, Direction, Outcome, Plan, Protocol, Server, Test};
 use crate::lab::{self, Labs};
 
-/// How long traffic runs before it counts: TCP has found its pace, caches and neighbours are known.
+/// Time before measurement starts, so that TCP leaves slow start and caches and neighbour tables
+/// are filled.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// Streams of the test with several: more than a small machine has CPUs.
+/// Stream count of the multi-stream test: more than the CPU count of a small machine.
 const STREAMS: u16 = 4;
 
-/// Bytes of small datagrams and of round trips.
+/// Payload size of the UDP rate and round-trip tests, in bytes.
 const SMALL_PAYLOAD: u16 = 64;
 
-/// Threads that connect.
+/// Thread count of the connection rate test.
 const CONNECTING: u16 = 4;
 
-/// Measures what the network between two places carries, through the overlay and beside it
+/// Measure network performance over the overlay and the underlay
 ///
-/// One place serves, the other runs the tests: TCP throughput, UDP packet rate, round trips and
-/// connections. Against a node of the cluster each test runs twice: through the overlay, to the node's
-/// weft0 address, and over the bare underlay, to the address of its machine, which no tunnel touches. The
-/// ratio of the two is what the overlay costs. In pods, run the same program against a pod's address.
+/// Run the server on one side and the tests on the other: TCP throughput, UDP packet rate,
+/// round-trip time and connection rate. Against a cluster node, each test runs twice: through the
+/// overlay to the node's weft0 address, and directly to its underlay address. The ratio shows the
+/// overhead of the overlay. To measure between pods, run the same program in a pod with the other
+/// pod's address as target.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -46,32 +48,32 @@ pub(super) struct BenchArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BenchCommand {
-    /// Answers measurements until ctrl-C
+    /// Run the benchmark server until Ctrl-C
     ///
-    /// Listens on one TCP port, and for the traffic of each measurement on a TCP or UDP port that the kernel
-    /// chooses: let these through where a firewall is in between. It serves whoever can reach it, within
-    /// limits; end it when you have measured.
+    /// Listens on one TCP port for control connections. Each test uses additional ephemeral TCP or
+    /// UDP ports, which any firewall on the path must allow. The server limits resource use but
+    /// does not authenticate clients, so stop it when you are done.
     #[command(after_help = "\
 Examples:
   weft bench serve
-  weft bench serve --listen 10.244.1.1:5281    reached through the overlay only
+  weft bench serve --listen 10.244.1.1:5281    listen on the overlay address only
   weft lab exec n2 -- weft bench serve         a node of the lab `lab`")]
     Serve {
-        /// Address and port
+        /// Address and port to listen on
         #[arg(long, value_name = "ADDRESS:PORT", default_value = "[::]:5281")]
         listen: SocketAddr,
     },
 
-    /// Runs the tests against a server
+    /// Run the tests against a server
     ///
-    /// A node's name is looked up at the daemon of the node that this runs on. An address may be any: of a
-    /// pod, of a node, of any other machine.
+    /// Node names are resolved through the local daemon. An address can belong to a pod, a node or
+    /// any other host.
     #[command(after_help = "\
 Examples:
   sudo weft bench run b                       node b: overlay and underlay side by side
   sudo weft bench run b --overlay-only --test rtt-tcp --test rtt-udp
-  weft bench run 10.244.2.7                   a pod's address, in a pod on another node
-  weft bench run 192.168.10.12 --test tcp     the underlay alone
+  weft bench run 10.244.2.7                   a pod's address, from a pod on another node
+  weft bench run 192.168.10.12 --test tcp     the underlay only
   weft bench run n2 --node n1                 from node n1 of the lab `lab` to node n2
   sudo weft bench run b -o json | jq '.tests[] | {name, ratio}'")]
     Run(BenchRunArgs),
@@ -79,23 +81,23 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(super) struct BenchRunArgs {
-    /// Where `weft bench serve` runs: a node's name, an address, or ADDRESS:PORT
+    /// Host that runs `weft bench serve`: a node name, an address, or ADDRESS:PORT
     target: String,
 
-    /// Runs only this test; may be given several times [default: all]
+    /// Run only this test; can be repeated [default: all]
     #[arg(long = "test", value_enum, value_name = "NAME")]
     tests: Vec<BenchTest>,
 
-    /// How long each test runs
+    /// Duration of each test in seconds
     #[arg(long, default_value_t = 3, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=3600))]
     seconds: u16,
 
-    /// The server's port, where TARGET has none [default: 5281]
+    /// Server port, if TARGET does not include one [default: 5281]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
 
-    /// Leaves the underlay out when TARGET is a node
+    /// Skip the underlay tests when TARGET is a node
     #[arg(long)]
     overlay_only: bool,
 
@@ -106,7 +108,7 @@ pub(super) struct BenchRunArgs {
     output: OutputArgs,
 }
 
-/// A test that can be chosen.
+/// A test selectable with `--test`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum BenchTest {
     /// TCP throughput of one stream to the server
@@ -118,13 +120,13 @@ pub(super) enum BenchTest {
     /// TCP throughput of four streams to the server
     #[value(name = "tcp-4")]
     Tcp4,
-    /// Datagrams of 64 bytes that arrive in a second
+    /// UDP packet rate with 64-byte datagrams
     Udp,
-    /// Round trip of 64 bytes over TCP
+    /// TCP round-trip time with 64-byte messages
     RttTcp,
-    /// Round trip of 64 bytes over UDP
+    /// UDP round-trip time with 64-byte messages
     RttUdp,
-    /// TCP connections made and closed in a second
+    /// TCP connections opened and closed per second
     Connect,
 }
 
@@ -139,20 +141,21 @@ fn serve(listen: SocketAddr, out: &mut impl Write) -> Result<()> {
     let server = Server::start(listen).map_err(|error| {
         let advice = match error.raw_os_error() {
             Some(libc::EADDRINUSE) => {
-                "; is another `weft bench serve` running? Give another port: `--listen ADDRESS:PORT`"
+                "; is another `weft bench serve` running? Choose a port with `--listen \
+                 ADDRESS:PORT`"
             }
-            Some(libc::EADDRNOTAVAIL) => "; give an address of this machine, or `[::]` for all",
-            Some(libc::EAFNOSUPPORT) => "; without IPv6, give `--listen 0.0.0.0:5281`",
+            Some(libc::EADDRNOTAVAIL) => "; use a local address, or `[::]` for all",
+            Some(libc::EAFNOSUPPORT) => "; if IPv6 is disabled, use `--listen 0.0.0.0:5281`",
             _ => "",
         };
-        anyhow!("listening on {listen}: {error}{advice}")
+        anyhow!("cannot listen on {listen}: {error}{advice}")
     })?;
-    // In one piece: whoever waits for the first line may then stop reading.
+    // Write all lines at once: a reader may close the pipe after the first one.
     writeln!(
         out,
-        "Answering measurements on {}, until ctrl-C.\n\
+        "Benchmark server listening on {}, press Ctrl-C to stop.\n\
          On another node:  weft bench run NODE      (this node's name)\n\
-         From anywhere:    weft bench run ADDRESS   (one of this machine, node or pod)",
+         From anywhere:    weft bench run ADDRESS   (an address of this host, node or pod)",
         server.address()
     )?;
     out.flush()?;
@@ -168,14 +171,14 @@ fn run_tests(arguments: &BenchRunArgs, out: &mut impl Write) -> Result<()> {
         tests => tests,
     };
     let duration = Duration::from_secs(arguments.seconds.into());
-    let measured = within(&arguments.from, || {
+    let measured = in_node_namespace(&arguments.from, || {
         tests.iter().map(|test| measure(*test, duration, &arguments.target, &paths)).collect()
     });
     let report = BenchReport { target: arguments.target.clone(), tests: measured? };
     arguments.output.print(&report, out, |out| write!(out, "{}", table(&report)))
 }
 
-/// One way to the target.
+/// A network path to the target.
 #[derive(Debug, Clone, Copy)]
 struct Path {
     kind: PathKind,
@@ -185,11 +188,11 @@ struct Path {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum PathKind {
-    /// To an address that the user has given.
+    /// An address given on the command line.
     Address,
-    /// To the node's address in the overlay: through the tunnel.
+    /// The node's overlay address, reached through the tunnel.
     Overlay,
-    /// To the address of the node's machine: without the tunnel.
+    /// The node's underlay address, bypassing the tunnel.
     Underlay,
 }
 
@@ -206,12 +209,12 @@ impl PathKind {
         match self {
             Self::Address => "",
             Self::Overlay => " through the overlay",
-            Self::Underlay => " over the underlay (left out with --overlay-only)",
+            Self::Underlay => " over the underlay (skip with --overlay-only)",
         }
     }
 }
 
-/// The ways to what the user calls the target.
+/// Resolves the target to the paths to measure.
 fn paths(arguments: &BenchRunArgs) -> Result<Vec<Path>> {
     let target = &arguments.target;
     if let Ok(address) = target.parse::<SocketAddr>() {
@@ -223,7 +226,9 @@ fn paths(arguments: &BenchRunArgs) -> Result<Vec<Path>> {
         return Ok(vec![Path { kind: PathKind::Address, address }]);
     }
     let nodes = arguments.from.admin().and_then(|admin| admin.nodes()).with_context(|| {
-        format!("looking up node {target} (in a pod, or where no daemon runs, give an address)")
+        format!(
+            "cannot resolve node {target} (in a pod, or without a local daemon, use an address)"
+        )
     })?;
     let (overlay, underlay) = addresses(target, &nodes)?;
     let path = |kind, ip| Path { kind, address: SocketAddr::new(ip, port) };
@@ -234,30 +239,34 @@ fn paths(arguments: &BenchRunArgs) -> Result<Vec<Path>> {
     Ok(paths)
 }
 
-/// A node's address in the overlay, and the one of its machine.
+/// Returns the overlay and underlay addresses of a node.
 fn addresses(name: &str, nodes: &[NodeStatus]) -> Result<(IpAddr, IpAddr)> {
     let Some(node) = nodes.iter().find(|node| node.name == name) else {
         let names: Vec<_> = nodes.iter().map(|node| &node.name).collect();
-        bail!("there is no node `{name}`, but {}; or give an address", join(&names));
+        bail!("node `{name}` not found; use an address or one of: {}", join(&names));
     };
     if node.this_node {
-        bail!("{name} is this node: nothing would leave it; give another node");
+        bail!("{name} is this node, so no traffic would cross the network; choose another node");
     }
     if !node.state.is_active() {
         bail!("node {name} is {}: see `weft nodes`", node.state.name());
     }
     let first = node.leases.iter().find(|lease| lease.is_ipv4()).or_else(|| node.leases.first());
-    // Its own address is the first behind the network's (see `control`).
+    // The node uses the first address after the network address (see `control`).
     let overlay = first.and_then(|lease| match lease {
         IpNetwork::V4(lease) => lease.nth(1).map(IpAddr::from),
         IpNetwork::V6(lease) => lease.nth(1).map(IpAddr::from),
     });
-    let overlay = overlay.with_context(|| format!("node {name} has no lease yet: wait for it"))?;
+    let overlay =
+        overlay.with_context(|| format!("node {name} has no lease yet; try again later"))?;
     Ok((overlay, node.underlay))
 }
 
-/// Does `work` in the namespace of the lab's node that the user has named; else right here.
-fn within<T: Send>(from: &TargetArgs, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+/// Runs `work` in the namespace of the selected lab node, or else in the current namespace.
+fn in_node_namespace<T: Send>(
+    from: &TargetArgs,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> Result<T> {
     let Some(node) = &from.node else { return work() };
     let labs = Labs::of_user();
     let name = from.lab_name();
@@ -266,14 +275,14 @@ fn within<T: Send>(from: &TargetArgs, work: impl FnOnce() -> Result<T> + Send) -
     lab::namespace_in(&labs.dir(name), &state, node)?.run(work)?
 }
 
-/// One test over every path, one right after the other.
+/// Runs one test over each path in turn.
 fn measure(
     test: BenchTest,
     duration: Duration,
     target: &str,
     paths: &[Path],
 ) -> Result<TestReport> {
-    let plan = Plan { test: what(test), warm_up: WARM_UP, duration };
+    let plan = Plan { test: test_definition(test), warm_up: WARM_UP, duration };
     let mut measured = Vec::new();
     for Path { kind, address } in paths {
         let way = if *kind == PathKind::Address { "" } else { kind.heading() };
@@ -300,7 +309,7 @@ fn measure(
     })
 }
 
-/// What is measured, for programs.
+/// Benchmark results, as printed by `-o json`.
 #[derive(Debug, Serialize)]
 struct BenchReport {
     target: String,
@@ -314,7 +323,7 @@ struct TestReport {
     title: &'static str,
     plan: Plan,
     paths: Vec<PathReport>,
-    /// The main figure of the overlay divided by that of the underlay.
+    /// The primary overlay result divided by the underlay result.
     ratio: Option<f64>,
 }
 
@@ -325,7 +334,7 @@ struct PathReport {
     outcome: Outcome,
 }
 
-fn what(test: BenchTest) -> Test {
+fn test_definition(test: BenchTest) -> Test {
     let tcp = |streams, direction| Test::TcpThroughput { streams, direction };
     let round_trip = |protocol| Test::RoundTrip { protocol, payload: SMALL_PAYLOAD };
     match test {
@@ -353,11 +362,11 @@ fn title(test: BenchTest) -> &'static str {
     }
 }
 
-/// One line of the table.
+/// One row of the result table.
 struct Figure {
     name: &'static str,
     text: String,
-    /// What can be compared, where that says something.
+    /// The numeric value, if a ratio of it is meaningful.
     value: Option<f64>,
 }
 
@@ -368,7 +377,7 @@ impl Figure {
     }
 }
 
-/// What people want to know of an outcome, the main thing first.
+/// Returns the table rows for an outcome, primary result first.
 fn figures(outcome: &Outcome) -> Vec<Figure> {
     let rate = |count: u64, elapsed: &Duration| count as f64 / elapsed.as_secs_f64().max(1e-9);
     let counted = |name, text| Figure { name, text, value: None };
@@ -377,8 +386,8 @@ fn figures(outcome: &Outcome) -> Vec<Figure> {
             let bits = rate(*bytes, elapsed) * 8.0;
             vec![
                 Figure { name: "", text: format!("{:.2} Gbit/s", bits / 1e9), value: Some(bits) },
-                counted("segments sent again", retransmits.to_string()),
-                counted("segments out of order", reordering_seen.to_string()),
+                counted("retransmitted segments", retransmits.to_string()),
+                counted("out-of-order segments", reordering_seen.to_string()),
             ]
         }
         Outcome::Rate { sent, received, elapsed } => {
@@ -472,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_two_addresses_if_it_is_another_and_alive() {
+    fn only_live_remote_nodes_resolve() {
         let nodes = [
             node("a", MemberState::Alive, Some("10.244.1.0/24")),
             node("b", MemberState::Alive, Some("10.244.2.0/24")),
@@ -493,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_sets_both_ways_side_by_side() {
+    fn table_compares_overlay_and_underlay() {
         let second = Duration::from_secs(1);
         let path =
             |path, outcome| PathReport { path, address: "[::1]:1".parse().unwrap(), outcome };
@@ -514,7 +523,7 @@ mod tests {
         let test = |test, overlay, underlay| TestReport {
             name: String::new(),
             title: title(test),
-            plan: Plan { test: what(test), warm_up: WARM_UP, duration: second },
+            plan: Plan { test: test_definition(test), warm_up: WARM_UP, duration: second },
             paths: vec![path(PathKind::Overlay, overlay), path(PathKind::Underlay, underlay)],
             ratio: None,
         };
@@ -526,14 +535,14 @@ mod tests {
         assert_eq!(
             table(&report).to_string(),
             "\
-TEST                          OVERLAY      UNDERLAY  RATIO
-TCP, 1 stream, sent       7.20 Gbit/s   8.00 Gbit/s   0.90
-  segments sent again               0             0
-  segments out of order             0             0
-round trip, UDP: p50          30.0 µs       20.0 µs   1.50
-  p99                    1000000.0 µs  1000000.0 µs   1.00
-  max                    1000000.0 µs  1000000.0 µs
-  lost                              0             0
+TEST                           OVERLAY      UNDERLAY  RATIO
+TCP, 1 stream, sent        7.20 Gbit/s   8.00 Gbit/s   0.90
+  retransmitted segments             0             0
+  out-of-order segments              0             0
+round trip, UDP: p50           30.0 µs       20.0 µs   1.50
+  p99                     1000000.0 µs  1000000.0 µs   1.00
+  max                     1000000.0 µs  1000000.0 µs
+  lost                               0             0
 "
         );
     }

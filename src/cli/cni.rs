@@ -1,4 +1,4 @@
-//! `weft cni install`: the plugin and the network list, for container runtimes to find.
+//! `weft cni install`: installation of the CNI plugin and its conflist.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -16,10 +16,10 @@ use super::args::TargetArgs;
 use crate::admin::client::Admin;
 use crate::api::Status;
 
-/// How often a node that is not ready yet is looked at again.
-const LOOK: Duration = Duration::from_millis(200);
+/// Interval between readiness checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Writes the plugin and the network list to where container runtimes look for them
+/// Install the CNI plugin and its conflist for container runtimes
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -34,16 +34,16 @@ pub(super) struct CniArgs {
     target: TargetArgs,
 }
 
-/// What to do about container runtimes.
+/// Subcommands of `weft cni`.
 #[derive(Debug, Subcommand)]
 pub(super) enum CniCommand {
-    /// Writes the plugin, then the network list, once the node can attach pods
+    /// Install the plugin, then the conflist, once the node can attach pods
     ///
-    /// A runtime takes a node with a network list for ready. Each file is replaced whole; nothing is written as long
-    /// as the daemon does not run, or has no subnet.
+    /// A runtime treats the node as ready as soon as a conflist exists, so nothing is written until
+    /// the daemon is running and has a subnet. Each file is replaced atomically.
     ///
-    /// The list of a secondary network has its name, and a file behind the others: a runtime's default network is the
-    /// first.
+    /// The conflist of a secondary network is named after the network. Its file name sorts after
+    /// the others, because runtimes use the first file as the default network.
     #[command(after_help = "\
 Examples:
   sudo weft cni install --wait 60
@@ -54,30 +54,31 @@ Examples:
 /// `weft cni install`.
 #[derive(Debug, Args)]
 pub(super) struct CniInstallArgs {
-    /// Where runtimes look for plugins
+    /// CNI plugin directory
     #[arg(long, value_name = "DIR", default_value = "/opt/cni/bin")]
     bin_dir: PathBuf,
 
-    /// Where runtimes look for network lists
+    /// CNI configuration directory
     #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
     conf_dir: PathBuf,
 
-    /// The list's file; runtimes take the first one in the order of the names [default: 10-weft.conflist, or
-    /// 90-weft-NAME.conflist for a list with another name]
+    /// File name of the conflist; runtimes use the first in lexical order [default:
+    /// 10-weft.conflist, or 90-weft-NAME.conflist for a conflist with another name]
     #[arg(long, value_name = "NAME")]
     file: Option<String>,
 
-    /// The list's name; each runtime of a node needs one of its own [default: weft, or the secondary network's]
+    /// Network name in the conflist; each runtime on a node needs its own [default: weft, or the
+    /// name of the secondary network]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Speaks no other version of the specification, for plugins of the list that know none [default: 1.0.0, and 1.1.0
-    /// with runtimes that know it]
+    /// Pin the CNI specification version, for chained plugins that lack newer ones [default: 1.0.0,
+    /// and 1.1.0 if the runtime supports it]
     #[arg(long, value_name = "VERSION")]
     #[arg(value_parser = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"])]
     cni_version: Option<String>,
 
-    /// Waits so long for the node to become ready
+    /// Time to wait for the node to become ready
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u16).range(0..=3600))]
     wait: u16,
@@ -87,28 +88,30 @@ pub(super) fn run(arguments: &CniArgs, out: &mut impl Write) -> Result<()> {
     let CniCommand::Install(install) = &arguments.command;
     if let Some(name) = install.name.as_deref().filter(|name| !is_name(name)) {
         bail!(
-            "--name {name:?} cannot name a list: start with a letter or digit, then letters, digits, `_`, `.` and `-`"
+            "invalid --name {name:?}: start with a letter or digit, followed by letters, digits, \
+             `_`, `.` or `-`"
         );
     }
     let admin = arguments.target.admin()?;
     let status = wait_until_ready(&admin, Duration::from_secs(install.wait.into()))?;
-    let program = std::env::current_exe().context("cannot find this program's file")?;
+    let program = std::env::current_exe().context("cannot locate the weft executable")?;
     let plugin = install.bin_dir.join(PLUGIN);
-    // The list last: a runtime that sees it takes the node for ready and calls the plugin.
+    // Write the conflist last: once it exists, the runtime treats the node as ready and calls the
+    // plugin.
     let file =
         File::open(&program).with_context(|| format!("cannot read {}", program.display()))?;
     replace(&plugin, 0o755, file)?;
-    let content = network_list(install, &status.network, status.secondary, admin.socket());
+    let content = conflist(install, &status.network, status.secondary, admin.socket());
     let file = install.file.clone().unwrap_or_else(|| file_of(&content));
     let list = install.conf_dir.join(file);
     replace(&list, 0o644, format!("{content:#}\n").as_bytes())?;
-    writeln!(out, "{} and {} are written", plugin.display(), list.display())?;
+    writeln!(out, "installed {} and {}", plugin.display(), list.display())?;
     Ok(())
 }
 
-/// Only a node that can attach pods is offered to a runtime.
-fn wait_until_ready(admin: &Admin, patience: Duration) -> Result<Status> {
-    let deadline = Instant::now() + patience;
+/// Waits until the node can attach pods, so that a runtime does not use it too early.
+fn wait_until_ready(admin: &Admin, timeout: Duration) -> Result<Status> {
+    let deadline = Instant::now() + timeout;
     loop {
         let why = match admin.status() {
             Ok(status) if status.ready => return Ok(status),
@@ -121,25 +124,20 @@ fn wait_until_ready(admin: &Admin, patience: Duration) -> Result<Status> {
             Err(error) => format!("{error:#}"),
         };
         if Instant::now() >= deadline {
-            bail!("nothing was written: {why} (--wait SECONDS waits for it)");
+            bail!("nothing was written: {why} (use --wait SECONDS to wait)");
         }
         pause();
     }
 }
 
-/// Another process's state can only be looked at again and again.
+/// Sleeps between polls: the daemon sends no readiness notification.
 #[allow(clippy::disallowed_methods)]
 fn pause() {
-    std::thread::sleep(LOOK);
+    std::thread::sleep(POLL_INTERVAL);
 }
 
-fn network_list(
-    install: &CniInstallArgs,
-    network: &str,
-    is_secondary: bool,
-    socket: &Path,
-) -> Value {
-    // No port of the node leads to a secondary network.
+fn conflist(install: &CniInstallArgs, network: &str, is_secondary: bool, socket: &Path) -> Value {
+    // Host ports are not forwarded to secondary networks.
     let is_served = |name: &&&str| !is_secondary || **name != PORT_MAPPINGS;
     let capabilities = CAPABILITIES.iter().filter(is_served);
     let capabilities: serde_json::Map<_, _> =
@@ -156,13 +154,14 @@ fn network_list(
     let mut list = json!({ "cniVersion": "1.0.0", "name": name, "plugins": [plugin] });
     match &install.cni_version {
         Some(only) => list["cniVersion"] = json!(only),
-        // A runtime takes the newest that it knows, and calls GC and STATUS from 1.1.0 on. Older ones do not look here.
+        // A runtime picks the newest version it supports and calls GC and STATUS from 1.1.0 on.
+        // Older runtimes ignore this key.
         None => list["cniVersions"] = json!(["1.0.0", "1.1.0"]),
     }
     list
 }
 
-/// Each list has a file of its own. A runtime's default network is the first one.
+/// Returns the default file name of a conflist. Runtimes use the first file as the default network.
 fn file_of(list: &Value) -> String {
     match list["name"].as_str() {
         None | Some(DEFAULT_NAME) => "10-weft.conflist".to_owned(),
@@ -170,7 +169,7 @@ fn file_of(list: &Value) -> String {
     }
 }
 
-/// Writes a file so that at every moment the old one or the whole new one is there.
+/// Replaces a file atomically.
 fn replace(path: &Path, mode: u32, mut content: impl Read) -> Result<()> {
     let directory = path.parent().unwrap_or_else(|| Path::new("/"));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -184,7 +183,7 @@ fn replace(path: &Path, mode: u32, mut content: impl Read) -> Result<()> {
         File::open(directory)?.sync_all()
     });
     if written.is_err() {
-        // It may not have been made at all.
+        // The temporary file may not exist.
         let _ = fs::remove_file(&new);
     }
     written.with_context(|| format!("cannot write {}", path.display()))
@@ -197,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_whole_or_not_at_all() {
+    fn file_is_replaced_atomically() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("deep/10-weft.conflist");
         for text in ["a long first text", "short"] {
@@ -212,12 +211,16 @@ mod tests {
         }
         assert!(replace(&path, 0o644, Broken).is_err());
         assert_eq!(fs::read_to_string(&path).unwrap(), "short");
-        assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1, "nothing is left");
+        assert_eq!(
+            fs::read_dir(path.parent().unwrap()).unwrap().count(),
+            1,
+            "temporary file remains"
+        );
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
     }
 
     #[test]
-    fn the_list_is_one_that_the_plugin_takes() {
+    fn generated_conflist_is_valid() {
         let mut install = CniInstallArgs {
             bin_dir: "/opt/cni/bin".into(),
             conf_dir: "/etc/cni/net.d".into(),
@@ -226,32 +229,32 @@ mod tests {
             cni_version: None,
             wait: 0,
         };
-        let list = network_list(&install, "prod", false, Path::new("/run/other/weftd.sock"));
+        let list = conflist(&install, "prod", false, Path::new("/run/other/weftd.sock"));
         let mut config = list["plugins"][0].clone();
         config["cniVersion"] = list["cniVersion"].clone();
         config["name"] = list["name"].clone();
         let conf = cni::config::NetConf::read(&config, cni::config::Strictness::Strict).unwrap();
         assert_eq!(conf.socket, Path::new("/run/other/weftd.sock"));
         let default = Path::new(cni::config::DEFAULT_SOCKET);
-        let list = network_list(&install, "prod", false, default);
+        let list = conflist(&install, "prod", false, default);
         assert_eq!(list["name"], "weft");
         let shipped = include_str!("../../conf/cni/10-weft.conflist");
         assert_eq!(list, serde_json::from_str::<Value>(shipped).unwrap());
         install.cni_version = Some("0.4.0".into());
-        let old = network_list(&install, "prod", false, default);
+        let old = conflist(&install, "prod", false, default);
         assert_eq!((&old["cniVersion"], old.get("cniVersions")), (&json!("0.4.0"), None));
         install.name = Some("podman".into());
-        let named = network_list(&install, "prod", false, default);
+        let named = conflist(&install, "prod", false, default);
         assert_eq!(named["plugins"][0]["network"], "prod");
         assert_eq!(file_of(&list), "10-weft.conflist");
-        assert_eq!(file_of(&named), "90-weft-podman.conflist", "the other one stays");
+        assert_eq!(file_of(&named), "90-weft-podman.conflist", "needs a separate file");
         assert_eq!(
             list["plugins"][0]["capabilities"],
             json!({ "ips": true, "mac": true, "dns": true, "bandwidth": true, "portMappings": true })
         );
 
         install.name = None;
-        let blue = network_list(&install, "blue", true, Path::new("/run/weft-blue/weftd.sock"));
+        let blue = conflist(&install, "blue", true, Path::new("/run/weft-blue/weftd.sock"));
         assert_eq!(blue["name"], "blue");
         assert_eq!(file_of(&blue), "90-weft-blue.conflist");
         assert_eq!(

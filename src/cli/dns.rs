@@ -1,4 +1,4 @@
-//! `weft dns`: the name server of a node, its answers, and who asks for what.
+//! `weft dns`: DNS server status, test queries and the query log.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -17,32 +17,33 @@ use crate::dns;
 use crate::dns::report::{DnsAnswer, DnsRecord, DnsStatus};
 use crate::dns::stats::{LogLine, Part, QueryLine};
 
-/// Shows the node's name server, and what it answers
+/// Inspect and query the node's DNS server
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo weft dns status
   sudo weft dns query web.default.svc.cluster.local
   sudo weft dns query _http._tcp.web.default.svc.cluster.local SRV -o json
-  sudo weft dns query example.org --from default/client    as that pod would be answered
-  weft dns query web.default.svc.cluster.local --manifests manifests/    with nothing running
-  sudo weft dns log                   questions as they come, with the pods that ask")]
+  sudo weft dns query example.org --from default/client    query as that pod
+  weft dns query web.default.svc.cluster.local --manifests manifests/    offline
+  sudo weft dns log                   stream queries with their client pods")]
 pub(super) struct DnsArgs {
     #[command(subcommand)]
     command: DnsCommand,
 }
 
-/// What to know of the name server.
+/// Subcommands of `weft dns`.
 #[derive(Debug, Subcommand)]
 pub(super) enum DnsCommand {
-    /// Shows what it knows, which other servers it asks, and what it has answered
+    /// Show record counts, upstream resolvers and response statistics
     #[command(after_help = "Example:\n  sudo weft dns status")]
     Status(ViewArgs),
 
-    /// Asks it for a name, as a pod would
+    /// Resolve a name as a pod would
     ///
-    /// With --manifests no daemon is asked: the same code answers what these manifests declare. Nobody else is
-    /// asked then, so that an alias that leads out of the cluster is told as it is.
+    /// With --manifests, the same resolver code answers from the manifests and no daemon is needed.
+    /// Upstream resolvers are not queried then, so a CNAME that points outside the cluster is
+    /// returned unresolved.
     #[command(after_help = "\
 Examples:
   sudo weft dns query web.default.svc.cluster.local AAAA
@@ -51,7 +52,7 @@ Examples:
   weft dns query example.org.default.svc.cluster.local --from default/client --manifests manifests/")]
     Query(DnsQueryArgs),
 
-    /// Shows the questions as they are answered, with the pods that ask; nothing is logged otherwise
+    /// Stream queries and their client pods; queries are not logged otherwise
     #[command(after_help = "\
 Examples:
   sudo weft dns log
@@ -63,14 +64,14 @@ Examples:
 /// `weft dns query`.
 #[derive(Debug, Args)]
 pub(super) struct DnsQueryArgs {
-    /// The name, complete: search paths are not walked, unless --from names a pod
+    /// Fully qualified name; search domains apply only if --from names a pod
     name: String,
 
-    /// The type of the records
+    /// Record type
     #[arg(default_value = "A")]
     kind: String,
 
-    /// The pod that asks, as NAMESPACE/NAME, or its address
+    /// Client pod, as NAMESPACE/NAME or an address
     #[arg(long, value_name = "POD")]
     from: Option<String>,
 
@@ -87,11 +88,11 @@ pub(super) struct DnsQueryArgs {
 /// `weft dns log`.
 #[derive(Debug, Args)]
 pub(super) struct DnsLogArgs {
-    /// Only the questions of this pod, NAMESPACE/NAME, or address
+    /// Show only queries from this pod (NAMESPACE/NAME) or address
     #[arg(long, value_name = "WHO")]
     client: Option<String>,
 
-    /// Ends after so many questions
+    /// Exit after N queries
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 
@@ -107,12 +108,12 @@ pub(super) fn run(arguments: &DnsArgs, out: &mut impl Write) -> Result<()> {
         DnsCommand::Status(view) => {
             let status = view.target.admin()?.dns()?;
             let status =
-                status.context("this node has no name server: enabled = false under [dns]")?;
+                status.context("DNS is disabled on this node: enabled = false under [dns]")?;
             view.output.print(&status, out, |out| show_status(&status, out))
         }
         DnsCommand::Query(query) => {
             let answer = match &query.offline.manifests {
-                Some(manifests) => ask_manifests(manifests, query)?,
+                Some(manifests) => query_manifests(manifests, query)?,
                 None => {
                     let admin = query.target.admin()?;
                     admin.dns_query(&query.name, &query.kind, query.from.as_deref())?
@@ -124,7 +125,7 @@ pub(super) fn run(arguments: &DnsArgs, out: &mut impl Write) -> Result<()> {
     }
 }
 
-fn ask_manifests(manifests: &Path, query: &DnsQueryArgs) -> Result<DnsAnswer> {
+fn query_manifests(manifests: &Path, query: &DnsQueryArgs) -> Result<DnsAnswer> {
     let config = configuration(query.offline.config.as_deref())?;
     let (directory, state) =
         source::load(manifests, config.allocation()).map_err(anyhow::Error::msg)?;
@@ -133,7 +134,7 @@ fn ask_manifests(manifests: &Path, query: &DnsQueryArgs) -> Result<DnsAnswer> {
     let answer = dns::answer_alone(&config, &state, question, query.from.as_deref())
         .map_err(anyhow::Error::msg)?;
     if answer.part == Part::Forward {
-        eprintln!("weft: this is no name of the cluster: a node would ask other servers for it");
+        eprintln!("weft: not a cluster name: a node would forward the query to upstream resolvers");
     }
     Ok(answer)
 }
@@ -148,11 +149,11 @@ fn show_log(arguments: &DnsLogArgs, out: &mut impl Write) -> Result<()> {
     lines.finish(ended)
 }
 
-/// Time, who, what, how it went, how long it took.
+/// Formats a log line: time, client, query, result and latency.
 fn log_text(line: &LogLine, zone: &TimeZone) -> String {
     let line = match line {
         LogLine::Query(line) => line,
-        LogLine::Missed { missed } => return format!("{missed} questions were missed"),
+        LogLine::Missed { missed } => return format!("{missed} queries were missed"),
     };
     let time = line.time.to_zoned(zone.clone()).strftime("%H:%M:%S%.3f").to_string();
     let client = match &line.pod {
@@ -166,20 +167,20 @@ fn log_text(line: &LogLine, zone: &TimeZone) -> String {
 fn show_status(status: &DnsStatus, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "domain     {}", status.domain)?;
     writeln!(out, "addresses  {}", join(&status.addresses))?;
-    let knows = match status.synced {
+    let records = match status.synced {
         true => format!("{} services, {} pods", status.services, status.pods),
-        false => "nothing yet: names of the cluster are answered SERVFAIL".to_owned(),
+        false => "not synced yet: queries for cluster names return SERVFAIL".to_owned(),
     };
-    writeln!(out, "knows      {knows}")?;
-    writeln!(out, "cached     {} answers of other servers", status.cached)?;
+    writeln!(out, "records    {records}")?;
+    writeln!(out, "cached     {} upstream responses", status.cached)?;
     if !status.upstreams.is_empty() {
         writeln!(out)?;
         let mut table = Table::new(["FOR", "SERVER", "STATE"]);
         for server in &status.upstreams {
             let state = match (server.looping, server.healthy) {
-                (true, _) => "leads back here, is not asked",
-                (false, true) => "well",
-                (false, false) => "does not answer",
+                (true, _) => "forwarding loop, not used",
+                (false, true) => "healthy",
+                (false, false) => "not responding",
             };
             table.row([server.zone.clone(), server.address.to_string(), state.to_owned()]);
         }

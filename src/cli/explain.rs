@@ -1,4 +1,4 @@
-//! `weft explain`: what becomes of a connection, asked of the daemon or of manifests.
+//! `weft explain`: the verdict for a connection, from the daemon or from manifests.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -15,12 +15,12 @@ use crate::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
 use crate::lab::{self, Labs};
 use crate::policy::{Manifests, Pods, read_manifests};
 
-/// Says what becomes of a connection before anybody makes it, and why
+/// Explain how a connection would be handled, without sending traffic
 ///
-/// Answers with the tables and the code that the switch itself decides with: forwarded and to which
-/// endpoints, rejected, or dropped. Asks the daemon, or, with --manifests, nobody: a directory of
-/// manifests is enough. The sender's own node decides; for senders outside of the cluster, the node whose
-/// address is the destination, or --node.
+/// Uses the switch's own tables and code to show whether the connection is forwarded (and to which
+/// endpoints), rejected or dropped. Queries the daemon, or evaluates a directory of manifests
+/// offline with --manifests. The connection is evaluated on the source's node. For an external
+/// client, it is evaluated on the node that owns the destination address, or on --node.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -30,49 +30,49 @@ Examples:
   weft explain --lab lab --from default/n1-p1 --to 10.96.0.10 --port 53 --proto UDP
   sudo weft explain --from default/client --to default/db --port 5432 -o json | jq -r .verdict
 
-Exit codes: 0 there is an answer, whatever it is, 1 the question makes no sense, 2 wrong usage.")]
+Exit codes: 0 any verdict, 1 invalid query, 2 usage error.")]
 pub(super) struct ExplainArgs {
-    /// Who sends: an address, NAMESPACE/POD, or a node's name
+    /// Source: an address, NAMESPACE/POD or a node name
     #[arg(long, value_name = "WHO")]
     from: String,
 
-    /// Where to: an address, NAMESPACE/SERVICE, NAMESPACE/POD, or a node's name
+    /// Destination: an address, NAMESPACE/SERVICE, NAMESPACE/POD or a node name
     ///
-    /// Where a Service and a pod have the same name, the Service is meant; `pod/NAMESPACE/POD` and
-    /// `service/NAMESPACE/SERVICE` say which.
+    /// If a Service and a pod have the same name, the Service is used. Write `pod/NAMESPACE/POD` or
+    /// `service/NAMESPACE/SERVICE` to choose.
     #[arg(long, value_name = "WHERE")]
     to: String,
 
-    /// The port: a number, or its name at the Service or the pod
+    /// Destination port: a number, or a port name of the Service or pod
     #[arg(long, value_name = "PORT")]
     port: String,
 
-    /// TCP, UDP or SCTP [default: TCP, or that of the named port]
+    /// TCP, UDP or SCTP [default: TCP, or the protocol of the named port]
     #[arg(long = "proto", value_name = "PROTOCOL")]
     protocol: Option<String>,
 
-    /// The node whose switch decides [default: the sender's]
+    /// Node on which to evaluate the connection [default: the source's node]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
 
-    /// Asks no daemon: what these manifests declare is there, and nothing else
+    /// Evaluate the manifests in DIR offline
     #[arg(long, value_name = "DIR", conflicts_with_all = ["socket", "network", "lab"])]
     manifests: Option<PathBuf>,
 
-    /// With --manifests: the node file whose ranges hold [default: the defaults of all fields]
+    /// With --manifests: configuration file with the address ranges [default: built-in defaults]
     #[arg(long, value_name = "FILE", requires = "manifests")]
     config: Option<PathBuf>,
 
-    /// The daemon's admin socket
+    /// Path of the daemon's admin socket
     #[arg(long, value_name = "PATH", default_value = cni::config::DEFAULT_SOCKET)]
     #[arg(conflicts_with = "lab")]
     socket: PathBuf,
 
-    /// Asks the daemon of this secondary network, and not that of the node's own
+    /// Query the daemon of this secondary network instead of the primary one
     #[arg(long, value_name = "NAME", conflicts_with_all = ["socket", "lab"])]
     network: Option<String>,
 
-    /// Asks a daemon of this lab: that of --node, or else of its first node
+    /// Query a daemon in this lab: the one on --node, or else on the first node
     #[arg(long, value_name = "NAME")]
     lab: Option<String>,
 
@@ -89,20 +89,20 @@ pub(super) fn run(arguments: &ExplainArgs, out: &mut impl Write) -> Result<()> {
         node: arguments.node.clone(),
     };
     let explained = match &arguments.manifests {
-        Some(manifests) => of_manifests(manifests, arguments.config.as_deref(), &query)?,
-        None => ask(arguments, &query)?,
+        Some(manifests) => explain_offline(manifests, arguments.config.as_deref(), &query)?,
+        None => query_daemon(arguments, &query)?,
     };
     arguments.output.print(&explained.answer, out, |out| show(&explained, out))
 }
 
-fn ask(arguments: &ExplainArgs, query: &Query) -> Result<Explained> {
+fn query_daemon(arguments: &ExplainArgs, query: &Query) -> Result<Explained> {
     let Some(name) = &arguments.lab else {
         let admin = admin_of(&arguments.socket, arguments.network.as_deref());
         return match &arguments.node {
-            // Elsewhere `--node` alone means a node of the lab; who types it by habit is told.
-            Some(node) if !admin.socket().exists() => admin.explain(query).with_context(|| {
-                format!("is {node} a node of a lab? Then say --lab lab --node {node}")
-            }),
+            // In other commands `--node` alone selects a lab node, so hint at the difference.
+            Some(node) if !admin.socket().exists() => admin
+                .explain(query)
+                .with_context(|| format!("if {node} is a lab node, use --lab lab --node {node}")),
             Some(_) | None => admin.explain(query),
         };
     };
@@ -115,7 +115,7 @@ fn ask(arguments: &ExplainArgs, query: &Query) -> Result<Explained> {
     Admin::new(lab::socket(&labs.dir(name), node)).explain(query)
 }
 
-fn of_manifests(manifests: &Path, config: Option<&Path>, query: &Query) -> Result<Explained> {
+fn explain_offline(manifests: &Path, config: Option<&Path>, query: &Query) -> Result<Explained> {
     let config = configuration(config)?;
     let Manifests { state, listing, .. } =
         read_manifests(manifests, &config, Pods::OfWorkloads).map_err(anyhow::Error::msg)?;
@@ -132,8 +132,8 @@ fn show(explained: &Explained, out: &mut impl Write) -> io::Result<()> {
     let mut line = |name: &str, value: &str| writeln!(out, "{name:<10}{}", sanitize(value));
     let verdict = match verdict {
         Verdict::Forward => "forward",
-        Verdict::Reject => "reject: the sender is told at once",
-        Verdict::Drop => "drop: the sender is told nothing",
+        Verdict::Reject => "reject: the client gets an immediate error",
+        Verdict::Drop => "drop: the client gets no response",
     };
     line("verdict", verdict)?;
     line("why", reason)?;

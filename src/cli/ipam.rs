@@ -1,4 +1,4 @@
-//! `weft ipam`: who has which address, since when, and which rest.
+//! `weft ipam`: pod IP allocations and addresses waiting for reuse.
 
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -11,15 +11,16 @@ use super::table::Table;
 use super::text::{duration, join};
 use crate::api::ipam::{IpamReport, ReleaseRequest};
 
-/// Shows the node's addresses: who has which, since when, and which rest
+/// Show pod IP allocations and addresses waiting for reuse
 ///
-/// An address that was given back rests before another pod gets it, by default for a minute.
+/// A released address is not allocated to another pod until its reuse delay (one minute by default)
+/// has passed.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo weft ipam
   sudo weft ipam -o json | jq '.held[] | select(.alive | not)'
-  sudo weft ipam release 10.244.1.7    whose container is gone, or which rests
+  sudo weft ipam release 10.244.1.7    release a leaked address, or end its reuse delay
   weft ipam --node n1                  node n1 of the lab `lab`")]
 pub(super) struct IpamArgs {
     #[command(subcommand)]
@@ -32,17 +33,18 @@ pub(super) struct IpamArgs {
     output: OutputArgs,
 }
 
-/// What to do with an address.
+/// Subcommands of `weft ipam`.
 #[derive(Debug, Subcommand)]
 pub(super) enum IpamCommand {
-    /// Takes an address back whose container is gone, or ends its rest
+    /// Release an address whose container is gone, or end its reuse delay
     ///
-    /// A container that is still there keeps its address; with --force it loses its network.
+    /// The address of an existing container is released only with --force, which disconnects the
+    /// container.
     #[command(after_help = "Example:\n  sudo weft ipam release 10.244.1.7")]
     Release {
-        /// The address
+        /// Address to release
         address: IpAddr,
-        /// Also from a container that is still there
+        /// Release the address even if its container still exists
         #[arg(long)]
         force: bool,
     },
@@ -59,8 +61,8 @@ pub(super) fn run(arguments: &IpamArgs, out: &mut impl Write) -> Result<()> {
             let request = ReleaseRequest { address: *address, force: *force };
             let released = admin.release_address(&request)?;
             arguments.output.print(&released, out, |out| match &released.holder {
-                Some(holder) => writeln!(out, "{address} is taken back from {holder}"),
-                None => writeln!(out, "{address} rests no more"),
+                Some(holder) => writeln!(out, "released {address} from {holder}"),
+                None => writeln!(out, "ended the reuse delay of {address}"),
             })
         }
     }
@@ -70,9 +72,9 @@ fn show(report: &IpamReport, out: &mut impl Write) -> io::Result<()> {
     let mut table = Table::new(["PREFIX", "USED", "FREE", "OF THESE RESTING"]).right(1..4);
     for pool in &report.pools {
         let free = match pool.free {
-            // An IPv6 lease: nobody reads twenty digits, and nobody runs out.
+            // An IPv6 lease cannot run out, and a 20-digit count is unreadable.
             free if free > 1 << 32 => "plenty".to_owned(),
-            free if pool.low => format!("{free} (few)"),
+            free if pool.low => format!("{free} (low)"),
             free => free.to_string(),
         };
         let (used, resting) = (pool.used.to_string(), pool.resting.to_string());
@@ -83,30 +85,33 @@ fn show(report: &IpamReport, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "excluded: {}", join(&report.excluded))?;
     }
     if report.shortened > 0 {
-        let rest = duration(report.reuse_delay_s);
+        let delay = duration(report.reuse_delay_s);
         let times = report.shortened;
-        writeln!(out, "{times} addresses were given out before they had rested for {rest}")?;
+        writeln!(
+            out,
+            "{times} addresses were reallocated before the reuse delay of {delay} had passed"
+        )?;
     }
     if report.held.is_empty() && report.resting.is_empty() && report.kept.is_empty() {
         return Ok(());
     }
     writeln!(out)?;
     let mut table = Table::new(["ADDRESS", "STATE", "WHO", "INTERFACE", "NETWORK", "SINCE"]);
-    let who = |namespace: &Option<String>, name: &Option<String>, id: &str| match (namespace, name)
-    {
-        (Some(namespace), Some(name)) => format!("{namespace}/{name}"),
-        _ => id.to_owned(),
-    };
+    let holder_name =
+        |namespace: &Option<String>, name: &Option<String>, id: &str| match (namespace, name) {
+            (Some(namespace), Some(name)) => format!("{namespace}/{name}"),
+            _ => id.to_owned(),
+        };
     for held in &report.held {
         let state = match (held.alive, held.outside_lease) {
             (false, _) => "held, container gone",
-            (true, true) => "held, of a former subnet",
+            (true, true) => "held, outside the node's subnet",
             (true, false) => "held",
         };
         table.row([
             held.address.to_string(),
             state.to_owned(),
-            who(&held.namespace, &held.name, &held.container_id),
+            holder_name(&held.namespace, &held.name, &held.container_id),
             held.ifname.clone(),
             held.network.clone(),
             duration(held.since_s),
@@ -115,15 +120,15 @@ fn show(report: &IpamReport, out: &mut impl Write) -> io::Result<()> {
     for resting in &report.resting {
         table.row([
             resting.address.to_string(),
-            format!("rests, {} more", duration(resting.free_in_s)),
-            who(&resting.namespace, &resting.name, &resting.container_id),
+            format!("reusable in {}", duration(resting.free_in_s)),
+            holder_name(&resting.namespace, &resting.name, &resting.container_id),
             resting.ifname.clone(),
             String::new(),
             duration(resting.since_s),
         ]);
     }
-    let rests = |address| report.resting.iter().any(|resting| resting.address == address);
-    for kept in report.kept.iter().filter(|kept| !rests(kept.address)) {
+    let in_reuse_delay = |address| report.resting.iter().any(|resting| resting.address == address);
+    for kept in report.kept.iter().filter(|kept| !in_reuse_delay(kept.address)) {
         table.row([
             kept.address.to_string(),
             "kept".to_owned(),
@@ -142,7 +147,7 @@ mod tests {
     use crate::api::ipam::{HeldAddress, IpamPool, KeptAddress, RestingAddress};
 
     #[test]
-    fn every_address_is_shown_with_who_and_since_when() {
+    fn addresses_are_listed_with_holder_and_age() {
         let held = HeldAddress {
             address: "10.244.1.2".parse().unwrap(),
             container_id: "c1".into(),
@@ -205,7 +210,7 @@ mod tests {
         let text = String::from_utf8(out).unwrap();
         for line in [
             "excluded: 10.244.1.6/32",
-            "2 addresses were given out before they had rested for 1 min 0 s",
+            "2 addresses were reallocated before the reuse delay of 1 min 0 s had passed",
         ] {
             assert!(text.contains(line), "{line}\n{text}");
         }
@@ -214,11 +219,11 @@ mod tests {
             .map(|line| line.split("  ").map(str::trim).filter(|c| !c.is_empty()).collect())
             .collect();
         for row in [
-            &["10.244.1.0/29", "3", "2 (few)", "1"][..],
+            &["10.244.1.0/29", "3", "2 (low)", "1"][..],
             &["fd00::/64", "0", "plenty", "0"],
             &["10.244.1.2", "held", "default/web-0", "eth0", "weft", "1 min 30 s"],
             &["10.244.1.3", "held, container gone", "c2", "eth0", "weft", "1 min 30 s"],
-            &["10.244.1.4", "rests, 40 s more", "c3", "eth0", "-", "20 s"],
+            &["10.244.1.4", "reusable in 40 s", "c3", "eth0", "-", "20 s"],
             &["10.244.1.5", "kept", "db/pg-0", "eth0", "-", "7 s"],
         ] {
             assert!(cells.iter().any(|cells| cells == row), "{row:?}\n{text}");

@@ -1,7 +1,8 @@
-//! `weft key`: makes, lists and changes the keys of the network in the node's key file.
+//! `weft key`: management of the gossip keys in the node's key file.
 //!
-//! Nothing here is secret but the keys themselves, which are shown by `list --secret` and `generate
-//! --stdout` only. What would cut nodes off is refused: the daemon is asked what all nodes accept and use.
+//! Only `list --secret` and `generate --stdout` print secret material. Before a change, the command
+//! asks the daemon which keys each node accepts and uses, and rejects changes that would disconnect
+//! nodes.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write};
@@ -21,39 +22,39 @@ use super::text::join;
 use crate::api::NodeStatus;
 use crate::lab::{self, Interrupt, Wait};
 
-/// How long the own daemon may take to see a change of the file, or to hear of all nodes.
-const SEEN_LIMIT: Duration = Duration::from_secs(15);
+/// Time allowed for the local daemon to reload the key file and discover all nodes.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a daemon runs until its map is relied on.
+/// Minimum daemon uptime before its node list is trusted.
 const UPTIME_MIN_S: u64 = 10;
 
-/// Fewest digits that name a key.
+/// Minimum length of a key ID prefix.
 const PREFIX_LEN_MIN: usize = 4;
 
-/// Most text that is read as keys to be added.
+/// Maximum number of bytes that `add` reads from standard input.
 const INPUT_LEN_MAX: u64 = 64 * 1024;
 
-/// Makes, lists and changes the keys that the nodes' gossip is sealed with
+/// Manage the keys that encrypt and authenticate gossip
 ///
-/// Whoever has a key is a member. A node seals with one key, and accepts all that are in its key file; the
-/// daemon follows the file without a restart. So keys are changed while everything runs: add the new
-/// one on all nodes, then use it on all, then remove the former one on all.
+/// Any host with a key can join the cluster. A node encrypts with one key and accepts every key in
+/// its key file, which the daemon reloads without a restart. To rotate keys without downtime, add
+/// the new key on all nodes, then use it on all nodes, then remove the old key from all nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  sudo weft key generate              the first node's key
-  sudo weft key list --secret | ssh NODE sudo weft key add    another node joins
-  sudo weft key list                  who accepts and uses what
+  sudo weft key generate              create the key on the first node
+  sudo weft key list --secret | ssh NODE sudo weft key add    copy the keys to another node
+  sudo weft key list                  show which nodes accept and use each key
   weft key list --node n1             node n1 of the lab `lab`")]
 pub(super) struct KeyArgs {
     #[command(subcommand)]
     command: KeyCommand,
 
-    /// The key file [default: the one that the configuration names]
+    /// Key file [default: the path in the configuration file]
     #[arg(long, global = true, value_name = "FILE")]
     file: Option<PathBuf>,
 
-    /// The daemon's configuration file
+    /// Configuration file of the daemon
     #[arg(long, global = true, value_name = "FILE", default_value = conf::DEFAULT_PATH)]
     config: PathBuf,
 
@@ -63,64 +64,66 @@ pub(super) struct KeyArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
-    /// Makes a key: the first one, which is in use at once, or one more to go over to
+    /// Generate a key: the first is used immediately, later ones are for rotation
     #[command(after_help = "\
 Examples:
   sudo weft key generate
   sudo weft key generate --comment winter
   weft key generate --stdout          the first key of a network, for a secret store")]
     Generate {
-        /// Prints a key file with this one key, which is in use, and leaves the node's file alone
+        /// Print a key file with one active key, without changing the node's key file
         #[arg(long)]
         stdout: bool,
-        /// What to write beside it [default: the host's name]
+        /// Comment to store with the key [default: the host name]
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
     },
-    /// Lists the keys by name, and which live nodes accept and use each
+    /// List key IDs and the live nodes that accept and use each key
     #[command(after_help = "\
 Examples:
   sudo weft key list
   sudo weft key list --secret > keys.secret
   sudo weft key list -o json | jq '.keys[] | select(.missing_at != [])'")]
     List {
-        /// Prints the keys themselves, as lines for `weft key add`
+        /// Print the secret keys in the format that `weft key add` reads
         #[arg(long, conflicts_with = "output")]
         secret: bool,
-        /// With --secret: only this one, by the first digits of its name
+        /// With --secret: print only the key with this ID prefix
         #[arg(requires = "secret")]
         key: Option<String>,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Adds keys of another node, from standard input or a file; they are accepted, not used
+    /// Accept keys from another node, read from standard input or a file
     ///
-    /// A node that has no key file gets one, and uses the key that the other node uses.
+    /// The active key does not change. If this node has no key file, one is created with the other
+    /// node's active key in use.
     #[command(after_help = "\
 Examples:
   sudo weft key list --secret | ssh NODE sudo weft key add
   sudo weft key add keys.secret")]
     Add {
-        /// The file, in the form of `weft key list --secret`
+        /// File with the output of `weft key list --secret`
         from: Option<PathBuf>,
     },
-    /// Seals with this key from now on; refused while a live node does not accept it
+    /// Encrypt with this key; fails if a live node does not accept it
     #[command(after_help = "Example:\n  sudo weft key use 5f1c90ab")]
     Use {
-        /// The first digits of its name, at least four
+        /// Key ID, or a prefix of at least four digits
         key: String,
-        /// Also if nodes do not accept it, or the daemon cannot be asked
+        /// Proceed even if nodes do not accept the key or the daemon is unreachable
         #[arg(long)]
         force: bool,
     },
-    /// Does not accept a key any more; refused while a live node uses it
+    /// Stop accepting a key; fails if a live node uses it
     ///
-    /// Whoever has no other key is locked out within seconds. Remove a key that others may have on all nodes.
+    /// Nodes that have no other key are locked out within seconds. Remove a compromised key from
+    /// all nodes.
     #[command(after_help = "Example:\n  sudo weft key remove 5f1c90ab")]
     Remove {
-        /// The first digits of its name, at least four
+        /// Key ID, or a prefix of at least four digits
         key: String,
-        /// Also if nodes use it, or the daemon cannot be asked
+        /// Proceed even if nodes use the key or the daemon is unreachable
         #[arg(long)]
         force: bool,
     },
@@ -129,12 +132,13 @@ Examples:
 pub(super) fn run(arguments: &KeyArgs, out: &mut impl Write) -> Result<()> {
     if let KeyCommand::Generate { stdout: true, comment } = &arguments.command {
         let comment = comment_or_host(comment.as_deref());
-        // A key file of one line, which a daemon starts with. Who adds it to other keys has it accepted.
+        // This line is a complete key file. When added to an existing file, the key is only
+        // accepted.
         let line = KeyLine { key: ClusterKey::generate()?, used: true, comment };
         writeln!(out, "{}", line.text())?;
         return Ok(());
     }
-    let path = place(arguments)?;
+    let path = key_file_path(arguments)?;
     match &arguments.command {
         KeyCommand::Generate { comment, .. } => generate(&path, comment.as_deref(), out),
         KeyCommand::List { secret, key, output } => {
@@ -152,8 +156,8 @@ pub(super) fn run(arguments: &KeyArgs, out: &mut impl Write) -> Result<()> {
     }
 }
 
-/// The file that the daemon reads.
-fn place(arguments: &KeyArgs) -> Result<PathBuf> {
+/// Returns the path of the key file that the daemon reads.
+fn key_file_path(arguments: &KeyArgs) -> Result<PathBuf> {
     if let Some(file) = &arguments.file {
         return Ok(file.clone());
     }
@@ -164,9 +168,7 @@ fn place(arguments: &KeyArgs) -> Result<PathBuf> {
         return Ok(overlay::config::Config::default().key_file);
     }
     let config = conf::load(&arguments.config).map_err(|errors| {
-        anyhow::anyhow!(
-            "{errors}\nThe key file is named there: mend it, or name the file with --file"
-        )
+        anyhow::anyhow!("{errors}\nCannot find the key file: fix the configuration, or use --file")
     })?;
     Ok(config.overlay.key_file)
 }
@@ -179,15 +181,15 @@ fn generate(path: &Path, comment: Option<&str>, out: &mut impl Write) -> Result<
     match KeyFile::load(path) {
         Err(FileError::Missing { .. }) => {
             KeyFile::new(key, &comment).save(path)?;
-            writeln!(out, "{id} is the first key, and in use. It is in {}.", path.display())?;
-            writeln!(out, "Take it to each other node:")?;
+            writeln!(out, "{id} is the first key and is now in use. Saved to {}.", path.display())?;
+            writeln!(out, "Copy it to each other node:")?;
             writeln!(out, "  weft key list --secret | ssh NODE weft key add")?;
         }
         file => {
             let mut file = file?;
             file.add(key, &comment)?;
             file.save(path)?;
-            writeln!(out, "{id} is accepted here, and not in use yet. To go over to it:")?;
+            writeln!(out, "{id} is accepted on this node but not in use yet. To rotate to it:")?;
             write_rotation(id, out)?;
         }
     }
@@ -197,7 +199,7 @@ fn generate(path: &Path, comment: Option<&str>, out: &mut impl Write) -> Result<
 fn write_rotation(id: KeyId, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "  1. to each other node:  weft key list --secret {id} | ssh NODE weft key add")?;
     writeln!(out, "  2. on each node:        weft key use {id}")?;
-    writeln!(out, "  3. on each node:        weft key remove FORMER_KEY")
+    writeln!(out, "  3. on each node:        weft key remove OLD_KEY")
 }
 
 fn reveal(file: &KeyFile, key: Option<&str>, out: &mut impl Write) -> Result<()> {
@@ -212,25 +214,26 @@ fn add(path: &Path, from: Option<&Path>, out: &mut impl Write) -> Result<()> {
     let (name, text) = match from {
         Some(file) => (
             file.to_owned(),
-            std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?,
+            std::fs::read_to_string(file)
+                .with_context(|| format!("cannot read {}", file.display()))?,
         ),
         None => {
             let input = io::stdin();
             if input.is_terminal() {
-                eprintln!("paste lines of `weft key list --secret`, then press ctrl-D:");
+                eprintln!("paste the output of `weft key list --secret`, then press Ctrl-D:");
             }
             let mut text = String::new();
             input
                 .take(INPUT_LEN_MAX)
                 .read_to_string(&mut text)
-                .context("reading standard input")?;
+                .context("cannot read standard input")?;
             (PathBuf::from("standard input"), text)
         }
     };
     let given = KeyFile::parse_lines(&name, &text)?;
     ensure!(
         given.keys().next().is_some(),
-        "{}: no key in it: give lines as `weft key list --secret` prints them",
+        "{}: no key found; expected the output of `weft key list --secret`",
         name.display()
     );
     let _lock = lock(path)?;
@@ -239,17 +242,17 @@ fn add(path: &Path, from: Option<&Path>, out: &mut impl Write) -> Result<()> {
         file => Some(file?),
     };
     let used = given.keys().find(|line| line.used).or_else(|| given.keys().next());
-    let mut told = Vec::new();
+    let mut messages = Vec::new();
     for line in used.into_iter().chain(given.keys()) {
         let id = line.key.id();
         match &mut file {
             None => {
                 file = Some(KeyFile::new(line.key.clone(), &line.comment));
-                told.push(format!("{id} is in use: it is the first key of this node"));
+                messages.push(format!("{id} is in use: it is the first key of this node"));
             }
             Some(file) => {
                 if file.add(line.key.clone(), &line.comment)? {
-                    told.push(format!("{id} is accepted"));
+                    messages.push(format!("{id} is accepted"));
                 }
             }
         }
@@ -257,10 +260,10 @@ fn add(path: &Path, from: Option<&Path>, out: &mut impl Write) -> Result<()> {
     if let Some(file) = file {
         file.save(path)?;
     }
-    if told.is_empty() {
-        told.push("nothing to do: all these keys were there already".to_owned());
+    if messages.is_empty() {
+        messages.push("nothing to do: all keys are already present".to_owned());
     }
-    for line in told {
+    for line in messages {
         writeln!(out, "{line}")?;
     }
     Ok(())
@@ -277,20 +280,20 @@ fn put_in_use(
     let mut file = KeyFile::load(path)?;
     let id = find(&file, key)?;
     if !force {
-        let nodes = nodes_that_see(arguments, id)?;
+        let nodes = nodes_after_reload(arguments, id)?;
         let lacking = lacking(&nodes, id);
         ensure!(
             lacking.is_empty(),
-            "{} would not understand this node any more: {} not accept the key {id}. Give it to them first \
-             (`weft key list --secret {id} | ssh NODE weft key add`); they tell within seconds that they \
-             have it. --force overrides",
+            "cannot use key {id}: {} would lose contact with this node because {} not accept it. \
+             Add it there first (`weft key list --secret {id} | ssh NODE weft key add`) and allow \
+             a few seconds for gossip to report it. --force overrides",
             join(&lacking),
             if lacking.len() == 1 { "it does" } else { "they do" },
         );
-        for node in away_without(&nodes, id) {
+        for node in offline_without(&nodes, id) {
             eprintln!(
-                "note: {node} is away and does not have this key. It returns by itself as long as the key that \
-                 it has stays listed here"
+                "note: {node} is offline and does not have this key. It can rejoin as long as its \
+                 key stays in this node's key file"
             );
         }
     }
@@ -312,57 +315,57 @@ fn remove(
     let id = find(&file, key)?;
     ensure!(
         !file.keys().any(|line| line.used && line.key.id() == id),
-        "{id} is in use here: put another one in use first (`weft key use KEY`)"
+        "{id} is in use on this node: switch to another key first (`weft key use KEY`)"
     );
     if !force {
-        let nodes = nodes_that_see(arguments, id)?;
+        let nodes = nodes_after_reload(arguments, id)?;
         let using = using(&nodes, id);
         ensure!(
             using.is_empty(),
-            "{} still use{} {id}, and would be locked out: `weft key use` another key there first. --force \
-             overrides",
+            "{} still use{} {id} and would be locked out: run `weft key use` with another key \
+             there first. --force overrides",
             join(&using),
             if using.len() == 1 { "s" } else { "" },
         );
         let left: Vec<_> =
             file.keys().map(|line| line.key.id()).filter(|left| *left != id).collect();
-        for node in away_with_none_of(&nodes, &left) {
+        for node in offline_with_none_of(&nodes, &left) {
             eprintln!(
-                "note: {node} is away and has none of the other keys. It will not return by itself"
+                "note: {node} is offline and has none of the remaining keys, so it cannot rejoin"
             );
         }
     }
     file.remove(id);
     file.save(path)?;
-    writeln!(out, "{id} is removed: this node hears nobody any more who seals with it")?;
+    writeln!(out, "{id} is removed: this node now rejects gossip encrypted with it")?;
     Ok(())
 }
 
-/// Keeps other commands from changing the file at the same time.
+/// Locks the key file against concurrent changes by other commands.
 fn lock(path: &Path) -> Result<File> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.unwrap_or_else(|| Path::new("."));
     std::fs::create_dir_all(directory)
-        .with_context(|| format!("making the directory {}", directory.display()))?;
+        .with_context(|| format!("cannot create directory {}", directory.display()))?;
     let lock = File::open(directory)
-        .with_context(|| format!("opening the directory {}", directory.display()))?;
+        .with_context(|| format!("cannot open directory {}", directory.display()))?;
     flock(&lock, FlockOperation::LockExclusive)
-        .with_context(|| format!("waiting for another command on {}", path.display()))?;
+        .with_context(|| format!("cannot lock {}", path.display()))?;
     Ok(lock)
 }
 
-/// The key whose name begins with `text`.
+/// Finds the key whose ID starts with `text`.
 fn find(file: &KeyFile, text: &str) -> Result<KeyId> {
     let text = text.to_ascii_lowercase();
     let known: Vec<KeyId> = file.keys().map(|line| line.key.id()).collect();
     let found: Vec<_> = known.iter().filter(|id| id.to_string().starts_with(&text)).collect();
     match found[..] {
         _ if text.len() < PREFIX_LEN_MIN => {
-            bail!("`{text}` is too short: write at least {PREFIX_LEN_MIN} digits of the key's name")
+            bail!("`{text}` is too short: use at least {PREFIX_LEN_MIN} digits of the key ID")
         }
         [id] => Ok(*id),
-        [] => bail!("there is no key `{text}`, but {}", join(&known)),
-        [..] => bail!("`{text}` may be {}: write more digits", join(&found)),
+        [] => bail!("key `{text}` not found; known keys: {}", join(&known)),
+        [..] => bail!("`{text}` is ambiguous (matches {}): use more digits", join(&found)),
     }
 }
 
@@ -372,19 +375,18 @@ fn comment_or_host(comment: Option<&str>) -> String {
     comment.replace(['\n', '\r'], " ")
 }
 
-/// What the daemon knows of all nodes.
+/// Fetches the node list from the daemon.
 fn nodes(arguments: &KeyArgs) -> Result<Vec<NodeStatus>> {
     arguments.target.admin()?.nodes()
 }
 
-/// The same, once this node's own daemon has seen that `id` is in the file, and had the time to hear of all
+/// Fetches the node list once the local daemon has loaded key `id` and has had time to discover all
 /// other nodes.
-fn nodes_that_see(arguments: &KeyArgs, id: KeyId) -> Result<Vec<NodeStatus>> {
-    let seen = Interrupt::default().wait_for(SEEN_LIMIT, || {
+fn nodes_after_reload(arguments: &KeyArgs, id: KeyId) -> Result<Vec<NodeStatus>> {
+    let seen = Interrupt::default().wait_for(RELOAD_TIMEOUT, || {
         let up_s = arguments.target.admin()?.status()?.uptime_s;
         if up_s < UPTIME_MIN_S {
-            let text =
-                format!("the daemon has been running for {up_s} s, and may not know all nodes yet");
+            let text = format!("the daemon started {up_s} s ago and may not know all nodes yet");
             return Ok(Wait::NotYet(text));
         }
         let nodes = nodes(arguments)?;
@@ -392,12 +394,11 @@ fn nodes_that_see(arguments: &KeyArgs, id: KeyId) -> Result<Vec<NodeStatus>> {
         if has {
             return Ok(Wait::Done(nodes));
         }
-        Ok(Wait::NotYet(format!(
-            "the daemon of this node has not taken up {id}: see `weft status`"
-        )))
+        Ok(Wait::NotYet(format!("the local daemon has not loaded {id}: see `weft status`")))
     });
     seen.context(
-        "what other nodes accept and use cannot be found out. --force goes on without, and may cut nodes off",
+        "cannot determine which keys other nodes accept and use (--force skips this check, but \
+         may disconnect nodes)",
     )
 }
 
@@ -415,18 +416,18 @@ fn using(nodes: &[NodeStatus], id: KeyId) -> Vec<String> {
     using.map(title).collect()
 }
 
-/// Nodes that are away, and had not this key.
-fn away_without(nodes: &[NodeStatus], id: KeyId) -> Vec<String> {
-    nodes.iter().filter(|node| is_away(node) && !node.keys.contains(&id)).map(title).collect()
+/// Offline nodes that do not have this key.
+fn offline_without(nodes: &[NodeStatus], id: KeyId) -> Vec<String> {
+    nodes.iter().filter(|node| is_offline(node) && !node.keys.contains(&id)).map(title).collect()
 }
 
-/// Nodes that are away, and had none of these keys.
-fn away_with_none_of(nodes: &[NodeStatus], ids: &[KeyId]) -> Vec<String> {
+/// Offline nodes that have none of these keys.
+fn offline_with_none_of(nodes: &[NodeStatus], ids: &[KeyId]) -> Vec<String> {
     let without = |node: &&NodeStatus| !node.keys.iter().any(|id| ids.contains(id));
-    nodes.iter().filter(|node| is_away(node)).filter(without).map(title).collect()
+    nodes.iter().filter(|node| is_offline(node)).filter(without).map(title).collect()
 }
 
-fn is_away(node: &NodeStatus) -> bool {
+fn is_offline(node: &NodeStatus) -> bool {
     matches!(node.state, MemberState::Dead | MemberState::Left)
 }
 
@@ -434,12 +435,12 @@ fn title(node: &NodeStatus) -> String {
     format!("{} ({})", node.name, node.underlay)
 }
 
-/// The keys of a node, and who has them.
+/// The keys of this node and their distribution in the cluster.
 #[derive(Debug, Serialize)]
 struct Listing {
     file: PathBuf,
     keys: Vec<Listed>,
-    /// Why the other nodes are not known.
+    /// The error, if the daemon could not be queried.
     daemon: Option<String>,
 }
 
@@ -448,7 +449,7 @@ struct Listed {
     id: KeyId,
     used: bool,
     comment: String,
-    /// Live nodes, by name: which accept it, which seal with it, and which do not have it.
+    /// Names of the live nodes that accept, use and lack the key.
     accepted_by: Option<Vec<String>>,
     used_by: Option<Vec<String>>,
     missing_at: Option<Vec<String>>,
@@ -497,7 +498,7 @@ fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
     }
     write!(out, "{table}")?;
     match &listing.daemon {
-        Some(why) => writeln!(out, "\nWhat other nodes have is not known: {why}"),
+        Some(why) => writeln!(out, "\nCannot list the keys of other nodes: {why}"),
         None => Ok(()),
     }
 }
@@ -532,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_cut_nodes_off_is_named() {
+    fn nodes_that_would_be_disconnected_are_found() {
         let (old, new) = ids();
         let nodes = [
             node("n1", MemberState::Alive, &[old, new]),
@@ -543,14 +544,14 @@ mod tests {
         let names =
             |titles: Vec<String>| titles.iter().map(|t| t[..2].to_owned()).collect::<Vec<_>>();
         assert_eq!(names(lacking(&nodes, new)), ["n2"]);
-        assert_eq!(names(using(&nodes, old)), ["n2"], "this node itself is changed with its file");
-        assert_eq!(names(away_without(&nodes, new)), ["n4"]);
-        assert_eq!(names(away_with_none_of(&nodes, &[new])), ["n4"]);
+        assert_eq!(names(using(&nodes, old)), ["n2"], "the local node is excluded");
+        assert_eq!(names(offline_without(&nodes, new)), ["n4"]);
+        assert_eq!(names(offline_with_none_of(&nodes, &[new])), ["n4"]);
         assert!(lacking(&nodes, old).is_empty());
     }
 
     #[test]
-    fn a_key_is_named_by_its_first_digits() {
+    fn key_is_found_by_id_prefix() {
         let mut file = KeyFile::new(Network::key(0), "");
         file.add(Network::key(1), "").unwrap();
         let (old, new) = ids();
@@ -562,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_shows_who_has_what() {
+    fn listing_shows_key_distribution() {
         let (old, new) = ids();
         let mut file = KeyFile::new(Network::key(0), "first");
         file.add(Network::key(1), "second").unwrap();
@@ -584,6 +585,6 @@ mod tests {
         let mut text = Vec::new();
         print_listing(&listing(Path::new("/k"), &file, Err("it is down".into())), &mut text)
             .unwrap();
-        assert!(String::from_utf8(text).unwrap().ends_with("is not known: it is down\n"));
+        assert!(String::from_utf8(text).unwrap().ends_with("other nodes: it is down\n"));
     }
 }

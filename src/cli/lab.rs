@@ -1,5 +1,7 @@
-//! `weft lab`: each command finds the lab on disk, enters its namespaces where they are not the machine's
-//! own, does one thing, and leaves.
+//! `weft lab`: local test clusters.
+//!
+//! Each command loads the lab's state from disk, enters the lab's namespaces if it has its own,
+//! performs one operation and exits.
 
 use std::ffi::OsString;
 use std::fs;
@@ -20,16 +22,17 @@ use crate::lab::{
     resolv_conf, sandbox,
 };
 
-/// Makes clusters on this machine to play with, breaks them, and removes them
+/// Create local test clusters, inject faults and remove them
 ///
-/// Nodes are called n1, n2, ...; the pods of n1 are n1-p1, n1-p2, ... Each is a network namespace, and so
-/// are `underlay` (the bridge and router between the nodes) and `world` (a host outside).
+/// Nodes are named n1, n2, ... and the pods of n1 are n1-p1, n1-p2, ... Each is a network
+/// namespace, as are `underlay` (the bridge and router between the nodes) and `world` (an external
+/// host).
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   weft lab up --nodes 3 --pods 2
   weft lab exec n1-p1 -- ping n2-p1
-  weft lab cut n2 ; weft nodes --node n1      watch n2 leave the map
+  weft lab cut n2 ; weft nodes --node n1      watch n1 detect the failure
   weft lab heal n2
   weft lab down")]
 pub(super) struct LabArgs {
@@ -41,10 +44,10 @@ pub(super) struct LabArgs {
     command: LabCommand,
 }
 
-/// What to do with a lab.
+/// Subcommands of `weft lab`.
 #[derive(Debug, Subcommand)]
 pub(super) enum LabCommand {
-    /// Makes a lab, which stays until `weft lab down`
+    /// Create a lab that runs until `weft lab down`
     #[command(after_help = "\
 Examples:
   weft lab up
@@ -52,22 +55,22 @@ Examples:
   weft lab up --underlay v6 --mtu 9000")]
     Up(LabUpArgs),
 
-    /// Removes a lab: daemons, pods, namespaces, files
+    /// Remove a lab with its daemons, pods, namespaces and files
     #[command(after_help = "Examples:\n  weft lab down\n  weft lab down --all")]
     Down {
-        /// Removes all labs of this user
+        /// Remove all labs of the current user
         #[arg(long, conflicts_with = "lab")]
         all: bool,
     },
 
-    /// Lists the labs of this user
+    /// List the labs of the current user
     #[command(after_help = "Example:\n  weft lab list")]
     List {
         #[command(flatten)]
         output: OutputArgs,
     },
 
-    /// Shows a lab: nodes, pods, addresses, what is cut or stopped, where logs are
+    /// Show the nodes, pods, addresses, faults and log directory of a lab
     #[command(
         after_help = "Examples:\n  weft lab show\n  weft lab show -o json | jq -r '.nodes[].pods[].name'"
     )]
@@ -76,16 +79,16 @@ Examples:
         output: OutputArgs,
     },
 
-    /// Runs a command in a pod, in a node, in `underlay` or in `world`
+    /// Run a command in a pod, a node, `underlay` or `world`
     ///
-    /// The command knows the names of all of them: its /etc/hosts is the lab's.
+    /// The command sees the lab's /etc/hosts, so all these names resolve.
     #[command(after_help = "\
 Examples:
   weft lab exec n1-p1 -- bash
   weft lab exec n1-p1 -- ping -c3 n2-p1
   weft lab exec underlay -- tcpdump -ni br0 udp port 4789")]
     Exec {
-        /// Where: n1-p1, n1, underlay, world, ...
+        /// Namespace to run in: n1-p1, n1, underlay, world, ...
         place: String,
         /// The command and its arguments
         #[arg(trailing_var_arg = true, required = true, allow_hyphen_values = true)]
@@ -95,111 +98,111 @@ Examples:
     #[command(flatten)]
     Change(LabChange),
 
-    /// Keeps the namespaces of an ordinary user's lab
+    /// Keep the namespaces of an unprivileged lab alive
     #[command(hide = true)]
     Hold,
 }
 
-/// What to do to a lab that stands.
+/// Changes to a running lab.
 #[derive(Debug, Subcommand)]
 pub(super) enum LabChange {
-    /// Adds a node
+    /// Add a node
     #[command(after_help = "Example:\n  weft lab add-node")]
     AddNode,
 
-    /// Removes a node and its pods, as when its machine is switched off
+    /// Remove a node and its pods, as if it were powered off
     #[command(after_help = "Example:\n  weft lab remove-node n3")]
     RemoveNode {
-        /// The node
+        /// Node name
         node: String,
     },
 
-    /// Adds a pod to a node
+    /// Add a pod to a node
     #[command(after_help = "Example:\n  weft lab add-pod n1")]
     AddPod {
-        /// The node
+        /// Node name
         node: String,
     },
 
-    /// Removes a pod
+    /// Remove a pod
     #[command(after_help = "Example:\n  weft lab remove-pod n1-p2")]
     RemovePod {
-        /// The pod
+        /// Pod name
         pod: String,
     },
 
-    /// Cuts a node's cable
+    /// Disconnect a node's underlay link
     #[command(after_help = "Example:\n  weft lab cut n2")]
     Cut {
-        /// The node
+        /// Node name
         node: String,
     },
 
-    /// Heals a cable that was cut
+    /// Reconnect a node's underlay link
     #[command(after_help = "Example:\n  weft lab heal n2")]
     Heal {
-        /// The node
+        /// Node name
         node: String,
     },
 
-    /// Sets the MTU of a node's link
+    /// Set the MTU of a node's underlay link
     #[command(after_help = "Example:\n  weft lab set-mtu n2 1400")]
     SetMtu {
-        /// The node
+        /// Node name
         node: String,
-        /// Bytes
+        /// MTU in bytes
         mtu: u16,
     },
 
-    /// Kills a node's daemon (kill -9)
+    /// Kill a node's daemon with SIGKILL
     #[command(after_help = "Example:\n  weft lab kill n2 ; weft nodes --node n1")]
     Kill {
-        /// The node
+        /// Node name
         node: String,
     },
 
-    /// Stops a node's daemon in order: it says goodbye
+    /// Stop a node's daemon gracefully, so that it announces its departure
     #[command(after_help = "Example:\n  weft lab stop n2")]
     Stop {
-        /// The node
+        /// Node name
         node: String,
     },
 
-    /// Starts a node's daemon again
+    /// Start a node's daemon
     #[command(after_help = "Example:\n  weft lab start n2")]
     Start {
-        /// The node
+        /// Node name
         node: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub(super) struct LabUpArgs {
-    /// Nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=50))]
     nodes: u8,
 
-    /// Pods on each node
+    /// Number of pods per node
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=100))]
     pods: u8,
 
-    /// MTU of the network between the nodes, in bytes
+    /// MTU of the underlay in bytes
     #[arg(long, default_value_t = 1500)]
     mtu: u16,
 
-    /// Protocol between the nodes
+    /// IP version of the underlay
     #[arg(long, value_enum, default_value_t = UnderlayFamily::V4)]
     underlay: UnderlayFamily,
 
-    /// Gives pods no IPv6 addresses
+    /// Disable IPv6 for pods
     #[arg(long)]
     no_ipv6: bool,
 
-    /// A file with whole sections for every node's weft.toml
+    /// File with extra sections for every node's weft.toml
     #[arg(long, value_name = "FILE")]
     extra: Option<PathBuf>,
 
-    /// Level of the daemons' logs
+    /// Log level of the daemons
     #[arg(long, default_value = "info", value_parser = ["error", "warn", "info", "debug", "trace"])]
     log: String,
 }
@@ -213,7 +216,7 @@ pub(super) enum UnderlayFamily {
 }
 
 pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
-    // Before any namespace is entered: there, everybody is root.
+    // Must precede entering the user namespace, where every user appears as root.
     let labs = Labs::of_user();
     let name = arguments.lab;
     match arguments.command {
@@ -237,11 +240,11 @@ pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> 
                 Namespace::show_resolv_conf(&mut command, &resolv_conf(&dir))?;
             }
             if let Err(error) = sandbox::mount_hosts(&hosts(&dir)) {
-                eprintln!("weft: names of nodes and pods will not be known: {error:#}");
+                eprintln!("weft: node and pod names will not resolve: {error:#}");
             }
-            // Returns only when it fails.
+            // `exec` returns only on failure.
             let error = command.exec();
-            return Err(error).with_context(|| format!("running {}", program.to_string_lossy()));
+            return Err(error).with_context(|| format!("cannot run {}", program.to_string_lossy()));
         }
         LabCommand::Hold => sandbox::hold()?,
         LabCommand::Change(change) => apply(&labs, &name, change, out)?,
@@ -269,15 +272,15 @@ fn apply(labs: &Labs, name: &str, change: LabChange, out: &mut impl Write) -> Re
         }
         LabChange::Cut { node } => {
             lab.cut(&node)?;
-            writeln!(out, "cut {node} off")?;
+            writeln!(out, "disconnected {node}")?;
         }
         LabChange::Heal { node } => {
             lab.heal(&node)?;
-            writeln!(out, "healed the link of {node}")?;
+            writeln!(out, "reconnected {node}")?;
         }
         LabChange::SetMtu { node, mtu } => {
             lab.set_mtu(&node, mtu)?;
-            writeln!(out, "the link of {node} has MTU {mtu}")?;
+            writeln!(out, "set the link MTU of {node} to {mtu}")?;
         }
         LabChange::Kill { node } => {
             lab.kill(&node)?;
@@ -289,7 +292,7 @@ fn apply(labs: &Labs, name: &str, change: LabChange, out: &mut impl Write) -> Re
         }
         LabChange::Start { node } => {
             lab.start(&node)?;
-            writeln!(out, "the daemon of {node} runs")?;
+            writeln!(out, "started the daemon of {node}")?;
         }
     }
     Ok(())
@@ -297,11 +300,11 @@ fn apply(labs: &Labs, name: &str, change: LabChange, out: &mut impl Write) -> Re
 
 fn up(labs: &Labs, name: &str, arguments: LabUpArgs, out: &mut impl Write) -> Result<()> {
     if labs.names()?.iter().any(|other| other == name) {
-        bail!("there is a lab `{name}` already: remove it with `weft lab down --lab {name}`");
+        bail!("lab `{name}` already exists: remove it with `weft lab down --lab {name}`");
     }
     let extra = match &arguments.extra {
         Some(path) => {
-            fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?
+            fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?
         }
         None => String::new(),
     };
@@ -332,22 +335,22 @@ fn up(labs: &Labs, name: &str, arguments: LabUpArgs, out: &mut impl Write) -> Re
     let mut pods = lab.state().pods().map(|(_, pod)| pod.name.as_str());
     if let Some(first) = pods.next() {
         let lab = if name == "lab" { String::new() } else { format!(" --lab {name}") };
-        writeln!(out, "\nA shell in a pod:  weft lab exec{lab} {first} -- sh")?;
+        writeln!(out, "\nOpen a pod shell:  weft lab exec{lab} {first} -- sh")?;
         if let Some(last) = pods.last() {
-            writeln!(out, "Pods have names:   weft lab exec{lab} {first} -- ping {last}")?;
+            writeln!(out, "Ping another pod:  weft lab exec{lab} {first} -- ping {last}")?;
         }
-        writeln!(out, "Remove it all:     weft lab down{lab}")?;
+        writeln!(out, "Remove the lab:    weft lab down{lab}")?;
     }
     Ok(())
 }
 
-/// Makes a lab that outlasts this process, and enters its namespaces if they are not the machine's own.
+/// Creates a lab that outlives this process, and enters its namespaces if it has its own.
 pub(super) fn make_kept(labs: &Labs, config: LabConfig, interrupt: &Interrupt) -> Result<Lab> {
     let holder = if sandbox::is_privileged() {
         sandbox::check_tun()?;
         None
     } else {
-        let program = std::env::current_exe().context("looking for the own program")?;
+        let program = std::env::current_exe().context("cannot locate the weft executable")?;
         Some(sandbox::start_holder(&program, &["lab", "hold"])?)
     };
     let made = holder.map_or(Ok(()), sandbox::join).and_then(|()| {
@@ -372,7 +375,7 @@ pub(super) fn enter(state: &LabState) -> Result<()> {
     match state.holder {
         Some(holder) => sandbox::join(holder).with_context(|| {
             let name = &state.config.name;
-            format!("the lab cannot be used any more; remove it: `weft lab down --lab {name}`")
+            format!("the lab is no longer usable; remove it with `weft lab down --lab {name}`")
         }),
         None => Ok(()),
     }
@@ -380,7 +383,8 @@ pub(super) fn enter(state: &LabState) -> Result<()> {
 
 fn down(labs: &Labs, name: &str, out: &mut impl Write) -> Result<()> {
     let state = labs.read(name);
-    // Without its holder, a lab's namespaces are gone already, and its files can be removed from here.
+    // If the holder is dead, the namespaces are already gone and the files can be removed from
+    // outside.
     if let Some(holder) =
         state.ok().and_then(|state| state.holder).filter(|holder| holder.is_alive())
     {
@@ -392,15 +396,16 @@ fn down(labs: &Labs, name: &str, out: &mut impl Write) -> Result<()> {
 }
 
 fn down_all(labs: &Labs, out: &mut impl Write) -> Result<()> {
-    let program = std::env::current_exe().context("looking for the own program")?;
+    let program = std::env::current_exe().context("cannot locate the weft executable")?;
     let mut failed = Vec::new();
     for name in labs.names()? {
-        // Each in a process of its own: one that has entered a lab's namespaces cannot go back.
+        // Use one process per lab: a process cannot leave a lab's namespaces once it has entered
+        // them.
         let status = std::process::Command::new(&program)
             .args(["lab", "down", "--lab", &name])
             .stdout(std::process::Stdio::null())
             .status()
-            .context("starting weft again")?;
+            .context("cannot run `weft lab down`")?;
         if status.success() {
             writeln!(out, "removed lab {name}")?;
         } else {
@@ -408,7 +413,7 @@ fn down_all(labs: &Labs, out: &mut impl Write) -> Result<()> {
         }
     }
     if !failed.is_empty() {
-        bail!("not removed: {}", failed.join(", "));
+        bail!("cannot remove labs: {}", failed.join(", "));
     }
     Ok(())
 }
@@ -444,8 +449,8 @@ fn show(labs: &Labs, state: &LabState, out: &mut impl Write) -> std::io::Result<
     let mut table = Table::new(["NODE", "UNDERLAY", "MTU", "LINK", "DAEMON", "PODS"]).right([2]);
     for node in &state.nodes {
         let daemon = match node.daemon {
-            Some(daemon) if daemon.is_alive() => format!("runs, pid {}", daemon.pid),
-            Some(_) => "has died".to_owned(),
+            Some(daemon) if daemon.is_alive() => format!("running, pid {}", daemon.pid),
+            Some(_) => "died".to_owned(),
             None => "stopped".to_owned(),
         };
         table.row([

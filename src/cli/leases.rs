@@ -1,4 +1,4 @@
-//! `weft leases`: who has which subnet, and what is not settled.
+//! `weft leases`: subnet leases and conflicts.
 
 use std::io::{self, Write};
 
@@ -10,12 +10,12 @@ use super::table::Table;
 use super::text::{duration, join};
 use crate::api::{ExceptionStatus, LeaseStatus, LeasesReport};
 
-/// Lists who has which subnet, what is reserved for whom, and conflicts
+/// List subnet leases, reservations and conflicts
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo weft leases
-  weft leases --node n1               as node n1 of the lab `lab` sees them
+  weft leases --node n1               as seen by node n1 of the lab `lab`
   sudo weft leases -o json | jq -r '.leases[] | select(.state == \"reserved\") | .prefix'")]
 pub(super) struct LeasesArgs {
     #[command(flatten)]
@@ -45,11 +45,11 @@ fn print_leases(report: &LeasesReport, out: &mut impl Write) -> io::Result<()> {
         for exception in &report.exceptions {
             let ExceptionStatus { address, node, leads_there, holder, .. } = exception;
             let note = if *leads_there {
-                "the pod keeps it until it ends"
+                "valid until the pod is deleted"
             } else {
-                "cut off: delete the pod, so that it comes back with another"
+                "unreachable: recreate the pod to get a new address"
             };
-            let holder = holder.clone().unwrap_or_else(|| "nobody".to_owned());
+            let holder = holder.clone().unwrap_or_else(|| "unleased".to_owned());
             table.row([address.to_string(), node.clone(), holder, note.to_owned()]);
         }
         write!(out, "\n{table}")?;
@@ -73,8 +73,8 @@ fn lease_note(lease: &LeaseStatus) -> String {
     let free = lease.free_in_s.map(|seconds| {
         let state = lease.node_state.name();
         match seconds {
-            0 => format!("{state}; free for anybody"),
-            seconds => format!("{state}; kept for {}", duration(seconds)),
+            0 => format!("{state}; available to any node"),
+            seconds => format!("{state}; reserved for {}", duration(seconds)),
         }
     });
     let notes: Vec<_> = [fixed, winner, free].into_iter().flatten().collect();
@@ -89,7 +89,7 @@ mod tests {
     use crate::api::{ConflictStatus, LeaseHolding};
 
     #[test]
-    fn leases_say_who_keeps_what_and_for_how_long() {
+    fn leases_show_holder_and_reservation_time() {
         let held = LeaseStatus {
             prefix: "10.244.1.0/24".parse().unwrap(),
             node: "a".to_owned(),
@@ -144,10 +144,10 @@ mod tests {
 LEASE          NODE  STATE     EPOCH  NOTE
 10.244.1.0/24  a*    held         12  fixed
 10.244.1.0/24  b     losing        3  a keeps it
-10.244.9.0/24  c     reserved      3  dead; kept for 23 h 0 min
+10.244.9.0/24  c     reserved      3  dead; reserved for 23 h 0 min
 
 EXCEPTION   NODE  SUBNET NOW
-10.244.7.2  b     nobody      the pod keeps it until it ends
+10.244.7.2  b     unleased    valid until the pod is deleted
 
 RESERVED (by this node's configuration)
 10.244.0.0/24

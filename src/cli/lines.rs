@@ -1,4 +1,4 @@
-//! What happens, written line by line as it happens.
+//! Line-by-line output for streaming commands.
 
 use std::io::Write;
 use std::ops::ControlFlow;
@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::args::OutputArgs;
 
-/// Writes lines until there have been as many as were asked for, or nobody reads them any more.
+/// Writes lines until the requested count is reached or a write fails.
 pub(super) struct Lines<'o, W> {
     output: &'o OutputArgs,
     out: &'o mut W,
@@ -21,7 +21,7 @@ impl<'o, W: Write> Lines<'o, W> {
         Self { output, out, left: count, written: Ok(()) }
     }
 
-    /// Writes `value` as JSON, or as `text` has it, and says whether to go on.
+    /// Writes `value` as JSON, or the result of `text`, and returns whether to continue.
     pub(super) fn write(
         &mut self,
         value: &impl Serialize,
@@ -43,19 +43,19 @@ impl<'o, W: Write> Lines<'o, W> {
         } else {
             writeln!(self.out, "{}", text())?;
         }
-        // Whoever reads wants to see it now, also through a pipe.
+        // Flush so that the line appears immediately, even through a pipe.
         self.out.flush()?;
         Ok(())
     }
 
-    /// How it went: what could not be written counts before how the source `ended`.
+    /// Returns the write error if there was one, otherwise the source's result `ended`.
     pub(super) fn finish(self, ended: Result<()>) -> Result<()> {
         self.written?;
         ended
     }
 }
 
-/// Tells the user that lines will come, although there are none yet.
+/// Reports that the stream is open, before the first line arrives.
 pub(super) fn begun() {
-    eprintln!("watching; ctrl-C ends it");
+    eprintln!("watching; press Ctrl-C to stop");
 }

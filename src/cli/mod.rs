@@ -1,4 +1,4 @@
-//! The command line `weft`, which is also `weftd` and `weft-cni` when called by their names.
+//! The `weft` command line, which also runs as `weftd` or `weft-cni` when invoked by those names.
 
 mod args;
 mod bench;
@@ -34,26 +34,26 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-/// A userspace virtual switch that carries the Kubernetes networking model.
+/// A userspace virtual switch that implements the Kubernetes networking model.
 ///
-/// `weft demo` shows on this machine, in half a minute, what it does. `weft lab` keeps such a cluster to
-/// play with. The other commands look at a node where the daemon, weftd, runs.
+/// `weft demo` runs a 30-second demonstration on this machine, and `weft lab` creates a persistent
+/// local test cluster. The other commands inspect and manage a node that runs the daemon, weftd.
 #[derive(Debug, Parser)]
 #[command(name = "weft", version, disable_help_subcommand = true, max_term_width = 100)]
 #[command(after_help = "\
 Examples:
   weft demo                                   see pods on three nodes reach each other
-  weft lab up && weft lab exec n1-p1 -- bash  a shell in a pod of a cluster that stays
-  sudo weft status                            health of the node you are on
-  sudo weft counters -o json                  every packet accounted for
+  weft lab up && weft lab exec n1-p1 -- bash  open a shell in a pod of a test cluster
+  sudo weft status                            check the health of this node
+  sudo weft counters -o json                  print packet counters as JSON
 
-Exit codes: 0 done, 1 failed, 2 wrong usage.")]
+Exit codes: 0 success, 1 failure, 2 usage error.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
-/// What to do, in the order in which `--help` lists it. Each command says at its arguments what it does.
+/// Subcommands, in `--help` order. The help text of each is on its argument struct.
 #[derive(Debug, Subcommand)]
 enum Command {
     Demo(demo::DemoArgs),
@@ -80,20 +80,20 @@ enum Command {
     Bench(bench::BenchArgs),
     Uninstall(uninstall::UninstallArgs),
 
-    /// Runs the daemon: the same as the program weftd
+    /// Run the daemon (same as weftd)
     #[command(hide = true, disable_help_flag = true)]
     Daemon {
-        /// What weftd takes.
+        /// Arguments for weftd
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
 
-    /// Prints the version
+    /// Print the version
     #[command(after_help = "Example:\n  weft version")]
     Version,
 }
 
-/// Runs the program by the name it was called by.
+/// Runs `weft`, `weftd` or `weft-cni`, depending on the name the program was invoked by.
 pub fn main() -> ExitCode {
     let name = std::env::args_os().next().unwrap_or_default();
     match Path::new(&name).file_name().and_then(|name| name.to_str()) {
@@ -104,7 +104,7 @@ pub fn main() -> ExitCode {
 }
 
 fn weft() -> ExitCode {
-    // Prints and exits by itself: 0 for --help, 2 for wrong usage.
+    // Exits the process with 0 for --help and 2 for a usage error.
     let cli = Cli::parse();
     match run(cli) {
         Ok(code) => code,
@@ -152,7 +152,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whoever read our output has seen enough (`weft pods | head -1`).
+/// Returns whether the reader closed the output pipe, as in `weft pods | head -1`.
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let io = cause.downcast_ref::<io::Error>().map(io::Error::kind);
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definitions_are_sound() {
+    fn command_definitions_are_valid() {
         Cli::command().debug_assert();
     }
 
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn every_visible_command_teaches_by_example() {
+    fn every_visible_command_has_an_example() {
         fn check(command: &clap::Command) {
             for subcommand in command.get_subcommands().filter(|command| !command.is_hide_set()) {
                 let help = subcommand.get_after_help().map(ToString::to_string).unwrap_or_default();
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_examples_in_the_help_can_be_typed() {
+    fn help_examples_parse() {
         fn examples(command: &clap::Command, found: &mut Vec<String>) {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             found
@@ -211,7 +211,7 @@ mod tests {
         examples(&Cli::command(), &mut lines);
         let mut tried = 0;
         for line in lines {
-            // What follows two spaces is an explanation; what follows these signs is another program's.
+            // Strip the explanation after two spaces, and anything after a pipe or redirection.
             let line = line.split("  ").next().unwrap_or_default();
             for command in line.split(" && ").flat_map(|part| part.split(" ; ")) {
                 let command = command.split(['|', '>']).next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `weft nodes`: whom the node knows, and what passes between them.
+//! `weft nodes`: cluster members and the state of the paths to them.
 
 use std::io::Write;
 
@@ -12,7 +12,7 @@ use super::table::Table;
 use super::text::short_duration;
 use crate::api::{NodeStatus, PathStatus};
 
-/// Lists the nodes that the node knows, with their leases
+/// List the known nodes and their leases
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -46,13 +46,13 @@ pub(super) fn nodes_table(nodes: &[NodeStatus]) -> Table {
             path.map_or("", data_state).to_owned(),
             path.and_then(|path| path.rtt_us).map_or_else(String::new, rtt),
             path.and_then(|path| path.loss).map_or_else(String::new, percent),
-            path.map_or_else(|| node.underlay_mtu.to_string(), width),
+            path.map_or_else(|| node.underlay_mtu.to_string(), path_mtu),
             leases.next().unwrap_or_default(),
             node.underlay.to_string(),
             node.software.strip_prefix("weft/").unwrap_or(&node.software).to_owned(),
             node.keys.first().map_or_else(|| "NONE".to_owned(), short_key),
         ]);
-        // One lease each line: two would not fit beside the rest.
+        // One lease per line: two would make the table too wide.
         for lease in leases {
             table.below(7, lease);
         }
@@ -60,7 +60,7 @@ pub(super) fn nodes_table(nodes: &[NodeStatus]) -> Table {
     table
 }
 
-/// What people call it: a path that is narrow is up, too.
+/// Returns the DATA column. `narrow` is a working path with a reduced MTU.
 fn data_state(path: &PathStatus) -> &'static str {
     match path.state {
         PathState::Untested => "untested",
@@ -82,8 +82,8 @@ fn percent(share: f32) -> String {
     format!("{:.0}%", share * 100.0)
 }
 
-/// What the path carries, and what both ends would.
-fn width(path: &PathStatus) -> String {
+/// Formats the path MTU, followed by the interface MTU if that is larger.
+fn path_mtu(path: &PathStatus) -> String {
     if path.mtu < path.mtu_max {
         format!("{}/{}", path.mtu, path.mtu_max)
     } else {
@@ -91,7 +91,7 @@ fn width(path: &PathStatus) -> String {
     }
 }
 
-/// As many digits as tell a cluster's keys apart at a glance.
+/// Shortens a key ID to enough digits to distinguish a cluster's keys.
 fn short_key(key: &KeyId) -> String {
     key.to_string().chars().take(8).collect()
 }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_fit_a_terminal_and_say_what_passes() {
+    fn table_shows_path_state_within_120_columns() {
         let node = NodeStatus {
             name: "rack-7-host-12".to_owned(),
             node_id: "00ff".to_owned(),

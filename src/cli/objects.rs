@@ -1,4 +1,4 @@
-//! `weft objects` and `weft validate`: what is declared of the cluster, and what is wrong with it.
+//! `weft objects` and `weft validate`: cluster objects and their validation errors.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use super::args::{OutputArgs, ViewArgs};
 use super::offline::configuration;
 use super::table::Table;
 
-/// Lists what is declared of the cluster: accepted, refused and why, ignored and why
+/// List accepted, refused and ignored cluster objects, with reasons
 ///
 /// Objects are Kubernetes manifests in the directory `[objects] dir`, by default /etc/weft/manifests.
 #[derive(Debug, Args)]
@@ -25,23 +25,23 @@ pub(super) struct ObjectsArgs {
     view: ViewArgs,
 }
 
-/// Checks manifests before they are put in force: every mistake with its file, line and field
+/// Validate manifests and report each error with its file, line and field
 ///
-/// Reads a directory, or one file, as the daemon does, and needs no daemon. Also finds what is wrong only
-/// between objects: one address for two Services, a name that is defined twice.
+/// Loads a directory or file the same way as the daemon, but offline. Also detects conflicts
+/// between objects, such as two Services with the same address or a duplicate name.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   weft validate manifests/
-  weft validate --config weft.toml manifests/    with the ranges of that file
+  weft validate --config weft.toml manifests/    use the address ranges in weft.toml
   weft validate -o json web.yaml | jq .refused
 
-Exit codes: 0 all can be honoured, 1 something cannot, 2 wrong usage.")]
+Exit codes: 0 valid, 1 invalid, 2 usage error.")]
 pub(super) struct ValidateArgs {
-    /// A directory of manifests, or one file
+    /// Manifest directory or file
     path: PathBuf,
 
-    /// The node file whose ranges of Services hold [default: the defaults of all fields]
+    /// Configuration file with the Service ranges [default: built-in defaults]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -61,8 +61,8 @@ pub(super) fn validate(arguments: &ValidateArgs, out: &mut impl Write) -> Result
     let listing = directory.listing(&state);
     arguments.output.print(&listing, out, |out| print_listing(&listing, out))?;
     out.flush()?;
-    let is_right = listing.refused.is_empty() && listing.problems.is_empty();
-    Ok(if is_right { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let is_valid = listing.refused.is_empty() && listing.problems.is_empty();
+    Ok(if is_valid { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
@@ -79,7 +79,7 @@ fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
     for object in accepted {
         table.row([
             title(&object.kind, &object.namespace, &object.name),
-            place(&object.file, object.line),
+            location(&object.file, object.line),
             object.notes.join("; "),
         ]);
     }
@@ -90,17 +90,17 @@ fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
     for object in ignored {
         table.row([
             title(&object.kind, &object.namespace, &object.name),
-            place(&object.file, object.line),
+            location(&object.file, object.line),
             object.reason.clone(),
         ]);
     }
     if !ignored.is_empty() {
         writeln!(out, "{table}")?;
     }
-    // As compilers write it, so that editors find the place.
+    // Use the compiler diagnostic format so that editors can jump to the location.
     for object in refused {
         let title = title(&object.kind, &object.namespace, &object.name);
-        // What comes from no file is named in front.
+        // An error without a file already starts with the object's name.
         let is_named = title.is_empty() || object.file.is_empty();
         let text = if is_named { object.to_string() } else { format!("{object} ({title})") };
         writeln!(out, "{}", text.replace(char::is_control, "\u{fffd}"))?;
@@ -117,7 +117,7 @@ fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
     )
 }
 
-/// File and line of an object; objects of an API server have none.
-fn place(file: &str, line: usize) -> String {
+/// Formats the file and line of an object. Objects from an API server have neither.
+fn location(file: &str, line: usize) -> String {
     if file.is_empty() { "API server".to_owned() } else { format!("{file}:{line}") }
 }

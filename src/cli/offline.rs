@@ -1,4 +1,4 @@
-//! Answers with nothing running: manifests are read in place of asking a daemon.
+//! Offline evaluation of manifests, without a daemon.
 
 use std::path::{Path, PathBuf};
 
@@ -7,19 +7,19 @@ use clap::Args;
 use conf::NodeConfig;
 use conf::source::Listing;
 
-/// An answer with nothing running.
+/// Arguments for offline evaluation.
 #[derive(Debug, Args)]
 pub(super) struct OfflineArgs {
-    /// Asks no daemon: what these manifests declare is there, and nothing else
+    /// Evaluate the manifests in DIR offline
     #[arg(long, value_name = "DIR", conflicts_with_all = ["socket", "network", "lab", "node"])]
     pub(super) manifests: Option<PathBuf>,
 
-    /// With --manifests: the node file whose settings hold [default: the defaults of all fields]
+    /// With --manifests: configuration file to use [default: built-in defaults]
     #[arg(long, value_name = "FILE", requires = "manifests")]
     pub(super) config: Option<PathBuf>,
 }
 
-/// The node file, or the defaults of all its fields.
+/// Loads the configuration file, or returns the defaults if there is none.
 pub(super) fn configuration(file: Option<&Path>) -> Result<NodeConfig> {
     match file {
         Some(file) => conf::load(file).map_err(|errors| anyhow!("{errors}")),
@@ -27,14 +27,15 @@ pub(super) fn configuration(file: Option<&Path>) -> Result<NodeConfig> {
     }
 }
 
-/// Says on standard error that something is not part of the answer.
+/// Warns on standard error if the manifests contain errors.
 pub(super) fn warn_of_refused(listing: &Listing, manifests: &Path) {
     let count = listing.refused.len() + listing.problems.len();
     if count > 0 {
         let manifests = manifests.display();
         eprintln!(
-            "weft: {count} of what is in {manifests} cannot be honoured: it is left out, and of a policy it shuts pods; \
-             `weft validate {manifests}` says what, and why"
+            "weft: {count} error(s) in {manifests}: invalid objects are skipped, and an invalid \
+             policy denies traffic for the pods it selects; run `weft validate {manifests}` for \
+             details"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! `weft pods`: those of all nodes, or those of one with their interfaces.
+//! `weft pods`: the pods of the cluster, or the local pods with their interfaces.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -11,28 +11,28 @@ use super::table::Table;
 use super::text::{duration, join};
 use crate::api::{HostPortStatus, MapPod, PodStatus};
 
-/// Lists the pods of all nodes, as the node knows them
+/// List the pods of all nodes
 ///
-/// Every node knows the pods of every live node: gossip tells of them within about a second. With
-/// --local: the pods on this node alone, with their interfaces and traffic.
+/// Every node learns the pods of all live nodes through gossip, within about a second. With
+/// --local, lists only this node's pods, with their interfaces and traffic counters.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo weft pods
   sudo weft pods --on worker-2 --namespace default
-  sudo weft pods --local              this node's, with their traffic
-  weft pods --node n1                 as node n1 of the lab `lab` knows them
+  sudo weft pods --local              local pods with traffic counters
+  weft pods --node n1                 as seen by node n1 of the lab `lab`
   sudo weft pods -o json | jq '.[] | {name, node, addresses, labels}'")]
 pub(super) struct PodsArgs {
-    /// Only the pods on the node of this name
+    /// Show only pods on this node
     #[arg(long, value_name = "NODE", conflicts_with = "local")]
     on: Option<String>,
 
-    /// Only the pods of this Kubernetes namespace
+    /// Show only pods in this Kubernetes namespace
     #[arg(long, short = 'n', value_name = "NAMESPACE")]
     namespace: Option<String>,
 
-    /// The pods on the node that is asked, with their interfaces and traffic
+    /// Show the pods of the queried node, with interfaces and traffic counters
     #[arg(long)]
     local: bool,
 
@@ -57,7 +57,7 @@ pub(super) fn run(arguments: &PodsArgs, out: &mut impl Write) -> Result<()> {
         let nodes = admin.nodes()?;
         if !nodes.iter().any(|node| node.name == *on) {
             let names: Vec<_> = nodes.into_iter().map(|node| node.name).collect();
-            bail!("there is no node {on:?}: the map has {}", names.join(", "));
+            bail!("node {on:?} not found; known nodes: {}", names.join(", "));
         }
         pods.retain(|pod| pod.node.as_ref() == Some(on));
     }
@@ -111,7 +111,7 @@ fn pods_table(pods: &[PodStatus]) -> Table {
     table
 }
 
-/// Such as `192.0.2.1:8080->80/TCP`.
+/// Formats a host port, such as `192.0.2.1:8080->80/TCP`.
 fn host_port(port: &HostPortStatus) -> String {
     let HostPortStatus { protocol, host_ip, host_port, container_port, problem } = port;
     let from = match host_ip {
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pods_of_all_nodes_are_listed_with_where_they_are() {
+    fn pods_are_listed_with_their_node() {
         let web = MapPod {
             namespace: Some("default".to_owned()),
             name: "web-0".to_owned(),
@@ -155,7 +155,7 @@ default    web-0  10.244.1.2, fd00::2  host1  1 min 1 s
     }
 
     #[test]
-    fn a_device_of_the_host_is_called_by_its_name() {
+    fn host_device_is_listed_by_interface_name() {
         let device = PodStatus {
             namespace: None,
             name: None,

@@ -1,4 +1,4 @@
-//! `weft policies` and `weft policy`: whom policies are for, who may reach whom, and what a change would change.
+//! `weft policies` and `weft policy`: policy listing, reachability matrix, tests and diffs.
 
 use std::fs;
 use std::io::{self, Write};
@@ -19,29 +19,29 @@ use crate::policy::expect::{self, Report};
 use crate::policy::matrix::{Matrix, Probe, ProbePort};
 use crate::policy::{Evaluator, Manifests, Pods, read_manifests};
 
-/// Pods that a line names of those that a policy is for.
+/// Maximum number of selected pods listed per policy.
 const PODS_SHOWN: usize = 3;
 
-/// Pods of the widest matrix that is shown as a table.
+/// Maximum number of pods for which the matrix is printed as a table.
 const COLUMNS_MAX: usize = 30;
 
-/// Lists policies: whom each is for, and which of its rules were of no use
+/// List network policies, the pods they select and their unused rules
 ///
-/// NetworkPolicies and the cluster-wide ones of policy.networking.k8s.io, as the node has them, with what its
-/// switch has counted; or, with --manifests, those of a directory.
+/// Shows the node's NetworkPolicies and cluster-wide policy.networking.k8s.io policies with their
+/// counters. With --manifests, shows the policies in a directory instead.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo weft policies
   weft policies --manifests manifests/ --namespace default
-  sudo weft policies --unused         rules that never decided anything on this node
+  sudo weft policies --unused         rules that never matched on this node
   sudo weft policies -o json | jq -r '.[] | select(.pods == []) | .name'")]
 pub(super) struct PoliciesArgs {
-    /// Only those of this Kubernetes namespace
+    /// Show only policies in this Kubernetes namespace
     #[arg(long, short = 'n', value_name = "NAMESPACE")]
     namespace: Option<String>,
 
-    /// Only those that are for no pod, or have rules that never decided anything
+    /// Show only policies that select no pod or have rules that never matched
     #[arg(long, conflicts_with = "manifests")]
     unused: bool,
 
@@ -55,9 +55,9 @@ pub(super) struct PoliciesArgs {
     output: OutputArgs,
 }
 
-/// Says who may reach whom, checks what you expect of that, and compares two sets of policies
+/// Show pod reachability, test it against expectations, or compare policy sets
 ///
-/// Answered by the code that the switch decides with. `weft explain` says why for one pair.
+/// Uses the same evaluation code as the switch. Run `weft explain` for details on one pair.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -69,13 +69,14 @@ pub(super) struct PolicyArgs {
     command: PolicyCommand,
 }
 
-/// What to know of policies.
+/// Subcommands of `weft policy`.
 #[derive(Debug, Subcommand)]
 pub(super) enum PolicyCommand {
-    /// Shows of every ordered pair of pods whether the one may reach the other
+    /// Show reachability for every ordered pair of pods
     ///
-    /// A pod that has no port of the name that --port gives is not reached there. Two pods that both have addresses of
-    /// both families reach each other if they do in each of them. With --manifests, a workload stands for one of its pods.
+    /// If --port is a name, pods without that named port are unreachable. Two dual-stack pods count
+    /// as reachable only if both address families are allowed. With --manifests, each workload is
+    /// represented by one pod.
     #[command(after_help = "\
 Examples:
   sudo weft policy matrix --port 80
@@ -83,19 +84,20 @@ Examples:
   weft policy matrix --port http --manifests manifests/ -o json | jq '.\"default/web\"'")]
     Matrix(PolicyMatrixArgs),
 
-    /// Checks what a file expects: who reaches whom, and who does not
+    /// Check reachability against the expectations in a file
     ///
-    /// The file is YAML: `checks:` is a list of `from`, `to`, `port`, `protocol` and `reachable`. Ends are pods as
-    /// NAMESPACE/NAME, with * for any, or addresses. docs/policy.md has it all.
+    /// The file is YAML: `checks:` is a list of `from`, `to`, `port`, `protocol` and `reachable`.
+    /// `from` and `to` are addresses or pods (NAMESPACE/NAME, with * as a wildcard). See
+    /// docs/policy.md for the full format.
     #[command(after_help = "\
 Examples:
   weft policy test expectations.yaml --manifests manifests/
   weft policy test expectations.yaml -o json | jq -r '.failures[].reason'
 
-Exit codes: 0 all is as expected, 1 something is not, 2 wrong usage.")]
+Exit codes: 0 all checks passed, 1 failure, 2 usage error.")]
     Test(PolicyTestArgs),
 
-    /// Shows which pairs of pods change, and for which ports, between two sets of manifests
+    /// Show the pod pairs and ports whose reachability differs between two sets of manifests
     #[command(after_help = "\
 Examples:
   weft policy diff manifests.old/ manifests/
@@ -106,11 +108,11 @@ Examples:
 /// `weft policy matrix`.
 #[derive(Debug, Args)]
 pub(super) struct PolicyMatrixArgs {
-    /// The receiver's port: a number, or the name that its containers have for it
+    /// Destination port: a number or a container port name
     #[arg(long, value_name = "PORT")]
     port: Option<String>,
 
-    /// The protocol; ICMP stands for all that have no ports
+    /// Protocol; ICMP represents all protocols without ports
     #[arg(long = "proto", value_enum, ignore_case = true, default_value_t = ProbeProtocol::Tcp)]
     #[arg(value_name = "PROTOCOL")]
     protocol: ProbeProtocol,
@@ -125,7 +127,7 @@ pub(super) struct PolicyMatrixArgs {
     output: OutputArgs,
 }
 
-/// A protocol that can be asked about.
+/// A protocol selectable with `--proto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "UPPER")]
 pub(super) enum ProbeProtocol {
@@ -135,21 +137,21 @@ pub(super) enum ProbeProtocol {
     Udp,
     /// SCTP
     Sctp,
-    /// Whatever has no ports
+    /// Any protocol without ports
     Icmp,
 }
 
 /// `weft policy test`.
 #[derive(Debug, Args)]
 pub(super) struct PolicyTestArgs {
-    /// What is expected
+    /// File with the expectations
     file: PathBuf,
 
-    /// The manifests [default: those that the file names]
+    /// Manifest directory [default: `manifests:` in the expectations file]
     #[arg(long, value_name = "DIR")]
     manifests: Option<PathBuf>,
 
-    /// The node file whose ranges hold [default: the defaults of all fields]
+    /// Configuration file with the address ranges [default: built-in defaults]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -160,17 +162,17 @@ pub(super) struct PolicyTestArgs {
 /// `weft policy diff`.
 #[derive(Debug, Args)]
 pub(super) struct PolicyDiffArgs {
-    /// A directory of manifests, or one file
+    /// Old manifest directory or file
     old: PathBuf,
 
-    /// What takes its place
+    /// New manifest directory or file
     new: PathBuf,
 
-    /// Fails if any pair changes
+    /// Exit with 1 if any pair changes
     #[arg(long)]
     exit_code: bool,
 
-    /// The node file whose ranges hold [default: the defaults of all fields]
+    /// Configuration file with the address ranges [default: built-in defaults]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -230,7 +232,7 @@ fn probe(arguments: &PolicyMatrixArgs) -> Result<Probe> {
     let port = match (&arguments.port, protocol) {
         (None, None) => ProbePort::Number(0),
         (Some(_), None) => bail!("--port: ICMP has no ports"),
-        (None, Some(protocol)) => bail!("--port is missing: which port of {protocol}?"),
+        (None, Some(protocol)) => bail!("--port is required for {protocol}"),
         (Some(port), Some(_)) => ProbePort::parse(port),
     };
     Ok(Probe { protocol, port })
@@ -239,7 +241,7 @@ fn probe(arguments: &PolicyMatrixArgs) -> Result<Probe> {
 fn test(arguments: &PolicyTestArgs, out: &mut impl Write) -> Result<ExitCode> {
     let file = &arguments.file;
     let text =
-        fs::read_to_string(file).with_context(|| format!("{} cannot be read", file.display()))?;
+        fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
     let expectations =
         expect::parse(&text).map_err(|error| anyhow!("{}: {error}", file.display()))?;
     let from_file = expectations
@@ -247,10 +249,7 @@ fn test(arguments: &PolicyTestArgs, out: &mut impl Write) -> Result<ExitCode> {
         .as_ref()
         .map(|path| file.parent().unwrap_or_else(|| Path::new("")).join(path));
     let Some(manifests) = arguments.manifests.clone().or(from_file) else {
-        bail!(
-            "which manifests? Name them with --manifests, or as `manifests:` in {}",
-            file.display()
-        );
+        bail!("no manifests given: use --manifests, or set `manifests:` in {}", file.display());
     };
     let config = configuration(arguments.config.as_deref())?;
     let read =
@@ -260,10 +259,10 @@ fn test(arguments: &PolicyTestArgs, out: &mut impl Write) -> Result<ExitCode> {
     let report = evaluator.check(&expectations);
     arguments.output.print(&report, out, |out| show_report(&report, out))?;
     out.flush()?;
-    // What holds with them refused is not what they are meant to say.
+    // Fail on invalid manifests: the results do not reflect the intended policies.
     if let Some(refused) = read.listing.refused.first() {
         let count = read.listing.refused.len();
-        bail!("{count} of the manifests are refused: {}/{refused}", manifests.display());
+        bail!("{count} error(s) in the manifests: {}/{refused}", manifests.display());
     }
     Ok(if report.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -279,7 +278,7 @@ fn diff(arguments: &PolicyDiffArgs, out: &mut impl Write) -> Result<ExitCode> {
     Ok(if is_failure { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Everything that manifests say of policies. What is refused of them, and what was made up, is told on stderr.
+/// Builds an evaluator from manifests. Reports errors and placeholder addresses on standard error.
 fn evaluator(manifests: &Path, config: Option<&Path>, pods: Pods) -> Result<Evaluator> {
     let config = configuration(config)?;
     let Manifests { state, listing, stand_ins } =
@@ -288,7 +287,8 @@ fn evaluator(manifests: &Path, config: Option<&Path>, pods: Pods) -> Result<Eval
     if !stand_ins.is_empty() {
         let count = stand_ins.len();
         eprintln!(
-            "weft: {count} pods have no address in their manifests: each got one of the cluster's"
+            "weft: {count} pods have no address in their manifests: using placeholders from the \
+             cluster range"
         );
     }
     let evaluator = Evaluator::new(state, Scope::All);
@@ -298,11 +298,12 @@ fn evaluator(manifests: &Path, config: Option<&Path>, pods: Pods) -> Result<Eval
     Ok(evaluator)
 }
 
-/// Refuses manifests without pods: whatever is asked of them, the answer would be that nothing is wrong.
+/// Rejects manifests without pods, for which every check would pass vacuously.
 fn need_pods(evaluator: &Evaluator, manifests: &Path) -> Result<()> {
     if evaluator.pods().next().is_none() {
         bail!(
-            "{} has neither pods nor workloads that make any: name manifests with both these and the policies",
+            "{} contains no pods or workloads: use manifests that include both the workloads and \
+             the policies",
             manifests.display()
         );
     }
@@ -344,7 +345,7 @@ fn show_unused(policies: &[PolicyStatus], out: &mut impl Write) -> io::Result<()
     let mut table = Table::new(["POLICY", "KIND", "UNUSED"]);
     for policy in policies {
         let unused = if policy.pods.is_empty() {
-            "it is for no pod".to_owned()
+            "selects no pods".to_owned()
         } else {
             policy.unused().join(" ")
         };
@@ -359,7 +360,7 @@ fn show_matrix(matrix: &Matrix, out: &mut impl Write) -> io::Result<()> {
     let reached =
         matrix.0.values().flat_map(|row| row.values()).filter(|reaches| **reaches).count();
     if names.len() <= COLUMNS_MAX {
-        // Numbers for columns: names would be wider than any screen.
+        // Number the columns: pod names would make the table too wide.
         let numbers = (1..=names.len()).map(|number| number.to_string());
         let heading = [String::new(), "FROM \\ TO".to_owned()].into_iter().chain(numbers);
         let mut table = Table::wide(heading.collect());
@@ -398,9 +399,9 @@ fn show_difference(difference: &Difference, out: &mut impl Write) -> io::Result<
     if !difference.pairs.is_empty() {
         writeln!(out, "{table}")?;
     }
-    for (what, pods) in [("gone", &difference.only_old), ("new", &difference.only_new)] {
+    for (what, pods) in [("removed", &difference.only_old), ("added", &difference.only_new)] {
         if !pods.is_empty() {
-            writeln!(out, "{what}, and not compared: {}", pods.join(" "))?;
+            writeln!(out, "{what}, not compared: {}", pods.join(" "))?;
         }
     }
     writeln!(out, "{} pairs change", difference.pairs.len())

@@ -1,4 +1,4 @@
-//! `weft port`: interfaces of the host that are ports of the switch.
+//! `weft port`: host interfaces attached as switch ports.
 
 use std::io::Write;
 
@@ -9,7 +9,7 @@ use vswitch::mac::Mac;
 use super::args::{OutputArgs, TargetArgs};
 use crate::api::PortRequest;
 
-/// Makes existing interfaces of the host ports of the switch: virtual machines, other runtimes
+/// Attach existing host interfaces to the switch, for virtual machines or other runtimes
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -26,20 +26,20 @@ pub(super) struct PortArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PortCommand {
-    /// Makes an interface a port and shows the addresses it was given
+    /// Attach an interface as a port and show its allocated addresses
     #[command(after_help = "Example:\n  sudo weft port add vnet0 52:54:00:12:34:56")]
     Add {
-        /// The host's interface: its end of a veth pair, or a tap
+        /// Host interface: the host end of a veth pair, or a tap
         device: String,
-        /// MAC address of the interface behind it
+        /// MAC address of the guest interface
         mac: Mac,
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Takes the port away; the interface itself stays
+    /// Detach a port without deleting the interface
     #[command(after_help = "Example:\n  sudo weft port remove vnet0")]
     Remove {
-        /// The host's interface
+        /// Host interface
         device: String,
     },
 }
@@ -50,7 +50,7 @@ pub(super) fn run(arguments: &PortArgs, out: &mut impl Write) -> Result<()> {
         PortCommand::Add { device, mac, output } => {
             let port = admin.add_port(&PortRequest { device: device.clone(), mac: *mac })?;
             output.print(&port, out, |out| {
-                writeln!(out, "{device} is a port. Configure behind it:")?;
+                writeln!(out, "attached {device}. Configure the guest interface with:")?;
                 for address in &port.addresses {
                     writeln!(
                         out,
@@ -66,7 +66,7 @@ pub(super) fn run(arguments: &PortArgs, out: &mut impl Write) -> Result<()> {
         }
         PortCommand::Remove { device } => {
             admin.remove_port(device)?;
-            writeln!(out, "{device} is no port any more")?;
+            writeln!(out, "detached {device}")?;
             Ok(())
         }
     }
@@ -79,7 +79,7 @@ mod tests {
     use crate::cli::{Cli, Command};
 
     #[test]
-    fn a_port_may_be_of_a_node_of_a_lab_wherever_that_is_said() {
+    fn lab_node_flags_are_accepted_in_any_position() {
         let words = ["port", "add", "tap0", "52:54:00:12:34:56"];
         let node = ["--node", "n1", "--lab", "r"];
         for place in [1, 2, 3, 4] {
@@ -91,6 +91,6 @@ mod tests {
             assert_eq!(port.target.lab.as_deref(), Some("r"), "{place}");
         }
         let both = ["weft", "port", "remove", "tap0", "--node", "n1", "--socket", "/x"];
-        assert!(Cli::try_parse_from(both).is_err(), "a node of a lab has its own socket");
+        assert!(Cli::try_parse_from(both).is_err(), "--node conflicts with --socket");
     }
 }

@@ -1,4 +1,4 @@
-//! `weft services`, `weft endpoints` and `weft flows`: what stands for what, and who is talking through it.
+//! `weft services`, `weft endpoints` and `weft flows`: Services and their tracked connections.
 
 use std::io::Write;
 
@@ -11,16 +11,16 @@ use super::table::Table;
 use super::text::{join, short_duration};
 use crate::api::services::{EndpointStatus, FlowStatus, FlowsQuery, ServiceStatus};
 
-/// Lists the Services that the node knows, with their addresses, ports and endpoints
+/// List Services with their addresses, ports and endpoints
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo weft services
   sudo weft services --namespace default
-  weft services --node n1             as node n1 of the lab `lab` knows them
+  weft services --node n1             as seen by node n1 of the lab `lab`
   sudo weft services -o json | jq -r '.[] | select(.refused) | .name'")]
 pub(super) struct ServicesArgs {
-    /// Only those of this Kubernetes namespace
+    /// Show only Services in this Kubernetes namespace
     #[arg(long, short = 'n', value_name = "NAMESPACE")]
     namespace: Option<String>,
 
@@ -31,10 +31,10 @@ pub(super) struct ServicesArgs {
     output: OutputArgs,
 }
 
-/// Lists the endpoints of Services: their state, their pods, and who still talks to them
+/// List Service endpoints with their state, pod and flow count
 ///
-/// The flows are those through the switch of the node that is asked: an endpoint that terminates has been
-/// left by all when no node has any.
+/// Flow counts cover the queried node only. A terminating endpoint is drained when its count is
+/// zero on every node.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -42,10 +42,10 @@ Examples:
   sudo weft endpoints default/web
   sudo weft endpoints -o json | jq -r '.[] | select(.terminating) | [.address, .flows] | @tsv'")]
 pub(super) struct EndpointsArgs {
-    /// Only those of this Service, NAMESPACE/NAME or NAMESPACE/NAME:PORT
+    /// Show only endpoints of this Service, NAMESPACE/NAME or NAMESPACE/NAME:PORT
     service: Option<String>,
 
-    /// Only those of this Kubernetes namespace
+    /// Show only endpoints in this Kubernetes namespace
     #[arg(long, short = 'n', value_name = "NAMESPACE")]
     namespace: Option<String>,
 
@@ -56,9 +56,9 @@ pub(super) struct EndpointsArgs {
     output: OutputArgs,
 }
 
-/// Lists the flows that the node's switch follows: who, through what, state, age, bytes
+/// List tracked connections with their client, Service, state, age and byte counts
 ///
-/// Those are the flows to Services, and those of pods that have policies.
+/// The switch tracks connections to Services and connections of pods that policies select.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -66,15 +66,15 @@ Examples:
   sudo weft flows --service default/web --client default/client
   sudo weft flows -o json | jq 'group_by(.endpoint) | map({endpoint: .[0].endpoint, flows: length})'")]
 pub(super) struct FlowsArgs {
-    /// Only those to this Service, NAMESPACE/NAME or NAMESPACE/NAME:PORT
+    /// Show only flows to this Service, NAMESPACE/NAME or NAMESPACE/NAME:PORT
     #[arg(long, value_name = "SERVICE")]
     service: Option<String>,
 
-    /// Only those of this client: an address or NAMESPACE/POD
+    /// Show only flows from this client, an address or NAMESPACE/POD
     #[arg(long, value_name = "WHO")]
     client: Option<String>,
 
-    /// At most so many; 50000 are told at all
+    /// Maximum number of flows to list (up to 50000)
     #[arg(long, value_name = "N", default_value_t = 1000)]
     max: usize,
 
@@ -113,10 +113,10 @@ pub(super) fn flows(arguments: &FlowsArgs, out: &mut impl Write) -> Result<()> {
         client: arguments.client.clone(),
     };
     let mut report = arguments.target.admin()?.flows(&query)?;
-    // The longest idle last: what goes on now is what people look for.
+    // List the most recently active flows first.
     report.flows.sort_by_key(|flow| (flow.idle_ms, flow.client, flow.endpoint));
     if report.more {
-        eprintln!("weft: there are more flows than {}; --max shows more of them", arguments.max);
+        eprintln!("weft: output is limited to {} flows; raise --max to see more", arguments.max);
     }
     let (used, capacity) = (report.used, report.capacity);
     arguments.output.print(&report.flows, out, |out| {
@@ -182,7 +182,7 @@ fn endpoints_table(endpoints: &[EndpointStatus]) -> Table {
         let state = match (end.ready, end.serving, end.terminating) {
             (true, _, false) => "ready",
             (true, _, true) => "ready, terminating",
-            (false, true, true) => "terminating, serves",
+            (false, true, true) => "terminating, serving",
             (false, false, true) => "terminating",
             (false, _, false) => "not ready",
         };
@@ -213,7 +213,7 @@ fn flows_table(flows: &[FlowStatus]) -> Table {
         let service = flow.service.clone().unwrap_or_else(unnamed);
         let mut endpoint = named(flow.endpoint, &flow.endpoint_pod);
         if flow.seen_as.ip() != flow.client.ip() {
-            endpoint.push_str(" (sees the switch)");
+            endpoint.push_str(" (SNAT)");
         }
         table.row([
             flow.protocol.clone(),
@@ -230,7 +230,7 @@ fn flows_table(flows: &[FlowStatus]) -> Table {
     table
 }
 
-/// Bytes with three digits at most, in decimal units.
+/// Formats a byte count with at most three digits, in decimal units.
 fn bytes(count: u64) -> String {
     const UNITS: [(u64, &str); 4] =
         [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
@@ -249,7 +249,7 @@ mod tests {
     use crate::api::services::ServicePortStatus;
 
     #[test]
-    fn services_are_a_line_each() {
+    fn services_table_has_one_row_per_service() {
         let web = ServiceStatus {
             namespace: "default".to_owned(),
             name: "web".to_owned(),
@@ -300,7 +300,7 @@ default    db       ClusterIP     None                      -                 - 
     }
 
     #[test]
-    fn endpoints_say_their_state_and_who_is_left() {
+    fn endpoints_table_shows_state_and_flow_count() {
         let ready = EndpointStatus {
             service: "default/web:http".to_owned(),
             protocol: Some(Protocol::Tcp),
@@ -326,15 +326,15 @@ default    db       ClusterIP     None                      -                 - 
         assert_eq!(
             endpoints_table(&[ready, ending]).to_string(),
             "\
-SERVICE           ENDPOINT             POD            NODE  STATE                FLOWS HERE
-default/web:http  10.244.1.5:8080/TCP  default/web-0  n1    ready                        12
-default/web:http  [fd00::5]:8080/TCP   -              -     terminating, serves           3
+SERVICE           ENDPOINT             POD            NODE  STATE                 FLOWS HERE
+default/web:http  10.244.1.5:8080/TCP  default/web-0  n1    ready                         12
+default/web:http  [fd00::5]:8080/TCP   -              -     terminating, serving           3
 "
         );
     }
 
     #[test]
-    fn flows_say_who_talks_through_what() {
+    fn flows_table_shows_client_service_and_endpoint() {
         let flow = FlowStatus {
             protocol: "TCP".to_owned(),
             client: "10.244.1.9:40000".parse().unwrap(),
@@ -370,10 +370,10 @@ default/web:http  [fd00::5]:8080/TCP   -              -     terminating, serves 
         assert_eq!(
             flows_table(&[flow, outside, echo]).to_string(),
             "\
-PROTO  CLIENT                SERVICE           ENDPOINT                              STATE          AGE  IDLE   SENT  RECEIVED
-TCP    default/client:40000  default/web:http  default/web-1:8080                    ESTABLISHED  1m01s    0s  999 B    1.2 MB
-TCP    203.0.113.9:50000     10.96.0.7:80      default/web-1:8080 (sees the switch)  ESTABLISHED  1m01s    0s  999 B    1.2 MB
-ICMP   default/client:40000  -                 default/web-1:8080                    REPLIED      1m01s    0s  999 B    1.2 MB
+PROTO  CLIENT                SERVICE           ENDPOINT                   STATE          AGE  IDLE   SENT  RECEIVED
+TCP    default/client:40000  default/web:http  default/web-1:8080         ESTABLISHED  1m01s    0s  999 B    1.2 MB
+TCP    203.0.113.9:50000     10.96.0.7:80      default/web-1:8080 (SNAT)  ESTABLISHED  1m01s    0s  999 B    1.2 MB
+ICMP   default/client:40000  -                 default/web-1:8080         REPLIED      1m01s    0s  999 B    1.2 MB
 "
         );
         assert_eq!(bytes(0), "0 B");

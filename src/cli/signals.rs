@@ -1,12 +1,12 @@
-//! Ctrl-C: what runs is told to give up and clean up.
+//! Signal handling that lets a command clean up on Ctrl-C.
 
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::lab::Interrupt;
 
-/// Sets `interrupt` on SIGINT, SIGTERM and SIGHUP, from a thread of its own. A second signal changes
-/// nothing: the work of cleaning up is not to be interrupted.
+/// Sets `interrupt` on SIGINT, SIGTERM or SIGHUP, from a dedicated thread. Further signals are
+/// ignored so that they cannot abort the cleanup.
 pub(super) fn install(interrupt: &Interrupt) -> Result<()> {
     let interrupt = interrupt.clone();
     let (ready, installed) = std::sync::mpsc::channel();
@@ -16,7 +16,7 @@ pub(super) fn install(interrupt: &Interrupt) -> Result<()> {
             let mut int = signal(SignalKind::interrupt())?;
             let mut term = signal(SignalKind::terminate())?;
             let mut hup = signal(SignalKind::hangup())?;
-            // The receiver is there until this has been sent.
+            // Cannot fail: the receiver waits for this message.
             let _ = ready.send(());
             loop {
                 tokio::select! {
@@ -35,12 +35,12 @@ pub(super) fn install(interrupt: &Interrupt) -> Result<()> {
         let ended: std::io::Result<()> = listen();
         ended
     });
-    let thread = spawned.context("starting a thread for signals")?;
+    let thread = spawned.context("cannot start the signal thread")?;
     if installed.recv().is_ok() {
         return Ok(());
     }
     match thread.join() {
-        Ok(ended) => ended.context("listening for signals"),
+        Ok(ended) => ended.context("cannot install signal handlers"),
         Err(panic) => std::panic::resume_unwind(panic),
     }
 }

@@ -1,4 +1,4 @@
-//! `weft status`: the health of a node, in a page.
+//! `weft status`: a summary of node health.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use super::text::{duration, join};
 use crate::api::capability::Capability;
 use crate::api::{ProblemTopic, Status};
 
-/// Shows the health of a node: lease, addresses, problems and what to do about them
+/// Show node health: lease, addresses, and problems with suggested fixes
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -40,7 +40,7 @@ fn print_status(status: &Status, out: &mut impl Write) -> io::Result<()> {
     for (ix, pool) in status.addresses.iter().enumerate() {
         let name = if ix == 0 { "addresses" } else { "" };
         let free = match pool.free {
-            // An IPv6 lease: nobody reads twenty digits, and nobody runs out.
+            // An IPv6 lease cannot run out, and a 20-digit count is unreadable.
             free if free > 1 << 32 => "plenty".to_owned(),
             free => free.to_string(),
         };
@@ -54,24 +54,24 @@ fn print_status(status: &Status, out: &mut impl Write) -> io::Result<()> {
     if let Some(api) = &status.api_server {
         let state = match (api.stale_s, api.synced) {
             (Some(stale_s), _) if api.remembered => {
-                format!("STALE for {}, as known before the start", duration(stale_s))
+                format!("STALE for {}, using the state cached on disk", duration(stale_s))
             }
             (None, true) => "up to date".to_owned(),
-            (None, false) => "being read".to_owned(),
+            (None, false) => "syncing".to_owned(),
             (Some(stale_s), true) => format!("STALE for {}", duration(stale_s)),
             (Some(stale_s), false) => format!("UNKNOWN for {}", duration(stale_s)),
         };
         line("api server", format!("{}, {state}", api.server))?;
     }
     line("nodes", format!("{} alive, map version {}", status.nodes_alive, status.map_generation))?;
-    line("seal", seal(status))?;
+    line("gossip", gossip_protection(status))?;
     line("vtep", status.vtep_mac.to_string())?;
     line("uptime", duration(status.uptime_s))?;
     line("version", status.version.clone())?;
     let (on, off): (Vec<_>, Vec<_>) = status.capabilities.iter().partition(|found| found.on);
     match (on.len(), off.len()) {
         (0, 0) => {}
-        (_, 0) => line("kernel", "all that it offers is in use".to_owned())?,
+        (_, 0) => line("kernel", "all features in use".to_owned())?,
         (on, off) => line("kernel", format!("{on} of {} features in use", on + off))?,
     }
     if !off.is_empty() {
@@ -87,7 +87,7 @@ fn print_status(status: &Status, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// The capabilities that are off. Those of ports that are off for one reason take one row.
+/// Lists disabled capabilities. Ports that lack a capability for the same reason share a row.
 fn off_table(off: &[&Capability]) -> Table {
     let mut rows: BTreeMap<_, Vec<&Capability>> = BTreeMap::new();
     for capability in off {
@@ -114,10 +114,10 @@ fn off_table(off: &[&Capability]) -> Table {
     table
 }
 
-/// How the gossip is protected.
-fn seal(status: &Status) -> String {
+/// Describes how gossip is protected.
+fn gossip_protection(status: &Status) -> String {
     match (&status.keys[..], status.insecure) {
-        (_, true) => "NONE: insecure = true".to_owned(),
+        (_, true) => "UNENCRYPTED: insecure = true".to_owned(),
         ([], false) => "not known yet".to_owned(),
         ([used], false) => format!("key {used}"),
         ([used, others @ ..], false) => {
@@ -163,7 +163,7 @@ mod tests {
     use crate::api::{LeasePhase, PoolStatus, Problem};
 
     #[test]
-    fn a_status_ends_with_the_problems() {
+    fn status_lists_problems_last() {
         let on = Capability {
             name: CapabilityName::UdpGro,
             at: Place::Tunnel,
@@ -241,7 +241,7 @@ underlay   192.168.10.11, mtu 1500
 pods       2, mtu 1450
 objects    3 accepted, 1 refused, 0 ignored
 nodes      3 alive, map version 7
-seal       key 0101010101010101 in use, also accepted: 0202020202020202
+gossip     key 0101010101010101 in use, also accepted: 0202020202020202
 vtep       02:00:00:00:00:01
 uptime     1 min 1 s
 version    0.1.0
@@ -258,10 +258,8 @@ masquerade  `nft` is not there
         );
         status.capabilities.truncate(1);
         let text = print(&status);
-        assert!(
-            text.contains("version    0.1.0\nkernel     all that it offers is in use\n\nPROBLEM\n")
-        );
+        assert!(text.contains("version    0.1.0\nkernel     all features in use\n\nPROBLEM\n"));
         status.capabilities.clear();
-        assert!(!print(&status).contains("kernel"), "nothing is open yet");
+        assert!(!print(&status).contains("kernel"), "no capabilities are known yet");
     }
 }

@@ -1,4 +1,4 @@
-//! Tables for people: aligned columns, no lines, no colours.
+//! Plain-text tables with aligned columns.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Debug, Default)]
 pub(super) struct Table {
     rows: Vec<Vec<String>>,
-    /// Columns whose numbers are read by comparing them: aligned on the right.
+    /// Indices of the right-aligned (numeric) columns.
     right: Vec<usize>,
 }
 
@@ -15,7 +15,7 @@ impl Table {
         Self { rows: vec![heading.map(str::to_owned).to_vec()], right: Vec::new() }
     }
 
-    /// A table whose number of columns is known only now.
+    /// Creates a table whose column count is known only at run time.
     pub(super) fn wide(heading: Vec<String>) -> Self {
         Self { rows: vec![heading], right: Vec::new() }
     }
@@ -25,7 +25,7 @@ impl Table {
         self
     }
 
-    /// A further line of the last row: one cell, below that of this column.
+    /// Adds a continuation line to the last row, with one cell in `column`.
     pub(super) fn below(&mut self, column: usize, cell: String) {
         let mut row = vec![String::new(); column];
         row.push(sanitize(&cell));
@@ -66,7 +66,8 @@ impl fmt::Display for Table {
     }
 }
 
-/// Names come from other nodes and from pods: nothing in them may steer the terminal.
+/// Replaces control characters, since names from other nodes and pods could contain terminal escape
+/// sequences. An empty cell becomes `-`.
 pub(super) fn sanitize(cell: &str) -> String {
     let cell = if cell.is_empty() { "-" } else { cell };
     cell.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_control_characters_are_gone() {
+    fn columns_are_aligned_and_sanitized() {
         let mut table = Table::new(["NAME", "COUNT"]).right([1]);
         table.row(["n1".to_owned(), "7".to_owned()]);
         table.row(["longer\u{1b}[31m".to_owned(), "12345678".to_owned()]);

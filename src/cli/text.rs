@@ -1,11 +1,11 @@
-//! Lists and durations, as people write them.
+//! Formatting of lists and durations.
 
-/// Joins as people write lists.
+/// Joins items with commas.
 pub(super) fn join(items: &[impl ToString]) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// For columns: two units at most, without spaces.
+/// Formats a duration for a table column: at most two units, no spaces.
 pub(super) fn short_duration(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {

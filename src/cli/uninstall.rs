@@ -1,4 +1,4 @@
-//! `weft uninstall`: removes every trace of the daemon.
+//! `weft uninstall`: removal of everything the daemon created on the host.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -6,20 +6,20 @@ use std::path::PathBuf;
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
 
-/// Removes every trace of weftd from this host: devices, routes, tables, pods' interfaces
+/// Remove the devices, routes, tables and pod interfaces that weftd created on this host
 ///
-/// Stop weftd first. Pods lose their network.
+/// Stop weftd first. Pods lose network connectivity.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo systemctl stop weftd && sudo weft uninstall
-  sudo weft uninstall --files         also its state, so that the node's identity and lease are forgotten")]
+  sudo weft uninstall --files         also delete the node's identity and lease")]
 pub(super) struct UninstallArgs {
-    /// The daemon's configuration file
+    /// Configuration file of the daemon
     #[arg(long, value_name = "FILE", default_value = "/etc/weft/weft.toml")]
     config: PathBuf,
 
-    /// Also removes the daemon's files: identity, lease, pods' addresses
+    /// Also delete the daemon's state files: identity, lease and pod addresses
     #[arg(long)]
     files: bool,
 }
@@ -31,5 +31,5 @@ pub(super) fn run(arguments: &UninstallArgs, out: &mut impl Write) -> Result<()>
         writeln!(out, "removed")?;
         return Ok(());
     }
-    bail!("not removed: {}", problems.join("; "))
+    bail!("uninstall is incomplete: {}", problems.join("; "))
 }

@@ -1,4 +1,4 @@
-//! `weft watch`: what happens on a node and in the cluster, as it happens.
+//! `weft watch`: a live stream of node and cluster events.
 
 use std::io::Write;
 use std::ops::ControlFlow;
@@ -12,15 +12,16 @@ use super::lines::{self, Lines};
 use super::table::sanitize;
 use crate::events::{EventRecord, Level};
 
-/// Shows what happens on the node and in the cluster, as it happens
+/// Stream node and cluster events
 ///
-/// Each event has a code that does not change from release to release: docs/operations.md lists them all, with
-/// what to do. Who reads too slowly is told how many events were missed; the daemon's log has them all.
+/// Each event has a code that is stable across releases; docs/operations.md lists the codes and
+/// what to do about each. A reader that falls behind gets a count of the missed events. The
+/// daemon's log contains all events.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   sudo weft watch
-  sudo weft watch --level warn        only what is not as it should be
+  sudo weft watch --level warn        warnings and errors only
   sudo weft watch -o json | jq -r 'select(.code == \"path-down\") | .text'")]
 pub(super) struct WatchArgs {
     #[command(flatten)]
@@ -29,27 +30,27 @@ pub(super) struct WatchArgs {
     #[command(flatten)]
     output: OutputArgs,
 
-    /// Ends after so many events
+    /// Exit after N events
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 
-    /// Leaves out what is less than this
+    /// Minimum level of events to show
     #[arg(long, value_enum, value_name = "LEVEL")]
-    level: Option<LeastLevel>,
+    level: Option<MinLevel>,
 }
 
-/// The least level of events that are shown.
+/// Minimum level of events to show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum LeastLevel {
-    /// All events.
+pub(super) enum MinLevel {
+    /// All events
     Info,
-    /// What is not as it should be.
+    /// Warnings and errors
     Warn,
-    /// What a person has to look at.
+    /// Errors that need operator attention
     Error,
 }
 
-impl LeastLevel {
+impl MinLevel {
     fn level(self) -> Level {
         match self {
             Self::Info => Level::Info,
@@ -64,7 +65,7 @@ pub(super) fn run(arguments: &WatchArgs, out: &mut impl Write) -> Result<()> {
     let zone = TimeZone::system();
     let mut lines = Lines::new(output, *count, out);
     let ended = target.admin()?.watch(lines::begun, |record| {
-        // What was missed may have been of any level.
+        // Always show the missed-events notice (seq 0): those events may have had any level.
         if level.is_some_and(|least| record.level < least.level()) && record.seq > 0 {
             return ControlFlow::Continue(());
         }
@@ -73,7 +74,7 @@ pub(super) fn run(arguments: &WatchArgs, out: &mut impl Write) -> Result<()> {
     lines.finish(ended)
 }
 
-/// Time, level, code, what happened, what it is about.
+/// Formats an event: time, level, code, message and fields.
 fn line(record: &EventRecord, zone: &TimeZone) -> String {
     let time = record.time.to_zoned(zone.clone()).strftime("%H:%M:%S").to_string();
     let about = record.about.iter().map(|(name, value)| format!(" {name}={value}"));
@@ -89,7 +90,7 @@ mod tests {
     use crate::events::Level;
 
     #[test]
-    fn an_event_is_one_line_that_steers_no_terminal() {
+    fn event_is_one_sanitized_line() {
         let record = EventRecord {
             seq: 7,
             time: "2026-11-21T14:05:06.123Z".parse().unwrap(),
