@@ -1,4 +1,4 @@
-//! The client of a daemon's admin socket, for code that is not asynchronous.
+//! A blocking client for the daemon's admin socket.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -21,27 +21,27 @@ use crate::events::EventRecord;
 use crate::explain::{Explained, Query};
 use crate::policy::matrix::{Matrix, Probe};
 
-/// How long an answer may take. The daemon has every answer at hand; a command line should not hang.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Response timeout. Short, because the daemon responds from memory and the CLI should not hang.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A daemon's admin socket.
+/// A client for a daemon's admin socket.
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
 }
 
 impl Admin {
-    /// The daemon that listens on `socket`.
+    /// Creates a client for the daemon that listens on `socket`.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { client: Client::new(socket).with_answer_timeout(ANSWER_TIMEOUT) }
+        Self { client: Client::new(socket).with_answer_timeout(RESPONSE_TIMEOUT) }
     }
 
-    /// Where it listens.
+    /// Returns the socket path.
     pub fn socket(&self) -> &Path {
         self.client.socket()
     }
 
-    /// The node and its health.
+    /// Returns the node's status.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -49,7 +49,7 @@ impl Admin {
         wait(self.client.get("/v1/status"))
     }
 
-    /// The nodes of the map.
+    /// Lists the cluster members.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -57,7 +57,7 @@ impl Admin {
         wait(self.client.get("/v1/nodes"))
     }
 
-    /// Who has which subnet.
+    /// Lists the subnet leases.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -65,8 +65,7 @@ impl Admin {
         wait(self.client.get("/v1/leases"))
     }
 
-    /// Gives each event to `each` as it happens, until that breaks off or the daemon ends. `begun` is called when
-    /// nothing is missed any more.
+    /// Streams events to `each` until it breaks or the daemon exits. Calls `begun` once subscribed.
     ///
     /// # Errors
     /// When the daemon does not answer, or the connection breaks.
@@ -78,7 +77,7 @@ impl Admin {
         wait(self.client.lines("/v1/watch", begun, each))
     }
 
-    /// The pods on the node.
+    /// Lists the local pods.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -86,7 +85,7 @@ impl Admin {
         wait(self.client.get("/v1/pods"))
     }
 
-    /// The pods of all nodes, as the node knows them.
+    /// Lists the pods of all nodes.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -94,7 +93,7 @@ impl Admin {
         wait(self.client.get("/v1/map/pods"))
     }
 
-    /// The node's addresses that are not simply free.
+    /// Returns the node's address pools and allocations.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -102,7 +101,7 @@ impl Admin {
         wait(self.client.get("/v1/ipam"))
     }
 
-    /// Takes an address back whose container is gone, or ends its rest.
+    /// Releases an address whose container is gone, or ends its reuse delay.
     ///
     /// # Errors
     /// When the daemon does not answer or refuses.
@@ -110,7 +109,7 @@ impl Admin {
         wait(self.client.post("/v1/ipam/release", request))
     }
 
-    /// The node's counters.
+    /// Returns the node's packet counters.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -118,7 +117,7 @@ impl Admin {
         wait(self.client.get("/v1/counters"))
     }
 
-    /// The node's name server; `None` when it has none.
+    /// Returns the DNS server's status, or `None` if DNS is disabled.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -126,12 +125,11 @@ impl Admin {
         wait(self.client.get("/v1/dns"))
     }
 
-    /// Gives each question to the node's name server to `each` as it is answered, until that breaks off or the
-    /// daemon ends. `client` is the pod or address whose questions are wanted. `begun` is called when nothing is
-    /// missed any more.
+    /// Streams DNS query log lines to `each` until it breaks or the daemon exits. `client` filters
+    /// by pod or address. Calls `begun` once subscribed.
     ///
     /// # Errors
-    /// When the daemon does not answer, has no name server, or the connection breaks.
+    /// When the daemon does not answer, DNS is disabled, or the connection breaks.
     pub fn dns_log(
         &self,
         client: Option<&str>,
@@ -143,7 +141,7 @@ impl Admin {
         wait(self.client.lines(&path, begun, each))
     }
 
-    /// What the node's name server answers to a question that the pod or address `from` asks.
+    /// Resolves a name as if the pod or address `from` had sent the query.
     ///
     /// # Errors
     /// When the daemon does not answer or refuses.
@@ -156,10 +154,10 @@ impl Admin {
         wait(self.client.get(&path))
     }
 
-    /// What becomes of a packet, and why.
+    /// Explains how a connection would be handled.
     ///
     /// # Errors
-    /// When the daemon does not answer, or does not understand the question.
+    /// When the daemon does not answer or the query is invalid.
     pub fn explain(&self, query: &Query) -> Result<Explained> {
         let Query { from, to, port, protocol, node } = query;
         let given = |(name, value): (&str, &Option<String>)| {
@@ -172,7 +170,7 @@ impl Admin {
         wait(self.client.get(&format!("/v1/explain?from={from}&to={to}&port={port}{more}")))
     }
 
-    /// The Services that the node knows.
+    /// Lists the Services.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -180,7 +178,7 @@ impl Admin {
         wait(self.client.get("/v1/services"))
     }
 
-    /// The endpoints of all Services.
+    /// Lists the endpoints of all Services.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -188,10 +186,10 @@ impl Admin {
         wait(self.client.get("/v1/endpoints"))
     }
 
-    /// The flows to Services through the node's switch.
+    /// Lists the node's tracked connections.
     ///
     /// # Errors
-    /// When the daemon does not answer, or does not know the client that is asked for.
+    /// When the daemon does not answer or the client in the query is unknown.
     pub fn flows(&self, query: &FlowsQuery) -> Result<FlowsReport> {
         let FlowsQuery { max, service, client } = query;
         let max = max.map(|max| max.to_string());
@@ -202,7 +200,7 @@ impl Admin {
         wait(self.client.get(&format!("/v1/flows?{}", given.collect::<Vec<_>>().join("&"))))
     }
 
-    /// The objects that are declared, and what became of them.
+    /// Lists the accepted, refused and ignored objects.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -210,7 +208,7 @@ impl Admin {
         wait(self.client.get("/v1/objects"))
     }
 
-    /// All policies that the node knows, with what its switch has counted.
+    /// Lists all policies with their counters on this node.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -218,7 +216,7 @@ impl Admin {
         wait(self.client.get("/v1/policy/list"))
     }
 
-    /// Which pod may reach which.
+    /// Returns the pod reachability matrix.
     ///
     /// # Errors
     /// When the daemon does not answer or refuses.
@@ -228,7 +226,7 @@ impl Admin {
         wait(self.client.get(&format!("/v1/policy/matrix?protocol={protocol}&port={port}")))
     }
 
-    /// The policies in force, and what was counted of them.
+    /// Returns the enforced policies and their counters.
     ///
     /// # Errors
     /// When the daemon does not answer.
@@ -236,7 +234,7 @@ impl Admin {
         wait(self.client.get("/v1/policies"))
     }
 
-    /// Makes an interface of the host a port.
+    /// Attaches a host interface as a port.
     ///
     /// # Errors
     /// When the daemon does not answer or refuses.
@@ -244,7 +242,7 @@ impl Admin {
         wait(self.client.post("/v1/ports", request))
     }
 
-    /// Takes such a port away again.
+    /// Detaches a host interface.
     ///
     /// # Errors
     /// When the daemon does not answer or refuses.
@@ -254,18 +252,18 @@ impl Admin {
     }
 }
 
-/// Text as a value in a query string (RFC 3986 §2.1).
+/// Percent-encodes a query string value (RFC 3986 §2.1).
 fn escaped(text: &str) -> String {
-    let mut made = String::with_capacity(text.len());
+    let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'/' | b':' => {
-                made.push(char::from(byte));
+                encoded.push(char::from(byte));
             }
-            other => made.push_str(&format!("%{other:02X}")),
+            other => encoded.push_str(&format!("%{other:02X}")),
         }
     }
-    made
+    encoded
 }
 
 fn wait<T>(answer: impl Future<Output = Result<T, ClientError>>) -> Result<T> {

@@ -1,45 +1,45 @@
-//! Addresses, as the admin socket tells of them.
+//! IPAM types of the admin API.
 
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-/// All addresses of a node that are not simply free.
+/// A node's address pools and allocations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IpamReport {
     /// The leased prefixes.
     pub pools: Vec<IpamPool>,
-    /// Addresses that somebody has, in their order.
+    /// Allocated addresses, in ascending order.
     pub held: Vec<HeldAddress>,
-    /// Addresses that were given back and rest.
+    /// Released addresses that are in their reuse delay.
     pub resting: Vec<RestingAddress>,
-    /// Addresses that are kept for the return of a pod.
+    /// Addresses reserved for a pod that may be recreated.
     pub kept: Vec<KeptAddress>,
-    /// Ranges of which nothing is handed out.
+    /// Ranges excluded from allocation.
     pub excluded: Vec<IpNetwork>,
-    /// How long an address rests, in seconds.
+    /// The reuse delay in seconds.
     pub reuse_delay_s: u64,
-    /// How often since the start an address was given out that still rested.
+    /// Number of addresses reallocated during their reuse delay since the daemon started.
     pub shortened: u64,
 }
 
-/// Use of one leased prefix.
+/// Usage of one leased prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IpamPool {
     /// The prefix.
     pub prefix: IpNetwork,
-    /// Addresses that pods hold, or pods of other nodes.
+    /// Addresses allocated to pods, including pods on other nodes.
     pub used: u64,
-    /// Addresses that rest; they are among the free ones.
+    /// Addresses in their reuse delay; included in `free`.
     pub resting: u64,
-    /// Addresses that can still be handed out.
+    /// Addresses available for allocation.
     pub free: u64,
-    /// Whether these are few.
+    /// Whether the pool is nearly exhausted.
     pub low: bool,
 }
 
-/// An address that somebody has.
+/// An allocated address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldAddress {
     /// The address.
@@ -50,19 +50,19 @@ pub struct HeldAddress {
     pub ifname: String,
     /// The network's name in the CNI configuration.
     pub network: String,
-    /// The pod's Kubernetes namespace, if the runtime named it.
+    /// The pod's Kubernetes namespace, if the runtime provided it.
     pub namespace: Option<String>,
-    /// The pod's name, if the runtime named it.
+    /// The pod's name, if the runtime provided it.
     pub name: Option<String>,
-    /// For how long, in seconds.
+    /// Seconds since the allocation.
     pub since_s: u64,
     /// Whether it belongs to a subnet that the node has lost.
     pub outside_lease: bool,
-    /// Whether the container's namespace may still be there.
+    /// Whether the container's network namespace may still exist.
     pub alive: bool,
 }
 
-/// An address that was given back a short time ago.
+/// A released address in its reuse delay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestingAddress {
     /// The address.
@@ -75,13 +75,13 @@ pub struct RestingAddress {
     pub namespace: Option<String>,
     /// That pod's name.
     pub name: Option<String>,
-    /// For how long it has rested, in seconds.
+    /// Seconds since the release.
     pub since_s: u64,
-    /// For how long it will rest still, in seconds.
+    /// Seconds until the reuse delay ends.
     pub free_in_s: u64,
 }
 
-/// An address that is kept for the return of a pod.
+/// An address reserved for a pod that may be recreated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptAddress {
     /// The address.
@@ -92,25 +92,25 @@ pub struct KeptAddress {
     pub name: String,
     /// The interface's name in the pod.
     pub ifname: String,
-    /// For how long it has been free, in seconds.
+    /// Seconds since the release.
     pub since_s: u64,
 }
 
-/// Asks for an address to be taken back, or to rest no more.
+/// A request to release an address or end its reuse delay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseRequest {
     /// The address.
     pub address: IpAddr,
-    /// Also from a container that is still there.
+    /// Release the address even if its container still exists.
     #[serde(default)]
     pub force: bool,
 }
 
-/// An address that is free now.
+/// The response to a [`ReleaseRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Released {
     /// The address.
     pub address: IpAddr,
-    /// Who had it; `None` when it only rested.
+    /// The previous holder; `None` if the address was in its reuse delay.
     pub holder: Option<String>,
 }

@@ -1,19 +1,19 @@
-//! What the admin socket says: the JSON of `weft -o json`, and of `curl --unix-socket`.
+//! JSON types of the admin API, as returned by `weft -o json` and `curl --unix-socket`.
 //!
-//! | method | path | request | answer |
+//! | method | path | request | response |
 //! | --- | --- | --- | --- |
 //! | GET | `/v1/status` | | [`Status`] |
 //! | GET | `/v1/network` | | [`Footprint`](crate::networks::Footprint) |
 //! | GET | `/v1/nodes` | | list of [`NodeStatus`] |
 //! | GET | `/v1/leases` | | [`LeasesReport`] |
-//! | GET | `/v1/watch` | | [`crate::events::EventRecord`]s without end, one to a line |
+//! | GET | `/v1/watch` | | stream of [`crate::events::EventRecord`], one per line |
 //! | GET | `/v1/pods` | | list of [`PodStatus`] |
 //! | GET | `/v1/map/pods` | | list of [`MapPod`] |
 //! | GET | `/v1/ipam` | | [`IpamReport`](ipam::IpamReport) |
 //! | POST | `/v1/ipam/release` | [`ReleaseRequest`](ipam::ReleaseRequest) | [`Released`](ipam::Released) |
 //! | GET | `/v1/counters` | | [`CountersReport`] |
-//! | GET | `/v1/dns` | | [`DnsStatus`](crate::dns::report::DnsStatus), or null without a name server |
-//! | GET | `/v1/dns/log?client=` | | [`crate::dns::stats::LogLine`]s without end, one to a line |
+//! | GET | `/v1/dns` | | [`DnsStatus`](crate::dns::report::DnsStatus), or null if DNS is disabled |
+//! | GET | `/v1/dns/log?client=` | | stream of [`crate::dns::stats::LogLine`], one per line |
 //! | GET | `/v1/dns/query?name=&type=&from=` | | [`DnsAnswer`](crate::dns::report::DnsAnswer) |
 //! | GET | `/v1/explain?from=&to=&port=&protocol=&node=` | | [`Explained`](crate::explain::Explained) |
 //! | GET | `/v1/services` | | list of [`ServiceStatus`](services::ServiceStatus) |
@@ -26,7 +26,7 @@
 //! | DELETE | `/v1/ports/NAME` | | |
 //! | POST | `/v1/cni` | `cni::rpc::CniRequest` | `cni::rpc::CniResponse` |
 //!
-//! An error is answered with a status of 400 or above; when the request was understood, with an [`ErrorBody`].
+//! Errors have a status of 400 or above and, if the request could be parsed, an [`ErrorBody`].
 
 pub mod capability;
 pub mod ipam;
@@ -58,12 +58,12 @@ pub struct Status {
     pub version: String,
     /// Name of the network.
     pub network: String,
-    /// Whether it is a further network beside the node's own.
+    /// Whether this is a secondary network.
     #[serde(default)]
     pub secondary: bool,
     /// Name of the node.
     pub name: String,
-    /// Identity of the node: 32 hexadecimal digits, kept for its life.
+    /// Node ID: 32 hexadecimal digits, stable for the life of the node.
     pub node_id: String,
     /// Underlay address; absent until it is known.
     pub underlay: Option<IpAddr>,
@@ -75,14 +75,13 @@ pub struct Status {
     pub vtep_mac: Mac,
     /// Leased prefixes, once held.
     pub leases: Vec<IpNetwork>,
-    /// How far the node has come with its lease.
+    /// State of lease acquisition.
     pub lease_state: LeasePhase,
-    /// Addresses of the leases that pods hold, and that can be handed out, by prefix.
+    /// Used and free addresses per leased prefix.
     pub addresses: Vec<PoolStatus>,
-    /// Whether gossip is in clear, so that whoever reaches its port may join.
+    /// Whether gossip is plaintext, so that any host that can reach its port can join.
     pub insecure: bool,
-    /// Names of the keys that this node accepts, the one in use first. Empty while gossip does not run, and
-    /// without a seal.
+    /// IDs of the accepted keys, active key first. Empty if gossip is not running or is plaintext.
     pub keys: Vec<KeyId>,
     /// Live nodes in the map, this one included.
     pub nodes_alive: usize,
@@ -92,51 +91,51 @@ pub struct Status {
     pub tables_generation: u64,
     /// Attached pods.
     pub pods: usize,
-    /// How many objects are declared, and what became of them.
+    /// Counts of accepted, refused and ignored objects.
     pub objects: Counts,
-    /// The API server that they come from; `None` where they come from files.
+    /// The API server that supplies the objects; `None` if they come from files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_server: Option<ApiServerStatus>,
     /// Seconds since the daemon started.
     pub uptime_s: u64,
     /// Whether pods can be attached now.
     pub ready: bool,
-    /// What is wrong, each with what to do. Empty when all is well.
+    /// Current problems with suggested fixes. Empty on a healthy node.
     pub problems: Vec<Problem>,
-    /// What the kernel offers, whether it is in use, and why not.
+    /// Kernel features and their state.
     pub capabilities: Vec<Capability>,
 }
 
-/// How far a node has come with its lease.
+/// The state of a node's lease acquisition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LeasePhase {
-    /// A seed is asked first what others hold.
+    /// Waiting for a seed to report the existing leases.
     Waiting,
-    /// Something is claimed.
+    /// A claim on a subnet is pending.
     Claiming,
-    /// What was held before a restart or a sleep is not used before another node was asked.
+    /// A lease from before a restart or suspend is unused until another node confirms it.
     Returning,
-    /// Pods can be given addresses.
+    /// The lease is held and pod addresses can be allocated.
     Held,
-    /// The subnet that is fixed for this node is fixed for another one, too.
+    /// The node's fixed subnet is also configured on another node.
     Blocked,
-    /// Every subnet is another node's.
+    /// All subnets are leased to other nodes.
     Exhausted,
     /// Another node has this one's identity.
     Suspended,
-    /// The node has said goodbye.
+    /// The node has left the cluster.
     Left,
 }
 
 impl LeasePhase {
-    /// Whether pods here may talk to other nodes: not before a remembered lease is proven, and not while
-    /// another node has this one's identity.
+    /// Returns whether local pods may reach other nodes. They may not while a restored lease is
+    /// unconfirmed or another node has this node's identity.
     pub fn is_at_home(self) -> bool {
         !matches!(self, Self::Returning | Self::Suspended)
     }
 
-    /// The phase as it stands in JSON.
+    /// Returns the name used in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -151,96 +150,96 @@ impl LeasePhase {
     }
 }
 
-/// How the node stands with the API server of its cluster.
+/// The state of synchronization with the Kubernetes API server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiServerStatus {
-    /// The server that is asked at present.
+    /// The server currently in use.
     pub server: String,
-    /// Whether all objects were known once.
+    /// Whether the initial sync has completed.
     pub synced: bool,
-    /// For how long what is known may have been old, in seconds; `None` while it is up to date.
+    /// Seconds for which the objects may have been stale; `None` while they are up to date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_s: Option<u64>,
-    /// Whether what is known was known before the daemon started, and the server has not told all of it since.
+    /// Whether the objects come from the disk cache and have not been fully resynced since startup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remembered: bool,
-    /// Why.
+    /// Why the objects are stale.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Something that is wrong with the node.
+/// A health problem of the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// What it is about.
+    /// The affected component.
     pub topic: ProblemTopic,
-    /// What is wrong, and what to do.
+    /// A description and a suggested fix.
     pub text: String,
 }
 
-/// What a problem is about.
+/// The component affected by a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProblemTopic {
-    /// The underlay address is not known, or gone.
+    /// The underlay address is unknown or was removed.
     Underlay,
     /// The tunnel is not open.
     Tunnel,
-    /// The gossip does not run, or nobody answers.
+    /// Gossip is not running, or no peer responds.
     Gossip,
-    /// What must survive a restart cannot be written.
+    /// Persistent state cannot be written.
     Storage,
     /// There is no lease.
     Lease,
-    /// `weft0` is not as it has to be.
+    /// `weft0` is misconfigured.
     Host,
-    /// Pods cannot reach the world.
+    /// Pods cannot reach external networks.
     Masquerade,
-    /// A kernel setting could not be made.
+    /// A sysctl could not be set.
     Sysctl,
-    /// A pod has no network, or an old configuration.
+    /// A pod has no network, or an outdated configuration.
     Pod,
     /// Nodes were left out of the tables.
     Tables,
-    /// Something in the cluster that should be unique is not.
+    /// A value that must be unique in the cluster is duplicated.
     Conflict,
-    /// Objects cannot be honoured, or their directory cannot be read.
+    /// Objects are invalid or unsupported, or their directory cannot be read.
     Objects,
-    /// The API server of the cluster does not answer, or refuses.
+    /// The API server is unreachable or rejects requests.
     Kubernetes,
-    /// The path to a node carries less than the interfaces at both ends.
+    /// The path MTU to a node is below the MTU of the interfaces at both ends.
     Path,
-    /// No data passes to a node that is alive.
+    /// The data path to a live node is down.
     Data,
-    /// Pods' names are not answered.
+    /// DNS queries from pods are not answered.
     Dns,
-    /// Gossip is not sealed, the key file is wrong, or others have other keys.
+    /// Gossip is plaintext, the key file is invalid, or peers use different keys.
     Keys,
-    /// Few addresses are left for further pods, or none.
+    /// Pod addresses are exhausted or nearly so.
     Addresses,
 }
 
-/// Use of one leased prefix.
+/// Usage of one leased prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolStatus {
     /// The prefix.
     pub prefix: IpNetwork,
-    /// Addresses that pods hold.
+    /// Addresses allocated to pods.
     pub used: u64,
-    /// Addresses that can still be handed out.
+    /// Addresses available for allocation.
     pub free: u64,
 }
 
-/// A node of the map.
+/// A cluster member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// Name of the node.
     pub name: String,
     /// Identity of the node.
     pub node_id: String,
-    /// Whether it is alive, as the node that answers sees it.
+    /// Membership state, as seen by the queried node.
     pub state: MemberState,
-    /// Whether it is the node that answers.
+    /// Whether this is the queried node.
     pub this_node: bool,
     /// Underlay address.
     pub underlay: IpAddr,
@@ -252,28 +251,28 @@ pub struct NodeStatus {
     pub leases: Vec<IpNetwork>,
     /// Version of its record.
     pub version: u64,
-    /// Seconds that it has been in this state, as the node that answers saw it.
+    /// Seconds in this state, as seen by the queried node.
     pub since_s: u64,
-    /// Name and version of its daemon, such as `weft/0.1.0`; empty where no Weft daemon speaks for it.
+    /// Name and version of its daemon, such as `weft/0.1.0`; empty if it does not run Weft.
     pub software: String,
-    /// Names of the keys that it accepts, the one that it uses first; none if its gossip is in clear.
+    /// IDs of the keys it accepts, active key first; empty if its gossip is plaintext.
     pub keys: Vec<KeyId>,
-    /// The path to it; absent for this node, and for nodes that cannot be sent to.
+    /// The path to it; absent for the queried node and for nodes that cannot be sent to.
     pub path: Option<PathStatus>,
 }
 
-/// Who has which subnet.
+/// The subnet leases of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasesReport {
     /// The cluster ranges.
     pub ranges: Vec<IpNetwork>,
-    /// Subnets that this node's configuration keeps free.
+    /// Subnets that this node's configuration excludes from leasing.
     pub reserved: Vec<IpNetwork>,
-    /// All leases that the node knows, in the order of their addresses.
+    /// All known leases, sorted by address.
     pub leases: Vec<LeaseStatus>,
-    /// Addresses of pods out of subnets that their nodes have lost.
+    /// Pod addresses in subnets that their nodes have lost.
     pub exceptions: Vec<ExceptionStatus>,
-    /// What contradicts itself, and what is being done.
+    /// Current conflicts and how they are being resolved.
     pub conflicts: Vec<ConflictStatus>,
 }
 
@@ -286,13 +285,14 @@ pub struct ExceptionStatus {
     pub node: String,
     /// Identity of that node.
     pub node_id: String,
-    /// Whether packets to the address are sent there; not, when the subnet's holder gave it to a pod of its own.
+    /// Whether the address is routed to that node. False if the subnet's new holder has allocated
+    /// it to one of its own pods.
     pub leads_there: bool,
     /// Name of the node that holds the subnet now, if any does.
     pub holder: Option<String>,
 }
 
-/// A subnet, and who has it.
+/// A subnet lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseStatus {
     /// The subnet.
@@ -301,33 +301,34 @@ pub struct LeaseStatus {
     pub node: String,
     /// Identity of the node.
     pub node_id: String,
-    /// Whether it is the node that answers.
+    /// Whether the node is the queried one.
     pub this_node: bool,
     /// Whether the node is alive.
     pub node_state: MemberState,
-    /// What the node has of it.
+    /// State of the lease.
     pub state: LeaseHolding,
-    /// Whether the node's configuration says that it must be this one.
+    /// Whether the subnet is fixed in the node's configuration.
     pub fixed: bool,
-    /// Higher than that of every earlier holder whom the node knew of.
+    /// Higher than the epoch of every earlier holder known to the node.
     pub epoch: u64,
-    /// Name of the node that keeps it, where this one is losing it.
+    /// Name of the node that wins the conflict, if this lease is losing.
     pub winner: Option<String>,
-    /// Seconds until it is anybody's, where it is reserved; earlier, when no other is free.
+    /// Seconds until a reserved subnet becomes available. It is reassigned earlier if no other
+    /// subnet is free.
     pub free_in_s: Option<u64>,
 }
 
-/// What a node has of a subnet.
+/// The state of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LeaseHolding {
     /// It is in use.
     Held,
-    /// It is announced, so that whoever knows better can object.
+    /// The claim is announced, and nodes with a better claim can still object.
     Claiming,
     /// Another node has a better claim, and this one is giving it up.
     Losing,
-    /// The node is dead or has left; it is kept for its return.
+    /// The node is dead or has left; the subnet is reserved in case it returns.
     Reserved,
 }
 
@@ -343,68 +344,68 @@ impl LeaseHolding {
     }
 }
 
-/// Something that should be unique and is not.
+/// A conflict over a value that must be unique.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConflictStatus {
-    /// Both parties, and what is being done.
+    /// A description of both parties and the resolution.
     pub text: String,
 }
 
-/// The path to another node, as probes through the tunnel find it.
+/// The path to another node, as measured by probes through the tunnel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PathStatus {
-    /// Whether data passes.
+    /// Whether the path carries data.
     pub state: PathState,
-    /// Seconds that this has been so.
+    /// Seconds in this state.
     pub since_s: u64,
-    /// Round-trip time in microseconds, smoothed; absent before the first answer.
+    /// Smoothed round-trip time in microseconds; absent before the first reply.
     pub rtt_us: Option<u64>,
-    /// Share of the last probes, at most 32, that were lost: 0 to 1.
+    /// Fraction of the last 32 or fewer probes that were lost, from 0 to 1.
     pub loss: Option<f32>,
-    /// Longest IP packet of the underlay that passes towards the node.
+    /// Underlay path MTU towards the node.
     pub mtu: u16,
-    /// The lesser MTU of the interfaces at both ends.
+    /// The smaller MTU of the interfaces at both ends.
     pub mtu_max: u16,
-    /// Longest packet that pods may send to the node.
+    /// Largest packet that pods can send to the node.
     pub pod_mtu: u16,
-    /// Longest packet that pods there may send to this node, as that one told.
+    /// Largest packet that pods on that node can send here, as reported by that node.
     pub pod_mtu_back: Option<u16>,
 }
 
-/// What is said everywhere about a node without a key.
-pub const INSECURE: &str = "gossip is in clear (insecure = true under [overlay]): whoever reaches its port may \
-    join, lie about subnets and read everything. `weft key generate` makes a key; take it to all nodes, and \
-    remove the line";
+/// The warning for a node that runs without a gossip key.
+pub const INSECURE: &str = "gossip is in plaintext (insecure = true under [overlay]): any host \
+    that can reach its port can join, claim subnets and read all gossip. Create a key with \
+    `weft key generate`, copy it to all nodes and remove the setting";
 
-/// A pod of any node, as gossip told of it.
+/// A pod on any node, as advertised through gossip.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapPod {
-    /// Kubernetes namespace, where the runtime told it.
+    /// Kubernetes namespace, if the runtime provided it.
     pub namespace: Option<String>,
-    /// Pod name; where the runtime did not tell it, the container's id, or the name of a device of the host.
+    /// Pod name if the runtime provided it, otherwise the container ID or host device name.
     pub name: String,
-    /// Unique id, where the runtime told it.
+    /// Pod UID, if the runtime provided it.
     pub uid: Option<String>,
     /// Addresses.
     pub addresses: Vec<IpAddr>,
-    /// Labels, where the runtime told them.
+    /// Labels, if the runtime provided them.
     pub labels: BTreeMap<String, String>,
-    /// Whether it is in its node's network.
+    /// Whether it uses the host network.
     pub host_network: bool,
     /// Name of its node.
     pub node: Option<String>,
     /// Identity of its node.
     pub node_id: String,
-    /// For how many seconds there has been one.
+    /// Age in seconds.
     pub age_s: u64,
 }
 
-/// A port of the switch with a pod (or virtual machine) behind it.
+/// A switch port attached to a pod or virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodStatus {
-    /// Kubernetes namespace, where the runtime told it.
+    /// Kubernetes namespace, if the runtime provided it.
     pub namespace: Option<String>,
-    /// Pod name, where the runtime told it.
+    /// Pod name, if the runtime provided it.
     pub name: Option<String>,
     /// Container id.
     pub container_id: String,
@@ -426,17 +427,17 @@ pub struct PodStatus {
     pub traffic: PortTotals,
     /// Packets of the pod that the kernel dropped before the switch saw them.
     pub kernel_dropped: u64,
-    /// Ports of the node that lead to it.
+    /// Host ports forwarded to the pod.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub host_ports: Vec<HostPortStatus>,
 }
 
-/// A port of the node that leads to a pod.
+/// A host port forwarded to a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPortStatus {
     /// The protocol.
     pub protocol: Protocol,
-    /// The node's address; absent: all that have node ports.
+    /// The host address; if absent, all addresses that serve node ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_ip: Option<IpAddr>,
     /// The node's port.
@@ -449,28 +450,28 @@ pub struct HostPortStatus {
 }
 
 impl PodStatus {
-    /// The port as people call it.
+    /// Returns the display name of the port.
     pub fn title(&self) -> String {
         match (&self.namespace, &self.name) {
             (Some(namespace), Some(name)) => format!("{namespace}/{name}"),
             (None, Some(name)) => name.clone(),
-            // A device of the host: nothing else tells one from another.
+            // Host devices differ only in their interface name.
             (_, None) if self.netns.is_none() => self.ifname.clone(),
             (_, None) => self.container_id.chars().take(16).collect(),
         }
     }
 }
 
-/// All counters of the node, in packets as on a wire.
+/// The node's packet counters. Each segment of a GSO frame counts as one packet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountersReport {
-    /// Came in through a port or the tunnel.
+    /// Received from a port or the tunnel.
     pub received: u64,
-    /// Made by the switch: replies, ICMP errors, fragments.
+    /// Generated by the switch: replies, ICMP errors, fragments.
     pub originated: u64,
-    /// Taken by a port or the underlay.
+    /// Sent to a port or the underlay.
     pub delivered: u64,
-    /// Asked of the switch itself.
+    /// Requests handled by the switch itself.
     pub answered: u64,
     /// Received and not yet accounted for: 0 whenever the switch is idle.
     pub queued: i64,
@@ -480,39 +481,39 @@ pub struct CountersReport {
     pub delivered_bytes: u64,
     /// Dropped, by reason; reasons that never occurred are left out.
     pub dropped: BTreeMap<String, u64>,
-    /// Drops of tunnel packets by sender, the latest first, at most 64.
+    /// Dropped tunnel packets by sender, most recent first; at most 64 entries.
     pub offenders: Vec<Offender>,
-    /// Gossip datagrams that were refused, by reason.
+    /// Rejected gossip datagrams, by reason.
     pub gossip_refused: BTreeMap<String, u64>,
-    /// What the kernel dropped before it was received: no part of the sums above.
+    /// Packets the kernel dropped before the switch received them; not included above.
     pub kernel_dropped: KernelDropped,
-    /// How often the kernel refused what it otherwise takes, so that a slower way was taken.
+    /// How often the kernel rejected an offload, forcing a slower path.
     pub fallbacks: Vec<FallbackCount>,
-    /// What became of this node's own probes of the paths to others.
+    /// Counters of the path probes that this node sends.
     pub probes: ProbesReport,
 }
 
-/// Probes of the paths to other nodes, since the daemon was started. Those of other nodes are counted as packets that
-/// were answered.
+/// Path probe counters since the daemon started. Probes from other nodes count as `answered`
+/// packets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbesReport {
-    /// Sent; they are among the packets originated.
+    /// Probes sent; included in `originated`.
     pub sent: u64,
-    /// Replies.
+    /// Replies received.
     pub replies: u64,
-    /// Replies that came too late, or that nobody had asked for.
+    /// Late or unsolicited replies.
     pub unasked: u64,
 }
 
-/// Packets that the kernel dropped before the switch saw them, since the daemon was started. What the
-/// kernel had merged counts as one.
+/// Packets dropped by the kernel before they reached the switch, since the daemon started. A
+/// coalesced (GRO) packet counts as one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KernelDropped {
     /// At the tunnel's receive buffer, or with a wrong outer checksum.
     pub tunnel: u64,
-    /// On the way from the node itself.
+    /// Sent by the host.
     pub host: u64,
-    /// On the way from the pods and the devices of the host.
+    /// Sent by pods and host devices.
     pub ports: u64,
 }
 
@@ -523,90 +524,90 @@ pub struct FallbackCount {
     pub name: CapabilityName,
     /// Where it was lost.
     pub at: Place,
-    /// How often, trials included, since the daemon was started.
+    /// Count since the daemon started, including failed retries.
     pub count: u64,
 }
 
-/// Somebody whose tunnel packets were refused.
+/// A sender of rejected tunnel packets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offender {
     /// Underlay address.
     pub address: IpAddr,
-    /// Why.
+    /// The drop reason.
     pub reason: String,
     /// Reports seen; under a flood not every packet is reported.
     pub reports: u64,
 }
 
-/// The policies that are in force on this node, and what was counted of them.
+/// The policies enforced on this node and their counters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoliciesReport {
-    /// What they do.
+    /// The enforcement mode.
     pub enforcement: PolicyEnforcement,
-    /// Changes whenever anything about them does.
+    /// Changes whenever the policies change.
     pub generation: u64,
-    /// Addresses of pods that they may be about, of all nodes.
+    /// Number of pod addresses, cluster-wide, to which policies may apply.
     pub addresses: usize,
-    /// Denials that no event told of one by one, since the daemon was started.
+    /// Denials whose individual events were suppressed, since the daemon started.
     pub denials_untold: u64,
     /// All policies, by tier and name.
     pub policies: Vec<PolicyCounts>,
 }
 
-/// What the policies of a node do.
+/// The policy enforcement mode of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PolicyEnforcement {
-    /// Nothing: there are none.
+    /// There are no policies.
     Off,
-    /// They are in force.
+    /// Policies are enforced.
     On,
-    /// What they deny is counted, and passes.
+    /// Denied traffic is counted but forwarded.
     Audit,
-    /// They are not known yet: pods are shut off.
+    /// Policies are not loaded yet, so pod traffic is denied.
     Pending,
 }
 
-/// What was counted of a policy on this node, since it was last changed.
+/// The counters of a policy on this node since it last changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyCounts {
     /// `admin`, `namespace` or `baseline`.
     pub tier: String,
-    /// `namespace/name`, or the name of a policy of the cluster.
+    /// `namespace/name`, or the name of a cluster-wide policy.
     pub name: String,
-    /// Packets denied since the policy isolates their sender, and no rule of any policy accepts them.
+    /// Packets denied because the policy isolates their source and no rule allows them.
     pub denied_egress: u64,
-    /// The same of their receiver.
+    /// Packets denied because the policy isolates their destination and no rule allows them.
     pub denied_ingress: u64,
     /// Its rules.
     pub rules: Vec<PolicyRuleCounts>,
 }
 
-/// What was counted of a rule on this node, since it was last changed.
+/// The counters of a rule on this node since it last changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyRuleCounts {
     /// `egress` or `ingress`.
     pub direction: String,
-    /// Its place in the policy's list for that direction, from 0.
+    /// Zero-based index in the policy's rules for that direction.
     pub rule: u32,
-    /// Flows that it decided about, or passed on to the next tier. A rule with 0 was of no use on this node.
+    /// Flows that it decided or passed to the next tier. 0 means unused on this node.
     pub matched: u64,
     /// Packets that it denied.
     pub denied: u64,
 }
 
-/// Asks for a port on an existing interface of the host.
+/// A request to attach an existing host interface as a port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortRequest {
     /// The host's interface: one end of a veth pair, or a tap.
     pub device: String,
-    /// MAC address of the interface behind it.
+    /// MAC address of the guest interface.
     pub mac: Mac,
 }
 
-/// An error.
+/// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorBody {
-    /// What failed, on what, why, and what to do.
+    /// The operation, object, cause and suggested fix.
     pub error: String,
 }

@@ -1,4 +1,4 @@
-//! Policies as they are told: whom each is for, and what was counted of its rules.
+//! Policy types of the admin API: selected pods and rule counters.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct PolicyStatus {
     /// `kind` of its manifest.
     pub kind: String,
-    /// Its namespace; empty for one of the cluster.
+    /// Its namespace; empty for a cluster-wide policy.
     pub namespace: String,
     /// Its name.
     pub name: String,
@@ -15,20 +15,20 @@ pub struct PolicyStatus {
     pub tier: String,
     /// Its priority, where its kind has one.
     pub priority: Option<u16>,
-    /// The pods that it is for, as `namespace/name`.
+    /// The pods it selects, as `namespace/name`.
     pub pods: Vec<String>,
-    /// Its rules for what pods are sent. `None`: it says nothing about that.
+    /// Ingress rules; `None` if the policy does not apply to ingress.
     pub ingress: Option<DirectionStatus>,
-    /// Its rules for what pods send. `None`: it says nothing about that.
+    /// Egress rules; `None` if the policy does not apply to egress.
     pub egress: Option<DirectionStatus>,
 }
 
-/// What a policy says about one direction.
+/// The rules of a policy for one direction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectionStatus {
     /// Its rules.
     pub rules: Vec<RuleStatus>,
-    /// Packets that were denied since it isolates a pod, and no rule matched.
+    /// Packets denied because the policy isolates a pod and no rule matched.
     pub denied: u64,
 }
 
@@ -39,7 +39,7 @@ pub struct RuleStatus {
     pub name: Option<String>,
     /// `accept`, `deny` or `pass`.
     pub action: String,
-    /// Times that it decided, or passed on to the next tier: once for a flow, and for each packet of what is no flow.
+    /// Times it decided or passed to the next tier: once per flow, or per packet if untracked.
     pub matched: u64,
     /// Packets that it denied.
     pub denied: u64,
@@ -54,7 +54,7 @@ impl PolicyStatus {
         format!("{}/{}", self.namespace, self.name)
     }
 
-    /// The rules that never matched anything: `ingress[0]`.
+    /// Returns the rules that never matched, such as `ingress[0]`.
     pub fn unused(&self) -> Vec<String> {
         let of = |direction: &str, status: &Option<DirectionStatus>| {
             let rules = status.iter().flat_map(|status| status.rules.iter().enumerate());

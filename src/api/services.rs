@@ -1,11 +1,11 @@
-//! Services, their endpoints and the flows to them, as the admin socket tells them.
+//! Service, endpoint and flow types of the admin API.
 
 use std::net::{IpAddr, SocketAddr};
 
 use conf::cluster::{Protocol, ServiceType};
 use serde::{Deserialize, Serialize};
 
-/// A Service, with what it was given.
+/// A Service with its allocated addresses and ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceStatus {
     /// Its namespace.
@@ -15,38 +15,38 @@ pub struct ServiceStatus {
     /// Its `spec.type`.
     #[serde(rename = "type")]
     pub kind: ServiceType,
-    /// Whether it is without an address by its own wish (`clusterIP: None`).
+    /// Whether it is headless (`clusterIP: None`).
     pub headless: bool,
-    /// Its cluster-wide addresses, the primary one first.
+    /// Its cluster IPs, the primary one first.
     pub cluster_ips: Vec<IpAddr>,
-    /// Its addresses for the world: those of load balancers, and `spec.externalIPs`.
+    /// Its LoadBalancer IPs and `spec.externalIPs`.
     pub external_ips: Vec<IpAddr>,
-    /// The name that it stands for (`type: ExternalName`).
+    /// The target of an `ExternalName` Service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external_name: Option<String>,
     /// Its ports.
     pub ports: Vec<ServicePortStatus>,
-    /// Endpoints that take new connections.
+    /// Number of endpoints that accept new connections.
     pub ready: usize,
-    /// All endpoints.
+    /// Total number of endpoints.
     pub endpoints: usize,
     /// Why it is not served at all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
-    /// What else it should have, and has not.
+    /// Problems that leave it only partly served.
     pub problems: Vec<String>,
 }
 
 /// A port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePortStatus {
-    /// Its name; empty for an only port without one.
+    /// Its name; may be empty if the Service has only one port.
     pub name: String,
     /// Its protocol.
     pub protocol: Protocol,
     /// Its number.
     pub port: u16,
-    /// Its number at every node.
+    /// Its node port.
     pub node_port: Option<u16>,
 }
 
@@ -67,44 +67,45 @@ pub struct EndpointStatus {
     pub node: Option<String>,
     /// The zone that it is in.
     pub zone: Option<String>,
-    /// Whether it takes new connections.
+    /// Whether it accepts new connections.
     pub ready: bool,
-    /// Whether it answers, though it may be terminating.
+    /// Whether it is serving, even if terminating.
     pub serving: bool,
     /// Whether it is being deleted.
     pub terminating: bool,
-    /// Flows to it through this node's switch, open connections among them: when it terminates and this is 0 on all
-    /// nodes, nobody is left.
+    /// Flows to it through this node's switch, including open connections. A terminating endpoint
+    /// is drained when this is 0 on all nodes.
     pub flows: u32,
 }
 
-/// A flow that this node's switch follows: to a Service, or of a pod to which policies apply.
+/// A tracked connection: to a Service, or of a pod that policies select.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlowStatus {
-    /// The protocol: `TCP`, `UDP`, `SCTP`, `ICMP` (echo; the identifier is the client's port), or `IP` and a number.
+    /// `TCP`, `UDP`, `SCTP`, `ICMP` (echo, with the identifier as client port), or `IP` and a
+    /// protocol number.
     pub protocol: String,
-    /// Who asks.
+    /// The client's address.
     pub client: SocketAddr,
     /// The client's pod, as `namespace/name`.
     pub client_pod: Option<String>,
-    /// `namespace/name:port` of the Service; `None` when it has the frontend no more, and for a flow to no Service, whose
-    /// frontend is its endpoint.
+    /// `namespace/name:port` of the Service. `None` if the Service no longer has this frontend, or
+    /// if the flow is not to a Service, in which case `frontend` equals `endpoint`.
     pub service: Option<String>,
-    /// Where the client sends to.
+    /// The original destination, before DNAT.
     pub frontend: SocketAddr,
-    /// Who serves.
+    /// The destination after DNAT.
     pub endpoint: SocketAddr,
     /// The endpoint's pod, as `namespace/name`.
     pub endpoint_pod: Option<String>,
-    /// Whom the endpoint sees: the client, unless the switch takes its place.
+    /// The source that the endpoint sees: the client's address unless SNAT applies.
     pub seen_as: SocketAddr,
-    /// The state, by the names of `conntrack -L`.
+    /// The state, named as in `conntrack -L`.
     pub state: String,
     /// Milliseconds since its first packet.
     pub age_ms: u64,
     /// Milliseconds since its last packet.
     pub idle_ms: u64,
-    /// Milliseconds until it is forgotten if nothing more comes.
+    /// Milliseconds until it expires if it stays idle.
     pub expires_ms: u64,
     /// Packets from the client.
     pub packets_sent: u64,
@@ -116,26 +117,26 @@ pub struct FlowStatus {
     pub bytes_received: u64,
 }
 
-/// Which flows are wanted.
+/// A filter for listing flows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlowsQuery {
-    /// At most so many.
+    /// Maximum number of flows to return.
     pub max: Option<usize>,
-    /// Only those to this Service, `NAMESPACE/NAME` or `NAMESPACE/NAME:PORT`.
+    /// Only flows to this Service, `NAMESPACE/NAME` or `NAMESPACE/NAME:PORT`.
     pub service: Option<String>,
-    /// Only those of this client, an address or `NAMESPACE/POD`.
+    /// Only flows from this client, an address or `NAMESPACE/POD`.
     pub client: Option<String>,
 }
 
-/// Flows, and whether these are all.
+/// The response to a [`FlowsQuery`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlowsReport {
-    /// The flows, in no order that means anything.
+    /// The flows, in unspecified order.
     pub flows: Vec<FlowStatus>,
-    /// Whether there are more than were asked for.
+    /// Whether the list was truncated.
     pub more: bool,
-    /// Entries of the table that are in use.
+    /// Flow table entries in use.
     pub used: usize,
-    /// Entries that the table has.
+    /// Capacity of the flow table.
     pub capacity: usize,
 }
