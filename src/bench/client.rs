@@ -1,4 +1,4 @@
-//! The side that asks for measurements.
+//! The benchmark client.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -8,29 +8,32 @@ use anyhow::{Context, Result, anyhow, bail};
 
 use super::connections::{self, Sender};
 use super::control::{Answer, Control, Done, MESSAGE_LIMIT, Report, Request, Token, VERSION};
-use super::crew::Crew;
+use super::group::ThreadGroup;
 use super::{
     Direction, Outcome, Plan, Protocol, Test, connects, datagrams, round_trip, streams, syscall,
 };
 
-/// How long the server may take to accept a connection.
+/// Timeout for connecting to the server.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long to look for the server's explanation of why it has gone.
+/// Time to wait for the server's error message after an I/O error.
 const EXPLANATION_LIMIT: Duration = Duration::from_millis(500);
 
-const OUT_OF_TURN: &str =
-    "the server says something that is not its turn: use the same version of weft on both sides";
+const UNEXPECTED_MESSAGE: &str =
+    "unexpected message from the server: use the same version of weft on both sides";
 
-/// Measures against the [`Server`](super::Server) at `server`, from the network namespace of the calling
-/// thread.
+/// Runs a measurement against the [`Server`](super::Server) at `server`, from the calling thread's
+/// network namespace.
 ///
 /// # Errors
-/// When the plan exceeds a limit, no server answers, it refuses, or the traffic breaks off.
+/// When the plan exceeds a limit, the server is unreachable or refuses, or the traffic fails.
 pub fn run(server: SocketAddr, plan: &Plan) -> Result<Outcome> {
     plan.check()?;
     let stream = TcpStream::connect_timeout(&server, CONNECT_LIMIT).map_err(|error| {
-        anyhow!("no benchmark server answers at {server}: {error}; run `weft bench serve` there")
+        anyhow!(
+            "cannot connect to the benchmark server at {server}: {error}; run `weft bench serve` \
+             there"
+        )
     })?;
     let what = || format!("measuring against {server}");
     let mut control = Control::new(stream, None).with_context(what)?;
@@ -47,30 +50,34 @@ pub fn run(server: SocketAddr, plan: &Plan) -> Result<Outcome> {
     outcome.map_err(|error| explain(&mut control, error)).with_context(what)
 }
 
-/// What the server says about why it has ended the measurement, or else `error`.
+/// Replaces an I/O error with the server's error message, if it sent one.
 fn explain(control: &mut Control, error: anyhow::Error) -> anyhow::Error {
     if !error.is::<io::Error>() {
         return error;
     }
     match control.receive(Instant::now() + EXPLANATION_LIMIT) {
-        Ok(Answer::Failed { why }) => anyhow!("the server says: {why}"),
+        Ok(Answer::Failed { why }) => anyhow!("server error: {why}"),
         Ok(_) | Err(_) => error,
     }
 }
 
-/// Asks for the measurement; gives the addresses to send traffic to and the token.
-fn ask(control: &mut Control, server: SocketAddr, plan: &Plan) -> Result<(Vec<SocketAddr>, Token)> {
+/// Requests a measurement and returns the traffic addresses and the token.
+fn request(
+    control: &mut Control,
+    server: SocketAddr,
+    plan: &Plan,
+) -> Result<(Vec<SocketAddr>, Token)> {
     control.send(&Request { version: VERSION, plan: *plan })?;
-    let answer = hear(control).map_err(|error| {
+    let answer = receive_answer(control).map_err(|error| {
         if error.is::<io::Error>() {
-            anyhow!("{error}; is it `weft bench serve`, of the same version, that listens there?")
+            anyhow!("{error}; check that the server is `weft bench serve` of the same version")
         } else {
             error
         }
     });
-    let Answer::Ready { ports, token } = answer? else { bail!(OUT_OF_TURN) };
+    let Answer::Ready { ports, token } = answer? else { bail!(UNEXPECTED_MESSAGE) };
     let at = |port| {
-        // With the scope that a link-local address has.
+        // Copy the address to keep the scope ID of a link-local one.
         let mut address = server;
         address.set_port(port);
         address
@@ -79,21 +86,21 @@ fn ask(control: &mut Control, server: SocketAddr, plan: &Plan) -> Result<(Vec<So
 }
 
 fn wait_for_go(control: &mut Control) -> Result<()> {
-    let Answer::Go = hear(control)? else { bail!(OUT_OF_TURN) };
+    let Answer::Go = receive_answer(control)? else { bail!(UNEXPECTED_MESSAGE) };
     Ok(())
 }
 
 fn finish(control: &mut Control) -> Result<Report> {
     control.send(&Done {})?;
-    let Answer::Report(report) = hear(control)? else { bail!(OUT_OF_TURN) };
+    let Answer::Report(report) = receive_answer(control)? else { bail!(UNEXPECTED_MESSAGE) };
     Ok(report)
 }
 
-/// The server's next message, if it is not that it gives up.
-fn hear(control: &mut Control) -> Result<Answer> {
+/// Receives the server's next message, turning refusals and failures into errors.
+fn receive_answer(control: &mut Control) -> Result<Answer> {
     match control.receive(Instant::now() + MESSAGE_LIMIT)? {
-        Answer::Refused { why } => bail!("the server refuses: {why}"),
-        Answer::Failed { why } => bail!("the server says: {why}"),
+        Answer::Refused { why } => bail!("the server refused the test: {why}"),
+        Answer::Failed { why } => bail!("server error: {why}"),
         answer @ (Answer::Ready { .. } | Answer::Go | Answer::Counted | Answer::Report(_)) => {
             Ok(answer)
         }
@@ -107,7 +114,7 @@ fn throughput(
     count: u16,
     direction: Direction,
 ) -> Result<Outcome> {
-    let (addresses, token) = ask(control, server, plan)?;
+    let (addresses, token) = request(control, server, plan)?;
     let mut connections = Vec::new();
     for sender in direction.senders() {
         for _ in 0..count {
@@ -115,7 +122,7 @@ fn throughput(
         }
     }
     wait_for_go(control)?;
-    let (mut senders, mut receivers) = (Crew::default(), Crew::default());
+    let (mut senders, mut receivers) = (ThreadGroup::default(), ThreadGroup::default());
     let start = Instant::now();
     for (sender, stream) in connections {
         match sender {
@@ -127,12 +134,12 @@ fn throughput(
     receivers.check()?;
     let retransmits = syscall::tcp_counts(senders.streams())?.retransmits;
     let out_of_order = syscall::tcp_counts(receivers.streams())?.out_of_order;
-    // Until the report is here the server may still be counting: the senders go on.
+    // Keep sending until the report arrives, because the server may still be measuring.
     let report = finish(control)?;
     let elapsed = match direction {
         Direction::Send => report.elapsed,
         Direction::Receive => elapsed,
-        // The two differ by what the clocks of busy machines are late.
+        // The two differ by scheduling delays on busy machines.
         Direction::Both => elapsed.max(report.elapsed),
     };
     Ok(Outcome::Throughput {
@@ -144,18 +151,18 @@ fn throughput(
 }
 
 fn rate(control: &mut Control, server: SocketAddr, plan: &Plan, payload: u16) -> Result<Outcome> {
-    let (addresses, token) = ask(control, server, plan)?;
+    let (addresses, token) = request(control, server, plan)?;
     let sockets = datagrams::open(&addresses)?;
     datagrams::greet(control, &sockets, token)?;
     wait_for_go(control)?;
-    let mut senders = Crew::default();
+    let mut senders = ThreadGroup::default();
     let start = Instant::now();
     for socket in sockets {
         datagrams::send(&mut senders, socket, payload)?;
     }
     let (sent, _) = control.measure(start, plan, || senders.sample())?;
     senders.check()?;
-    let Answer::Counted = hear(control)? else { bail!(OUT_OF_TURN) };
+    let Answer::Counted = receive_answer(control)? else { bail!(UNEXPECTED_MESSAGE) };
     drop(senders);
     let report = finish(control)?;
     Ok(Outcome::Rate { sent: sent.done, received: report.received, elapsed: report.elapsed })
@@ -168,13 +175,13 @@ fn round_trip(
     protocol: Protocol,
     payload: u16,
 ) -> Result<Outcome> {
-    let (addresses, token) = ask(control, server, plan)?;
-    // The sockets stay open until the report is here: closed earlier, they would look broken.
+    let (addresses, token) = request(control, server, plan)?;
+    // Keep the sockets open until the report arrives, or the server would see a failure.
     match protocol {
         Protocol::Tcp => {
             let stream = connections::connect(address(&addresses)?, token, Sender::Client)?;
             wait_for_go(control)?;
-            let outcome = round_trip::ask_over_tcp(&stream, payload, plan)?;
+            let outcome = round_trip::measure_tcp(&stream, payload, plan)?;
             finish(control)?;
             Ok(outcome)
         }
@@ -182,7 +189,7 @@ fn round_trip(
             let sockets = datagrams::open(&[address(&addresses)?])?;
             datagrams::greet(control, &sockets, token)?;
             wait_for_go(control)?;
-            let outcome = round_trip::ask_over_udp(&sockets[0], payload, plan)?;
+            let outcome = round_trip::measure_udp(&sockets[0], payload, plan)?;
             finish(control)?;
             Ok(outcome)
         }
@@ -195,21 +202,21 @@ fn connects(
     plan: &Plan,
     parallel: u16,
 ) -> Result<Outcome> {
-    let (addresses, _) = ask(control, server, plan)?;
+    let (addresses, _) = request(control, server, plan)?;
     let address = address(&addresses)?;
     wait_for_go(control)?;
-    let mut crew = Crew::default();
+    let mut group = ThreadGroup::default();
     let start = Instant::now();
     for _ in 0..parallel {
-        connects::connect(&mut crew, address)?;
+        connects::connect(&mut group, address)?;
     }
-    let (made, elapsed) = control.measure(start, plan, || crew.sample())?;
-    drop(crew);
+    let (made, elapsed) = control.measure(start, plan, || group.sample())?;
+    drop(group);
     finish(control)?;
     Ok(Outcome::Connects { count: made.done, failed: made.failed, elapsed })
 }
 
-/// The address of a measurement that has one.
+/// Returns the traffic address of a single-port measurement.
 fn address(addresses: &[SocketAddr]) -> Result<SocketAddr> {
-    addresses.first().copied().context("the server tells no port")
+    addresses.first().copied().context("the server returned no port")
 }

@@ -1,4 +1,4 @@
-//! TCP connections for traffic: each begins with a greeting that says what it belongs to.
+//! TCP traffic connections. Each starts with a greeting that identifies its measurement.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use super::control::{Control, MESSAGE_LIMIT, Token};
 
-/// How long a stranger can hold up those who belong here.
+/// Timeout for the greeting, which bounds how long an unrelated connection can block `accept`.
 const GREETING_LIMIT: Duration = Duration::from_secs(1);
 
 const GREETING_LEN: usize = size_of::<Token>() + 1;
 
-/// Who sends over a connection.
+/// The sending side of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sender {
     Client,
@@ -38,7 +38,7 @@ pub(super) fn connect(address: SocketAddr, token: Token, sender: Sender) -> io::
     Ok(stream)
 }
 
-/// Takes `count` connections of the client at the other end of `control`, over which `sender` sends.
+/// Accepts the `wanted` number of connections per sender from the peer of `control`.
 pub(super) fn accept(
     listener: &TcpListener,
     control: &Control,
@@ -52,12 +52,12 @@ pub(super) fn accept(
     listener.set_nonblocking(true)?;
     while left.iter().any(|(_, count)| *count > 0) {
         if !control.wait_for(Some(listener), until)? {
-            let text = "not all connections for the traffic have arrived";
+            let text = "timed out waiting for the traffic connections";
             return Err(io::Error::new(io::ErrorKind::TimedOut, text));
         }
         let (stream, address) = match listener.accept() {
             Ok(accepted) => accepted,
-            // It was reset before it was taken.
+            // For example, the connection was reset before it was accepted.
             Err(error) if is_transient(&error) => continue,
             Err(error) => return Err(error),
         };
@@ -76,7 +76,7 @@ pub(super) fn accept(
     Ok(streams)
 }
 
-/// Whether the next accept may succeed: accept(2) hands out what has become of a connection.
+/// Returns whether accept(2) can be retried: it also reports errors of pending connections.
 pub(super) fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -84,13 +84,13 @@ pub(super) fn is_transient(error: &io::Error) -> bool {
     )
 }
 
-/// `None` for a stranger.
+/// Reads the greeting. Returns `None` if it is missing or invalid.
 fn read_greeting(mut stream: &TcpStream, token: Token) -> Option<Sender> {
     let mut greeting = [0; GREETING_LEN];
     stream.set_nonblocking(false).ok()?;
     stream.set_read_timeout(Some(GREETING_LIMIT)).ok()?;
     stream.read_exact(&mut greeting).ok()?;
-    let (said, code) = greeting.split_at(size_of::<Token>());
+    let (received, code) = greeting.split_at(size_of::<Token>());
     let sender = [Sender::Client, Sender::Server].into_iter().find(|s| [s.code()] == *code);
-    sender.filter(|_| *said == token)
+    sender.filter(|_| *received == token)
 }

@@ -1,4 +1,4 @@
-//! Connections that are made and closed at once.
+//! The connection rate test.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -8,22 +8,21 @@ use std::time::Duration;
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::connections::is_transient;
-use super::crew::{Crew, STOP_CHECK_INTERVAL};
+use super::group::{STOP_CHECK_INTERVAL, ThreadGroup};
 
-/// How long a connection may take before it counts as failed: less than the second after which TCP asks
-/// again (RFC 6298 §2).
+/// Connect timeout: below TCP's initial retransmission timeout of one second (RFC 6298 §2).
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 
-/// Connections that may wait to be accepted. The kernel grants at most `net.core.somaxconn`.
+/// Listen backlog. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
-/// Starts a thread that connects to `address` and closes, again and again.
-pub(super) fn connect(crew: &mut Crew, address: SocketAddr) -> io::Result<()> {
-    crew.start(None, move |lane| {
-        while !lane.is_stopped() {
+/// Starts a thread that repeatedly connects to `address` and closes the connection.
+pub(super) fn connect(group: &mut ThreadGroup, address: SocketAddr) -> io::Result<()> {
+    group.start(None, move |state| {
+        while !state.is_stopped() {
             let counter = match connect_once(address) {
-                Ok(()) => &lane.done,
-                Err(_) => &lane.failed,
+                Ok(()) => &state.done,
+                Err(_) => &state.failed,
             };
             counter.fetch_add(1, Ordering::Relaxed);
         }
@@ -33,9 +32,9 @@ pub(super) fn connect(crew: &mut Crew, address: SocketAddr) -> io::Result<()> {
 
 fn connect_once(address: SocketAddr) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    // Ends by a reset: closed in order, each would hold its port for a minute (RFC 9293 §3.4.1).
+    // Close with RST: TIME-WAIT would hold each port for a minute (RFC 9293 §3.4.1).
     socket.set_linger(Some(Duration::ZERO))?;
-    // Bounds connect(2), too (socket(7)).
+    // The write timeout also applies to connect(2); see socket(7).
     socket.set_write_timeout(Some(CONNECT_LIMIT))?;
     socket.connect(&address.into())
 }
@@ -48,14 +47,14 @@ pub(super) fn listen(local: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Starts a thread that takes connections and closes them.
-pub(super) fn accept(crew: &mut Crew, listener: TcpListener) -> io::Result<()> {
-    // Bounds accept(2), too (socket(7)).
+/// Starts a thread that accepts connections and closes them.
+pub(super) fn accept(group: &mut ThreadGroup, listener: TcpListener) -> io::Result<()> {
+    // The read timeout also applies to accept(2); see socket(7).
     SockRef::from(&listener).set_read_timeout(Some(STOP_CHECK_INTERVAL))?;
-    crew.start(None, move |lane| {
-        while !lane.is_stopped() {
+    group.start(None, move |state| {
+        while !state.is_stopped() {
             match listener.accept() {
-                Ok(_) => lane.done.fetch_add(1, Ordering::Relaxed),
+                Ok(_) => state.done.fetch_add(1, Ordering::Relaxed),
                 Err(error) if is_transient(&error) => 0,
                 Err(error) => return Err(error),
             };

@@ -5,15 +5,15 @@
 //!    │ Request: version, plan ──────────────▶ │ checks, opens sockets for the traffic
 //!    │ ◀───────── Ready: ports, token; Refused │
 //!    │ ═══ connections, or first datagrams ══▶ │ each begins with the token
-//!    │ ◀─────────────────────────────────── Go │ all are there: both sides start their clocks
-//!    │   warm-up, then the time that counts    │
-//!    │ ◀────────────────────────────── Counted │ only where datagrams flood the way there
+//!    │ ◀─────────────────────────────────── Go │ all arrived: both sides start their clocks
+//!    │   warm-up, then the measured period     │
+//!    │ ◀────────────────────────────── Counted │ UDP rate test only
 //!    │ Done ────────────────────────────────▶ │ stops
 //!    │ ◀─────────────────────── Report; Failed │
 //! ```
 //!
-//! A message is its length in four bytes, big-endian, and JSON. Either side may close the connection at any
-//! time; that ends the measurement.
+//! Each message is a 4-byte big-endian length followed by JSON. Either side can end the measurement
+//! at any time by closing the connection.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -25,71 +25,70 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::crew::Sample;
+use super::group::Sample;
 use super::{Plan, nanoseconds};
 
-/// Version of the messages and of what is sent as traffic.
+/// Version of the control protocol and the traffic format.
 pub(super) const VERSION: u32 = 1;
 
-/// Longest message: a [`Ready`](Answer::Ready) with all ports has below 1 KiB.
+/// Maximum message length. A [`Ready`](Answer::Ready) with all ports is under 1 KiB.
 const MESSAGE_LEN_MAX: usize = 4096;
 
-/// How long the other side may take for a message that it has no reason to wait with. Behind a full
-/// tunnel, seconds are possible.
+/// Timeout for a message that is due immediately. A saturated tunnel can delay it by seconds.
 pub(super) const MESSAGE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Proves that traffic belongs to a measurement.
 pub(super) type Token = [u8; 16];
 
-/// The first part of what a client asks, the same in all versions.
+/// The part of a request that is the same in all protocol versions.
 #[derive(Debug, Deserialize)]
 pub(super) struct Hello {
     pub(super) version: u32,
 }
 
-/// What a client asks.
+/// The client's request for a measurement.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) version: u32,
     pub(super) plan: Plan,
 }
 
-/// What a client says when it has measured.
+/// Sent by the client when it has finished measuring.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Done {}
 
-/// What a server says.
+/// A message from the server.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub(super) enum Answer {
-    /// No. The same in all versions.
+    /// The request is rejected. The format is the same in all protocol versions.
     Refused { why: String },
-    /// Send the traffic here.
+    /// The server is ready for traffic on these ports.
     Ready { ports: Vec<u16>, token: Token },
-    /// Everything is there: start.
+    /// All traffic sockets are connected and the measurement starts.
     Go,
-    /// The server has counted, and the datagrams can end. Before they do, hardly a message would get
-    /// through to it.
+    /// The server has finished counting, so the client can stop sending datagrams. Until it does,
+    /// control messages to the server are unlikely to get through.
     Counted,
-    /// What the server has seen.
+    /// The server's results.
     Report(Report),
-    /// The measurement went wrong at the server.
+    /// The measurement failed on the server.
     Failed { why: String },
 }
 
-/// What the server has seen; zero where a test has no such thing.
+/// The server's results. Fields that do not apply to a test are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     /// Bytes, or datagrams, received.
     pub(super) received: u64,
-    /// In so much time.
+    /// Length of the measured period.
     #[serde(rename = "elapsed_ns", with = "nanoseconds")]
     pub(super) elapsed: Duration,
     pub(super) retransmits: u64,
     pub(super) out_of_order: u64,
 }
 
-/// Tells everything that waits to give up, at once.
+/// A cancellation signal that wakes all waiters.
 #[derive(Debug, Clone)]
 pub(super) struct Stop(Arc<OwnedFd>);
 
@@ -98,17 +97,17 @@ impl Stop {
         Ok(Self(Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)))
     }
 
-    /// There is no way back.
+    /// Sets the signal permanently.
     pub(super) fn set(&self) {
-        // Can only fail when the counter is full, and then it is set, too.
+        // Fails only if the counter is full, in which case the signal is already set.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 }
 
-/// What a wait ended with.
+/// The reason a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wake {
-    /// Something can be done with the descriptor of this index.
+    /// The descriptor at this index is ready.
     Ready(usize),
     TimedOut,
     Stopped,
@@ -143,7 +142,7 @@ pub(super) fn wait(
     }
 }
 
-/// One end of a control connection. Nothing that it does takes longer than it is told.
+/// One end of a control connection. Every operation has a deadline.
 #[derive(Debug)]
 pub(super) struct Control {
     stream: TcpStream,
@@ -184,13 +183,13 @@ impl Control {
         parse(&self.receive_bytes(until)?)
     }
 
-    /// One message as it came.
+    /// Receives one message without parsing it.
     pub(super) fn receive_bytes(&mut self, until: Instant) -> io::Result<Vec<u8>> {
         let mut len = [0; 4];
         self.read_exact(&mut len, until)?;
         let len = usize::try_from(u32::from_be_bytes(len)).map_err(io::Error::other)?;
         if len > MESSAGE_LEN_MAX {
-            let text = "what it says is no message of a measurement";
+            let text = "received data that is not a benchmark message";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         let mut text = vec![0; len];
@@ -209,7 +208,7 @@ impl Control {
         Ok(())
     }
 
-    /// Waits until what failed with `error` may succeed; fails if it never will.
+    /// Waits until the operation that failed with `error` can be retried, or returns a fatal error.
     fn wait_out(&self, error: io::Error, flags: PollFlags, until: Instant) -> io::Result<()> {
         if error.kind() == io::ErrorKind::Interrupted {
             return Ok(());
@@ -219,13 +218,13 @@ impl Control {
         }
         match wait(&[(&self.stream, flags)], self.stop.as_ref(), until)? {
             Wake::Ready(_) => Ok(()),
-            Wake::TimedOut => Err(silent()),
+            Wake::TimedOut => Err(timed_out()),
             Wake::Stopped => Err(stopped()),
         }
     }
 
-    /// Lets traffic that began at `start` warm up, then tells what `sample` counts more at the end of the
-    /// measurement than at its beginning, and the time between the two.
+    /// Waits out the warm-up that began at `start`, then returns the increase of `sample` over the
+    /// measured period and the length of that period.
     pub(super) fn measure(
         &self,
         start: Instant,
@@ -234,18 +233,18 @@ impl Control {
     ) -> io::Result<(Sample, Duration)> {
         self.idle_until(start + plan.warm_up)?;
         let (from, before) = (Instant::now(), sample());
-        // Not from `start`: a late beginning makes no short measurement.
+        // Relative to `from`, so that a late start does not shorten the measurement.
         self.idle_until(from + plan.duration)?;
         let (elapsed, after) = (from.elapsed(), sample());
         Ok((after.since(before), elapsed))
     }
 
-    /// Waits for `until`; fails if the other side goes away before.
+    /// Waits for `until`. Fails if the peer disconnects first.
     pub(super) fn idle_until(&self, until: Instant) -> io::Result<()> {
         self.wait_for(None, until).map(drop)
     }
 
-    /// Whether the other side says or ends something before `until`.
+    /// Returns whether the peer sends data or disconnects before `until`.
     pub(super) fn has_message(&self, until: Instant) -> io::Result<bool> {
         match wait(&[(&self.stream, PollFlags::IN)], self.stop.as_ref(), until)? {
             Wake::Ready(_) => Ok(true),
@@ -254,14 +253,14 @@ impl Control {
         }
     }
 
-    /// Waits for `source` to be readable, at most until `until`, and tells whether it is; fails if the other
-    /// side goes away before.
+    /// Returns whether `source` becomes readable before `until`. Fails if the peer disconnects
+    /// first.
     pub(super) fn wait_for(&self, source: Option<&dyn AsFd>, until: Instant) -> io::Result<bool> {
-        // Also where there is always something to read: strangers may see to that.
+        // Check the deadline first: unrelated traffic can keep `source` readable forever.
         if Instant::now() >= until {
             return Ok(false);
         }
-        // Not for a message: that may come early, and is read when it is its turn.
+        // Poll only for hangup: a message may arrive early and is read later.
         let mut sources: Vec<(&dyn AsFd, PollFlags)> = vec![(&self.stream, PollFlags::RDHUP)];
         sources.extend(source.map(|source| (source, PollFlags::IN)));
         match wait(&sources, self.stop.as_ref(), until)? {
@@ -275,16 +274,16 @@ impl Control {
 
 pub(super) fn parse<T: DeserializeOwned>(message: &[u8]) -> io::Result<T> {
     serde_json::from_slice(message).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("a message is not understood: {error}"))
+        io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse message: {error}"))
     })
 }
 
 fn closed() -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, "the other side has closed the connection")
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection")
 }
 
-fn silent() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the other side says nothing any more")
+fn timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the peer")
 }
 
 fn stopped() -> io::Error {

@@ -1,4 +1,4 @@
-//! UDP: as many datagrams as a thread can send, and counting what arrives.
+//! The UDP packet rate test.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -6,22 +6,22 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::control::{Control, MESSAGE_LIMIT, Token};
-use super::crew::{Crew, STOP_CHECK_INTERVAL};
+use super::group::{STOP_CHECK_INTERVAL, ThreadGroup};
 use super::syscall::Burst;
 
-/// Kernel memory for received datagrams of one measurement, 4 MiB: some milliseconds of small ones, which
-/// is what a receiver waits for its turn on a busy machine.
+/// Total receive buffer size per measurement. 4 MiB holds a few milliseconds of small datagrams,
+/// which covers the scheduling delay on a busy machine.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// How often a client says where its datagrams come from until all have been heard.
+/// Interval at which the client repeats its greeting until the server has received all of them.
 const GREETING_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Opens sockets that take datagrams at `local`.
+/// Binds `count` receiving sockets to `local`.
 pub(super) fn bind(local: SocketAddr, count: u16) -> io::Result<Vec<UdpSocket>> {
     let bind = |_| {
         let socket = UdpSocket::bind(local)?;
         let len = RECEIVE_BUFFER / usize::from(count.max(1));
-        // Beyond the machine's limit (`net.core.rmem_max`) only for an administrator.
+        // Exceeding `net.core.rmem_max` requires privileges.
         if rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, len).is_err() {
             rustix::net::sockopt::set_socket_recv_buffer_size(&socket, len)?;
         }
@@ -44,14 +44,14 @@ pub(super) fn open(addresses: &[SocketAddr]) -> io::Result<Vec<UdpSocket>> {
     addresses.iter().map(open).collect()
 }
 
-/// Shows the server where the datagrams of each socket come from, until it says something.
+/// Sends the token from each socket until the server responds, so that it learns their addresses.
 pub(super) fn greet(control: &Control, sockets: &[UdpSocket], token: Token) -> io::Result<()> {
     let until = Instant::now() + MESSAGE_LIMIT;
     while Instant::now() < until {
         for socket in sockets {
             match socket.send(&token) {
                 Ok(_) => {}
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -62,19 +62,24 @@ pub(super) fn greet(control: &Control, sockets: &[UdpSocket], token: Token) -> i
     Err(io::Error::new(io::ErrorKind::TimedOut, "no datagram has reached the server"))
 }
 
-/// Waits until every socket has been greeted by the client at the other end of `control`, and from then on
-/// hears only that.
-pub(super) fn meet(control: &Control, sockets: &[UdpSocket], token: Token) -> io::Result<()> {
+/// Waits for a greeting from the peer of `control` on every socket, and connects the socket to the
+/// greeting's source.
+pub(super) fn await_greetings(
+    control: &Control,
+    sockets: &[UdpSocket],
+    token: Token,
+) -> io::Result<()> {
     let peer = control.peer()?;
     let until = Instant::now() + MESSAGE_LIMIT;
     for socket in sockets {
         socket.set_nonblocking(true)?;
         loop {
             if !control.wait_for(Some(socket), until)? {
-                let text = "the first datagrams have not arrived: is UDP open on all ports?";
+                let text =
+                    "timed out waiting for the first datagrams: is UDP allowed on all ports?";
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
-            // One byte more, to tell a longer datagram.
+            // One extra byte to detect longer datagrams.
             let mut greeting = [0; size_of::<Token>() + 1];
             match socket.recv_from(&mut greeting) {
                 Ok((len, from)) if greeting[..len] == token && from.ip() == peer => {
@@ -82,7 +87,7 @@ pub(super) fn meet(control: &Control, sockets: &[UdpSocket], token: Token) -> io
                     break;
                 }
                 Ok(_) => {}
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -92,14 +97,14 @@ pub(super) fn meet(control: &Control, sockets: &[UdpSocket], token: Token) -> io
 }
 
 /// Starts a thread that sends datagrams with `payload` bytes through `socket`.
-pub(super) fn send(crew: &mut Crew, socket: UdpSocket, payload: u16) -> io::Result<()> {
+pub(super) fn send(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) -> io::Result<()> {
     socket.set_write_timeout(Some(STOP_CHECK_INTERVAL))?;
-    crew.start(None, move |lane| {
+    group.start(None, move |state| {
         let mut burst = Burst::new(payload.into());
-        while !lane.is_stopped() {
+        while !state.is_stopped() {
             match burst.send(&socket) {
-                Ok(sent) => lane.done.fetch_add(sent, Ordering::Relaxed),
-                Err(error) if is_passing(&error) => lane.failed.fetch_add(1, Ordering::Relaxed),
+                Ok(sent) => state.done.fetch_add(sent, Ordering::Relaxed),
+                Err(error) if is_retryable(&error) => state.failed.fetch_add(1, Ordering::Relaxed),
                 Err(error) => return Err(error),
             };
         }
@@ -108,14 +113,14 @@ pub(super) fn send(crew: &mut Crew, socket: UdpSocket, payload: u16) -> io::Resu
 }
 
 /// Starts a thread that counts the datagrams with up to `payload` bytes that `socket` receives.
-pub(super) fn receive(crew: &mut Crew, socket: UdpSocket, payload: u16) -> io::Result<()> {
+pub(super) fn receive(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) -> io::Result<()> {
     socket.set_read_timeout(Some(STOP_CHECK_INTERVAL))?;
-    crew.start(None, move |lane| {
+    group.start(None, move |state| {
         let mut burst = Burst::new(payload.into());
-        while !lane.is_stopped() {
+        while !state.is_stopped() {
             match burst.receive(&socket) {
-                Ok(received) => lane.done.fetch_add(received, Ordering::Relaxed),
-                Err(error) if is_passing(&error) => 0,
+                Ok(received) => state.done.fetch_add(received, Ordering::Relaxed),
+                Err(error) if is_retryable(&error) => 0,
                 Err(error) => return Err(error),
             };
         }
@@ -123,9 +128,9 @@ pub(super) fn receive(crew: &mut Crew, socket: UdpSocket, payload: u16) -> io::R
     })
 }
 
-/// Whether the same call may succeed later: queues are full, nothing is there, or an earlier datagram was
-/// answered by an ICMP error, which the kernel tells with the next call (ip(7), udp(7)).
-pub(super) fn is_passing(error: &io::Error) -> bool {
+/// Returns whether the call can be retried: a queue is full or empty, or the kernel is reporting an
+/// ICMP error for an earlier datagram (ip(7), udp(7)).
+pub(super) fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock

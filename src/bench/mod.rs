@@ -1,7 +1,7 @@
-//! A traffic generator: what TCP and UDP reach between two places, measured by real sockets.
+//! A traffic generator that measures TCP and UDP performance with real sockets.
 //!
-//! A [`Server`] waits in one network namespace; [`run`] measures against it from another. Neither knows
-//! anything about Weft, so the same figures can be taken over any network, with and without a tunnel.
+//! A [`Server`] listens in one network namespace and [`run`] measures against it from another.
+//! Neither depends on Weft, so the same tests work on any network, with or without a tunnel.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -19,17 +19,17 @@
 //! # }
 //! ```
 //!
-//! Each measurement has one TCP connection for its control ([`control`]) and sockets of its own for its
-//! traffic, on ports that the kernel chooses and the server tells. Blocking sockets, one thread each: what
-//! is measured is the network, not an event loop. A server faces whoever can reach it, so it limits
-//! everything, waits for nobody forever, and sends no more than a TCP connection or an answer to a datagram.
+//! Each measurement has one TCP control connection ([`control`]) and its own traffic sockets, on
+//! ephemeral ports that the server announces. Each socket is blocking and has its own thread, so no
+//! event loop affects the results. The server does not authenticate clients. It therefore limits
+//! all resources, bounds every wait, and sends only on TCP connections or in reply to a datagram.
 
 mod client;
 mod connections;
 mod connects;
 mod control;
-mod crew;
 mod datagrams;
+mod group;
 mod round_trip;
 mod server;
 mod streams;
@@ -45,63 +45,64 @@ use connections::Sender;
 pub use client::run;
 pub use server::Server;
 
-/// The port of a server where no other is asked for.
+/// The default server port.
 pub const DEFAULT_PORT: u16 = 5281;
 
-/// Most TCP connections, UDP flows or connecting threads of one measurement: more than any machine has
-/// CPUs to drive, few enough that a server can give them to several clients.
+/// Maximum number of TCP connections, UDP flows or connecting threads per measurement: enough to
+/// saturate a machine's CPUs, while a server can still handle several clients.
 pub const LANES_MAX: u16 = 64;
 
-/// Longest UDP payload: what fits an IPv4 packet (RFC 768, RFC 791: 65 535 − 20 − 8).
+/// Maximum UDP payload in an IPv4 packet (RFC 768, RFC 791: 65 535 − 20 − 8).
 pub const PAYLOAD_LEN_MAX: u16 = 65_507;
 
-/// Shortest payload of a round trip: the number by which a datagram's answer is recognised.
+/// Minimum round-trip payload: the sequence number that matches a response to its request.
 pub const ROUND_TRIP_PAYLOAD_LEN_MIN: u16 = 8;
 
-/// Longest warm-up and longest measurement.
+/// Maximum length of the warm-up and of the measured period.
 pub const DURATION_MAX: Duration = Duration::from_secs(3600);
 
-/// What is measured.
+/// The kind of measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "test", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Test {
-    /// Bytes that arrive over TCP connections which are always full.
+    /// Throughput of saturated TCP connections.
     TcpThroughput {
         /// Connections in each direction, 1 to [`LANES_MAX`].
         streams: u16,
-        /// Who sends.
+        /// The direction of the traffic.
         direction: Direction,
     },
-    /// Datagrams that arrive when the client sends as many as it can.
+    /// Rate of datagrams received while the client sends at full speed.
     UdpRate {
         /// Bytes of UDP payload, 1 to [`PAYLOAD_LEN_MAX`].
         payload: u16,
         /// Sockets, each with a sending thread of its own, 1 to [`LANES_MAX`].
         flows: u16,
     },
-    /// Time until an answer comes, when one request is on its way at a time.
+    /// Round-trip time with one request in flight.
     RoundTrip {
-        /// How.
+        /// The transport protocol.
         protocol: Protocol,
-        /// Bytes of the request and of the answer, [`ROUND_TRIP_PAYLOAD_LEN_MIN`] to [`PAYLOAD_LEN_MAX`].
+        /// Request and response size in bytes, [`ROUND_TRIP_PAYLOAD_LEN_MIN`] to
+        /// [`PAYLOAD_LEN_MAX`].
         payload: u16,
     },
-    /// TCP connections that can be made and closed.
+    /// Rate at which TCP connections are opened and closed.
     ConnectRate {
-        /// Threads that connect, each again and again, 1 to [`LANES_MAX`].
+        /// Number of connecting threads, 1 to [`LANES_MAX`].
         parallel: u16,
     },
 }
 
-/// Who sends, seen from the client.
+/// The direction of traffic, from the client's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Direction {
-    /// The client.
+    /// The client sends.
     Send,
-    /// The server.
+    /// The server sends.
     Receive,
-    /// Both at once, over connections of their own.
+    /// Both send at once, over separate connections.
     Both,
 }
 
@@ -116,26 +117,26 @@ impl Direction {
     }
 }
 
-/// A protocol that payload travels in.
+/// A transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Protocol {
-    /// TCP, without delay (`TCP_NODELAY`).
+    /// TCP with `TCP_NODELAY`.
     Tcp,
     /// UDP.
     Udp,
 }
 
-/// A measurement to make.
+/// The parameters of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// What is measured.
+    /// The test to run.
     pub test: Test,
-    /// How long the traffic runs before anything counts, at most [`DURATION_MAX`].
+    /// Time the traffic runs before measurement starts, at most [`DURATION_MAX`].
     #[serde(rename = "warm_up_ns", with = "nanoseconds")]
     pub warm_up: Duration,
-    /// How long it is measured after that, at most [`DURATION_MAX`], not 0.
+    /// Length of the measured period: nonzero and at most [`DURATION_MAX`].
     #[serde(rename = "duration_ns", with = "nanoseconds")]
     pub duration: Duration,
 }
@@ -149,7 +150,7 @@ impl Plan {
             Test::ConnectRate { parallel } => (parallel, "parallel connections"),
             Test::RoundTrip { .. } => (1, "streams"),
         };
-        ensure!((1..=LANES_MAX).contains(&lanes), "{lanes} {what}: give 1 to {LANES_MAX}");
+        ensure!((1..=LANES_MAX).contains(&lanes), "{lanes} {what}: must be 1 to {LANES_MAX}");
         let (payload, least) = match self.test {
             Test::UdpRate { payload, .. } => (payload, 1),
             Test::RoundTrip { payload, .. } => (payload, ROUND_TRIP_PAYLOAD_LEN_MIN),
@@ -157,86 +158,85 @@ impl Plan {
         };
         ensure!(
             (least..=PAYLOAD_LEN_MAX).contains(&payload),
-            "a payload of {payload} bytes: give {least} to {PAYLOAD_LEN_MAX}"
+            "payload of {payload} bytes: must be {least} to {PAYLOAD_LEN_MAX}"
         );
         ensure!(
             self.warm_up <= DURATION_MAX && self.duration <= DURATION_MAX,
-            "{} s after {} s of warm-up: give at most {} s each",
+            "duration of {} s with {} s of warm-up: each must be at most {} s",
             self.duration.as_secs_f64(),
             self.warm_up.as_secs_f64(),
             DURATION_MAX.as_secs()
         );
-        ensure!(!self.duration.is_zero(), "a measurement of no time: give a duration");
+        ensure!(!self.duration.is_zero(), "the duration must not be zero");
         Ok(())
     }
 
-    /// From the beginning of the traffic to the end of the measurement.
+    /// Returns the total time, including the warm-up.
     fn length(&self) -> Duration {
         self.warm_up + self.duration
     }
 }
 
-/// What was measured.
+/// The result of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
-    /// Of [`Test::TcpThroughput`].
+    /// The result of [`Test::TcpThroughput`].
     Throughput {
-        /// Bytes that receivers have read, of both directions together.
+        /// Bytes received, summed over both directions.
         bytes: u64,
-        /// In so much time, taken where they were read.
+        /// Length of the measured period at the receiver.
         #[serde(rename = "elapsed_ns", with = "nanoseconds")]
         elapsed: Duration,
-        /// Segments that the senders sent again (`tcpi_total_retrans`), from the first to the last, warm-up
-        /// included.
+        /// Retransmitted segments (`tcpi_total_retrans`), including the warm-up.
         retransmits: u64,
-        /// Segments that reached receivers out of order (`tcpi_rcv_ooopack`), from the first to the last,
-        /// warm-up included. Those that follow a lost one are among them.
+        /// Segments received out of order (`tcpi_rcv_ooopack`), including the warm-up. Segments
+        /// that follow a lost one count too.
         reordering_seen: u64,
     },
-    /// Of [`Test::UdpRate`].
+    /// The result of [`Test::UdpRate`].
     Rate {
-        /// Datagrams that the client's kernel took.
+        /// Datagrams accepted by the client's kernel.
         sent: u64,
-        /// Datagrams that the server read. What was on its way when the two began to count makes it differ
-        /// a little from what was sent even if nothing is lost.
+        /// Datagrams read by the server. Datagrams in flight when counting starts make this differ
+        /// slightly from `sent` even without loss.
         received: u64,
-        /// In so much time, taken where they were received.
+        /// Length of the measured period at the receiver.
         #[serde(rename = "elapsed_ns", with = "nanoseconds")]
         elapsed: Duration,
     },
-    /// Of [`Test::RoundTrip`].
+    /// The result of [`Test::RoundTrip`].
     RoundTrip {
-        /// Answers that came in time.
+        /// Responses received in time.
         count: u64,
-        /// Requests whose answer did not come within half a second; UDP only.
+        /// Requests without a response within 500 ms; UDP only.
         lost: u64,
-        /// Half of all took at most this.
+        /// The median.
         #[serde(rename = "p50_ns", with = "nanoseconds")]
         p50: Duration,
-        /// Nine of ten took at most this.
+        /// The 90th percentile.
         #[serde(rename = "p90_ns", with = "nanoseconds")]
         p90: Duration,
-        /// 99 of 100 took at most this.
+        /// The 99th percentile.
         #[serde(rename = "p99_ns", with = "nanoseconds")]
         p99: Duration,
-        /// The longest.
+        /// The maximum.
         #[serde(rename = "max_ns", with = "nanoseconds")]
         max: Duration,
     },
-    /// Of [`Test::ConnectRate`].
+    /// The result of [`Test::ConnectRate`].
     Connects {
-        /// Connections made and closed.
+        /// Connections opened and closed.
         count: u64,
-        /// Connections that the network or the server refused, or that took too long.
+        /// Connections that were refused or timed out.
         failed: u64,
-        /// In so much time.
+        /// Length of the measured period.
         #[serde(rename = "elapsed_ns", with = "nanoseconds")]
         elapsed: Duration,
     },
 }
 
-/// Durations as whole nanoseconds: 584 years of them fit.
+/// Serialization of durations as `u64` nanoseconds, which covers 584 years.
 mod nanoseconds {
     use std::time::Duration;
 
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_arrive_in_every_direction() {
+    fn tcp_throughput_works_in_every_direction() {
         for direction in [Direction::Send, Direction::Receive, Direction::Both] {
             let outcome = measure(Test::TcpThroughput { streams: 2, direction });
             let Outcome::Throughput { bytes, elapsed, .. } = outcome else { panic!("{outcome:?}") };
@@ -271,14 +271,14 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_are_counted_where_they_arrive() {
+    fn udp_rate_counts_received_datagrams() {
         let outcome = measure(Test::UdpRate { payload: 64, flows: 2 });
         let Outcome::Rate { sent, received, .. } = outcome else { panic!("{outcome:?}") };
         assert!(sent > 1000 && received > 1000, "{outcome:?}");
     }
 
     #[test]
-    fn answers_take_some_time() {
+    fn round_trip_percentiles_are_ordered() {
         for (protocol, payload) in [
             (Protocol::Tcp, 64),
             (Protocol::Udp, 8),
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_made_and_closed() {
+    fn connect_rate_counts_connections() {
         let outcome = measure(Test::ConnectRate { parallel: 2 });
         let Outcome::Connects { count, failed, elapsed } = outcome else { panic!("{outcome:?}") };
         assert!(count > 100 && failed == 0, "{outcome:?}");
@@ -309,11 +309,11 @@ mod tests {
         let connect = plan(Test::ConnectRate { parallel: 1 });
         assert!(connect.check().is_ok());
         for (plan, why) in [
-            (plan(Test::ConnectRate { parallel: 65 }), "65 parallel connections: give 1 to 64"),
-            (plan(Test::UdpRate { payload: 64, flows: 0 }), "0 flows: give 1 to 64"),
-            (plan(Test::UdpRate { payload: 65_508, flows: 1 }), "give 1 to 65507"),
-            (plan(Test::RoundTrip { protocol: Protocol::Udp, payload: 7 }), "give 8 to 65507"),
-            (Plan { duration: Duration::ZERO, ..connect }, "of no time"),
+            (plan(Test::ConnectRate { parallel: 65 }), "65 parallel connections: must be 1 to 64"),
+            (plan(Test::UdpRate { payload: 64, flows: 0 }), "0 flows: must be 1 to 64"),
+            (plan(Test::UdpRate { payload: 65_508, flows: 1 }), "must be 1 to 65507"),
+            (plan(Test::RoundTrip { protocol: Protocol::Udp, payload: 7 }), "must be 8 to 65507"),
+            (Plan { duration: Duration::ZERO, ..connect }, "must not be zero"),
             (Plan { warm_up: Duration::from_secs(3601), ..connect }, "at most 3600 s"),
         ] {
             let text = plan.check().unwrap_err().to_string();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn units_stand_in_the_names() {
+    fn json_field_names_include_units() {
         let outcome = Outcome::Rate { sent: 3, received: 2, elapsed: Duration::from_micros(1) };
         let text = serde_json::to_string(&outcome).unwrap();
         assert_eq!(text, r#"{"outcome":"rate","sent":3,"received":2,"elapsed_ns":1000}"#);

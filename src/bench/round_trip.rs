@@ -1,7 +1,8 @@
-//! One request at a time, and how long its answer takes.
+//! The round-trip time test.
 //!
-//! The next request goes out when the answer is there. So the figures are those of a quiet path: a path
-//! that stalls is asked less often while it does.
+//! Each request is sent after the previous response arrives, so the results describe an unloaded
+//! path. Stalls are under-represented, because fewer requests are sent during them (coordinated
+//! omission).
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, UdpSocket};
@@ -11,25 +12,25 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::crew::{Crew, STOP_CHECK_INTERVAL};
-use super::datagrams::is_passing;
+use super::datagrams::is_retryable;
+use super::group::{STOP_CHECK_INTERVAL, ThreadGroup};
 use super::streams::prepare;
 use super::{Outcome, PAYLOAD_LEN_MAX, Plan};
 
-/// How long a datagram is waited for before it counts as lost.
+/// Time after which a datagram counts as lost.
 const DATAGRAM_LIMIT: Duration = Duration::from_millis(500);
 
-/// How long TCP may take to bring an answer, with all its retransmissions.
+/// Timeout for a TCP response, including retransmissions.
 const STREAM_LIMIT: Duration = Duration::from_secs(10);
 
-/// Longest time that is told from longer ones.
+/// Upper bound of the histogram. Longer times are clamped.
 const TIME_NS_MAX: u64 = 60_000_000_000;
 
-/// Significant decimal digits of a time.
+/// Precision of the histogram in significant decimal digits.
 const DIGITS: u8 = 3;
 
 /// Measures over a TCP connection.
-pub(super) fn ask_over_tcp(
+pub(super) fn measure_tcp(
     mut stream: &TcpStream,
     payload: u16,
     plan: &Plan,
@@ -44,14 +45,14 @@ pub(super) fn ask_over_tcp(
         stream.write_all(&request)?;
         stream.read_exact(&mut answer)?;
         if answer != request {
-            return Err(io::Error::other("an answer differs from its request"));
+            return Err(io::Error::other("the response differs from the request"));
         }
         Ok(true)
     })
 }
 
 /// Measures with datagrams from a connected socket.
-pub(super) fn ask_over_udp(socket: &UdpSocket, payload: u16, plan: &Plan) -> io::Result<Outcome> {
+pub(super) fn measure_udp(socket: &UdpSocket, payload: u16, plan: &Plan) -> io::Result<Outcome> {
     socket.set_read_timeout(Some(DATAGRAM_LIMIT))?;
     socket.set_write_timeout(Some(DATAGRAM_LIMIT))?;
     let mut request = vec![0x5a; payload.into()];
@@ -61,23 +62,24 @@ pub(super) fn ask_over_udp(socket: &UdpSocket, payload: u16, plan: &Plan) -> io:
         let until = Instant::now() + DATAGRAM_LIMIT;
         match socket.send(&request) {
             Ok(_) => {}
-            Err(error) if is_passing(&error) => return Ok(false),
+            Err(error) if is_retryable(&error) => return Ok(false),
             Err(error) => return Err(error),
         }
         loop {
             match socket.recv(&mut answer) {
                 Ok(len) if answer[..len] == request => return Ok(true),
-                // The answer to a request that was given up.
+                // A late response to an earlier request.
                 Ok(_) if Instant::now() < until => {}
                 Ok(_) => return Ok(false),
-                Err(error) if is_passing(&error) => return Ok(false),
+                Err(error) if is_retryable(&error) => return Ok(false),
                 Err(error) => return Err(error),
             }
         }
     })
 }
 
-/// Calls `exchange` with numbers that count up, as long as `plan` says; it tells whether an answer came.
+/// Calls `exchange` with increasing sequence numbers for the duration of `plan`. `exchange` returns
+/// whether a response arrived.
 fn measure(plan: &Plan, mut exchange: impl FnMut(u64) -> io::Result<bool>) -> io::Result<Outcome> {
     let mut times =
         Histogram::<u64>::new_with_bounds(1, TIME_NS_MAX, DIGITS).map_err(io::Error::other)?;
@@ -117,32 +119,32 @@ fn write_number(request: &mut [u8], number: u64) {
     request[..len].copy_from_slice(&number[..len]);
 }
 
-/// Starts a thread that sends back every `payload` bytes that `stream` brings.
-pub(super) fn answer_over_tcp(crew: &mut Crew, stream: TcpStream, payload: u16) -> io::Result<()> {
+/// Starts a thread that echoes messages of `payload` bytes on `stream`.
+pub(super) fn echo_tcp(group: &mut ThreadGroup, stream: TcpStream, payload: u16) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let stream = prepare(stream)?;
-    crew.start(Some(Arc::clone(&stream)), move |lane| {
+    group.start(Some(Arc::clone(&stream)), move |state| {
         let mut message = vec![0; payload.into()];
         loop {
             (&*stream).read_exact(&mut message)?;
             (&*stream).write_all(&message)?;
-            lane.done.fetch_add(1, Ordering::Relaxed);
+            state.done.fetch_add(1, Ordering::Relaxed);
         }
     })
 }
 
-/// Starts a thread that sends back every datagram to the one peer that `socket` is connected to.
-pub(super) fn answer_over_udp(crew: &mut Crew, socket: UdpSocket) -> io::Result<()> {
+/// Starts a thread that echoes datagrams to the peer that `socket` is connected to.
+pub(super) fn echo_udp(group: &mut ThreadGroup, socket: UdpSocket) -> io::Result<()> {
     socket.set_read_timeout(Some(STOP_CHECK_INTERVAL))?;
     socket.set_write_timeout(Some(STOP_CHECK_INTERVAL))?;
-    crew.start(None, move |lane| {
+    group.start(None, move |state| {
         let mut message = vec![0; PAYLOAD_LEN_MAX.into()];
-        while !lane.is_stopped() {
+        while !state.is_stopped() {
             let answered = socket.recv(&mut message).and_then(|len| socket.send(&message[..len]));
             match answered {
-                Ok(_) => lane.done.fetch_add(1, Ordering::Relaxed),
-                // The client counts what it gets no answer to.
-                Err(error) if is_passing(&error) => lane.failed.fetch_add(1, Ordering::Relaxed),
+                Ok(_) => state.done.fetch_add(1, Ordering::Relaxed),
+                // The client counts the loss.
+                Err(error) if is_retryable(&error) => state.failed.fetch_add(1, Ordering::Relaxed),
                 Err(error) => return Err(error),
             };
         }

@@ -1,4 +1,4 @@
-//! The side that waits.
+//! The benchmark server.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -17,22 +17,21 @@ use super::control::{
     Answer, Control, Done, Hello, MESSAGE_LIMIT, Report, Request, Stop, Token, VERSION, Wake,
     parse, wait,
 };
-use super::crew::Crew;
+use super::group::ThreadGroup;
 use super::{Direction, Plan, Protocol, Test, connects, datagrams, round_trip, streams, syscall};
 
-/// Most clients connected at once. Each has a thread, which costs little while it only waits.
+/// Maximum number of connected clients. Each has a thread, which is cheap while idle.
 const CLIENTS_MAX: usize = 128;
 
-/// Most threads that make or take traffic at once, over all measurements.
+/// Maximum number of traffic threads over all measurements.
 const TRAFFIC_THREADS_MAX: usize = 512;
 
-/// How long to leave it alone when no connection can be accepted (no more descriptors, say).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+/// Backoff after a failed accept, for example when file descriptors run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
-/// Answers measurements until it is dropped.
+/// A benchmark server that runs until it is dropped.
 ///
-/// Its threads are started by the thread that calls [`Server::start`] and by each other, so all of them are
-/// in that thread's network namespace.
+/// All its threads inherit the network namespace of the thread that calls [`Server::start`].
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
@@ -41,10 +40,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts to listen on `listen`; with port 0, on one that the kernel chooses.
+    /// Starts listening on `listen`. Port 0 selects an ephemeral port.
     ///
     /// # Errors
-    /// When the address is not this namespace's, or the port is taken.
+    /// When the address is not local to this namespace, or the port is in use.
     pub fn start(listen: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(listen)?;
         listener.set_nonblocking(true)?;
@@ -57,7 +56,7 @@ impl Server {
         Ok(Self { address, stop, thread: Some(thread) })
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -67,7 +66,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.stop.set();
         if let Some(thread) = self.thread.take() {
-            // A panic there has been printed already, and its clients have failed.
+            // A panic in the thread has already been printed, and its clients have failed.
             drop(thread.join());
         }
     }
@@ -76,7 +75,7 @@ impl Drop for Server {
 fn accept(listener: &TcpListener, stop: &Stop) {
     let threads_left = Arc::new(AtomicUsize::new(TRAFFIC_THREADS_MAX));
     let mut clients: Vec<JoinHandle<()>> = Vec::new();
-    // Waits much longer than a minute make no difference.
+    // The value is arbitrary: a timeout only restarts the loop.
     let forever = Duration::from_secs(60);
     loop {
         match wait(&[(listener, PollFlags::IN)], Some(stop), Instant::now() + forever) {
@@ -84,7 +83,7 @@ fn accept(listener: &TcpListener, stop: &Stop) {
             Ok(Wake::TimedOut) => continue,
             Ok(Wake::Stopped) => break,
             Err(error) => {
-                warn!("the benchmark server ends: it cannot wait for clients: {error}");
+                warn!("benchmark server stopped: cannot wait for clients: {error}");
                 break;
             }
         }
@@ -94,9 +93,11 @@ fn accept(listener: &TcpListener, stop: &Stop) {
             Ok(accepted) => accepted,
             Err(error) if is_transient(&error) => continue,
             Err(error) => {
-                warn!("a benchmark client cannot be accepted: {error}");
-                if matches!(wait(&[], Some(stop), Instant::now() + ACCEPT_PAUSE), Ok(Wake::Stopped))
-                {
+                warn!("cannot accept a benchmark client: {error}");
+                if matches!(
+                    wait(&[], Some(stop), Instant::now() + ACCEPT_BACKOFF),
+                    Ok(Wake::Stopped)
+                ) {
                     break;
                 }
                 continue;
@@ -114,11 +115,11 @@ fn accept(listener: &TcpListener, stop: &Stop) {
         };
         match std::thread::Builder::new().name("bench-client".to_owned()).spawn(work) {
             Ok(client) => clients.push(client),
-            Err(error) => warn!(%peer, "a benchmark client gets no thread: {error}"),
+            Err(error) => warn!(%peer, "cannot start a thread for a benchmark client: {error}"),
         }
     }
     for client in clients {
-        // As above.
+        // A panic in the thread has already been printed.
         drop(client.join());
     }
 }
@@ -130,8 +131,8 @@ fn serve(stream: TcpStream, stop: Stop, threads_left: &AtomicUsize) -> io::Resul
     let version = parse::<Hello>(&message)?.version;
     if version != VERSION {
         let why = format!(
-            "the server measures by version {VERSION} of the protocol, the client by {version}: use the \
-             same version of weft on both sides"
+            "the server uses protocol version {VERSION} and the client {version}: use the same \
+             version of weft on both sides"
         );
         return control.send(&Answer::Refused { why });
     }
@@ -140,7 +141,7 @@ fn serve(stream: TcpStream, stop: Stop, threads_left: &AtomicUsize) -> io::Resul
         return control.send(&Answer::Refused { why: error.to_string() });
     }
     let Some(_permit) = Permit::take(threads_left, threads(&plan)) else {
-        let why = "the server is busy with other measurements: try again when they are over";
+        let why = "the server is busy with other measurements: try again later";
         return control.send(&Answer::Refused { why: why.to_owned() });
     };
     let answer = match measure(&mut control, &plan) {
@@ -150,7 +151,7 @@ fn serve(stream: TcpStream, stop: Stop, threads_left: &AtomicUsize) -> io::Resul
     control.send(&answer)
 }
 
-/// The right to start some threads; given back when dropped.
+/// A reservation of traffic threads, released on drop.
 struct Permit<'a> {
     left: &'a AtomicUsize,
     count: usize,
@@ -170,7 +171,7 @@ impl Drop for Permit<'_> {
     }
 }
 
-/// How many threads the server's side of a measurement takes.
+/// Returns the number of server threads that a measurement needs.
 fn threads(plan: &Plan) -> usize {
     usize::from(match plan.test {
         Test::TcpThroughput { streams, direction: Direction::Both } => 2 * streams,
@@ -183,7 +184,7 @@ fn threads(plan: &Plan) -> usize {
 fn measure(control: &mut Control, plan: &Plan) -> io::Result<Report> {
     let mut token = Token::default();
     SysRng.try_fill_bytes(&mut token).map_err(io::Error::other)?;
-    // Where the client has found this server, so that answers come from there.
+    // Bind to the address the client connected to, so that responses have that source.
     let mut local = control.stream().local_addr()?;
     local.set_port(0);
     if let IpAddr::V4(v4) = local.ip().to_canonical() {
@@ -200,7 +201,7 @@ fn measure(control: &mut Control, plan: &Plan) -> io::Result<Report> {
         Test::RoundTrip { protocol: Protocol::Udp, .. } => {
             answer_datagrams(control, plan, token, local)
         }
-        Test::ConnectRate { .. } => take_connections(control, plan, token, local),
+        Test::ConnectRate { .. } => accept_connections(control, plan, token, local),
     }
 }
 
@@ -217,7 +218,7 @@ fn throughput(
     let wanted = direction.senders().map(|sender| (sender, streams));
     let connections = connections::accept(&listener, control, token, &wanted.collect::<Vec<_>>())?;
     drop(listener);
-    let (mut senders, mut receivers) = (Crew::default(), Crew::default());
+    let (mut senders, mut receivers) = (ThreadGroup::default(), ThreadGroup::default());
     control.send(&Answer::Go)?;
     let start = Instant::now();
     for (sender, stream) in connections {
@@ -246,7 +247,7 @@ fn rate(
     flows: u16,
 ) -> io::Result<Report> {
     let sockets = greeted_sockets(control, token, local, flows)?;
-    let mut receivers = Crew::default();
+    let mut receivers = ThreadGroup::default();
     control.send(&Answer::Go)?;
     let start = Instant::now();
     for socket in sockets {
@@ -270,11 +271,11 @@ fn answer_streams(
     control.send(&Answer::Ready { ports: vec![listener.local_addr()?.port()], token })?;
     let connections = connections::accept(&listener, control, token, &[(Sender::Client, 1)])?;
     drop(listener);
-    let mut crew = Crew::default();
+    let mut group = ThreadGroup::default();
     for (_, stream) in connections {
-        round_trip::answer_over_tcp(&mut crew, stream, payload)?;
+        round_trip::echo_tcp(&mut group, stream, payload)?;
     }
-    answer_until_done(control, plan, &mut crew)
+    answer_until_done(control, plan, &mut group)
 }
 
 fn answer_datagrams(
@@ -283,14 +284,14 @@ fn answer_datagrams(
     token: Token,
     local: SocketAddr,
 ) -> io::Result<Report> {
-    let mut crew = Crew::default();
+    let mut group = ThreadGroup::default();
     for socket in greeted_sockets(control, token, local, 1)? {
-        round_trip::answer_over_udp(&mut crew, socket)?;
+        round_trip::echo_udp(&mut group, socket)?;
     }
-    answer_until_done(control, plan, &mut crew)
+    answer_until_done(control, plan, &mut group)
 }
 
-fn take_connections(
+fn accept_connections(
     control: &mut Control,
     plan: &Plan,
     token: Token,
@@ -298,16 +299,20 @@ fn take_connections(
 ) -> io::Result<Report> {
     let listener = connects::listen(local)?;
     control.send(&Answer::Ready { ports: vec![listener.local_addr()?.port()], token })?;
-    let mut crew = Crew::default();
-    connects::accept(&mut crew, listener)?;
-    answer_until_done(control, plan, &mut crew)
+    let mut group = ThreadGroup::default();
+    connects::accept(&mut group, listener)?;
+    answer_until_done(control, plan, &mut group)
 }
 
-/// For tests whose figures are the client's.
-fn answer_until_done(control: &mut Control, plan: &Plan, crew: &mut Crew) -> io::Result<Report> {
+/// Serves a test that is measured on the client.
+fn answer_until_done(
+    control: &mut Control,
+    plan: &Plan,
+    group: &mut ThreadGroup,
+) -> io::Result<Report> {
     control.send(&Answer::Go)?;
     wait_for_done(control, Instant::now(), plan)?;
-    crew.check()?;
+    group.check()?;
     Ok(Report::default())
 }
 
@@ -321,7 +326,7 @@ fn greeted_sockets(
     let port = |socket: &UdpSocket| Ok(socket.local_addr()?.port());
     let ports = sockets.iter().map(port).collect::<io::Result<_>>()?;
     control.send(&Answer::Ready { ports, token })?;
-    datagrams::meet(control, &sockets, token)?;
+    datagrams::await_greetings(control, &sockets, token)?;
     Ok(sockets)
 }
 
@@ -361,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_ends_the_connection_and_nothing_else() {
+    fn malformed_request_closes_only_its_connection() {
         let server = server();
         for nonsense in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"\0\0\0\x02{}", b"\0\0\0\x03\xff\xff\xff"]
         {
@@ -376,36 +381,36 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_measured_is_refused_with_the_reason() {
+    fn invalid_request_is_refused_with_reason() {
         let server = server();
         let endless = Plan { duration: Duration::from_secs(1 << 32), ..PLAN };
-        assert_refused(&ask(&server, endless).1, "give at most 3600 s");
+        assert_refused(&ask(&server, endless).1, "must be at most 3600 s");
 
         let mut control =
             Control::new(TcpStream::connect(server.address()).unwrap(), None).unwrap();
         control.send(&serde_json::json!({ "version": 7, "what": "else" })).unwrap();
         let answer = control.receive(Instant::now() + MESSAGE_LIMIT).unwrap();
-        assert_refused(&answer, "by version 1 of the protocol, the client by 7");
+        assert_refused(&answer, "protocol version 1 and the client 7");
     }
 
     #[test]
-    fn no_client_can_take_more_threads_than_there_are() {
+    fn traffic_threads_are_limited() {
         let server = server();
         let fits = TRAFFIC_THREADS_MAX / threads(&PLAN);
         let mut held: Vec<_> = (0..fits).map(|_| ask(&server, PLAN)).collect();
         assert!(held.iter().all(|(_, answer)| matches!(answer, Answer::Ready { .. })), "{held:?}");
         assert_refused(&ask(&server, PLAN).1, "busy");
 
-        // One of them goes away, and its threads are free again.
+        // A disconnecting client releases its threads.
         drop(held.pop());
         let deadline = Instant::now() + MESSAGE_LIMIT;
         while !matches!(ask(&server, PLAN).1, Answer::Ready { .. }) {
-            assert!(Instant::now() < deadline, "the threads stay taken");
+            assert!(Instant::now() < deadline, "threads were not released");
         }
     }
 
     #[test]
-    fn a_client_is_told_that_the_server_ends() {
+    fn client_is_notified_of_shutdown() {
         let server = server();
         let (mut control, _) = ask(&server, PLAN);
         drop(server);

@@ -8,41 +8,41 @@ use std::time::Duration;
 
 use socket2::SockRef;
 
-use super::crew::Crew;
+use super::group::ThreadGroup;
 
-/// Bytes per read and write: two super-frames, so that TCP is never short of data, and few enough to stay
-/// in a CPU's cache on their way through the kernel.
+/// Bytes per read and write. Two GSO frames keep TCP supplied with data and still fit in the CPU
+/// cache.
 const CHUNK_LEN: usize = 128 * 1024;
 
-/// Starts a thread that fills `stream`.
-pub(super) fn send(crew: &mut Crew, stream: TcpStream) -> io::Result<()> {
+/// Starts a thread that writes to `stream` continuously.
+pub(super) fn send(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<()> {
     let stream = prepare(stream)?;
-    crew.start(Some(Arc::clone(&stream)), move |lane| {
+    group.start(Some(Arc::clone(&stream)), move |state| {
         let chunk = vec![0x5a; CHUNK_LEN];
         loop {
             let len = retry(|| (&*stream).write(&chunk))?;
-            lane.done.fetch_add(len as u64, Ordering::Relaxed);
+            state.done.fetch_add(len as u64, Ordering::Relaxed);
         }
     })
 }
 
-/// Starts a thread that reads what `stream` brings.
-pub(super) fn receive(crew: &mut Crew, stream: TcpStream) -> io::Result<()> {
+/// Starts a thread that reads and discards data from `stream`.
+pub(super) fn receive(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<()> {
     let stream = prepare(stream)?;
-    crew.start(Some(Arc::clone(&stream)), move |lane| {
+    group.start(Some(Arc::clone(&stream)), move |state| {
         let mut chunk = vec![0; CHUNK_LEN];
         loop {
             let len = retry(|| (&*stream).read(&mut chunk))?;
             if len == 0 {
                 return Ok(());
             }
-            lane.done.fetch_add(len as u64, Ordering::Relaxed);
+            state.done.fetch_add(len as u64, Ordering::Relaxed);
         }
     })
 }
 
-/// Blocking without a limit, as the crew cuts it off; and when it is, what is still queued is not sent,
-/// where it would disturb the next measurement.
+/// Makes `stream` blocking with no timeout, since its [`ThreadGroup`] shuts it down. Queued data is
+/// discarded on close so that it cannot disturb the next measurement.
 pub(super) fn prepare(stream: TcpStream) -> io::Result<Arc<TcpStream>> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(None)?;
@@ -51,7 +51,7 @@ pub(super) fn prepare(stream: TcpStream) -> io::Result<Arc<TcpStream>> {
     Ok(Arc::new(stream))
 }
 
-/// Calls again what a signal has interrupted.
+/// Retries a call that a signal interrupted.
 fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

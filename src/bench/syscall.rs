@@ -1,4 +1,4 @@
-//! System calls that neither the standard library nor rustix nor socket2 has.
+//! System calls that the standard library, rustix and socket2 do not wrap.
 
 #![allow(unsafe_code)]
 
@@ -8,16 +8,16 @@ use std::net::{TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::ptr;
 
-/// What TCP has counted over the life of connections.
+/// TCP counters over the lifetime of a set of connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct TcpCounts {
-    /// Segments sent again (`tcpi_total_retrans`).
+    /// Retransmitted segments (`tcpi_total_retrans`).
     pub(super) retransmits: u64,
     /// Segments received out of order (`tcpi_rcv_ooopack`, Linux 5.4; 0 before).
     pub(super) out_of_order: u64,
 }
 
-/// The sum over `streams`.
+/// Sums the counters of `streams`.
 pub(super) fn tcp_counts<'a>(
     streams: impl IntoIterator<Item = &'a TcpStream>,
 ) -> io::Result<TcpCounts> {
@@ -34,7 +34,7 @@ fn tcp_info(stream: &TcpStream) -> io::Result<libc::tcp_info> {
     let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
     let mut len =
         libc::socklen_t::try_from(size_of::<libc::tcp_info>()).map_err(io::Error::other)?;
-    // SAFETY: `info` has `len` bytes; the kernel writes at most so many.
+    // SAFETY: `info` is `len` bytes long, and the kernel writes at most `len` bytes.
     let result = unsafe {
         libc::getsockopt(
             stream.as_raw_fd(),
@@ -47,20 +47,20 @@ fn tcp_info(stream: &TcpStream) -> io::Result<libc::tcp_info> {
     if result != 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: all fields are integers, for which the zeros of an older kernel's shorter answer are valid.
+    // SAFETY: all fields are integers, so fields that an older kernel leaves zeroed are valid.
     Ok(unsafe { info.assume_init() })
 }
 
-/// Datagrams per system call: enough for the call itself to cost little, few enough to be sent before the
-/// receiver could have taken them.
+/// Datagrams per system call: enough to amortize the call, but few enough to be sent before the
+/// receiver could have read them.
 const BURST: libc::c_uint = 64;
 
-/// Many datagrams for one system call, all of the same length, whose content does not matter.
+/// A batch of equally sized datagrams with arbitrary content, for one system call.
 pub(super) struct Burst {
     headers: Vec<libc::mmsghdr>,
-    /// What all headers point to. A vector's elements stay where they are when it is moved.
+    /// The iovec shared by all headers. Moving a `Vec` does not move its elements.
     _iovec: Vec<libc::iovec>,
-    /// What the iovec points to.
+    /// The buffer that the iovec points to.
     _buffer: Vec<u8>,
 }
 
@@ -70,7 +70,7 @@ impl Burst {
         let mut iovec =
             vec![libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() }];
         let header = || {
-            // SAFETY: integers and pointers; zeros stand for no address and no control messages.
+            // SAFETY: all fields are integers or pointers; zero means no address or control data.
             let mut header: libc::mmsghdr = unsafe { mem::zeroed() };
             header.msg_hdr.msg_iov = iovec.as_mut_ptr();
             header.msg_hdr.msg_iovlen = 1;
@@ -80,19 +80,19 @@ impl Burst {
         Self { headers, _iovec: iovec, _buffer: buffer }
     }
 
-    /// Sends datagrams over a connected socket; gives how many the kernel took.
+    /// Sends the batch on a connected socket and returns how many datagrams the kernel accepted.
     pub(super) fn send(&mut self, socket: &UdpSocket) -> io::Result<u64> {
-        // SAFETY: `headers` has `BURST` elements, and what they point to lives in `self`; the kernel only
-        // reads it, and writes the headers.
+        // SAFETY: `headers` has `BURST` elements, and what they point to lives in `self`. The
+        // kernel only reads that data and writes the headers.
         let sent =
             unsafe { libc::sendmmsg(socket.as_raw_fd(), self.headers.as_mut_ptr(), BURST, 0) };
         count(sent)
     }
 
-    /// Waits for datagrams and takes those that are there, all into the same place; gives their number.
+    /// Waits for a datagram, reads all available ones into the same buffer and returns their count.
     pub(super) fn receive(&mut self, socket: &UdpSocket) -> io::Result<u64> {
-        // SAFETY: as in `send`; the kernel writes at most `iov_len` bytes to the buffer, to which no
-        // reference exists.
+        // SAFETY: as in `send`. The kernel writes at most `iov_len` bytes to the buffer, to which
+        // no reference exists.
         let received = unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),

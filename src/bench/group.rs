@@ -1,4 +1,4 @@
-//! Threads that make or take traffic until they are told to stop.
+//! Groups of threads that send or receive traffic until stopped.
 
 use std::io;
 use std::net::{Shutdown, TcpStream};
@@ -9,27 +9,27 @@ use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
 
-/// How long a thread may wait for a datagram or a connection before it looks whether it is to stop.
+/// Maximum time a thread may block before checking its stop flag.
 pub(super) const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What one thread shares with whoever started it.
+/// State shared between a thread and its owner.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
+pub(super) struct ThreadState {
     /// Bytes, datagrams or connections so far.
     pub(super) done: AtomicU64,
-    /// What did not succeed.
+    /// Failed operations so far.
     pub(super) failed: AtomicU64,
     stop: AtomicBool,
 }
 
-impl Lane {
-    /// Whether the thread is to end.
+impl ThreadState {
+    /// Returns whether the thread should exit.
     pub(super) fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 }
 
-/// Counters at one moment, all threads together.
+/// A snapshot of the counters, summed over all threads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Sample {
     pub(super) done: u64,
@@ -37,55 +37,55 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// What has come since `earlier`.
+    /// Returns the increase since `earlier`.
     pub(super) fn since(self, earlier: Self) -> Self {
         Self { done: self.done - earlier.done, failed: self.failed - earlier.failed }
     }
 }
 
-/// Threads of one kind. They end when this is dropped.
+/// A group of threads with the same role. Dropping it stops them.
 #[derive(Debug, Default)]
-pub(super) struct Crew {
+pub(super) struct ThreadGroup {
     members: Vec<Member>,
 }
 
 #[derive(Debug)]
 struct Member {
-    lane: Arc<CachePadded<Lane>>,
-    /// The connection that it may be blocked on.
+    state: Arc<CachePadded<ThreadState>>,
+    /// The connection on which the thread may be blocked.
     stream: Option<Arc<TcpStream>>,
     thread: JoinHandle<io::Result<()>>,
 }
 
-impl Crew {
-    /// Starts a thread for `work`, which must look at [`Lane::is_stopped`] at least every
-    /// [`STOP_CHECK_INTERVAL`], or be blocked in `stream`.
+impl ThreadGroup {
+    /// Starts a thread for `work`, which must check [`ThreadState::is_stopped`] at least every
+    /// [`STOP_CHECK_INTERVAL`] unless it is blocked on `stream`.
     pub(super) fn start(
         &mut self,
         stream: Option<Arc<TcpStream>>,
-        work: impl FnOnce(&Lane) -> io::Result<()> + Send + 'static,
+        work: impl FnOnce(&ThreadState) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
-        let lane = Arc::new(CachePadded::new(Lane::default()));
-        let own = Arc::clone(&lane);
+        let state = Arc::new(CachePadded::new(ThreadState::default()));
+        let own = Arc::clone(&state);
         let thread =
             std::thread::Builder::new().name("bench".to_owned()).spawn(move || work(&own))?;
-        self.members.push(Member { lane, stream, thread });
+        self.members.push(Member { state, stream, thread });
         Ok(())
     }
 
     pub(super) fn sample(&self) -> Sample {
         self.members.iter().fold(Sample::default(), |sum, member| Sample {
-            done: sum.done + member.lane.done.load(Ordering::Relaxed),
-            failed: sum.failed + member.lane.failed.load(Ordering::Relaxed),
+            done: sum.done + member.state.done.load(Ordering::Relaxed),
+            failed: sum.failed + member.state.failed.load(Ordering::Relaxed),
         })
     }
 
-    /// The connections of all.
+    /// Returns the connections of all threads.
     pub(super) fn streams(&self) -> impl Iterator<Item = &TcpStream> {
         self.members.iter().filter_map(|member| member.stream.as_deref())
     }
 
-    /// Fails if a thread has ended: before it is stopped, that is never right.
+    /// Fails if a thread has exited before being stopped.
     pub(super) fn check(&mut self) -> io::Result<()> {
         let Some(ix) = self.members.iter().position(|member| member.thread.is_finished()) else {
             return Ok(());
@@ -96,20 +96,20 @@ impl Crew {
 
     fn stop(&mut self) {
         for member in &self.members {
-            member.lane.stop.store(true, Ordering::Relaxed);
+            member.state.stop.store(true, Ordering::Relaxed);
             if let Some(stream) = &member.stream {
-                // Fails when the other side has closed it already, which ends the thread as well.
+                // Fails if the peer has already closed it, which also ends the thread.
                 let _ = stream.shutdown(Shutdown::Both);
             }
         }
         for member in self.members.drain(..) {
-            // How it ends after it was told to says nothing: connections are cut off in the middle.
+            // Errors are expected here, because connections are shut down mid-transfer.
             let _ = join(member.thread);
         }
     }
 }
 
-impl Drop for Crew {
+impl Drop for ThreadGroup {
     fn drop(&mut self) {
         self.stop();
     }
