@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{CniError, Code};
 
-/// Longest network name, container id and path that are accepted, in bytes. The specification sets no
-/// limit; ours keeps the daemon's memory and its file bounded.
+/// Maximum length of a network name, container ID or path, in bytes. The specification sets no
+/// limit; this one bounds the daemon's memory and state file.
 const TEXT_LEN_MAX: usize = 4096;
 
-/// Longest interface name in bytes, the kernel's `IFNAMSIZ` without the zero (linux/if.h).
+/// Maximum interface name length in bytes: `IFNAMSIZ` without the terminating NUL (linux/if.h).
 const IFNAME_LEN_MAX: usize = 15;
 
-/// What the runtime wants done, `CNI_COMMAND`.
+/// The requested operation, `CNI_COMMAND`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Command {
@@ -22,13 +22,13 @@ pub enum Command {
     Add,
     /// Detach a container.
     Del,
-    /// Compare an attachment with what was promised.
+    /// Compare an attachment with the result of ADD.
     Check,
-    /// Release whatever is not in a list of attachments.
+    /// Release all attachments that are not listed as valid.
     Gc,
-    /// Say whether ADD would work.
+    /// Report whether the plugin can serve ADD.
     Status,
-    /// Say which versions of the specification are supported.
+    /// Report the supported specification versions.
     Version,
 }
 
@@ -53,8 +53,8 @@ impl Command {
         Self::ALL.into_iter().find(|command| command.as_str() == text)
     }
 
-    /// The variables without which the command means nothing. `CNI_PATH` is not among them: the
-    /// specification calls it optional, and we run no other plugin.
+    /// Returns the required variables. `CNI_PATH` is optional in the specification and is needed
+    /// only to find a delegated IPAM plugin.
     fn required(self) -> &'static [Variable] {
         match self {
             Self::Add | Self::Check => &[Variable::ContainerId, Variable::Netns, Variable::Ifname],
@@ -63,7 +63,7 @@ impl Command {
         }
     }
 
-    /// The variables that the command looks at. What the others say is no matter.
+    /// Returns the variables that the command uses. Others are not validated.
     fn used(self) -> &'static [Variable] {
         match self {
             Self::Add | Self::Check | Self::Del => {
@@ -88,8 +88,8 @@ enum Variable {
     Ifname,
 }
 
-/// The environment, as far as it concerns the plugin. Checked for presence by [`Environment::read`] and
-/// for content by [`Environment::validate`].
+/// The CNI environment variables, loaded by [`Environment::read`] and checked by
+/// [`Environment::validate`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Environment {
     /// `CNI_COMMAND`.
@@ -97,7 +97,7 @@ pub struct Environment {
     /// `CNI_CONTAINERID`; empty where the command does not need it.
     #[serde(default)]
     pub container_id: String,
-    /// `CNI_NETNS`: the namespace's path; empty when the runtime did not say.
+    /// `CNI_NETNS`: the namespace's path; empty if unset.
     #[serde(default)]
     pub netns: String,
     /// `CNI_IFNAME`: the interface's name inside the container.
@@ -133,7 +133,7 @@ impl Environment {
         }
         let Some(command) = Command::from_text(&command) else {
             let known = Command::ALL.map(Command::as_str).join(", ");
-            let why = format!("CNI_COMMAND is {command:.64?}, and this plugin knows {known}");
+            let why = format!("CNI_COMMAND is {command:.64?}: expected one of {known}");
             return Err(invalid(&[why]));
         };
         let environment = Self { command, container_id, netns, ifname, args };
@@ -141,7 +141,7 @@ impl Environment {
         Ok(environment)
     }
 
-    /// Checks that what the command needs is there and well formed.
+    /// Checks that the variables the command needs are present and well formed.
     ///
     /// # Errors
     /// Code 4, naming every variable that is missing or wrong.
@@ -190,7 +190,8 @@ impl Environment {
     }
 }
 
-/// Whether `text` can name a network or a container: alphanumeric, then also `_`, `.` and `-`.
+/// Returns whether `text` is a valid network name or container ID: an alphanumeric character
+/// followed by alphanumerics, `_`, `.` and `-`.
 pub fn is_name(text: &str) -> bool {
     let mut bytes = text.bytes();
     text.len() <= TEXT_LEN_MAX
@@ -198,9 +199,9 @@ pub fn is_name(text: &str) -> bool {
         && bytes.all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }
 
-/// Whether `text` can name an interface: at most 15 bytes, not `.` or `..`, without `/`, `:`, `%`, white
-/// space and control characters (`dev_valid_name`, net/core/dev.c). The kernel takes a name with `%` for a
-/// pattern, and would choose another one.
+/// Returns whether `text` is a valid interface name: at most 15 bytes, not `.` or `..`, and without
+/// `/`, `:`, `%`, white space or control characters (`dev_valid_name`, net/core/dev.c). The kernel
+/// treats a name with `%` as a pattern and would pick a different name.
 pub fn is_ifname(text: &str) -> bool {
     (1..=IFNAME_LEN_MAX).contains(&text.len())
         && text != "."
@@ -223,7 +224,7 @@ fn rule(variable: Variable) -> &'static str {
         Variable::ContainerId => {
             "start with a letter or digit, then letters, digits, `_`, `.` and `-`"
         }
-        Variable::Netns => "give an absolute path",
+        Variable::Netns => "must be an absolute path",
         Variable::Ifname => {
             "use 1 to 15 bytes without `/`, `:`, `%` and white space, and not `.` or `..`"
         }
@@ -231,7 +232,7 @@ fn rule(variable: Variable) -> &'static str {
 }
 
 fn invalid(wrong: &[String]) -> CniError {
-    CniError::new(Code::INVALID_ENVIRONMENT, "environment variables are missing or wrong")
+    CniError::new(Code::INVALID_ENVIRONMENT, "missing or invalid environment variables")
         .with_details(wrong.join("; "))
 }
 
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_with_every_set_of_missing_variables() {
+    fn missing_variables_are_reported_per_command() {
         let required: [(&str, &[&str]); 6] = [
             ("ADD", &["CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME"]),
             ("DEL", &["CNI_CONTAINERID", "CNI_IFNAME"]),
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_itself() {
+    fn missing_or_unknown_command_is_rejected() {
         let error = Environment::read(|_| None).unwrap_err();
         assert_eq!((error.code, error.details.as_str()), (Code(4), "CNI_COMMAND is missing"));
         for unknown in ["add", "UPDATE", "ADD ", "\u{7}"] {
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn all_wrong_values_are_named_at_once() {
+    fn all_invalid_values_are_reported() {
         let error = Environment::read(|name| match name {
             "CNI_COMMAND" => Some("ADD".into()),
             "CNI_CONTAINERID" => Some("../etc".into()),
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_not_utf8_is_refused() {
+    fn non_utf8_value_is_rejected() {
         let error = Environment::read(|name| match name {
             "CNI_COMMAND" => Some("ADD".into()),
             _ => Some(OsString::from_vec(vec![0xff])),
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn names_are_validated() {
         for good in ["a", "0", "weft", "a-b.c_d", "77383ca0a0715733ca6f"] {
             assert!(is_name(good), "{good}");
         }
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_of_args() {
+    fn cni_args_are_split_into_pairs() {
         let mut environment = read("ADD", &[]).unwrap();
         let expected = [("IgnoreUnknown", "1"), ("K8S_POD_NAME", "web-0")];
         assert_eq!(environment.pairs().unwrap(), expected);

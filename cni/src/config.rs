@@ -13,82 +13,83 @@ use crate::error::{CniError, Code};
 use crate::result::{CniResult, Dns, Route, Version};
 use crate::wish::{self, Bandwidth, Mac, PortMapping};
 
-/// Where the daemon listens unless the configuration says otherwise.
+/// The default path of the daemon's socket.
 pub const DEFAULT_SOCKET: &str = "/run/weft/weftd.sock";
 
 /// How strictly to read a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strictness {
-    /// What we do not do is refused by name: better than a pod that silently lacks something.
+    /// Rejects unsupported fields by name, so that a pod never silently lacks a feature.
     Strict,
-    /// Only what is needed is looked at: for DEL, which must work whatever the file says by now.
+    /// Reads only the required fields. For DEL, which must work even if the conflist has changed.
     Lenient,
 }
 
-/// What a list is called that is for the network of the node, whatever that is called.
+/// The conflist name that matches the daemon's network regardless of that network's name.
 pub const DEFAULT_NAME: &str = "weft";
 
-/// What a pod's interface is.
+/// The device type of a pod's interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeviceKind {
-    /// A TAP: the shortest way to the switch.
+    /// A TAP device: the shortest path to the switch.
     Tap,
-    /// One end of a veth pair, for plugins that look for the other end on the host: see [`crate::link::Pair`].
+    /// One end of a veth pair, for chained plugins that need the host end; see
+    /// [`crate::link::Pair`].
     Veth,
 }
 
-/// A configuration that was read and understood.
+/// A parsed network configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetConf {
-    /// `cniVersion`: the version in which the answer is written.
+    /// `cniVersion`: the specification version of the result.
     pub version: Version,
     /// `name`: the network's name.
     pub name: String,
-    /// `network`: the daemon's network, where the list has a name of its own.
+    /// `network`: the daemon's network, if the conflist has a different name.
     pub network: Option<String>,
     /// `socket`: where the daemon listens.
     pub socket: PathBuf,
-    /// `device`: what the pod's interface is.
+    /// `device`: the device type of the pod's interface.
     pub device: DeviceKind,
-    /// `prevResult`: what the plugins before us in the chain did; for CHECK, what ADD promised.
+    /// `prevResult`: the result of earlier plugins in the chain or, for CHECK, the result of ADD.
     pub previous: Option<CniResult>,
-    /// `args.cni.labels`: the pod's labels, if the runtime tells them (CONVENTIONS.md of the
+    /// `args.cni.labels`: the pod's labels, if the runtime provides them (CONVENTIONS.md of the
     /// specification, "args in network config").
     pub labels: BTreeMap<String, String>,
-    /// The addresses that the container is to have (`runtimeConfig.ips`, `args.cni.ips`).
+    /// The requested addresses (`runtimeConfig.ips`, `args.cni.ips`).
     pub ips: Vec<IpAddr>,
-    /// The Ethernet address that the interface is to have (`runtimeConfig.mac`).
+    /// The requested MAC address (`runtimeConfig.mac`).
     pub mac: Option<Mac>,
-    /// How fast the container may send and receive (`runtimeConfig.bandwidth`).
+    /// The bandwidth limits (`runtimeConfig.bandwidth`).
     pub bandwidth: Option<Bandwidth>,
-    /// The node's ports that are to lead to the container (`runtimeConfig.portMappings`).
+    /// The host ports to forward to the container (`runtimeConfig.portMappings`).
     pub port_mappings: Vec<PortMapping>,
-    /// What the result says of name servers (`runtimeConfig.dns`, `dns`).
+    /// The DNS settings for the result (`runtimeConfig.dns`, `dns`).
     pub dns: Dns,
-    /// `ipam.type`: another plugin, which hands out the addresses.
+    /// `ipam.type`: the delegated IPAM plugin.
     pub delegate: Option<String>,
-    /// Only addresses are asked for: `type` is another plugin, and `ipam.type` this one.
+    /// Whether this plugin only does IPAM: `type` is another plugin and `ipam.type` is this one.
     pub is_ipam: bool,
-    /// `ipam.routes`, where only addresses are asked for.
+    /// `ipam.routes`, if this plugin only does IPAM.
     pub routes: Vec<Route>,
-    /// `cni.dev/valid-attachments`: for GC, what is still in use, as container id and interface.
+    /// `cni.dev/valid-attachments`: the container IDs and interfaces that GC must keep.
     pub valid: Option<Vec<(String, String)>>,
 }
 
-/// What the runtime or the list may put into every plugin's configuration and what does not ask for
-/// anything: `capabilities` only announces, `ipMasq` is optional by the specification.
+/// Keys that may appear in any plugin's configuration and need no action: `capabilities` is only a
+/// declaration, and the specification makes `ipMasq` optional.
 const IGNORED: [&str; 2] = ["capabilities", "ipMasq"];
 
-/// What runtimes tell and what does not ask for anything.
-const TOLD: [&str; 2] = ["cgroupPath", "io.kubernetes.cri.pod-annotations"];
+/// Informational `runtimeConfig` keys, which need no action.
+const INFORMATIONAL: [&str; 2] = ["cgroupPath", "io.kubernetes.cri.pod-annotations"];
 
-/// Parts of `runtimeConfig` that are honoured, as `capabilities` of a network list names them.
+/// The supported `runtimeConfig` keys, as named in a conflist's `capabilities`.
 pub const CAPABILITIES: [&str; 5] = ["ips", "mac", "dns", "bandwidth", PORT_MAPPINGS];
 
-/// The capability that needs the node itself.
+/// The capability that uses ports on the host.
 pub const PORT_MAPPINGS: &str = "portMappings";
 
-/// Keys that are read, below. Of `args`, what is not known is to be ignored.
+/// The supported top-level keys. Unknown keys inside `args` are ignored.
 const READ: [&str; 11] = [
     "cniVersion",
     "name",
@@ -107,8 +108,8 @@ impl NetConf {
     /// Reads a configuration.
     ///
     /// # Errors
-    /// Code 1 for a version that is not supported, 2 for a field or value that is not, 6 for a
-    /// `prevResult` that cannot be read, 7 for everything else that is wrong.
+    /// Code 1 for an unsupported version, 2 for an unsupported field or value, 6 for an unparsable
+    /// `prevResult`, and 7 for any other invalid configuration.
     pub fn read(config: &Value, strictness: Strictness) -> Result<Self, CniError> {
         let object = config.as_object().ok_or_else(|| invalid("it is not a JSON object"))?;
         let version = version_of(config)?;
@@ -123,7 +124,7 @@ impl NetConf {
         let socket = match text(ipam.unwrap_or(object), "socket")? {
             Some(path) if path.starts_with('/') => path,
             Some(path) => {
-                return Err(invalid(format!("`socket` is {path:.64?}: give an absolute path")));
+                return Err(invalid(format!("`socket` is {path:.64?}: must be an absolute path")));
             }
             None => DEFAULT_SOCKET,
         };
@@ -169,7 +170,7 @@ impl NetConf {
             conf.mac = mac_of(object)?;
             conf.bandwidth = bandwidth_of(object)?;
             if !conf.is_ipam {
-                // Otherwise they are for the plugin that makes the interface.
+                // In IPAM mode, these apply to the plugin that creates the interface.
                 conf.port_mappings = port_mappings_of(object)?;
                 conf.device = device_of(object)?;
             }
@@ -179,11 +180,11 @@ impl NetConf {
         Ok(conf)
     }
 
-    /// Whether pods of this list may be in the network `own` of the daemon that is asked. One that is called otherwise
-    /// must not end up in it by mistake.
+    /// Checks that this conflist is meant for the daemon's network `own`, so that pods are not
+    /// attached to the wrong network by mistake.
     ///
     /// # Errors
-    /// Code 7 when the list is for another network.
+    /// Code 7 when the conflist is for another network.
     pub fn check_network(&self, own: &str) -> Result<(), CniError> {
         let (key, value) = match &self.network {
             Some(network) => ("network", network),
@@ -194,24 +195,24 @@ impl NetConf {
             return Ok(());
         }
         Err(invalid(format!(
-            "`{key}` is {value:.64?}, and the weftd that was asked has the network {own:?}. If pods of this list are to \
-             be in that one, write \"network\": {own:?}; otherwise give the `socket` of the other one, as \
-             /run/weft-{value:.64}/weftd.sock"
+            "`{key}` is {value:.64?}, but this weftd serves the network {own:?}. To attach pods \
+             to that network, set \"network\": {own:?}; otherwise set `socket` to the other \
+             daemon's socket, such as /run/weft-{value:.64}/weftd.sock"
         )))
     }
 }
 
-/// The version in which to answer, also when the rest of the configuration is wrong.
+/// Returns the version for the response, even if the rest of the configuration is invalid.
 ///
 /// # Errors
-/// Code 1 when it is not supported, 7 when it is not a text.
+/// Code 1 when it is not supported, 7 when it is not a string.
 pub fn version_of(config: &Value) -> Result<Version, CniError> {
     match config.get("cniVersion").filter(|value| !value.is_null()) {
         // The specification's first version had no such field.
         None => Ok(Version::V0_1_0),
         Some(Value::String(text)) if text.is_empty() => Ok(Version::V0_1_0),
         Some(Value::String(text)) => Version::from_text(text),
-        Some(other) => Err(invalid(format!("`cniVersion` is {other}: give a text"))),
+        Some(other) => Err(invalid(format!("`cniVersion` is {other}: expected a string"))),
     }
 }
 
@@ -223,7 +224,7 @@ fn result_version(version: Version, result: &Value) -> Result<Version, CniError>
     }
 }
 
-/// Reads `args.cni.labels`: a list of `{"key": …, "value": …}`, as the conventions have it, or an object.
+/// Reads `args.cni.labels`: the conventional list of `{"key": …, "value": …}`, or an object.
 fn labels_of(object: &Map<String, Value>) -> Result<BTreeMap<String, String>, CniError> {
     let labels = object.get("args").and_then(|args| args.get("cni")?.get("labels"));
     let pairs: Option<Vec<(&str, &str)>> = match labels {
@@ -238,7 +239,7 @@ fn labels_of(object: &Map<String, Value>) -> Result<BTreeMap<String, String>, Cn
         Some(Value::Bool(_) | Value::Number(_) | Value::String(_)) => None,
     };
     let pairs = pairs.ok_or_else(|| {
-        invalid("`args.cni.labels` is no list of labels: write [{\"key\": \"app\", \"value\": \"web\"}]")
+        invalid("`args.cni.labels` is invalid: expected [{\"key\": \"app\", \"value\": \"web\"}]")
     })?;
     let mut labels = BTreeMap::new();
     for (key, value) in pairs {
@@ -251,7 +252,8 @@ fn labels_of(object: &Map<String, Value>) -> Result<BTreeMap<String, String>, Cn
 
 /// The addresses of `runtimeConfig.ips` and `args.cni.ips` (CONVENTIONS.md of the specification).
 fn ips_of(object: &Map<String, Value>) -> Result<Vec<IpAddr>, CniError> {
-    let capability = object.get("runtimeConfig").and_then(|wishes| wishes.get("ips"));
+    let capability =
+        object.get("runtimeConfig").and_then(|runtime_config| runtime_config.get("ips"));
     let argument = object.get("args").and_then(|args| args.get("cni")?.get("ips"));
     let mut ips = Vec::new();
     for (key, list) in [("runtimeConfig.ips", capability), ("args.cni.ips", argument)] {
@@ -259,14 +261,17 @@ fn ips_of(object: &Map<String, Value>) -> Result<Vec<IpAddr>, CniError> {
             None | Some(Value::Null) => continue,
             Some(Value::Array(list)) => list,
             Some(other) => {
-                return Err(invalid(format!("`{key}` is {:.64}: give a list", other.to_string())));
+                return Err(invalid(format!(
+                    "`{key}` is {:.64}: expected a list",
+                    other.to_string()
+                )));
             }
         };
         for entry in list {
             let text = entry.as_str().unwrap_or_default();
             let ip = wish::address(text).ok_or_else(|| {
                 invalid(format!(
-                    "`{key}` has {:.64}: give addresses such as \"10.244.1.9\"",
+                    "`{key}` has {:.64}: expected addresses such as \"10.244.1.9\"",
                     entry.to_string()
                 ))
             })?;
@@ -280,13 +285,17 @@ fn device_of(object: &Map<String, Value>) -> Result<DeviceKind, CniError> {
     match text(object, "device")? {
         None | Some("tap") => Ok(DeviceKind::Tap),
         Some("veth") => Ok(DeviceKind::Veth),
-        Some(other) => Err(invalid(format!("`device` is {other:.64?}: write \"tap\" or \"veth\""))),
+        Some(other) => {
+            Err(invalid(format!("`device` is {other:.64?}: expected \"tap\" or \"veth\"")))
+        }
     }
 }
 
 fn mac_of(object: &Map<String, Value>) -> Result<Option<Mac>, CniError> {
-    let wishes = object.get("runtimeConfig").and_then(Value::as_object);
-    let Some(text) = wishes.map(|wishes| text(wishes, "mac")).transpose()?.flatten() else {
+    let runtime_config = object.get("runtimeConfig").and_then(Value::as_object);
+    let Some(text) =
+        runtime_config.map(|runtime_config| text(runtime_config, "mac")).transpose()?.flatten()
+    else {
         return Ok(None);
     };
     if text.is_empty() {
@@ -297,28 +306,28 @@ fn mac_of(object: &Map<String, Value>) -> Result<Option<Mac>, CniError> {
 }
 
 fn bandwidth_of(object: &Map<String, Value>) -> Result<Option<Bandwidth>, CniError> {
-    let Some(wish) = capability(object, "bandwidth") else { return Ok(None) };
-    let wanted = wish::bandwidth(&wish)
+    let Some(requested) = capability(object, "bandwidth") else { return Ok(None) };
+    let wanted = wish::bandwidth(&requested)
         .map_err(|why| invalid(format!("`runtimeConfig.bandwidth`: {why}")))?;
     Ok(Some(wanted).filter(|wanted| *wanted != Bandwidth::default()))
 }
 
 fn port_mappings_of(object: &Map<String, Value>) -> Result<Vec<PortMapping>, CniError> {
-    let Some(wish) = capability(object, PORT_MAPPINGS) else { return Ok(Vec::new()) };
-    wish::port_mappings(&wish)
+    let Some(requested) = capability(object, PORT_MAPPINGS) else { return Ok(Vec::new()) };
+    wish::port_mappings(&requested)
         .map_err(|why| invalid(format!("`runtimeConfig.portMappings`: {why}")))
 }
 
-/// What the runtime asks for under `runtimeConfig`, if anything.
+/// Returns the value of a capability in `runtimeConfig`, if it is set.
 ///
-/// containerd's CRI writes `ContainerPort` where the conventions have `containerPort`, and `null` for a list without
-/// entries; plugins in Go see no difference.
+/// containerd's CRI writes `ContainerPort` instead of the conventional `containerPort`, and `null`
+/// for an empty list. Go plugins accept both forms, so this normalizes them.
 fn capability(object: &Map<String, Value>, name: &str) -> Option<Value> {
-    fn with_small_initials(value: &Value) -> Value {
+    fn lowercase_initials(value: &Value) -> Value {
         match value {
-            Value::Array(list) => list.iter().map(with_small_initials).collect(),
+            Value::Array(list) => list.iter().map(lowercase_initials).collect(),
             Value::Object(object) => {
-                let small = |key: &String| {
+                let lowercase = |key: &String| {
                     let mut key = key.clone();
                     if let Some(initial) = key.get_mut(..1) {
                         initial.make_ascii_lowercase();
@@ -326,16 +335,16 @@ fn capability(object: &Map<String, Value>, name: &str) -> Option<Value> {
                     key
                 };
                 let members = object.iter().filter(|(_, value)| !value.is_null());
-                members.map(|(key, value)| (small(key), value.clone())).collect()
+                members.map(|(key, value)| (lowercase(key), value.clone())).collect()
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.clone(),
         }
     }
-    let wish = object.get("runtimeConfig")?.get(name)?;
-    (!is_empty(wish)).then(|| with_small_initials(wish))
+    let requested = object.get("runtimeConfig")?.get(name)?;
+    (!is_empty(requested)).then(|| lowercase_initials(requested))
 }
 
-/// `runtimeConfig.dns` goes before `dns` of the list, as the runtime knows the pod.
+/// Reads the DNS settings. The pod-specific `runtimeConfig.dns` overrides the conflist's `dns`.
 fn dns_of(object: &Map<String, Value>) -> Result<Dns, CniError> {
     #[derive(serde::Deserialize)]
     struct Capability {
@@ -347,10 +356,10 @@ fn dns_of(object: &Map<String, Value>) -> Result<Dns, CniError> {
         options: Vec<String>,
     }
     let unreadable =
-        |key: &str, error: serde_json::Error| invalid(format!("`{key}` cannot be read: {error}"));
-    if let Some(wish) = capability(object, "dns") {
-        let Capability { servers, searches, options } =
-            serde_json::from_value(wish).map_err(|error| unreadable("runtimeConfig.dns", error))?;
+        |key: &str, error: serde_json::Error| invalid(format!("cannot parse `{key}`: {error}"));
+    if let Some(requested) = capability(object, "dns") {
+        let Capability { servers, searches, options } = serde_json::from_value(requested)
+            .map_err(|error| unreadable("runtimeConfig.dns", error))?;
         return Ok(Dns { nameservers: servers, search: searches, options, ..Dns::default() });
     }
     match object.get("dns").filter(|dns| !is_empty(dns)) {
@@ -359,7 +368,7 @@ fn dns_of(object: &Map<String, Value>) -> Result<Dns, CniError> {
     }
 }
 
-/// `cni.dev/valid-attachments` of the specification; libcni wrote it as `cni.dev/attachments` at first.
+/// Reads `cni.dev/valid-attachments`, which early libcni versions call `cni.dev/attachments`.
 fn valid_attachments(
     object: &Map<String, Value>,
 ) -> Result<Option<Vec<(String, String)>>, CniError> {
@@ -372,26 +381,26 @@ fn valid_attachments(
     }
     let found = KEYS.iter().filter_map(|key| Some((key, object.get(*key)?)));
     let Some((key, list)) = found.min_by_key(|(_, list)| list.is_null()) else { return Ok(None) };
-    // Go writes a list without entries so, as for a node whose last container is gone.
+    // Go encodes an empty list as null, for example after a node's last container is gone.
     if list.is_null() {
         return Ok(Some(Vec::new()));
     }
     let list: Vec<Valid> = serde_json::from_value(list.clone())
-        .map_err(|error| invalid(format!("`{key}` cannot be read: {error}")))?;
+        .map_err(|error| invalid(format!("cannot parse `{key}`: {error}")))?;
     Ok(Some(list.into_iter().map(|valid| (valid.container_id, valid.ifname)).collect()))
 }
 
-/// What this plugin is called.
+/// The name of this plugin.
 pub const PLUGIN: &str = "weft-cni";
 
-/// Another plugin's configuration, which names this one for the addresses.
+/// Returns whether this is another plugin's configuration that delegates IPAM to this one.
 fn is_ipam(object: &Map<String, Value>) -> bool {
     let named = |value: Option<&Value>| value.and_then(Value::as_str) == Some(PLUGIN);
     let ipam = object.get("ipam").and_then(|ipam| ipam.get("type"));
     named(ipam) && object.get("type").is_some_and(|own| !named(Some(own)))
 }
 
-/// The plugin that hands out the addresses, if it is not this one.
+/// Returns the IPAM plugin, unless it is this one.
 fn delegate_of(object: &Map<String, Value>) -> Result<Option<String>, CniError> {
     let ipam = object.get("ipam").and_then(Value::as_object);
     let Some(name) = ipam.map(|ipam| text(ipam, "type")).transpose()?.flatten() else {
@@ -400,7 +409,7 @@ fn delegate_of(object: &Map<String, Value>) -> Result<Option<String>, CniError> 
     match name {
         PLUGIN => Ok(None),
         name if is_plugin_name(name) => Ok(Some(name.to_owned())),
-        name => Err(invalid(format!("`ipam.type` is {name:.64?}: give the name of a plugin"))),
+        name => Err(invalid(format!("`ipam.type` is {name:.64?}: expected a plugin name"))),
     }
 }
 
@@ -408,13 +417,13 @@ fn routes_of(object: &Map<String, Value>) -> Result<Vec<Route>, CniError> {
     match object.get("ipam").and_then(|ipam| ipam.get("routes")).filter(|_| is_ipam(object)) {
         None | Some(Value::Null) => Ok(Vec::new()),
         Some(routes) => serde_json::from_value(routes.clone())
-            .map_err(|error| invalid(format!("`ipam.routes` cannot be read: {error}"))),
+            .map_err(|error| invalid(format!("cannot parse `ipam.routes`: {error}"))),
     }
 }
 
 fn refuse_unsupported(object: &Map<String, Value>) -> Result<(), CniError> {
     if is_ipam(object) {
-        // The rest is the other plugin's.
+        // The remaining keys belong to the other plugin.
         return refuse_unknown_ipam(object, &["type", "socket", "routes"]);
     }
     if object.get("ipam").and_then(|ipam| ipam.get("type")).and_then(Value::as_str) == Some(PLUGIN)
@@ -431,17 +440,17 @@ fn refuse_unsupported(object: &Map<String, Value>) -> Result<(), CniError> {
             "addresses come from weftd; remove `ipam` from the configuration",
         ));
     }
-    if let Some(wishes) = object.get("runtimeConfig").and_then(Value::as_object)
-        && let Some((key, value)) = wishes.iter().find(|(key, value)| {
+    if let Some(runtime_config) = object.get("runtimeConfig").and_then(Value::as_object)
+        && let Some((key, value)) = runtime_config.iter().find(|(key, value)| {
             !is_empty(value)
                 && !CAPABILITIES.contains(&key.as_str())
-                && !TOLD.contains(&key.as_str())
+                && !INFORMATIONAL.contains(&key.as_str())
         })
     {
         return Err(unsupported(
             &format!("runtimeConfig.{key}"),
             value,
-            "remove it from `capabilities`, or chain a plugin that does it",
+            "remove it from `capabilities`, or chain a plugin that supports it",
         ));
     }
     let unknown = object.iter().find(|(key, _)| {
@@ -450,7 +459,7 @@ fn refuse_unsupported(object: &Map<String, Value>) -> Result<(), CniError> {
             && !key.starts_with("cni.dev/")
     });
     match unknown {
-        Some((key, value)) => Err(unsupported(key, value, "this plugin knows no such key")),
+        Some((key, value)) => Err(unsupported(key, value, "unknown key")),
         None => Ok(()),
     }
 }
@@ -462,7 +471,8 @@ fn refuse_unknown_ipam(object: &Map<String, Value>, known: &[&str]) -> Result<()
         Some((key, value)) => Err(unsupported(
             &format!("ipam.{key}"),
             value,
-            "addresses come out of the node's lease, by the rules under [ipam] of weft.toml",
+            "addresses are allocated from the node's lease; configure this under [ipam] in \
+             weft.toml",
         )),
         None => Ok(()),
     }
@@ -482,7 +492,9 @@ fn text<'a>(object: &'a Map<String, Value>, key: &str) -> Result<Option<&'a str>
     match object.get(key) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
-        Some(other) => Err(invalid(format!("`{key}` is {:.64}: give a text", other.to_string()))),
+        Some(other) => {
+            Err(invalid(format!("`{key}` is {:.64}: expected a string", other.to_string())))
+        }
     }
 }
 
@@ -513,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_for_another_network_is_told_from_one_with_another_name() {
+    fn conflist_for_another_network_is_rejected() {
         let check = |name: &str, network: Option<&str>| {
             let mut config = with("name", json!(name));
             config["network"] = json!(network);
@@ -524,22 +536,20 @@ mod tests {
         assert_eq!(check("podman", Some("prod")), Ok(()));
         let why = check("blue", None).unwrap_err();
         assert!(
-            why.starts_with(
-                "`name` is \"blue\", and the weftd that was asked has the network \"prod\""
-            ),
+            why.starts_with("`name` is \"blue\", but this weftd serves the network \"prod\""),
             "{why}"
         );
-        assert!(why.contains("write \"network\": \"prod\""), "{why}");
+        assert!(why.contains("set \"network\": \"prod\""), "{why}");
         assert!(why.ends_with("/run/weft-blue/weftd.sock"), "{why}");
         assert!(check("weft", Some("blue")).unwrap_err().starts_with("`network` is \"blue\""));
     }
 
     #[test]
-    fn ports_are_for_whoever_makes_the_interface() {
-        let wish = json!({ "portMappings": [{ "hostPort": 8080, "containerPort": 80 }] });
-        let conf = strict(&with("runtimeConfig", wish.clone())).unwrap();
+    fn port_mappings_are_ignored_in_ipam_mode() {
+        let requested = json!({ "portMappings": [{ "hostPort": 8080, "containerPort": 80 }] });
+        let conf = strict(&with("runtimeConfig", requested.clone())).unwrap();
         assert_eq!((conf.port_mappings.len(), conf.port_mappings[0].host_port), (1, 8080));
-        let mut bridge = with("runtimeConfig", wish);
+        let mut bridge = with("runtimeConfig", requested);
         bridge["type"] = json!("bridge");
         bridge["ipam"] = json!({ "type": "weft-cni" });
         assert_eq!(strict(&bridge).unwrap().port_mappings, []);
@@ -548,17 +558,17 @@ mod tests {
         assert_eq!(error.code, Code::INVALID_CONFIG);
         assert!(error.details.contains("`runtimeConfig.portMappings`: hostPort 70000"), "{error}");
         let lenient = NetConf::read(&with("runtimeConfig", wrong), Strictness::Lenient);
-        assert_eq!(lenient.unwrap().port_mappings, [], "DEL works whatever it says");
+        assert_eq!(lenient.unwrap().port_mappings, [], "DEL must ignore invalid mappings");
     }
 
     #[test]
-    fn capabilities_are_read_as_containerd_writes_them() {
-        let wishes = json!({
+    fn containerd_capability_spelling_is_accepted() {
+        let runtime_config = json!({
             "portMappings": [{ "HostPort": 8080, "ContainerPort": 80, "Protocol": "tcp", "HostIP": "" }],
             "bandwidth": { "IngressRate": 1_000_000, "IngressBurst": u32::MAX, "EgressRate": 0, "EgressBurst": 0 },
             "dns": { "Servers": ["10.96.0.10"], "Searches": ["b.example"], "Options": ["ndots:5"] },
         });
-        let conf = strict(&with("runtimeConfig", wishes)).unwrap();
+        let conf = strict(&with("runtimeConfig", runtime_config)).unwrap();
         assert_eq!(
             (conf.port_mappings[0].host_port, conf.port_mappings[0].container_port),
             (8080, 80)
@@ -571,8 +581,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_with_the_name_servers_of_its_node_has_no_options() {
-        // What containerd hands on from the kubelet for `dnsPolicy: Default`.
+    fn null_dns_lists_are_empty() {
+        // containerd passes this on from the kubelet for `dnsPolicy: Default`.
         let dns = json!({ "Servers": ["192.0.2.53"], "Searches": null, "Options": null });
         let conf = strict(&with("runtimeConfig", json!({ "dns": dns }))).unwrap();
         assert_eq!(conf.dns.nameservers, ["192.0.2.53"]);
@@ -580,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_configuration() {
+    fn minimal_configuration_uses_defaults() {
         let conf = strict(&json!({ "cniVersion": "1.0.0", "name": "weft", "type": "weft-cni" }));
         assert_eq!(
             conf.unwrap(),
@@ -606,13 +616,13 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_version_means_the_first() {
+    fn missing_version_defaults_to_0_1_0() {
         let conf = strict(&json!({ "name": "weft", "type": "weft-cni" })).unwrap();
         assert_eq!(conf.version, Version::V0_1_0);
     }
 
     #[test]
-    fn what_the_protocol_itself_puts_there_is_accepted() {
+    fn standard_keys_are_accepted() {
         for (key, value) in [
             ("args", json!({ "labels": [{ "key": "a", "value": "b" }], "cni": { "ips": [] } })),
             ("capabilities", json!({ "portMappings": true })),
@@ -630,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_supported_is_named_with_its_value() {
+    fn unsupported_field_is_reported_with_its_value() {
         for (key, value, names) in [
             ("ipam", json!({ "subnet": "10.0.0.0/8" }), "`ipam.subnet` is \"10.0.0.0/8\""),
             ("ipam", json!({ "type": "weft-cni", "subnet": "a" }), "`ipam.subnet` is \"a\""),
@@ -649,7 +659,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_refused_with_the_right_code() {
+    fn invalid_configuration_has_the_right_code() {
         for (config, code) in [
             (json!(null), 7),
             (json!([]), 7),
@@ -687,7 +697,7 @@ mod tests {
     }
 
     #[test]
-    fn the_addresses_may_be_another_plugins_and_those_of_others_ours() {
+    fn ipam_is_delegated_in_both_directions() {
         let conf = strict(&with("ipam", json!({ "type": "host-local", "ranges": [] }))).unwrap();
         assert_eq!((conf.delegate.as_deref(), conf.is_ipam), (Some("host-local"), false));
         let own = strict(&with("ipam", json!({ "type": "weft-cni" }))).unwrap();
@@ -705,7 +715,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_asked_for_in_two_places_that_agree() {
+    fn requested_addresses_must_agree() {
         let both = |capability: Value, argument: Value| {
             let mut config = with("runtimeConfig", json!({ "ips": capability }));
             config["args"] = json!({ "cni": { "ips": argument } });
@@ -729,7 +739,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_address_is_one_of_an_interface() {
+    fn mac_address_must_be_unicast() {
         let mac = |text: &str| strict(&with("runtimeConfig", json!({ "mac": text })));
         assert_eq!(
             mac("C2:11:22:33:44:55").unwrap().mac,
@@ -741,7 +751,7 @@ mod tests {
     }
 
     #[test]
-    fn name_servers_come_from_the_runtime_or_the_list() {
+    fn runtime_dns_overrides_conflist_dns() {
         let mut config = with("dns", json!({ "nameservers": ["10.1.0.1"], "domain": "a.example" }));
         assert_eq!(strict(&config).unwrap().dns.nameservers, ["10.1.0.1"]);
         config["runtimeConfig"] = json!({ "dns": { "servers": ["10.96.0.10"], "searches": ["b.example"], "options": [] } });
@@ -768,19 +778,19 @@ mod tests {
     }
 
     #[test]
-    fn no_valid_attachment_is_null_for_go_and_a_missing_list_is_none() {
+    fn null_attachment_list_differs_from_missing_list() {
         let valid = |config: &Value| NetConf::read(config, Strictness::Lenient).unwrap().valid;
         // As libcni writes it for CRI-O on a node without pods.
         let mut config = with("cni.dev/valid-attachments", Value::Null);
         config["cni.dev/attachments"] = Value::Null;
         assert_eq!(valid(&config), Some(Vec::new()));
         config["cni.dev/attachments"] = json!([{ "containerID": "a", "ifname": "eth0" }]);
-        assert_eq!(valid(&config).unwrap().len(), 1, "what is named anywhere stays");
+        assert_eq!(valid(&config).unwrap().len(), 1, "the non-null list wins");
         assert_eq!(valid(&with("ipMasq", Value::Null)), None);
     }
 
     #[test]
-    fn a_previous_result_may_have_another_version() {
+    fn previous_result_may_have_another_version() {
         let previous = json!({ "cniVersion": "0.2.0", "ip4": { "ip": "10.1.0.5/16" } });
         let conf = strict(&with("prevResult", previous)).unwrap();
         assert_eq!(conf.previous.unwrap().ips[0].address.to_string(), "10.1.0.5/16");

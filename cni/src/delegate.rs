@@ -1,8 +1,8 @@
-//! Another plugin that hands out the addresses: `ipam.type` of the configuration (CNI specification 1.1, section 4,
-//! "Plugin delegation").
+//! Delegation to the IPAM plugin in `ipam.type` (CNI specification 1.1, section 4, "Plugin
+//! delegation").
 //!
-//! It is run with the runtime's environment and configuration. What it chooses must lie in the node's subnet, or no
-//! other node could reach it; the daemon refuses anything else.
+//! The plugin runs with the runtime's environment and configuration. The daemon rejects addresses
+//! outside the node's subnet, because other nodes could not reach them.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{Read, Write};
@@ -17,13 +17,13 @@ use crate::args::Command;
 use crate::error::{CniError, Code};
 use crate::result::{CniResult, Dns, Version};
 
-/// Longest answer that is read, in bytes.
+/// Maximum size of the plugin's output, in bytes.
 const ANSWER_LEN_MAX: u64 = 1 << 20;
 
-/// Variables that a plugin is told (CNI specification 1.1, "Parameters"); `CNI_COMMAND` is ours to set.
+/// Variables passed to the plugin (CNI specification 1.1, "Parameters"), besides `CNI_COMMAND`.
 const VARIABLES: [&str; 5] = ["CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS", "CNI_PATH"];
 
-/// A plugin that was found.
+/// A delegated IPAM plugin.
 #[derive(Debug)]
 pub(crate) struct Delegate {
     program: PathBuf,
@@ -32,7 +32,7 @@ pub(crate) struct Delegate {
     version: Version,
 }
 
-/// What it chose.
+/// The addresses and DNS settings that the plugin returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Choice {
     pub(crate) addresses: Vec<IpAddr>,
@@ -40,10 +40,10 @@ pub(crate) struct Choice {
 }
 
 impl Delegate {
-    /// Looks for the plugin `name` in the directories of `CNI_PATH`.
+    /// Finds the plugin `name` in the directories of `CNI_PATH`.
     ///
     /// # Errors
-    /// Code 4 when `CNI_PATH` does not lead to it.
+    /// Code 4 when it is not in `CNI_PATH`.
     pub(crate) fn find(
         name: &str,
         version: Version,
@@ -53,51 +53,53 @@ impl Delegate {
         let programs = std::env::split_paths(&path).map(|directory| directory.join(name));
         let program = programs.into_iter().find(|program| is_executable(program));
         let program = program.ok_or_else(|| {
-            CniError::new(Code::INVALID_ENVIRONMENT, "the IPAM plugin is not there").with_details(
-                format!(
-                    "`ipam.type` is {name:?}, and CNI_PATH ({}) has no such program",
-                    path.display()
-                ),
-            )
+            CniError::new(Code::INVALID_ENVIRONMENT, "IPAM plugin not found").with_details(format!(
+                "`ipam.type` is {name:?}, and CNI_PATH ({}) has no such program",
+                path.display()
+            ))
         })?;
-        let told = VARIABLES.into_iter().filter_map(|name| Some((name, variable(name)?)));
-        Ok(Self { program, name: name.to_owned(), variables: told.collect(), version })
+        let present = VARIABLES.into_iter().filter_map(|name| Some((name, variable(name)?)));
+        Ok(Self { program, name: name.to_owned(), variables: present.collect(), version })
     }
 
-    /// Whether it asks a server by way of the interface, which then has to be there first. The server is the switch,
-    /// and tells the address that weftd chose.
+    /// Returns whether the plugin uses DHCP and so needs the interface to exist first. The switch
+    /// is the DHCP server and offers the address that weftd allocated.
     pub(crate) fn needs_interface(&self) -> bool {
         self.name == "dhcp"
     }
 
-    /// ADD: what it chose.
+    /// Runs ADD and returns the allocation.
     pub(crate) fn add(&self, config: &Value) -> Result<Choice, CniError> {
         let answer = self.run(Command::Add, config)?;
         if answer.is_null() {
-            return Err(self.failure("it gave no answer"));
+            return Err(self.failure("empty result"));
         }
         let version = answer.get("cniVersion").and_then(Value::as_str);
         let version = version.map_or(Ok(self.version), Version::from_text)?;
         let result = CniResult::from_json(version, &answer)?;
         let addresses: Vec<_> = result.ips.iter().map(|ip| ip.address.ip()).collect();
         if addresses.is_empty() {
-            return Err(self.failure("it chose no address"));
+            return Err(self.failure("no address in the result"));
         }
         Ok(Choice { addresses, dns: result.dns })
     }
 
-    /// DEL, CHECK.
-    pub(crate) fn tell(&self, command: Command, config: &Value) -> Result<(), CniError> {
+    /// Runs a command without a result, such as DEL or CHECK.
+    pub(crate) fn invoke(&self, command: Command, config: &Value) -> Result<(), CniError> {
         self.run(command, config).map(drop)
     }
 
-    /// GC and STATUS, which came with 1.1.0, if it knows them.
-    pub(crate) fn tell_if_known(&self, command: Command, config: &Value) -> Result<(), CniError> {
+    /// Runs GC or STATUS if the plugin supports version 1.1.0, which introduced them.
+    pub(crate) fn invoke_if_supported(
+        &self,
+        command: Command,
+        config: &Value,
+    ) -> Result<(), CniError> {
         let versions = self.run(Command::Version, config)?;
         let known = versions.get("supportedVersions").and_then(Value::as_array);
-        let knows = known
+        let is_supported = known
             .is_some_and(|known| known.iter().any(|version| version == Version::V1_1_0.as_str()));
-        if knows { self.tell(command, config) } else { Ok(()) }
+        if is_supported { self.invoke(command, config) } else { Ok(()) }
     }
 
     fn run(&self, command: Command, config: &Value) -> Result<Value, CniError> {
@@ -112,7 +114,7 @@ impl Delegate {
         let mut child = process.spawn().map_err(io)?;
         if let Some(mut input) = child.stdin.take()
             && let Err(error) = input.write_all(config.to_string().as_bytes())
-            // It may have an answer without having read all.
+            // The plugin may respond without reading all its input.
             && error.kind() != std::io::ErrorKind::BrokenPipe
         {
             return Err(io(error));
@@ -128,21 +130,21 @@ impl Delegate {
         };
         match (status.success(), answer) {
             (true, Ok(answer)) => Ok(answer),
-            (true, Err(error)) => Err(self.failure(&format!("its answer is no JSON: {error}"))),
+            (true, Err(error)) => Err(self.failure(&format!("invalid JSON output: {error}"))),
             (false, answer) => Err(self.refusal(&answer.unwrap_or_default(), &status.to_string())),
         }
     }
 
-    /// Its own error, with its code.
+    /// Converts the plugin's error output to a [`CniError`].
     fn refusal(&self, answer: &Value, status: &str) -> CniError {
         let part = |name: &str| answer.get(name).and_then(Value::as_str).unwrap_or_default();
         let code = answer.get("code").and_then(Value::as_u64).and_then(|code| code.try_into().ok());
         let Some(code) = code else {
-            return self.failure(&format!("it failed ({status}) without saying why"));
+            return self.failure(&format!("failed ({status}) without an error code"));
         };
         let texts: Vec<&str> =
             [part("msg"), part("details")].into_iter().filter(|text| !text.is_empty()).collect();
-        // Its codes of its own mean nothing beside ours.
+        // Plugin-specific codes would collide with Weft's own.
         let code = if code >= Code::INTERNAL.0 { Code::DELEGATE_FAILED } else { Code(code) };
         CniError::new(code, format!("the IPAM plugin {} failed", self.name))
             .with_details(texts.join(": "))
@@ -154,7 +156,7 @@ impl Delegate {
     }
 }
 
-/// Whether `text` can name a plugin: a file in a directory of `CNI_PATH`, and nothing that leads out of it.
+/// Returns whether `text` is a plain file name that cannot escape the `CNI_PATH` directories.
 pub(crate) fn is_plugin_name(text: &str) -> bool {
     !text.is_empty()
         && text.len() <= 255
@@ -177,7 +179,7 @@ mod tests {
 
     use super::*;
 
-    /// A plugin that is there.
+    /// Returns a stub plugin that succeeds without output.
     fn delegate(directory: &tempfile::TempDir) -> Delegate {
         std::os::unix::fs::symlink("/bin/true", directory.path().join("host-local")).unwrap();
         let path = directory.path().as_os_str().to_owned();
@@ -188,18 +190,18 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_an_address_is_none() {
+    fn empty_result_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let delegate = delegate(&directory);
         let error = delegate.add(&json!({})).unwrap_err();
         assert_eq!(error.code, Code::DELEGATE_FAILED);
-        delegate.tell(Command::Del, &json!({})).unwrap();
-        // It knows no version, so it is not bothered.
-        delegate.tell_if_known(Command::Gc, &json!({})).unwrap();
+        delegate.invoke(Command::Del, &json!({})).unwrap();
+        // The stub reports no supported versions, so GC is skipped.
+        delegate.invoke_if_supported(Command::Gc, &json!({})).unwrap();
     }
 
     #[test]
-    fn a_plugin_is_a_file_in_cni_path() {
+    fn plugin_must_be_an_executable_in_cni_path() {
         for wrong in ["", ".", "..", "a/b", "../x", "a\0"] {
             assert!(!is_plugin_name(wrong), "{wrong:?}");
         }
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_of_the_plugin_is_passed_on() {
+    fn plugin_error_is_passed_on() {
         let directory = tempfile::tempdir().unwrap();
         let delegate = delegate(&directory);
         let refusal = |code: u32| {

@@ -1,10 +1,10 @@
-//! Errors as CNI knows them: a code, a message, details (CNI specification 1.1, "Error").
+//! CNI errors: a code, a message and details (CNI specification 1.1, "Error").
 
 use serde::{Deserialize, Serialize};
 
 use crate::result::Version;
 
-/// The codes in use. 1 to 99 belong to the specification, 100 and above are our own.
+/// An error code. The specification defines 1 to 99; 100 and above are specific to Weft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Code(pub u32);
 
@@ -23,40 +23,40 @@ impl Code {
     pub const DECODING_FAILURE: Self = Self(6);
     /// The configuration is not valid.
     pub const INVALID_CONFIG: Self = Self(7);
-    /// A passing condition: the runtime should try again later.
+    /// A transient condition: the runtime should try again later.
     pub const TRY_AGAIN_LATER: Self = Self(11);
     /// STATUS: the plugin cannot serve ADD.
     pub const NOT_AVAILABLE: Self = Self(50);
     /// STATUS: as 50, and containers that exist may have limited connectivity.
     pub const LIMITED: Self = Self(51);
-    /// Ours: something failed inside the daemon that no other code describes.
+    /// Weft: an internal daemon error that no other code describes.
     pub const INTERNAL: Self = Self(100);
-    /// Ours: the node's subnet has no free address.
+    /// Weft: the node's subnet has no free address.
     pub const EXHAUSTED: Self = Self(101);
-    /// Ours: the pod's namespace or device could not be set up.
+    /// Weft: the pod's namespace or device could not be set up.
     pub const ATTACH_FAILED: Self = Self(102);
-    /// Ours: CHECK found the attachment different from what was promised. The details name what.
+    /// Weft: CHECK found that the attachment differs from the result of ADD. See the details.
     pub const CHECK_FAILED: Self = Self(103);
-    /// Ours: the IPAM plugin that the configuration names failed.
+    /// Weft: the delegated IPAM plugin failed.
     pub const DELEGATE_FAILED: Self = Self(105);
-    /// Ours: an address that was asked for is somebody else's.
+    /// Weft: a requested address is already allocated.
     pub const TAKEN: Self = Self(104);
 }
 
-/// An error as a runtime sees it.
+/// An error returned to the runtime.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{msg}{}{details}", if details.is_empty() { "" } else { ": " })]
 pub struct CniError {
-    /// What kind of error.
+    /// The error code.
     pub code: Code,
     /// One short sentence.
     pub msg: String,
-    /// More, for people; may be empty.
+    /// A longer description; may be empty.
     pub details: String,
 }
 
 impl CniError {
-    /// Makes an error without details.
+    /// Creates an error without details.
     pub fn new(code: Code, msg: impl Into<String>) -> Self {
         Self { code, msg: msg.into(), details: String::new() }
     }
@@ -68,7 +68,7 @@ impl CniError {
         self
     }
 
-    /// The object for standard output.
+    /// Returns the JSON object for standard output.
     pub fn to_json(&self, version: Version) -> serde_json::Value {
         let mut object = serde_json::json!({
             "cniVersion": version.as_str(),
@@ -82,7 +82,7 @@ impl CniError {
     }
 }
 
-/// The form between daemon and shim, in which the version does not matter.
+/// The version-independent encoding used between the daemon and the plugin.
 #[derive(Serialize, Deserialize)]
 struct Wire {
     code: u32,
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_the_specifications_example() {
+    fn json_matches_specification_example() {
         // CNI specification 1.1, "Error", example.
         let error = CniError::new(Code::INVALID_CONFIG, "Invalid Configuration")
             .with_details("Network 192.168.0.0/31 too small to allocate from.");
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn survives_the_way_through_the_socket() {
+    fn wire_format_round_trips() {
         let error = CniError::new(Code::EXHAUSTED, "no free address");
         let text = serde_json::to_string(&error).unwrap();
         assert_eq!(text, r#"{"code":101,"msg":"no free address"}"#);

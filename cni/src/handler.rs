@@ -1,7 +1,7 @@
-//! What a CNI request means, and what to answer (pure).
+//! Parsing of CNI requests and construction of results, without I/O.
 //!
-//! The shim interprets a request before it calls the daemon, so that what is wrong is refused even when
-//! the daemon is down; the daemon interprets it again, because it trusts nobody.
+//! The plugin validates a request before it calls the daemon, so invalid requests fail even while
+//! the daemon is down. The daemon validates it again because it does not trust its clients.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -15,22 +15,22 @@ use crate::result::{CniResult, Interface, Ip, Route, Version};
 use crate::rpc::CniRequest;
 use crate::wish::{self, Mac};
 
-/// A request that was understood.
+/// A validated request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verb {
     /// Attach a container.
     Add(Attach),
     /// Detach a container. Repeating it is not an error, and neither is a namespace that is gone.
     Del(Detach),
-    /// Compare an attachment with what was promised.
+    /// Compare an attachment with the result of ADD.
     Check(Check),
-    /// Release whatever of the network is not listed.
+    /// Release the network's attachments that are not listed as valid.
     Gc(Collect),
-    /// Say whether ADD would work with this configuration.
+    /// Report whether ADD would work with this configuration.
     Status(NetConf),
 }
 
-/// What ADD asks for.
+/// The parameters of ADD.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attach {
     /// The container's id.
@@ -39,12 +39,12 @@ pub struct Attach {
     pub ifname: String,
     /// The path of the container's namespace.
     pub netns: PathBuf,
-    /// The pod, if the runtime named it.
+    /// The pod, if the runtime identified it.
     pub pod: Option<PodIdentity>,
-    /// The addresses that it is to have and no others, at most one per family: asked for by `ips`, `CNI_ARGS`
-    /// or `args.cni`, or chosen by another IPAM plugin.
+    /// The exact addresses to assign, at most one per family: requested through `ips`, `CNI_ARGS`
+    /// or `args.cni`, or allocated by a delegated IPAM plugin.
     pub ips: Vec<IpAddr>,
-    /// The Ethernet address that it is to have.
+    /// The requested MAC address.
     pub mac: Option<Mac>,
     /// Whether another IPAM plugin chose the addresses.
     pub is_delegated: bool,
@@ -52,16 +52,16 @@ pub struct Attach {
     pub conf: NetConf,
 }
 
-/// What GC asks for.
+/// The parameters of GC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Collect {
     /// The name of the network.
     pub network: String,
-    /// What stays, as container id and interface. Everything else of the network goes.
+    /// The container IDs and interfaces to keep. All other attachments of the network are released.
     pub valid: Vec<(String, String)>,
 }
 
-/// What DEL asks for.
+/// The parameters of DEL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Detach {
     /// The container's id.
@@ -74,27 +74,27 @@ pub struct Detach {
     pub network: String,
 }
 
-/// What CHECK asks for.
+/// The parameters of CHECK.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     /// The attachment, as at ADD.
     pub attach: Attach,
-    /// What ADD had promised, other plugins' parts included.
+    /// The result of ADD, including the parts from other plugins.
     pub promised: CniResult,
 }
 
-/// A pod, as the runtime names it in `CNI_ARGS`.
+/// The identity of a pod, from `CNI_ARGS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodIdentity {
     /// `K8S_POD_NAMESPACE`.
     pub namespace: String,
     /// `K8S_POD_NAME`.
     pub name: String,
-    /// `K8S_POD_UID`, which older runtimes do not give.
+    /// `K8S_POD_UID`, which older runtimes omit.
     pub uid: Option<String>,
 }
 
-/// What an attachment was given.
+/// The settings assigned to an attachment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assigned {
     /// The interface's Ethernet address.
@@ -105,14 +105,14 @@ pub struct Assigned {
     pub addresses: Vec<IpAddr>,
     /// The gateways, at most one per family.
     pub gateways: Vec<IpAddr>,
-    /// The name of the host's end, where the interface is one of a veth pair.
+    /// The name of the host end, if the interface is a veth.
     pub host_end: Option<String>,
 }
 
 /// Interprets a request.
 ///
 /// # Errors
-/// With the code that the specification has for it. VERSION is refused: the shim answers it alone.
+/// With the specification's code for the problem. VERSION is rejected: the plugin handles it.
 pub fn interpret(request: &CniRequest) -> Result<Verb, CniError> {
     let CniRequest { environment, config, .. } = request;
     environment.validate()?;
@@ -130,25 +130,24 @@ pub fn interpret(request: &CniRequest) -> Result<Verb, CniError> {
             network: conf.name,
         })),
         Command::Check => {
-            since(Version::V0_4_0, conf.version, Command::Check)?;
+            require_version(Version::V0_4_0, conf.version, Command::Check)?;
             let promised = conf.previous.clone().ok_or_else(|| {
                 CniError::new(Code::INVALID_CONFIG, "invalid network configuration")
-                    .with_details("`prevResult` is missing, and CHECK compares with it")
+                    .with_details("`prevResult` is required for CHECK")
             })?;
             Ok(Verb::Check(Check { attach: attach(request, conf)?, promised }))
         }
         Command::Gc => {
-            since(Version::V1_1_0, conf.version, Command::Gc)?;
-            // A list that is missing is not one that is empty: that would release everything.
+            require_version(Version::V1_1_0, conf.version, Command::Gc)?;
+            // Treating a missing list as empty would release every attachment.
             let valid = conf.valid.ok_or_else(|| {
-                CniError::new(Code::INVALID_CONFIG, "invalid network configuration").with_details(
-                    "`cni.dev/valid-attachments` is missing, and GC releases what is not in it",
-                )
+                CniError::new(Code::INVALID_CONFIG, "invalid network configuration")
+                    .with_details("`cni.dev/valid-attachments` is required for GC")
             })?;
             Ok(Verb::Gc(Collect { network: conf.name, valid }))
         }
         Command::Status => {
-            since(Version::V1_1_0, conf.version, Command::Status)?;
+            require_version(Version::V1_1_0, conf.version, Command::Status)?;
             Ok(Verb::Status(conf))
         }
         Command::Version => Err(CniError::new(
@@ -158,14 +157,14 @@ pub fn interpret(request: &CniRequest) -> Result<Verb, CniError> {
     }
 }
 
-/// The result of an ADD: what the plugins before us did, then our part.
+/// Builds the result of ADD: the previous plugins' result followed by this attachment.
 pub fn add_result(attach: &Attach, assigned: &Assigned) -> CniResult {
     let defaults = assigned.gateways.iter().map(|gateway| (default_for(*gateway), *gateway));
     add_result_via(attach, assigned, &defaults.collect::<Vec<_>>())
 }
 
-/// As [`add_result`], for an interface with these routes, each with its gateway: of several interfaces of a pod, one
-/// has the default routes (see [`crate::link::configure_pod`]).
+/// Like [`add_result`], with explicit routes and gateways. Only one of a pod's interfaces has the
+/// default routes (see [`crate::link::configure_pod`]).
 pub fn add_result_via(
     attach: &Attach,
     assigned: &Assigned,
@@ -201,8 +200,8 @@ pub fn add_result_via(
     result
 }
 
-/// The result of an ADD as IPAM plugin: addresses in their subnets, and no interface (CNI specification 1.1,
-/// "Delegated plugins").
+/// Builds the result of ADD in IPAM mode: addresses with their subnet's prefix length and no
+/// interface (CNI specification 1.1, "Delegated plugins").
 pub fn ipam_result(attach: &Attach, assigned: &Assigned, leases: &[IpNetwork]) -> CniResult {
     let ips = assigned.addresses.iter().map(|address| {
         let lease = leases.iter().find(|lease| lease.contains(*address));
@@ -221,16 +220,16 @@ pub fn ipam_result(attach: &Attach, assigned: &Assigned, leases: &[IpNetwork]) -
     }
 }
 
-/// Names the assigned addresses that the whole result does not promise, where we only gave addresses.
+/// Lists the assigned addresses that are missing from `prevResult`, for CHECK in IPAM mode.
 pub fn missing_addresses(check: &Check, assigned: &Assigned) -> Vec<String> {
     let is_promised =
         |address: &&IpAddr| check.promised.ips.iter().any(|ip| ip.address.ip() == **address);
     let missing = assigned.addresses.iter().filter(|address| !is_promised(address));
-    missing.map(|address| format!("address {address}: assigned, but not promised")).collect()
+    missing.map(|address| format!("address {address}: assigned, but not in prevResult")).collect()
 }
 
-/// Names what was promised at ADD and is not what we remember having given. What other plugins of the
-/// chain added is their business. The list is empty when all is as promised.
+/// Lists the differences between `prevResult` and the recorded assignment, ignoring what other
+/// plugins in the chain added. Empty if they match.
 pub fn broken_promises(check: &Check, assigned: &Assigned) -> Vec<String> {
     let Check { attach, promised } = check;
     let ours =
@@ -242,7 +241,7 @@ pub fn broken_promises(check: &Check, assigned: &Assigned) -> Vec<String> {
     let mac = mac_text(assigned.mac);
     let promised_mac = &promised.interfaces[ix].mac;
     if !promised_mac.is_empty() && !promised_mac.eq_ignore_ascii_case(&mac) {
-        broken.push(format!("MAC: promised {promised_mac:.64}, assigned {mac}"));
+        broken.push(format!("MAC: {promised_mac:.64} in prevResult, assigned {mac}"));
     }
     let given: Vec<IpAddr> = promised
         .ips
@@ -251,15 +250,15 @@ pub fn broken_promises(check: &Check, assigned: &Assigned) -> Vec<String> {
         .map(|ip| ip.address.ip())
         .collect();
     for address in given.iter().filter(|address| !assigned.addresses.contains(address)) {
-        broken.push(format!("address {address}: promised, but not assigned"));
+        broken.push(format!("address {address}: in prevResult, but not assigned"));
     }
     for address in assigned.addresses.iter().filter(|address| !given.contains(address)) {
-        broken.push(format!("address {address}: assigned, but not promised"));
+        broken.push(format!("address {address}: assigned, but not in prevResult"));
     }
     broken
 }
 
-/// Where our interface is promised to lead, everywhere left aside.
+/// Returns the destinations of this interface's non-default routes in `prevResult`.
 pub fn promised_ranges(check: &Check) -> Vec<IpNetwork> {
     let Check { attach, promised } = check;
     let ours =
@@ -272,7 +271,7 @@ pub fn promised_ranges(check: &Check) -> Vec<IpNetwork> {
     routes.map(|route| route.dst).collect()
 }
 
-/// The MTU that the result of ADD, or a plugin behind us, promises for our interface.
+/// Returns this interface's MTU in `prevResult`, as set by ADD or a later plugin.
 pub fn promised_mtu(check: &Check) -> Option<u32> {
     let ours = |interface: &&Interface| {
         interface.name == check.attach.ifname && !interface.sandbox.is_empty()
@@ -287,12 +286,12 @@ fn attach(request: &CniRequest, conf: NetConf) -> Result<Attach, CniError> {
     let chosen = request.delegated.iter().flatten();
     for ip in arguments.ips.iter().chain(chosen) {
         wish::add(&mut ips, *ip).map_err(|why| {
-            CniError::new(Code::INVALID_CONFIG, "contradicting addresses").with_details(why)
+            CniError::new(Code::INVALID_CONFIG, "conflicting addresses").with_details(why)
         })?;
     }
     let mac = match (conf.mac, arguments.mac) {
         (Some(one), Some(other)) if one != other => {
-            return Err(CniError::new(Code::INVALID_CONFIG, "contradicting MAC addresses")
+            return Err(CniError::new(Code::INVALID_CONFIG, "conflicting MAC addresses")
                 .with_details("`runtimeConfig.mac` and MAC in CNI_ARGS are not the same"));
         }
         (one, other) => one.or(other),
@@ -309,7 +308,7 @@ fn attach(request: &CniRequest, conf: NetConf) -> Result<Attach, CniError> {
     })
 }
 
-/// What `CNI_ARGS` asks for.
+/// The parsed `CNI_ARGS`.
 struct Arguments {
     pod: Option<PodIdentity>,
     ips: Vec<IpAddr>,
@@ -319,7 +318,7 @@ struct Arguments {
 impl Arguments {
     fn read(environment: &Environment) -> Result<Self, CniError> {
         let wrong = |why: String| {
-            CniError::new(Code::INVALID_ENVIRONMENT, "environment variables are missing or wrong")
+            CniError::new(Code::INVALID_ENVIRONMENT, "missing or invalid environment variables")
                 .with_details(format!("CNI_ARGS: {why}"))
         };
         let (mut ips, mut mac) = (Vec::new(), None);
@@ -328,7 +327,7 @@ impl Arguments {
                 "IP" => {
                     for text in value.split(',').filter(|text| !text.is_empty()) {
                         let ip = wish::address(text).ok_or_else(|| {
-                            wrong(format!("IP has {text:.64?}, which is no address"))
+                            wrong(format!("IP has an invalid address {text:.64?}"))
                         })?;
                         wish::add(&mut ips, ip).map_err(wrong)?;
                     }
@@ -341,8 +340,8 @@ impl Arguments {
     }
 }
 
-/// Reads `CNI_ARGS`. A key that we do not know is an error unless the runtime says `IgnoreUnknown`,
-/// which is the convention (CONVENTIONS.md of the specification, "CNI_ARGS").
+/// Reads the pod identity from `CNI_ARGS`. Unknown keys are an error unless `IgnoreUnknown` is set
+/// (CONVENTIONS.md of the specification, "CNI_ARGS").
 fn pod_identity(environment: &Environment) -> Result<Option<PodIdentity>, CniError> {
     let (mut namespace, mut name, mut uid) = (None, None, None);
     let (mut ignore_unknown, mut unknown) = (false, None);
@@ -376,7 +375,7 @@ fn pod_identity(environment: &Environment) -> Result<Option<PodIdentity>, CniErr
     }
 }
 
-fn since(first: Version, version: Version, command: Command) -> Result<(), CniError> {
+fn require_version(first: Version, version: Version, command: Command) -> Result<(), CniError> {
     if version >= first {
         return Ok(());
     }
@@ -385,7 +384,7 @@ fn since(first: Version, version: Version, command: Command) -> Result<(), CniEr
         format!("the configuration does not allow {command}"),
     )
     .with_details(format!(
-        "{command} exists since {}, and cniVersion is {}",
+        "{command} requires version {}, but cniVersion is {}",
         first.as_str(),
         version.as_str()
     )))
@@ -443,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn add_is_understood_and_answered() {
+    fn add_is_parsed_and_result_is_built() {
         let attach = attach_of(&request(Command::Add, config("1.1.0")));
         assert_eq!(
             attach.pod,
@@ -471,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_plugin_of_a_chain_passes_on_what_was_before() {
+    fn add_result_extends_previous_result() {
         let mut config = config("1.0.0");
         config["prevResult"] = json!({
             "cniVersion": "1.0.0",
@@ -489,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn del_works_without_namespace_and_with_a_configuration_of_yesterday() {
+    fn del_tolerates_missing_namespace_and_unknown_keys() {
         let mut del = request(Command::Del, config("1.0.0"));
         del.environment.netns.clear();
         del.config["tomorrow"] = json!(true);
@@ -511,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_is_named() {
+    fn check_reports_differences() {
         let attach = attach_of(&request(Command::Add, config("1.0.0")));
         let mut config = config("1.0.0");
         config["prevResult"] = add_result(&attach, &assigned()).to_json(Version::V1_0_0);
@@ -525,9 +524,9 @@ mod tests {
         assert_eq!(
             broken_promises(&check, &other),
             [
-                "MAC: promised 0a:58:0a:f4:01:05, assigned 0a:58:0a:f4:01:06",
-                "address 10.244.1.5: promised, but not assigned",
-                "address 10.244.1.6: assigned, but not promised",
+                "MAC: 0a:58:0a:f4:01:05 in prevResult, assigned 0a:58:0a:f4:01:06",
+                "address 10.244.1.5: in prevResult, but not assigned",
+                "address 10.244.1.6: assigned, but not in prevResult",
             ]
         );
         let mut elsewhere = check;
@@ -536,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_need_a_version_that_has_them() {
+    fn commands_require_a_minimum_version() {
         for (command, version, code) in [
             (Command::Check, "0.3.1", Some(1)),
             (Command::Status, "1.0.0", Some(1)),
@@ -555,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemon_checks_the_environment_again() {
+    fn interpret_validates_the_environment() {
         let mut add = request(Command::Add, config("1.0.0"));
         add.environment.container_id = "../../etc".into();
         add.environment.ifname.clear();
@@ -566,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_args_are_an_error_unless_the_runtime_says_otherwise() {
+    fn unknown_args_require_ignore_unknown() {
         let mut add = request(Command::Add, config("1.0.0"));
         add.environment.args = "COLOR=red".into();
         let error = interpret(&add).unwrap_err();
@@ -577,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_asked_for_in_cni_args_too_and_nothing_may_contradict() {
+    fn cni_args_addresses_must_match_configuration() {
         let mut add = request(Command::Add, config("1.0.0"));
         add.environment.args = "IP=10.244.1.9,fd00::9;MAC=c2:11:22:33:44:55".into();
         add.config["runtimeConfig"] = json!({ "ips": ["10.244.1.9/24"] });
@@ -596,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_plugin_chose_is_asked_for() {
+    fn delegated_addresses_are_requested() {
         let mut add = request(Command::Add, config("1.0.0"));
         add.delegated = Some(vec!["10.244.1.9".parse().unwrap()]);
         let asked = attach_of(&add);
@@ -604,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn gc_says_what_stays() {
+    fn gc_lists_valid_attachments() {
         let mut gc = request(Command::Gc, config("1.1.0"));
         gc.environment.container_id.clear();
         gc.environment.netns.clear();

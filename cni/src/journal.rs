@@ -1,18 +1,19 @@
-//! DELs that the daemon could not carry out because it did not run: noted by the plugin, done by the daemon.
+//! A journal of DELs received while the daemon is down, written by the plugin and replayed by the
+//! daemon.
 //!
-//! A runtime that is told that DEL failed tries again, or does not; either way the container is gone. So the
-//! plugin notes what is to be removed in a directory beside the daemon's socket, and the runtime is told that it
-//! is done, because from then on it will be: the daemon looks there when it starts, before it answers anybody, and
-//! before each request.
+//! A runtime may or may not retry a failed DEL, and the container is gone either way. The plugin
+//! therefore records the deletion in a directory next to the daemon's socket and reports success.
+//! The daemon replays the journal at startup, before it serves requests, and again before each
+//! request.
 //!
 //! 1. the plugin writes `.ID@IFNAME.PID.new` and syncs it
 //! 2. it renames it to `ID@IFNAME` and syncs the directory: the DEL is accepted
-//! 3. the daemon removes port, device and addresses, and writes that down
-//! 4. it removes the note
+//! 3. the daemon removes port, device and addresses, and persists its state
+//! 4. it removes the entry
 //!
-//! Whatever is killed between two steps: before 2 the runtime was told nothing, after it the note is there, and
-//! removing twice is removing. The directory may be lost in a reboot, like the socket's: so are all pods, and the
-//! daemon releases what an earlier boot held.
+//! A crash between any two steps is safe: before step 2 the runtime has no response, after it the
+//! entry exists, and replay is idempotent. A reboot may clear the directory along with the socket,
+//! but it also ends all pods, and the daemon releases allocations from earlier boots.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -24,16 +25,16 @@ use serde::{Deserialize, Serialize};
 /// Name of the directory beside the socket.
 const DIRECTORY: &str = "deletions";
 
-/// Most notes that are kept. The daemon holds no more attachments than this (`ipam::ALLOCATIONS_MAX`).
-const NOTES_MAX: usize = 16_384;
+/// Maximum number of entries, equal to the daemon's attachment limit (`ipam::ALLOCATIONS_MAX`).
+const ENTRIES_MAX: usize = 16_384;
 
-/// Longest name of a note, in bytes. File systems take 255; the plugin's own name for it is longer.
+/// Maximum length of an entry's file name, in bytes. The longer temporary name must fit in 255.
 const NAME_LEN_MAX: usize = 200;
 
-/// Longest note that is read, in bytes.
-const NOTE_LEN_MAX: u64 = 4096;
+/// Maximum size of an entry, in bytes.
+const ENTRY_LEN_MAX: u64 = 4096;
 
-/// An interface of a container that is to be removed.
+/// A container interface to remove.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Deletion {
@@ -43,36 +44,34 @@ pub struct Deletion {
     pub ifname: String,
 }
 
-/// The directory of notes.
+/// The journal directory.
 #[derive(Debug, Clone)]
 pub struct Journal {
     directory: PathBuf,
 }
 
-/// Why a DEL could not be noted, or notes not be read.
+/// An error writing or reading the journal.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JournalError {
     /// A system call failed.
     #[error("cannot {action} {}: {cause}", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The kernel's answer.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// There are too many already.
-    #[error("{} has {NOTES_MAX} notes already: start weftd, which carries them out", .0.display())]
+    /// The journal is full.
+    #[error("{} is full ({ENTRIES_MAX} pending deletions): start weftd to process them", .0.display())]
     Full(PathBuf),
-    /// A file's name cannot be made of the container's id.
-    #[error(
-        "the container id and interface name are longer than {NAME_LEN_MAX} bytes together, and cannot be noted"
-    )]
+    /// The container ID is too long for a file name.
+    #[error("the container ID and interface name together exceed {NAME_LEN_MAX} bytes")]
     TooLong,
-    /// A note says something else than its name.
-    #[error("{} is no note of a deletion ({why}): remove the file", path.display())]
+    /// An entry cannot be parsed or does not match its file name.
+    #[error("{} is not a valid deletion record ({why}): remove the file", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -82,7 +81,7 @@ pub enum JournalError {
 }
 
 impl Journal {
-    /// The notes for the daemon that listens on `socket`.
+    /// Returns the journal of the daemon that listens on `socket`.
     pub fn beside(socket: &Path) -> Self {
         Self { directory: socket.with_file_name(DIRECTORY) }
     }
@@ -92,10 +91,10 @@ impl Journal {
         &self.directory
     }
 
-    /// Notes a deletion. When this returns, it is on disk.
+    /// Records a deletion durably.
     ///
     /// # Errors
-    /// When it could not be written; then nothing was noted.
+    /// When the entry cannot be written; the deletion is then not recorded.
     pub fn note(&self, deletion: &Deletion) -> Result<(), JournalError> {
         let name = name_of(deletion);
         if name.len() > NAME_LEN_MAX {
@@ -104,9 +103,9 @@ impl Journal {
         let directory = &self.directory;
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(0o700);
-        builder.create(directory).map_err(during("make", directory))?;
+        builder.create(directory).map_err(during("create", directory))?;
         let path = directory.join(&name);
-        if !path.exists() && self.paths()?.len() >= NOTES_MAX {
+        if !path.exists() && self.paths()?.len() >= ENTRIES_MAX {
             return Err(JournalError::Full(directory.clone()));
         }
         let new = directory.join(format!(".{name}.{}.new", std::process::id()));
@@ -125,14 +124,15 @@ impl Journal {
         self.sync()
     }
 
-    /// What is noted, in the order of the names. What cannot be read is told, and left where it is.
+    /// Returns the entries in name order, and an error for each unreadable one, which is left in
+    /// place.
     ///
     /// # Errors
-    /// When the directory cannot be read. That there is none is no error.
+    /// When the directory cannot be read. A missing directory is not an error.
     pub fn read(&self) -> Result<(Vec<Deletion>, Vec<JournalError>), JournalError> {
         let (mut deletions, mut faults) = (Vec::new(), Vec::new());
         for path in self.paths()? {
-            match read_note(&path) {
+            match read_entry(&path) {
                 Ok(deletion) => deletions.push(deletion),
                 Err(fault) => faults.push(fault),
             }
@@ -140,10 +140,10 @@ impl Journal {
         Ok((deletions, faults))
     }
 
-    /// Removes a note that was carried out. That it is gone already is no error.
+    /// Removes a completed entry. A missing entry is not an error.
     ///
     /// # Errors
-    /// When it is still there.
+    /// When the entry cannot be removed.
     pub fn done(&self, deletion: &Deletion) -> Result<(), JournalError> {
         let path = self.directory.join(name_of(deletion));
         match fs::remove_file(&path) {
@@ -154,7 +154,7 @@ impl Journal {
         }
     }
 
-    /// The notes' files, without those that are being written.
+    /// Lists the entry files, excluding temporary ones.
     fn paths(&self) -> Result<Vec<PathBuf>, JournalError> {
         let entries = match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -177,15 +177,15 @@ impl Journal {
     }
 }
 
-/// Neither part has an `@` that could be taken for this one: an id has none at all.
+/// Returns an entry's file name. It is unambiguous because a container ID cannot contain `@`.
 fn name_of(deletion: &Deletion) -> String {
     format!("{}@{}", deletion.container_id, deletion.ifname)
 }
 
-fn read_note(path: &Path) -> Result<Deletion, JournalError> {
+fn read_entry(path: &Path) -> Result<Deletion, JournalError> {
     let mut text = Vec::new();
     let file = File::open(path).map_err(during("open", path))?;
-    file.take(NOTE_LEN_MAX).read_to_end(&mut text).map_err(during("read", path))?;
+    file.take(ENTRY_LEN_MAX).read_to_end(&mut text).map_err(during("read", path))?;
     let damaged = |why: String| JournalError::Damaged { path: path.to_owned(), why };
     let deletion: Deletion =
         serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
@@ -193,7 +193,7 @@ fn read_note(path: &Path) -> Result<Deletion, JournalError> {
     if path.file_name().is_some_and(|file| file == name.as_str()) {
         Ok(deletion)
     } else {
-        Err(damaged(format!("it is about {name:.100}")))
+        Err(damaged(format!("its content refers to {name:.100}")))
     }
 }
 
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_noted_is_read_until_it_is_done() {
+    fn entry_is_listed_until_done() {
         let directory = tempfile::tempdir().unwrap();
         let journal = journal(&directory);
         assert_eq!(journal.read().unwrap().0, []);
@@ -234,16 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn a_plugin_that_is_killed_in_between_leaves_nothing_that_counts() {
+    fn partial_write_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let journal = journal(&directory);
         journal.note(&deletion("a")).unwrap();
         let whole = fs::read(journal.directory().join("a@eth0")).unwrap();
         for len in 0..=whole.len() {
-            // Killed while writing, or before it could rename.
+            // The plugin was killed while writing, or before the rename.
             fs::write(journal.directory().join(".b@eth0.77.new"), &whole[..len]).unwrap();
             assert_eq!(journal.read().unwrap().0, [deletion("a")]);
-            // Another one does it.
+            // A retry succeeds.
             journal.note(&deletion("b")).unwrap();
             assert_eq!(journal.read().unwrap().0, [deletion("a"), deletion("b")]);
             journal.done(&deletion("b")).unwrap();
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_that_says_something_else_is_told_and_deletes_nothing() {
+    fn damaged_entry_is_reported_and_skipped() {
         let directory = tempfile::tempdir().unwrap();
         let journal = journal(&directory);
         journal.note(&deletion("a")).unwrap();
@@ -261,17 +261,17 @@ mod tests {
         let (noted, faults) = journal.read().unwrap();
         assert_eq!(noted, [deletion("a")]);
         assert_eq!(faults.len(), 2);
-        assert!(faults[0].to_string().contains("it is about a@eth0"), "{}", faults[0]);
+        assert!(faults[0].to_string().contains("refers to a@eth0"), "{}", faults[0]);
     }
 
     #[test]
-    fn limits() {
+    fn limits_are_enforced() {
         let directory = tempfile::tempdir().unwrap();
         let journal = journal(&directory);
         let long = journal.note(&deletion(&"x".repeat(NAME_LEN_MAX)));
         assert!(matches!(long, Err(JournalError::TooLong)));
         journal.note(&deletion("a")).unwrap();
-        for n in 1..NOTES_MAX {
+        for n in 1..ENTRIES_MAX {
             File::create(journal.directory().join(format!("n{n}@eth0"))).unwrap();
         }
         assert!(matches!(journal.note(&deletion("b")), Err(JournalError::Full(_))));

@@ -1,14 +1,14 @@
-//! The CNI front end: the protocol, the plugin, and what it takes to set up a pod's interface.
+//! The CNI front end: the protocol, the plugin and pod interface setup.
 //!
-//! A call's way, from the runtime and back:
+//! The path of a call:
 //!
 //! 1. the runtime executes `weft-cni`; [`plugin`] reads [`args`] from the environment and [`config`]
 //!    from standard input
-//! 2. [`handler::interpret`] says what it means, or what is wrong with it
-//! 3. [`rpc`] carries it to the daemon, which interprets it again and acts, with [`netns`] and [`link`]
-//!    (a DEL that it cannot answer is noted in the [`journal`])
-//! 4. [`handler::add_result`] makes the [`result`], in the version that the runtime asked for; what
-//!    went wrong is an [`error::CniError`]
+//! 2. [`handler::interpret`] parses and validates the request
+//! 3. [`rpc`] sends it to the daemon, which validates it again and executes it with [`netns`] and
+//!    [`link`] (if the daemon is down, a DEL is recorded in the [`journal`])
+//! 4. [`handler::add_result`] builds the [`result`] in the version that the runtime requested;
+//!    failures are returned as an [`error::CniError`]
 
 pub mod args;
 pub mod config;

@@ -1,10 +1,10 @@
-//! Network namespaces: look at one, run something in one, make one.
+//! Opening, entering and creating network namespaces.
 //!
-//! A namespace belongs to a thread. Everything here that must be in another namespace gets a thread of
-//! its own, which ends with the work: no thread of a pool ever changes its namespace, and there is
-//! nothing to change back.
+//! Namespace membership is per thread. Work in another namespace runs on a dedicated thread that
+//! exits afterwards, so pool threads never change namespace and nothing has to be restored.
 //!
-//! Unsafe, because `unshare` and two `ioctl`s have no safe wrapper in the crates that we use.
+//! This module uses `unsafe` because its dependencies have no safe wrappers for `unshare` and the
+//! namespace `ioctl`.
 #![allow(unsafe_code)]
 
 use std::ffi::c_ulong;
@@ -17,39 +17,39 @@ use std::thread;
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags};
 
-/// Magic number of the file system of namespaces (linux/magic.h, `NSFS_MAGIC`).
+/// Magic number of nsfs (linux/magic.h, `NSFS_MAGIC`).
 const NSFS_MAGIC: u64 = 0x6e73_6673;
 
-/// Asks for a namespace's kind (linux/nsfs.h, `NS_GET_NSTYPE`, `_IO(0xb7, 3)`).
+/// The ioctl that returns a namespace's type (linux/nsfs.h, `NS_GET_NSTYPE`, `_IO(0xb7, 3)`).
 const NS_GET_NSTYPE: c_ulong = 0xb703;
 
-/// What is being done when a thread moves into a namespace.
+/// The `action` of an error from setns(2).
 const ENTER: &str = "enter";
 
-/// Why a namespace cannot be used. Each variant names it.
+/// An error using a network namespace. Each variant includes the path.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NetnsError {
-    /// There is nothing at the path: the container is gone, or the path is of another mount namespace.
+    /// The path does not exist: the container is gone, or the path is in another mount namespace.
     #[error("there is no network namespace at {}: the path does not exist", path.display())]
     Missing {
         /// The path.
         path: PathBuf,
     },
-    /// There is something else at the path.
+    /// The path is not a network namespace.
     #[error("{} is not a network namespace", path.display())]
     NotANamespace {
         /// The path.
         path: PathBuf,
     },
-    /// We may not.
+    /// Permission was denied.
     #[error(
-        "not permitted to {action} the network namespace {}: this needs root, or CAP_SYS_ADMIN in the \
-         user namespace that owns it",
+        "not permitted to {action} the network namespace {}: this needs root, or CAP_SYS_ADMIN in \
+         the user namespace that owns it",
         path.display()
     )]
     NotPermitted {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
         /// The path.
         path: PathBuf,
@@ -57,18 +57,18 @@ pub enum NetnsError {
     /// A system call failed in another way.
     #[error("cannot {action} the network namespace {}: {cause}", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
         /// The path.
         path: PathBuf,
-        /// The kernel's answer.
+        /// The underlying error.
         cause: io::Error,
     },
 }
 
 impl NetnsError {
-    /// Whether the namespace is gone, as opposed to being unusable or out of reach for now: nothing is at
-    /// the path, or something else is. What was attached there may be released.
+    /// Returns whether the namespace is gone rather than temporarily inaccessible: the path is
+    /// missing or is not a network namespace. Its attachments can then be released.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Missing { .. } | Self::NotANamespace { .. })
     }
@@ -89,7 +89,7 @@ impl NetnsError {
     }
 }
 
-/// A network namespace that is open, and stays in existence while this does.
+/// An open network namespace. The handle keeps the namespace alive.
 #[derive(Debug)]
 pub struct Netns {
     fd: OwnedFd,
@@ -97,12 +97,12 @@ pub struct Netns {
     path: PathBuf,
 }
 
-/// Which namespace it is: equal for two paths of the same one.
+/// The identity of a namespace, equal for all paths that refer to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identity {
     /// The device number of the namespace file system.
     pub device: u64,
-    /// The inode number. The kernel may give it again once the namespace is gone.
+    /// The inode number. The kernel may reuse it once the namespace is gone.
     pub inode: u64,
 }
 
@@ -110,10 +110,10 @@ impl Netns {
     /// Opens the namespace at `path`.
     ///
     /// # Errors
-    /// When there is none, or it is not a network namespace, or we may not.
+    /// When the path is missing, is not a network namespace, or permission is denied.
     pub fn open(path: &Path) -> Result<Self, NetnsError> {
         let file = File::open(path).map_err(|source| NetnsError::new("open", path, source))?;
-        // A leftover of a namespace that is gone is a plain file.
+        // A deleted namespace can leave a plain file behind.
         if !is_network_namespace(&file).map_err(|source| NetnsError::new("open", path, source))? {
             return Err(NetnsError::NotANamespace { path: path.to_owned() });
         }
@@ -123,45 +123,45 @@ impl Netns {
     /// Opens the namespace of the calling thread.
     ///
     /// # Errors
-    /// When `/proc` is not there.
+    /// When `/proc` is not mounted.
     pub fn current() -> Result<Self, NetnsError> {
         Self::open(Path::new("/proc/thread-self/ns/net"))
     }
 
-    /// Makes a new namespace. It lives while it is open, or [pinned](Self::pin), or used.
+    /// Creates a namespace. It exists while it is open, [pinned](Self::pin) or in use.
     ///
     /// # Errors
-    /// When we may not.
+    /// When permission is denied.
     pub fn create() -> Result<Self, NetnsError> {
         let path = Path::new("(new)");
         on_own_thread(path, || {
-            // SAFETY: leaves the namespace of this thread only, which nobody else uses, and touches
-            // neither memory nor file descriptors (CLONE_FILES is not among the flags).
+            // SAFETY: changes only the namespace of this dedicated thread, and affects neither
+            // memory nor file descriptors (CLONE_FILES is not among the flags).
             unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }
                 .map_err(|errno| NetnsError::new("create", path, errno.into()))?;
             Self::current()
         })
     }
 
-    /// The path that it was opened by.
+    /// Returns the path it was opened from.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Which namespace it is.
+    /// Returns the namespace's identity.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// When fstat(2) fails.
     pub fn identity(&self) -> Result<Identity, NetnsError> {
         let stat = rustix::fs::fstat(&self.fd)
-            .map_err(|errno| NetnsError::new("look at", &self.path, errno.into()))?;
+            .map_err(|errno| NetnsError::new("stat", &self.path, errno.into()))?;
         Ok(Identity { device: stat.st_dev, inode: stat.st_ino })
     }
 
-    /// Runs `work` in the namespace, on a thread of its own, and waits for it.
+    /// Runs `work` in the namespace on a dedicated thread and waits for it.
     ///
-    /// What is opened there (sockets, TAPs, netlink) stays in that namespace and can be used from
-    /// anywhere afterwards. Paths below `/proc/sys/net`, read from inside, are the namespace's own.
+    /// Sockets, TAPs and netlink handles opened by `work` stay in the namespace and can be used
+    /// from any thread afterwards. Within `work`, `/proc/sys/net` refers to the namespace.
     ///
     /// # Errors
     /// When the namespace cannot be entered. A panic in `work` is passed on.
@@ -176,11 +176,11 @@ impl Netns {
         })
     }
 
-    /// Gives the namespace a name in the file system, as `ip netns add` does, so that it lives without
-    /// a process. The file is created; [`unpin`] removes it.
+    /// Bind-mounts the namespace on a new file, as `ip netns add` does, so that it exists without a
+    /// process. [`unpin`] removes the file.
     ///
     /// # Errors
-    /// When the file exists, or we may not mount.
+    /// When the file exists or mounting is not permitted.
     pub fn pin(&self, path: &Path) -> Result<(), NetnsError> {
         let failed = |source| NetnsError::new("pin", path, source);
         File::create_new(path).map_err(failed)?;
@@ -188,7 +188,7 @@ impl Netns {
         let source = format!("/proc/self/fd/{}", self.fd.as_raw_fd());
         let bound = rustix::mount::mount_bind(source.as_str(), path);
         if let Err(errno) = bound {
-            // The error that matters is the mount's.
+            // Report the mount error, not a cleanup error.
             let _ = std::fs::remove_file(path);
             return Err(failed(errno.into()));
         }
@@ -202,7 +202,7 @@ impl AsFd for Netns {
     }
 }
 
-/// Removes what [`Netns::pin`] made. It is not an error when nothing is there.
+/// Undoes [`Netns::pin`]. A missing path is not an error.
 ///
 /// # Errors
 /// When it cannot be unmounted or removed.
@@ -224,7 +224,7 @@ pub fn run_in<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T
     Netns::open(path)?.run(work)
 }
 
-/// Which namespace is at `path`.
+/// Returns the identity of the namespace at `path`.
 ///
 /// # Errors
 /// When there is none.
@@ -237,10 +237,10 @@ pub fn is_netns(path: &Path) -> bool {
     Netns::open(path).is_ok()
 }
 
-/// Makes this mount namespace private, so that pins made later do not spread to others.
+/// Makes all mounts private, so that later pins do not propagate to other mount namespaces.
 ///
 /// # Errors
-/// When we may not mount.
+/// When mounting is not permitted.
 pub fn make_mounts_private() -> io::Result<()> {
     use rustix::mount::MountPropagationFlags as Propagation;
     rustix::mount::mount_change("/", Propagation::PRIVATE | Propagation::REC)?;
@@ -250,7 +250,7 @@ pub fn make_mounts_private() -> io::Result<()> {
 /// Mounts an empty in-memory directory at `path`, such as a private `/run/netns`.
 ///
 /// # Errors
-/// When we may not mount.
+/// When mounting is not permitted.
 pub fn mount_tmpfs(path: &Path) -> io::Result<()> {
     rustix::mount::mount("tmpfs", path, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, None)?;
     Ok(())
@@ -261,8 +261,8 @@ fn is_network_namespace(file: &File) -> io::Result<bool> {
     if u64::try_from(file_system.f_type) != Ok(NSFS_MAGIC) {
         return Ok(false);
     }
-    // SAFETY: the descriptor is open for the length of the call, and this request takes no argument and
-    // writes nothing; its answer is the return value.
+    // SAFETY: the descriptor is open for the duration of the call. This request takes no argument,
+    // writes no memory and returns its result as the return value.
     let kind = unsafe { libc::ioctl(file.as_raw_fd(), NS_GET_NSTYPE) };
     if kind < 0 { Err(io::Error::last_os_error()) } else { Ok(kind == libc::CLONE_NEWNET) }
 }
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_are_no_network_namespace_are_named() {
+    fn invalid_paths_are_reported() {
         let missing = Netns::open(Path::new("/run/netns/cni-no-such-namespace")).unwrap_err();
         assert!(matches!(missing, NetnsError::Missing { .. }));
         assert!(missing.is_missing());
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_not_there_is_missing() {
+    fn transient_errors_are_not_missing() {
         let error = |action, errno| {
             NetnsError::new(action, Path::new("/run/netns/x"), io::Error::from_raw_os_error(errno))
         };
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_namespace_is_one() {
+    fn current_namespace_matches_proc_self() {
         let path = Path::new("/proc/self/ns/net");
         assert!(is_netns(path));
         let current = Netns::current().unwrap();

@@ -1,4 +1,4 @@
-//! The plugin's whole behaviour: environment and standard input, to the daemon, to standard output.
+//! The plugin's entry point: reads the request, calls the daemon and prints the result.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -17,41 +17,40 @@ use crate::journal::{Deletion, Journal};
 use crate::result::{CniResult, Dns, Version};
 use crate::rpc::{Client, ClientError, CniRequest, CniResponse};
 
-/// Largest configuration that is read, in bytes. A configuration with its `prevResult` takes a few
-/// thousand.
+/// Maximum configuration size in bytes. A typical one with its `prevResult` is a few kilobytes.
 const CONFIG_LEN_MAX: u64 = 4 << 20;
 
-/// How long STATUS waits for a daemon that restarts. A kubelet takes a runtime for dead that is silent for 30 s.
+/// How long STATUS waits for a restarting daemon. The kubelet considers a runtime dead after 30 s
+/// without a response.
 const RESTART_MAX: Duration = Duration::from_secs(10);
 
 const RESTART_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs the plugin as the runtime called it. The one thing it writes to standard output is the JSON
-/// object that the specification asks for.
+/// Runs the plugin. Standard output carries only the JSON object that the specification requires.
 pub fn main() -> ExitCode {
     if std::env::var_os("CNI_COMMAND").is_none() {
         eprintln!(
-            "weft-cni is a CNI plugin: container runtimes call it. To see what it would answer, run \
-             `CNI_COMMAND=VERSION weft-cni`. The command line for people is `weft`."
+            "weft-cni is a CNI plugin and is run by container runtimes. To test it, run \
+             `CNI_COMMAND=VERSION weft-cni`. For the command line, use `weft`."
         );
     }
     let outcome = run(|name| std::env::var_os(name), std::io::stdin());
     let text = outcome.output.map(|value| format!("{value}\n")).unwrap_or_default();
     let mut stdout = std::io::stdout().lock();
     if let Err(error) = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        // A runtime that has gone: the attachment stays known to the daemon until DEL.
-        eprintln!("weft-cni: cannot write the answer to standard output: {error}");
+        // The runtime is gone. The daemon keeps the attachment until DEL.
+        eprintln!("weft-cni: cannot write the result to standard output: {error}");
         return ExitCode::FAILURE;
     }
     if outcome.success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What the plugin answers.
+/// The outcome of a plugin run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// Whether the exit code is 0.
     pub success: bool,
-    /// What goes to standard output; commands without a result say nothing.
+    /// The standard output; `None` for commands without a result.
     pub output: Option<Value>,
 }
 
@@ -69,25 +68,27 @@ pub fn run(variable: impl Fn(&str) -> Option<OsString>, input: impl Read) -> Out
         Err(error) => return failed(&error, Version::LATEST),
     };
     let version = config::version_of(&config).unwrap_or(Version::LATEST);
-    match carry_out(&CniRequest { environment, config, delegated: None }, variable) {
+    match execute(&CniRequest { environment, config, delegated: None }, variable) {
         Ok(output) => done(output),
         Err(error) => failed(&error, version),
     }
 }
 
-/// Calls the daemon, and where another plugin hands out the addresses, that one: first for an ADD, last for a DEL,
-/// so that it never gives an address to somebody else that is still in use here. One that [asks on the
-/// interface](Delegate::needs_interface) comes last for an ADD, too.
-fn carry_out(
+/// Calls the daemon and the delegated IPAM plugin, if any.
+///
+/// The IPAM plugin runs first for ADD and last for DEL, so it never reallocates an address that is
+/// still in use here. A plugin that [needs the interface](Delegate::needs_interface) also runs last
+/// for ADD.
+fn execute(
     request: &CniRequest,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Option<Value>, CniError> {
-    // What is wrong with the request itself does not need a daemon to say so.
+    // Reject invalid requests without contacting the daemon.
     let verb = handler::interpret(request)?;
     let command = request.environment.command;
     let conf = NetConf::read(&request.config, Strictness::Lenient)?;
     let Some(name) = &conf.delegate else { return call_daemon(request, &verb) };
-    // What is ours is given back also where the other plugin is not there any more.
+    // Release the daemon's resources even if the IPAM plugin has been uninstalled.
     if matches!(command, Command::Del | Command::Gc) {
         call_daemon(request, &verb)?;
     }
@@ -101,31 +102,32 @@ fn carry_out(
                 let request = CniRequest { environment, ..request.clone() };
                 let deleted =
                     handler::interpret(&request).and_then(|verb| call_daemon(&request, &verb));
-                not_given_back(error, deleted.map(drop))
+                with_rollback_error(error, deleted.map(drop))
             })
         }
         Command::Add => {
             let Choice { addresses, dns } = delegate.add(config)?;
             let request = CniRequest { delegated: Some(addresses), ..request.clone() };
             let added = handler::interpret(&request).and_then(|verb| call_daemon(&request, &verb));
-            let result = added
-                .map_err(|error| not_given_back(error, delegate.tell(Command::Del, config)))?;
+            let result = added.map_err(|error| {
+                with_rollback_error(error, delegate.invoke(Command::Del, config))
+            })?;
             Ok(result.map(|result| with_dns(result, &dns)))
         }
-        Command::Del => delegate.tell(command, config).map(|()| None),
+        Command::Del => delegate.invoke(command, config).map(|()| None),
         Command::Check => {
-            delegate.tell(command, config)?;
+            delegate.invoke(command, config)?;
             call_daemon(request, &verb)
         }
-        Command::Gc => delegate.tell_if_known(command, config).map(|()| None),
+        Command::Gc => delegate.invoke_if_supported(command, config).map(|()| None),
         Command::Status | Command::Version => {
-            delegate.tell_if_known(command, config)?;
+            delegate.invoke_if_supported(command, config)?;
             call_daemon(request, &verb)
         }
     }
 }
 
-/// Lets the other plugin ask for what was `added`, and keep the lease.
+/// Runs the IPAM plugin so that it obtains and renews a lease for the `added` addresses.
 fn confirm(
     delegate: &Delegate,
     config: &Value,
@@ -137,27 +139,26 @@ fn confirm(
     match addresses.iter().find(|address| !has.iter().any(|ip| ip.address.ip() == **address)) {
         None => Ok(with_dns(added, &dns)),
         Some(other) => {
-            // Its server is not the switch.
-            let why = format!("it was told {other}, which is not the interface's address");
+            // A DHCP server other than the switch responded.
+            let why = format!("it obtained {other}, which is not the interface's address");
             let error = delegate.failure(&why);
-            Err(not_given_back(error, delegate.tell(Command::Del, config)))
+            Err(with_rollback_error(error, delegate.invoke(Command::Del, config)))
         }
     }
 }
 
-/// The error, and what became of giving back.
-fn not_given_back(error: CniError, given_back: Result<(), CniError>) -> CniError {
-    match given_back {
+/// Appends the error of a failed rollback to `error`.
+fn with_rollback_error(error: CniError, rollback: Result<(), CniError>) -> CniError {
+    match rollback {
         Ok(()) => error,
         Err(more) => {
-            let details =
-                format!("{}; and its addresses are not given back: {more}", error.details);
+            let details = format!("{}; releasing the addresses also failed: {more}", error.details);
             error.with_details(details)
         }
     }
 }
 
-/// What the other plugin knows of name servers, where nobody else does.
+/// Adds the IPAM plugin's DNS settings if the result has none.
 fn with_dns(mut result: Value, dns: &Dns) -> Value {
     if !dns.is_empty() && result.get("dns").is_none() {
         result["dns"] = json!(dns);
@@ -165,13 +166,13 @@ fn with_dns(mut result: Value, dns: &Dns) -> Value {
     result
 }
 
-/// Asks the daemon. That pods are cut off is said only when a restart would have been over: a kubelet that learns of
-/// it has its node marked as not ready, and with it all pods there.
+/// Calls the daemon. STATUS reports limited connectivity only after allowing time for a restart,
+/// because the kubelet then marks the node and all its pods as not ready.
 fn call_daemon(request: &CniRequest, verb: &Verb) -> Result<Option<Value>, CniError> {
     let start = Instant::now();
     loop {
-        match ask_daemon(request, verb) {
-            // Only STATUS has this code. Who would tell of the daemon's return is the daemon.
+        match call_daemon_once(request, verb) {
+            // Only STATUS returns this code. Poll, since nothing signals the daemon's return.
             #[allow(clippy::disallowed_methods)]
             Err(error) if error.code == Code::LIMITED && start.elapsed() < RESTART_MAX => {
                 std::thread::sleep(RESTART_CHECK_INTERVAL);
@@ -181,7 +182,7 @@ fn call_daemon(request: &CniRequest, verb: &Verb) -> Result<Option<Value>, CniEr
     }
 }
 
-fn ask_daemon(request: &CniRequest, verb: &Verb) -> Result<Option<Value>, CniError> {
+fn call_daemon_once(request: &CniRequest, verb: &Verb) -> Result<Option<Value>, CniError> {
     let socket = NetConf::read(&request.config, Strictness::Lenient)?.socket;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| {
@@ -191,17 +192,17 @@ fn ask_daemon(request: &CniRequest, verb: &Verb) -> Result<Option<Value>, CniErr
     match runtime.block_on(Client::new(&socket).cni(request)) {
         Ok(CniResponse::Result(result)) => Ok(result),
         Ok(CniResponse::Error(error)) => Err(error),
-        Err(error) => unanswered(verb, &socket, &error).map(|()| None),
+        Err(error) => handle_unavailable(verb, &socket, &error).map(|()| None),
     }
 }
 
-/// No answer from the daemon: for STATUS that is the answer, a DEL is noted, and for the rest it is a reason to
-/// try again.
-fn unanswered(verb: &Verb, socket: &Path, error: &ClientError) -> Result<(), CniError> {
+/// Handles an unreachable daemon: STATUS reports it, DEL is journaled, and other commands ask the
+/// runtime to retry.
+fn handle_unavailable(verb: &Verb, socket: &Path, error: &ClientError) -> Result<(), CniError> {
     let unavailable =
         |code| CniError::new(code, "weftd is not available").with_details(error.to_string());
     match verb {
-        // Their packets went through it.
+        // Existing pods depend on the daemon for connectivity.
         Verb::Status(_) if has_pods(socket) => Err(unavailable(Code::LIMITED)),
         Verb::Status(_) => Err(unavailable(Code::NOT_AVAILABLE)),
         _ if !error.is_transient() => Err(unavailable(Code::INTERNAL)),
@@ -211,7 +212,7 @@ fn unanswered(verb: &Verb, socket: &Path, error: &ClientError) -> Result<(), Cni
                 ifname: detach.ifname.clone(),
             };
             Journal::beside(socket).note(&deletion).map_err(|why| {
-                let details = format!("{error}; and the deletion cannot be noted: {why}");
+                let details = format!("{error}; cannot record the deletion: {why}");
                 CniError::new(Code::TRY_AGAIN_LATER, "weftd is not available").with_details(details)
             })
         }
@@ -219,7 +220,8 @@ fn unanswered(verb: &Verb, socket: &Path, error: &ClientError) -> Result<(), Cni
     }
 }
 
-/// Name of the file beside the socket that is there while the daemon has pods, also when it does not run.
+/// Name of the file next to the socket that exists while the node has pods, even if the daemon is
+/// down.
 pub const PODS_MARKER: &str = "pods";
 
 fn has_pods(socket: &Path) -> bool {
@@ -274,8 +276,8 @@ mod tests {
     }
 
     #[test]
-    fn version_is_answered_whatever_else_is_told() {
-        // As libcni asks, to find out what a plugin supports (`GetVersionInfo`, pkg/invoke/exec.go).
+    fn version_ignores_other_variables() {
+        // libcni probes supported versions this way (`GetVersionInfo`, pkg/invoke/exec.go).
         let outcome = run(
             |name| match name {
                 "CNI_COMMAND" => Some("VERSION".into()),
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_daemon_each_command_has_its_code() {
+    fn error_codes_without_daemon() {
         let directory = tempfile::tempdir().unwrap();
         let config = config(&directory.path().join("nobody.sock"));
         for (command, expected) in [("ADD", 11), ("CHECK", 11), ("GC", 11), ("STATUS", 50)] {
@@ -337,12 +339,12 @@ mod tests {
         let environment = Environment::read(variables("STATUS")).unwrap();
         let config = serde_json::from_str(&config).unwrap();
         let request = CniRequest { environment, config, delegated: None };
-        let error = ask_daemon(&request, &handler::interpret(&request).unwrap()).unwrap_err();
-        assert_eq!(error.code, Code::LIMITED, "pods are cut off");
+        let error = call_daemon_once(&request, &handler::interpret(&request).unwrap()).unwrap_err();
+        assert_eq!(error.code, Code::LIMITED, "pods have lost connectivity");
     }
 
     #[test]
-    fn a_restart_of_the_daemon_is_not_told() {
+    fn status_waits_for_daemon_restart() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("weftd.sock");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_daemon_a_deletion_is_noted() {
+    fn del_is_journaled_without_daemon() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("nobody.sock");
         for _ in 0..2 {
@@ -368,30 +370,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ours_is_given_back_where_the_ipam_plugin_is_missing() {
+    fn del_reaches_daemon_when_ipam_plugin_is_missing() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("nobody.sock");
         let mut config: Value = serde_json::from_str(&config(&socket)).unwrap();
         config["ipam"] = json!({ "type": "removed-since" });
-        // The runtime is told that something is left to do, and the daemon has its part all the same.
+        // The runtime gets an error, but the deletion is still journaled for the daemon.
         assert_eq!(code(&run(variables("DEL"), config.to_string().as_bytes())), 4);
         assert_eq!(Journal::beside(&socket).read().unwrap().0.len(), 1);
         let outcome = run(variables("GC"), config.to_string().as_bytes());
-        assert_eq!(code(&outcome), 11, "the daemon is asked first: {outcome:?}");
+        assert_eq!(code(&outcome), 11, "the daemon is called first: {outcome:?}");
     }
 
     #[test]
-    fn a_deletion_that_cannot_be_noted_is_to_be_tried_again() {
+    fn del_asks_for_retry_when_journal_fails() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("file");
         std::fs::write(&file, "").unwrap();
         let outcome = run(variables("DEL"), config(&file.join("weftd.sock")).as_bytes());
         assert_eq!(code(&outcome), 11);
-        assert!(outcome.output.unwrap()["details"].as_str().unwrap().contains("cannot be noted"));
+        assert!(outcome.output.unwrap()["details"].as_str().unwrap().contains("cannot record"));
     }
 
     #[test]
-    fn a_wrong_request_is_refused_without_the_daemon() {
+    fn invalid_request_is_rejected_without_daemon() {
         for (input, expected) in [
             ("", 6),
             ("{", 6),
@@ -405,13 +407,13 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_configuration_is_refused() {
+    fn oversized_configuration_is_rejected() {
         let outcome = run(variables("ADD"), std::io::repeat(b' '));
         assert_eq!(code(&outcome), 6);
     }
 
     #[test]
-    fn the_daemons_answer_is_passed_on() {
+    fn daemon_response_is_passed_on() {
         for (answer, success, output) in [
             (r#"{"result":{"cniVersion":"1.1.0"}}"#, true, Some(json!({ "cniVersion": "1.1.0" }))),
             (r#"{"result":null}"#, true, None),

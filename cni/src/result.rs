@@ -1,4 +1,4 @@
-//! What a plugin promises: the result of ADD, in each version of the specification.
+//! The result of ADD in each version of the CNI specification.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use crate::error::{CniError, Code};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(non_camel_case_types)]
 pub enum Version {
-    /// 0.1.0, also meant by a configuration that names no version.
+    /// 0.1.0, also the default if a configuration has no version.
     V0_1_0,
     /// 0.2.0.
     V0_2_0,
@@ -70,11 +70,11 @@ impl Version {
     }
 }
 
-/// A result, in the form of version 1.1.0, which all others are converted from and to.
+/// A result in the 1.1.0 format. All other versions are converted to and from it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CniResult {
-    /// The interfaces made so far, in the container and on the host.
+    /// The interfaces created so far, in the container and on the host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub interfaces: Vec<Interface>,
     /// The addresses.
@@ -83,7 +83,7 @@ pub struct CniResult {
     /// The routes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
-    /// Name servers, for the runtime's `resolv.conf`.
+    /// DNS settings for the container's `resolv.conf`.
     #[serde(skip_serializing_if = "Dns::is_empty")]
     pub dns: Dns,
 }
@@ -103,7 +103,7 @@ pub struct Interface {
     /// The path of its namespace; empty on the host.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub sandbox: String,
-    /// A socket that stands for it, as vhost-user has; since 1.1.0.
+    /// The path of its socket, as for vhost-user; since 1.1.0.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub socket_path: String,
     /// Its PCI address; since 1.1.0.
@@ -119,7 +119,7 @@ pub struct Ip {
     /// The gateway of its subnet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<IpAddr>,
-    /// Which of the interfaces has it.
+    /// The index of its interface in `interfaces`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<usize>,
 }
@@ -150,7 +150,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// A route with nothing but a destination and a next hop.
+    /// Creates a route with only a destination and a next hop.
     pub fn via(dst: IpNetwork, gw: IpAddr) -> Self {
         Self {
             dst,
@@ -164,11 +164,11 @@ impl Route {
     }
 }
 
-/// Name servers of a result.
+/// The DNS settings of a result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Dns {
-    /// Their addresses, best first.
+    /// DNS server addresses, in order of preference.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nameservers: Vec<String>,
     /// The domain for short names.
@@ -192,7 +192,7 @@ impl CniResult {
     /// Reads a result of any version, as `prevResult` carries it.
     ///
     /// # Errors
-    /// Code 6 when it is not one.
+    /// Code 6 when the value is not a valid result.
     pub fn from_json(version: Version, value: &Value) -> Result<Self, CniError> {
         let Value::Object(object) = value else {
             return Err(CniError::new(Code::DECODING_FAILURE, "the result is not a JSON object"));
@@ -206,7 +206,7 @@ impl CniResult {
         serde_json::from_value(object.into()).map_err(|error| unreadable(&error))
     }
 
-    /// Writes the result in the form of `version`. What an older version cannot say is left out.
+    /// Encodes the result for `version`, omitting fields that the version lacks.
     pub fn to_json(&self, version: Version) -> Value {
         let mut value = if version <= Version::V0_2_0 {
             to_v0_2(self)
@@ -225,7 +225,7 @@ impl CniResult {
         value
     }
 
-    /// Adds another plugin's part after ours, with its interface numbers moved accordingly.
+    /// Appends another plugin's result, adjusting its interface indices.
     pub fn append(&mut self, other: Self) {
         let offset = self.interfaces.len();
         self.interfaces.extend(other.interfaces);
@@ -239,7 +239,7 @@ impl CniResult {
         }
     }
 
-    /// Removes what came with 1.1.0.
+    /// Removes the fields introduced in 1.1.0.
     fn strip_1_1(&mut self) {
         for interface in &mut self.interfaces {
             interface.mtu = None;
@@ -260,7 +260,7 @@ impl CniResult {
     }
 }
 
-/// Before 1.0.0 each address said which IP version it is.
+/// Adds the `version` field that addresses had before 1.0.0.
 fn add_ip_versions(value: &mut Value, ips: &[Ip]) {
     let Some(list) = value.get_mut("ips").and_then(Value::as_array_mut) else { return };
     for (object, ip) in list.iter_mut().zip(ips) {
@@ -324,8 +324,7 @@ fn from_v0_2(object: Map<String, Value>) -> Result<CniResult, CniError> {
 }
 
 fn unreadable(error: &serde_json::Error) -> CniError {
-    CniError::new(Code::DECODING_FAILURE, "the result cannot be read")
-        .with_details(error.to_string())
+    CniError::new(Code::DECODING_FAILURE, "cannot parse the result").with_details(error.to_string())
 }
 
 #[cfg(test)]
@@ -432,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_reads_what_it_wrote() {
+    fn every_version_round_trips() {
         for version in Version::ALL {
             let value = dual_stack().to_json(version);
             let read = CniResult::from_json(version, &value).unwrap();
@@ -441,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn the_specifications_example_is_kept() {
+    fn specification_example_round_trips() {
         // CNI specification 1.1, appendix "Example configuration", the answer of the bridge plugin.
         let example = json!({
             "cniVersion": "1.1.0",
@@ -460,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn appending_moves_interface_numbers() {
+    fn append_adjusts_interface_indices() {
         let mut first = dual_stack();
         first.append(dual_stack());
         assert_eq!(first.interfaces.len(), 2);
@@ -479,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_result_is_refused_with_code_6() {
+    fn invalid_result_is_refused_with_code_6() {
         for wrong in [json!([]), json!({ "ips": 5 }), json!({ "ips": [{ "address": "x" }] })] {
             let error = CniResult::from_json(Version::V1_0_0, &wrong).unwrap_err();
             assert_eq!(error.code, Code(6), "{wrong}");

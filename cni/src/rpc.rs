@@ -1,4 +1,4 @@
-//! The way between the shim or the command line and the daemon: HTTP/1.1 with JSON over a Unix socket.
+//! The daemon client used by the plugin and the CLI: HTTP/1.1 with JSON over a Unix socket.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,22 +20,22 @@ use tokio::task::AbortHandle;
 use crate::args::Environment;
 use crate::error::CniError;
 
-/// The path under which the daemon takes CNI requests.
+/// The daemon's route for CNI requests.
 pub const CNI_PATH: &str = "/v1/cni";
 
-/// Largest answer that is read, in bytes: a node's whole state fits many times.
+/// Maximum response size in bytes, many times the size of a node's whole state.
 const BODY_LEN_MAX: usize = 64 << 20;
 
-/// Longest line of an answer without end, in bytes.
+/// Maximum line length of a streaming response, in bytes.
 const LINE_LEN_MAX: usize = 1 << 20;
 
-/// How long a connection may take. On a Unix socket it takes microseconds, unless the daemon hangs.
+/// Connect timeout. Connecting to a Unix socket takes microseconds unless the daemon hangs.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long an answer may take. Runtimes give a plugin a minute or more.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Default response timeout. Runtimes allow a plugin a minute or more.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A CNI call, on its way to the daemon.
+/// A CNI request to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CniRequest {
     /// The environment: command, container, namespace, interface, arguments.
@@ -43,18 +43,18 @@ pub struct CniRequest {
     pub environment: Environment,
     /// The network configuration, as the runtime wrote it.
     pub config: Value,
-    /// The addresses that another IPAM plugin chose, where the configuration names one.
+    /// The addresses allocated by the delegated IPAM plugin, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delegated: Option<Vec<IpAddr>>,
 }
 
-/// The daemon's answer. Both kinds come with HTTP status 200: the call itself worked.
+/// The daemon's response. Both variants use HTTP status 200.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CniResponse {
-    /// It was done. For ADD with the result in the caller's version, otherwise with nothing.
+    /// Success. ADD returns a result in the caller's version; other commands return none.
     Result(Option<Value>),
-    /// It was not.
+    /// Failure.
     Error(CniError),
 }
 
@@ -67,39 +67,39 @@ impl From<Result<Option<Value>, CniError>> for CniResponse {
     }
 }
 
-/// Why a request got no answer. Each variant names the socket and says what to do.
+/// A failed request to the daemon. Each variant includes the socket path.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// Nobody listens.
-    #[error("weftd does not run: cannot connect to {}: {cause}. {}", socket.display(), advice(cause))]
+    /// The connection could not be established.
+    #[error("cannot connect to weftd at {}: {cause}. {}", socket.display(), advice(cause))]
     Connect {
         /// The socket.
         socket: PathBuf,
-        /// The kernel's answer.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// No answer in time.
+    /// The request timed out.
     #[error(
-        "weftd did not answer on {} within {seconds} s: look at its log (`journalctl -u weftd`)",
+        "weftd did not respond on {} within {seconds} s: check its log (`journalctl -u weftd`)",
         socket.display()
     )]
     Timeout {
         /// The socket.
         socket: PathBuf,
-        /// How long was waited.
+        /// The timeout in seconds.
         seconds: u64,
     },
     /// The connection broke.
     #[error(
-        "the connection to weftd on {} broke: {why}. If it restarts, try again; otherwise look at \
-         its log (`journalctl -u weftd`)",
+        "lost the connection to weftd on {}: {why}. If it is restarting, try again; otherwise \
+         check its log (`journalctl -u weftd`)",
         socket.display()
     )]
     Broken {
         /// The socket.
         socket: PathBuf,
-        /// What happened.
+        /// The cause.
         why: String,
     },
     /// The daemon refused the request.
@@ -109,25 +109,25 @@ pub enum ClientError {
         socket: PathBuf,
         /// The HTTP status.
         status: u16,
-        /// What the daemon said.
+        /// The daemon's error message.
         message: String,
     },
-    /// The answer is not what was expected.
+    /// The response could not be parsed.
     #[error(
-        "the answer of weftd on {} cannot be read ({why}): are this program and weftd of the same \
-         version?",
+        "cannot parse the response from weftd on {} ({why}): check that this program and weftd \
+         have the same version",
         socket.display()
     )]
     Unreadable {
         /// The socket.
         socket: PathBuf,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
 }
 
 impl ClientError {
-    /// Whether the daemon was not reached or did not finish, so that trying again may help.
+    /// Returns whether a retry may succeed, because the daemon was unreachable or did not finish.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Connect { cause, .. } => cause.kind() != io::ErrorKind::PermissionDenied,
@@ -137,7 +137,7 @@ impl ClientError {
     }
 }
 
-/// A client of the daemon. Each request has a connection of its own.
+/// A client of the daemon. Each request uses a new connection.
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,
@@ -145,12 +145,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the daemon that listens on `socket`.
+    /// Creates a client for the daemon that listens on `socket`.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: socket.into(), answer_timeout: ANSWER_TIMEOUT }
+        Self { socket: socket.into(), answer_timeout: RESPONSE_TIMEOUT }
     }
 
-    /// Sets how long an answer may take; the default is 30 s.
+    /// Sets the response timeout; the default is 30 s.
     #[must_use]
     pub fn with_answer_timeout(mut self, timeout: Duration) -> Self {
         self.answer_timeout = timeout;
@@ -162,7 +162,7 @@ impl Client {
         &self.socket
     }
 
-    /// Asks for `path`.
+    /// Sends a GET request.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -170,7 +170,7 @@ impl Client {
         self.request(Method::GET, path, Bytes::new()).await
     }
 
-    /// Sends `body` to `path`.
+    /// Sends a POST request with `body` as JSON.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -183,7 +183,7 @@ impl Client {
         self.request(Method::POST, path, body.into()).await
     }
 
-    /// Takes `path` away.
+    /// Sends a DELETE request.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -194,13 +194,13 @@ impl Client {
     /// Sends a CNI call.
     ///
     /// # Errors
-    /// When the daemon gave no answer. An answer that says no is not an error here.
+    /// When the daemon does not respond. A CNI error is returned as [`CniResponse::Error`].
     pub async fn cni(&self, request: &CniRequest) -> Result<CniResponse, ClientError> {
         self.post(CNI_PATH, request).await
     }
 
-    /// Asks for `path`, whose answer is an object of JSON on each line and may have no end. Each goes to `each`, until
-    /// that breaks off or the daemon ends. `begun` is called when the daemon has begun to answer.
+    /// Streams newline-delimited JSON from `path` to `each` until it breaks or the response ends.
+    /// Calls `begun` when the response starts.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -238,7 +238,7 @@ impl Client {
                 }
             }
             if waiting.len() > LINE_LEN_MAX {
-                return Err(self.unreadable(&"a line has no end"));
+                return Err(self.unreadable(&"line too long"));
             }
         }
         Ok(())
@@ -284,7 +284,7 @@ impl Client {
         if !status.is_success() {
             return Err(self.refused(status, &body));
         }
-        // 204 No Content: the answer is that there is nothing to say.
+        // Treat 204 No Content as JSON null.
         let body = if body.is_empty() { Bytes::from_static(b"null") } else { body };
         serde_json::from_slice(&body).map_err(|error| self.unreadable(&error))
     }
@@ -298,7 +298,7 @@ impl Client {
     ) -> Result<(StatusCode, Bytes), ClientError> {
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.broken(&error))?;
-        // Ends with the sender, or at the latest with this call.
+        // The task ends when the sender is dropped, or at the latest when this call returns.
         let _driver = AbortOnDrop(tokio::spawn(connection).abort_handle());
         let request = self.build(method, path, body)?;
         let response = sender.send_request(request).await.map_err(|error| self.broken(&error))?;
@@ -339,7 +339,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// The daemon refuses with `{"error": "why"}` or with plain text.
+/// Extracts the message from an error body, which is `{"error": "why"}` or plain text.
 fn refusal(body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Refusal {
@@ -353,10 +353,10 @@ fn refusal(body: &[u8]) -> String {
 
 fn advice(cause: &io::Error) -> &'static str {
     if cause.kind() == io::ErrorKind::PermissionDenied {
-        "The socket is for root: run this as root (sudo)"
+        "Only root can use the socket: run this with sudo"
     } else {
-        "Start it (`systemctl start weftd`; on a Kubernetes cluster, look at the DaemonSet `weft`), or name the right \
-         socket"
+        "Start it (`systemctl start weftd`; on Kubernetes, check the DaemonSet `weft`), or \
+         specify the correct socket"
     }
 }
 
@@ -384,7 +384,7 @@ mod tests {
         }
     }
 
-    /// Answers one request with `response`, and returns what was asked.
+    /// Serves one request with `response` and returns the request.
     async fn serve_once(listener: UnixListener, response: String) -> String {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut asked = Vec::new();
@@ -402,7 +402,7 @@ mod tests {
         format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
     }
 
-    /// A client, and what it gets from a daemon that answers with `response`.
+    /// Calls a mock daemon that sends `response`. Returns the client's result and the raw request.
     async fn ask(response: String) -> (Result<CniResponse, ClientError>, String) {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("weftd.sock");
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_on_the_socket() {
+    fn wire_format_is_stable() {
         assert_eq!(
             json!(request()),
             json!({
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_answered() {
+    async fn request_gets_response() {
         let (answer, asked) = ask(http("200 OK", r#"{"result":{"cniVersion":"1.0.0"}}"#)).await;
         let expected = CniResponse::Result(Some(json!({ "cniVersion": "1.0.0" })));
         assert_eq!(answer.unwrap(), expected);
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_get_has_no_body() {
+    async fn get_has_no_body() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("weftd.sock");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_name_the_socket_and_what_to_do() {
+    async fn errors_include_socket_and_fix() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("weftd.sock");
         let missing = Client::new(&socket).get::<Value>("/").await.unwrap_err();
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_daemon_that_hangs_is_not_waited_for_for_ever() {
+    async fn unresponsive_daemon_times_out() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("weftd.sock");
         let _listener = UnixListener::bind(&socket).unwrap();

@@ -1,4 +1,4 @@
-//! What a runtime may ask for beyond an interface: addresses, an Ethernet address (pure).
+//! Parsers for runtime capabilities: port mappings, bandwidth, IP and MAC addresses.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 /// An Ethernet address.
 pub type Mac = [u8; 6];
 
-/// A port of the node that leads to the container (capability `portMappings`).
+/// A host port forwarded to the container (capability `portMappings`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortMapping {
     /// The protocol.
@@ -18,7 +18,7 @@ pub struct PortMapping {
     pub host_port: u16,
     /// The container's port.
     pub container_port: u16,
-    /// The node's address; `None` is every one.
+    /// The host address; `None` means all addresses.
     pub host_ip: Option<IpAddr>,
 }
 
@@ -44,14 +44,14 @@ impl Protocol {
     }
 }
 
-/// Most ports of one container.
+/// Maximum number of port mappings per container.
 const PORTS_MAX: usize = 1024;
 
-/// Reads the list of `portMappings`. An entry without a host port asks for nothing, as runtimes also list ports that
-/// are only told of.
+/// Parses `portMappings`. Entries without a host port are skipped, because runtimes also list ports
+/// that are merely declared.
 ///
 /// # Errors
-/// What is wrong with which entry.
+/// A description of the invalid entry.
 pub fn port_mappings(list: &Value) -> Result<Vec<PortMapping>, String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -69,22 +69,23 @@ pub fn port_mappings(list: &Value) -> Result<Vec<PortMapping>, String> {
     let mut mappings = Vec::new();
     for entry in entries {
         let port = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
-        let host_port = port(entry.host_port)
-            .ok_or_else(|| format!("hostPort {} is no port: 1 to 65535", entry.host_port))?;
+        let host_port = port(entry.host_port).ok_or_else(|| {
+            format!("hostPort {} is out of range: must be 1 to 65535", entry.host_port)
+        })?;
         let container_port = port(entry.container_port).ok_or_else(|| {
-            format!("containerPort {} is no port: 1 to 65535", entry.container_port)
+            format!("containerPort {} is out of range: must be 1 to 65535", entry.container_port)
         })?;
         let protocol = match entry.protocol.to_ascii_lowercase().as_str() {
             "tcp" | "" => Protocol::Tcp,
             "udp" => Protocol::Udp,
             "sctp" => Protocol::Sctp,
-            other => return Err(format!("protocol {other:.16?} is none of tcp, udp, sctp")),
+            other => return Err(format!("protocol {other:.16?} must be tcp, udp or sctp")),
         };
         let host_ip = match entry.host_ip.as_str() {
             "" => None,
-            text => {
-                Some(text.parse().map_err(|_none| format!("hostIP {text:.64?} is no IP address"))?)
-            }
+            text => Some(
+                text.parse().map_err(|_none| format!("hostIP {text:.64?} is not an IP address"))?,
+            ),
         };
         mappings.push(PortMapping { protocol, host_port, container_port, host_ip });
     }
@@ -92,35 +93,35 @@ pub fn port_mappings(list: &Value) -> Result<Vec<PortMapping>, String> {
     mappings.dedup();
     if mappings.len() > PORTS_MAX {
         return Err(format!(
-            "{} ports are more than a container may have, {PORTS_MAX}",
+            "{} port mappings exceed the limit of {PORTS_MAX} per container",
             mappings.len()
         ));
     }
     Ok(mappings)
 }
 
-/// How fast a container may send and receive (capability `bandwidth`). Bits and bits per second; 0 is no limit, and
-/// for a burst: what the rate is given by itself.
+/// Bandwidth limits of a container (capability `bandwidth`). Rates are in bits per second, with 0
+/// for no limit. Bursts are in bits, with 0 for the rate's default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Bandwidth {
-    /// To the container.
+    /// Rate of traffic to the container.
     pub ingress_rate: u64,
-    /// At once, after a pause.
+    /// Burst size of traffic to the container.
     pub ingress_burst: u64,
-    /// From the container.
+    /// Rate of traffic from the container.
     pub egress_rate: u64,
-    /// At once, after a pause.
+    /// Burst size of traffic from the container.
     pub egress_burst: u64,
 }
 
-/// Lowest rate, in bits per second: the switch's own bound (`vswitch::device::shape::RATE_MIN_BPS`).
+/// Minimum rate in bits per second, equal to `vswitch::device::shape::RATE_MIN_BPS`.
 const RATE_MIN_BPS: u64 = 8_000;
 
 /// Reads `bandwidth`.
 ///
 /// # Errors
-/// When a rate is too low to carry anything, or a burst has no rate.
+/// When a rate is below the minimum, or a burst has no rate.
 pub fn bandwidth(value: &Value) -> Result<Bandwidth, String> {
     let wanted = Bandwidth::deserialize(value).map_err(|error| error.to_string())?;
     let directions = [
@@ -130,32 +131,33 @@ pub fn bandwidth(value: &Value) -> Result<Bandwidth, String> {
     for (name, rate, burst) in directions {
         if rate == 0 && burst > 0 {
             return Err(format!(
-                "{name}Burst is {burst} without {name}Rate: give both, or the rate alone"
+                "{name}Burst is {burst} without {name}Rate: set both, or only the rate"
             ));
         }
         if rate > 0 && rate < RATE_MIN_BPS {
-            return Err(format!("{name}Rate is {rate} bits per second: at least {RATE_MIN_BPS}"));
+            return Err(format!(
+                "{name}Rate is {rate} bits per second: must be at least {RATE_MIN_BPS}"
+            ));
         }
     }
     Ok(wanted)
 }
 
-/// Reads an address, with or without a prefix length. The length is not ours to choose: a pod's address has the
-/// longest.
+/// Parses an address. A prefix length is ignored, because pod addresses are always /32 or /128.
 pub fn address(text: &str) -> Option<IpAddr> {
     let ip = text.parse::<IpNetwork>().ok()?.ip();
     let is_usable = !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast();
     is_usable.then_some(ip)
 }
 
-/// Adds an address to those that are asked for: one of each family, whoever asks.
+/// Adds an address to the requested ones, allowing one per family across all sources.
 ///
 /// # Errors
-/// When another one of the family is asked for already.
+/// When a different address of the same family is already requested.
 pub fn add(ips: &mut Vec<IpAddr>, ip: IpAddr) -> Result<(), String> {
     match ips.iter().find(|other| other.is_ipv4() == ip.is_ipv4()) {
         Some(other) if *other != ip => Err(format!(
-            "{other} and {ip} are asked for, and an interface has one address of each family"
+            "both {other} and {ip} are requested, but an interface has one address per family"
         )),
         Some(_) => Ok(()),
         None => {
@@ -165,24 +167,24 @@ pub fn add(ips: &mut Vec<IpAddr>, ip: IpAddr) -> Result<(), String> {
     }
 }
 
-/// Reads the Ethernet address of an interface, such as `c2:11:22:33:44:55`.
+/// Parses a unicast MAC address, such as `c2:11:22:33:44:55`.
 ///
 /// # Errors
-/// When it is none, or that of a group, or all zeros (IEEE 802, §8.2).
+/// When it is malformed, multicast or all zeros (IEEE 802, §8.2).
 pub fn mac(text: &str) -> Result<Mac, String> {
     let mut mac = [0; 6];
     let mut parts = text.split([':', '-']);
     for byte in &mut mac {
         let part = parts.next().filter(|part| part.len() == 2);
-        *byte = part.and_then(|part| u8::from_str_radix(part, 16).ok()).ok_or_else(|| {
-            format!("{text:.64?} is no Ethernet address: write c2:11:22:33:44:55")
-        })?;
+        *byte = part
+            .and_then(|part| u8::from_str_radix(part, 16).ok())
+            .ok_or_else(|| format!("{text:.64?} is not a MAC address such as c2:11:22:33:44:55"))?;
     }
     if parts.next().is_some() {
-        return Err(format!("{text:.64?} is longer than an Ethernet address"));
+        return Err(format!("{text:.64?} is longer than a MAC address"));
     }
     if mac[0] & 1 == 1 || mac == [0; 6] {
-        return Err(format!("{text:.64} cannot be an interface's: it is a group's, or none"));
+        return Err(format!("{text:.64} is a multicast or all-zero MAC address"));
     }
     Ok(mac)
 }
@@ -194,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_read_as_runtimes_write_them() {
+    fn port_mappings_are_parsed() {
         let list = json!([
             { "hostPort": 8080, "containerPort": 80, "protocol": "tcp" },
             { "hostPort": 53, "containerPort": 5353, "protocol": "UDP", "hostIP": "192.0.2.1" },
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_needs_a_rate_and_a_rate_no_burst() {
+    fn burst_requires_a_rate() {
         let read = |value: Value| bandwidth(&value);
         let both = read(json!({ "ingressRate": 1000000, "egressRate": 8000, "egressBurst": 9 }));
         let expected = Bandwidth {
