@@ -562,7 +562,7 @@ fn answer_json_has_stable_field_order() {
     let json = serde_json::to_string(&cluster.ask("default/client", "default/web", "80")).unwrap();
     assert_eq!(
         json,
-        r#"{"verdict":"forward","service":"default/web:http","endpoints":["10.244.1.5:8080","10.244.2.5:9090"],"masquerade":false,"reason":"any of the endpoints of the cluster (2 of 2 known)","egress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy applies to pod default/client in this direction"},"ingress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy applies to pod default/web-0 in this direction"}}"#
+        r#"{"verdict":"forward","service":"default/web:http","endpoints":["10.244.1.5:8080","10.244.2.5:9090"],"masquerade":false,"reason":"any eligible endpoint in the cluster (2 of 2 known)","egress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy applies to pod default/client in this direction"},"ingress":{"verdict":"allow","isolating":[],"rule":null,"reason":"no policy applies to pod default/web-0 in this direction"}}"#
     );
 }
 

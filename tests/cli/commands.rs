@@ -200,13 +200,13 @@ fn manifests_are_explained_with_nothing_running() {
                 "verdict": "allow",
                 "isolating": [],
                 "rule": null,
-                "reason": "no policy is for the pod default/client in this direction",
+                "reason": "no policy applies to pod default/client in this direction",
             },
             "ingress": {
                 "verdict": "allow",
                 "isolating": [],
                 "rule": null,
-                "reason": "no policy is for the pod default/web-0 in this direction",
+                "reason": "no policy applies to pod default/web-0 in this direction",
             },
         })
     );
@@ -219,10 +219,10 @@ from      pod default/client on n1, 10.244.1.9
 to        Service default/web, TCP to 10.96.0.7:80
 service   default/web:http
 decided   by the switch of n1
-rule      from a pod to the cluster IP: internalTrafficPolicy counts, which is Cluster
+rule      from a pod to the cluster IP: internalTrafficPolicy Cluster applies
 source    kept: 10.244.1.9
-egress    allow: no policy is for the pod default/client in this direction
-ingress   allow: no policy is for the pod default/web-0 in this direction
+egress    allow: no policy applies to pod default/client in this direction
+ingress   allow: no policy applies to pod default/web-0 in this direction
 
 ENDPOINT         POD            NODE  STATE  MAY BE CHOSEN
 10.244.1.5:8080  default/web-0  n1    ready  yes
@@ -520,8 +520,8 @@ fn manifests_are_checked_without_a_daemon() {
         "ACCEPTED          AT          BUT\n\
          Service shop/web  web.yaml:1  -\n\n\
          IGNORED     AT            WHY\n\
-         Deployment  third.json:1  Weft makes no pods: it serves those that the runtime attaches\n\n\
-         other.yaml:10: spec.ports[0].nodePort: a Service of type ClusterIP has no node ports: set spec.type to \
+         Deployment  third.json:1  Weft does not create pods; the container runtime attaches them\n\n\
+         other.yaml:10: spec.ports[0].nodePort: Forbidden: may not be set when type is ClusterIP; set spec.type to \
          NodePort (Service shop/other)\n\n\
          1 accepted, 1 refused, 1 ignored\n"
     );
@@ -536,7 +536,7 @@ fn manifests_are_checked_without_a_daemon() {
     assert_eq!(found["refused"][0]["field"], "spec.clusterIP");
     assert_eq!(
         found["refused"][0]["reason"],
-        "the Service shop/web has this address: give each its own, or none"
+        "address is already allocated to Service shop/web; choose another or omit the field"
     );
     assert_eq!(found["accepted"][0]["name"], "web");
 
@@ -549,7 +549,7 @@ fn manifests_are_checked_without_a_daemon() {
         place.run(&["validate", one.to_str().unwrap(), "--config", config.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        stdout(&output).contains("is not in the range 10.112.0.0/12 of Services"),
+        stdout(&output).contains("is not in the Service range 10.112.0.0/12"),
         "{}",
         stdout(&output)
     );

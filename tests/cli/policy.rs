@@ -124,11 +124,11 @@ checks:
         "checks[0] (the shop is closed): other/probe -> shop/web TCP 80 should be not reachable"
     ));
     assert!(
-        lines[0].contains("rule 0 for ingress of the policy probes (admin tier) allows it"),
+        lines[0].contains("ingress rule 0 of policy probes (admin tier) allows it"),
         "{text}"
     );
     assert!(lines[1].contains("isolated for ingress by shop/deny"), "{text}");
-    assert!(lines[2].contains("\"shop/nobody\" is no pod"), "{text}");
+    assert!(lines[2].contains("\"shop/nobody\" is not an address and matches no pod"), "{text}");
     assert_eq!(lines[3], "0 passed, 3 failed");
 
     // What holds with something refused is not enough.
@@ -168,9 +168,9 @@ fn a_policy_that_is_refused_shuts_what_it_is_about() {
     let validated = place.weft(&["validate", "shut"]);
     assert_eq!(validated.status.code(), Some(1));
     let text = String::from_utf8(validated.stdout).unwrap();
-    let shut = "until it is mended, it isolates all pods of other for ingress, and allows nothing (NetworkPolicy other/p)";
+    let shut = "until it is fixed, it denies all ingress traffic for all pods in namespace other (NetworkPolicy other/p)";
     assert!(text.contains(shut), "{text}");
-    assert!(text.contains("everybody where it denies"), "{text}");
+    assert!(text.contains("match everything in Deny rules"), "{text}");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn every_family_of_addresses_is_asked() {
         );
         let test = place.weft(&["policy", "test", "test.yaml", "--manifests", "old"]);
         let text = String::from_utf8(test.stdout).unwrap();
-        let family = if reachable { "by IPv6, ingress: " } else { "by IPv4, " };
+        let family = if reachable { "over IPv6, ingress: " } else { "over IPv4, " };
         assert!(text.contains(family) && text.contains("0 passed, 1 failed"), "{text}");
     }
 }
@@ -277,7 +277,7 @@ fn workloads_stand_for_their_pods() {
         let output = place.weft(arguments);
         assert_eq!(output.status.code(), Some(1), "{arguments:?}");
         let text = String::from_utf8(output.stderr).unwrap();
-        assert!(text.contains("neither pods nor workloads"), "{text}");
+        assert!(text.contains("no pods or workloads"), "{text}");
     }
 }
 
@@ -299,7 +299,7 @@ fn a_rule_that_passes_is_told() {
     let side = &explained["ingress"];
     assert_eq!(side["passed"]["policy"], "to-the-shop");
     assert_eq!(side["rule"]["policy"], "shop/db");
-    let reason = "rule 0 for ingress of the policy to-the-shop (admin tier) passes it on; rule 0 for ingress of the policy \
+    let reason = "ingress rule 0 of policy to-the-shop (admin tier) defers to the next tier; ingress rule 0 of policy \
                   shop/db (namespace tier) allows it";
     assert_eq!(side["reason"], reason);
 }

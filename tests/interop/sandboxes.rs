@@ -78,7 +78,7 @@ fn pod_sandboxes_on_two_nodes_talk_and_outlive_restarts() {
     // ones do not call STATUS, and a network list is all that they want.
     lab.stop("n1").unwrap();
     match network_trouble(&nodes[0]) {
-        Some(trouble) => assert!(trouble.contains("weftd does not run"), "{trouble}"),
+        Some(trouble) => assert!(trouble.contains("cannot connect to weftd"), "{trouble}"),
         None => {
             assert!(version(&nodes[0]).starts_with("1."), "{} calls STATUS", version(&nodes[0]));
         }

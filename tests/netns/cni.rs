@@ -514,17 +514,17 @@ fn an_address_is_taken_back_by_hand(lab: &TestLab) {
     let error = release(held, &[]).unwrap_err();
     assert!(error.contains("stuck/eth0") && error.contains("--force"), "{error}");
     assert_eq!(pods_called(lab, "stuck"), 1);
-    let taken_back = format!("{held} is taken back from stuck/eth0\n");
+    let taken_back = format!("released {held} from stuck/eth0\n");
     assert_eq!(release(held, &["--force"]), Ok(taken_back));
     assert!(!pod.has_interface("eth0"));
     // It rests now, and then it is nobody's.
-    assert_eq!(release(held, &[]), Ok(format!("{held} rests no more\n")));
+    assert_eq!(release(held, &[]), Ok(format!("ended the reuse delay of {held}\n")));
     let error = release(held, &[]).unwrap_err();
     assert!(error.contains(&held.to_string()), "{error}");
 
     let given = addresses(&pod.add())[0];
     pod.remove();
-    assert_eq!(release(given, &[]), Ok(format!("{given} is taken back from stuck/eth0\n")));
+    assert_eq!(release(given, &[]), Ok(format!("released {given} from stuck/eth0\n")));
     assert_eq!(pods_called(lab, "stuck"), 0);
 }
 

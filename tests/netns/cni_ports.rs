@@ -211,7 +211,7 @@ fn a_host_port_has_one_holder_at_a_time() {
     serve_in(&sixth.namespace, "sixth", PORT);
     let error = as_pod(&sixth, "other", &ports).unwrap_err();
     assert_eq!(error["code"], 104, "{error}");
-    assert!(text(&error).contains("port 53 of this node is default/db's already"), "{error}");
+    assert!(text(&error).contains("port 53 on this node is already used by default/db"), "{error}");
     as_pod(&sixth, "db", &ports).unwrap();
     all_hear("sixth");
     fifth.del();
@@ -338,20 +338,20 @@ fn what_is_somebody_elses_is_refused(lab: &TestLab) {
         (
             json!({ "hostPort": 8080 }),
             104,
-            "TCP port 8080 of this node is published/eth0's already",
+            "TCP port 8080 on this node is already used by published/eth0",
         ),
-        (json!({ "hostPort": 8081, "hostIP": "0.0.0.0" }), 104, "TCP port 8081 of this node is"),
-        (json!({ "hostPort": 8081, "hostIP": V4 }), 104, "TCP port 8081 of 192.168.77.1 is"),
-        (json!({ "hostPort": 30080 }), 104, "TCP port 30080 of every node is default/web:http's"),
-        (json!({ "hostPort": 4789, "protocol": "udp" }), 104, "the node's own, for its tunnel"),
-        (json!({ "hostPort": 9144 }), 104, "the node's own, for its metrics"),
+        (json!({ "hostPort": 8081, "hostIP": "0.0.0.0" }), 104, "TCP port 8081 on this node is"),
+        (json!({ "hostPort": 8081, "hostIP": V4 }), 104, "TCP port 8081 on 192.168.77.1 is"),
+        (json!({ "hostPort": 30080 }), 104, "TCP port 30080 on every node is already used by default/web:http"),
+        (json!({ "hostPort": 4789, "protocol": "udp" }), 104, "reserved for the node's tunnel"),
+        (json!({ "hostPort": 9144 }), 104, "reserved for the node's metrics"),
         (json!({ "hostPort": 9, "hostIP": "127.0.0.2" }), 7, "hostIP 127.0.0.2 cannot be served"),
-        (json!({ "hostPort": 9, "hostIP": "10.96.0.80" }), 7, "which is the cluster's own"),
-        (json!({ "hostPort": 9, "hostIP": "10.244.0.1" }), 7, "which is the cluster's own"),
-        (json!({ "hostPort": 9, "hostIP": "192.168.77.2" }), 7, "is no address of this node"),
-        (json!({ "hostPort": 443, "hostIP": "198.51.100.1" }), 7, "is no address of this node"),
+        (json!({ "hostPort": 9, "hostIP": "10.96.0.80" }), 7, "is in the cluster range"),
+        (json!({ "hostPort": 9, "hostIP": "10.244.0.1" }), 7, "is in the cluster range"),
+        (json!({ "hostPort": 9, "hostIP": "192.168.77.2" }), 7, "is not an address of this node"),
+        (json!({ "hostPort": 443, "hostIP": "198.51.100.1" }), 7, "is not an address of this node"),
         (json!({ "hostPort": 70000 }), 7, "hostPort 70000 is no port"),
-        (json!({ "hostPort": 9, "protocol": "icmp" }), 7, "none of tcp, udp, sctp"),
+        (json!({ "hostPort": 9, "protocol": "icmp" }), 7, "must be tcp, udp or sctp"),
     ] {
         let mut port = port;
         port["containerPort"] = json!(80);

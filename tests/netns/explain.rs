@@ -100,7 +100,7 @@ fn explanations_of_running_nodes_are_what_connections_do() {
     let seen: Vec<_> = services.iter().map(|one| (&*one.name, one.ready, one.endpoints)).collect();
     assert_eq!(seen, [("empty", 0, 0), ("web", 2, 2)]);
     let fault = lab.admin("n1").unwrap().explain(&query_of("lab/nobody", "lab/web", "80"));
-    assert!(format!("{:#}", fault.unwrap_err()).contains("there is no pod lab/nobody"));
+    assert!(format!("{:#}", fault.unwrap_err()).contains("pod lab/nobody not found"));
     lab.finish();
 }
 

@@ -56,7 +56,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
         assert_eq!(key_in_use(&lab, node), new);
     }
     let used = key(&lab, "n1", &["remove", &new], "");
-    assert!(String::from_utf8_lossy(&used.stderr).contains("in use here"), "{used:?}");
+    assert!(String::from_utf8_lossy(&used.stderr).contains("in use on this node"), "{used:?}");
     for node in nodes {
         eventually_done(&lab, node, &["remove", &old]);
     }
@@ -131,7 +131,7 @@ fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_th
 
     let own = lab.admin("n3").unwrap().status().unwrap();
     assert!(own.insecure && own.keys.is_empty());
-    assert!(own.problems.iter().any(|problem| problem.text.contains("gossip is in clear")));
+    assert!(own.problems.iter().any(|problem| problem.text.contains("gossip is in plaintext")));
     assert_eq!(lab.admin("n3").unwrap().nodes().unwrap().len(), 1, "it sees itself");
     for node in ["n1", "n2"] {
         let names: Vec<_> =
@@ -239,7 +239,7 @@ fn a_daemon_without_a_key_says_what_to_do() {
     std::fs::write(&file, text("insecure = true")).unwrap();
     let check = weft(&["daemon", "--check", "--config", path]);
     let told = String::from_utf8_lossy(&check.stderr).into_owned();
-    assert!(check.status.success() && told.contains("gossip is in clear"), "{told}");
+    assert!(check.status.success() && told.contains("gossip is in plaintext"), "{told}");
 }
 
 /// Runs `weft key` for a node of the lab.

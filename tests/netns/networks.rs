@@ -74,7 +74,7 @@ fn what_two_networks_would_share_is_refused_at_the_start() {
     let config = LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("shared") };
     let lab = TestLab::up(config);
     for (before, after, reasons) in [
-        ("secondary = true\n", "", &["would be the node's own", "secondary = true"][..]),
+        ("secondary = true\n", "", &["are primary networks", "secondary = true"][..]),
         ("vni = 2\n", "vni = 1\nvxlan_port = 4789\n", &["VNI 1", "UDP port 4789"]),
     ] {
         let file = write_file(&lab, "n1", |text| text.replace(before, after));

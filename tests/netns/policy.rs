@@ -587,7 +587,7 @@ fn a_policy_that_was_broken_shuts_its_pods_after_a_restart_too() {
         world.lab.kill(node).unwrap();
         world.lab.start(node).unwrap();
         let told = refused(&world.lab);
-        assert!(told.iter().any(|one| one.reason.contains("isolates all pods of x")), "{told:?}");
+        assert!(told.iter().any(|one| one.reason.contains("all pods in namespace x")), "{told:?}");
         let problems = world.lab.admin(node).unwrap().status().unwrap().problems;
         let is_told = problems.iter().any(|one| one.text.contains("shut their pods"));
         assert!(is_told, "{problems:?}");

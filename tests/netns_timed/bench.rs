@@ -95,7 +95,7 @@ fn a_node_is_measured_by_its_name() {
     assert!(text.contains("weft bench serve"), "{text}");
     let output = run(&["n7"]);
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(text.contains("no node `n7`, but n1, n2"), "{text}");
+    assert!(text.contains("node `n7` not found; use an address or one of: n1, n2"), "{text}");
 
     let _server = Serving::start(&there.namespace);
     let report = json(&run(&["n2", "-o", "json"]));

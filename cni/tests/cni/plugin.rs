@@ -45,7 +45,7 @@ fn a_call_by_a_person_is_explained() {
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(json_of(&output)["code"], 4);
     let help = String::from_utf8(output.stderr).unwrap();
-    assert!(help.contains("container runtimes call it"), "{help}");
+    assert!(help.contains("is run by container runtimes"), "{help}");
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn the_examples_check_compares_with_what_the_whole_list_promised() {
         assigned.mac = [0x99, 0x88, 0x77, 0x66, 0x55, 0x44];
         assert_eq!(
             handler::broken_promises(&check, &assigned),
-            ["MAC: promised 00:11:22:33:44:66, assigned 99:88:77:66:55:44"]
+            ["MAC: 00:11:22:33:44:66 in prevResult, assigned 99:88:77:66:55:44"]
         );
     }
 }

@@ -444,7 +444,7 @@ fn a_server_that_forgets_all_the_time_is_not_flooded_with_lists() {
                     .objects()
                     .health()
                     .reason
-                    .is_some_and(|text| text.contains("forgotten"))
+                    .is_some_and(|text| text.contains("expired"))
             })
             .await;
         for _ in 0..20 {
@@ -508,7 +508,7 @@ fn what_cannot_be_honoured_is_named_by_kind_and_name() {
         reader.until("it is refused", |reader| !refused(reader).is_empty()).await;
         assert_eq!(
             refused(&reader),
-            ["EndpointSlice ns1/end7: addressType: names as endpoints are not served, as by kube-proxy: give addresses"]
+            ["EndpointSlice ns1/end7: addressType: Unsupported value: FQDN endpoints are not proxied (as in kube-proxy); use IPv4 or IPv6"]
         );
         store.set("endpointslices", &written("endpointslices", 7, 0));
         reader.until("it is right now", |reader| refused(reader).is_empty()).await;
@@ -594,6 +594,6 @@ fn who_asks_and_whom_must_be_known() {
     runtime.block_on(async {
         let access = |file: &str| Access { kubeconfig: Some(file.into()), ..Access::default() };
         let error = Api::new(access("/nonexistent/kubeconfig")).await.unwrap_err();
-        assert!(error.starts_with("/nonexistent/kubeconfig cannot be used"), "{error}");
+        assert!(error.starts_with("cannot load kubeconfig /nonexistent/kubeconfig"), "{error}");
     });
 }

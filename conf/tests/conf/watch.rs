@@ -91,8 +91,8 @@ fn files_are_written_moved_broken_and_removed() {
     assert_eq!(
         watched.refused(),
         [
-            "b.yaml:6: is no YAML: unclosed bracket '['",
-            "b.yaml:11: spec.ports[0].port: 0 is no port: 1 to 65535"
+            "b.yaml:6: invalid YAML: unclosed bracket '['",
+            "b.yaml:11: spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"
         ]
     );
 

@@ -290,7 +290,7 @@ fn host_ports_coexist_with_services() {
     assert_eq!(
         node.problems(),
         [
-            "default/web: default/web:8080: TCP port 8080 of 192.0.2.1 is default/a:host-TCP-8080's already"
+            "default/web: default/web:8080: TCP port 8080 on 192.0.2.1 is already used by default/a:host-TCP-8080"
         ]
     );
     set(&mut node, "default/a", vec![port(8081)]).unwrap();

@@ -132,9 +132,9 @@ fn a_cluster_lives_with_its_api_server_and_without() {
         let ip = service["status"]["loadBalancer"]["ingress"][0]["ip"].clone();
         ip.as_str().is_some_and(|ip| ip.starts_with("198.51.100."))
     });
-    let conflict = "TCP port 80 of 198.51.100.99 is the Service default/first's";
+    let conflict = "TCP port 80 on 198.51.100.99 is used by Service default/first";
     let told = [
-        ("endpointslices", "by-name", "Refused", "addressType: names"),
+        ("endpointslices", "by-name", "Refused", "addressType: Unsupported value"),
         ("services", "second", "AddressConflict", conflict),
     ];
     eventually("both have their events", || store.all("events").len() >= told.len());

@@ -50,7 +50,7 @@ fn nodes_reach_services_where_service_cidrs_say_that_they_are() {
     cluster.store.set("servicecidrs", &cidr(&["10.244.0.0/20"]));
     let problems = || unexpected_problems(&cluster.lab, "n1");
     eventually("the wrong range is told", || {
-        problems().iter().any(|it| it.text.contains("10.244.0.0/20 overlaps with the pods' range"))
+        problems().iter().any(|it| it.text.contains("10.244.0.0/20 overlaps pod range"))
     });
     cluster.store.delete("servicecidrs", "", "more");
     eventually("nothing is wrong", || problems().is_empty());

@@ -179,7 +179,7 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
     let policies = setting.cluster.lab.admin("n1").unwrap().policies().unwrap();
     assert_eq!(policies.enforcement, PolicyEnforcement::Pending);
     let log = fs::read_to_string(setting.cluster.lab.log_path("n1")).unwrap();
-    assert!(log.contains("kubernetes-objects.json is left aside: it is damaged"), "{log}");
+    assert!(log.contains("kubernetes-objects.json is left aside: corrupt data"), "{log}");
     setting.cluster.start_server();
     setting.cluster.lab.wait_until_ready("n1").unwrap();
     assert!(setting.cluster.api("n1").synced);

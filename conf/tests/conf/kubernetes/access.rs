@@ -85,7 +85,7 @@ fn a_server_is_believed_only_with_a_certificate_of_the_right_authority_for_its_n
         let api = setting.client(&server, &wrong_file, user).await;
         let error = asked(&api).await.unwrap_err();
         assert!(error.contains("invalid peer certificate: UnknownIssuer"), "{error}");
-        assert!(error.contains("is not of the CA that this node was given"), "{error}");
+        assert!(error.contains("is not signed by the configured CA"), "{error}");
         drop(server);
 
         let tls = right.server(&["other.example"]);
