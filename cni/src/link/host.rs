@@ -9,14 +9,16 @@
 //! The route to the IPv4 router makes the kernel accept what the router says itself, its ICMP errors: with
 //! `rp_filter` a source needs a way back. An IPv6 link-local address has one on every interface.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
 use ipnetwork::IpNetwork;
 
+use super::pod::{compare_address, compare_link, compare_route};
 use super::routes::RouteScope;
 use super::sysctl::prepare_ipv6;
-use super::{LinkError, Netlink, Route};
+use super::{Difference, LinkError, Netlink, Route};
 use crate::netns::Netns;
 
 /// The longest MTU that a route can have (`ip_metrics_convert` of linux/net/ipv4/metrics.c).
@@ -88,6 +90,17 @@ pub fn configure_host(
         if link.mtu != wanted.mtu {
             netlink.set_mtu(link.index, wanted.mtu)?;
         }
+        if link.master.is_some() {
+            netlink.set_master(link.index, None)?;
+        }
+        netlink.set_arp(link.index)?;
+        for held in netlink.addresses(Some(link.index))? {
+            // The same IPv6 address with another prefix length would make the addition a no-op.
+            let ip = held.address.ip();
+            if wanted.addresses.contains(&ip) && held.address != IpNetwork::from(ip) {
+                netlink.delete_address(link.index, held.address)?;
+            }
+        }
         for address in &wanted.addresses {
             netlink.add_address(link.index, IpNetwork::from(*address))?;
         }
@@ -104,6 +117,39 @@ pub fn configure_host(
     })
 }
 
+/// Compares the interface `ifname` with what [`configure_host`] sets up. `routes` is the main
+/// routing table.
+///
+/// # Errors
+/// Fails if the interface does not exist or cannot be read.
+pub fn check_host(
+    netlink: &mut Netlink,
+    ifname: &str,
+    wanted: &HostInterface,
+    routes: &[Route],
+) -> Result<Vec<Difference>, LinkError> {
+    let link = netlink.link(ifname)?;
+    let mut differences = compare_link(&link, wanted.mac, wanted.mtu);
+    let mut unexpected = |what: &str, found: String| {
+        differences.push(Difference { what: what.into(), expected: "none".into(), found });
+    };
+    if let Some(master) = link.master {
+        unexpected("master", format!("interface {master}"));
+    }
+    if netlink.has_no_arp(ifname)? {
+        unexpected("flag", "NOARP".into());
+    }
+    let addresses = netlink.addresses(Some(link.index))?;
+    for address in addresses.iter().map(|address| address.address) {
+        if !wanted.addresses.contains(&address.ip()) && !is_link_local(address.ip()) {
+            unexpected("address", address.to_string());
+        }
+    }
+    differences.extend(wanted.addresses.iter().filter_map(|ip| compare_address(*ip, &addresses)));
+    differences.extend(wanted.routes(link.index).filter_map(|route| compare_route(&route, routes)));
+    Ok(differences)
+}
+
 /// How single addresses are routed to the switch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SingleRoutes {
@@ -114,6 +160,13 @@ pub struct SingleRoutes {
 }
 
 impl SingleRoutes {
+    /// Returns whether `routes` sends exactly `addresses` to the interface `index`.
+    pub fn are_installed(&self, addresses: &[IpAddr], index: u32, routes: &[Route]) -> bool {
+        let wanted = addresses.iter().filter_map(|address| self.route(*address, index));
+        let found = routes.iter().copied().filter(|route| is_single(route, index));
+        wanted.collect::<BTreeSet<_>>() == found.collect()
+    }
+
     fn route(&self, address: IpAddr, index: u32) -> Option<Route> {
         let of_family = |list: &[IpAddr]| {
             list.iter().copied().find(|other| other.is_ipv4() == address.is_ipv4())

@@ -43,15 +43,7 @@ impl Netlink {
     /// # Errors
     /// When the kernel does not say.
     pub fn links(&mut self) -> Result<Vec<Link>, LinkError> {
-        let request = RouteNetlinkMessage::GetLink(LinkMessage::default());
-        let list = self.dump(&request, "list the interfaces")?;
-        Ok(list
-            .into_iter()
-            .filter_map(|message| match message {
-                RouteNetlinkMessage::NewLink(link) => Some(read_link(&link)),
-                _ => None,
-            })
-            .collect())
+        Ok(self.links_with_aliases()?.into_iter().map(|(link, _)| link).collect())
     }
 
     /// The interface of that name, if there is one.
@@ -72,6 +64,40 @@ impl Netlink {
             LinkAttribute::Stats64(counters) => Some(counters.tx_dropped),
             _ => None,
         }))
+    }
+
+    /// Returns whether the interface `name` exists and has ARP turned off (`NOARP`).
+    pub(super) fn has_no_arp(&mut self, name: &str) -> Result<bool, LinkError> {
+        let link = self.ask_for_link(name)?;
+        Ok(link.is_some_and(|link| link.header.flags.contains(LinkFlags::Noarp)))
+    }
+
+    /// Turns ARP on for an interface.
+    pub(super) fn set_arp(&mut self, index: u32) -> Result<(), LinkError> {
+        self.set(LinkUnspec::new_with_index(index).arp(true), || {
+            format!("enable ARP on interface {index}")
+        })
+    }
+
+    /// Returns all interfaces with their aliases.
+    pub(super) fn links_with_aliases(&mut self) -> Result<Vec<(Link, Option<String>)>, LinkError> {
+        let request = RouteNetlinkMessage::GetLink(LinkMessage::default());
+        let links = self.dump(&request, "list the interfaces")?.into_iter().filter_map(|message| {
+            let RouteNetlinkMessage::NewLink(link) = message else { return None };
+            let alias = link.attributes.iter().find_map(|attribute| match attribute {
+                LinkAttribute::IfAlias(alias) => Some(alias.clone()),
+                _ => None,
+            });
+            Some((read_link(&link), alias))
+        });
+        Ok(links.collect())
+    }
+
+    /// Sets the free-form description of an interface.
+    pub(super) fn set_alias(&mut self, index: u32, alias: String) -> Result<(), LinkError> {
+        let message =
+            LinkUnspec::new_with_index(index).append_extra_attribute(LinkAttribute::IfAlias(alias));
+        self.set(message, || format!("set the alias of interface {index}"))
     }
 
     fn ask_for_link(&mut self, name: &str) -> Result<Option<LinkMessage>, LinkError> {

@@ -13,6 +13,7 @@ mod neighbors;
 mod netlink;
 mod pair;
 mod pod;
+mod reattach;
 mod redirect;
 mod routes;
 mod rules;
@@ -20,10 +21,13 @@ mod sysctl;
 
 pub use addresses::Address;
 pub use error::LinkError;
-pub use host::{HostInterface, SingleRoutes, configure_host, set_single_routes, unconfigure_host};
+pub use host::{
+    HostInterface, SingleRoutes, check_host, configure_host, set_single_routes, unconfigure_host,
+};
 pub use links::Link;
 pub use netlink::Netlink;
 pub use pair::Pair;
 pub use pod::{Difference, PodInterface, addresses_beside, check_pod, configure_pod};
+pub use reattach::ExistingInterface;
 pub use routes::{Route, RouteScope};
-pub use sysctl::{Sysctl, keep_host_off, set_ipv6, set_sysctl};
+pub use sysctl::{Sysctl, is_host_off, keep_host_off, set_ipv6, set_sysctl};

@@ -12,7 +12,7 @@
 
 use std::path::Path;
 
-use super::sysctl::keep_host_off;
+use super::sysctl::{is_host_off, keep_host_off};
 use super::{Difference, LinkError, Netlink};
 use crate::netns::Netns;
 
@@ -78,6 +78,7 @@ impl Pair {
                 Some(link) if *name != self.veth && !netlink.is_redirected(link.index)? => {
                     ("an ingress filter", "none")
                 }
+                Some(_) if !is_host_off(name) => ("rp_filter=1 and IPv6 disabled", "other sysctls"),
                 Some(_) => continue,
             };
             let what = format!("the host's interface {name}");

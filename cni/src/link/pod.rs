@@ -25,6 +25,7 @@ use std::path::Path;
 
 use ipnetwork::IpNetwork;
 
+use super::reattach::Assignment;
 use super::routes::default_destination;
 use super::rules::{OWN, Rule};
 use super::sysctl::prepare_ipv6;
@@ -143,7 +144,7 @@ pub fn check_pod(
             found: "none".into(),
         }]);
     };
-    let mut differences = compare_link(&link, wanted);
+    let mut differences = compare_link(&link, wanted.mac, wanted.mtu);
     let addresses = netlink.addresses(Some(link.index))?;
     differences.extend(wanted.addresses.iter().filter_map(|ip| compare_address(*ip, &addresses)));
     let routes = without_mtu(netlink.routes()?);
@@ -277,19 +278,20 @@ fn configure(
     // The pod may have asked for it in vain while no daemon ran.
     wanted.gateways.iter().try_for_each(|gateway| netlink.forget_neighbor(link.index, *gateway))?;
     wanted.addresses.iter().try_for_each(|address| netlink.wait_until_local(ifname, *address))?;
+    netlink.set_alias(link.index, Assignment::of(wanted).to_string())?;
     Ok(routes.iter().filter_map(|route| Some((route.destination, route.gateway?))).collect())
 }
 
 /// The longest super-frame in bytes, as every driver takes it (`GSO_LEGACY_MAX_SIZE`, linux/netdevice.h).
-const GSO_SIZE_MAX: u32 = 65_536;
+pub(super) const GSO_SIZE_MAX: u32 = 65_536;
 
 /// As many segments as one send through the tunnel holds: a longer super-frame would end in a second, short
 /// one. A UDP datagram has 65 507 bytes, of which each segment takes an Ethernet and a VXLAN header.
-fn super_frame_segments(mtu: u32) -> u32 {
+pub(super) fn super_frame_segments(mtu: u32) -> u32 {
     (65_507 / (mtu + 14 + 8)).max(1)
 }
 
-fn compare_link(link: &Link, wanted: &PodInterface) -> Vec<Difference> {
+pub(super) fn compare_link(link: &Link, mac: [u8; 6], mtu: u32) -> Vec<Difference> {
     let mut differences = Vec::new();
     let mut compare = |what: &str, expected: String, found: String| {
         if expected != found {
@@ -298,12 +300,12 @@ fn compare_link(link: &Link, wanted: &PodInterface) -> Vec<Difference> {
     };
     let state = |is_up| String::from(if is_up { "up" } else { "down" });
     compare("state", state(true), state(link.is_up));
-    compare("MAC", mac_text(Some(wanted.mac)), mac_text(link.mac));
-    compare("MTU", wanted.mtu.to_string(), link.mtu.to_string());
+    compare("MAC", mac_text(Some(mac)), mac_text(link.mac));
+    compare("MTU", mtu.to_string(), link.mtu.to_string());
     differences
 }
 
-fn compare_address(ip: IpAddr, addresses: &[Address]) -> Option<Difference> {
+pub(super) fn compare_address(ip: IpAddr, addresses: &[Address]) -> Option<Difference> {
     let wanted = IpNetwork::from(ip);
     let found = match addresses.iter().find(|address| address.address.ip() == ip) {
         Some(address) if address.address != wanted => address.address.to_string(),
@@ -319,7 +321,7 @@ fn without_mtu(routes: Vec<Route>) -> Vec<Route> {
     routes.into_iter().map(|route| Route { mtu: None, ..route }).collect()
 }
 
-fn compare_route(wanted: &Route, routes: &[Route]) -> Option<Difference> {
+pub(super) fn compare_route(wanted: &Route, routes: &[Route]) -> Option<Difference> {
     if routes.contains(wanted) {
         return None;
     }
@@ -335,7 +337,7 @@ fn compare_route(wanted: &Route, routes: &[Route]) -> Option<Difference> {
     })
 }
 
-fn mac_text(mac: Option<[u8; 6]>) -> String {
+pub(super) fn mac_text(mac: Option<[u8; 6]>) -> String {
     match mac {
         Some(mac) => mac.map(|byte| format!("{byte:02x}")).join(":"),
         None => "none".into(),

@@ -122,17 +122,32 @@ impl Netlink {
     /// # Errors
     /// When the kernel does not say.
     pub fn is_local(&mut self, address: IpAddr) -> Result<bool, LinkError> {
+        Ok(self.look_up(address)?.is_some_and(|route| route.header.kind == RouteType::Local))
+    }
+
+    /// Returns the index of the interface that a packet to `address` leaves by, after policy
+    /// routing rules, or `None` if it is unroutable.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    pub fn egress_index(&mut self, address: IpAddr) -> Result<Option<u32>, LinkError> {
+        let mut attributes = self.look_up(address)?.into_iter().flat_map(|route| route.attributes);
+        Ok(attributes.find_map(|attribute| match attribute {
+            RouteAttribute::Oif(index) => Some(index),
+            _ => None,
+        }))
+    }
+
+    fn look_up(&mut self, address: IpAddr) -> Result<Option<RouteMessage>, LinkError> {
         let mut request = RouteMessage::default();
         request.header.address_family = family(address.is_ipv4());
         request.header.destination_prefix_length = IpNetwork::from(address).prefix();
         request.attributes.push(RouteAttribute::Destination(address.into()));
-        let what = || format!("look for the route to {address}");
+        let what = || format!("look up the route to {address}");
         match self.ask(RouteNetlinkMessage::GetRoute(request), what) {
-            Ok(Some(RouteNetlinkMessage::NewRoute(route))) => {
-                Ok(route.header.kind == RouteType::Local)
-            }
-            Ok(_) => Ok(false),
-            Err(error) if error.refusal().is_some_and(is_no_route) => Ok(false),
+            Ok(Some(RouteNetlinkMessage::NewRoute(route))) => Ok(Some(route)),
+            Ok(_) => Ok(None),
+            Err(error) if error.refusal().is_some_and(is_no_route) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -194,9 +209,9 @@ impl Netlink {
     }
 }
 
-/// How the kernel says that nothing leads there, and that a route forbids it.
+/// Returns whether a lookup found no route, or an `unreachable`, `prohibit` or `blackhole` one.
 fn is_no_route(errno: i32) -> bool {
-    [libc::ENETUNREACH, libc::EHOSTUNREACH].contains(&errno)
+    [libc::ENETUNREACH, libc::EHOSTUNREACH, libc::EACCES, libc::EINVAL].contains(&errno)
 }
 
 fn describe(action: &str, route: &Route) -> String {

@@ -27,7 +27,13 @@ pub enum Sysctl<'a> {
 }
 
 impl Sysctl<'_> {
-    fn path(self) -> PathBuf {
+    /// Returns the current value, or `None` if it cannot be read.
+    pub fn get(self) -> Option<String> {
+        Some(std::fs::read_to_string(self.path()).ok()?.trim_end().to_owned())
+    }
+
+    /// Returns the file below `/proc/sys`.
+    pub fn path(self) -> PathBuf {
         match self {
             Self::Ipv4 { ifname, key } => ["/proc/sys/net/ipv4/conf", ifname, key].iter().collect(),
             Self::Ipv6 { ifname, key } => ["/proc/sys/net/ipv6/conf", ifname, key].iter().collect(),
@@ -60,6 +66,13 @@ pub fn set_sysctl(sysctl: Sysctl<'_>, value: &str) -> Result<(), LinkError> {
 pub fn keep_host_off(ifname: &str) -> Result<(), LinkError> {
     set_sysctl(Sysctl::Ipv4 { ifname, key: "rp_filter" }, "1")?;
     set_ipv6(ifname, false)
+}
+
+/// Returns whether the settings of [`keep_host_off`] are in place, or the interface is gone.
+pub fn is_host_off(ifname: &str) -> bool {
+    let settings =
+        [Sysctl::Ipv4 { ifname, key: "rp_filter" }, Sysctl::Ipv6 { ifname, key: "disable_ipv6" }];
+    settings.iter().all(|setting| setting.get().is_none_or(|value| value == "1"))
 }
 
 /// Switches IPv6 on an interface on or off; in a kernel without IPv6 there is nothing to do.

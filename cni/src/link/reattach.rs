@@ -1,0 +1,132 @@
+//! Reattachment of a pod's interface without undoing the pod's own changes.
+//!
+//! After ADD, the interface belongs to the pod: gVisor removes its addresses, and KubeVirt renames
+//! it. The interface's alias records what Weft assigned. That identifies the interface under any
+//! name, and distinguishes a change by the pod from a change of the node's MTU or gateways.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::pod::{GSO_SIZE_MAX, mac_text, super_frame_segments};
+use super::{Link, LinkError, Netlink, PodInterface};
+
+/// The contents of the alias, for example `weft 0a:58:0a:f4:01:05 1450 10.244.1.1`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Assignment {
+    mac: String,
+    mtu: u32,
+    gateways: Vec<IpAddr>,
+}
+
+impl Assignment {
+    pub(super) fn of(wanted: &PodInterface) -> Self {
+        Self { mac: mac_text(Some(wanted.mac)), mtu: wanted.mtu, gateways: wanted.gateways.clone() }
+    }
+
+    fn parse(alias: &str) -> Option<Self> {
+        let mut words = alias.strip_prefix("weft ")?.split(' ');
+        let (mac, mtu) = (words.next()?.to_owned(), words.next()?.parse().ok()?);
+        Some(Self { mac, mtu, gateways: words.map(str::parse).collect::<Result<_, _>>().ok()? })
+    }
+}
+
+impl fmt::Display for Assignment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "weft {} {}", self.mac, self.mtu)?;
+        self.gateways.iter().try_for_each(|gateway| write!(f, " {gateway}"))
+    }
+}
+
+/// A pod's interface that was configured earlier.
+#[derive(Debug)]
+pub struct ExistingInterface {
+    netlink: Netlink,
+    link: Link,
+    /// `None` if the interface has no alias, as with release 0.1.0.
+    assignment: Option<Assignment>,
+}
+
+impl ExistingInterface {
+    /// Finds the interface that was assigned `mac` in the namespace at `netns`, under any name.
+    ///
+    /// # Errors
+    /// Fails if the namespace cannot be entered or its interfaces cannot be listed.
+    pub fn find(netns: &Path, mac: [u8; 6]) -> Result<Option<Self>, LinkError> {
+        let mut netlink = Netlink::open_in(netns)?;
+        let (mut marked, mut unmarked) = (None, None);
+        for (link, alias) in netlink.links_with_aliases()? {
+            match alias.as_deref().and_then(Assignment::parse) {
+                _ if !matches!(link.kind.as_str(), "tun" | "veth") => {}
+                Some(found) if found.mac == mac_text(Some(mac)) => {
+                    marked = Some((link, Some(found)))
+                }
+                None if link.mac == Some(mac) && unmarked.is_none() => {
+                    unmarked = Some((link, None))
+                }
+                Some(_) | None => {}
+            }
+        }
+        Ok(marked.or(unmarked).map(|(link, assignment)| Self { netlink, link, assignment }))
+    }
+
+    /// Returns the interface as it is now.
+    pub fn link(&self) -> &Link {
+        &self.link
+    }
+
+    /// Returns whether the interface was configured for other gateways than `wanted` has.
+    pub fn has_stale_gateways(&self, wanted: &PodInterface) -> bool {
+        self.assignment.as_ref().is_some_and(|old| old.gateways != wanted.gateways)
+    }
+
+    /// Clears the neighbour entries of the gateways, which may have failed while no daemon ran.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn forget_gateways(&mut self, wanted: &PodInterface) -> Result<(), LinkError> {
+        let index = self.link.index;
+        wanted.gateways.iter().try_for_each(|gateway| self.netlink.forget_neighbor(index, *gateway))
+    }
+
+    /// Applies a change of the node's MTU, unless the pod has set an MTU of its own.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn update_mtu(&mut self, wanted: &PodInterface) -> Result<(), LinkError> {
+        let follows = match &self.assignment {
+            Some(old) if old.mtu == wanted.mtu => return Ok(()),
+            Some(old) => old.mtu == self.link.mtu,
+            // Without a record, only an MTU that is too large is known to be wrong.
+            None => self.link.mtu > wanted.mtu,
+        };
+        let index = self.link.index;
+        if follows {
+            self.netlink.set_mtu(index, wanted.mtu)?;
+            self.netlink.set_gso_max(index, GSO_SIZE_MAX, super_frame_segments(wanted.mtu))?;
+        }
+        self.netlink.set_alias(index, Assignment::of(wanted).to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alias_round_trips_and_foreign_aliases_are_ignored() {
+        let gateways = vec!["10.244.1.1".parse().unwrap(), "fd00::1".parse().unwrap()];
+        let wanted = PodInterface {
+            mac: [10, 0, 0, 0, 0, 5],
+            mtu: 1450,
+            gateways,
+            ..PodInterface::default()
+        };
+        let alias = Assignment::of(&wanted).to_string();
+        assert_eq!(alias, "weft 0a:00:00:00:00:05 1450 10.244.1.1 fd00::1");
+        assert_eq!(Assignment::parse(&alias), Some(Assignment::of(&wanted)));
+        for foreign in ["", "uplink", "weft ", "weft mac", "weft mac 1450 gateway"] {
+            assert_eq!(Assignment::parse(foreign), None, "{foreign}");
+        }
+    }
+}
