@@ -31,11 +31,33 @@ use crate::dns::stats::LATENCY_BOUNDS_US;
 /// # Errors
 /// Never in practice: writing to a `String` cannot fail.
 pub fn encode(report: Report) -> Result<String, fmt::Error> {
+    encode_with_repairs(report, BTreeMap::new())
+}
+
+/// Like [`encode`], with the number of host repairs by part.
+pub(super) fn encode_with_repairs(
+    report: Report,
+    host_repairs: BTreeMap<&'static str, u64>,
+) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(report));
+    registry.register_collector(Box::new(HostRepairs(host_repairs)));
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry)?;
     Ok(text)
+}
+
+#[derive(Debug)]
+struct HostRepairs(BTreeMap<&'static str, u64>);
+
+impl Collector for HostRepairs {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        Writer { encoder }.counters(
+            "weft_host_repairs",
+            "Changes to the host by other programs that Weft reverted",
+            self.0.iter().map(|(part, count)| ([("part", (*part).to_owned())], *count)),
+        )
+    }
 }
 
 impl Collector for Report {

@@ -2,6 +2,7 @@
 
 pub mod client;
 pub mod metrics;
+mod probes;
 
 use std::fs;
 use std::io;
@@ -143,12 +144,11 @@ pub async fn serve_metrics(
     control: SharedControl,
     stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let router = Router::new()
-        .route("/metrics", get(metrics_text))
-        .route("/healthz", get(healthz))
-        .route("/readyz", get(readyz))
-        .with_state(control);
-    axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await
+    let (router, refresh) = probes::router(control);
+    tokio::select! {
+        served = axum::serve(listener, router).with_graceful_shutdown(stopped(stop)) => served,
+        error = refresh => Err(io::Error::other(error)),
+    }
 }
 
 /// Opens the metrics port.
@@ -400,34 +400,4 @@ async fn policy_matrix(
         failure(StatusCode::INTERNAL_SERVER_ERROR, error)
     })?;
     made.map(Json).map_err(refuse)
-}
-
-async fn metrics_text(State(control): State<SharedControl>) -> Result<Response, Response> {
-    let report = blocking(control, |control| control.report()).await?;
-    let text = metrics::encode(report)
-        .map_err(|error| failure(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let content = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    Ok(([(header::CONTENT_TYPE, content)], text).into_response())
-}
-
-/// Alive: the workers breathe and the control side answers.
-async fn healthz(State(control): State<SharedControl>) -> Result<Response, Response> {
-    let health = blocking(control, |control| control.health()).await?;
-    Ok(match health {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        Err(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n")),
-    }
-    .into_response())
-}
-
-/// Ready: pods can be attached.
-async fn readyz(State(control): State<SharedControl>) -> Result<Response, Response> {
-    let status = blocking(control, |control| control.status()).await?;
-    Ok(if status.ready {
-        (StatusCode::OK, "ready\n".to_owned())
-    } else {
-        let problems = status.problems.iter().map(|problem| format!("{}\n", problem.text));
-        (StatusCode::SERVICE_UNAVAILABLE, format!("not ready\n{}", problems.collect::<String>()))
-    }
-    .into_response())
 }

@@ -90,7 +90,7 @@ impl Control {
             return Err(error.into());
         }
         if known.is_some() && self.host.missing_host_ports(&self.cluster, attachment).is_some() {
-            self.cx.dirty.host = true;
+            self.check_host();
         }
         // Before the port is there: from its first frame on it has its policies, or is shut.
         if known.is_none()
@@ -373,6 +373,9 @@ impl Control {
     fn check_ready(&self) -> Result<(), AttachError> {
         if self.node.underlay().is_none() {
             return Err(AttachError::NoUnderlay);
+        }
+        if let Some(problem) = self.node.mtu_problem() {
+            return Err(AttachError::MtuTooSmall(problem));
         }
         let why = || match self.cx.diagnostics.problems.get(&Topic::Node(ProblemTopic::Lease)) {
             Some(problem) => problem.clone(),

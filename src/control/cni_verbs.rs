@@ -292,6 +292,7 @@ fn attach_error(error: &AttachError) -> CniError {
         AttachError::Told(_) => Code::INVALID_CONFIG,
         AttachError::Engine(_) => Code::INTERNAL,
         AttachError::Device(_)
+        | AttachError::MtuTooSmall(_)
         | AttachError::Link(_)
         | AttachError::UnknownDevice(_)
         | AttachError::IsPod(_)

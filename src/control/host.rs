@@ -1,38 +1,57 @@
-//! The host's side of the pod network: `weft0`, its routes, sysctls and the nftables table.
+//! The host's side of the pod network: what it should be, and what is wrong with it.
 
 use std::fmt::Display;
 use std::mem;
 use std::net::IpAddr;
+use std::time::Instant;
 
 use ipam::Attachment;
 use ipnetwork::IpNetwork;
+use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
 
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::node::NodeState;
 use super::problems::Topic;
+use super::repairs::Subject;
 use crate::api::ProblemTopic;
 use crate::compile::exposure::Exposed;
 use crate::compile::ranges;
-use crate::host::steering::Ways;
-use crate::host::{Host, nft, sysctl};
+use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
+use crate::host::iptables::AcceptRules;
+use crate::host::reconciler::{Outcome, Part, Reconciler};
+use crate::host::sysctl::Sysctls;
+use crate::host::{Host, nft};
 
-const ROUTES: Topic = Topic::Services("routes");
+/// The problem that `weft0` is unusable. It makes the node not ready.
+const INTERFACE: Topic = Topic::Node(ProblemTopic::Host);
 
 /// The host network.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct HostNetwork {
     device: Option<Host>,
-    steering: Ways,
-    /// Whether the nftables table exists, possibly from the previous run.
-    has_table: bool,
+    desired: DesiredHost,
+    reconciler: Reconciler,
+    /// Whether the DNS server has to listen on port 53, because nftables does not redirect it.
+    dns_on_port_53: watch::Sender<bool>,
     kernel_drops: u64,
     /// GSO fallbacks of devices that have been closed.
     past_fallbacks: u64,
 }
 
 impl HostNetwork {
+    pub(super) fn new(cx: &Context, now: Instant) -> Self {
+        Self {
+            device: None,
+            desired: DesiredHost::default(),
+            reconciler: Reconciler::new(nft::table_of(&cx.config), now),
+            dns_on_port_53: watch::Sender::new(false),
+            kernel_drops: 0,
+            past_fallbacks: 0,
+        }
+    }
+
     /// Opens `weft0` if it is needed and not open. The caller publishes the tables and then gives
     /// the returned port to the engine.
     pub(super) fn open(
@@ -41,7 +60,7 @@ impl HostNetwork {
         node: &NodeState,
         workers: usize,
     ) -> Option<Port> {
-        if !cx.dirty.host || self.is_ready(cx) || node.gateways().is_empty() {
+        if !cx.dirty.host || self.is_open(cx) || node.gateways().is_empty() {
             return None;
         }
         let opened = Host::open(&cx.config.host.interface);
@@ -51,46 +70,163 @@ impl HostNetwork {
         Some(self.device.insert(host).port(workers))
     }
 
-    /// Closes `weft0` after it failed. The next [`HostNetwork::check`] reopens it.
-    pub(super) fn close(&mut self, cx: &mut Context, why: &str) {
-        if let Some(host) = self.device.take() {
-            self.past_fallbacks += host.tap().gso_refused();
+    /// Deletes `weft0` after the engine has dropped its port. The next `reconcile` recreates it.
+    pub(super) fn close(&mut self, cx: &mut Context) {
+        let Some(host) = self.device.take() else { return };
+        self.past_fallbacks += host.tap().gso_refused();
+        if let Err(error) = host.delete() {
+            tracing::debug!("{} is already deleted: {error}", cx.config.host.interface);
         }
-        let problem = format!("{} vanished: {why}. It is made again", cx.config.host.interface);
-        cx.diagnostics.raise(Topic::Node(ProblemTopic::Host), problem);
         cx.dirty.tables = true;
+        cx.dirty.host = true;
     }
 
-    /// Marks the host dirty if an earlier step failed.
-    pub(super) fn check(&self, cx: &mut Context) {
-        let is_of_host = |topic: &Topic| {
-            use ProblemTopic::{Host, Masquerade};
-            matches!(topic, Topic::Node(Host | Masquerade) | Topic::Sysctl(_)) || *topic == ROUTES
-        };
-        cx.dirty.host |= !self.is_ready(cx) || cx.diagnostics.problems.keys().any(is_of_host);
-    }
-
+    /// Recomputes the dirty parts of the desired state and applies them.
     pub(super) fn reconcile(
         &mut self,
         cx: &mut Context,
         node: &NodeState,
         cluster: &mut ClusterView,
     ) {
-        if mem::take(&mut cx.dirty.host) {
-            self.set_up_host(cx, node, cluster);
+        let (changed, exposure) =
+            (mem::take(&mut cx.dirty.host), mem::take(&mut cx.dirty.exposure));
+        if (changed || exposure) && cluster.is_synced() && !cx.config.secondary {
+            self.update_steering(cx, cluster);
         }
-        if mem::take(&mut cx.dirty.exposure) {
-            self.follow_exposure(cx, node, cluster);
+        if changed {
+            self.update_desired(cx, node, cluster);
+            let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
+            self.report(cx, &outcome);
         }
+    }
+
+    /// Repairs drift and retries failed steps. `shared_subnets` may contain other plugins' routes.
+    pub(super) fn check(&mut self, cx: &mut Context, shared_subnets: Vec<IpNetwork>) -> Outcome {
+        cx.dirty.host |= !self.is_open(cx);
+        let outcome = self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets);
+        self.report(cx, &outcome);
+        outcome
+    }
+
+    fn update_steering(&mut self, cx: &mut Context, cluster: &mut ClusterView) {
+        let steering = self.desired.steering.get_or_insert_default();
+        let mut script = steering.set_nodes(cluster.service_tables().node_addresses());
+        let exposure = cluster.exposure();
+        let changed = exposure.take_changed();
+        let changed: Vec<_> =
+            changed.into_iter().map(|item| (item, exposure.holds(item))).collect();
+        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        for (item, is_exposed) in &changed {
+            if let Exposed::Address(address) = item {
+                if *is_exposed { &mut added } else { &mut removed }.push(*address);
+            }
+        }
+        script += &steering.update(changed);
+        let outcome = self.reconciler.apply_steering(
+            &self.desired,
+            self.device.as_ref(),
+            &script,
+            [&added, &removed],
+        );
+        self.report(cx, &outcome);
+    }
+
+    fn update_desired(&mut self, cx: &mut Context, node: &NodeState, cluster: &ClusterView) {
+        let service_ranges = cluster.service_tables().ranges();
+        let overlay = &cx.config.overlay;
+        if cx.config.secondary {
+            let untracked = vec![overlay.vxlan_port, overlay.gossip_port];
+            self.desired.table = Some(Table { untracked, host: None });
+            return;
+        }
+        let overlap =
+            node.underlay_address().and_then(|own| ranges::underlay_problem(service_ranges, own));
+        cx.diagnostics.set_problem(Topic::Services("underlay"), overlap);
+        let mtu_problem = node.mtu_problem();
+        // Below its minimum MTU, the kernel removes IPv6 from an interface. Keep IPv4 working.
+        let is_usable = |address: IpAddr| address.is_ipv4() || mtu_problem.is_none();
+        let gateways: Vec<IpAddr> =
+            node.gateways().into_iter().filter(|ip| is_usable(*ip)).collect();
+        let dns: Vec<IpAddr> =
+            cluster.dns_addresses().borrow().iter().copied().filter(|ip| is_usable(*ip)).collect();
+        cx.diagnostics.set_host_problem(Subject::Mtu, mtu_problem.clone());
+        if gateways.is_empty() {
+            return;
+        }
+        let config = &cx.config;
+        let interface = &config.host.interface;
+        // Until all of its inputs are known, the table of the previous run keeps connections alive.
+        if cluster.is_synced() && (node.underlay().is_some() || !self.reconciler.has_table()) {
+            let host = TableHost {
+                interface: interface.clone(),
+                masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
+                ranges: config.lease.ranges.clone(),
+                dns: dns.clone(),
+                gateways: gateways.clone(),
+            };
+            self.desired.table =
+                Some(Table { untracked: vec![overlay.vxlan_port], host: Some(host) });
+        }
+        self.desired.accept_rules =
+            cluster.is_synced().then(|| match config.firewall.accept_rules {
+                true => AcceptRules::new(interface, &gateways, &dns),
+                false => AcceptRules::default(),
+            });
+        self.desired.sysctls = Some(Sysctls {
+            interface: interface.clone(),
+            underlay: node.underlay().map(|underlay| underlay.interface.clone()),
+            ipv6: gateways.iter().any(IpAddr::is_ipv6),
+        });
+        let has_family =
+            |range: &&IpNetwork| gateways.iter().any(|ip| ip.is_ipv4() == range.is_ipv4());
+        let pod_ranges = config.lease.ranges.iter().filter(|range| is_usable(range.ip()));
+        let ranges = pod_ranges.chain(service_ranges.iter().filter(has_family)).copied().collect();
+        self.desired.interface = Some(Interface { mtu: node.pod_mtu(), gateways, dns, ranges });
+    }
+
+    fn report(&self, cx: &mut Context, outcome: &Outcome) {
+        for (part, problem) in &outcome.problems {
+            let topic = match (part, problem) {
+                // The caller recreates the interface at once.
+                (Part::Interface, _) if outcome.interface_lost => continue,
+                (Part::Interface, Some(error)) => {
+                    raise_unusable(cx, error);
+                    continue;
+                }
+                (Part::Interface, None) => INTERFACE,
+                (Part::Routes, _) => Topic::Services("routes"),
+                (Part::Sysctls, _) => Topic::Sysctl("host"),
+                (Part::Table, _) => Topic::Node(ProblemTopic::Masquerade),
+                (Part::Conflicts | Part::AcceptRules | Part::Firewall, _) => {
+                    cx.diagnostics.set_host_problem(Subject::Part(*part), problem.clone());
+                    continue;
+                }
+            };
+            cx.diagnostics.set_problem(topic, problem.clone());
+        }
+        for (part, drift) in &outcome.repairs {
+            cx.diagnostics.repaired(Subject::Part(*part), drift, Instant::now());
+        }
+        let on_53 = self.reconciler.table_failed();
+        self.dns_on_port_53.send_if_modified(|old| mem::replace(old, on_53) != on_53);
+    }
+
+    pub(super) fn dns_on_port_53(&self) -> watch::Receiver<bool> {
+        self.dns_on_port_53.subscribe()
+    }
+
+    /// Returns whether new pods would reach the host.
+    pub(super) fn is_ready(&self, cx: &Context) -> bool {
+        self.is_open(cx) && !cx.diagnostics.problems.contains_key(&INTERFACE)
+    }
+
+    /// Returns whether `weft0` is open, or not needed.
+    fn is_open(&self, cx: &Context) -> bool {
+        self.device.is_some() || cx.config.secondary
     }
 
     pub(super) fn collect_kernel_drops(&mut self) {
         self.kernel_drops += self.device.as_mut().map_or(0, Host::take_kernel_drops);
-    }
-
-    /// Returns whether the node is on the pod network, or does not need to be.
-    pub(super) fn is_ready(&self, cx: &Context) -> bool {
-        self.device.is_some() || cx.config.secondary
     }
 
     pub(super) fn device(&self) -> Option<&Host> {
@@ -112,187 +248,21 @@ impl HostNetwork {
         attachment: &Attachment,
     ) -> Option<String> {
         let exposed = cluster.service_tables().exposed_host_ports(&attachment.to_string());
-        let query = self.steering.query(&exposed);
-        // Without `nft`, or before the host is set up, that is a problem of the node.
-        if query.is_empty() || self.device.is_none() {
+        let query = self.desired.steering.as_ref()?.query(&exposed);
+        // A table that cannot be loaded is a problem of the node, not of the pod.
+        if query.is_empty() || self.device.is_none() || self.reconciler.table_failed() {
             return None;
         }
-        match nft::look(&query) {
-            Ok(()) | Err(nft::Error::Missing) => None,
-            Err(error) => Some(format!("host ports: not in the host's table: {error}")),
-        }
+        nft::look(&query)
+            .err()
+            .map(|error| format!("host ports: missing from the nftables table: {error}"))
     }
-
-    /// Makes or adapts `weft0`, its routes and the masquerading; what does not work is a problem, and the
-    /// rest goes on.
-    fn set_up_host(&mut self, cx: &mut Context, node: &NodeState, cluster: &mut ClusterView) {
-        if cx.config.secondary {
-            return Self::set_up_table_apart(cx);
-        }
-        let underlay = node.underlay_address();
-        let problem = underlay
-            .and_then(|own| ranges::underlay_problem(cluster.service_tables().ranges(), own));
-        cx.diagnostics.set_problem(Topic::Services("underlay"), problem);
-        let gateways = node.gateways();
-        if gateways.is_empty() {
-            return;
-        }
-        // The table first: it drops what others send to where ways are. Until all is known that it is made of, that of an
-        // earlier run keeps connections alive.
-        let is_synced = cluster.is_synced();
-        let is_known = is_synced && node.underlay().is_some();
-        if !is_known {
-            self.has_table = self.has_table || nft::stands();
-        }
-        if is_known || (is_synced && !self.has_table) {
-            self.set_up_table(cx, node, cluster);
-        }
-        if let Some(host) = &self.device {
-            let ranges = routed_ranges(cx, &gateways, cluster);
-            let mut addresses = gateways;
-            addresses.extend(cluster.dns_addresses().borrow().iter());
-            match host.configure(&addresses, &ranges, self.has_table, node.pod_mtu()) {
-                Ok(()) => {
-                    cx.diagnostics.clear(&Topic::Node(ProblemTopic::Host));
-                    self.route_balancers(cx, node, cluster);
-                }
-                Err(error) => raise_unusable(cx, &error),
-            }
-        }
-        Self::set_up_forwarding(cx, node);
-    }
-
-    fn set_up_forwarding(cx: &mut Context, node: &NodeState) {
-        let interface = cx.config.host.interface.clone();
-        let settings = [
-            ("forwarding", sysctl::enable_forwarding(node.gateways().iter().any(IpAddr::is_ipv6))),
-            ("rp_filter", sysctl::loosen_reverse_path_filter(&interface)),
-            ("accept_local", sysctl::accept_own_addresses(&interface)),
-        ];
-        for (name, set) in settings {
-            match set {
-                Ok(()) => cx.diagnostics.clear(&Topic::Sysctl(name)),
-                Err(error) => cx.diagnostics.raise(Topic::Sysctl(name), error.to_string()),
-            }
-        }
-    }
-
-    /// All that a secondary network has in the node itself.
-    fn set_up_table_apart(cx: &mut Context) {
-        let overlay = &cx.config.overlay;
-        let set = nft::apply(&nft::Ruleset {
-            table: &nft::table_of(&cx.config),
-            untracked: &[overlay.vxlan_port, overlay.gossip_port],
-            host: None,
-        });
-        let topic = Topic::Node(ProblemTopic::Masquerade);
-        match set {
-            // Then nobody has masquerading by Weft, and little is tracked.
-            Ok(()) | Err(nft::Error::Missing) => cx.diagnostics.clear(&topic),
-            Err(error) => cx.diagnostics.raise(topic, error.to_string()),
-        }
-    }
-
-    fn set_up_table(&mut self, cx: &mut Context, node: &NodeState, cluster: &mut ClusterView) {
-        self.follow_ways(cluster);
-        let leases = node.leases();
-        let masquerades = cx.config.host.masquerade;
-        let set = nft::apply(&nft::Ruleset {
-            table: nft::TABLE,
-            untracked: &[cx.config.overlay.vxlan_port],
-            host: Some(nft::HostRules {
-                interface: &cx.config.host.interface,
-                masqueraded: if masquerades { &leases } else { &[] },
-                ranges: &cx.config.lease.ranges,
-                dns: &cluster.dns_addresses().borrow(),
-                gateways: &node.gateways(),
-                ways: &self.steering,
-            }),
-        });
-        self.has_table |= set.is_ok();
-        let problem = match set {
-            Ok(()) => None,
-            // Without `nft`, some things are not possible; they may not be wanted, either.
-            Err(nft::Error::Missing) if !masquerades && self.steering.is_empty() => None,
-            Err(error) => Some(error.to_string()),
-        };
-        cx.diagnostics.set_problem(Topic::Node(ProblemTopic::Masquerade), problem);
-    }
-
-    /// Takes up into the ways what has changed. Returns what changes the host's table alike, and the addresses of
-    /// load balancers that have come and gone.
-    fn follow_ways(&mut self, cluster: &mut ClusterView) -> (String, [Vec<IpAddr>; 2]) {
-        let mut script = self.steering.set_nodes(cluster.service_tables().node_addresses());
-        let exposure = cluster.exposure();
-        let changed = exposure.take_changed();
-        let changed: Vec<_> =
-            changed.into_iter().map(|item| (item, exposure.holds(item))).collect();
-        let (mut added, mut removed) = (Vec::new(), Vec::new());
-        for (item, is_exposed) in &changed {
-            if let Exposed::Address(address) = item {
-                if *is_exposed { &mut added } else { &mut removed }.push(*address);
-            }
-        }
-        script += &self.steering.update(changed);
-        (script, [added, removed])
-    }
-
-    /// Makes the host route what is exposed now, and no more what was before. Nothing is done while there is no host
-    /// to do it: whoever makes it does all.
-    fn follow_exposure(&mut self, cx: &mut Context, node: &NodeState, cluster: &mut ClusterView) {
-        if self.device.is_none() || !cluster.is_synced() {
-            return;
-        }
-        let (script, [added, removed]) = self.follow_ways(cluster);
-        if !script.is_empty()
-            && let Err(error) = nft::change(&script)
-        {
-            // Somebody has changed the table, perhaps. It and the routes are made anew.
-            tracing::debug!("{error}");
-            return self.set_up_host(cx, node, cluster);
-        }
-        let sources = node.gateways();
-        if let (Some(host), false) = (&self.device, added.is_empty() && removed.is_empty()) {
-            let errors = host.change_routes(&added, &removed, &sources);
-            if let Some(problem) = unrouted(&errors) {
-                cx.diagnostics.raise(ROUTES, problem);
-            }
-        }
-    }
-
-    /// Routes the addresses of all load balancers to the switch, and no others.
-    fn route_balancers(&mut self, cx: &mut Context, node: &NodeState, cluster: &mut ClusterView) {
-        // Until the objects are known, those of an earlier run stay.
-        if !cluster.is_synced() {
-            return;
-        }
-        let balancers = cluster.exposure().iter().filter_map(|item| match item {
-            Exposed::Address(address) => Some(address),
-            Exposed::NodePort(..) | Exposed::Port(..) => None,
-        });
-        let balancers: Vec<IpAddr> = balancers.collect();
-        let sources = node.gateways();
-        let errors = self.device.as_ref().map(|host| host.route_only(&balancers, &sources));
-        cx.diagnostics.set_problem(ROUTES, unrouted(&errors.unwrap_or_default()));
-    }
-}
-
-/// What is wrong when some addresses could not be routed.
-fn unrouted<E: ToString>(errors: &[E]) -> Option<String> {
-    let all = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-    (!all.is_empty())
-        .then(|| format!("addresses of load balancers are not served from outside: {all}"))
 }
 
 fn raise_unusable(cx: &mut Context, error: &dyn Display) {
     let interface = &cx.config.host.interface;
-    let problem = format!("{interface} cannot be set up, so this node reaches no pod: {error}");
-    cx.diagnostics.raise(Topic::Node(ProblemTopic::Host), problem);
-}
-
-/// Returns the pod ranges, and the Service ranges of the families that the node has a gateway in.
-fn routed_ranges(cx: &Context, gateways: &[IpAddr], cluster: &ClusterView) -> Vec<IpNetwork> {
-    let has_family = |range: &&IpNetwork| gateways.iter().any(|ip| ip.is_ipv4() == range.is_ipv4());
-    let services = cluster.service_tables().ranges().iter().filter(has_family);
-    cx.config.lease.ranges.iter().chain(services).copied().collect()
+    let problem = format!(
+        "cannot configure {interface}, so pods cannot reach this node, DNS or external hosts: {error}"
+    );
+    cx.diagnostics.raise(INTERFACE, problem);
 }

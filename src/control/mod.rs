@@ -24,6 +24,7 @@ mod pods;
 mod problems;
 mod reconcile;
 mod refused;
+mod repairs;
 mod report;
 mod saved_flows;
 mod shared;
@@ -160,7 +161,7 @@ impl Control {
             node: NodeState::new(held, paths, started),
             cluster: ClusterView::new(&cx, random()?, started),
             pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
-            host: HostNetwork::default(),
+            host: HostNetwork::new(&cx, started),
             cx,
             engine,
             started,
@@ -415,6 +416,16 @@ impl Control {
     /// Subscribes to the addresses on which the DNS server has to listen.
     pub fn dns_addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
         self.cluster.dns_addresses()
+    }
+
+    /// Subscribes to whether the DNS server has to listen on port 53 itself.
+    pub(crate) fn dns_on_port_53(&self) -> watch::Receiver<bool> {
+        self.host.dns_on_port_53()
+    }
+
+    /// Returns the number of host repairs since startup, by part.
+    pub(crate) fn host_repairs(&self) -> BTreeMap<&'static str, u64> {
+        self.cx.diagnostics.repairs.counts().clone()
     }
 
     /// Subscribes to the LoadBalancer IPs to announce.

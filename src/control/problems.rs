@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Instant;
 
 use ipam::Attachment;
 
 use super::refused::Refused;
+use super::repairs::{Repairs, Subject};
 use crate::api::ProblemTopic;
-use crate::events::{Code, EventLog};
+use crate::events::{Code, EventLog, ExtraCode};
 
 /// What may be wrong with the node, one problem at a time for each.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +98,9 @@ impl Topic {
 pub(super) struct Diagnostics {
     pub(super) events: EventLog,
     pub(super) problems: BTreeMap<Topic, String>,
+    /// Host problems without a [`Topic`] of their own.
+    pub(super) host_problems: BTreeMap<Subject, String>,
+    pub(super) repairs: Repairs,
     pub(super) refused: Refused,
     /// Policy denials that were counted but not logged individually.
     pub(super) denials_suppressed: u64,
@@ -106,6 +111,8 @@ impl Diagnostics {
         Self {
             events: EventLog::new(node),
             problems: BTreeMap::new(),
+            host_problems: BTreeMap::new(),
+            repairs: Repairs::default(),
             refused: Refused::default(),
             denials_suppressed: 0,
         }
@@ -123,6 +130,33 @@ impl Diagnostics {
     pub(super) fn clear(&mut self, topic: &Topic) {
         if let Some(problem) = self.problems.remove(topic) {
             self.events.emit(topic.codes().1, format!("solved: {problem}"), &[]);
+        }
+    }
+
+    /// Like [`Diagnostics::set_problem`], for a problem of the host.
+    pub(super) fn set_host_problem(&mut self, subject: Subject, problem: Option<String>) {
+        match problem {
+            Some(problem) if self.host_problems.get(&subject) != Some(&problem) => {
+                self.events.emit(Code::ProblemHost, problem.as_str(), &[]);
+                self.host_problems.insert(subject, problem);
+            }
+            Some(_) => {}
+            None => {
+                if let Some(problem) = self.host_problems.remove(&subject) {
+                    self.events.emit(Code::ProblemSolved, format!("solved: {problem}"), &[]);
+                }
+            }
+        }
+    }
+
+    /// Counts and logs that a change by another program was reverted.
+    pub(super) fn repaired(&mut self, subject: Subject, drift: &str, now: Instant) {
+        if self.repairs.record(subject, drift, now) {
+            self.events.emit_extra(
+                ExtraCode::HostRepaired,
+                format!("host state restored: {drift}"),
+                &[],
+            );
         }
     }
 

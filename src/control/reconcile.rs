@@ -7,9 +7,11 @@ use std::{iter, mem};
 use vswitch::port::PortIx;
 
 use super::cluster::log_denials;
+use super::repairs::Subject;
 use super::{Control, Topic};
 use crate::api::ProblemTopic;
 use crate::compile;
+use crate::host::reconciler::Part;
 
 /// Interval between attempts to enlarge socket buffers that the kernel limited.
 const GROWTH_INTERVAL: Duration = Duration::from_secs(60);
@@ -29,7 +31,10 @@ impl Control {
         if let Some(port) = host_port
             && let Err(error) = self.engine.add_port(PortIx::HOST, port)
         {
-            self.host.close(&mut self.cx, &error.to_string());
+            self.host.close(&mut self.cx);
+            let problem =
+                format!("cannot attach {} to the switch: {error}", self.cx.config.host.interface);
+            self.raise(Topic::Node(ProblemTopic::Host), problem);
         }
         self.host.reconcile(&mut self.cx, &self.node, &mut self.cluster);
         if mem::take(&mut self.cx.dirty.announcements) {
@@ -72,15 +77,39 @@ impl Control {
         }
         self.node.reopen_tunnel(&mut self.cx, &self.engine);
         self.node.expire_grace(&mut self.cx, Instant::now());
-        self.host.check(&mut self.cx);
+        self.check_host();
         self.reconcile();
         self.apply_deletions();
         self.scan_for_gone_pods();
-        for port in self.pods.ports_without_pair() {
-            self.lose_port(port, "its veth pair was deleted");
-        }
         self.plug_missing();
         self.cluster.look_for_refused(&mut self.cx);
+    }
+
+    /// Compares the host with its desired state and repairs the differences.
+    pub(super) fn check_host(&mut self) {
+        let shared_subnets =
+            if self.pods.has_ipam_only() { self.node.leases() } else { Vec::new() };
+        let outcome = self.host.check(&mut self.cx, shared_subnets);
+        if outcome.interface_lost {
+            self.recreate_host_interface();
+        }
+        if outcome.links_checked {
+            for port in self.pods.ports_without_pair() {
+                self.lose_port(port, "its veth pair was deleted");
+            }
+            self.pods.repair_host_devices(&mut self.cx);
+        }
+    }
+
+    fn recreate_host_interface(&mut self) {
+        if let Err(error) = self.engine.remove_port(PortIx::HOST) {
+            tracing::warn!("cannot remove the host's port from the switch: {error}");
+        }
+        if self.host.device().is_some() {
+            let drift = format!("{} was deleted, renamed or moved", self.cx.config.host.interface);
+            self.cx.diagnostics.repaired(Subject::Part(Part::Interface), &drift, Instant::now());
+        }
+        self.host.close(&mut self.cx);
     }
 
     /// Collects the workers' reports (rejected tunnel packets, lost devices, policy denials) and
@@ -115,7 +144,7 @@ impl Control {
                 let problem = format!("the tunnel's socket broke: {why}. It is opened again");
                 self.raise(Topic::Node(ProblemTopic::Tunnel), problem);
             }
-            Some(PortIx::HOST) => self.host.close(&mut self.cx, why),
+            Some(PortIx::HOST) => self.recreate_host_interface(),
             Some(port) => self.lose_port(port, why),
         }
     }

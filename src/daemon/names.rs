@@ -1,5 +1,7 @@
-//! The name server's life. It listens before pods have their ports, and until they have them no more: a resolver asks
-//! again after silence, and gives up at once when it is refused.
+//! The lifecycle of the DNS server.
+//!
+//! It listens before the first pod has a port and until the last one has none: a stub resolver
+//! retries after a timeout, but gives up at once on ICMP port unreachable.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,64 +14,69 @@ use tokio::task::JoinHandle;
 use crate::api::ProblemTopic;
 use crate::control::{SharedControl, Topic};
 use crate::dns::{self, Dns};
+use crate::host::local_sockets::DNS_PORT;
 
-/// How often it is tried again to listen where somebody else does.
+/// Interval between attempts to bind a port that is in use.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// A name server that moves to where the control side says.
+/// A DNS server that follows the addresses that the control plane assigns to it.
 pub(super) struct Names {
     stop: watch::Sender<bool>,
     following: JoinHandle<Result<Dns>>,
 }
 
 impl Names {
-    /// Listens, unless the configuration leaves names to others. While an address is taken, it is tried again: pods have
-    /// a network without it, too.
+    /// Starts the server, unless cluster DNS is disabled. A port in use is reported and retried.
     pub(super) async fn start(config: &DnsConfig, control: &SharedControl) -> Result<Option<Self>> {
-        let (resolver, mut places) =
-            control.with(|control| (control.dns().cloned(), control.dns_addresses())).await?;
+        let (resolver, mut addresses, mut on_53) = control
+            .with(|control| {
+                (control.dns().cloned(), control.dns_addresses(), control.dns_on_port_53())
+            })
+            .await?;
         let Some(resolver) = resolver else { return Ok(None) };
         let (stop, mut stopped) = watch::channel(false);
-        let mut dns = Dns::start(config, &resolver, dns::PORT, &stopped);
-        let mut is_well = listen(&mut dns, &mut places, control).await?;
+        let mut dns = Dns::start(config, &resolver, DNS_PORT, &stopped);
+        let mut is_listening = listen(&mut dns, &mut addresses, &mut on_53, control).await?;
         let control = control.clone();
         let following = tokio::spawn(async move {
             loop {
                 tokio::select! {
                     _ = stopped.wait_for(|stop| *stop) => return Ok(dns),
-                    changed = places.changed() => changed?,
-                    () = tokio::time::sleep(RETRY), if !is_well => {}
+                    changed = addresses.changed() => changed?,
+                    changed = on_53.changed() => changed?,
+                    () = tokio::time::sleep(RETRY), if !is_listening => {}
                 }
-                is_well = listen(&mut dns, &mut places, &control).await?;
+                is_listening = listen(&mut dns, &mut addresses, &mut on_53, &control).await?;
             }
         });
         Ok(Some(Self { stop, following }))
     }
 
-    /// Lets go of the control side, and returns the server, which still answers.
+    /// Releases the control plane and returns the server, which keeps answering.
     pub(super) async fn detach(self) -> Result<Dns> {
         self.stop.send_replace(true);
-        self.following.await.context("who moves the name server panicked")?
+        self.following.await.context("the DNS listener task panicked")?
     }
 }
 
-/// Whether it listens at all of the addresses now. If not, that is a problem of the node.
+/// Binds the current addresses and reports a failure as a problem. Returns whether all are bound.
 async fn listen(
     dns: &mut Dns,
-    places: &mut watch::Receiver<Vec<IpAddr>>,
+    addresses: &mut watch::Receiver<Vec<IpAddr>>,
+    on_53: &mut watch::Receiver<bool>,
     control: &SharedControl,
 ) -> Result<bool> {
-    let addresses = places.borrow_and_update().clone();
-    let problem = dns.listen(&addresses).err().map(|error| {
+    let addresses = addresses.borrow_and_update().clone();
+    let second_port = on_53.borrow_and_update().then_some(dns::PORT);
+    let problem = dns.listen_also(&addresses, second_port).err().map(|error| {
         format!(
-            "pods' names are not answered, since port {} of {} cannot be listened on: {error}. Stop what has \
-             it (`ss -lpn sport = :53`), choose other addresses under [dns], or set enabled = false",
-            dns::PORT,
-            addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+            "cluster DNS is unavailable: {error}. Stop the program that uses the port (`ss -lpn`), or set \
+             `enabled = false` under [dns]. Sharing port 53 with a DNS server on the host requires nftables"
         )
     });
-    let is_well = problem.is_none();
-    let topic = Topic::Node(ProblemTopic::Dns);
-    control.with(move |control| control.set_problem(topic, problem)).await?;
-    Ok(is_well)
+    let is_listening = problem.is_none();
+    control
+        .with(move |control| control.set_problem(Topic::Node(ProblemTopic::Dns), problem))
+        .await?;
+    Ok(is_listening)
 }

@@ -151,7 +151,7 @@ pub fn answer_alone(
 pub struct Dns {
     resolver: Arc<Resolver>,
     port: u16,
-    servers: BTreeMap<IpAddr, Server>,
+    servers: BTreeMap<SocketAddr, Server>,
     /// The listen addresses, which must not be used as upstreams.
     own: watch::Sender<Vec<IpAddr>>,
     upstreams: JoinHandle<()>,
@@ -201,26 +201,42 @@ impl Dns {
     /// If an address cannot be bound. The remaining addresses are still served, and so are all
     /// previous ones.
     pub fn listen(&mut self, addresses: &[IpAddr]) -> io::Result<()> {
+        self.listen_also(addresses, None)
+    }
+
+    /// Like [`Dns::listen`], on `second_port` as well.
+    pub(crate) fn listen_also(
+        &mut self,
+        addresses: &[IpAddr],
+        second_port: Option<u16>,
+    ) -> io::Result<()> {
+        let ports = std::iter::once(self.port).chain(second_port);
+        let wanted =
+            ports.flat_map(|port| addresses.iter().map(move |ip| SocketAddr::new(*ip, port)));
+        let wanted: Vec<SocketAddr> = wanted.collect();
         if *self.own.borrow() != addresses {
             self.own.send_replace(addresses.to_vec());
         }
         let mut first_error = None;
-        for address in addresses {
+        for address in &wanted {
             if self.servers.contains_key(address) {
                 continue;
             }
             let (stop, stopped) = watch::channel(false);
-            let at = SocketAddr::new(*address, self.port);
-            match server::serve(at, &self.resolver, &stopped) {
+            match server::serve(*address, &self.resolver, &stopped) {
                 Ok(tasks) => drop(self.servers.insert(*address, Server { stop, tasks })),
-                Err(error) => drop(first_error.get_or_insert(error)),
+                Err(error) => {
+                    first_error.get_or_insert_with(|| {
+                        io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
+                    });
+                }
             }
         }
         if let Some(error) = first_error {
             return Err(error);
         }
         self.servers.retain(|address, server| {
-            let stays = addresses.contains(address);
+            let stays = wanted.contains(address);
             if !stays {
                 server.stop.send_replace(true);
             }

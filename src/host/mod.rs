@@ -1,9 +1,18 @@
 //! The node's own place in the network: `weft0`, its addresses and routes, and masquerading.
 
 pub mod big_tcp;
+mod command;
+mod conflicts;
+pub(crate) mod desired;
+mod firewall_drops;
+pub(crate) mod iptables;
+pub(crate) mod local_sockets;
+mod netlink;
 pub mod nft;
+pub(crate) mod reconciler;
 pub mod steering;
 pub mod sysctl;
+mod table;
 pub(crate) mod tx_drops;
 
 use std::net::IpAddr;
@@ -94,24 +103,38 @@ impl Host {
         has_ways: bool,
         mtu: u16,
     ) -> Result<(), HostError> {
+        let wanted = Self::interface(addresses, ranges, has_ways, mtu);
+        Ok(link::configure_host(None, self.tap.name(), &wanted)?)
+    }
+
+    fn interface(
+        addresses: &[IpAddr],
+        ranges: &[IpNetwork],
+        has_ways: bool,
+        mtu: u16,
+    ) -> HostInterface {
         let is_spoken =
             |way: &IpNetwork| addresses.iter().any(|own| own.is_ipv4() == way.is_ipv4());
         let ways = steering::ranges().into_iter().filter(|way| has_ways && is_spoken(way));
-        let wanted = HostInterface {
+        HostInterface {
             mac: Mac::HOST.0,
             mtu: u32::from(mtu),
             addresses: addresses.to_vec(),
             ranges: ranges.to_vec(),
             ways: ways.collect(),
             routers: vec![ROUTER_V4.into(), ROUTER_V6.into()],
-        };
-        Ok(link::configure_host(None, self.tap.name(), &wanted)?)
+        }
+    }
+
+    /// Deletes the interface, whatever its name and namespace are by now.
+    pub(crate) fn delete(self) -> std::io::Result<()> {
+        self.tap.delete()
     }
 
     /// Routes these single addresses to the switch, and no others. Goes on past errors and returns all of them.
     /// `sources` are the addresses that the node speaks from.
     pub fn route_only(&self, addresses: &[IpAddr], sources: &[IpAddr]) -> Vec<LinkError> {
-        link::set_single_routes(self.tap.name(), &self.single_routes(sources), addresses, None)
+        link::set_single_routes(self.tap.name(), &Self::single_routes(sources), addresses, None)
     }
 
     /// Routes the addresses in `added` to the switch, and those in `removed` no more. Goes on past errors and
@@ -122,10 +145,15 @@ impl Host {
         removed: &[IpAddr],
         sources: &[IpAddr],
     ) -> Vec<LinkError> {
-        link::set_single_routes(self.tap.name(), &self.single_routes(sources), added, Some(removed))
+        link::set_single_routes(
+            self.tap.name(),
+            &Self::single_routes(sources),
+            added,
+            Some(removed),
+        )
     }
 
-    fn single_routes(&self, sources: &[IpAddr]) -> link::SingleRoutes {
+    fn single_routes(sources: &[IpAddr]) -> link::SingleRoutes {
         link::SingleRoutes {
             sources: sources.to_vec(),
             routers: vec![ROUTER_V4.into(), ROUTER_V6.into()],
@@ -147,5 +175,11 @@ pub fn remove(config: &NodeConfig) -> Vec<String> {
         Err(nft::Error::Missing) => Ok(()),
         other => other.map_err(|error| error.to_string()),
     };
-    [link, table].into_iter().filter_map(Result::err).collect()
+    // A secondary network has no accept rules, and a kernel without nftables has no monitor.
+    let rules = match config.secondary {
+        true => Ok(false),
+        false => iptables::AcceptRules::default().apply(netlink::NftMonitor::open().ok().as_mut()),
+    };
+    let rules = rules.map(drop).map_err(|error| error.to_string());
+    [link, table, rules].into_iter().filter_map(Result::err).collect()
 }

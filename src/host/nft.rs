@@ -6,18 +6,22 @@
 //! way to another node's tunnel, which would believe it: pods of another network could speak in this one's name.
 
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::net::IpAddr;
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::time::Duration;
 
 use cni::link::Pair;
 use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 
+use super::command;
 use super::steering::Ways;
 
 /// Name of the table of the node's own network, family `inet`.
 pub const TABLE: &str = "weft";
+
+/// Deadline of one `nft` run, well below the 30 s after which the watchdog ends the daemon.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Name of the table of a network: each has its own.
 pub fn table_of(config: &NodeConfig) -> String {
@@ -34,7 +38,7 @@ pub enum Error {
     /// There is no `nft`.
     #[error(
         "the program `nft` was not found: pods reach each other and the nodes, but not the world outside, and \
-         node ports, host ports and external IPs are served to pods alone. Install the package nftables and restart weftd, or set `masquerade = false` under [host] and do without those ports"
+         node ports, host ports and external IPs are served to pods alone. Install the package nftables, or set `masquerade = false` under [host] and do without those ports"
     )]
     Missing,
     /// `nft` did not run.
@@ -120,7 +124,7 @@ pub fn remove(table: &str) -> Result<(), Error> {
 
 impl Ruleset<'_> {
     /// The ruleset as text. Declaring the table first makes the deletion valid when there is none.
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let Self { table, untracked, host } = self;
         let mut text = format!(
             "table inet {table}\n\
@@ -206,29 +210,24 @@ fn family(prefix: &IpNetwork) -> &'static str {
     }
 }
 
-fn run(table: &str, script: &str) -> Result<(), Error> {
-    let spawned = Command::new("nft")
-        .args(["-f", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn();
-    let mut child = match spawned {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(Error::Missing),
-        spawned => spawned.map_err(run_failed)?,
-    };
-    let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(script.as_bytes()));
-    let output = child.wait_with_output().map_err(run_failed)?;
-    // One that ended before it had read all says itself why.
-    if output.status.success() {
-        return written.map_err(run_failed);
-    }
-    let why = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
-    Err(Error::Refused { table: table.to_owned(), why })
+pub(super) fn run(table: &str, script: &str) -> Result<(), Error> {
+    execute(table, &["-f", "-"], script).map(drop)
 }
 
-fn run_failed(cause: std::io::Error) -> Error {
-    Error::Run { cause }
+/// Returns the output of `nft --json list chains`.
+pub(super) fn list_chains() -> Result<Vec<u8>, Error> {
+    execute(TABLE, &["--json", "list", "chains"], "")
+}
+
+fn execute(table: &str, arguments: &[&str], input: &str) -> Result<Vec<u8>, Error> {
+    match command::run(Command::new("nft").args(arguments), input.to_owned(), TIMEOUT) {
+        Ok(output) if output.status.success() => Ok(output.stdout),
+        Ok(output) => {
+            Err(Error::Refused { table: table.to_owned(), why: command::stderr_line(&output) })
+        }
+        Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => Err(Error::Missing),
+        Err(cause) => Err(Error::Run { cause }),
+    }
 }
 
 #[cfg(test)]

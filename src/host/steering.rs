@@ -117,6 +117,15 @@ impl Ways {
         script.text()
     }
 
+    /// Returns the LoadBalancer IPs, which are routed to the switch as a whole.
+    pub(super) fn routed_addresses(&self) -> Vec<IpAddr> {
+        let addresses = self.items.iter().filter_map(|item| match item {
+            Exposed::Address(address) => Some(*address),
+            Exposed::NodePort(..) | Exposed::Port(..) => None,
+        });
+        addresses.collect()
+    }
+
     /// Whether nothing needs the table.
     pub fn is_empty(&self) -> bool {
         self.items.iter().all(|item| matches!(item, Exposed::Address(_)))

@@ -216,7 +216,11 @@ mod tests {
     fn who_gets_no_address_is_told_why_and_takes_nobody_s() {
         let holder = service("b", 21, "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}\n");
         for (usual, other, why) in [
-            ("ports:", "loadBalancerIP: 192.0.2.1, ports:", "already allocated to Service default/b"),
+            (
+                "ports:",
+                "loadBalancerIP: 192.0.2.1, ports:",
+                "already allocated to Service default/b",
+            ),
             ("ports:", "loadBalancerIP: 192.0.2.99, ports:", "is not in the pool"),
             ("10.96.0.20", "'fd00::20'", "has no range of this family"),
         ] {

@@ -195,7 +195,7 @@ fn manifests_are_explained_with_nothing_running() {
             "service": "default/web:http",
             "endpoints": ["10.244.1.5:8080"],
             "masquerade": false,
-            "reason": "the one endpoint of the cluster (1 of 1 known)",
+            "reason": "the only eligible endpoint in the cluster (1 of 1 known)",
             "egress": {
                 "verdict": "allow",
                 "isolating": [],
@@ -214,7 +214,7 @@ fn manifests_are_explained_with_nothing_running() {
         stdout(&ask(&question)),
         "\
 verdict   forward
-why       the one endpoint of the cluster (1 of 1 known)
+why       the only eligible endpoint in the cluster (1 of 1 known)
 from      pod default/client on n1, 10.244.1.9
 to        Service default/web, TCP to 10.96.0.7:80
 service   default/web:http

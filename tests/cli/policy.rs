@@ -123,10 +123,7 @@ checks:
     assert!(lines[0].starts_with(
         "checks[0] (the shop is closed): other/probe -> shop/web TCP 80 should be not reachable"
     ));
-    assert!(
-        lines[0].contains("ingress rule 0 of policy probes (admin tier) allows it"),
-        "{text}"
-    );
+    assert!(lines[0].contains("ingress rule 0 of policy probes (admin tier) allows it"), "{text}");
     assert!(lines[1].contains("isolated for ingress by shop/deny"), "{text}");
     assert!(lines[2].contains("\"shop/nobody\" is not an address and matches no pod"), "{text}");
     assert_eq!(lines[3], "0 passed, 3 failed");

@@ -342,7 +342,11 @@ fn what_is_somebody_elses_is_refused(lab: &TestLab) {
         ),
         (json!({ "hostPort": 8081, "hostIP": "0.0.0.0" }), 104, "TCP port 8081 on this node is"),
         (json!({ "hostPort": 8081, "hostIP": V4 }), 104, "TCP port 8081 on 192.168.77.1 is"),
-        (json!({ "hostPort": 30080 }), 104, "TCP port 30080 on every node is already used by default/web:http"),
+        (
+            json!({ "hostPort": 30080 }),
+            104,
+            "TCP port 30080 on every node is already used by default/web:http",
+        ),
         (json!({ "hostPort": 4789, "protocol": "udp" }), 104, "reserved for the node's tunnel"),
         (json!({ "hostPort": 9144 }), 104, "reserved for the node's metrics"),
         (json!({ "hostPort": 9, "hostIP": "127.0.0.2" }), 7, "hostIP 127.0.0.2 cannot be served"),

@@ -39,7 +39,10 @@ fn objects_come_and_go_with_their_files() {
     });
     assert_eq!(names(&lab), ["a"]);
     let refused = lab.admin("n1").unwrap().objects().unwrap().refused;
-    assert_eq!(refused[0].to_string(), "a.yaml:11: spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive");
+    assert_eq!(
+        refused[0].to_string(),
+        "a.yaml:11: spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"
+    );
     let objects = lab.admin("n1").unwrap().status().unwrap().objects;
     assert_eq!((objects.files, objects.accepted, objects.refused), (1, 1, 1));
     let log = fs::read_to_string(lab.log_path("n1")).unwrap();

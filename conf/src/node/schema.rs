@@ -474,7 +474,7 @@ const FIREWALL: Section = Section {
         kind: Kind::Switch,
         default: Default::Fixed,
         doc: "Add accept rules for pod egress, NodePorts and cluster DNS to the iptables `FORWARD` and `INPUT` \
-              chains when those drop by default, as with Docker and ufw. The rules carry the comment `weft` and \
+              chains when those drop by default, as with Docker and ufw. The rules carry a comment that starts with `weft:` and \
               are removed by `weft uninstall`. With `false`, Weft removes its rules, and `weft status` reports \
               the chains that block traffic.",
     }],

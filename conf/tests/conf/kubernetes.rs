@@ -439,12 +439,7 @@ fn a_server_that_forgets_all_the_time_is_not_flooded_with_lists() {
         }
         reader
             .until("the server has forgotten", |reader| {
-                reader
-                    .source
-                    .objects()
-                    .health()
-                    .reason
-                    .is_some_and(|text| text.contains("expired"))
+                reader.source.objects().health().reason.is_some_and(|text| text.contains("expired"))
             })
             .await;
         for _ in 0..20 {

@@ -124,6 +124,22 @@ impl NodeState {
         self.past_fallbacks + self.tunnel.as_ref().map_or(0, fallbacks_of)
     }
 
+    /// Describes why the pods' MTU cannot carry IPv6, if they have IPv6 addresses.
+    pub(in crate::control) fn mtu_problem(&self) -> Option<String> {
+        /// RFC 8200, section 5.
+        const IPV6_MTU_MIN: u16 = 1280;
+        let (underlay, mtu) = (self.underlay.as_ref()?, self.pod_mtu());
+        (self.lease.held.v6.is_some() && mtu < IPV6_MTU_MIN).then(|| {
+            format!(
+                "the underlay MTU of {} on {} leaves pods an MTU of {mtu}, but IPv6 needs {IPV6_MTU_MIN}. Raise it to at \
+                 least {}, or remove the IPv6 range from `ranges` under [lease]",
+                underlay.mtu,
+                underlay.interface,
+                underlay.mtu + (IPV6_MTU_MIN - mtu)
+            )
+        })
+    }
+
     /// Returns the MTU of pod interfaces and `weft0`. Assumes Ethernet until the underlay is known.
     pub(in crate::control) fn pod_mtu(&self) -> u16 {
         const ETHERNET_MTU: u16 = 1500;

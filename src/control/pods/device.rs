@@ -8,7 +8,9 @@ use std::thread;
 use std::time::Instant;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use cni::link::{LinkError, Netlink, Pair, keep_host_off, set_ipv6};
+use cni::link::{
+    ExistingInterface, LinkError, Netlink, Pair, is_host_off, keep_host_off, set_ipv6,
+};
 use cni::netns::{self, NetnsError};
 use ipam::{Allocation, Attachment, Netns, PortKind};
 use vswitch::device::shape::{Limits, Shaper};
@@ -90,14 +92,14 @@ pub enum DeviceError {
 }
 
 impl Device {
-    /// Opens the device of `attachment`, making a TAP if it is not there.
-    pub(in crate::control) fn open(
-        attachment: &Attachment,
-        port: &PortKind,
-    ) -> Result<Self, DeviceError> {
-        match port {
+    /// Opens the device of an allocation. Creates the TAP device if it does not exist.
+    pub(in crate::control) fn open(allocation: &Allocation) -> Result<Self, DeviceError> {
+        let attachment = &allocation.attachment;
+        match &allocation.record.port {
             PortKind::Tap { netns } => {
-                let ifname = &attachment.ifname;
+                // The pod may have renamed its interface.
+                let existing = ExistingInterface::find(&netns.path, allocation.mac.0)?;
+                let ifname = existing.as_ref().map_or(&attachment.ifname, |it| &it.link().name);
                 let (tap, drops, connections) = netns::run_in(&netns.path, || {
                     let tap = Tap::open(ifname)?;
                     Ok((tap, TxDrops::open(ifname), Connections::open()))
@@ -223,17 +225,14 @@ impl Device {
 
 /// Removes the device of an allocation that has no port, as far as it is there.
 pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError> {
-    let ifname = &allocation.attachment.ifname;
     if let Some(pair) = pair_of(allocation) {
         pair.remove()?;
     }
     match &allocation.record.port {
         PortKind::Tap { netns } | PortKind::Pair { netns, .. } if is_same(netns) => {
             let mut netlink = Netlink::open_in(&netns.path)?;
-            // Only ours: another interface may have the name by now.
-            let found = netlink.find_link(ifname)?;
-            if let Some(found) = found.filter(|found| found.mac == Some(allocation.mac.0)) {
-                netlink.delete_link(found.index)?;
+            if let Some(existing) = ExistingInterface::find(&netns.path, allocation.mac.0)? {
+                netlink.delete_link(existing.link().index)?;
             }
             if let Err(error) = netlink.tidy_rules() {
                 // They lead nowhere, and the pod may have made more than are looked through.
@@ -243,6 +242,23 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
         }
         PortKind::Tap { .. } | PortKind::Pair { .. } | PortKind::Foreign { .. } => Ok(()),
         PortKind::AfPacket { device, had_ipv6, .. } => Ok(set_ipv6(device, *had_ipv6)?),
+    }
+}
+
+/// Restores the host's devices of an allocation. Returns what had been changed, if anything.
+pub(super) fn repair_host_side(allocation: &Allocation) -> Result<Option<String>, DeviceError> {
+    match &allocation.record.port {
+        PortKind::Pair { netns, id } => {
+            let pair = Pair::new(*id);
+            let Some(difference) = pair.check()?.into_iter().next() else { return Ok(None) };
+            pair.connect(&netns.path, &allocation.attachment.ifname)?;
+            Ok(Some(difference.to_string()))
+        }
+        PortKind::AfPacket { device, .. } if !is_host_off(device) => {
+            keep_host_off(device)?;
+            Ok(Some(format!("rp_filter or disable_ipv6 of {device} was changed")))
+        }
+        PortKind::AfPacket { .. } | PortKind::Tap { .. } | PortKind::Foreign { .. } => Ok(None),
     }
 }
 

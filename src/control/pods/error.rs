@@ -30,6 +30,9 @@ pub enum AttachError {
     /// The underlay is not known, so neither is the MTU.
     #[error("the underlay address is not known yet, and so neither is the MTU; try again later")]
     NoUnderlay,
+    /// The underlay's MTU is too small for the pods' address families.
+    #[error("{0}")]
+    MtuTooSmall(String),
     /// The device could not be opened or removed.
     #[error(transparent)]
     Device(#[from] DeviceError),

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use cni::link::{self, PodInterface};
+use cni::link::{self, ExistingInterface, PodInterface};
 use ipam::{Allocation, Attachment};
 use ipnetwork::IpNetwork;
 
@@ -11,6 +11,7 @@ use super::{AttachError, LocalPods, device};
 use crate::control::context::Context;
 use crate::control::node::NodeState;
 use crate::control::problems::Topic;
+use crate::control::repairs::Subject;
 
 /// Bounds of the backoff after configuring an interface fails. An attempt can take a second.
 const BACKOFF_MIN: Duration = Duration::from_secs(10);
@@ -54,7 +55,7 @@ impl LocalPods {
                 break;
             }
             let Some(allocation) = self.ipam.get(&attachment) else { continue };
-            let configured = Self::configure(cx, node, allocation);
+            let configured = Self::refresh(cx, node, allocation);
             let Some(port) = self.attached.get_mut(&attachment) else { continue };
             if let Err(error) = configured {
                 failures += 1;
@@ -71,27 +72,71 @@ impl LocalPods {
         }
     }
 
-    /// Gives a pod's interface its addresses, routes and MTU. Returns where it leads.
+    /// Updates the interface of a running pod and keeps what the pod changed. Only a new device, or
+    /// a new gateway after the node lost its subnet, leads to a full configuration.
+    fn refresh(cx: &Context, node: &NodeState, allocation: &Allocation) -> Result<(), AttachError> {
+        let Some(netns) = allocation.record.port.netns() else { return Ok(()) };
+        let Some(mut existing) = ExistingInterface::find(&netns.path, allocation.mac.0)? else {
+            return Self::configure(cx, node, allocation).map(drop);
+        };
+        let wanted = pod_interface(cx, node, allocation);
+        if let Some(pair) = device::pair_of(allocation) {
+            pair.connect(&netns.path, &allocation.attachment.ifname)?;
+        }
+        if existing.has_stale_gateways(&wanted) {
+            link::configure_pod(&netns.path, &existing.link().name, &wanted)?;
+        } else if node.underlay().is_some() {
+            existing.update_mtu(&wanted)?;
+        }
+        Ok(existing.forget_gateways(&wanted)?)
+    }
+
+    /// Sets the addresses, routes and MTU of a pod's interface. Returns the routes.
     pub(in crate::control) fn configure(
         cx: &Context,
         node: &NodeState,
         allocation: &Allocation,
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
-        let Some(netns) = allocation.record.port.netns() else {
-            return Ok(Vec::new());
-        };
+        let Some(netns) = allocation.record.port.netns() else { return Ok(Vec::new()) };
+        let ifname = &allocation.attachment.ifname;
         if let Some(pair) = device::pair_of(allocation) {
-            pair.connect(&netns.path, &allocation.attachment.ifname)?;
+            pair.connect(&netns.path, ifname)?;
         }
-        let interface = PodInterface {
-            mac: allocation.mac.0,
-            mtu: u32::from(node.pod_mtu()),
-            addresses: allocation.addresses().collect(),
-            gateways: gateways_of(node, allocation),
-            ranges: cx.config.lease.ranges.clone(),
-            is_secondary: cx.config.secondary,
-        };
-        Ok(link::configure_pod(&netns.path, &allocation.attachment.ifname, &interface)?)
+        Ok(link::configure_pod(&netns.path, ifname, &pod_interface(cx, node, allocation))?)
+    }
+
+    /// Restores the host's devices of veth pods and added ports, where they were changed.
+    pub(in crate::control) fn repair_host_devices(&self, cx: &mut Context) {
+        let mut problem = None;
+        for held in self.ipam.iter() {
+            if self.attached.get(&held.attachment).is_none_or(|port| port.configure_at.is_some()) {
+                continue;
+            }
+            match device::repair_host_side(held) {
+                Ok(Some(drift)) => {
+                    cx.diagnostics.repaired(Subject::PodDevices, &drift, Instant::now())
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    problem = Some(format!(
+                        "cannot restore the host's devices of {}: {error}",
+                        held.attachment
+                    ))
+                }
+            }
+        }
+        cx.diagnostics.set_host_problem(Subject::PodDevices, problem);
+    }
+}
+
+fn pod_interface(cx: &Context, node: &NodeState, allocation: &Allocation) -> PodInterface {
+    PodInterface {
+        mac: allocation.mac.0,
+        mtu: u32::from(node.pod_mtu()),
+        addresses: allocation.addresses().collect(),
+        gateways: gateways_of(node, allocation),
+        ranges: cx.config.lease.ranges.clone(),
+        is_secondary: cx.config.secondary,
     }
 }
 

@@ -83,6 +83,11 @@ impl LocalPods {
         port.is_some_and(|port| !matches!(port, PortKind::AfPacket { .. }))
     }
 
+    /// Returns whether another CNI plugin uses addresses from this node's subnet.
+    pub(super) fn has_ipam_only(&self) -> bool {
+        self.ipam.iter().any(|held| matches!(held.record.port, PortKind::Foreign { .. }))
+    }
+
     /// Returns the allocations that should have a switch port and have none.
     pub(super) fn unplugged(&self) -> Vec<Allocation> {
         let missing =

@@ -92,7 +92,7 @@ impl LocalPods {
         // Before the device is made, so that nothing is left when there is none.
         let port = self.numbers.take();
         let port = port.ok_or(AttachError::TooManyPorts(cx.config.switch.ports_max))?;
-        let device = match Device::open(attachment, &allocation.record.port) {
+        let device = match Device::open(allocation) {
             Ok(device) => device,
             Err(error) => {
                 self.numbers.put(port);

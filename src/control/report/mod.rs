@@ -82,6 +82,13 @@ impl View<'_> {
             self.node.map().members.values().filter(|member| member.state.is_active()).count();
         let own =
             self.cx.diagnostics.problems.iter().map(|(topic, text)| (topic.kind(), text.clone()));
+        let diagnostics = &self.cx.diagnostics;
+        let host = diagnostics
+            .host_problems
+            .values()
+            .cloned()
+            .chain(diagnostics.repairs.fights(Instant::now()));
+        let own = own.chain(host.map(|text| (ProblemTopic::Host, text)));
         let conflicts = self.node.map().conflicts.iter();
         let conflicts =
             conflicts.map(|conflict| (ProblemTopic::Conflict, self.node.map().describe(conflict)));
@@ -132,6 +139,7 @@ impl View<'_> {
         self.node.phase() == LeasePhase::Held
             && self.node.tunnel().is_some()
             && self.host.is_ready(self.cx)
+            && self.node.mtu_problem().is_none()
             && self.cluster.is_synced()
             && !self.cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay))
     }

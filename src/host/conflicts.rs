@@ -1,0 +1,58 @@
+//! Detection of host routes and routing rules that conflict with the cluster's ranges.
+
+use cni::link::{LinkError, Netlink, Route};
+use ipnetwork::IpNetwork;
+
+/// Maximum number of routes that a report names.
+const ROUTES_NAMED: usize = 4;
+
+/// Describes what keeps parts of `ranges` from the interface `index`. `routes` is the main table;
+/// those inside `shared` belong to other CNI plugins that use Weft's IPAM.
+pub(super) fn describe(
+    netlink: &mut Netlink,
+    index: u32,
+    ranges: &[IpNetwork],
+    routes: &[Route],
+    shared: &[IpNetwork],
+) -> Result<Option<String>, LinkError> {
+    let is_inside = |route: &Route, range: &IpNetwork| {
+        route.destination.prefix() > range.prefix() && range.contains(route.destination.network())
+    };
+    let foreign = routes.iter().filter(|route| {
+        route.index != index
+            && !shared.iter().any(|subnet| subnet.contains(route.destination.network()))
+    });
+    let overlaps = foreign
+        .filter_map(|route| Some((route, ranges.iter().find(|range| is_inside(route, range))?)));
+    let overlaps: Vec<_> = overlaps.take(ROUTES_NAMED).collect();
+    if !overlaps.is_empty() {
+        let links = netlink.links()?;
+        let text = |(route, range): &(&Route, &IpNetwork)| {
+            let device = links.iter().find(|link| link.index == route.index);
+            let device = device.map_or("a removed interface", |link| &link.name);
+            format!(
+                "the host route to {} on {device} overlaps the cluster range {range}",
+                route.destination
+            )
+        };
+        return Ok(Some(format!(
+            "{}: pods cannot reach that network, and this node cannot reach pods or Services in it. Remove the \
+             route, or change `ranges` under [lease] or [services]",
+            overlaps.iter().map(text).collect::<Vec<_>>().join("; ")
+        )));
+    }
+    for range in ranges {
+        // The last address of a range is never one of this node's own.
+        let probe = range.broadcast();
+        if !shared.iter().any(|subnet| subnet.contains(probe))
+            && netlink.egress_index(probe)? != Some(index)
+        {
+            return Ok(Some(format!(
+                "a policy routing rule or blackhole route diverts the cluster range {range}, so external traffic \
+                 and DNS do not reach pods. Check `ip route get {probe}` and `ip rule`, and exempt the range with \
+                 `ip rule add to {range} lookup main priority 1`"
+            )));
+        }
+    }
+    Ok(None)
+}

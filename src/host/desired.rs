@@ -1,0 +1,82 @@
+//! The description of everything that Weft needs from the host.
+
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use super::iptables::AcceptRules;
+use super::nft::{HostRules, Ruleset};
+use super::steering::Ways;
+use super::sysctl::Sysctls;
+use super::{firewall_drops, local_sockets};
+
+/// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
+/// that the state of the previous run keeps working during startup.
+#[derive(Debug, Default)]
+pub(crate) struct DesiredHost {
+    pub(crate) interface: Option<Interface>,
+    pub(crate) sysctls: Option<Sysctls>,
+    pub(crate) table: Option<Table>,
+    pub(crate) accept_rules: Option<AcceptRules>,
+    /// The Service ports and addresses to steer to the switch. Updated incrementally.
+    pub(crate) steering: Option<Ways>,
+}
+
+/// The node's interface to the switch, with its addresses and routes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Interface {
+    pub(crate) mtu: u16,
+    /// The node's addresses in its pod subnets, one per family.
+    pub(crate) gateways: Vec<IpAddr>,
+    pub(crate) dns: Vec<IpAddr>,
+    /// The pod and Service ranges.
+    pub(crate) ranges: Vec<IpNetwork>,
+}
+
+impl Interface {
+    pub(super) fn addresses(&self) -> Vec<IpAddr> {
+        [&self.gateways[..], &self.dns].concat()
+    }
+}
+
+/// The nftables table, without the set elements of [`DesiredHost::steering`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Table {
+    /// The UDP ports that bypass conntrack.
+    pub(crate) untracked: Vec<u16>,
+    /// `None` for a secondary network, which has no interface on the host.
+    pub(crate) host: Option<TableHost>,
+}
+
+/// The owned form of [`HostRules`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TableHost {
+    pub(crate) interface: String,
+    pub(crate) masqueraded: Vec<IpNetwork>,
+    pub(crate) ranges: Vec<IpNetwork>,
+    pub(crate) dns: Vec<IpAddr>,
+    pub(crate) gateways: Vec<IpAddr>,
+}
+
+impl Table {
+    /// Returns the script that replaces the table `name` in one transaction.
+    pub(super) fn script(&self, name: &str, steering: &Ways) -> String {
+        let host = self.host.as_ref().map(|host| HostRules {
+            interface: &host.interface,
+            masqueraded: &host.masqueraded,
+            ranges: &host.ranges,
+            dns: &host.dns,
+            gateways: &host.gateways,
+            ways: steering,
+        });
+        let script = Ruleset { table: name, untracked: &self.untracked, host }.text();
+        let Some(host) = host else { return script };
+        let (sockets, counters) = (local_sockets::rules(&host), firewall_drops::rules(&host));
+        format!("{script}table inet {name} {{\n{sockets}{counters}}}\n")
+    }
+
+    /// Returns whether any feature is lost if `nft` is not installed.
+    pub(super) fn is_needed(&self, steering: &Ways) -> bool {
+        self.host.as_ref().is_some_and(|host| !host.masqueraded.is_empty() || !steering.is_empty())
+    }
+}

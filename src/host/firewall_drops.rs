@@ -1,0 +1,235 @@
+//! Detection of host firewalls that drop Weft's traffic.
+//!
+//! For each kind of traffic, one counter runs before all filter chains of the hook and one after
+//! them. If only the first advances, a firewall drops that traffic. This needs no knowledge of the
+//! firewall's rules and also covers legacy iptables.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+
+use super::nft::{self, HostRules};
+
+/// Number of packets in a row that must be dropped before a path counts as blocked.
+const DROPS_MIN: u64 = 3;
+
+/// How long after the last drop a change of the ruleset counts as the fix.
+const QUIET: Duration = Duration::from_secs(5);
+
+/// Maximum number of chains that a report names.
+const CHAINS_NAMED: usize = 4;
+
+/// A kind of traffic through one netfilter hook.
+#[derive(Debug)]
+struct Path {
+    name: &'static str,
+    hook: &'static str,
+    /// Alternative matches, each completed by the name of Weft's interface.
+    matches: &'static [&'static str],
+    description: &'static str,
+}
+
+const PATHS: [Path; 5] = [
+    Path {
+        name: "egress",
+        hook: "forward",
+        matches: &["ct state new iifname"],
+        description: "connections from pods to external hosts",
+    },
+    Path {
+        name: "ingress",
+        hook: "forward",
+        matches: &["ct state new oifname"],
+        description: "external connections to NodePorts, LoadBalancer IPs and host ports",
+    },
+    Path {
+        name: "replies",
+        hook: "forward",
+        matches: &["ct direction reply iifname", "ct direction reply oifname"],
+        description: "replies between pods and external hosts",
+    },
+    Path {
+        name: "dns",
+        hook: "input",
+        matches: &["udp dport 53 iifname"],
+        description: "DNS queries from pods",
+    },
+    Path {
+        name: "local",
+        hook: "output",
+        matches: &["oifname"],
+        description: "packets from this node to pods",
+    },
+];
+
+/// Returns the counters and chains, as part of a table's body.
+pub(super) fn rules(host: &HostRules<'_>) -> String {
+    let mut text = String::new();
+    // The first priority follows Weft's own drop rules, which have priority `raw` (-300).
+    for (stage, priority) in [("seen", -199), ("passed", 2_000_000_000)] {
+        for hook in ["forward", "input", "output"] {
+            let mut rules = String::new();
+            for Path { name, matches, .. } in PATHS.iter().filter(|path| path.hook == hook) {
+                let _ = writeln!(text, "counter {name}_{stage} {{ }}");
+                for test in *matches {
+                    let _ = writeln!(
+                        rules,
+                        "{test} \"{}\" counter name {name}_{stage}",
+                        host.interface
+                    );
+                }
+            }
+            let _ = writeln!(
+                text,
+                "chain {hook}_{stage} {{\ntype filter hook {hook} priority {priority}; policy accept;\n{rules}}}"
+            );
+        }
+    }
+    text
+}
+
+/// The state of all paths, in the order of [`PATHS`].
+#[derive(Debug, Default)]
+pub(super) struct FirewallDrops([PathState; PATHS.len()]);
+
+#[derive(Debug, Default)]
+struct PathState {
+    seen: u64,
+    passed: u64,
+    /// Packets dropped since the last one that passed.
+    dropped: u64,
+    last_drop: Option<Instant>,
+    ruleset_changed: bool,
+}
+
+impl FirewallDrops {
+    /// Applies new counter readings. Returns whether the set of blocked paths changed.
+    pub(super) fn update(
+        &mut self,
+        counters: &BTreeMap<String, u64>,
+        ruleset_changed: bool,
+        now: Instant,
+    ) -> bool {
+        let mut changed = false;
+        for (path, state) in PATHS.iter().zip(&mut self.0) {
+            let read =
+                |stage| counters.get(&format!("{}_{stage}", path.name)).copied().unwrap_or(0);
+            let was_blocked = state.is_blocked();
+            state.update(read("seen"), read("passed"), ruleset_changed, now);
+            changed |= was_blocked != state.is_blocked();
+        }
+        changed
+    }
+
+    /// Records that the table was recreated, which resets its counters.
+    pub(super) fn reset_counters(&mut self) {
+        self.0.iter_mut().for_each(|state| (state.seen, state.passed) = (0, 0));
+    }
+
+    /// Describes the blocked traffic and the chains that may cause it. Runs `nft`.
+    pub(super) fn describe(&self, interface: &str) -> Option<String> {
+        let blocked = PATHS.iter().zip(&self.0).filter(|(_, state)| state.is_blocked());
+        let (hooks, traffic): (Vec<_>, Vec<_>) =
+            blocked.map(|(path, _)| (path.hook, path.description)).unzip();
+        if hooks.is_empty() {
+            return None;
+        }
+        let listed = nft::list_chains().map_err(|error| error.to_string());
+        let chains = match listed
+            .and_then(|json| suspects(&json, &hooks).map_err(|error| error.to_string()))
+        {
+            Ok(chains) if chains.is_empty() => "see `iptables-legacy -S`".to_owned(),
+            Ok(chains) => format!("see chain {}", chains.join(", ")),
+            Err(error) => format!("cannot list its chains: {error}"),
+        };
+        Some(format!(
+            "a host firewall drops {} ({chains}). Accept traffic from and to {interface}; with firewalld, add \
+             {interface} to the trusted zone",
+            traffic.join(" and ")
+        ))
+    }
+}
+
+impl PathState {
+    fn update(&mut self, seen: u64, passed: u64, ruleset_changed: bool, now: Instant) {
+        self.ruleset_changed |= ruleset_changed;
+        if passed > self.passed {
+            self.dropped = 0;
+        } else if seen > self.seen {
+            self.dropped += seen - self.seen;
+            self.last_drop = Some(now);
+            self.ruleset_changed = ruleset_changed;
+        } else if self.ruleset_changed && self.last_drop.is_none_or(|at| now >= at + QUIET) {
+            self.dropped = 0;
+        }
+        (self.seen, self.passed) = (seen, passed);
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.dropped >= DROPS_MIN
+    }
+}
+
+/// Returns the other tables' filter chains on `hooks`: those with a drop policy, or else all.
+fn suspects(json: &[u8], hooks: &[&str]) -> serde_json::Result<Vec<String>> {
+    #[derive(Deserialize)]
+    struct Listing {
+        nftables: Vec<Entry>,
+    }
+    #[derive(Deserialize)]
+    struct Entry {
+        chain: Option<Chain>,
+    }
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Chain {
+        family: String,
+        table: String,
+        name: String,
+        r#type: String,
+        hook: String,
+        policy: String,
+    }
+    let listing: Listing = serde_json::from_slice(json)?;
+    let mut chains: Vec<Chain> =
+        listing.nftables.into_iter().filter_map(|entry| entry.chain).collect();
+    chains.retain(|chain| {
+        chain.r#type == "filter"
+            && hooks.contains(&chain.hook.as_str())
+            && chain.table != nft::TABLE
+    });
+    if chains.iter().any(|chain| chain.policy == "drop") {
+        chains.retain(|chain| chain.policy == "drop");
+    }
+    let name = |chain: &Chain| format!("`{} {} {}`", chain.family, chain.table, chain.name);
+    Ok(chains.iter().take(CHAINS_NAMED).map(name).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_is_blocked_while_no_packet_passes() {
+        let (mut state, now) = (PathState::default(), Instant::now());
+        state.update(10, 1, false, now);
+        assert!(!state.is_blocked(), "a firewall may filter some of the traffic");
+        state.update(13, 1, false, now);
+        state.update(13, 1, false, now + 100 * QUIET);
+        assert!(state.is_blocked(), "silence does not clear it");
+        state.update(14, 2, false, now);
+        assert!(!state.is_blocked());
+    }
+
+    #[test]
+    fn ruleset_change_clears_a_path_once_the_drops_stop() {
+        let (mut state, now) = (PathState::default(), Instant::now());
+        state.update(5, 0, false, now);
+        state.update(5, 0, true, now + QUIET / 2);
+        assert!(state.is_blocked());
+        state.update(5, 0, false, now + QUIET);
+        assert!(!state.is_blocked());
+    }
+}

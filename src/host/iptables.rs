@@ -1,0 +1,184 @@
+//! Accept rules in iptables chains whose policy is DROP, as set by Docker and ufw.
+//!
+//! An accept verdict in Weft's own table does not override a drop in another table, so these rules
+//! go into the `filter` table. They are appended, which leaves explicit deny rules effective. Each
+//! rule is identified by a comment that starts with `weft:`.
+
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use super::command;
+use super::netlink::{Family, NftMonitor};
+
+const COMMENT_PREFIX: &str = "weft:";
+
+/// Deadline of one `iptables` run, and the part of it that may be spent waiting for its lock.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const LOCK_WAIT_S: &str = "2";
+
+/// The traffic to accept. The default is none, which removes Weft's rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct AcceptRules(Vec<Rule>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Rule {
+    is_ipv4: bool,
+    chain: &'static str,
+    matches: String,
+}
+
+impl AcceptRules {
+    /// Accepts forwarding from and to `interface` in the families of `gateways`, and queries from
+    /// it to the `dns` addresses.
+    pub(crate) fn new(interface: &str, gateways: &[IpAddr], dns: &[IpAddr]) -> Self {
+        let mut rules = Vec::new();
+        for is_ipv4 in gateways.iter().map(IpAddr::is_ipv4) {
+            let rule = |direction| Rule {
+                is_ipv4,
+                chain: "FORWARD",
+                matches: format!("{direction} {interface}"),
+            };
+            rules.extend(["-i", "-o"].map(rule));
+        }
+        for address in dns {
+            rules.extend(["udp", "tcp"].map(|protocol| Rule {
+                is_ipv4: address.is_ipv4(),
+                chain: "INPUT",
+                matches: format!("-i {interface} -d {address} -p {protocol} --dport 53"),
+            }));
+        }
+        Self(rules)
+    }
+
+    /// Makes the rules of all backends that are in use match. Returns whether any was changed.
+    pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<bool> {
+        let mut changed = false;
+        for backend in backends(nft)? {
+            for chain in ["FORWARD", "INPUT"] {
+                let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
+                for edit in self.edits(backend.is_ipv4, chain, &listing) {
+                    changed |= backend.run(&edit)?.is_some();
+                }
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.
+    fn edits(&self, is_ipv4: bool, chain: &str, listing: &str) -> Vec<String> {
+        let drops = listing.lines().any(|line| line == format!("-P {chain} DROP"));
+        let rules =
+            self.0.iter().filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
+        let mut missing: Vec<&Rule> = rules.collect();
+        let mut edits = Vec::new();
+        for line in listing.replace('"', "").lines().filter_map(|line| line.strip_prefix("-A ")) {
+            let comment = line.split(' ').skip_while(|word| *word != "--comment").nth(1);
+            let Some(comment) = comment.filter(|text| text.starts_with(COMMENT_PREFIX)) else {
+                continue;
+            };
+            match missing.iter().position(|rule| rule.comment() == comment) {
+                Some(ix) => drop(missing.remove(ix)),
+                None => edits.push(format!("-D {line}")),
+            }
+        }
+        let append = |rule: &Rule| {
+            format!("-A {chain} {} -m comment --comment {} -j ACCEPT", rule.matches, rule.comment())
+        };
+        edits.extend(missing.into_iter().map(append));
+        edits
+    }
+}
+
+impl Rule {
+    /// Returns a comment that differs between rules. Versions of iptables print matches differently.
+    fn comment(&self) -> String {
+        let words: Vec<&str> =
+            self.matches.split(' ').map(|word| word.trim_start_matches('-')).collect();
+        format!("{COMMENT_PREFIX}{}", words.join(","))
+    }
+}
+
+/// One family of one iptables implementation.
+#[derive(Debug, Clone, Copy)]
+struct Backend {
+    is_ipv4: bool,
+    suffix: &'static str,
+}
+
+impl Backend {
+    /// Runs the program and returns its output, or `None` if it is not installed.
+    fn run(self, arguments: &str) -> io::Result<Option<String>> {
+        let program =
+            format!("{}-{}", if self.is_ipv4 { "iptables" } else { "ip6tables" }, self.suffix);
+        let mut command = Command::new(&program);
+        command.args(["-w", LOCK_WAIT_S]).args(arguments.split(' '));
+        let why = match command::run(&mut command, String::new(), TIMEOUT) {
+            Ok(output) if output.status.success() => {
+                return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Ok(output) => command::stderr_line(&output),
+            Err(error) => error.to_string(),
+        };
+        Err(io::Error::other(format!("`{program} {arguments}` failed: {why}")))
+    }
+}
+
+/// Returns the backends that have a `filter` table.
+fn backends(mut nft: Option<&mut NftMonitor>) -> io::Result<Vec<Backend>> {
+    let mut backends = Vec::new();
+    for (is_ipv4, family) in [(true, Family::Ipv4), (false, Family::Ipv6)] {
+        if nft.as_mut().map_or(Ok(false), |nft| nft.has_table(family, "filter"))? {
+            backends.push(Backend { is_ipv4, suffix: "nft" });
+        }
+        if has_legacy_table(is_ipv4) {
+            backends.push(Backend { is_ipv4, suffix: "legacy" });
+        }
+    }
+    Ok(backends)
+}
+
+/// Returns whether legacy iptables is in use. It sends no notifications and has to be polled.
+pub(super) fn uses_legacy() -> bool {
+    has_legacy_table(true) || has_legacy_table(false)
+}
+
+fn has_legacy_table(is_ipv4: bool) -> bool {
+    let file = if is_ipv4 { "/proc/net/ip_tables_names" } else { "/proc/net/ip6_tables_names" };
+    fs::read_to_string(file).is_ok_and(|names| names.lines().any(|name| name == "filter"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INSTALLED: &str = "\
+-A FORWARD -j DOCKER-USER
+-A FORWARD -i weft0 -m comment --comment \"weft:i,weft0\" -j ACCEPT
+";
+
+    fn rules() -> AcceptRules {
+        AcceptRules::new("weft0", &["10.244.1.1".parse().unwrap()], &[])
+    }
+
+    #[test]
+    fn only_missing_rules_are_appended_to_a_chain_that_drops() {
+        let edits = rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"));
+        assert_eq!(edits, ["-A FORWARD -o weft0 -m comment --comment weft:o,weft0 -j ACCEPT"]);
+        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n").is_empty());
+    }
+
+    #[test]
+    fn rules_that_are_not_needed_are_deleted() {
+        let delete = ["-D FORWARD -i weft0 -m comment --comment weft:i,weft0 -j ACCEPT"];
+        assert_eq!(
+            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}")),
+            delete
+        );
+        let none = AcceptRules::default();
+        assert_eq!(none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}")), delete);
+    }
+}

@@ -1,0 +1,222 @@
+//! Netlink notifications about the host's network, and cheap queries of nftables.
+//!
+//! Constants are from `linux/rtnetlink.h`, `linux/netfilter/nfnetlink.h` and
+//! `linux/netfilter/nf_tables.h`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+
+use netlink_packet_core::{
+    NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NlasIterator,
+};
+use rustix::io::Errno;
+use rustix::net::netlink::{self, SocketAddrNetlink};
+use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
+
+/// The rtnetlink groups of links, tc, IPv4 and IPv6 addresses, routes, rules and netconf.
+const ROUTE_GROUPS: [u32; 10] = [1, 4, 5, 7, 8, 9, 11, 19, 24, 25];
+const NFNLGRP_NFTABLES: u32 = 7;
+
+/// Message types of nftables: the subsystem in the high byte.
+const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
+const NFT_MSG_NEWGEN: u16 = 10 << 8 | 15;
+const NFT_MSG_GETGEN: u16 = 10 << 8 | 16;
+const NFT_MSG_GETOBJ: u16 = 10 << 8 | 19;
+
+/// The attribute that names the table in every kind of object, and holds a generation's ID.
+const NFTA_TABLE: u16 = 1;
+const NFTA_GEN_ID: u16 = 1;
+const NFTA_OBJ_NAME: u16 = 2;
+const NFTA_OBJ_DATA: u16 = 4;
+const NFTA_COUNTER_PACKETS: u16 = 2;
+
+/// Length of `struct nfgenmsg`, whose first byte is the family.
+const NFGENMSG_LEN: usize = 4;
+
+/// Size of the largest datagram that the kernel sends to a reader with a buffer this large.
+const DATAGRAM_MAX: usize = 32 << 10;
+
+/// Maximum number of notifications read per poll. The rest counts as an overflow.
+const NOTIFICATIONS_MAX: usize = 4096;
+
+/// An nftables address family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Family {
+    Inet = 1,
+    Ipv4 = 2,
+    Ipv6 = 10,
+}
+
+/// A subscription to changes of links, addresses, routes and routing rules.
+#[derive(Debug)]
+pub(super) struct RouteMonitor(Socket);
+
+impl RouteMonitor {
+    pub(super) fn open() -> io::Result<Self> {
+        Socket::open(None, &ROUTE_GROUPS).map(Self)
+    }
+
+    /// Returns whether anything changed since the last call.
+    pub(super) fn poll(&mut self) -> io::Result<bool> {
+        let mut changed = false;
+        Ok(!self.0.drain(|_, _| changed = true)? || changed)
+    }
+}
+
+/// The nftables transactions since the last poll.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct NftChanges {
+    /// The watched table was modified.
+    pub(super) own: bool,
+    /// Another table was modified.
+    pub(super) foreign: bool,
+    /// Notifications were lost, so any table may have been modified.
+    pub(super) overflow: bool,
+}
+
+/// A subscription to nftables transactions, with a second socket for queries.
+#[derive(Debug)]
+pub(super) struct NftMonitor {
+    events: Socket,
+    queries: Socket,
+}
+
+impl NftMonitor {
+    pub(super) fn open() -> io::Result<Self> {
+        let open = |groups| Socket::open(Some(netlink::NETFILTER), groups);
+        Ok(Self { events: open(&[NFNLGRP_NFTABLES])?, queries: open(&[])? })
+    }
+
+    /// Returns what changed since the last call. `table` is the watched `inet` table.
+    pub(super) fn poll(&mut self, table: &str) -> io::Result<NftChanges> {
+        let mut changes = NftChanges::default();
+        let complete = self.events.drain(|kind, payload| {
+            if kind != NFT_MSG_NEWGEN {
+                let is_own = payload.first() == Some(&(Family::Inet as u8))
+                    && text(attribute(body(payload), NFTA_TABLE)) == Some(table);
+                *if is_own { &mut changes.own } else { &mut changes.foreign } = true;
+            }
+        })?;
+        Ok(NftChanges { overflow: !complete, ..changes })
+    }
+
+    /// Returns the number that every nftables transaction increments.
+    pub(super) fn generation(&mut self) -> io::Result<u32> {
+        let mut id = None;
+        self.queries.request(NFT_MSG_GETGEN, 0, Family::Inet, None, |body| {
+            id = attribute(body, NFTA_GEN_ID).and_then(|id| id.try_into().ok());
+        })?;
+        id.map(u32::from_be_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+
+    pub(super) fn has_table(&mut self, family: Family, table: &str) -> io::Result<bool> {
+        match self.queries.request(NFT_MSG_GETTABLE, 0, family, Some(table), |_| {}) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Returns the packet counts of the named counters in the `inet` table `table`.
+    pub(super) fn counters(&mut self, table: &str) -> io::Result<BTreeMap<String, u64>> {
+        let counter = |body: &[u8]| {
+            let packets = attribute(attribute(body, NFTA_OBJ_DATA)?, NFTA_COUNTER_PACKETS)?;
+            let name = text(attribute(body, NFTA_OBJ_NAME))?;
+            Some((name.to_owned(), u64::from_be_bytes(packets.try_into().ok()?)))
+        };
+        let mut counters = BTreeMap::new();
+        self.queries.request(NFT_MSG_GETOBJ, NLM_F_DUMP, Family::Inet, Some(table), |body| {
+            counters.extend(counter(body));
+        })?;
+        Ok(counters)
+    }
+}
+
+/// A non-blocking netlink socket. The kernel queues a response before `send` returns.
+#[derive(Debug)]
+struct Socket {
+    fd: OwnedFd,
+    buffer: Box<[u8]>,
+}
+
+impl Socket {
+    fn open(protocol: Option<Protocol>, groups: &[u32]) -> io::Result<Self> {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let fd =
+            rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
+        let mask = groups.iter().fold(0, |mask, group| mask | 1 << (group - 1));
+        rustix::net::bind(&fd, &SocketAddrNetlink::new(0, mask))?;
+        Ok(Self { fd, buffer: vec![0; DATAGRAM_MAX].into() })
+    }
+
+    /// Passes the type and payload of each queued message to `each`. Returns `false` if any was lost.
+    fn drain(&mut self, mut each: impl FnMut(u16, &[u8])) -> io::Result<bool> {
+        let mut complete = true;
+        for _ in 0..NOTIFICATIONS_MAX {
+            let mut rest = match rustix::net::recv(&self.fd, &mut *self.buffer, RecvFlags::empty())
+            {
+                Ok((len, _)) => &self.buffer[..len],
+                Err(Errno::AGAIN) => return Ok(complete),
+                Err(Errno::NOBUFS) => {
+                    complete = false;
+                    continue;
+                }
+                Err(errno) => return Err(errno.into()),
+            };
+            while let Ok(message) = NetlinkBuffer::new_checked(rest) {
+                each(message.message_type(), message.payload());
+                let len = (message.length() as usize).next_multiple_of(4);
+                rest = rest.get(len..).unwrap_or_default();
+            }
+        }
+        Ok(false)
+    }
+
+    /// Sends an nftables request and passes the attributes of each response to `each`.
+    fn request(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        family: Family,
+        table: Option<&str>,
+        mut each: impl FnMut(&[u8]),
+    ) -> io::Result<()> {
+        let mut request = vec![0; size_of::<libc::nlmsghdr>()];
+        request.extend([family as u8, 0, 0, 0]);
+        if let Some(table) = table {
+            let len = u16::try_from(4 + table.len() + 1).map_err(io::Error::other)?;
+            request.extend([len, NFTA_TABLE].map(u16::to_ne_bytes).concat());
+            request.extend(table.as_bytes());
+            request.resize((request.len() + 1).next_multiple_of(4), 0);
+        }
+        let len = u32::try_from(request.len()).map_err(io::Error::other)?;
+        let mut header = NetlinkBuffer::new(&mut request);
+        header.set_length(len);
+        header.set_message_type(kind);
+        header.set_flags(NLM_F_REQUEST | flags);
+        rustix::net::send(&self.fd, &request, SendFlags::empty())?;
+        let mut errno = 0;
+        self.drain(|kind, payload| match kind {
+            NLMSG_ERROR | NLMSG_DONE => {
+                errno = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code))
+            }
+            _ => each(body(payload)),
+        })?;
+        if errno < 0 { Err(io::Error::from_raw_os_error(-errno)) } else { Ok(()) }
+    }
+}
+
+fn body(payload: &[u8]) -> &[u8] {
+    payload.get(NFGENMSG_LEN..).unwrap_or_default()
+}
+
+fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
+    let found =
+        NlasIterator::new(attributes).map_while(Result::ok).find(|nla| nla.kind() == kind)?;
+    let len = usize::from(found.length());
+    found.into_inner().get(4..len)
+}
+
+fn text(attribute: Option<&[u8]>) -> Option<&str> {
+    std::ffi::CStr::from_bytes_until_nul(attribute?).ok()?.to_str().ok()
+}

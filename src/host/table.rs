@@ -1,0 +1,126 @@
+//! Upkeep of Weft's nftables table.
+//!
+//! The table is never read back. Instead, any transaction of another program that touches it marks
+//! it stale, and a stale table is replaced as a whole.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use super::desired::Table;
+use super::netlink::{Family, NftChanges, NftMonitor};
+use super::nft;
+use super::steering::Ways;
+
+/// The table as it is in the kernel.
+#[derive(Debug)]
+pub(super) struct TableState {
+    name: String,
+    /// `None` if the kernel has no nftables.
+    monitor: Option<NftMonitor>,
+    /// What the kernel has, or `None` if that is unknown.
+    applied: Option<Table>,
+    /// Whether the table has existed, in this run or at its start.
+    existed: bool,
+    /// Changes by other programs that [`TableState::poll`] has not returned yet.
+    pending: NftChanges,
+}
+
+impl TableState {
+    pub(super) fn new(name: String) -> Self {
+        let mut state = Self {
+            name,
+            monitor: None,
+            applied: None,
+            existed: false,
+            pending: NftChanges::default(),
+        };
+        state.open_monitor();
+        state
+    }
+
+    fn open_monitor(&mut self) {
+        let opened = NftMonitor::open().and_then(|mut monitor| {
+            self.existed |= monitor.has_table(Family::Inet, &self.name)?;
+            Ok(monitor)
+        });
+        self.monitor =
+            opened.inspect_err(|error| tracing::debug!("cannot monitor nftables: {error}")).ok();
+    }
+
+    /// Returns the changes by other programs since the last call.
+    pub(super) fn poll(&mut self) -> NftChanges {
+        self.collect();
+        std::mem::take(&mut self.pending)
+    }
+
+    fn collect(&mut self) {
+        let Some(monitor) = &mut self.monitor else { return };
+        let changes = monitor.poll(&self.name).unwrap_or_else(|error| {
+            tracing::warn!("cannot read nftables notifications: {error}");
+            NftChanges { overflow: true, ..NftChanges::default() }
+        });
+        let deleted =
+            changes.overflow && matches!(monitor.has_table(Family::Inet, &self.name), Ok(false));
+        self.pending.own |= self.applied.is_some() && (changes.own || deleted);
+        self.pending.foreign |= changes.foreign || changes.overflow;
+        if changes.own || changes.overflow {
+            self.applied = None;
+        }
+    }
+
+    /// Replaces the table.
+    pub(super) fn replace(&mut self, table: &Table, steering: &Ways) -> Result<(), nft::Error> {
+        if self.monitor.is_none() {
+            self.open_monitor();
+        }
+        self.applied = None;
+        let alone = self.commit(&table.script(&self.name, steering))?;
+        self.existed = true;
+        self.applied = alone.then(|| table.clone());
+        Ok(())
+    }
+
+    /// Runs a script that changes set elements. If it cannot, the table becomes stale.
+    pub(super) fn update(&mut self, script: &str) {
+        if self.applied.is_none() || script.is_empty() {
+            return;
+        }
+        let committed =
+            self.commit(script).inspect_err(|error| tracing::warn!("{error}; replacing the table"));
+        if !matches!(committed, Ok(true)) {
+            self.applied = None;
+        }
+    }
+
+    /// Runs one transaction and discards its notifications. Returns `false` if another program may
+    /// have committed one at the same time, whose notifications were discarded too.
+    fn commit(&mut self, script: &str) -> Result<bool, nft::Error> {
+        let failed = |cause| nft::Error::Run { cause };
+        let before =
+            self.monitor.as_mut().map(NftMonitor::generation).transpose().map_err(failed)?;
+        self.collect();
+        nft::run(&self.name, script)?;
+        let (Some(monitor), Some(before)) = (&mut self.monitor, before) else { return Ok(true) };
+        monitor.poll(&self.name).map_err(failed)?;
+        let alone = monitor.generation().map_err(failed)? == before.wrapping_add(1);
+        self.pending.foreign |= !alone;
+        Ok(alone)
+    }
+
+    pub(super) fn monitor(&mut self) -> Option<&mut NftMonitor> {
+        self.monitor.as_mut()
+    }
+
+    /// Returns the named counters, or `None` if the table is stale.
+    pub(super) fn counters(&mut self) -> Option<io::Result<BTreeMap<String, u64>>> {
+        Some(self.monitor.as_mut().filter(|_| self.applied.is_some())?.counters(&self.name))
+    }
+
+    pub(super) fn matches(&self, table: &Table) -> bool {
+        self.applied.as_ref() == Some(table)
+    }
+
+    pub(super) fn existed(&self) -> bool {
+        self.existed
+    }
+}
