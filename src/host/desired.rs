@@ -60,7 +60,7 @@ pub(crate) struct TableHost {
 
 impl Table {
     /// Returns the script that replaces the table `name` in one transaction.
-    pub(super) fn script(&self, name: &str, steering: &Ways) -> String {
+    pub(super) fn script(&self, name: &str, steering: &Ways, udp_replies: bool) -> String {
         let host = self.host.as_ref().map(|host| HostRules {
             interface: &host.interface,
             masqueraded: &host.masqueraded,
@@ -71,7 +71,8 @@ impl Table {
         });
         let script = Ruleset { table: name, untracked: &self.untracked, host }.text();
         let Some(host) = host else { return script };
-        let (sockets, counters) = (local_sockets::rules(&host), firewall_drops::rules(&host));
+        let (sockets, counters) =
+            (local_sockets::rules(&host, udp_replies), firewall_drops::rules(&host));
         format!("{script}table inet {name} {{\n{sockets}{counters}}}\n")
     }
 

@@ -21,8 +21,9 @@ const CLIENTS_MAX: u32 = 65_535;
 /// Lifetime of an idle entry; the same as conntrack's default for UDP streams.
 const CLIENT_TIMEOUT: &str = "2m";
 
-/// Returns the sets and chains, as part of a table's body.
-pub(super) fn rules(host: &HostRules<'_>) -> String {
+/// Returns the sets and chains, as part of a table's body. `udp_replies` selects the rules for
+/// UDP replies, which need dynamic maps.
+pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
     let interface = host.interface;
     let (mut sets, mut input, mut output) = (String::new(), String::new(), String::new());
     for address in host.dns {
@@ -38,26 +39,35 @@ pub(super) fn rules(host: &HostRules<'_>) -> String {
             );
         }
     }
-    for gateway in host.gateways {
+    for gateway in host.gateways.iter().filter(|_| udp_replies) {
         let (ip, v) = if gateway.is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
-        let key = format!("ipv{v}_addr . inet_service . inet_service");
         let options =
             format!("size {CLIENTS_MAX}; flags dynamic,timeout; timeout {CLIENT_TIMEOUT};");
-        let request = format!("{ip} saddr . udp sport . udp dport");
-        let reply = format!("{ip} daddr . udp dport . udp sport");
+        // Each key as its type, its value in a request and its value in the reply.
+        let ports =
+            ["inet_service . inet_service", "udp sport . udp dport", "udp dport . udp sport"];
+        let client = [
+            format!("ipv{v}_addr . {}", ports[0]),
+            format!("{ip} saddr . {}", ports[1]),
+            format!("{ip} daddr . {}", ports[2]),
+        ];
+        let [set_type, set_request, set_reply] = client.each_ref().map(String::as_str);
+        // nft 1.0.6 aborts on a dynamic map with a key of more than 16 bytes.
+        let [map_type, map_request, map_reply] =
+            if gateway.is_ipv4() { [set_type, set_request, set_reply] } else { ports };
         let _ = write!(
             sets,
-            "set udp_to_gateway{v} {{ type {key}; {options} }}\n\
-             map udp_to_other{v} {{ type {key} : ipv{v}_addr; {options} }}\n"
+            "set udp_to_gateway{v} {{ type {set_type}; {options} }}\n\
+             map udp_to_other{v} {{ type {map_type} : ipv{v}_addr; {options} }}\n"
         );
         let _ = write!(
             input,
-            "iifname \"{interface}\" {ip} daddr {gateway} update @udp_to_gateway{v} {{ {request} }}\n\
-             iifname \"{interface}\" {ip} daddr != {gateway} update @udp_to_other{v} {{ {request} : {ip} daddr }}\n"
+            "iifname \"{interface}\" {ip} daddr {gateway} update @udp_to_gateway{v} {{ {set_request} }}\n\
+             iifname \"{interface}\" {ip} daddr != {gateway} update @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n"
         );
         let _ = writeln!(
             output,
-            "{ip} saddr {gateway} {reply} != @udp_to_gateway{v} {ip} saddr set {reply} map @udp_to_other{v}"
+            "{ip} saddr {gateway} {set_reply} != @udp_to_gateway{v} {ip} saddr set {map_reply} map @udp_to_other{v}"
         );
     }
     format!(

@@ -198,7 +198,7 @@ impl Socket {
         let mut errno = 0;
         self.drain(|kind, payload| match kind {
             NLMSG_ERROR | NLMSG_DONE => {
-                errno = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code))
+                errno = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
             }
             _ => each(body(payload)),
         })?;

@@ -21,9 +21,10 @@ const RESYNC: Duration = Duration::from_secs(30);
 /// Minimum interval between retries of a failed step, and between runs of `iptables`.
 const RETRY: Duration = Duration::from_secs(3);
 
-/// A repeated step waits at least this many times its own duration, so that a huge routing table
-/// or a hanging program cannot monopolize the control plane.
+/// A repeated step waits this many times its own duration, up to `WAIT_MAX`, so that a huge
+/// routing table or a hanging program cannot monopolize the control plane.
 const IDLE_FACTOR: u32 = 4;
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A part of the host's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +81,7 @@ impl Pacing {
     }
 
     fn finish(&mut self, started: Instant, interval: Duration, failed: bool) {
-        let wait = (started.elapsed() * IDLE_FACTOR).max(interval);
+        let wait = (started.elapsed() * IDLE_FACTOR).clamp(interval, WAIT_MAX);
         *self = Self { not_before: Instant::now() + wait, pending: false, failed };
     }
 }

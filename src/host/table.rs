@@ -74,7 +74,17 @@ impl TableState {
             self.open_monitor();
         }
         self.applied = None;
-        let alone = self.commit(&table.script(&self.name, steering))?;
+        let alone = match self.commit(&table.script(&self.name, steering, true)) {
+            // An old kernel or `nft` must not cost masquerading and NodePorts.
+            Err(error @ nft::Error::Refused { .. }) => {
+                let alone = self.commit(&table.script(&self.name, steering, false))?;
+                tracing::warn!(
+                    "UDP servers on this node that bind the wildcard address cannot reply to pods: {error}"
+                );
+                alone
+            }
+            result => result?,
+        };
         self.existed = true;
         self.applied = alone.then(|| table.clone());
         Ok(())

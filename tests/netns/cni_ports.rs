@@ -315,12 +315,14 @@ fn check_notices_what_is_missing(lab: &TestLab, pod: &Container, ports: &Value, 
 
     let node = lab.namespace(NODE).unwrap();
     run(&node, "nft flush set inet weft ports4");
-    let error = check(ports).unwrap_err();
-    assert_eq!(error["code"], 103, "{error}");
-    assert!(text(&error).contains("host ports: not in the host's table"), "{error}");
-    // ADD again mends it.
+    // CHECK fails until the daemon has restored the table.
+    eventually("the table is restored", || {
+        let missing = |error: &Value| {
+            assert!(text(error).contains("missing from the nftables table"), "{error}");
+        };
+        check(ports).inspect_err(missing).is_ok()
+    });
     assert_eq!(&with_ports(pod, ports).unwrap(), result);
-    check(ports).unwrap();
     let world = lab.namespace(WORLD).unwrap();
     assert_eq!(server(tcp(&world, at(V4, 8080))), "published");
 }

@@ -57,7 +57,12 @@ impl Image<'_> {
 
 #[test]
 fn a_node_runs_from_the_files_of_the_image() {
-    let programs = [("nft", "nftables"), ("busybox", "busybox-static"), ("openssl", "openssl")];
+    let programs = [
+        ("nft", "nftables"),
+        ("xtables-nft-multi", "iptables"),
+        ("busybox", "busybox-static"),
+        ("openssl", "openssl"),
+    ];
     require_labs();
     require_programs(&programs);
     let place = tempfile::tempdir().unwrap();

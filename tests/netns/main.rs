@@ -30,6 +30,7 @@ mod control_plane;
 mod dns;
 mod explain;
 mod health;
+mod host;
 mod image;
 mod kernel;
 mod keys;

@@ -148,10 +148,13 @@ fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
     ] {
         paired.check(&result).unwrap();
         run(&paired.on, &harm);
-        let error = paired.check(&result).unwrap_err();
-        assert!(text(&error).contains(&told), "{error}");
+        // CHECK fails until the daemon has repaired the pair.
+        eventually("the pair is repaired", || {
+            let names_it = |error: &Value| assert!(text(error).contains(&told), "{error}");
+            paired.check(&result).inspect_err(names_it).is_ok()
+        });
+        eventually("traffic flows again", || reaches(&end, &pod(&lab, "n2-p1")));
         assert_eq!(add_with(&paired, "veth").unwrap(), result);
-        eventually("ADD has mended it", || reaches(&end, &pod(&lab, "n2-p1")));
     }
     run(&paired.namespace, "ip link del eth0");
     eventually("the pair is made again", || paired.check(&result).is_ok());

@@ -370,7 +370,10 @@ mod tests {
             master: None,
             kind: "tun".into(),
         };
-        let text: Vec<_> = compare_link(&link, &wanted()).iter().map(ToString::to_string).collect();
+        let text: Vec<_> = compare_link(&link, wanted().mac, wanted().mtu)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(
             text,
             [

@@ -59,10 +59,10 @@ impl ExistingInterface {
             match alias.as_deref().and_then(Assignment::parse) {
                 _ if !matches!(link.kind.as_str(), "tun" | "veth") => {}
                 Some(found) if found.mac == mac_text(Some(mac)) => {
-                    marked = Some((link, Some(found)))
+                    marked = Some((link, Some(found)));
                 }
                 None if link.mac == Some(mac) && unmarked.is_none() => {
-                    unmarked = Some((link, None))
+                    unmarked = Some((link, None));
                 }
                 Some(_) | None => {}
             }

@@ -85,7 +85,8 @@ impl LocalPods {
         }
         if existing.has_stale_gateways(&wanted) {
             link::configure_pod(&netns.path, &existing.link().name, &wanted)?;
-        } else if node.underlay().is_some() {
+        } else if node.underlay().is_some() && node.mtu_problem().is_none() {
+            // An MTU that is too small for IPv6 would remove the pod's IPv6 addresses for good.
             existing.update_mtu(&wanted)?;
         }
         Ok(existing.forget_gateways(&wanted)?)
@@ -114,14 +115,14 @@ impl LocalPods {
             }
             match device::repair_host_side(held) {
                 Ok(Some(drift)) => {
-                    cx.diagnostics.repaired(Subject::PodDevices, &drift, Instant::now())
+                    cx.diagnostics.repaired(Subject::PodDevices, &drift, Instant::now());
                 }
                 Ok(None) => {}
                 Err(error) => {
                     problem = Some(format!(
                         "cannot restore the host's devices of {}: {error}",
                         held.attachment
-                    ))
+                    ));
                 }
             }
         }

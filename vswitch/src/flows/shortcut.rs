@@ -32,7 +32,10 @@ impl Entrance {
             Ingress::Switch => return None,
         };
         const {
-            assert!(Stamp::BITS + 2 * END_BITS <= u64::BITS, "the cache entry must fit in one word")
+            assert!(
+                Stamp::BITS + 2 * END_BITS <= u64::BITS,
+                "the cache entry must fit in one word"
+            );
         };
         Some(Self((u64::from(stamp.number()) << END_BITS | end) << END_BITS))
     }

@@ -39,7 +39,7 @@ mod kernel {
                 assert!(
                     align_of::<T>() <= 4096 && size_of::<T>() > 0,
                     "T must be nonempty and at most page-aligned"
-                )
+                );
             };
             assert!(len > 0, "a mapping is not empty");
             let bytes = len.checked_mul(size_of::<T>()).expect("a table fits into memory");

@@ -244,7 +244,7 @@ impl Manifests {
             }
             None => match handling(group, kind) {
                 Handling::Refuse(reason) => {
-                    self.refuse(title, node.line, "kind", reason.to_owned())
+                    self.refuse(title, node.line, "kind", reason.to_owned());
                 }
                 Handling::Ignore(reason) => {
                     self.ignored.push(Ignored {

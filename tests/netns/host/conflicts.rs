@@ -1,0 +1,56 @@
+//! What Weft cannot repair appears in the status.
+
+use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node, problems};
+use crate::common::eventually;
+
+#[test]
+fn conflicting_routes_and_rules_are_named() {
+    let lab = cluster("overlap", "");
+    on_node(&lab, "ip link add storage type bridge; ip link set storage up");
+    for (conflict, words, fix, is_ready) in [
+        (
+            "ip addr add 10.100.5.1/24 dev storage",
+            "10.100.5.0/24 on storage",
+            "ip addr flush dev storage",
+            true,
+        ),
+        (
+            "ip route add default dev storage table 52; ip rule add to 10.0.0.0/8 lookup 52 priority 100",
+            "policy routing rule",
+            "ip rule del priority 100",
+            true,
+        ),
+        (
+            "ip route replace 10.244.0.0/16 dev storage",
+            "storage",
+            "ip route del 10.244.0.0/16",
+            false,
+        ),
+    ] {
+        on_node(&lab, conflict);
+        eventually(&format!("the status names {words}"), || problems(&lab).contains(words));
+        eventually("readiness follows", || (http_status(&lab, "/readyz") == 200) == is_ready);
+        on_node(&lab, fix);
+        assert_no_problems(&lab);
+    }
+    assert_recovers(&lab, "the conflicts are gone");
+    lab.finish();
+}
+
+#[test]
+fn mtu_too_small_for_ipv6_is_named_and_fails_readiness() {
+    let mut lab = cluster("small-mtu", "");
+    lab.set_mtu("n1", 1280).unwrap();
+    eventually("the status names the MTU", || problems(&lab).contains("Raise it to at least 1330"));
+    eventually("the node is not ready", || http_status(&lab, "/readyz") == 503);
+    let error = format!("{:#}", lab.add_pod("n1").unwrap_err());
+    assert!(error.contains("IPv6 needs 1280"), "{error}");
+    eventually("IPv4 keeps working", || {
+        super::broken_paths(&lab).iter().all(|path| path.contains('['))
+    });
+
+    lab.set_mtu("n1", 1500).unwrap();
+    assert_recovers(&lab, "the MTU is restored");
+    assert_no_problems(&lab);
+    lab.finish();
+}

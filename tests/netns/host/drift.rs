@@ -1,0 +1,104 @@
+//! Changes to the host by other programs are reverted.
+
+use std::fs;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::{assert_no_problems, assert_recovers, cluster, on_node, problems, repairs};
+use crate::common::{TestLab, eventually, require_programs};
+
+/// Each damage, and the part under which its repair is counted.
+const DAMAGES: [(&str, &str); 24] = [
+    ("nft flush ruleset", "nftables"),
+    ("nft flush chain inet weft postrouting", "nftables"),
+    ("nft flush set inet weft node_ports4", "nftables"),
+    ("nft insert rule inet weft services_in drop", "nftables"),
+    ("ip link set weft0 down; ip link set weft0 up", "interface"),
+    ("ip link set weft0 down", "interface"),
+    ("ip link set weft0 mtu 1000", "interface"),
+    ("ip link set weft0 address 02:00:00:00:00:99", "interface"),
+    ("ip link set weft0 arp off", "interface"),
+    ("ip link set weft0 master bystander", "interface"),
+    ("ip link set weft0 down; ip link set weft0 name renamed", "interface"),
+    ("ip link del weft0", "interface"),
+    ("ip addr flush dev weft0", "interface"),
+    ("ip addr del 10.96.0.10/32 dev weft0", "interface"),
+    ("ip route del 10.96.0.0/12", "interface"),
+    ("ip route replace 10.244.0.0/16 dev weft0", "interface"),
+    ("ip -6 route del fd00:10:244::/56", "interface"),
+    ("sysctl -w net.ipv6.conf.weft0.disable_ipv6=1", "interface"),
+    ("ip route del 192.168.77.240", "routes"),
+    ("sysctl -w net.ipv4.ip_forward=0", "sysctls"),
+    ("sysctl -w net.ipv4.conf.eth0.forwarding=0", "sysctls"),
+    ("sysctl -w net.ipv6.conf.all.forwarding=0", "sysctls"),
+    ("sysctl -w net.ipv4.conf.weft0.accept_local=0", "sysctls"),
+    ("sysctl -w net.ipv4.conf.weft0.rp_filter=1", "sysctls"),
+];
+
+fn damageable(name: &str) -> TestLab {
+    let lab = cluster(name, "");
+    require_programs(&[("sysctl", "procps")]);
+    on_node(&lab, "ip link add bystander type bridge");
+    lab
+}
+
+#[test]
+fn every_kind_of_drift_is_repaired_and_counted() {
+    let lab = damageable("drift");
+    assert_eq!(repairs(&lab, ""), 0, "Weft's own changes are not drift");
+    for (damage, part) in DAMAGES {
+        let before = repairs(&lab, part);
+        on_node(&lab, damage);
+        eventually(&format!("`{damage}` is counted under {part}"), || repairs(&lab, part) > before);
+        assert_recovers(&lab, damage);
+    }
+    assert_no_problems(&lab);
+    assert!(!on_node(&lab, "ip link").contains("renamed"));
+    lab.finish();
+}
+
+#[test]
+fn random_damage_is_repaired() {
+    let lab = damageable("damage");
+    let seed = std::env::var("WEFT_SEED").map_or(29, |seed| seed.parse().unwrap());
+    let mut rng = StdRng::seed_from_u64(seed);
+    for round in 0..8 {
+        let count = rng.random_range(2..6);
+        let damages: Vec<&str> =
+            DAMAGES.sample(&mut rng, count).map(|(damage, _)| *damage).collect();
+        // A command fails if an earlier one removed its target; the others still apply.
+        let script = format!("PATH=$PATH:/usr/sbin:/sbin; {}; true", damages.join("; "));
+        assert!(lab.command("n1", "sh").unwrap().args(["-c", &script]).status().unwrap().success());
+        assert_recovers(&lab, &format!("round {round} of WEFT_SEED={seed}: {damages:?}"));
+    }
+    assert_no_problems(&lab);
+    lab.finish();
+}
+
+#[test]
+fn repeated_drift_is_logged_once_and_reported() {
+    let lab = damageable("fight");
+    eventually("the status reports the other program", || {
+        on_node(&lab, "sysctl -w net.ipv4.ip_forward=0");
+        problems(&lab).contains("another program keeps changing the host")
+    });
+    let log = fs::read_to_string(lab.log_path("n1")).unwrap();
+    assert_eq!(log.matches("host-repaired").count(), 1, "{log}");
+    assert_no_problems(&lab);
+    lab.finish();
+}
+
+#[test]
+fn changes_to_other_tables_do_not_reload_the_table() {
+    let lab = damageable("bystander");
+    let handle = || on_node(&lab, "nft -a list table inet weft").lines().next().unwrap().to_owned();
+    let before = handle();
+    on_node(&lab, "nft add table inet other; nft add table ip weft; nft delete table inet other");
+    // The next repair shows that a check has run since.
+    on_node(&lab, "sysctl -w net.ipv4.ip_forward=0");
+    eventually("a check has run", || repairs(&lab, "sysctls") == 1);
+    assert_eq!((handle(), repairs(&lab, "nftables")), (before, 0));
+    lab.finish();
+}

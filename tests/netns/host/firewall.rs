@@ -1,0 +1,119 @@
+//! Host firewalls are either opened or named in the status.
+
+use std::fs;
+
+use super::{assert_no_problems, assert_recovers, broken_paths, cluster, on_node, problems};
+use crate::common::{IPTABLES, Missing, TestLab, eventually, require_programs, skip};
+
+/// Sets policies as ufw does, with Weft's two ports open.
+fn drop_by_default(lab: &TestLab, backend: &str) {
+    for program in [format!("iptables-{backend}"), format!("ip6tables-{backend}")] {
+        for rule in [
+            "-A INPUT -i lo -j ACCEPT",
+            "-A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT",
+            "-A INPUT -p ipv6-icmp -j ACCEPT",
+            "-A INPUT -p udp --dport 4789 -j ACCEPT",
+            "-A INPUT -p udp --dport 7946 -j ACCEPT",
+            "-P INPUT DROP",
+            "-P FORWARD DROP",
+        ] {
+            on_node(lab, &format!("{program} -w {rule}"));
+        }
+    }
+}
+
+fn accept_rules_are_kept_and_removed(backend: &str) {
+    let mut lab = cluster(&format!("ipt-{backend}"), "");
+    require_programs(&[IPTABLES]);
+    let program = crate::common::find(&format!("iptables-{backend}")).unwrap();
+    let probe = lab.command("n2", &program.to_string_lossy()).unwrap().arg("-S").output().unwrap();
+    if !probe.status.success() {
+        skip(Missing::KernelFeature, String::from_utf8_lossy(&probe.stderr).trim());
+    }
+    let rules = |lab: &TestLab| {
+        on_node(lab, &format!("iptables-{backend} -w -S; ip6tables-{backend} -w -S"))
+    };
+    drop_by_default(&lab, backend);
+    assert_recovers(&lab, "DROP policies");
+    on_node(&lab, &format!("iptables-{backend} -w -F FORWARD"));
+    assert_recovers(&lab, "a firewall reload");
+    assert_no_problems(&lab);
+
+    let before = rules(&lab);
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    assert_recovers(&lab, "a restart");
+    assert_eq!(rules(&lab), before, "a restart adds no duplicates");
+
+    lab.stop("n1").unwrap();
+    let (weftd, config) = (lab.dir().join("bin/weftd"), lab.dir().join("nodes/n1/weft.toml"));
+    on_node(&lab, &format!("{} --uninstall --config {}", weftd.display(), config.display()));
+    let left = rules(&lab);
+    assert!(!left.contains("weft") && left.contains("--dport 4789"), "{left}");
+    lab.finish();
+}
+
+#[test]
+fn drop_policies_of_iptables_nft_get_accept_rules() {
+    accept_rules_are_kept_and_removed("nft");
+}
+
+#[test]
+fn drop_policies_of_iptables_legacy_get_accept_rules() {
+    accept_rules_are_kept_and_removed("legacy");
+}
+
+/// Sends traffic until the status contains all of `words`.
+#[track_caller]
+fn assert_reported(lab: &TestLab, words: &[&str]) {
+    eventually(&format!("the status contains {words:?}"), || {
+        let (broken, problems) = (broken_paths(lab), problems(lab));
+        eprintln!("broken: {broken:?}; {problems}");
+        words.iter().all(|word| problems.contains(word))
+    });
+}
+
+#[test]
+fn drop_policy_is_reported_if_accept_rules_are_off() {
+    let lab = cluster("ipt-off", "[firewall]\naccept_rules = false\n");
+    require_programs(&[IPTABLES]);
+    drop_by_default(&lab, "nft");
+    assert_reported(
+        &lab,
+        &["from pods to external hosts", "NodePorts", "DNS", "`ip filter FORWARD`"],
+    );
+    assert!(!on_node(&lab, "iptables-nft -S").contains("weft"));
+    lab.finish();
+}
+
+#[test]
+fn other_firewalls_are_named_until_they_are_opened() {
+    let lab = cluster("firewalld", "");
+    let file = lab.dir().join("firewall.nft");
+    for (hook, rules, traffic) in [
+        // firewalld's chains have the policy accept and end with a reject rule.
+        (
+            "forward",
+            "ct state established,related accept; reject with icmpx admin-prohibited",
+            "NodePorts",
+        ),
+        ("forward", "policy drop; ct state new accept", "replies"),
+        (
+            "input",
+            "policy drop; iifname != weft0 accept; ct state established accept",
+            "DNS queries",
+        ),
+        ("output", "oifname weft0 drop", "from this node to pods"),
+    ] {
+        let table = format!(
+            "table inet wall {{ chain rules {{ type filter hook {hook} priority 10; {rules}; }}; }}"
+        );
+        fs::write(&file, table).unwrap();
+        on_node(&lab, &format!("nft -f {}", file.display()));
+        assert_reported(&lab, &[traffic, "`inet wall rules`"]);
+        on_node(&lab, "nft delete table inet wall");
+        assert_recovers(&lab, "the firewall is removed");
+        assert_no_problems(&lab);
+    }
+    lab.finish();
+}
