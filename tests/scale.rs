@@ -25,7 +25,7 @@ use vswitch::mac::Mac;
 use vswitch::policy::{Established, PolicyTable};
 use vswitch::service::{Family, ServiceTable};
 use vswitch::tables::{Awaited, Node, Tables};
-use weft::compile::endpoints::Place;
+use weft::compile::endpoints::NodeContext;
 use weft::compile::services::ServiceTables;
 use weft::compile::{self, Inputs};
 use weft::dns::directory::Directory;
@@ -79,7 +79,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let place = Place { node: "node0".into(), ..Place::default() };
+        let place = NodeContext { node: "node0".into(), ..NodeContext::default() };
         let ranges = ["10.96.0.0/12".parse().unwrap()];
         let pods = ["11.0.0.0/8".parse().unwrap()];
         let table = Arc::new(ServiceTable::empty());

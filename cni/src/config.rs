@@ -11,7 +11,7 @@ use crate::args::is_name;
 use crate::delegate::is_plugin_name;
 use crate::error::{CniError, Code};
 use crate::result::{CniResult, Dns, Route, Version};
-use crate::wish::{self, Bandwidth, Mac, PortMapping};
+use crate::runtime_config::{self, Bandwidth, Mac, PortMapping};
 
 /// The default path of the daemon's socket.
 pub const DEFAULT_SOCKET: &str = "/run/weft/weftd.sock";
@@ -269,13 +269,13 @@ fn ips_of(object: &Map<String, Value>) -> Result<Vec<IpAddr>, CniError> {
         };
         for entry in list {
             let text = entry.as_str().unwrap_or_default();
-            let ip = wish::address(text).ok_or_else(|| {
+            let ip = runtime_config::address(text).ok_or_else(|| {
                 invalid(format!(
                     "`{key}` has {:.64}: expected addresses such as \"10.244.1.9\"",
                     entry.to_string()
                 ))
             })?;
-            wish::add(&mut ips, ip).map_err(|why| invalid(format!("`{key}`: {why}")))?;
+            runtime_config::add(&mut ips, ip).map_err(|why| invalid(format!("`{key}`: {why}")))?;
         }
     }
     Ok(ips)
@@ -301,20 +301,21 @@ fn mac_of(object: &Map<String, Value>) -> Result<Option<Mac>, CniError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let mac = wish::mac(text).map_err(|why| invalid(format!("`runtimeConfig.mac`: {why}")))?;
+    let mac =
+        runtime_config::mac(text).map_err(|why| invalid(format!("`runtimeConfig.mac`: {why}")))?;
     Ok(Some(mac))
 }
 
 fn bandwidth_of(object: &Map<String, Value>) -> Result<Option<Bandwidth>, CniError> {
     let Some(requested) = capability(object, "bandwidth") else { return Ok(None) };
-    let wanted = wish::bandwidth(&requested)
+    let wanted = runtime_config::bandwidth(&requested)
         .map_err(|why| invalid(format!("`runtimeConfig.bandwidth`: {why}")))?;
     Ok(Some(wanted).filter(|wanted| *wanted != Bandwidth::default()))
 }
 
 fn port_mappings_of(object: &Map<String, Value>) -> Result<Vec<PortMapping>, CniError> {
     let Some(requested) = capability(object, PORT_MAPPINGS) else { return Ok(Vec::new()) };
-    wish::port_mappings(&requested)
+    runtime_config::port_mappings(&requested)
         .map_err(|why| invalid(format!("`runtimeConfig.portMappings`: {why}")))
 }
 

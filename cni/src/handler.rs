@@ -13,7 +13,7 @@ use crate::config::{NetConf, Strictness};
 use crate::error::{CniError, Code};
 use crate::result::{CniResult, Interface, Ip, Route, Version};
 use crate::rpc::CniRequest;
-use crate::wish::{self, Mac};
+use crate::runtime_config::{self, Mac};
 
 /// A validated request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -285,7 +285,7 @@ fn attach(request: &CniRequest, conf: NetConf) -> Result<Attach, CniError> {
     let mut ips = conf.ips.clone();
     let chosen = request.delegated.iter().flatten();
     for ip in arguments.ips.iter().chain(chosen) {
-        wish::add(&mut ips, *ip).map_err(|why| {
+        runtime_config::add(&mut ips, *ip).map_err(|why| {
             CniError::new(Code::INVALID_CONFIG, "conflicting addresses").with_details(why)
         })?;
     }
@@ -326,13 +326,15 @@ impl Arguments {
             match key {
                 "IP" => {
                     for text in value.split(',').filter(|text| !text.is_empty()) {
-                        let ip = wish::address(text).ok_or_else(|| {
+                        let ip = runtime_config::address(text).ok_or_else(|| {
                             wrong(format!("IP has an invalid address {text:.64?}"))
                         })?;
-                        wish::add(&mut ips, ip).map_err(wrong)?;
+                        runtime_config::add(&mut ips, ip).map_err(wrong)?;
                     }
                 }
-                "MAC" if !value.is_empty() => mac = Some(wish::mac(value).map_err(wrong)?),
+                "MAC" if !value.is_empty() => {
+                    mac = Some(runtime_config::mac(value).map_err(wrong)?);
+                }
                 _ => {}
             }
         }

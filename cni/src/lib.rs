@@ -21,4 +21,7 @@ pub mod netns;
 pub mod plugin;
 pub mod result;
 pub mod rpc;
-pub mod wish;
+pub mod runtime_config;
+
+#[doc(hidden)]
+pub use self::runtime_config as wish;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::Error;
-use crate::policy::{Kept, Policy, Resting, Wish};
+use crate::policy::{AddressRequest, Kept, Policy, Quarantined};
 use crate::pool::Pool;
 use crate::record::{Allocation, Attachment, Mac, Pod, Record};
 use crate::state::State;
@@ -29,7 +29,7 @@ impl State {
         wanted: Option<IpAddr>,
         attachment: &Attachment,
         record: &Record,
-        wish: &Wish,
+        wish: &AddressRequest,
         policy: &Policy,
     ) -> Result<Chosen, Error> {
         let now = record.created_unix_s;
@@ -76,7 +76,7 @@ impl State {
         address: IpAddr,
         attachment: &Attachment,
         record: &Record,
-        wish: &Wish,
+        wish: &AddressRequest,
         policy: &Policy,
     ) -> Result<(), Error> {
         if let Some(excluded) = policy.excluding(address) {
@@ -104,7 +104,7 @@ impl State {
             !wish.is_delegated && !same_name && resting.attachment != *attachment
         });
         match resting {
-            Some(Resting { attachment: holder, .. }) => {
+            Some(Quarantined { attachment: holder, .. }) => {
                 Err(Error::Rests { address, holder: holder.clone(), ready_in_s })
             }
             None => Ok(()),
@@ -175,7 +175,8 @@ impl State {
         if policy.reuse_delay_s > 0 {
             forget_oldest(&mut self.resting, RESTING_MAX, |resting| resting.released_unix_s);
             let attachment = former.attachment.clone();
-            self.resting.insert(address, Resting { attachment, pod, released_unix_s: now_unix_s });
+            self.resting
+                .insert(address, Quarantined { attachment, pod, released_unix_s: now_unix_s });
         }
     }
 
@@ -185,7 +186,7 @@ impl State {
         let left = resting.into_iter().map(|(address, resting)| {
             // Seen from a clock that was set back, it was given back just now.
             let released_unix_s = resting.released_unix_s.min(now_unix_s);
-            (address, Resting { released_unix_s, ..resting })
+            (address, Quarantined { released_unix_s, ..resting })
         });
         let delay = policy.reuse_delay_s;
         self.resting =

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::policy::{Kept, Resting};
+use crate::policy::{Kept, Quarantined};
 use crate::record::{Allocation, Attachment};
 use crate::state::{Cursor, Lease, State};
 use crate::store::StoreError;
@@ -29,7 +29,7 @@ pub(crate) struct Document {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) lent: BTreeMap<IpAddr, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) resting: BTreeMap<IpAddr, Resting>,
+    pub(crate) resting: BTreeMap<IpAddr, Quarantined>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) kept: BTreeMap<IpAddr, Kept>,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Change {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     lent: BTreeMap<IpAddr, Option<String>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    resting: BTreeMap<IpAddr, Option<Resting>>,
+    resting: BTreeMap<IpAddr, Option<Quarantined>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     kept: BTreeMap<IpAddr, Option<Kept>>,
 }

@@ -14,7 +14,7 @@
 //! 5. one that still rests, the longest first: the delay is shortened, and that is counted
 //!
 //! ```
-//! use ipam::{Attachment, Ipam, Netns, PortKind, Record, Wish};
+//! use ipam::{Attachment, Ipam, Netns, PortKind, Record, AddressRequest};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let directory = tempfile::tempdir()?;
@@ -33,9 +33,9 @@
 //!     created_unix_s: 1_800_000_000,
 //!     boot_id: "2f1c".into(),
 //! };
-//! let allocation = ipam.allocate(&attachment, record.clone(), &Wish::default())?;
+//! let allocation = ipam.allocate(&attachment, record.clone(), &AddressRequest::default())?;
 //! assert_eq!(allocation.v4, Some("10.244.1.2".parse()?));
-//! assert_eq!(ipam.allocate(&attachment, record, &Wish::default())?, allocation, "the same again");
+//! assert_eq!(ipam.allocate(&attachment, record, &AddressRequest::default())?, allocation, "the same again");
 //!
 //! ipam.release(&attachment, 1_800_000_060)?;
 //! ipam.release(&attachment, 1_800_000_061)?; // nothing left to do, which is not an error
@@ -62,7 +62,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::document::{Change, Document};
 pub use crate::error::Error;
-pub use crate::policy::{Kept, Policy, Resting, Wish};
+pub use crate::policy::{AddressRequest, Kept, Policy, Quarantined};
 pub use crate::pool::{Pool, PrefixTooSmall};
 pub use crate::record::{
     Allocation, Attachment, Bandwidth, Extras, HostPort, Mac, Netns, Pod, PortKind, Record,
@@ -70,6 +70,12 @@ pub use crate::record::{
 use crate::state::{Lease, State};
 use crate::store::Store;
 pub use crate::store::StoreError;
+
+#[doc(hidden)]
+pub use self::AddressRequest as Wish;
+
+#[doc(hidden)]
+pub use self::Quarantined as Resting;
 
 /// Most allocations on one node, far above what a kernel's interfaces allow in practice. It bounds the
 /// file and the memory; at the limit [`Ipam::allocate`] fails with [`Error::TooMany`].
@@ -219,7 +225,7 @@ impl Ipam {
         &mut self,
         attachment: &Attachment,
         record: Record,
-        wish: &Wish,
+        wish: &AddressRequest,
     ) -> Result<Allocation, Error> {
         let now = record.created_unix_s;
         let mut next = self.state.clone();
@@ -370,7 +376,7 @@ impl Ipam {
     }
 
     /// The addresses that rest, each with how long it still does, in seconds.
-    pub fn resting(&self, now_unix_s: u64) -> impl Iterator<Item = (IpAddr, &Resting, u64)> {
+    pub fn resting(&self, now_unix_s: u64) -> impl Iterator<Item = (IpAddr, &Quarantined, u64)> {
         self.state.resting.iter().filter_map(move |(address, resting)| {
             let left_s = self.state.rests_for(*address, now_unix_s, &self.policy)?;
             Some((*address, resting, left_s))

@@ -9,7 +9,8 @@ use proptest::prelude::*;
 
 use crate::store::{Crash, Step};
 use crate::{
-    Allocation, Attachment, Error, Extras, Ipam, Mac, Pod, Policy, PortKind, Record, Usage, Wish,
+    AddressRequest, Allocation, Attachment, Error, Extras, Ipam, Mac, Pod, Policy, PortKind,
+    Record, Usage,
 };
 
 /// One step of a history.
@@ -177,7 +178,8 @@ impl History {
         let who = attachment(id);
         let known = self.model.held.get(&who).cloned();
         let (usage, shortened) = (self.ipam.usage(self.now), self.ipam.shortened());
-        let wish = Wish { addresses: asked.into_iter().collect(), ..Wish::default() };
+        let wish =
+            AddressRequest { addresses: asked.into_iter().collect(), ..AddressRequest::default() };
         let answer = self.ipam.allocate(&who, record(id, self.boot, self.now), &wish);
         let holder = |address| self.model.held.iter().find(|(_, held)| held.contains(&address));
         match answer {
@@ -279,7 +281,11 @@ impl History {
                 let newcomer = Attachment { container_id: "c99".into(), ifname: "eth0".into() };
                 if self
                     .ipam
-                    .allocate(&newcomer, record(99, self.boot, self.now), &Wish::default())
+                    .allocate(
+                        &newcomer,
+                        record(99, self.boot, self.now),
+                        &AddressRequest::default(),
+                    )
                     .is_ok()
                 {
                     panic!("acknowledged although the power went");

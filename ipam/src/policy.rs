@@ -42,7 +42,7 @@ impl Policy {
 
 /// What an attachment asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct AddressRequest {
     /// These addresses and no others, at most one per family. A family that is not named gets any.
     pub addresses: Vec<IpAddr>,
     /// Whether somebody else decides who gets which address, so that none of them has to rest.
@@ -53,7 +53,7 @@ pub struct Wish {
     pub avoid: Vec<IpAddr>,
 }
 
-impl Wish {
+impl AddressRequest {
     /// The address that is wanted out of each pool.
     pub(crate) fn by_family(
         &self,
@@ -101,7 +101,7 @@ impl Wish {
 /// An address that was given back a short time ago.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Resting {
+pub struct Quarantined {
     /// Who had it.
     pub attachment: Attachment,
     /// The pod, if known.

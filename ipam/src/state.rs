@@ -8,7 +8,7 @@ use ipnetwork::{Ipv4Network, Ipv6Network};
 use serde::{Deserialize, Serialize};
 
 use crate::choice::Chosen;
-use crate::policy::{Kept, Policy, Resting, Wish};
+use crate::policy::{AddressRequest, Kept, Policy, Quarantined};
 use crate::pool::{Pool, PrefixTooSmall};
 use crate::record::{Allocation, Attachment, Record};
 use crate::{ALLOCATIONS_MAX, Error};
@@ -24,7 +24,7 @@ pub(crate) struct State {
     /// Addresses of the lease that pods of other nodes have, and the nodes. None is an allocation's.
     pub(crate) lent: BTreeMap<IpAddr, String>,
     /// Addresses that were given back a short time ago. None is an allocation's.
-    pub(crate) resting: BTreeMap<IpAddr, Resting>,
+    pub(crate) resting: BTreeMap<IpAddr, Quarantined>,
     /// Addresses of pods that are expected to return. None is an allocation's.
     pub(crate) kept: BTreeMap<IpAddr, Kept>,
     /// Derived from `allocations`.
@@ -53,7 +53,7 @@ impl State {
         &mut self,
         attachment: &Attachment,
         record: Record,
-        wish: &Wish,
+        wish: &AddressRequest,
         policy: &Policy,
         shortened: &mut u64,
     ) -> Result<Allocation, Error> {

@@ -41,13 +41,13 @@ fn addresses_go_round_and_the_cursor_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for id in 0..3 {
-        ipam.allocate(&attachment(id), record("b"), &Wish::default()).unwrap();
+        ipam.allocate(&attachment(id), record("b"), &AddressRequest::default()).unwrap();
     }
     let held = ipam.release(&attachment(2), NOW).unwrap().unwrap();
     assert_eq!(held.v4, Some("10.244.1.4".parse().unwrap()));
     drop(ipam);
     let mut ipam = Ipam::open(&directory.path().join("allocations.json")).unwrap();
-    let next = ipam.allocate(&attachment(3), record("b"), &Wish::default()).unwrap();
+    let next = ipam.allocate(&attachment(3), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(next.v4, Some("10.244.1.5".parse().unwrap()), "not the one just given back");
     assert_eq!(next.v6, Some("fd00:10:244:1::5".parse().unwrap()));
     assert_eq!(next.mac.to_string(), "0a:58:0a:f4:01:05");
@@ -57,11 +57,11 @@ fn addresses_go_round_and_the_cursor_survives_a_restart() {
 fn a_repeated_add_keeps_the_addresses_and_learns_the_new_namespace() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
-    let first = ipam.allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    let first = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     let mut again = record("b");
     again.port = PortKind::Tap { netns: netns(41) };
     again.created_unix_s += 9;
-    let second = ipam.allocate(&attachment(1), again, &Wish::default()).unwrap();
+    let second = ipam.allocate(&attachment(1), again, &AddressRequest::default()).unwrap();
     assert_eq!((first.v4, first.v6, first.mac), (second.v4, second.v6, second.mac));
     assert_eq!(second.record.port.netns(), Some(&netns(41)));
     assert_eq!(second.record.created_unix_s, first.record.created_unix_s);
@@ -73,14 +73,14 @@ fn exhaustion_names_the_prefix_and_gives_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for id in 0..5 {
-        ipam.allocate(&attachment(id), record("b"), &Wish::default()).unwrap();
+        ipam.allocate(&attachment(id), record("b"), &AddressRequest::default()).unwrap();
     }
-    let error = ipam.allocate(&attachment(9), record("b"), &Wish::default()).unwrap_err();
+    let error = ipam.allocate(&attachment(9), record("b"), &AddressRequest::default()).unwrap_err();
     assert_eq!(error.to_string(), "no free address in 10.244.1.0/29: 5 in use");
     assert_eq!(ipam.get(&attachment(9)), None);
     assert_eq!(ipam.usage(NOW)[1].used, 5, "no IPv6 address was taken either");
     ipam.release(&attachment(3), NOW).unwrap();
-    let last = ipam.allocate(&attachment(9), record("b"), &Wish::default()).unwrap();
+    let last = ipam.allocate(&attachment(9), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(last.v4, Some("10.244.1.5".parse().unwrap()));
 }
 
@@ -89,7 +89,7 @@ fn without_a_lease_there_is_no_address() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = Ipam::open(&directory.path().join("allocations.json")).unwrap();
     assert!(matches!(
-        ipam.allocate(&attachment(1), record("b"), &Wish::default()),
+        ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()),
         Err(Error::NoLease)
     ));
     assert!(matches!(
@@ -103,13 +103,13 @@ fn without_a_lease_there_is_no_address() {
 fn a_changed_lease_keeps_and_marks_what_is_outside() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
-    let old = ipam.allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    let old = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     let (v4, v6) = ipam.lease();
     ipam.set_lease(Some("10.244.7.0/24".parse().unwrap()), v6).unwrap();
     let kept = ipam.get(&attachment(1)).unwrap();
     assert!(kept.outside_lease);
     assert_eq!(kept.v4, old.v4);
-    let new = ipam.allocate(&attachment(2), record("b"), &Wish::default()).unwrap();
+    let new = ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(new.v4, Some("10.244.7.2".parse().unwrap()));
     assert!(!new.outside_lease);
     ipam.set_lease(v4, v6).unwrap();
@@ -121,7 +121,7 @@ fn a_changed_lease_keeps_and_marks_what_is_outside() {
 fn an_address_that_is_lent_is_not_handed_out_also_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
-    let held = ipam.allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    let held = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     let address = |text: &str| -> IpAddr { text.parse().unwrap() };
     let wanted: BTreeMap<_, _> =
         ["10.244.1.2", "10.244.1.3", "10.244.1.4", "10.244.9.2", "fd00:10:244:1::3"]
@@ -133,12 +133,12 @@ fn an_address_that_is_lent_is_not_handed_out_also_after_a_restart() {
     assert_eq!(ipam.usage(NOW)[0].used, 3);
     drop(ipam);
     let mut ipam = Ipam::open(&directory.path().join("allocations.json")).unwrap();
-    let next = ipam.allocate(&attachment(2), record("b"), &Wish::default()).unwrap();
+    let next = ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(next.v4, Some("10.244.1.5".parse().unwrap()));
     assert_eq!(next.v6, Some("fd00:10:244:1::4".parse().unwrap()));
     ipam.lend(&BTreeMap::new()).unwrap();
     for id in 3..6 {
-        ipam.allocate(&attachment(id), record("b"), &Wish::default()).unwrap();
+        ipam.allocate(&attachment(id), record("b"), &AddressRequest::default()).unwrap();
     }
     assert!(ipam.holder(address("10.244.1.3")).is_some(), "free again");
     ipam.lend(&wanted).unwrap();
@@ -151,7 +151,7 @@ fn reconcile_releases_the_dead_and_those_of_an_earlier_boot() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for (id, boot) in [(1, "old"), (2, "new"), (3, "new"), (4, "old")] {
-        ipam.allocate(&attachment(id), record(boot), &Wish::default()).unwrap();
+        ipam.allocate(&attachment(id), record(boot), &AddressRequest::default()).unwrap();
     }
     let released =
         ipam.reconcile("new", NOW, |allocation| allocation.attachment != attachment(3)).unwrap();
@@ -167,7 +167,7 @@ fn reconcile_releases_the_dead_and_those_of_an_earlier_boot() {
 fn the_holder_of_an_address_is_found() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
-    let held = ipam.allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    let held = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     for address in held.addresses() {
         assert_eq!(ipam.holder(address).unwrap().attachment, attachment(1));
     }
@@ -179,7 +179,7 @@ fn a_file_cut_in_half_is_refused_and_left_alone() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("allocations.json");
     let mut ipam = dual_stack(&directory);
-    ipam.allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     drop(ipam);
     let whole = fs::read(&path).unwrap();
     let half = &whole[..whole.len() / 2];
@@ -194,8 +194,9 @@ fn a_file_cut_in_half_is_refused_and_left_alone() {
 fn a_contradictory_or_foreign_file_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("allocations.json");
-    let held =
-        dual_stack(&directory).allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    let held = dual_stack(&directory)
+        .allocate(&attachment(1), record("b"), &AddressRequest::default())
+        .unwrap();
     let mut twin = held.clone();
     twin.attachment = attachment(2);
     let document = |format, allocations| Document {
@@ -220,7 +221,7 @@ fn an_address_rests_before_somebody_else_gets_it_also_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for id in 0..5 {
-        ipam.allocate(&attachment(id), record("b"), &Wish::default()).unwrap();
+        ipam.allocate(&attachment(id), record("b"), &AddressRequest::default()).unwrap();
     }
     ipam.release(&attachment(4), NOW + 1).unwrap();
     ipam.release(&attachment(1), NOW + 2).unwrap();
@@ -235,10 +236,10 @@ fn an_address_rests_before_somebody_else_gets_it_also_after_a_restart() {
     assert_eq!((ipam.usage(NOW + 3)[0].used, ipam.usage(NOW + 3)[0].resting), (3, 2));
     // Nothing else is left: the one that has rested longest, and that is counted.
     let at = |s| Record { created_unix_s: NOW + s, ..record("b") };
-    let early = ipam.allocate(&attachment(7), at(10), &Wish::default()).unwrap();
+    let early = ipam.allocate(&attachment(7), at(10), &AddressRequest::default()).unwrap();
     assert_eq!(early.v4, Some("10.244.1.6".parse().unwrap()));
     assert_eq!(ipam.shortened(), 1);
-    let late = ipam.allocate(&attachment(8), at(62), &Wish::default()).unwrap();
+    let late = ipam.allocate(&attachment(8), at(62), &AddressRequest::default()).unwrap();
     assert_eq!(late.v4, Some("10.244.1.3".parse().unwrap()));
     assert_eq!((ipam.shortened(), ipam.resting(NOW + 62).count()), (1, 0));
 }
@@ -247,11 +248,11 @@ fn an_address_rests_before_somebody_else_gets_it_also_after_a_restart() {
 fn a_clock_that_was_set_back_makes_no_rest_longer() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
-    ipam.allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     ipam.release(&attachment(1), NOW + 86_400).unwrap();
     assert_eq!(ipam.resting(NOW).next().unwrap().2, 60);
     // From the next change on, that is written down, too.
-    ipam.allocate(&attachment(2), record("b"), &Wish::default()).unwrap();
+    ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(ipam.resting(NOW + 59).next().unwrap().2, 1);
     assert_eq!(ipam.resting(NOW + 60).count(), 0);
 }
@@ -262,14 +263,17 @@ fn an_address_can_be_asked_for_and_refusals_say_why() {
     let mut ipam = dual_stack(&directory);
     let excluded = vec!["10.244.1.5/32".parse().unwrap()];
     ipam.set_policy(Policy { excluded, ..Policy::default() }).unwrap();
-    let ask = |text: &str| Wish { addresses: vec![text.parse().unwrap()], ..Wish::default() };
+    let ask = |text: &str| AddressRequest {
+        addresses: vec![text.parse().unwrap()],
+        ..AddressRequest::default()
+    };
     let mac = Some(Mac([2, 0, 0, 0, 0, 7]));
-    let wish = Wish { mac, ..ask("10.244.1.4") };
+    let wish = AddressRequest { mac, ..ask("10.244.1.4") };
     let held = ipam.allocate(&attachment(1), record("b"), &wish).unwrap();
     assert_eq!((held.v4, Some(held.mac)), (Some("10.244.1.4".parse().unwrap()), mac));
     assert_eq!(held.v6, Some("fd00:10:244:1::2".parse().unwrap()), "any, where none was asked for");
     assert_eq!(ipam.allocate(&attachment(1), record("b"), &wish).unwrap(), held);
-    let mut why = |wish: &Wish| {
+    let mut why = |wish: &AddressRequest| {
         let error = ipam.allocate(&attachment(2), record("b"), wish).unwrap_err();
         assert_eq!(ipam.get(&attachment(2)), None);
         error.to_string()
@@ -279,9 +283,15 @@ fn an_address_can_be_asked_for_and_refusals_say_why() {
     for outside in ["10.244.1.1", "10.244.2.4", "fd01::1"] {
         assert!(why(&ask(outside)).contains("10.244.1.0/29"), "{outside}");
     }
-    assert!(why(&Wish { mac, ..Wish::default() }).contains("02:00:00:00:00:07 was asked for"));
+    assert!(
+        why(&AddressRequest { mac, ..AddressRequest::default() })
+            .contains("02:00:00:00:00:07 was asked for")
+    );
     let two = ["10.244.1.2", "10.244.1.3"].map(|text| text.parse().unwrap()).to_vec();
-    assert!(why(&Wish { addresses: two, ..Wish::default() }).contains("each family"));
+    assert!(
+        why(&AddressRequest { addresses: two, ..AddressRequest::default() })
+            .contains("each family")
+    );
     let error = ipam.allocate(&attachment(1), record("b"), &ask("10.244.1.6")).unwrap_err();
     assert!(error.to_string().contains("asks for 10.244.1.6 now"), "{error}");
 
@@ -289,7 +299,7 @@ fn an_address_can_be_asked_for_and_refusals_say_why() {
     let stranger = Record { pod: None, ..record("b") };
     let error = ipam.allocate(&attachment(2), stranger.clone(), &ask("10.244.1.4"));
     assert!(error.unwrap_err().to_string().contains("was c1/eth0's"));
-    let delegated = Wish { is_delegated: true, ..ask("10.244.1.4") };
+    let delegated = AddressRequest { is_delegated: true, ..ask("10.244.1.4") };
     ipam.allocate(&attachment(2), stranger, &delegated).unwrap();
     ipam.release(&attachment(2), NOW).unwrap();
     assert!(ipam.wake("10.244.1.4".parse().unwrap()).unwrap());
@@ -303,19 +313,19 @@ fn no_mac_address_is_held_twice() {
     let mut ipam = dual_stack(&directory);
     // The one that goes with the address of the next.
     let mac = Some(Mac([0x0a, 0x58, 10, 244, 1, 3]));
-    let wish = Wish { mac, ..Wish::default() };
+    let wish = AddressRequest { mac, ..AddressRequest::default() };
     ipam.allocate(&attachment(1), record("b"), &wish).unwrap();
-    let next = ipam.allocate(&attachment(2), record("b"), &Wish::default()).unwrap();
+    let next = ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(next.v4, Some("10.244.1.3".parse().unwrap()));
     assert_eq!(next.mac.to_string(), "0a:59:0a:f4:01:04");
-    let again = ipam.allocate(&attachment(2), record("b"), &Wish::default()).unwrap();
+    let again = ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(again, next);
-    let wish = Wish { mac: Some(next.mac), ..Wish::default() };
+    let wish = AddressRequest { mac: Some(next.mac), ..AddressRequest::default() };
     ipam.allocate(&attachment(3), record("b"), &wish).unwrap_err();
     // A device of the host has its own.
     let port = PortKind::AfPacket { device: "vnet3".into(), mac: next.mac, had_ipv6: true };
     let device = Record { port, ..record("b") };
-    let error = ipam.allocate(&attachment(3), device, &Wish::default()).unwrap_err();
+    let error = ipam.allocate(&attachment(3), device, &AddressRequest::default()).unwrap_err();
     assert!(error.to_string().contains("held by c2/eth0"), "{error}");
 }
 
@@ -328,24 +338,33 @@ fn a_pod_of_the_same_name_gets_its_addresses_back() {
         let pod = Some(Pod { namespace: "db".into(), name: name.into(), uid: None });
         Record { pod, created_unix_s: at, ..record("b") }
     };
-    let first = ipam.allocate(&attachment(1), named("pg-0", NOW), &Wish::default()).unwrap();
+    let first =
+        ipam.allocate(&attachment(1), named("pg-0", NOW), &AddressRequest::default()).unwrap();
     ipam.release(&attachment(1), NOW).unwrap();
     // Others pass it by, also when it has rested.
     let others: Vec<_> = (2..6)
         .map(|id| {
-            ipam.allocate(&attachment(id), named(&format!("x{id}"), NOW + 500), &Wish::default())
+            ipam.allocate(
+                &attachment(id),
+                named(&format!("x{id}"), NOW + 500),
+                &AddressRequest::default(),
+            )
         })
         .collect::<Result<_, _>>()
         .unwrap();
     assert!(others.iter().all(|other| other.v4 != first.v4));
     ipam.release(&attachment(2), NOW + 500).unwrap();
-    let again = ipam.allocate(&attachment(9), named("pg-0", NOW + 501), &Wish::default()).unwrap();
+    let again = ipam
+        .allocate(&attachment(9), named("pg-0", NOW + 501), &AddressRequest::default())
+        .unwrap();
     assert_eq!((again.v4, again.v6, again.mac), (first.v4, first.v6, first.mac));
     ipam.release(&attachment(9), NOW + 502).unwrap();
     // Under need it goes to another pod, after those that are kept for nobody.
-    let next = ipam.allocate(&attachment(10), named("y", NOW + 600), &Wish::default()).unwrap();
+    let next =
+        ipam.allocate(&attachment(10), named("y", NOW + 600), &AddressRequest::default()).unwrap();
     assert_eq!(next.v4, Some("10.244.1.3".parse().unwrap()), "kept for x2, the longest unused");
-    let last = ipam.allocate(&attachment(11), named("z", NOW + 600), &Wish::default()).unwrap();
+    let last =
+        ipam.allocate(&attachment(11), named("z", NOW + 600), &AddressRequest::default()).unwrap();
     assert_eq!((last.v4, ipam.shortened()), (first.v4, 0));
     ipam.set_policy(Policy::default()).unwrap();
     assert!(ipam.kept().is_empty());
@@ -369,10 +388,10 @@ fn few_free_addresses_are_known_before_there_are_none() {
 fn a_failed_write_changes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
-    ipam.allocate(&attachment(1), record("b"), &Wish::default()).unwrap();
+    ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     let before = ipam.state.clone();
     ipam.store.crash = Some(store::Crash { after: store::Step::Write, kept_percent: 50 });
-    assert!(ipam.allocate(&attachment(2), record("b"), &Wish::default()).is_err());
+    assert!(ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).is_err());
     assert_eq!(ipam.state, before);
-    ipam.allocate(&attachment(2), record("b"), &Wish::default()).unwrap();
+    ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
 }

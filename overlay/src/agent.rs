@@ -30,8 +30,8 @@ use self::seeds::{Resolved, resolve_for_ever};
 use self::suspended::Suspended;
 use crate::error::Error;
 use crate::gossip::{
-    Counters, DATAGRAM_MAX, Event, Gossip, GossipConfig, LeaseState, LocalNode, Memory, Protection,
-    Stranger,
+    Counters, DATAGRAM_MAX, Event, Gossip, GossipConfig, LeaseState, LocalNode, PersistedState,
+    Protection, UnauthenticatedPeer,
 };
 use crate::memory_file;
 use crate::node_id::NodeId;
@@ -93,7 +93,7 @@ pub struct Agent {
     storage: watch::Sender<Option<String>>,
     /// What the key file holds; `None` without one.
     keys: Option<watch::Receiver<KeyRing>>,
-    strangers: watch::Sender<Vec<Stranger>>,
+    strangers: watch::Sender<Vec<UnauthenticatedPeer>>,
     renew_at: Instant,
     /// What is being written.
     saving: Option<JoinHandle<Result<(), Error>>>,
@@ -488,14 +488,16 @@ fn random_seed() -> Result<u64, Error> {
     Ok(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
 }
 
-fn save(path: &Path, node_id: NodeId, memory: &Memory) -> Result<(), Error> {
+fn save(path: &Path, node_id: NodeId, memory: &PersistedState) -> Result<(), Error> {
     state_file::write(path, &memory_file::encode(path, node_id, memory)?)
 }
 
-fn load(path: &Path, node_id: NodeId) -> Result<Memory, Error> {
+fn load(path: &Path, node_id: NodeId) -> Result<PersistedState, Error> {
     let text = match fs::read(path) {
         Ok(text) => text,
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Memory::default()),
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
+            return Ok(PersistedState::default());
+        }
         Err(cause) => return Err(Error::ReadState { path: path.to_owned(), cause }),
     };
     let (former, memory) = memory_file::decode(path, &text)?;
@@ -504,7 +506,7 @@ fn load(path: &Path, node_id: NodeId) -> Result<Memory, Error> {
     }
     // The identity was given up on purpose; what belonged to it stays with it.
     tracing::warn!(path = %path.display(), %former, "ignoring another node's state");
-    Ok(Memory::default())
+    Ok(PersistedState::default())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //!
 //! Probes of the path are no packets: they wait aside until [`Decapsulator::answer_probes`] answers them.
 //!
-//! Who sent what is not acceptable is told to the control side as an [`Offence`].
+//! Who sent what is not acceptable is told to the control side as an [`RejectedDatagram`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,12 +25,15 @@ use crate::path::responder::{ReplyQueue, Responder};
 use crate::udp::Sent;
 use crate::vxlan::{self, HEADER_LEN, Vni};
 
+#[doc(hidden)]
+pub use self::RejectedDatagram as Offence;
+
 /// Offences that wait to be read. When there are more, they are counted as drops all the same.
 pub const OFFENCES_MAX: usize = 256;
 
 /// A datagram that was not acceptable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Offence {
+pub struct RejectedDatagram {
     /// Who sent it.
     pub from: SocketAddr,
     /// Why it was dropped.
@@ -42,7 +45,7 @@ pub struct Offence {
 pub struct Decapsulator {
     vni: Vni,
     coalescer: Coalescer,
-    offences: Arc<ArrayQueue<Offence>>,
+    offences: Arc<ArrayQueue<RejectedDatagram>>,
     probes: Responder,
 }
 
@@ -50,7 +53,7 @@ impl Decapsulator {
     /// Makes one that accepts `vni`, and tells `offences`.
     ///
     /// `mtu` is the longest IP packet that pods send.
-    pub fn new(vni: Vni, mtu: u16, offences: Arc<ArrayQueue<Offence>>) -> Self {
+    pub fn new(vni: Vni, mtu: u16, offences: Arc<ArrayQueue<RejectedDatagram>>) -> Self {
         // Every port takes merged datagrams, or cuts them when its device does not.
         let options = Options { merge_udp: true, mtu };
         Self { vni, coalescer: Coalescer::new(options), offences, probes: Responder::default() }
@@ -148,7 +151,7 @@ impl Decapsulator {
     pub fn note_foreign(&self, tables: &Tables, node: NodeIx, reason: Reason) {
         if let Some(peer) = tables.peer(node) {
             // When nobody reads them fast enough, the drop counter alone tells.
-            let _full = self.offences.push(Offence { from: peer.underlay, reason });
+            let _full = self.offences.push(RejectedDatagram { from: peer.underlay, reason });
         }
     }
 
@@ -193,7 +196,7 @@ impl Decapsulator {
         context.counters.received_bytes.add(inner_len);
         context.counters.count_drop(reason, datagrams);
         // When nobody reads them fast enough, the drop counter alone tells.
-        let _full = self.offences.push(Offence { from, reason });
+        let _full = self.offences.push(RejectedDatagram { from, reason });
     }
 }
 
@@ -218,7 +221,7 @@ mod tests {
         tables: Tables,
         pool: Pool,
         counters: Counters,
-        offences: Arc<ArrayQueue<Offence>>,
+        offences: Arc<ArrayQueue<RejectedDatagram>>,
         decapsulator: Decapsulator,
         batch: Batch,
     }
@@ -335,7 +338,8 @@ mod tests {
         assert!(bench.finish().is_empty());
         bench.assert_dropped(Reason::VxlanNotMember, 5);
         assert_eq!(bench.counters.sum().received_bytes, 5 * 142);
-        let offence = Offence { from: STRANGER.parse().unwrap(), reason: Reason::VxlanNotMember };
+        let offence =
+            RejectedDatagram { from: STRANGER.parse().unwrap(), reason: Reason::VxlanNotMember };
         assert_eq!(bench.offences.pop(), Some(offence));
         assert_eq!(bench.offences.pop(), None, "told once for a message");
     }

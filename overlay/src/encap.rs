@@ -12,7 +12,7 @@
 use std::net::SocketAddr;
 
 use vswitch::frame::Frame;
-use vswitch::offload::Cut;
+use vswitch::offload::Segmenter;
 use vswitch::tables::Peer;
 use vswitch::verdict::Reason;
 use vswitch::wire::Headers;
@@ -80,7 +80,7 @@ impl Encapsulator {
         headers: &Headers,
         transmit: &mut impl FnMut(Transmit<'_>),
     ) -> Result<(), Reason> {
-        let cut = Cut::new(frame, headers)?;
+        let cut = Segmenter::new(frame, headers)?;
         // The first segment is as long as any.
         if HEADER_LEN + cut.segment_len(0) > self.buffer.len() {
             return Err(Reason::TooBig);

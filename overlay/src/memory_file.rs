@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::gossip::{COUNTER_MAX, Memory, RememberedLease};
+use crate::gossip::{COUNTER_MAX, PersistedState, RememberedLease};
 use crate::node_id::NodeId;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ struct LeaseLine {
 /// # Errors
 ///
 /// When it cannot be put into JSON.
-pub fn encode(path: &Path, node_id: NodeId, memory: &Memory) -> Result<Vec<u8>, Error> {
+pub fn encode(path: &Path, node_id: NodeId, memory: &PersistedState) -> Result<Vec<u8>, Error> {
     let leases = memory.leases.iter();
     let state = State {
         node_id,
@@ -65,7 +65,7 @@ pub fn encode(path: &Path, node_id: NodeId, memory: &Memory) -> Result<Vec<u8>, 
 ///
 /// When it is not what [`encode`] writes, or a counter is one that nobody gets to by counting: this node could
 /// not go above it.
-pub fn decode(path: &Path, text: &[u8]) -> Result<(NodeId, Memory), Error> {
+pub fn decode(path: &Path, text: &[u8]) -> Result<(NodeId, PersistedState), Error> {
     let corrupt = |why: String| Error::CorruptState { path: path.to_owned(), why };
     let state: State = serde_json::from_slice(text).map_err(|error| corrupt(error.to_string()))?;
     let epochs = state.leases.iter().map(|lease| ("epoch", lease.epoch));
@@ -76,7 +76,7 @@ pub fn decode(path: &Path, text: &[u8]) -> Result<(NodeId, Memory), Error> {
         }
     }
     let leases = state.leases.into_iter();
-    let memory = Memory {
+    let memory = PersistedState {
         counter: state.counter,
         clock: state.clock,
         leases: leases
@@ -93,8 +93,8 @@ pub fn decode(path: &Path, text: &[u8]) -> Result<(NodeId, Memory), Error> {
 mod tests {
     use super::*;
 
-    fn memory() -> Memory {
-        Memory {
+    fn memory() -> PersistedState {
+        PersistedState {
             counter: 1024,
             clock: 7,
             leases: vec![RememberedLease { prefix: "10.244.3.0/24".parse().unwrap(), epoch: 7 }],
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn counters_that_nobody_counts_to_are_refused_by_name() {
         let (path, id) = (Path::new("gossip.json"), NodeId([3; 16]));
-        type Spoil = fn(&mut Memory);
+        type Spoil = fn(&mut PersistedState);
         let cases: [(&str, Spoil); 3] = [
             ("counter", |memory| memory.counter = u64::MAX),
             ("clock", |memory| memory.clock = COUNTER_MAX / 2),

@@ -20,7 +20,7 @@ use vswitch::verdict::Reason;
 use vswitch::wire::{self, Fragment, Headers, Ip, Network, Transport};
 
 use crate::buffers::Buffers;
-use crate::decap::{Decapsulator, OFFENCES_MAX, Offence};
+use crate::decap::{Decapsulator, OFFENCES_MAX, RejectedDatagram};
 use crate::encap::{Encapsulator, Transmit};
 use crate::path::activity::Activity;
 use crate::path::monitor::ProbePort;
@@ -122,7 +122,7 @@ pub struct TunnelStatus {
     capabilities: Arc<Capabilities>,
     fallbacks: Arc<[Arc<Fallbacks>]>,
     buffers: Arc<Buffers>,
-    offences: Arc<ArrayQueue<Offence>>,
+    offences: Arc<ArrayQueue<RejectedDatagram>>,
     probes: ProbePort,
 }
 
@@ -252,7 +252,7 @@ impl TunnelStatus {
     }
 
     /// The next datagram that was not acceptable.
-    pub fn take_offence(&self) -> Option<Offence> {
+    pub fn take_offence(&self) -> Option<RejectedDatagram> {
         self.offences.pop()
     }
 }

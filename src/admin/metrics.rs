@@ -18,7 +18,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use vswitch::verdict::Reason;
 
-use crate::api::capability::{CapabilityName, Place};
+use crate::api::capability::{CapabilityName, CapabilityScope};
 use crate::api::ipam::IpamPool;
 use crate::api::{KernelDropped, PathStatus, PodStatus, PolicyCounts, ProbesReport};
 pub use crate::control::Report;
@@ -161,7 +161,11 @@ impl Report {
             refused,
         )?;
         let KernelDropped { tunnel, host, ports } = counters.kernel_dropped;
-        let dropped = [(Place::Tunnel, tunnel), (Place::Host, host), (Place::Port, ports)];
+        let dropped = [
+            (CapabilityScope::Tunnel, tunnel),
+            (CapabilityScope::Host, host),
+            (CapabilityScope::Port, ports),
+        ];
         let dropped = dropped.map(|(at, count)| ([("at", at.as_str().to_owned())], count));
         out.counters(
             "weft_kernel_dropped_packets",
@@ -173,12 +177,12 @@ impl Report {
     /// A capability of ports is on if every port has it: a series for each port would be many, and
     /// `weft status` names those that have it not.
     fn capabilities(&self, out: &mut Writer<'_>) -> fmt::Result {
-        let mut found: BTreeMap<(CapabilityName, Place), bool> = BTreeMap::new();
+        let mut found: BTreeMap<(CapabilityName, CapabilityScope), bool> = BTreeMap::new();
         for capability in &self.status.capabilities {
             let on = found.entry((capability.name, capability.at)).or_insert(true);
             *on &= capability.on;
         }
-        let labels = |name: CapabilityName, at: Place| {
+        let labels = |name: CapabilityName, at: CapabilityScope| {
             [("name", name.as_str().to_owned()), ("at", at.as_str().to_owned())]
         };
         let gauges =

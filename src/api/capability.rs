@@ -4,13 +4,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::CapabilityScope as Place;
+
 /// The state of one kernel feature on the tunnel or a port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capability {
     /// The feature.
     pub name: CapabilityName,
     /// Where the feature applies.
-    pub at: Place,
+    pub at: CapabilityScope,
     /// Port name as in `weft pods --local`; absent for the tunnel and the host interface.
     pub port: Option<String>,
     /// Whether the feature is fully enabled.
@@ -31,7 +34,7 @@ pub struct Capability {
 /// The scope of a capability.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Place {
+pub enum CapabilityScope {
     /// The tunnel to the other nodes.
     Tunnel,
     /// The host interface.
@@ -40,7 +43,7 @@ pub enum Place {
     Port,
 }
 
-impl Place {
+impl CapabilityScope {
     /// All scopes.
     pub const ALL: [Self; 3] = [Self::Tunnel, Self::Host, Self::Port];
 

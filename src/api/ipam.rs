@@ -5,6 +5,9 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::QuarantinedAddress as RestingAddress;
+
 /// A node's address pools and allocations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IpamReport {
@@ -13,7 +16,7 @@ pub struct IpamReport {
     /// Allocated addresses, in ascending order.
     pub held: Vec<HeldAddress>,
     /// Released addresses that are in their reuse delay.
-    pub resting: Vec<RestingAddress>,
+    pub resting: Vec<QuarantinedAddress>,
     /// Addresses reserved for a pod that may be recreated.
     pub kept: Vec<KeptAddress>,
     /// Ranges excluded from allocation.
@@ -64,7 +67,7 @@ pub struct HeldAddress {
 
 /// A released address in its reuse delay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestingAddress {
+pub struct QuarantinedAddress {
     /// The address.
     pub address: IpAddr,
     /// The id of the container that had it.

@@ -46,7 +46,10 @@ use serde::{Deserialize, Serialize};
 use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
 
-use self::capability::{Capability, CapabilityName, Place};
+use self::capability::{Capability, CapabilityName, CapabilityScope};
+
+#[doc(hidden)]
+pub use self::RejectedSender as Offender;
 
 /// The route that asks a daemon to hand the node over to its successor.
 pub const HAND_OVER_PATH: &str = "/v1/hand-over";
@@ -131,8 +134,13 @@ pub enum LeasePhase {
 impl LeasePhase {
     /// Returns whether local pods may reach other nodes. They may not while a restored lease is
     /// unconfirmed or another node has this node's identity.
-    pub fn is_at_home(self) -> bool {
+    pub fn may_reach_peers(self) -> bool {
         !matches!(self, Self::Returning | Self::Suspended)
+    }
+
+    #[doc(hidden)]
+    pub fn is_at_home(self) -> bool {
+        self.may_reach_peers()
     }
 
     /// Returns the name used in JSON.
@@ -482,7 +490,7 @@ pub struct CountersReport {
     /// Dropped, by reason; reasons that never occurred are left out.
     pub dropped: BTreeMap<String, u64>,
     /// Dropped tunnel packets by sender, most recent first; at most 64 entries.
-    pub offenders: Vec<Offender>,
+    pub offenders: Vec<RejectedSender>,
     /// Rejected gossip datagrams, by reason.
     pub gossip_refused: BTreeMap<String, u64>,
     /// Packets the kernel dropped before the switch received them; not included above.
@@ -523,14 +531,14 @@ pub struct FallbackCount {
     /// The capability.
     pub name: CapabilityName,
     /// Where it was lost.
-    pub at: Place,
+    pub at: CapabilityScope,
     /// Count since the daemon started, including failed retries.
     pub count: u64,
 }
 
 /// A sender of rejected tunnel packets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offender {
+pub struct RejectedSender {
     /// Underlay address.
     pub address: IpAddr,
     /// The drop reason.

@@ -8,7 +8,7 @@ use vswitch::verdict::Reason;
 
 use super::args::ViewArgs;
 use super::table::Table;
-use crate::api::capability::Place;
+use crate::api::capability::CapabilityScope;
 use crate::api::{CountersReport, FallbackCount, KernelDropped};
 
 /// Show packet counters and drop reasons
@@ -62,9 +62,21 @@ fn print_counters(counters: &CountersReport, out: &mut impl Write) -> io::Result
     if tunnel + host + ports > 0 {
         let mut table = Table::new(["DROPPED BY THE KERNEL", "", ""]).right([1]);
         for (at, count, meaning) in [
-            (Place::Tunnel, tunnel, "tunnel receive buffer overflowed: the switch read too slowly"),
-            (Place::Host, host, "from the host: the interface queue to the switch was full"),
-            (Place::Port, ports, "from pods: the interface queues to the switch were full"),
+            (
+                CapabilityScope::Tunnel,
+                tunnel,
+                "tunnel receive buffer overflowed: the switch read too slowly",
+            ),
+            (
+                CapabilityScope::Host,
+                host,
+                "from the host: the interface queue to the switch was full",
+            ),
+            (
+                CapabilityScope::Port,
+                ports,
+                "from pods: the interface queues to the switch were full",
+            ),
         ] {
             if count > 0 {
                 table.row([at.as_str().to_owned(), count.to_string(), meaning.to_owned()]);
@@ -119,7 +131,7 @@ mod tests {
             gossip_refused: [].into(),
             kernel_dropped: KernelDropped { tunnel: 5, ..KernelDropped::default() },
             probes: ProbesReport::default(),
-            fallbacks: [(Place::Host, 0), (Place::Port, 4)]
+            fallbacks: [(CapabilityScope::Host, 0), (CapabilityScope::Port, 4)]
                 .map(|(at, count)| FallbackCount { name: CapabilityName::GsoWrite, at, count })
                 .to_vec(),
         };

@@ -10,7 +10,7 @@ use super::args::{OutputArgs, admin_of};
 use super::offline::{configuration, warn_of_refused};
 use super::table::{Table, sanitize};
 use crate::admin::client::Admin;
-use crate::explain::world::World;
+use crate::explain::world::Topology;
 use crate::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
 use crate::lab::{self, Labs};
 use crate::policy::{Manifests, Pods, read_manifests};
@@ -120,7 +120,7 @@ fn explain_offline(manifests: &Path, config: Option<&Path>, query: &Query) -> Re
     let Manifests { state, listing, .. } =
         read_manifests(manifests, &config, Pods::OfWorkloads).map_err(anyhow::Error::msg)?;
     warn_of_refused(&listing, manifests);
-    let world = World::declared(&state);
+    let world = Topology::declared(&state);
     let known = Known { config: &config, state: &state, world: &world, own: None };
     explain::explain(&known, query).map_err(anyhow::Error::msg)
 }

@@ -144,7 +144,7 @@ fn show(report: &IpamReport, out: &mut impl Write) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::ipam::{HeldAddress, IpamPool, KeptAddress, RestingAddress};
+    use crate::api::ipam::{HeldAddress, IpamPool, KeptAddress, QuarantinedAddress};
 
     #[test]
     fn addresses_are_listed_with_holder_and_age() {
@@ -185,7 +185,7 @@ mod tests {
                 },
             ],
             held: vec![held, gone],
-            resting: vec![RestingAddress {
+            resting: vec![QuarantinedAddress {
                 address: "10.244.1.4".parse().unwrap(),
                 container_id: "c3".into(),
                 ifname: "eth0".into(),

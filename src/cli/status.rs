@@ -159,14 +159,14 @@ mod tests {
     use vswitch::mac::Mac;
 
     use super::*;
-    use crate::api::capability::{CapabilityName, Place};
+    use crate::api::capability::{CapabilityName, CapabilityScope};
     use crate::api::{LeasePhase, PoolStatus, Problem};
 
     #[test]
     fn status_lists_problems_last() {
         let on = Capability {
             name: CapabilityName::UdpGro,
-            at: Place::Tunnel,
+            at: CapabilityScope::Tunnel,
             port: None,
             on: true,
             value: None,
@@ -217,10 +217,10 @@ mod tests {
             }],
             capabilities: vec![
                 on.clone(),
-                off(CapabilityName::TapUso, Place::Port, Some("a/web"), None),
-                off(CapabilityName::TapUso, Place::Port, Some("a/db"), None),
-                off(CapabilityName::GsoWrite, Place::Port, Some("a/db"), Some(0)),
-                off(CapabilityName::UdpGso, Place::Tunnel, None, Some(20)),
+                off(CapabilityName::TapUso, CapabilityScope::Port, Some("a/web"), None),
+                off(CapabilityName::TapUso, CapabilityScope::Port, Some("a/db"), None),
+                off(CapabilityName::GsoWrite, CapabilityScope::Port, Some("a/db"), Some(0)),
+                off(CapabilityName::UdpGso, CapabilityScope::Tunnel, None, Some(20)),
             ],
         };
         let print = |status: &Status| {

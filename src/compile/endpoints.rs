@@ -9,9 +9,12 @@ use conf::cluster::{
 };
 use vswitch::service::{self, Algorithm, EndpointState, Family, Frontend};
 
+#[doc(hidden)]
+pub use self::NodeContext as Place;
+
 /// The node context in which Services are compiled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct NodeContext {
     /// Name of the node.
     pub node: Arc<str>,
     /// The node's topology zone.
@@ -32,7 +35,7 @@ pub fn port_name(service: &Service, port: &ServicePort) -> String {
 
 /// Returns one entry per Service port and IP family. Empty if the Service is headless, of type
 /// ExternalName, rejected or handled by another proxy.
-pub fn service_ports(view: &ServiceView, place: &Place) -> Vec<service::ServicePort> {
+pub fn service_ports(view: &ServiceView, place: &NodeContext) -> Vec<service::ServicePort> {
     let service = &view.service;
     let is_served = view.refused.is_none()
         && service.proxied
@@ -53,7 +56,7 @@ fn service_port(
     view: &ServiceView,
     (ix, port): (usize, &ServicePort),
     family: IpFamily,
-    place: &Place,
+    place: &NodeContext,
 ) -> service::ServicePort {
     let service = &view.service;
     service::ServicePort {
@@ -118,7 +121,7 @@ fn endpoints(
     view: &ServiceView,
     port: &ServicePort,
     family: IpFamily,
-    place: &Place,
+    place: &NodeContext,
 ) -> Vec<service::Endpoint> {
     let Some(port) = view.endpoints.port(&port.name, port.protocol) else { return Vec::new() };
     let found: Vec<(&Endpoint, u16)> = (view.endpoints.of_port(port))
@@ -152,7 +155,7 @@ enum Near {
 }
 
 impl Near {
-    fn of(endpoints: &[(&Endpoint, u16)], place: &Place) -> Self {
+    fn of(endpoints: &[(&Endpoint, u16)], place: &NodeContext) -> Self {
         let ready = endpoints.iter().filter(|(endpoint, _)| endpoint.ready);
         let mut hints = ready.map(|(endpoint, _)| &endpoint.hints);
         if hints.clone().all(|hints| !hints.nodes.is_empty())
@@ -169,7 +172,7 @@ impl Near {
         Self::All
     }
 
-    fn holds(self, endpoint: &Endpoint, place: &Place) -> bool {
+    fn holds(self, endpoint: &Endpoint, place: &NodeContext) -> bool {
         match self {
             Self::Node => endpoint.hints.nodes.contains(&place.node),
             Self::Zone => {
@@ -200,7 +203,7 @@ mod tests {
             ("least-connections", Algorithm::LeastConnections),
         ] {
             let configured = serde_json::from_value(balancing.into()).unwrap();
-            let place = Place { balancing: configured, ..Place::default() };
+            let place = NodeContext { balancing: configured, ..NodeContext::default() };
             let ports = service_ports(view, &place);
             let algorithms: Vec<_> = ports.iter().map(|port| port.algorithm).collect();
             assert_eq!(algorithms, [algorithm], "{balancing}");

@@ -16,7 +16,7 @@ use vswitch::service::{
     Family, Frontend, Protocol, ServiceError, ServicePort, ServiceTable, ServiceTableBuilder,
 };
 
-use super::endpoints::{Place, service_ports};
+use super::endpoints::{NodeContext, service_ports};
 use super::exposure::{Exposed, Exposure, exposed_by};
 use super::host_ports::{HostPort, HostPortError, HostPorts, Owner, Reserved};
 use crate::dns::place;
@@ -30,7 +30,7 @@ type Claim = (bool, ObjectName);
 /// Builds each [`ServiceTable`] incrementally from the previous one.
 #[derive(Debug)]
 pub struct ServiceTables {
-    place: Place,
+    place: NodeContext,
     /// The cluster IP ranges.
     ranges: Vec<IpNetwork>,
     /// The pod and Service ranges, in which external IPs are not allowed.
@@ -55,7 +55,12 @@ pub struct ServiceTables {
 impl ServiceTables {
     /// Creates an empty table. `ranges` are the cluster IP ranges, `pods` the pod ranges and
     /// `names` the local DNS server's addresses.
-    pub fn new(place: Place, ranges: &[IpNetwork], pods: &[IpNetwork], names: Vec<IpAddr>) -> Self {
+    pub fn new(
+        place: NodeContext,
+        ranges: &[IpNetwork],
+        pods: &[IpNetwork],
+        names: Vec<IpAddr>,
+    ) -> Self {
         let mut empty = ServiceTableBuilder::new(ranges.to_vec());
         empty.answered(names.clone());
         Self {
@@ -234,12 +239,12 @@ impl ServiceTables {
         ports: Vec<HostPort>,
     ) -> Result<Arc<ServiceTable>, HostPortError> {
         self.check_host_ports(owner, &ports)?;
-        Ok(self.take_up_host_ports(state, owner, ports))
+        Ok(self.restore_host_ports(state, owner, ports))
     }
 
     /// Like [`Self::set_host_ports`], but restores ports that the pod had before a restart. A port
     /// that a Service has since taken is not served until it is released.
-    pub fn take_up_host_ports(
+    pub fn restore_host_ports(
         &mut self,
         state: &ClusterState,
         owner: &Owner,
@@ -253,6 +258,16 @@ impl ServiceTables {
         let waiting = self.problems.keys().cloned().collect();
         self.rebuild(state, waiting, &mut builder);
         self.finish(builder)
+    }
+
+    #[doc(hidden)]
+    pub fn take_up_host_ports(
+        &mut self,
+        state: &ClusterState,
+        owner: &Owner,
+        ports: Vec<HostPort>,
+    ) -> Arc<ServiceTable> {
+        self.restore_host_ports(state, owner, ports)
     }
 
     /// Returns a pod's host ports that are not served, with the reasons.

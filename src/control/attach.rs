@@ -7,7 +7,7 @@ use std::path::Path;
 use cni::config::DeviceKind;
 use cni::journal::Journal;
 use cni::link;
-use ipam::{Allocation, Attachment, Extras, PortKind, Record, Wish};
+use ipam::{AddressRequest, Allocation, Attachment, Extras, PortKind, Record};
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
@@ -32,7 +32,7 @@ impl Control {
         (netns_path, kind): (&Path, DeviceKind),
         network: &str,
         (pod, labels): (Option<ipam::Pod>, BTreeMap<String, String>),
-        (wish, extras): (&Wish, Extras),
+        (wish, extras): (&AddressRequest, Extras),
     ) -> Result<(Allocation, Vec<(IpNetwork, IpAddr)>), AttachError> {
         self.check_ready()?;
         if let Some(mac) = wish.mac {
@@ -78,13 +78,17 @@ impl Control {
             None => link::addresses_beside(netns_path, &attachment.ifname)?,
             Some(_) => Vec::new(),
         };
-        let wish = Wish { avoid, ..wish.clone() };
+        let wish = AddressRequest { avoid, ..wish.clone() };
         let allocation = self.allocate(attachment, record, &wish)?;
         if let Err(error) = host_ports::apply(&mut self.cx, &mut self.cluster, &allocation) {
             match known {
                 None => self.detach(attachment)?,
                 Some(known) => {
-                    self.pods.ipam_mut().allocate(attachment, known.record, &Wish::default())?;
+                    self.pods.ipam_mut().allocate(
+                        attachment,
+                        known.record,
+                        &AddressRequest::default(),
+                    )?;
                 }
             }
             return Err(error.into());
@@ -98,7 +102,7 @@ impl Control {
         {
             self.cluster.forget_remembered_pod(&mut self.cx, pod);
         }
-        self.tell_pods();
+        self.advertise_pods();
         let routes = self.plug_or_release(known.is_none(), &allocation)?;
         if !self.pods.apply_limits(&allocation)? {
             // Reopen the port with a shaper. The device stays.
@@ -116,7 +120,7 @@ impl Control {
         netns_path: &Path,
         network: &str,
         pod: Option<ipam::Pod>,
-        wish: &Wish,
+        wish: &AddressRequest,
     ) -> Result<Allocation, AttachError> {
         self.check_ready()?;
         let record = Record {
@@ -141,7 +145,7 @@ impl Control {
         &mut self,
         attachment: &Attachment,
         record: Record,
-        wish: &Wish,
+        wish: &AddressRequest,
     ) -> Result<Allocation, AttachError> {
         match self.pods.ipam_mut().allocate(attachment, record.clone(), wish) {
             Err(ipam::Error::Exhausted { .. } | ipam::Error::TooMany)
@@ -195,7 +199,7 @@ impl Control {
         host_ports::remove(&mut self.cx, &mut self.cluster, attachment);
         self.clear(&Topic::Pod(attachment.clone()));
         self.clear(&Topic::Told(attachment.clone()));
-        self.tell_pods();
+        self.advertise_pods();
         self.pods.report_free_addresses(&mut self.cx);
         Ok(())
     }
@@ -271,7 +275,7 @@ impl Control {
     ///
     /// # Errors
     /// None at present: the release is saved later, so that a full disk does not prevent a start.
-    pub fn take_stock(&mut self) -> Result<(), AttachError> {
+    pub fn recover_allocations(&mut self) -> Result<(), AttachError> {
         self.apply_deletions();
         for gone in self.pods.recover_allocations(&self.cx.identity.boot_id) {
             self.log_gone(&gone.attachment);
@@ -281,9 +285,14 @@ impl Control {
         Ok(())
     }
 
+    #[doc(hidden)]
+    pub fn take_stock(&mut self) -> Result<(), AttachError> {
+        self.recover_allocations()
+    }
+
     /// Reattaches the pods of the previous run.
     pub fn reattach(&mut self) {
-        self.tell_pods();
+        self.advertise_pods();
         self.plug_missing();
         self.pods.report_free_addresses(&mut self.cx);
     }
@@ -350,9 +359,10 @@ impl Control {
             created_unix_s: now_unix_s(),
             boot_id: self.cx.identity.boot_id.clone(),
         };
-        let allocation = self.pods.ipam_mut().allocate(&attachment, record, &Wish::default())?;
+        let allocation =
+            self.pods.ipam_mut().allocate(&attachment, record, &AddressRequest::default())?;
         self.plug_or_release(true, &allocation)?;
-        self.tell_pods();
+        self.advertise_pods();
         self.pods.report_free_addresses(&mut self.cx);
         Ok(self.view().pod(&allocation))
     }

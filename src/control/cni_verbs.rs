@@ -9,7 +9,7 @@ use cni::handler::{self, Assigned, Attach, Check, Collect, Detach, Verb};
 use cni::link::{self, Difference, LinkError, PodInterface};
 use cni::rpc::{CniRequest, CniResponse};
 use conf::ObjectSource;
-use ipam::{Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind, Wish};
+use ipam::{AddressRequest, Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind};
 
 use super::Control;
 use super::pods::{self, AttachError, device, gateways_of};
@@ -62,7 +62,7 @@ impl Control {
             name: pod.name.clone(),
             uid: pod.uid.clone(),
         });
-        let wish = Wish {
+        let wish = AddressRequest {
             addresses: attach.ips.clone(),
             is_delegated: attach.is_delegated,
             mac: attach.mac.map(ipam::Mac),
@@ -111,7 +111,7 @@ impl Control {
         attach: &Attach,
         attachment: &Attachment,
         pod: Option<ipam::Pod>,
-        wish: &Wish,
+        wish: &AddressRequest,
     ) -> Result<serde_json::Value, CniError> {
         let allocation = self
             .allocate_only(attachment, &attach.netns, &attach.conf.name, pod, wish)

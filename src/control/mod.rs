@@ -40,10 +40,10 @@ use conf::source::kubernetes::snapshot::Snapshot;
 use conf::source::{Listing, SharedDirectory, Update};
 use conf::{NodeConfig, Settings};
 use ipam::{Ipam, Policy};
-use overlay::gossip::{Ages, Holdings, Stranger};
+use overlay::gossip::{Ages, Holdings, UnauthenticatedPeer};
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
-use overlay::path::probe::Finding;
+use overlay::path::probe::PathEvent;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
@@ -171,7 +171,7 @@ impl Control {
     }
 
     /// Returns the path monitor and its events, for the task that runs it. Succeeds once.
-    pub fn take_paths(&mut self) -> Option<(PathMonitor, mpsc::Receiver<(NodeId, Finding)>)> {
+    pub fn take_paths(&mut self) -> Option<(PathMonitor, mpsc::Receiver<(NodeId, PathEvent)>)> {
         self.node.take_paths()
     }
 
@@ -295,9 +295,14 @@ impl Control {
     }
 
     /// Applies an event of the path monitor.
-    pub fn take_up_finding(&mut self, id: NodeId, finding: Finding) {
+    pub fn apply_path_event(&mut self, id: NodeId, finding: PathEvent) {
         self.node.apply_path_event(&mut self.cx, id, finding);
         self.reconcile();
+    }
+
+    #[doc(hidden)]
+    pub fn take_up_finding(&mut self, id: NodeId, event: PathEvent) {
+        self.apply_path_event(id, event);
     }
 
     /// Returns the pod addresses and address grants for gossip to advertise. Call this after the
@@ -354,9 +359,14 @@ impl Control {
     }
 
     /// Applies the local pods to DNS, policies and Services, and passes them to gossip.
-    pub fn tell_pods(&mut self) {
+    pub fn advertise_pods(&mut self) {
         self.pods.advertise(&mut self.cx, &mut self.cluster);
         self.reconcile();
+    }
+
+    #[doc(hidden)]
+    pub fn tell_pods(&mut self) {
+        self.advertise_pods();
     }
 
     /// Records how long new pods took to propagate by gossip.
@@ -365,7 +375,11 @@ impl Control {
     }
 
     /// Records the rejected gossip messages by reason, and their unauthenticated senders.
-    pub fn set_gossip_refused(&mut self, refused: BTreeMap<String, u64>, strangers: Vec<Stranger>) {
+    pub fn set_gossip_refused(
+        &mut self,
+        refused: BTreeMap<String, u64>,
+        strangers: Vec<UnauthenticatedPeer>,
+    ) {
         self.cx.diagnostics.refused.gossip = refused;
         self.cx.diagnostics.refused.strangers = strangers;
     }
@@ -439,8 +453,13 @@ impl Control {
     }
 
     /// Subscribes to the local pods that gossip has to advertise.
-    pub fn told_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
+    pub fn advertised_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
         self.pods.advertised()
+    }
+
+    #[doc(hidden)]
+    pub fn told_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
+        self.advertised_pods()
     }
 
     /// Returns the number of pods that are attached to this node.

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use overlay::decap::Offence;
-use overlay::gossip::Stranger;
+use overlay::decap::RejectedDatagram;
+use overlay::gossip::UnauthenticatedPeer;
 
-use crate::api::Offender;
+use crate::api::RejectedSender;
 use crate::events::{Code, EventLog};
 
 /// Senders of refused tunnel packets that are remembered.
@@ -15,17 +15,17 @@ const OFFENDERS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Refused {
     /// Senders of refused tunnel packets, the latest first.
-    pub(super) offenders: VecDeque<Offender>,
+    pub(super) offenders: VecDeque<RejectedSender>,
     /// How many messages of gossip were refused, by reason.
     pub(super) gossip: BTreeMap<String, u64>,
     /// Who speaks with a wrong seal or none.
-    pub(super) strangers: Vec<Stranger>,
+    pub(super) strangers: Vec<UnauthenticatedPeer>,
 }
 
 impl Refused {
     /// Takes up a report of the tunnel. A new sender is logged, as long as there are `lines` left for that: whoever
     /// invents senders must not fill the log.
-    pub(super) fn note(&mut self, offence: &Offence, lines: &mut u32, events: &EventLog) {
+    pub(super) fn note(&mut self, offence: &RejectedDatagram, lines: &mut u32, events: &EventLog) {
         let address = offence.from.ip();
         let reason = offence.reason.to_string();
         let known = self.offenders.iter().position(|o| o.address == address && o.reason == reason);
@@ -37,7 +37,7 @@ impl Refused {
             events.emit(Code::TunnelRefused, text, &about);
         }
         let reports = known.map_or(1, |offender| offender.reports.saturating_add(1));
-        self.offenders.push_front(Offender { address, reason, reports });
+        self.offenders.push_front(RejectedSender { address, reason, reports });
         self.offenders.truncate(OFFENDERS_MAX);
     }
 }

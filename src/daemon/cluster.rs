@@ -12,7 +12,7 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 
 use crate::control::{Control, SharedControl, Topic, now_unix_s};
-use crate::kubernetes::memory::{self, Memory};
+use crate::kubernetes::memory::{self, SnapshotWriter};
 use crate::kubernetes::placement::{Decision, Placement, decide};
 
 /// A cluster whose objects are kept in step.
@@ -23,7 +23,7 @@ pub struct Cluster {
     /// Nothing is asked without it.
     source: Option<Source>,
     objects: SharedObjects,
-    memory: Memory,
+    memory: SnapshotWriter,
     placement: Option<Placement>,
     /// Since when the Node objects are known.
     known_since: Option<Instant>,
@@ -81,7 +81,7 @@ impl Cluster {
                 control.identity().name.clone()
             })
             .await?;
-        let memory = Memory::new(state, &config.network);
+        let memory = SnapshotWriter::new(state, &config.network);
         let config = Arc::clone(config);
         Ok(Self { config, name, source: None, objects, memory, placement, known_since: None })
     }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use conf::NodeConfig;
 use overlay::agent::{Agent, AgentConfig, AgentHandle, Binding};
 use overlay::config::LeaseConfig;
-use overlay::gossip::{Event, GossipConfig, Holdings, LeaseState, LocalNode, Memory};
+use overlay::gossip::{Event, GossipConfig, Holdings, LeaseState, LocalNode, PersistedState};
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use tokio::sync::{mpsc, watch};
@@ -72,7 +72,7 @@ impl Gossip {
             underlay_mtu: underlay.mtu,
             software: concat!("weft/", env!("CARGO_PKG_VERSION")).to_owned(),
             has_seeds: !config.seeds.is_empty(),
-            memory: Memory::default(),
+            memory: PersistedState::default(),
         };
         let mut binding = Binding::default();
         binding.address = Some(underlay.address);
@@ -88,8 +88,8 @@ impl Gossip {
         let mut own_pods = control
             .with(|control| {
                 // How old pods are counts from now.
-                control.tell_pods();
-                control.told_pods()
+                control.advertise_pods();
+                control.advertised_pods()
             })
             .await?;
         own_pods.mark_changed();
@@ -147,7 +147,7 @@ impl Gossip {
                 },
                 changed = self.own_pods.changed() => match changed {
                     Ok(()) => {
-                        self.tell_pods();
+                        self.advertise_pods();
                         continue;
                     }
                     Err(_) => News::Ended,
@@ -215,7 +215,7 @@ impl Gossip {
     }
 
     /// Passes this node's pods on to the other nodes.
-    fn tell_pods(&mut self) {
+    fn advertise_pods(&mut self) {
         let pods = self.own_pods.borrow_and_update().clone();
         if let Err(error) = self.agent.set_pods(pods) {
             tracing::error!("the control side tells what cannot be told: {error}");

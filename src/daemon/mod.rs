@@ -24,7 +24,7 @@ use conf::{NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use self::succession::Succession;
+use self::succession::Handover;
 use crate::api;
 use crate::networks::Collision;
 use crate::reload::Origin;
@@ -122,9 +122,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     logging::start(&config);
     let succession = match (options.take_over, options.stand_by) {
-        (true, _) => Succession::TakeOver,
-        (false, true) => Succession::StandBy,
-        (false, false) => Succession::Refuse,
+        (true, _) => Handover::TakeOver,
+        (false, true) => Handover::StandBy,
+        (false, false) => Handover::Refuse,
     };
     match serve(config, origin, succession, options.health_file) {
         Ok(()) => ExitCode::SUCCESS,
@@ -183,7 +183,7 @@ fn report(problems: &[String]) -> ExitCode {
 fn serve(
     config: Settings,
     origin: Origin,
-    succession: Succession,
+    succession: Handover,
     health_file: Option<PathBuf>,
 ) -> Result<()> {
     // After a hand-over it would be `exe`, and `pidof weftd` would find nothing.

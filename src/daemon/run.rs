@@ -15,7 +15,7 @@ use conf::source::{Update, Watcher};
 use conf::{NodeConfig, ObjectSource, Settings};
 use ipam::Ipam;
 use overlay::node_id::NodeId;
-use overlay::path::probe::Finding;
+use overlay::path::probe::PathEvent;
 use overlay::seal::KeyFile;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -29,7 +29,7 @@ use super::health_file::{Health, HealthFile};
 use super::names::Names;
 use super::servers::Servers;
 use super::services;
-use super::succession::{self, Succession};
+use super::succession::{self, Handover};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
 use crate::api::{self, ProblemTopic};
@@ -53,12 +53,12 @@ const UNDERLAY_WAIT: Duration = Duration::from_millis(200);
 pub(super) async fn run(
     config: Settings,
     origin: Origin,
-    succession: Succession,
+    succession: Handover,
     health_file: Option<PathBuf>,
 ) -> Result<()> {
     let health = match succession {
-        Succession::StandBy => Health::Standby,
-        Succession::TakeOver | Succession::Refuse => Health::NotReady,
+        Handover::StandBy => Health::Standby,
+        Handover::TakeOver | Handover::Refuse => Health::NotReady,
     };
     // Before anything else: a process that crashed may have left another.
     let told = Arc::new(HealthFile::new(health_file.clone(), health)?);
@@ -119,7 +119,7 @@ struct Daemon {
     /// Runs at the underlay address, once there is one.
     gossip: Option<Gossip>,
     /// What the paths' monitor finds out.
-    findings: mpsc::Receiver<(NodeId, Finding)>,
+    findings: mpsc::Receiver<(NodeId, PathEvent)>,
     /// What runs beside all this, for as long as the daemon does.
     parts: JoinSet<Result<()>>,
     flows: SavedFlows,
@@ -148,7 +148,7 @@ impl Daemon {
         if let Ok(chosen) = timeout(UNDERLAY_WAIT, underlay.chosen()).await {
             chosen?;
         }
-        control.with(Control::take_stock).await??;
+        control.with(Control::recover_allocations).await??;
         // Pods that are there come to ports for which there are policies already, and their flows go on.
         let watcher = match &mut cluster {
             None => Some(watch_objects(&config, &control).await?),
@@ -251,7 +251,7 @@ impl Daemon {
                     }
                 },
                 Some((id, finding)) = self.findings.recv() => {
-                    self.control.with(move |control| control.take_up_finding(id, finding)).await?;
+                    self.control.with(move |control| control.apply_path_event(id, finding)).await?;
                 }
                 Some(ended) = self.parts.join_next() => {
                     ended.context("a part of the daemon panicked")??;

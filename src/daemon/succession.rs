@@ -44,7 +44,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 
 /// What a daemon does where another one runs with the same state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Succession {
+pub(super) enum Handover {
     /// It does not start.
     Refuse,
     /// It asks the other one to hand over.
@@ -53,7 +53,7 @@ pub(super) enum Succession {
     StandBy,
 }
 
-impl Succession {
+impl Handover {
     /// Opens the pods' allocations, whose lock makes this the node's daemon.
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use vswitch::tables::{Route, Tables};
 
 use super::ends::{self, Caller, Destination};
 use super::policies;
-use super::world::World;
+use super::world::Topology;
 use super::{Answer, Candidate, Details, Explained, Query, Verdict};
 use crate::compile::endpoints::port_name;
 
@@ -30,7 +30,7 @@ pub struct Known<'k> {
     /// The cluster's objects.
     pub state: &'k ClusterState,
     /// The cluster's topology.
-    pub world: &'k World,
+    pub world: &'k Topology,
     /// The local node and its active tables, when called from a daemon.
     pub own: Option<(&'k str, &'k Tables)>,
 }

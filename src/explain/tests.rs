@@ -16,7 +16,7 @@ use vswitch::pipeline::switch::Switch;
 use vswitch::port::{Context, PortIx};
 use vswitch::tables::Tables;
 
-use super::world::World;
+use super::world::Topology;
 use super::*;
 
 /// Two nodes, and a client of every kind on the first.
@@ -54,7 +54,7 @@ spec: {nodeName: n1, hostNetwork: true, containers: [{name: c}]}
 struct Cluster {
     config: NodeConfig,
     state: ClusterState,
-    world: World,
+    world: Topology,
 }
 
 impl Cluster {
@@ -67,7 +67,7 @@ impl Cluster {
         }
         let refused = directory.listing(&state).refused;
         assert_eq!(refused.iter().map(ToString::to_string).collect::<String>(), "");
-        Self { world: World::declared(&state), config, state }
+        Self { world: Topology::declared(&state), config, state }
     }
 
     fn known(&self) -> Known<'_> {

@@ -16,19 +16,22 @@ use vswitch::policy::{Established, PolicyTable};
 use vswitch::port::PortIx;
 use vswitch::tables::{Awaited, Node, Peer, Tables};
 
-use crate::compile::endpoints::Place;
+use crate::compile::endpoints::NodeContext;
 use crate::compile::primary_addresses;
 use crate::compile::ranges;
 use crate::compile::services::ServiceTables;
 use crate::compile::{self, Inputs, Pod};
 use crate::dns::place;
 
+#[doc(hidden)]
+pub use self::Topology as World;
+
 /// An arbitrary MTU: no query depends on packet size.
 const MTU: u16 = 1450;
 
 /// The nodes of a cluster, with their subnets and pods.
 #[derive(Debug, Clone, Default)]
-pub struct World {
+pub struct Topology {
     nodes: BTreeMap<Arc<str>, TopologyNode>,
     /// Pod and endpoint addresses whose node is unknown.
     unplaced: BTreeSet<IpAddr>,
@@ -43,7 +46,7 @@ struct TopologyNode {
     pods: Vec<Vec<IpAddr>>,
 }
 
-impl World {
+impl Topology {
     /// Builds the topology from a running node's subnet map.
     pub fn of_map(map: &SubnetMap, state: &ClusterState) -> Self {
         let mut topology = Self::default();
@@ -144,7 +147,8 @@ impl World {
     ) -> Tables {
         let (ranges, _) = ranges::of_services(config, state);
         let names = place::addresses(&config.dns, state);
-        let place = Place { node: node.into(), zone: None, balancing: config.services.balancing };
+        let place =
+            NodeContext { node: node.into(), zone: None, balancing: config.services.balancing };
         let mut services = ServiceTables::new(place, &ranges, &config.lease.ranges, names);
         let addresses = targets.iter().map(|(address, _)| *address).collect();
         let ports = targets.iter().map(|(_, port)| *port).collect();

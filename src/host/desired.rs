@@ -6,7 +6,7 @@ use ipnetwork::IpNetwork;
 
 use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset};
-use super::steering::Ways;
+use super::steering::SteeringRules;
 use super::sysctl::Sysctls;
 use super::{firewall_drops, local_sockets};
 
@@ -19,7 +19,7 @@ pub(crate) struct DesiredHost {
     pub(crate) table: Option<Table>,
     pub(crate) accept_rules: Option<AcceptRules>,
     /// The Service ports and addresses to steer to the switch. Updated incrementally.
-    pub(crate) steering: Option<Ways>,
+    pub(crate) steering: Option<SteeringRules>,
 }
 
 /// The node's interface to the switch, with its addresses and routes.
@@ -60,7 +60,7 @@ pub(crate) struct TableHost {
 
 impl Table {
     /// Returns the script that replaces the table `name` in one transaction.
-    pub(super) fn script(&self, name: &str, steering: &Ways, udp_replies: bool) -> String {
+    pub(super) fn script(&self, name: &str, steering: &SteeringRules, udp_replies: bool) -> String {
         let host = self.host.as_ref().map(|host| HostRules {
             interface: &host.interface,
             masqueraded: &host.masqueraded,
@@ -77,7 +77,7 @@ impl Table {
     }
 
     /// Returns whether any feature is lost if `nft` is not installed.
-    pub(super) fn is_needed(&self, steering: &Ways) -> bool {
+    pub(super) fn is_needed(&self, steering: &SteeringRules) -> bool {
         self.host.as_ref().is_some_and(|host| !host.masqueraded.is_empty() || !steering.is_empty())
     }
 }

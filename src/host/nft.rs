@@ -15,7 +15,7 @@ use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 
 use super::command;
-use super::steering::Ways;
+use super::steering::SteeringRules;
 
 /// Name of the table of the node's own network, family `inet`.
 pub const TABLE: &str = "weft";
@@ -82,7 +82,7 @@ pub struct HostRules<'a> {
     /// The node's addresses on its own interface.
     pub gateways: &'a [IpAddr],
     /// What is for Services.
-    pub ways: &'a Ways,
+    pub ways: &'a SteeringRules,
 }
 
 /// Sets the table in one transaction: whatever was in it before is gone.
@@ -93,7 +93,7 @@ pub fn apply(ruleset: &Ruleset<'_>) -> Result<(), Error> {
     run(ruleset.table, &ruleset.text())
 }
 
-/// Changes what a script of [`Ways`] says, in one transaction.
+/// Changes what a script of [`SteeringRules`] says, in one transaction.
 ///
 /// # Errors
 /// When `nft` is missing or refuses. Nothing is changed then.
@@ -106,7 +106,7 @@ pub fn stands() -> bool {
     run(TABLE, &format!("list table inet {TABLE}\n")).is_ok()
 }
 
-/// Looks whether the table has what a script of [`Ways`] asks for.
+/// Looks whether the table has what a script of [`SteeringRules`] asks for.
 ///
 /// # Errors
 /// When it lacks any of it, or `nft` is missing or refuses.
@@ -241,7 +241,7 @@ mod tests {
         let ranges = ["10.244.0.0/16".parse().unwrap(), "fd00:10:244::/56".parse().unwrap()];
         let dns = ["10.96.0.10".parse().unwrap(), "fd00:10:96::a".parse().unwrap()];
         let gateways = ["10.244.1.1".parse().unwrap(), "fd00:10:244:1::1".parse().unwrap()];
-        let ways = Ways::default();
+        let ways = SteeringRules::default();
         let host = HostRules {
             interface: "weft0",
             masqueraded: &leases,

@@ -11,7 +11,7 @@ use super::desired::DesiredHost;
 use super::firewall_drops::FirewallDrops;
 use super::iptables::{self, AcceptRules};
 use super::netlink::RouteMonitor;
-use super::steering::Ways;
+use super::steering::SteeringRules;
 use super::table::TableState;
 use super::{Host, HostError, conflicts, nft};
 
@@ -222,7 +222,7 @@ impl Reconciler {
         if self.table_pacing.failed && !self.table_pacing.is_due() {
             return;
         }
-        let (started, empty) = (Instant::now(), Ways::default());
+        let (started, empty) = (Instant::now(), SteeringRules::default());
         let steering = desired.steering.as_ref().unwrap_or(&empty);
         let result = self.table.replace(table, steering);
         self.table_failed = result.is_err();

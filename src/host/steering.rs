@@ -28,6 +28,9 @@ use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
 use super::nft::TABLE;
 use crate::compile::exposure::Exposed;
 
+#[doc(hidden)]
+pub use self::SteeringRules as Ways;
+
 /// Where ways are, IPv4: a part of the range that nobody uses on a network (RFC 1112 §4, "Class E"). No packet leaves
 /// the host with such an address.
 const WAYS_V4: Ipv4Addr = Ipv4Addr::new(240, 119, 0, 0);
@@ -48,7 +51,7 @@ pub fn ranges() -> [IpNetwork; 2] {
 
 /// What the sets and maps hold.
 #[derive(Debug, Default)]
-pub struct Ways {
+pub struct SteeringRules {
     nodes: BTreeSet<IpAddr>,
     items: BTreeSet<Exposed>,
     /// The number of each address's way, and how many items need it; a node's address counts as one.
@@ -61,7 +64,7 @@ pub struct Ways {
 /// An element of a set or map: the name, and what stands between the braces.
 type Element = (&'static str, String);
 
-impl Ways {
+impl SteeringRules {
     /// Takes up the addresses of the node that have node ports. Returns a script that changes the table alike;
     /// an empty one when nothing changes.
     pub fn set_nodes(&mut self, nodes: &[IpAddr]) -> String {
@@ -388,7 +391,7 @@ mod tests {
 
     #[test]
     fn only_what_changes_is_changed() {
-        let mut ways = Ways::default();
+        let mut ways = SteeringRules::default();
         assert_eq!(
             ways.set_nodes(&[ip("192.168.77.1"), ip("fd00:77::1")]),
             "add element inet weft back4 { 240.119.0.1 : 192.168.77.1 }\n\
@@ -442,7 +445,7 @@ mod tests {
 
     #[test]
     fn an_external_ip_may_be_the_node_s_own() {
-        let mut ways = Ways::default();
+        let mut ways = SteeringRules::default();
         ways.set_nodes(&[ip("192.168.77.1")]);
         let own = Exposed::Port(ip("192.168.77.1"), Protocol::Tcp, 80);
         assert_eq!(

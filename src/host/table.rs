@@ -9,7 +9,7 @@ use std::io;
 use super::desired::Table;
 use super::netlink::{Family, NftChanges, NftMonitor};
 use super::nft;
-use super::steering::Ways;
+use super::steering::SteeringRules;
 
 /// The table as it is in the kernel.
 #[derive(Debug)]
@@ -69,7 +69,11 @@ impl TableState {
     }
 
     /// Replaces the table.
-    pub(super) fn replace(&mut self, table: &Table, steering: &Ways) -> Result<(), nft::Error> {
+    pub(super) fn replace(
+        &mut self,
+        table: &Table,
+        steering: &SteeringRules,
+    ) -> Result<(), nft::Error> {
         if self.monitor.is_none() {
             self.open_monitor();
         }

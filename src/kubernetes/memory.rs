@@ -14,6 +14,9 @@ use conf::source::kubernetes::SharedObjects;
 use conf::source::kubernetes::snapshot::{LEN_MAX, Snapshot};
 use overlay::state_file;
 
+#[doc(hidden)]
+pub use self::SnapshotWriter as Memory;
+
 /// Name of the file in the state directory.
 pub const FILE: &str = "kubernetes-objects.json";
 
@@ -91,14 +94,14 @@ impl Pace {
 
 /// Keeps the file.
 #[derive(Debug)]
-pub struct Memory {
+pub struct SnapshotWriter {
     path: PathBuf,
     network: String,
     pace: Pace,
     writing: Option<JoinHandle<Result<usize, String>>>,
 }
 
-impl Memory {
+impl SnapshotWriter {
     /// Keeps the file of a node in this network.
     pub fn new(state: &Path, network: &str) -> Self {
         let (path, network) = (state.join(FILE), network.to_owned());

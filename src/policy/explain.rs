@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use conf::cluster::ObjectName;
 use serde::{Deserialize, Serialize};
-use vswitch::policy::{Direction, PolicyTable, Question, RuleName, Ruling, Traffic, Why, judge};
+use vswitch::policy::{
+    Direction, DirectionVerdict, PolicyTable, Question, RuleName, Traffic, Why, evaluate,
+};
 
 use super::{Evaluator, is_own_node};
 use crate::compile::policies::Miss;
@@ -112,8 +114,8 @@ impl Evaluator {
         is_own_node: bool,
     ) -> PolicyAnswer {
         let table = self.tables.table();
-        let judgement = judge(table, &Question { from, to, traffic, is_own_node });
-        let side = |direction, ruling: &Ruling<'_>, own: IpAddr, peer: IpAddr| {
+        let judgement = evaluate(table, &Question { from, to, traffic, is_own_node });
+        let side = |direction, ruling: &DirectionVerdict<'_>, own: IpAddr, peer: IpAddr| {
             let mut answer = SideAnswer::of(table, direction, ruling, own);
             if ruling.why == Why::NoMatch {
                 answer.misses = self.misses(direction, own, peer, traffic);
@@ -147,7 +149,12 @@ impl Evaluator {
 
 impl SideAnswer {
     /// Describes the ruling for the address `own`, which need not be a pod's.
-    pub fn of(table: &PolicyTable, direction: Direction, ruling: &Ruling<'_>, own: IpAddr) -> Self {
+    pub fn of(
+        table: &PolicyTable,
+        direction: Direction,
+        ruling: &DirectionVerdict<'_>,
+        own: IpAddr,
+    ) -> Self {
         let target = match table.subject(own) {
             Some(subject) => format!("pod {}", subject.name),
             None => own.to_string(),

@@ -1,6 +1,6 @@
 //! Offline network policy analysis: reachability, explanations and diffs.
 //!
-//! Results come from [`judge`] and the rules compiled by [`PolicyTables`]. The switch uses the same
+//! Results come from [`evaluate`] and the rules compiled by [`PolicyTables`]. The switch uses the same
 //! code, so the two cannot disagree.
 
 pub mod diff;
@@ -17,7 +17,7 @@ use conf::NodeConfig;
 use conf::cluster::{Change, ClusterState, Object, ObjectName, Pod, PodView};
 use conf::source::{self, Directory, Listing};
 use ipnetwork::IpNetwork;
-use vswitch::policy::{Judgement, Question, Traffic, judge};
+use vswitch::policy::{PolicyVerdict, Question, Traffic, evaluate};
 
 #[doc(hidden)]
 pub use crate::api::policy as list;
@@ -40,7 +40,7 @@ impl Evaluator {
     /// Like [`Self::new`], but with an explicit mode such as audit.
     pub fn with_mode(state: ClusterState, scope: Scope, mode: Mode) -> Self {
         let mut tables = PolicyTables::new(scope, mode);
-        tables.take_up_all(&state);
+        tables.apply_all(&state);
         Self { state, tables }
     }
 
@@ -55,9 +55,9 @@ impl Evaluator {
     }
 
     /// Evaluates the policies for traffic from `from` to `to`.
-    pub fn judge(&self, from: IpAddr, to: IpAddr, traffic: Traffic) -> Judgement<'_> {
+    pub fn judge(&self, from: IpAddr, to: IpAddr, traffic: Traffic) -> PolicyVerdict<'_> {
         let is_own_node = is_own_node(&self.state, from, to);
-        judge(self.tables.table(), &Question { from, to, traffic, is_own_node })
+        evaluate(self.tables.table(), &Question { from, to, traffic, is_own_node })
     }
 
     /// Returns the unfinished pods that have an address, sorted by namespace and name. This

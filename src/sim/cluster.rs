@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
-use overlay::decap::Offence;
-use overlay::gossip::{Gossip, GossipConfig, LeaseState, LocalNode, Memory};
+use overlay::decap::RejectedDatagram;
+use overlay::gossip::{Gossip, GossipConfig, LeaseState, LocalNode, PersistedState};
 use overlay::node_id::NodeId;
 use overlay::subnet::{MemberState, SubnetMap};
 use rand::rngs::StdRng;
@@ -98,7 +98,7 @@ impl Cluster {
             underlay_mtu: options.underlay_mtu,
             software: concat!("weft/", env!("CARGO_PKG_VERSION")).to_owned(),
             has_seeds: !seeds.is_empty(),
-            memory: Memory::default(),
+            memory: PersistedState::default(),
         };
         let gossip = GossipConfig {
             timing: self.settings.timing.clone(),
@@ -140,7 +140,7 @@ impl Cluster {
 
     /// Returns a node's persisted gossip and lease state. Modify it only while the daemon is
     /// stopped.
-    pub fn memory(&mut self, node: Node) -> &mut Memory {
+    pub fn memory(&mut self, node: Node) -> &mut PersistedState {
         &mut self.machines[node.0].local.memory
     }
 
@@ -317,7 +317,7 @@ impl Cluster {
     }
 
     /// Drains the rejected tunnel packets that a node has reported, with their senders.
-    pub fn take_offences(&mut self, node: Node) -> Vec<Offence> {
+    pub fn take_offences(&mut self, node: Node) -> Vec<RejectedDatagram> {
         self.machines[node.0].take_offences()
     }
 

@@ -11,7 +11,7 @@ use std::time::Instant;
 use crossbeam::queue::ArrayQueue;
 use ipam::Pool;
 use ipnetwork::IpNetwork;
-use overlay::decap::{Decapsulator, OFFENCES_MAX, Offence};
+use overlay::decap::{Decapsulator, OFFENCES_MAX, RejectedDatagram};
 use overlay::encap::{Encapsulator, Transmit};
 use overlay::gossip::sim::Network;
 use overlay::gossip::{Gossip, GossipConfig, Holdings, LeaseState, LocalNode, Protection};
@@ -90,7 +90,7 @@ pub(super) struct Machine {
     has_host_port: bool,
     daemon: Option<Daemon>,
     runs: u64,
-    offences: VecDeque<Offence>,
+    offences: VecDeque<RejectedDatagram>,
     /// Accounting violations from earlier daemon runs.
     pub(super) violations: Vec<String>,
 }
@@ -102,7 +102,7 @@ struct Daemon {
     switch: SwitchSim,
     encapsulator: Encapsulator,
     decapsulator: Decapsulator,
-    offences: Arc<ArrayQueue<Offence>>,
+    offences: Arc<ArrayQueue<RejectedDatagram>>,
     generation: u64,
     was_proven: bool,
     published: Option<Arc<SubnetMap>>,
@@ -226,7 +226,7 @@ impl Machine {
         self.daemon.as_mut().map(|daemon| &mut daemon.switch)
     }
 
-    pub(super) fn take_offences(&mut self) -> Vec<Offence> {
+    pub(super) fn take_offences(&mut self) -> Vec<RejectedDatagram> {
         if let Some(daemon) = &self.daemon {
             let offences = Arc::clone(&daemon.offences);
             self.record_rejections(&offences);
@@ -401,7 +401,7 @@ impl Machine {
         }
         let is_new =
             daemon.published.as_ref().is_none_or(|map| !Arc::ptr_eq(map, daemon.gossip.map()));
-        let is_proven = daemon.gossip.lease_state().is_at_home();
+        let is_proven = daemon.gossip.lease_state().may_reach_peers();
         let is_new = is_new || is_proven != daemon.was_proven;
         daemon.was_proven = is_proven;
         let held = match daemon.gossip.lease_state() {
@@ -507,7 +507,7 @@ impl Machine {
         for pod in &mut pods {
             pod.addresses.retain(|address| !is_suspended && !cut_off.contains(address));
         }
-        let is_proven = daemon.gossip.lease_state().is_at_home();
+        let is_proven = daemon.gossip.lease_state().may_reach_peers();
         let inputs = Inputs {
             generation: daemon.generation,
             node,
@@ -564,7 +564,7 @@ impl Machine {
         inner_mtu(self.local.underlay_mtu, self.local.underlay)
     }
 
-    fn record_rejections(&mut self, queue: &ArrayQueue<Offence>) {
+    fn record_rejections(&mut self, queue: &ArrayQueue<RejectedDatagram>) {
         while let Some(offence) = queue.pop() {
             if self.offences.len() == REJECTIONS_MAX {
                 self.offences.pop_front();

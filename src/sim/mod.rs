@@ -83,5 +83,8 @@ pub use self::place::{Family, Node, Place, Pod};
 pub use self::trace::{Trace, TraceEvent};
 pub use self::traffic::{Heard, Transfer};
 pub use self::underlay::{Captured, UnderlayTotals};
-pub use overlay::decap::Offence;
+pub use overlay::decap::RejectedDatagram;
 pub use vswitch::sim::{Arrival, Faults, Host, IcmpError, TcpHandle, UdpHandle};
+
+#[doc(hidden)]
+pub use self::RejectedDatagram as Offence;

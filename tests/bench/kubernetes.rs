@@ -14,7 +14,7 @@ use conf::source::kubernetes::reflector::{CHUNK_LEN, Reflector, Step, Timing};
 use conf::source::kubernetes::resource::WATCHED;
 use conf::source::kubernetes::wire;
 use serde_json::{Value, json};
-use weft::compile::endpoints::Place;
+use weft::compile::endpoints::NodeContext;
 use weft::compile::services::ServiceTables;
 use weft::dns::directory::Directory;
 use weft::dns::names;
@@ -83,7 +83,7 @@ fn main() {
     }
     let start = Instant::now();
     let ranges = [["10.96.0.0/12".parse().unwrap()], ["10.128.0.0/9".parse().unwrap()]];
-    let mut tables = ServiceTables::new(Place::default(), &ranges[0], &ranges[1], Vec::new());
+    let mut tables = ServiceTables::new(NodeContext::default(), &ranges[0], &ranges[1], Vec::new());
     let all = state.services().map(|view| view.service.id.clone()).collect();
     let table = tables.update(&state, &all, Vec::new());
     assert_eq!(table.services().count(), 2 * services, "one for each port");

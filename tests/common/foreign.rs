@@ -7,7 +7,7 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use overlay::agent::{Agent, AgentConfig};
 use overlay::config::LeaseConfig;
-use overlay::gossip::{GossipConfig, LeaseState, LocalNode, Memory};
+use overlay::gossip::{GossipConfig, LeaseState, LocalNode, PersistedState};
 use overlay::node_id::NodeId;
 use tokio::sync::oneshot;
 use vswitch::mac::Mac;
@@ -59,7 +59,7 @@ impl Foreign {
                 underlay_mtu: node.mtu,
                 software: software.to_owned(),
                 has_seeds: true,
-                memory: Memory::default(),
+                memory: PersistedState::default(),
             },
             seeds: vec![lab.nodes()[0].underlay.to_string()],
             state_file: lab.dir().join(format!("{name}-gossip.json")),

@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use rustix::thread::{CapabilitySet, CapabilitySets};
 use vswitch::offload::LongFrames;
 use vswitch::verdict::Reason;
-use weft::api::capability::{Capability, CapabilityName, Place};
+use weft::api::capability::{Capability, CapabilityName, CapabilityScope};
 use weft::api::{CountersReport, KernelDropped, ProblemTopic, Status};
 use weft::host::big_tcp::{self, NotTaken, Probed};
 use weft::lab::LabConfig;
@@ -42,13 +42,13 @@ fn every_capability_is_told_with_the_reason_where_it_is_off() {
     let tunnel =
         [Name::UdpGro, Name::UdpGso, Name::UdpGso128, Name::ReceiveBuffer, Name::SendBuffer];
     let tap = [Name::TapChecksum, Name::TapTso, Name::TapUso, Name::GsoWrite];
-    assert_eq!(names(Place::Tunnel, None), tunnel);
-    assert_eq!(names(Place::Host, None), tap);
+    assert_eq!(names(CapabilityScope::Tunnel, None), tunnel);
+    assert_eq!(names(CapabilityScope::Host, None), tap);
     let pods = lab.admin("n1").unwrap().pods().unwrap();
     assert_eq!(pods.len(), 2);
     let port = [&tap[..], &[Name::BigTcpV4, Name::BigTcpV6]].concat();
     for pod in pods {
-        assert_eq!(names(Place::Port, Some(&pod.title())), port);
+        assert_eq!(names(CapabilityScope::Port, Some(&pod.title())), port);
     }
     for Capability { name, on, reason, remedy, next_try_s, .. } in &found {
         assert_eq!((reason.is_none(), remedy.is_none()), (*on, *on), "{name}");

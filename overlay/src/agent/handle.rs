@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::config::LeaseConfig;
-use crate::gossip::{Counters, Event, Holdings, LeaseState, Stranger, check_pods};
+use crate::gossip::{Counters, Event, Holdings, LeaseState, UnauthenticatedPeer, check_pods};
 use crate::pods::{LocalPod, PodError, PodMap};
 use crate::subnet::SubnetMap;
 
@@ -24,7 +24,7 @@ pub struct AgentHandle {
     pub(super) counters: watch::Receiver<Counters>,
     pub(super) storage: watch::Receiver<Option<String>>,
     pub(super) key_trouble: watch::Receiver<Option<String>>,
-    pub(super) strangers: watch::Receiver<Vec<Stranger>>,
+    pub(super) strangers: watch::Receiver<Vec<UnauthenticatedPeer>>,
     pub(super) contact: watch::Receiver<Vec<String>>,
     pub(super) events: Option<mpsc::Receiver<Event>>,
     pub(super) leave: mpsc::Sender<oneshot::Sender<()>>,
@@ -85,7 +85,7 @@ impl AgentHandle {
 
     /// Who has spoken within the last minute with a wrong seal or none, the latest first; a second old at
     /// most.
-    pub fn strangers(&self) -> Vec<Stranger> {
+    pub fn strangers(&self) -> Vec<UnauthenticatedPeer> {
         self.strangers.borrow().clone()
     }
 

@@ -20,7 +20,7 @@ fn agent(dir: &Path, last: u8, seeds: &[&str]) -> AgentConfig {
             underlay_mtu: 1500,
             software: String::new(),
             has_seeds: false,
-            memory: Memory::default(),
+            memory: PersistedState::default(),
         },
         seeds: seeds.iter().map(|seed| (*seed).to_owned()).collect(),
         state_file: dir.join(format!("{last}/gossip.json")),
@@ -270,7 +270,7 @@ fn what_is_saved_is_loaded_by_the_same_node_only() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("gossip.json");
     let id = NodeId([1; 16]);
-    let memory = Memory {
+    let memory = PersistedState {
         counter: 5,
         clock: 6,
         leases: vec![RememberedLease { prefix: "10.244.7.0/24".parse().unwrap(), epoch: 3 }],
@@ -280,5 +280,5 @@ fn what_is_saved_is_loaded_by_the_same_node_only() {
     };
     save(&path, id, &memory).unwrap();
     assert_eq!(load(&path, id).unwrap(), memory);
-    assert_eq!(load(&path, NodeId([2; 16])).unwrap(), Memory::default());
+    assert_eq!(load(&path, NodeId([2; 16])).unwrap(), PersistedState::default());
 }

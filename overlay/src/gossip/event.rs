@@ -7,7 +7,7 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 
 use super::claim::{Release, RememberedLease};
-use super::strangers::Stranger;
+use super::strangers::UnauthenticatedPeer;
 use crate::node_id::NodeId;
 use crate::subnet::Conflict;
 
@@ -118,7 +118,7 @@ pub enum Event {
         seen: SocketAddr,
     },
     /// Somebody speaks without a seal, or with one that this node cannot open.
-    Stranger(Stranger),
+    Stranger(UnauthenticatedPeer),
     /// This process stood still; it may have been declared dead, and asks others what happened.
     Slept {
         /// For how long its clock was not looked at.
@@ -196,8 +196,13 @@ impl LeaseState {
 impl LeaseState {
     /// Whether pods here may talk to other nodes: not before a remembered lease is proven, and not while
     /// another node has this one's id.
-    pub fn is_at_home(&self) -> bool {
+    pub fn may_reach_peers(&self) -> bool {
         !matches!(self, Self::Returning { .. } | Self::Suspended { .. })
+    }
+
+    #[doc(hidden)]
+    pub fn is_at_home(&self) -> bool {
+        self.may_reach_peers()
     }
 
     /// Whether another node has this one's id and keeps it. All pods here are cut off then: their addresses may
@@ -218,7 +223,7 @@ pub struct Holdings {
 
 /// What has to survive a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct PersistedState {
     /// No version or incarnation above this one was used before the restart.
     pub counter: u64,
     /// The highest lease epoch that was ever seen.

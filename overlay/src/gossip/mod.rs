@@ -63,7 +63,7 @@ use self::codec::{Envelope, Message, View};
 pub use self::counters::{Ages, Counters, Refused};
 pub use self::envelope::Protection;
 use self::envelope::{Envelopes, Outgoing};
-pub use self::event::{Event, Holdings, LeaseState, Memory};
+pub use self::event::{Event, Holdings, LeaseState, PersistedState};
 pub(crate) use self::identity::COUNTER_MAX;
 use self::identity::Identity;
 use self::origin::Origin;
@@ -76,8 +76,8 @@ pub use self::record::{
 pub use self::seeds::SEEDS_MAX;
 use self::seeds::Seeds;
 use self::store::Store;
-pub use self::strangers::Stranger;
 use self::strangers::Strangers;
+pub use self::strangers::UnauthenticatedPeer;
 use self::swim::{News, Swim};
 use self::sync::{Limiter, Pull};
 use self::timing::Size;
@@ -87,6 +87,12 @@ use crate::config::{LeaseConfig, Preset};
 use crate::node_id::NodeId;
 use crate::seal::{KeyId, KeyRing, Secrets};
 use crate::subnet::{Conflict, SubnetMap};
+
+#[doc(hidden)]
+pub use self::UnauthenticatedPeer as Stranger;
+
+#[doc(hidden)]
+pub use self::PersistedState as Memory;
 
 /// What all nodes of a network have in common.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,7 +151,7 @@ pub struct LocalNode {
     /// of its own, the node then waits for them before it claims one.
     pub has_seeds: bool,
     /// What it saved before it was restarted.
-    pub memory: Memory,
+    pub memory: PersistedState,
 }
 
 /// This node's part in the gossip.
@@ -187,7 +193,7 @@ pub struct Gossip {
     on_disk: u64,
     /// Whether there is something to save, and what is being saved.
     unsaved: bool,
-    saving: Option<Memory>,
+    saving: Option<PersistedState>,
     /// Since when saving fails.
     disk_trouble: Option<DiskTrouble>,
 
@@ -520,7 +526,7 @@ impl Gossip {
     }
 
     /// Who has spoken lately with a wrong seal or none, the latest first.
-    pub fn strangers(&self) -> Vec<Stranger> {
+    pub fn strangers(&self) -> Vec<UnauthenticatedPeer> {
         self.strangers.recent(self.now)
     }
 
@@ -615,7 +621,7 @@ impl Gossip {
     /// went. There is no more until then, and after a failure only once it is time to try again.
     ///
     /// Sending need not wait for it: what has to be on disk first is not given away before it is.
-    pub fn poll_memory(&mut self) -> Option<Memory> {
+    pub fn poll_memory(&mut self) -> Option<PersistedState> {
         let early = self.disk_trouble.is_some_and(|trouble| self.now < trouble.retry_at);
         if !self.unsaved || self.saving.is_some() || early {
             return None;

@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 
 use super::addresses::{ADDRESSES_MAX, Addresses};
 use super::codec::{self, RecordItem};
-use super::event::{Event, Memory};
+use super::event::{Event, PersistedState};
 use super::identity::COUNTER_MAX;
 use super::record::{GRANTS_MAX, Grant, LeaseRecord, Prefix, RECORD_LEN_MAX, Record};
 use super::timing::FANOUT;
@@ -174,8 +174,8 @@ impl Gossip {
             <= self.on_disk
     }
 
-    pub(super) fn memory(&self) -> Memory {
-        Memory {
+    pub(super) fn memory(&self) -> PersistedState {
+        PersistedState {
             counter: self.reserved,
             clock: self.claims.clock(),
             leases: self.claims.to_save(),
@@ -207,7 +207,7 @@ impl Gossip {
 
     /// Whether this node was started without a memory: it is new, or its disk was lost.
     pub(super) fn has_forgotten(&self) -> bool {
-        self.local.memory == Memory::default()
+        self.local.memory == PersistedState::default()
     }
 
     /// Somebody has sent a record with this node's own id.

@@ -29,7 +29,7 @@ use super::counters::Refused;
 use super::envelope::{Opened, Outgoing, SEALED_PREFIX};
 use super::sync::Limiter;
 use crate::seal::cipher::{HEADER_LEN, Header, NetworkKey, Salt, SessionKey, TAG_LEN};
-use crate::seal::cookie::{Baker, Cookie};
+use crate::seal::cookie::{Cookie, CookieSigner};
 use crate::seal::window::{Verdict, Window};
 use crate::seal::{KeyId, KeyRing, Secrets};
 
@@ -80,7 +80,7 @@ pub(super) struct Sessions {
     /// This node's own session, and the counter of its next datagram.
     own: Salt,
     counter: u64,
-    baker: Baker,
+    baker: CookieSigner,
     sessions: BTreeMap<Salt, Session>,
     peers: BTreeMap<SocketAddr, Peer>,
     peers_max: usize,
@@ -166,7 +166,7 @@ impl Sessions {
             keys_since_ms: 0,
             own: secrets.salt,
             counter: 0,
-            baker: Baker::new(secrets),
+            baker: CookieSigner::new(secrets),
             sessions: BTreeMap::new(),
             peers: BTreeMap::new(),
             // Each node, its former life, and some that are not remembered otherwise.

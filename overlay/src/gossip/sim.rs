@@ -39,7 +39,9 @@ use rand::{Rng, RngExt, SeedableRng};
 use self::clock::Clock;
 use self::history::{Fate, History};
 use super::envelope::{SEALED_PREFIX, look_into};
-use super::{Event, Gossip, GossipConfig, Holdings, LocalNode, Memory, Protection, check_pods};
+use super::{
+    Event, Gossip, GossipConfig, Holdings, LocalNode, PersistedState, Protection, check_pods,
+};
 use crate::config::LeaseConfig;
 use crate::node_id::NodeId;
 use crate::pods::{LocalPod, PodMap};
@@ -117,7 +119,7 @@ struct Node {
     side: u32,
     disk_refuses: bool,
     /// What its disk is writing, and when that is done.
-    writing: Option<(Instant, Memory)>,
+    writing: Option<(Instant, PersistedState)>,
     /// What has arrived while it slept; `None` while it is awake.
     asleep: Option<VecDeque<(SocketAddr, Vec<u8>)>>,
     /// Whether its sleep is too short to count as one.
@@ -248,7 +250,7 @@ impl Network {
             underlay_mtu: 1500,
             software: "weft/0.1.0".to_owned(),
             has_seeds: false,
-            memory: Memory::default(),
+            memory: PersistedState::default(),
         }
     }
 
@@ -343,11 +345,11 @@ impl Network {
 
     /// Takes from a killed node what it had saved.
     pub fn wipe_disk(&mut self, ix: usize) {
-        self.nodes[ix].local.memory = Memory::default();
+        self.nodes[ix].local.memory = PersistedState::default();
     }
 
     /// What a node has saved.
-    pub fn disk(&mut self, ix: usize) -> &mut Memory {
+    pub fn disk(&mut self, ix: usize) -> &mut PersistedState {
         &mut self.nodes[ix].local.memory
     }
 

@@ -11,7 +11,7 @@ use crate::seal::cipher::Header;
 
 /// Somebody whose datagrams are refused for their seal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stranger {
+pub struct UnauthenticatedPeer {
     /// Where its datagrams come from.
     pub address: SocketAddr,
     /// What was wrong with the latest one.
@@ -30,7 +30,7 @@ pub(super) struct Strangers {
 
 #[derive(Debug)]
 struct Seen {
-    stranger: Stranger,
+    stranger: UnauthenticatedPeer,
     last: Instant,
     told: Instant,
 }
@@ -52,7 +52,7 @@ impl Strangers {
         datagram: &[u8],
         reason: Refused,
         now: Instant,
-    ) -> Option<Stranger> {
+    ) -> Option<UnauthenticatedPeer> {
         let sealed = matches!(reason, Refused::Sealed | Refused::UnknownKey | Refused::Unauthentic);
         if !sealed && reason != Refused::Unsealed {
             return None;
@@ -62,7 +62,7 @@ impl Strangers {
             let is_recent = now < *last + MEMORY;
             let is_other = (stranger.reason, stranger.key) != (reason, key);
             let count = if is_recent { stranger.count.saturating_add(1) } else { 1 };
-            *stranger = Stranger { address: from, reason, key, count };
+            *stranger = UnauthenticatedPeer { address: from, reason, key, count };
             *last = now;
             let is_news = !is_recent || is_other && now >= *told + TELL_PAUSE;
             if is_news {
@@ -76,13 +76,13 @@ impl Strangers {
         if self.seen.len() >= STRANGERS_MAX {
             return None;
         }
-        let stranger = Stranger { address: from, reason, key, count: 1 };
+        let stranger = UnauthenticatedPeer { address: from, reason, key, count: 1 };
         self.seen.insert(from, Seen { stranger, last: now, told: now });
         Some(stranger)
     }
 
     /// Those of the last minute, the latest first.
-    pub(super) fn recent(&self, now: Instant) -> Vec<Stranger> {
+    pub(super) fn recent(&self, now: Instant) -> Vec<UnauthenticatedPeer> {
         let mut recent: Vec<_> =
             self.seen.values().filter(|seen| now < seen.last + MEMORY).collect();
         recent.sort_by_key(|seen| std::cmp::Reverse(seen.last));
@@ -90,7 +90,7 @@ impl Strangers {
     }
 }
 
-impl fmt::Display for Stranger {
+impl fmt::Display for UnauthenticatedPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { address, reason, key, count } = self;
         let datagrams = if *count == 1 { "datagram" } else { "datagrams" };

@@ -19,7 +19,7 @@ use super::activity::Activity;
 use super::kernel::path_mtu;
 use super::message::{self, Message, PROBE_LEN_MAX};
 use super::peers::{Outcome, PathTarget, Paths, ProbeCounters};
-use super::probe::{Finding, PathReport};
+use super::probe::{PathEvent, PathReport};
 use super::responder::ReplyQueue;
 use crate::node_id::NodeId;
 use crate::udp::{ProbeSocket, Sent};
@@ -61,7 +61,7 @@ struct Shared {
     state: Mutex<State>,
     /// There are other nodes, or another tunnel.
     changed: Notify,
-    findings: mpsc::Sender<(NodeId, Finding)>,
+    findings: mpsc::Sender<(NodeId, PathEvent)>,
 }
 
 struct State {
@@ -88,7 +88,7 @@ impl PathMonitor {
         counters: Arc<CachePadded<WorkerCounters>>,
         idle_per_s: u32,
         seed: u64,
-    ) -> (Self, mpsc::Receiver<(NodeId, Finding)>) {
+    ) -> (Self, mpsc::Receiver<(NodeId, PathEvent)>) {
         let now = Instant::now();
         let (findings, found) = mpsc::channel(FINDINGS_MAX);
         let state = State {

@@ -12,7 +12,7 @@ use vswitch::port::NodeIx;
 use vswitch::wire::ETHERNET_LEN;
 
 use super::message::{Kind, Message, PROBE_LEN_MAX, REPLY_LEN};
-use super::probe::{BEAT, Finding, PathProbe, PathReport};
+use super::probe::{BEAT, PathEvent, PathProbe, PathReport};
 use super::responder::Reply;
 use crate::node_id::NodeId;
 use crate::subnet::inner_mtu;
@@ -85,7 +85,7 @@ pub struct Paths {
     paths: BTreeMap<NodeId, Path>,
     by_address: BTreeMap<IpAddr, NodeId>,
     next_sweep: Instant,
-    findings: VecDeque<(NodeId, Finding)>,
+    findings: VecDeque<(NodeId, PathEvent)>,
     counters: ProbeCounters,
 }
 
@@ -218,7 +218,7 @@ impl Paths {
     }
 
     /// What has been found out since the last call, the oldest first.
-    pub fn poll_finding(&mut self) -> Option<(NodeId, Finding)> {
+    pub fn poll_finding(&mut self) -> Option<(NodeId, PathEvent)> {
         self.findings.pop_front()
     }
 
@@ -362,7 +362,7 @@ mod tests {
                     None => now += Duration::from_millis(20),
                 }
             };
-            assert_eq!(found, Finding::Down);
+            assert_eq!(found, PathEvent::Down);
             assert!(now - cut <= Duration::from_secs(3), "{nodes} nodes: {:?}", now - cut);
         }
     }

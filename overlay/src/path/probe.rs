@@ -29,6 +29,9 @@ use std::time::{Duration, Instant};
 
 use crate::gossip::UNDERLAY_MTU_MIN;
 
+#[doc(hidden)]
+pub use self::PathEvent as Finding;
+
 /// Pause between beats where there is traffic.
 pub const BEAT: Duration = Duration::from_millis(500);
 
@@ -104,7 +107,7 @@ pub enum Cause {
 
 /// Something was found out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Finding {
+pub enum PathEvent {
     /// Something passes; after how long a time in which nothing did, if it ever did before.
     Up {
         /// `None` for the first time.
@@ -169,7 +172,7 @@ pub struct PathProbe {
     rtt: Rtt,
     losses: Losses,
     back: Option<u16>,
-    findings: VecDeque<Finding>,
+    findings: VecDeque<PathEvent>,
 }
 
 /// A probe that is to be sent.
@@ -412,7 +415,7 @@ impl PathProbe {
                 PathState::Untested | PathState::Up => None,
             };
             self.enter(PathState::Up, at);
-            self.findings.push_back(Finding::Up { after });
+            self.findings.push_back(PathEvent::Up { after });
         }
         if self.search.is_some() {
             self.note_answer(size, at);
@@ -428,7 +431,7 @@ impl PathProbe {
     }
 
     /// What has been found out since the last call, the oldest first.
-    pub fn poll_finding(&mut self) -> Option<Finding> {
+    pub fn poll_finding(&mut self) -> Option<PathEvent> {
         self.findings.pop_front()
     }
 
@@ -573,7 +576,7 @@ impl PathProbe {
         self.search = None;
         self.outbox.clear();
         self.enter(PathState::Down, now);
-        self.findings.push_back(Finding::Down);
+        self.findings.push_back(PathEvent::Down);
         self.next_beat = Some(now + self.beat_pause());
     }
 
@@ -584,7 +587,7 @@ impl PathProbe {
 
     fn set_mtu(&mut self, mtu: u16, cause: Cause) {
         if mtu != self.mtu {
-            self.findings.push_back(Finding::Mtu { from: self.mtu, to: mtu, cause });
+            self.findings.push_back(PathEvent::Mtu { from: self.mtu, to: mtu, cause });
             self.mtu = mtu;
         }
     }

@@ -62,13 +62,13 @@ impl Cookie {
 
 /// Makes cookies and knows them again.
 #[derive(Debug)]
-pub(crate) struct Baker {
+pub(crate) struct CookieSigner {
     key: hmac::Key,
     /// Cookies made earlier are worth nothing any more.
     from: u32,
 }
 
-impl Baker {
+impl CookieSigner {
     pub(crate) fn new(secrets: &Secrets) -> Self {
         Self { key: hmac::Key::new(hmac::HMAC_SHA256, &secrets.cookie), from: 0 }
     }
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn a_cookie_is_for_one_session_at_one_address_for_a_while() {
         let secrets = Secrets::generate().unwrap();
-        let mut baker = Baker::new(&secrets);
+        let mut baker = CookieSigner::new(&secrets);
         let (session, address) = (Salt([1; 16]), "192.0.2.1:7946".parse().unwrap());
         let cookie = baker.bake(session, address, 1000);
         assert_eq!(baker.check(&cookie, session, address, 1000), Some(1000));
@@ -147,7 +147,7 @@ mod tests {
         let mut later = cookie;
         later.0[3] += 1;
         assert_eq!(baker.check(&later, session, address, 1100), None, "changed");
-        let restarted = Baker::new(&Secrets::generate().unwrap());
+        let restarted = CookieSigner::new(&Secrets::generate().unwrap());
         assert_eq!(restarted.check(&cookie, session, address, 1000), None);
         baker.revoke(1000);
         assert_eq!(baker.check(&cookie, session, address, 1000), None);

@@ -257,7 +257,7 @@ fn no_datagram_is_answered_with_more_than_it_has() {
     network.kill(0);
     network.kill(1);
     network.kill(2);
-    network.local(0).memory = overlay::gossip::Memory::default();
+    network.local(0).memory = overlay::gossip::PersistedState::default();
     network.start(0);
     network.run_for(secs(20));
     let (victim, to): (SocketAddr, _) = ("198.18.9.9:7946".parse().unwrap(), network.address(0));

@@ -10,7 +10,7 @@ use crate::common::{Bench, Flow, Kind, NODES, frame_of};
 use overlay::tunnel::source_of;
 use proptest::prelude::*;
 use vswitch::frame::{Frame, Ingress};
-use vswitch::offload::Cut;
+use vswitch::offload::Segmenter;
 use vswitch::port::NodeIx;
 use vswitch::wire::{self, Network};
 
@@ -123,7 +123,7 @@ fn sends_go_to_the_node_that_they_are_for() {
 /// The packets that a frame stands for.
 fn packets_of(frame: &Frame) -> Vec<Vec<u8>> {
     let headers = wire::parse(frame.data()).unwrap();
-    let cut = Cut::new(frame, &headers).unwrap();
+    let cut = Segmenter::new(frame, &headers).unwrap();
     (0..cut.segments())
         .map(|ix| {
             let mut packet = vec![0; cut.segment_len(ix)];

@@ -111,18 +111,23 @@ impl PolicyTables {
     pub fn of(state: &ClusterState, scope: Scope) -> Self {
         let mode = Mode { enforcement: Enforcement::On, ..Mode::default() };
         let mut tables = Self::new(scope, mode);
-        tables.take_up_all(state);
+        tables.apply_all(state);
         tables
     }
 
     /// Applies all pods and policies in `state`.
-    pub fn take_up_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
+    pub fn apply_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
         let delta = Delta {
             pods: state.pods().map(|view| view.id.clone()).collect(),
             policies: Source::keys(state).collect(),
             ..Delta::default()
         };
         self.update(state, &delta)
+    }
+
+    #[doc(hidden)]
+    pub fn take_up_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
+        self.apply_all(state)
     }
 
     /// Returns the most recently built table.

@@ -15,7 +15,7 @@ struct Node {
 
 impl Node {
     fn new(name: &str) -> Self {
-        let place = Place { node: name.into(), ..Place::default() };
+        let place = NodeContext { node: name.into(), ..NodeContext::default() };
         let ranges = ["10.96.0.0/12".parse().unwrap()];
         let pods = ["10.244.0.0/16".parse().unwrap()];
         Self {
@@ -307,7 +307,7 @@ fn host_ports_coexist_with_services() {
     // A host port restored after a restart waits until the Service releases it.
     let (owner, late) =
         (Owner { id: "late".into(), name: "default/late".into() }, vec![port(8080)]);
-    node.table = node.tables.take_up_host_ports(&node.state, &owner, late.clone());
+    node.table = node.tables.restore_host_ports(&node.state, &owner, late.clone());
     let unserved = node.tables.unserved_host_ports("late");
     assert_eq!(unserved.len(), 1);
     assert_eq!(unserved[0].0, late[0]);
@@ -318,7 +318,7 @@ fn host_ports_coexist_with_services() {
     node.table = node.tables.update(&node.state, &delta.services, addresses);
     assert_eq!(node.tables.unserved_host_ports("late"), []);
     assert_eq!(exposed(&mut node), [at(8080), at(8082)]);
-    node.table = node.tables.take_up_host_ports(&node.state, &owner, Vec::new());
+    node.table = node.tables.restore_host_ports(&node.state, &owner, Vec::new());
     node.apply_changes(Vec::new());
     assert_eq!(exposed(&mut node), []);
     assert_eq!(node.tables.exposure().take_changed(), [at(8080), at(8082)].into());

@@ -24,7 +24,7 @@ impl ClusterView {
         owner: &Owner,
         ports: Vec<HostPort>,
     ) {
-        let table = self.service_tables.take_up_host_ports(&self.shared.read(), owner, ports);
+        let table = self.service_tables.restore_host_ports(&self.shared.read(), owner, ports);
         self.set_services(cx, table);
     }
 }

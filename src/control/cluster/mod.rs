@@ -27,7 +27,7 @@ use self::source::SourceState;
 pub use self::write_back::WriteBack;
 use super::context::Context;
 use super::problems::Topic;
-use crate::compile::endpoints::Place;
+use crate::compile::endpoints::NodeContext;
 use crate::compile::exposure::Exposure;
 use crate::compile::facts::Facts;
 use crate::compile::host_ports::Reserved;
@@ -64,7 +64,8 @@ impl ClusterView {
         let services = config.allocation();
         let shared = SharedCluster::new(ClusterState::new(services.clone()));
         let names = dns_place::addresses(&config.dns, &shared.read());
-        let place = Place { node: node.into(), zone: None, balancing: config.services.balancing };
+        let place =
+            NodeContext { node: node.into(), zone: None, balancing: config.services.balancing };
         let service_tables =
             ServiceTables::new(place, &services.ranges, &config.lease.ranges, names)
                 .with_reserved(reserved_ports(config));

@@ -93,7 +93,7 @@ impl NodeState {
         phase: LeasePhase,
         ipam: &Ipam,
     ) {
-        cx.dirty.tables |= !(self.lease.phase.is_at_home() && phase.is_at_home());
+        cx.dirty.tables |= !(self.lease.phase.may_reach_peers() && phase.may_reach_peers());
         cx.dirty.announcements = true;
         self.lease.phase = phase;
         self.lease.unsaved = None;

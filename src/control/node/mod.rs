@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
-use overlay::path::probe::Finding;
+use overlay::path::probe::PathEvent;
 use overlay::subnet::SubnetMap;
 use overlay::tunnel::TunnelStatus;
 use overlay::underlay::Underlay;
@@ -54,7 +54,7 @@ pub(super) struct NodeState {
     path_events: Option<PathEvents>,
 }
 
-type PathEvents = mpsc::Receiver<(NodeId, Finding)>;
+type PathEvents = mpsc::Receiver<(NodeId, PathEvent)>;
 
 impl NodeState {
     /// Starts with the lease of the previous run, which gossip has yet to confirm.
@@ -98,7 +98,7 @@ impl NodeState {
     /// Returns the peers for the switch's tables, and the destinations that are in their restart
     /// grace period. Also updates the targets of the path monitor.
     pub(super) fn peers(&mut self, cx: &mut Context, now: Instant) -> (Vec<Peer>, Awaited) {
-        let may_reach_peers = self.lease.phase.is_at_home();
+        let may_reach_peers = self.lease.phase.may_reach_peers();
         let own_mtu = self.underlay.as_ref().map_or(0, |underlay| underlay.mtu);
         let peers = match &self.underlay {
             Some(_) if may_reach_peers => self.map.peers(cx.identity.id, own_mtu),

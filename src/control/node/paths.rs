@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use overlay::node_id::NodeId;
 use overlay::path::peers::PathTarget;
-use overlay::path::probe::{Finding, PathReport, PathState};
+use overlay::path::probe::{PathEvent, PathReport, PathState};
 use overlay::subnet::{Member, Profile, inner_mtu};
 use vswitch::tables::Peer;
 
@@ -24,18 +24,18 @@ impl NodeState {
         &self,
         cx: &mut Context,
         id: NodeId,
-        finding: Finding,
+        finding: PathEvent,
     ) {
         let Some(member) = self.map.reachable(cx.identity.id).find(|member| member.id == id) else {
             return;
         };
         let (name, to) = (member.name.clone(), member.underlay);
         match finding {
-            Finding::Down => {
+            PathEvent::Down => {
                 let problem = describe_down(member);
                 cx.diagnostics.raise(Topic::Data(to), problem);
             }
-            Finding::Up { after: None } => {
+            PathEvent::Up { after: None } => {
                 let text = format!("data passes to node {name}");
                 cx.diagnostics.events.emit(
                     Code::PathUp,
@@ -43,7 +43,7 @@ impl NodeState {
                     &[("node", &name), ("address", &to)],
                 );
             }
-            Finding::Up { after: Some(after) } => {
+            PathEvent::Up { after: Some(after) } => {
                 cx.diagnostics.problems.remove(&Topic::Data(to));
                 let text = format!("data passes to node {name} again, after {after:.1?}");
                 cx.diagnostics.events.emit(
@@ -52,7 +52,7 @@ impl NodeState {
                     &[("node", &name), ("address", &to)],
                 );
             }
-            Finding::Mtu { from, to: mtu, .. } => {
+            PathEvent::Mtu { from, to: mtu, .. } => {
                 tracing::debug!(from, mtu, "the path to node {name} ({to}) carries another length");
                 self.report_path_mtu(cx, id);
                 cx.dirty.tables = true;

@@ -138,7 +138,7 @@ impl LocalPods {
                             let ends = [connection.source.0, connection.destination.0];
                             ends.iter().any(|end| pod.addresses.contains(end))
                         });
-                        connections::take_up(tables, flows, own, Instant::now());
+                        connections::adopt(tables, flows, own, Instant::now());
                     }
                     Err(error) => tracing::warn!(
                         %attachment,

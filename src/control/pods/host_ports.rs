@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ipam::{Allocation, Attachment, Record, Wish};
+use ipam::{AddressRequest, Allocation, Attachment, Record};
 use overlay::interfaces::interfaces;
 use vswitch::service::Protocol;
 
@@ -65,7 +65,7 @@ impl LocalPods {
             let Allocation { attachment: theirs, mut record, .. } = former;
             tracing::info!(from = %theirs, to = %attachment, "host ports are taken back: their pod is gone");
             record.extras.host_ports.clear();
-            let former = self.ipam.allocate(&theirs, record, &Wish::default())?;
+            let former = self.ipam.allocate(&theirs, record, &AddressRequest::default())?;
             apply(cx, cluster, &former)?;
         }
         Ok(())

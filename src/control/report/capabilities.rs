@@ -23,7 +23,7 @@ use vswitch::port::GsoFallback;
 
 use super::View;
 use crate::api::FallbackCount;
-use crate::api::capability::{Capability, CapabilityName, Place};
+use crate::api::capability::{Capability, CapabilityName, CapabilityScope};
 use crate::control::pods::device::Device;
 use crate::control::pods::{Attached, PortCounts};
 use crate::host::big_tcp::{NotTaken, Probed};
@@ -59,7 +59,7 @@ impl Off {
 /// The capabilities of one place, as they are found.
 struct List<'a> {
     list: &'a mut Vec<Capability>,
-    at: Place,
+    at: CapabilityScope,
     port: Option<String>,
     opened: Instant,
     now: Instant,
@@ -91,19 +91,22 @@ impl View<'_> {
         let mut list = Vec::new();
         if let Some(tunnel) = self.node.tunnel() {
             let opened = tunnel.opened();
-            let mut list = List { list: &mut list, at: Place::Tunnel, port: None, opened, now };
+            let mut list =
+                List { list: &mut list, at: CapabilityScope::Tunnel, port: None, opened, now };
             self.add_tunnel(tunnel, &mut list);
         }
         if let Some(host) = self.host.device() {
             let opened = host.opened();
-            let mut list = List { list: &mut list, at: Place::Host, port: None, opened, now };
+            let mut list =
+                List { list: &mut list, at: CapabilityScope::Host, port: None, opened, now };
             add_tap(host.tap(), &mut list);
         }
         for allocation in self.pods.ipam().iter() {
             let Some(attached) = self.pods.attached().get(&allocation.attachment) else { continue };
             let port = Some(self.pod(allocation).title());
             let Attached { opened, device, .. } = attached;
-            let mut list = List { list: &mut list, at: Place::Port, port, opened: *opened, now };
+            let mut list =
+                List { list: &mut list, at: CapabilityScope::Port, port, opened: *opened, now };
             match device {
                 Device::Tap { tap, .. } => {
                     add_tap(tap, &mut list);
@@ -121,11 +124,12 @@ impl View<'_> {
     pub(super) fn fallbacks(&self) -> Vec<FallbackCount> {
         let PortCounts { gso_fallbacks, big_tcp_fallbacks: chains, .. } = self.pods.counts();
         let counts = [
-            (CapabilityName::UdpGso, Place::Tunnel, self.node.gso_fallbacks()),
-            (CapabilityName::GsoWrite, Place::Host, self.host.gso_fallbacks()),
-            (CapabilityName::GsoWrite, Place::Port, gso_fallbacks),
+            (CapabilityName::UdpGso, CapabilityScope::Tunnel, self.node.gso_fallbacks()),
+            (CapabilityName::GsoWrite, CapabilityScope::Host, self.host.gso_fallbacks()),
+            (CapabilityName::GsoWrite, CapabilityScope::Port, gso_fallbacks),
         ];
-        let chains = LONG_FRAMES.iter().zip(chains).map(|((_, name), n)| (*name, Place::Port, n));
+        let chains =
+            LONG_FRAMES.iter().zip(chains).map(|((_, name), n)| (*name, CapabilityScope::Port, n));
         (counts.into_iter().chain(chains))
             .map(|(name, at, count)| FallbackCount { name, at, count })
             .collect()
@@ -385,7 +389,8 @@ mod tests {
         let opened = Instant::now();
         let at = |secs| opened + Duration::from_secs(secs);
         let mut found = Vec::new();
-        let mut list = List { list: &mut found, at: Place::Host, port: None, opened, now: at(100) };
+        let mut list =
+            List { list: &mut found, at: CapabilityScope::Host, port: None, opened, now: at(100) };
         list.add(CapabilityName::TapTso, None, None);
         list.add(CapabilityName::TapUso, None, Some(Off::old_kernel("refused", "6.2")));
         let refused = GsoFallback { kind: GsoKind::Udp, since: at(90), next_try: at(99) };
@@ -408,8 +413,13 @@ mod tests {
         let at = |secs| opened + Duration::from_secs(secs);
         let told = |probed: &Probed, refused: &[GsoFallback]| {
             let mut found = Vec::new();
-            let mut list =
-                List { list: &mut found, at: Place::Port, port: None, opened, now: at(100) };
+            let mut list = List {
+                list: &mut found,
+                at: CapabilityScope::Port,
+                port: None,
+                opened,
+                now: at(100),
+            };
             add_long_frames(refused, probed, &mut list);
             assert_eq!(
                 found.iter().map(|found| found.name).collect::<Vec<_>>(),

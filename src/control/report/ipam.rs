@@ -1,7 +1,7 @@
 //! The report of allocated, quarantined and reserved pod addresses.
 
 use super::View;
-use crate::api::ipam::{HeldAddress, IpamPool, IpamReport, KeptAddress, RestingAddress};
+use crate::api::ipam::{HeldAddress, IpamPool, IpamReport, KeptAddress, QuarantinedAddress};
 use crate::control::context::now_unix_s;
 use crate::control::pods::device;
 
@@ -33,7 +33,7 @@ impl View<'_> {
         let mut held: Vec<_> = held.collect();
         held.sort_by_key(|held| held.address);
         let resting =
-            self.pods.ipam().resting(now).map(|(address, resting, free_in_s)| RestingAddress {
+            self.pods.ipam().resting(now).map(|(address, resting, free_in_s)| QuarantinedAddress {
                 address,
                 container_id: resting.attachment.container_id.clone(),
                 ifname: resting.attachment.ifname.clone(),

@@ -9,7 +9,7 @@ mod services;
 use std::time::Instant;
 
 use ::ipam::{Allocation, PortKind};
-use overlay::gossip::{Refused, Stranger};
+use overlay::gossip::{Refused, UnauthenticatedPeer};
 use overlay::path::peers::ProbeCounters;
 use overlay::subnet::{Claim, MemberState};
 use vswitch::mac::Mac;
@@ -30,7 +30,7 @@ use crate::api::{
     PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
 };
 use crate::dns::report::DnsStatus;
-use crate::explain::world::World;
+use crate::explain::world::Topology;
 use crate::explain::{self, Explained, Known, Query};
 
 /// Senders with a wrong seal that are listed as problems.
@@ -148,7 +148,7 @@ impl View<'_> {
     fn seal_problems(&self) -> impl Iterator<Item = (ProblemTopic, String)> {
         let insecure = self.cx.config.overlay.insecure.then(|| INSECURE.to_owned());
         // Damage happens; somebody who cannot do it right does not stop.
-        let lasting = |stranger: &&Stranger| {
+        let lasting = |stranger: &&UnauthenticatedPeer| {
             stranger.reason != Refused::Unauthentic || stranger.count >= DAMAGED_MIN
         };
         let strangers =
@@ -179,7 +179,7 @@ impl View<'_> {
 
     pub(super) fn explain(&self, query: &Query) -> Result<Explained, String> {
         let state = self.cluster.shared().read();
-        let mut world = World::of_map(self.node.map(), &state);
+        let mut world = Topology::of_map(self.node.map(), &state);
         world.add(&self.cx.identity.name);
         let tables = self.engine.tables();
         explain::explain(

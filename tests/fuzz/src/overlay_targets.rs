@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use overlay::config::LeaseConfig;
 use overlay::gossip::sim::{self, Network};
-use overlay::gossip::{Gossip, GossipConfig, LocalNode, Memory, Protection};
+use overlay::gossip::{Gossip, GossipConfig, LocalNode, PersistedState, Protection};
 use overlay::memory_file;
 use overlay::node_id::NodeId;
 use overlay::path::message::{self, Kind, REPLY_LEN};
@@ -284,7 +284,7 @@ fn local_node(ix: u8) -> LocalNode {
         underlay_mtu: 1500,
         software: String::new(),
         has_seeds: false,
-        memory: Memory::default(),
+        memory: PersistedState::default(),
     }
 }
 

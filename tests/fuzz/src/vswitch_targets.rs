@@ -8,7 +8,7 @@ use vswitch::config::Config;
 use vswitch::counters::Counters;
 use vswitch::frame::{Batch, Frame, Ingress, Pool};
 use vswitch::mac::Mac;
-use vswitch::offload::{self, Coalescer, Cut, Options, VnetHeader};
+use vswitch::offload::{self, Coalescer, Options, Segmenter, VnetHeader};
 use vswitch::pipeline::switch::Switch;
 use vswitch::port::{Context, NodeIx, PortIx};
 use vswitch::service::{
@@ -246,7 +246,7 @@ fn next_packet(input: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn cut_all(frame: &Frame, headers: &Headers) -> Vec<Vec<u8>> {
-    let cut = Cut::new(frame, headers).expect("the meta data fits the frame");
+    let cut = Segmenter::new(frame, headers).expect("the meta data fits the frame");
     (0..cut.segments())
         .map(|ix| {
             let mut packet = vec![0; cut.segment_len(ix)];

@@ -6,7 +6,7 @@ use conf::NodeConfig;
 use conf::cluster::ClusterState;
 use conf::cluster::parse::parse;
 use conf::source::Directory;
-use vswitch::policy::{Question, Traffic, judge};
+use vswitch::policy::{Question, Traffic, evaluate};
 use vswitch::service::Protocol;
 use weft::compile::policies::{Mode, PolicyTables, Scope};
 use weft::policy::{add_addresses, is_own_node};
@@ -46,8 +46,8 @@ pub fn policies(input: &[u8]) {
             for traffic in traffic {
                 let is_own_node = is_own_node(&state, *from, *to);
                 let question = Question { from: *from, to: *to, traffic, is_own_node };
-                let by_changes = judge(tables.table(), &question).passes();
-                assert_eq!(by_changes, judge(fresh.table(), &question).passes(), "{question:?}");
+                let by_changes = evaluate(tables.table(), &question).passes();
+                assert_eq!(by_changes, evaluate(fresh.table(), &question).passes(), "{question:?}");
                 assert!(by_changes || from != to, "{question:?}");
             }
         }

@@ -13,7 +13,7 @@ use conf::cluster::ClusterState;
 use conf::cluster::parse::parse;
 use conf::source::Directory;
 use serde_json::Value;
-use vswitch::policy::{Enforcement, Question, Traffic, judge};
+use vswitch::policy::{Enforcement, Question, Traffic, evaluate};
 use vswitch::service::Protocol;
 use weft::compile::policies::{Mode, PolicyTables, Scope};
 use weft::policy::is_own_node;
@@ -78,7 +78,7 @@ fn allows(
         Some((name, port)) => Traffic::Port { protocol: protocol(name), port },
     };
     let is_own_node = is_own_node(state, from, to);
-    judge(tables.table(), &Question { from, to, traffic, is_own_node }).passes()
+    evaluate(tables.table(), &Question { from, to, traffic, is_own_node }).passes()
 }
 
 #[test]

@@ -11,7 +11,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use vswitch::frame::FRAME_LEN_MAX;
 use vswitch::mac::Mac;
 use vswitch::verdict::Reason;
-use weft::sim::{Cluster, Family, Faults, Node, Offence, Pod};
+use weft::sim::{Cluster, Family, Faults, Node, Pod, RejectedDatagram};
 
 /// Two nodes with a pod each; the second is under attack.
 struct Scene {
@@ -68,7 +68,7 @@ impl Scene {
         packets_at(&mut self.cluster, self.far).len()
     }
 
-    fn offences(&mut self) -> Vec<Offence> {
+    fn offences(&mut self) -> Vec<RejectedDatagram> {
         self.cluster.take_offences(self.victim)
     }
 }
@@ -79,7 +79,7 @@ fn who_is_no_member_is_refused_and_told_of() {
     let stranger = SocketAddr::from(STRANGER);
     let datagram = vxlan(&scene.frame());
     assert_eq!(scene.send(stranger, &datagram), Some(Reason::VxlanNotMember));
-    let offence = Offence { from: stranger, reason: Reason::VxlanNotMember };
+    let offence = RejectedDatagram { from: stranger, reason: Reason::VxlanNotMember };
     assert_eq!(scene.offences(), [offence]);
     assert_eq!(scene.arrived(), 0);
     // The same from a member arrives.
@@ -123,7 +123,7 @@ fn a_member_sends_only_what_its_lease_and_its_own_address_cover() {
         assert_eq!(scene.send(member, &datagram), Some(Reason::VxlanSource), "{source}");
         // The operator is told who it was.
         let from = scene.cluster.vxlan_address(scene.member);
-        assert_eq!(scene.offences(), [Offence { from, reason: Reason::VxlanSource }]);
+        assert_eq!(scene.offences(), [RejectedDatagram { from, reason: Reason::VxlanSource }]);
     }
     assert_eq!(scene.arrived(), 0);
     for source in own {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::support::*;
 use overlay::config::LeaseConfig;
-use overlay::gossip::{Event, Memory};
+use overlay::gossip::{Event, PersistedState};
 use overlay::subnet::MemberState;
 use vswitch::verdict::Reason;
 use weft::sim::{Cluster, Family, Faults, Node, NodeOptions, Pod, PodError, TraceEvent};
@@ -150,7 +150,7 @@ fn of_two_holders_of_one_lease_one_takes_another() {
         let nodes = cluster.nodes();
         let stolen = cluster.leases(nodes[1]);
         cluster.kill(nodes[2]);
-        let memory: Memory = cluster.memory(nodes[1]).clone();
+        let memory: PersistedState = cluster.memory(nodes[1]).clone();
         cluster.memory(nodes[2]).leases = memory.leases;
         cluster.partition(&nodes[..2], &nodes[2..]);
         cluster.start(nodes[2]);

@@ -97,7 +97,7 @@ impl History {
     }
 
     /// Whether a pod has an address out of a lease that its node holds now.
-    fn is_at_home(&self, pod: Pod) -> bool {
+    fn may_reach_peers(&self, pod: Pod) -> bool {
         let leases = self.cluster.leases(self.cluster.node_of(pod));
         let addresses = self.cluster.addresses(pod.into());
         addresses.iter().all(|address| leases.iter().any(|lease| lease.contains(*address)))
@@ -119,7 +119,7 @@ impl History {
         assert_eq!(self.cluster.running(), nodes, "seed {seed}");
         for pod in self.cluster.pods() {
             assert!(
-                self.is_at_home(pod),
+                self.may_reach_peers(pod),
                 "seed {seed}: a node lost its lease\n{}",
                 self.cluster.picture()
             );

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use vswitch::frame::{BATCH_MAX, Batch, Frame, Ingress, Pool};
-use vswitch::offload::{Coalescer, Cut, Options};
+use vswitch::offload::{Coalescer, Options, Segmenter};
 use vswitch::port::NodeIx;
 use vswitch::wire;
 
@@ -49,7 +49,7 @@ pub fn workloads() -> Vec<Workload> {
 /// Segments a frame into wire packets.
 pub fn packets_of(frame: &Frame) -> Vec<Vec<u8>> {
     let headers = wire::parse(frame.data()).unwrap();
-    let cut = Cut::new(frame, &headers).unwrap();
+    let cut = Segmenter::new(frame, &headers).unwrap();
     (0..cut.segments())
         .map(|ix| {
             let mut packet = vec![0; cut.segment_len(ix)];
@@ -69,7 +69,7 @@ impl Round for Cutting {
 
     fn run(&mut self) {
         let headers = wire::parse(self.frame.data()).unwrap();
-        let cut = Cut::new(&self.frame, &headers).unwrap();
+        let cut = Segmenter::new(&self.frame, &headers).unwrap();
         assert_eq!(cut.segments(), SEGMENTS);
         for ix in 0..SEGMENTS {
             black_box(cut.write(ix, black_box(&mut self.packet)));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 
 use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress};
-use crate::offload::{self, Chain, Cut, VnetHeader};
+use crate::offload::{self, Chain, Segmenter, VnetHeader};
 use crate::port::{Context, GsoFallback, PortIx};
 use crate::verdict::Reason;
 use crate::wire;
@@ -157,7 +157,7 @@ fn send_cut(
 ) {
     let headers = wire::parse(frame.data());
     let cut = match &headers {
-        Ok(headers) => Cut::new(&frame, headers),
+        Ok(headers) => Segmenter::new(&frame, headers),
         Err(reason) => Err(*reason),
     };
     let cut = match cut {

@@ -75,11 +75,16 @@ impl FlowTable {
 
     /// Tracks an existing TCP connection that is not to a Service. Policies have yet to evaluate
     /// it. A connection that is already tracked keeps its direction.
-    pub fn take_up(&self, connection: &Tuple, now: Instant) {
+    pub fn adopt(&self, connection: &Tuple, now: Instant) {
         let new = NewFlow { admitted: None, ..NewFlow::plain(*connection, BEFORE, BEFORE) };
         debug_assert!(new.service == PLAIN, "adopted connections are not translated");
         let seen = Seen::REPLIED.with(Seen::CONFIRMED);
         self.go_on(&new, &connection.inverse(), seen, self.ticks(now));
+    }
+
+    #[doc(hidden)]
+    pub fn take_up(&self, connection: &Tuple, now: Instant) {
+        self.adopt(connection, now);
     }
 
     /// Tracks a direct connection to an endpoint whose replies were mistaken for those of a Service

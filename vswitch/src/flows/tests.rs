@@ -310,7 +310,7 @@ fn few_clients_cannot_fill_table() {
 fn service_flow_replaces_adopted_endpoint_flow() {
     let table = table(1024);
     let adopted = Tuple { destination: (address(9), 8080), ..original(1, 40_000) };
-    table.take_up(&adopted, Instant::now());
+    table.adopt(&adopted, Instant::now());
     let served = table.insert(&new(original(1, 40_000), 9, None), Ticks(0)).unwrap();
     assert_eq!(served.to(), adopted, "the port is the same");
     assert_eq!(table.find(&adopted, Ticks(0)), None);

@@ -13,7 +13,7 @@ use crate::wire::{
 /// All lengths are known up front, so a caller can lay out the packets in one buffer. A non-GSO
 /// frame yields one packet, with its checksum completed if needed. Padding is removed.
 #[derive(Debug)]
-pub struct Cut<'a> {
+pub struct Segmenter<'a> {
     frame: &'a [u8],
     headers_len: usize,
     /// Payload bytes in every packet but the last.
@@ -31,7 +31,7 @@ enum Work {
     Udp(Ip),
 }
 
-impl<'a> Cut<'a> {
+impl<'a> Segmenter<'a> {
     /// Prepares to segment `frame`. `headers` is the result of [`crate::wire::parse`] for it.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl<'a> Cut<'a> {
     /// Writes packet `ix` to the start of `to` and returns its length.
     ///
     /// # Panics
-    /// If there is no such packet, or `to` is shorter than [`Cut::segment_len`].
+    /// If there is no such packet, or `to` is shorter than [`Segmenter::segment_len`].
     pub fn write(&self, ix: usize, to: &mut [u8]) -> usize {
         let payload = self.payload(ix);
         let len = self.headers_len + payload.len();
@@ -110,7 +110,7 @@ impl<'a> Cut<'a> {
             Work::Nothing => {}
             Work::Complete { start, offset } => {
                 let result = checksum::complete_partial(to, start, offset);
-                debug_assert!(result.is_ok(), "validated in Cut::new");
+                debug_assert!(result.is_ok(), "validated in Segmenter::new");
             }
             Work::Tcp(ip) => {
                 write_ip(to, &ip, ix);

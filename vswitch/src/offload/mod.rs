@@ -17,8 +17,11 @@ mod vnet;
 
 pub use chain::{CHAIN_MAX, Chain, LongFrames};
 pub use coalesce::{Coalescer, Options, UDP_SEGMENTS_MAX};
-pub use cut::Cut;
+pub use cut::Segmenter;
 pub use vnet::{VnetHeader, decode, encode};
+
+#[doc(hidden)]
+pub use self::Segmenter as Cut;
 
 /// Maximum number of packets in a GSO frame.
 ///

@@ -10,10 +10,13 @@ use crate::flows::{FlowProtocol, FlowTable, Tuple};
 use crate::service::{Class, Decision, Protocol, Target, decide};
 use crate::tables::Tables;
 
+#[doc(hidden)]
+pub use self::adopt as take_up;
+
 /// Tracks `connections`, given as client-to-server tuples, so that policies are evaluated in that
 /// direction. Skips connections that are already tracked, and connections to Services, which are
 /// load balanced again on the client's next segment.
-pub fn take_up(
+pub fn adopt(
     tables: &Tables,
     flows: &FlowTable,
     connections: impl IntoIterator<Item = Tuple>,
@@ -26,7 +29,7 @@ pub fn take_up(
         if protocol == FlowProtocol::Tcp
             && matches!(decide(tables, class, client, target), Decision::Pass)
         {
-            flows.take_up(&connection, now);
+            flows.adopt(&connection, now);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use crate::frame::{Checksum, Frame, Ingress};
-use crate::offload::Cut;
+use crate::offload::Segmenter;
 use crate::verdict::Reason;
 use crate::wire::{
     ETHERNET_LEN, Fragment, Headers, Ip, Transport, checksum, ethernet, icmp, ipv4, ipv6,
@@ -116,7 +116,7 @@ pub fn copy_first_packet(
     headers: &Headers,
     quote: &mut Frame,
 ) -> Result<(), Reason> {
-    let cut = Cut::new(frame, headers)?;
+    let cut = Segmenter::new(frame, headers)?;
     quote.set_len(cut.segment_len(0));
     cut.write(0, quote.data_mut());
     Ok(())

@@ -40,8 +40,8 @@ use crate::pipeline::nat;
 use crate::pipeline::service::{Translated, fragment_key};
 use crate::policy::denial::Denial;
 use crate::policy::{
-    Direction, Established, PolicyTable, Question, Ruling, Traffic, Why, judge_egress,
-    judge_ingress,
+    Direction, DirectionVerdict, Established, PolicyTable, Question, Traffic, Why, evaluate_egress,
+    evaluate_ingress,
 };
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
@@ -83,15 +83,16 @@ struct Ends {
 /// The verdicts for the directions that this node enforces.
 #[derive(Debug, Clone, Copy)]
 struct Sides<'t> {
-    egress: Option<Ruling<'t>>,
-    ingress: Option<Ruling<'t>>,
+    egress: Option<DirectionVerdict<'t>>,
+    ingress: Option<DirectionVerdict<'t>>,
     /// Whether the verdict depends on a pod that is not known yet.
     is_pending: bool,
 }
 
 impl Sides<'_> {
     fn verdict(&self) -> Result<(), Reason> {
-        let denies = |side: &Option<Ruling<'_>>| side.is_some_and(|ruling| !ruling.passes());
+        let denies =
+            |side: &Option<DirectionVerdict<'_>>| side.is_some_and(|ruling| !ruling.passes());
         if self.is_pending {
             Err(Reason::PolicyPending)
         } else if denies(&self.egress) {
@@ -342,8 +343,8 @@ impl<'t> Stage<'t> {
             || (to_elsewhere && policies.subject(ends.to).is_none())
             || (from_elsewhere && policies.subject(ends.from).is_none());
         Sides {
-            egress: asks_egress.then(|| judge_egress(policies, &question)),
-            ingress: asks_ingress.then(|| judge_ingress(policies, &question)),
+            egress: asks_egress.then(|| evaluate_egress(policies, &question)),
+            ingress: asks_ingress.then(|| evaluate_ingress(policies, &question)),
             is_pending,
         }
     }
@@ -375,7 +376,13 @@ impl<'t> Stage<'t> {
         }
     }
 
-    fn push_denial(&self, ends: &Ends, direction: Direction, ruling: &Ruling<'_>, packets: u64) {
+    fn push_denial(
+        &self,
+        ends: &Ends,
+        direction: Direction,
+        ruling: &DirectionVerdict<'_>,
+        packets: u64,
+    ) {
         let of = |address| self.policies().subject(address).map(Arc::clone);
         let (own, peer) = match direction {
             Direction::Egress => (ends.from, ends.to),

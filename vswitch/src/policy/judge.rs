@@ -37,14 +37,14 @@ pub struct Question {
 
 /// The policy verdict for both directions.
 #[derive(Debug, Clone, Copy)]
-pub struct Judgement<'t> {
+pub struct PolicyVerdict<'t> {
     /// The verdict of the sender's egress rules.
-    pub egress: Ruling<'t>,
+    pub egress: DirectionVerdict<'t>,
     /// The verdict of the receiver's ingress rules.
-    pub ingress: Ruling<'t>,
+    pub ingress: DirectionVerdict<'t>,
 }
 
-impl Judgement<'_> {
+impl PolicyVerdict<'_> {
     /// Whether the traffic is forwarded: each direction allows it or is in audit mode.
     pub fn passes(&self) -> bool {
         self.egress.passes() && self.ingress.passes()
@@ -53,7 +53,7 @@ impl Judgement<'_> {
 
 /// The policy verdict for one direction.
 #[derive(Debug, Clone, Copy)]
-pub struct Ruling<'t> {
+pub struct DirectionVerdict<'t> {
     /// Whether the rules deny the traffic.
     pub is_denied: bool,
     /// Whether the denial is only counted, in audit mode.
@@ -83,14 +83,14 @@ pub enum Why<'t> {
     NotIsolated,
 }
 
-impl Ruling<'_> {
+impl DirectionVerdict<'_> {
     /// Whether the traffic is forwarded.
     pub fn passes(&self) -> bool {
         !self.is_denied || self.is_audited
     }
 
-    const fn accepted(why: Why<'_>) -> Ruling<'_> {
-        Ruling { is_denied: false, is_audited: false, isolating: &[], passed: None, why }
+    const fn accepted(why: Why<'_>) -> DirectionVerdict<'_> {
+        DirectionVerdict { is_denied: false, is_audited: false, isolating: &[], passed: None, why }
     }
 
     /// Updates the rule and policy counters. `packets` is added to them on a denial.
@@ -116,17 +116,20 @@ impl Ruling<'_> {
 }
 
 /// Evaluates both the sender's egress rules and the receiver's ingress rules.
-pub fn judge<'t>(table: &'t PolicyTable, question: &Question) -> Judgement<'t> {
-    Judgement { egress: judge_egress(table, question), ingress: judge_ingress(table, question) }
+pub fn evaluate<'t>(table: &'t PolicyTable, question: &Question) -> PolicyVerdict<'t> {
+    PolicyVerdict {
+        egress: evaluate_egress(table, question),
+        ingress: evaluate_ingress(table, question),
+    }
 }
 
 /// Evaluates only the sender's egress rules, as its node does.
-pub fn judge_egress<'t>(table: &'t PolicyTable, question: &Question) -> Ruling<'t> {
+pub fn evaluate_egress<'t>(table: &'t PolicyTable, question: &Question) -> DirectionVerdict<'t> {
     judge_side(table, Direction::Egress, question.from, question.to, question)
 }
 
 /// Evaluates only the receiver's ingress rules, as its node does.
-pub fn judge_ingress<'t>(table: &'t PolicyTable, question: &Question) -> Ruling<'t> {
+pub fn evaluate_ingress<'t>(table: &'t PolicyTable, question: &Question) -> DirectionVerdict<'t> {
     judge_side(table, Direction::Ingress, question.to, question.from, question)
 }
 
@@ -136,17 +139,17 @@ fn judge_side<'t>(
     own: IpAddr,
     peer: IpAddr,
     question: &Question,
-) -> Ruling<'t> {
+) -> DirectionVerdict<'t> {
     let subject = table.subject(own);
     let rules = subject.and_then(|subject| Some((subject, subject.rules(direction)?)));
-    let Some((subject, rules)) = rules else { return Ruling::accepted(Why::NoRules) };
+    let Some((subject, rules)) = rules else { return DirectionVerdict::accepted(Why::NoRules) };
     let isolating = rules.isolating();
     let other: Option<&Arc<Subject>> = table.subject(peer);
     if own == peer || other.is_some_and(|other| Arc::ptr_eq(subject, other)) {
-        return Ruling { isolating, ..Ruling::accepted(Why::Itself) };
+        return DirectionVerdict { isolating, ..DirectionVerdict::accepted(Why::Itself) };
     }
     if question.is_own_node {
-        return Ruling { isolating, ..Ruling::accepted(Why::OwnNode) };
+        return DirectionVerdict { isolating, ..DirectionVerdict::accepted(Why::OwnNode) };
     }
     let nothing = BitSet::default();
     let selectors = other.map_or(&nothing, |other| &*other.selectors);
@@ -158,5 +161,5 @@ fn judge_side<'t>(
     };
     let is_audited = subject.audit || table.enforcement() == Enforcement::Audit;
     let passed = found.passed.map(|rule| &rule.name);
-    Ruling { is_denied, is_audited: is_denied && is_audited, isolating, passed, why }
+    DirectionVerdict { is_denied, is_audited: is_denied && is_audited, isolating, passed, why }
 }

@@ -4,14 +4,14 @@
 //!   RuleSetSpec … ──► RuleSet ──► Subject … ──► PolicyTableBuilder ──► Arc<PolicyTable> ──► Tables
 //!   (one pod, one direction)      (one pod)                                 │
 //!                                                                           ▼
-//!   Question (from, to, traffic) ─────────────────────────────────────►   judge ──► Judgement
+//!   Question (from, to, traffic) ─────────────────────────────────────►   judge ──► PolicyVerdict
 //! ```
 //!
 //! This module is independent of Kubernetes objects. The caller parses them, matches labels and
 //! resolves named ports. A *selector* is an opaque number for a predicate that a pod may match; the
 //! caller assigns the numbers and their meaning.
 //!
-//! [`judge()`] is the only evaluator, shared by the data path, explanations and connectivity
+//! [`evaluate()`] is the only evaluator, shared by the data path, explanations and connectivity
 //! matrices. The tiers are those of the Network Policy API (`policy.networking.k8s.io`):
 //!
 //! | tier | rules | afterwards |
@@ -36,12 +36,30 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 
 pub use bits::{BitSet, SelectorIx};
-pub use judge::{Judgement, Question, Ruling, Traffic, Why, judge, judge_egress, judge_ingress};
+pub use judge::{
+    DirectionVerdict, PolicyVerdict, Question, Traffic, Why, evaluate, evaluate_egress,
+    evaluate_ingress,
+};
 pub use name::{Counts, Direction, Policy, PolicyName, RuleName, Tier};
 pub use rules::{Found, Match, RuleSet};
 pub use table::{Enforcement, Established, PolicyTable, PolicyTableBuilder, Subject};
 
 use crate::service::Protocol;
+
+#[doc(hidden)]
+pub use self::PolicyVerdict as Judgement;
+
+#[doc(hidden)]
+pub use self::DirectionVerdict as Ruling;
+
+#[doc(hidden)]
+pub use self::evaluate as judge;
+
+#[doc(hidden)]
+pub use self::evaluate_egress as judge_egress;
+
+#[doc(hidden)]
+pub use self::evaluate_ingress as judge_ingress;
 
 /// All rules for one pod in one direction.
 #[derive(Debug, Clone, Default)]

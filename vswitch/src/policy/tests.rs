@@ -179,7 +179,7 @@ fn question(from: u8, to: u8, protocol: Protocol, port: u16) -> Question {
 fn verdict_reports_reason() {
     let table = table(false);
     let ask = |question: &Question| {
-        let Ruling { is_denied, isolating, why, .. } = judge(&table, question).ingress;
+        let DirectionVerdict { is_denied, isolating, why, .. } = evaluate(&table, question).ingress;
         (is_denied, isolating.len(), why)
     };
     let web = question(2, 1, Protocol::Tcp, 80);
@@ -199,14 +199,14 @@ fn verdict_reports_reason() {
     assert_eq!(ask(&question(1, 2, Protocol::Tcp, 9)), (false, 0, Why::NoRules));
     let probe = Question { is_own_node: true, ..question(9, 1, Protocol::Tcp, 9) };
     assert_eq!(ask(&probe), (false, 1, Why::OwnNode));
-    assert!(judge(&table, &web).egress.passes());
+    assert!(evaluate(&table, &web).egress.passes());
 }
 
 #[test]
 fn audited_denial_passes_and_is_counted() {
     let denied = question(3, 1, Protocol::Tcp, 80);
     for (is_audited, table) in [(false, table(false)), (true, table(true))] {
-        let ruling = judge_ingress(&table, &denied);
+        let ruling = evaluate_ingress(&table, &denied);
         assert_eq!((ruling.is_denied, ruling.passes()), (true, is_audited));
         ruling.count(Direction::Ingress, 3);
         assert_eq!(ruling.isolating[0].denied(Direction::Ingress), 3);
@@ -214,13 +214,13 @@ fn audited_denial_passes_and_is_counted() {
     }
     let mut edit = table(false).edit();
     edit.enforcement(Enforcement::Audit);
-    assert!(judge(&edit.build(2), &denied).passes());
+    assert!(evaluate(&edit.build(2), &denied).passes());
 }
 
 #[test]
 fn rule_matches_are_counted() {
     let table = table(false);
-    let ruling = judge_ingress(&table, &question(2, 1, Protocol::Tcp, 80));
+    let ruling = evaluate_ingress(&table, &question(2, 1, Protocol::Tcp, 80));
     ruling.count(Direction::Ingress, 1);
     let Why::Rule(rule) = ruling.why else { panic!("{:?}", ruling.why) };
     assert_eq!(rule.counts(), Counts { matched: 1, denied: 0 });
@@ -235,7 +235,7 @@ fn pass_rule_is_counted_and_reported() {
     edit.subject(address(1), Arc::new(subject("shop/db", &[1], Some(spec))));
     let table = edit.build(2);
     for (port, passed) in [(81, None), (80, Some(&name))] {
-        let ruling = judge_ingress(&table, &question(2, 1, Protocol::Tcp, port));
+        let ruling = evaluate_ingress(&table, &question(2, 1, Protocol::Tcp, port));
         assert_eq!((ruling.passed, ruling.why), (passed, Why::NoMatch));
         ruling.count(Direction::Ingress, 5);
     }

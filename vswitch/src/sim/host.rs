@@ -17,7 +17,7 @@ use smoltcp::wire::{
 
 use crate::frame::{Checksum, FRAME_LEN_MAX, Frame, Gso, GsoKind};
 use crate::mac::Mac;
-use crate::offload::Cut;
+use crate::offload::Segmenter;
 use crate::tables::{PortEntry, PortKind};
 use crate::verdict::Reason;
 use crate::wire::{self, ETHERNET_LEN, Network, Transport, checksum};
@@ -185,7 +185,7 @@ impl Host {
     /// match its data.
     pub fn deliver(&mut self, frame: &Frame) -> Result<(), Reason> {
         let headers = wire::parse(frame.data())?;
-        let cut = Cut::new(frame, &headers)?;
+        let cut = Segmenter::new(frame, &headers)?;
         let packets = (0..cut.segments()).map(|ix| {
             let mut packet = vec![0; cut.segment_len(ix)];
             cut.write(ix, &mut packet);

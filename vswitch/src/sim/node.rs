@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::counters::{Counters, PortTotals, Totals, WorkerCounters};
 use crate::flows::FlowTable;
 use crate::frame::{BATCH_MAX, Batch, Frame, Ingress, Pool};
-use crate::offload::Cut;
+use crate::offload::Segmenter;
 use crate::pipeline::switch::Switch;
 use crate::port::{Context, NodeIx, PortIx};
 use crate::tables::Tables;
@@ -183,15 +183,15 @@ impl SwitchSim {
     pub fn send_wire(&mut self, mut carry: impl FnMut(NodeIx, &[u8])) {
         let mut packet = Vec::new();
         while let Some((node, frame)) = self.wire.pop_front() {
-            let cut = wire::parse(frame.data()).and_then(|headers| Cut::new(&frame, &headers)).map(
-                |cut| {
+            let cut = wire::parse(frame.data())
+                .and_then(|headers| Segmenter::new(&frame, &headers))
+                .map(|cut| {
                     for ix in 0..cut.segments() {
                         packet.resize(cut.segment_len(ix), 0);
                         cut.write(ix, &mut packet);
                         carry(node, &packet);
                     }
-                },
-            );
+                });
             match cut {
                 Ok(()) => self.sent(frame),
                 Err(reason) => self.dropped(frame, reason),

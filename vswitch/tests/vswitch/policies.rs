@@ -13,11 +13,11 @@ use proptest::prelude::*;
 use vswitch::flows::{FlowProtocol, Tuple};
 use vswitch::frame::Ingress;
 use vswitch::mac::Mac;
-use vswitch::pipeline::connections::take_up;
+use vswitch::pipeline::connections::adopt;
 use vswitch::policy::{
     Action, BitSet, Block, Direction, Enforcement, Established, Isolation, Peers, PolicyName,
     PolicyTable, PolicyTableBuilder, PortMatch, Question, Rule, RuleName, RuleSet, RuleSetSpec,
-    SelectorIx, Subject, Tier, Traffic, judge,
+    SelectorIx, Subject, Tier, Traffic, evaluate,
 };
 use vswitch::port::PortIx;
 use vswitch::service::{
@@ -320,7 +320,7 @@ fn a_connection_older_than_the_policies_is_judged_as_it_began() {
     let mut restarted = bench(policies(1, ingress_of(B, isolated(vec![]))));
     let own = [connection((B, 4000), (REMOTE, 80)), connection((REMOTE, 5000), (B, 80))];
     let tables = tables_of(policies(1, ingress_of(B, isolated(vec![]))), Established::Recheck, &[]);
-    take_up(&tables, restarted.switch.flows(), own, Instant::now());
+    adopt(&tables, restarted.switch.flows(), own, Instant::now());
     // Whoever speaks first: the client's connection goes on, and the other one is not allowed any more.
     assert_eq!(tcp(&mut restarted, (REMOTE, 80), (B, 4000), ACK), None);
     assert_eq!(tcp(&mut restarted, (B, 4000), (REMOTE, 80), ACK), None);
@@ -336,16 +336,11 @@ fn connections_to_services_are_not_taken_up_as_they_seem() {
         tables_of(isolated, Established::Recheck, &[REMOTE])
     };
     let mut bench = Bench::with_tables(tables());
-    take_up(&tables(), bench.switch.flows(), [connection((A, 4000), (VIP, 80))], Instant::now());
+    adopt(&tables(), bench.switch.flows(), [connection((A, 4000), (VIP, 80))], Instant::now());
     assert_eq!(bench.switch.flows().len(), 0);
     assert_eq!(tcp(&mut bench, (A, 4000), (VIP, 80), ACK), None);
     // Its endpoint's end of it is known by the flow that there is.
-    take_up(
-        &tables(),
-        bench.switch.flows(),
-        [connection((A, 4000), (REMOTE, 8080))],
-        Instant::now(),
-    );
+    adopt(&tables(), bench.switch.flows(), [connection((A, 4000), (REMOTE, 8080))], Instant::now());
     assert_eq!(bench.switch.flows().len(), 1);
     assert_eq!(tcp(&mut bench, (REMOTE, 8080), (A, 4000), ACK), None);
 }
@@ -856,7 +851,7 @@ proptest! {
                         traffic: Traffic::Port { protocol, port: judged_port },
                         is_own_node: false,
                     };
-                    let judgement = judge(&table, &question);
+                    let judgement = evaluate(&table, &question);
                     let denied = if is_here(from) && !judgement.egress.passes() {
                         EGRESS
                     } else if is_here(to) && !judgement.ingress.passes() {

@@ -10,7 +10,7 @@ use super::{Network, Node};
 use crate::gossip::identity::Identity;
 use crate::gossip::pod_store::PodStore;
 use crate::gossip::store::Stored;
-use crate::gossip::{Gossip, Memory, RememberedLease};
+use crate::gossip::{Gossip, PersistedState, RememberedLease};
 use crate::node_id::NodeId;
 use crate::subnet::SubnetMap;
 
@@ -28,11 +28,11 @@ impl Network {
             let mut local = self.next_local();
             let network = std::net::Ipv4Addr::from_bits(base.to_bits() + (number << 8));
             let prefix = IpNetwork::new(network.into(), 24).expect("24 bits are no more than 32");
-            local.memory = Memory {
+            local.memory = PersistedState {
                 clock: u64::from(number) + 1,
                 leases: vec![RememberedLease { prefix, epoch: u64::from(number) + 1 }],
                 origin: Some(*origin.get_or_insert(local.id)),
-                ..Memory::default()
+                ..PersistedState::default()
             };
             self.add(local, Vec::new());
         }

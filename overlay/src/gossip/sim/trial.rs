@@ -17,7 +17,7 @@ use super::clock::Clock;
 use super::history::History;
 use super::watch::{Tally, Violation, Watch};
 use super::{Faults, Network};
-use crate::gossip::{Event, LeaseState, LocalNode, Memory};
+use crate::gossip::{Event, LeaseState, LocalNode, PersistedState};
 use crate::seal::KeyRing;
 
 /// What came of a run.
@@ -266,13 +266,13 @@ impl Trial {
     // Disks
 
     /// What a node has on its disk.
-    pub fn snapshot(&mut self, node: usize) -> Memory {
+    pub fn snapshot(&mut self, node: usize) -> PersistedState {
         self.say(format!("the disk of node-{node} is copied"));
         self.network.disk(node).clone()
     }
 
     /// Kills a node, puts `memory` onto its disk and starts it again.
-    pub fn restore(&mut self, node: usize, memory: Memory) {
+    pub fn restore(&mut self, node: usize, memory: PersistedState) {
         self.kill(&[node]);
         self.say(format!("the disk of node-{node} is set back to the copy"));
         *self.network.disk(node) = memory;

@@ -25,7 +25,7 @@ struct Bench {
     nonce: u64,
     sent: u64,
     sent_bytes: u64,
-    findings: Vec<(Duration, Finding)>,
+    findings: Vec<(Duration, PathEvent)>,
 }
 
 impl Bench {
@@ -101,12 +101,12 @@ impl Bench {
         self.run(Duration::from_secs(seconds));
     }
 
-    fn take(&mut self) -> Vec<Finding> {
+    fn take(&mut self) -> Vec<PathEvent> {
         self.findings.drain(..).map(|(_, finding)| finding).collect()
     }
 
-    fn narrow(to: u16) -> Finding {
-        Finding::Mtu { from: MAX, to, cause: Cause::Probes }
+    fn narrow(to: u16) -> PathEvent {
+        PathEvent::Mtu { from: MAX, to, cause: Cause::Probes }
     }
 }
 
@@ -114,7 +114,7 @@ impl Bench {
 fn a_path_that_carries_all_is_up_at_once_and_costs_little() {
     let mut bench = Bench::with(MAX, MAX, Duration::from_millis(2));
     bench.seconds(59);
-    assert_eq!(bench.take(), [Finding::Up { after: None }]);
+    assert_eq!(bench.take(), [PathEvent::Up { after: None }]);
     assert!((60..=61).contains(&bench.sent), "{} in a minute", bench.sent);
     assert_eq!(bench.sent_bytes, bench.sent * u64::from(MAX));
     let report = bench.probe.report();
@@ -136,10 +136,10 @@ fn a_path_that_dies_is_noticed_and_so_is_its_return() {
     for (at_ms, is_active) in (0..2000).step_by(70).flat_map(|at| [(at, true), (at, false)]) {
         let mut bench = Bench::good(is_active);
         bench.run(Duration::from_millis(5000 + at_ms));
-        assert_eq!(bench.take(), [Finding::Up { after: None }]);
+        assert_eq!(bench.take(), [PathEvent::Up { after: None }]);
         bench.wire = 0;
         bench.run(NOTICED);
-        assert_eq!(bench.take(), [Finding::Down], "cut at {at_ms} ms");
+        assert_eq!(bench.take(), [PathEvent::Down], "cut at {at_ms} ms");
         assert_eq!(bench.probe.report().state, PathState::Down);
         assert_eq!(bench.probe.mtu(), MAX, "of which nothing is known");
         bench.seconds(70);
@@ -148,7 +148,7 @@ fn a_path_that_dies_is_noticed_and_so_is_its_return() {
         bench.wire = MAX;
         bench.run(NOTICED);
         let findings = bench.take();
-        assert!(matches!(&findings[..], [Finding::Up { after: Some(_) }]), "{findings:?}");
+        assert!(matches!(&findings[..], [PathEvent::Up { after: Some(_) }]), "{findings:?}");
     }
 }
 
@@ -156,7 +156,7 @@ fn a_path_that_dies_is_noticed_and_so_is_its_return() {
 fn a_path_that_never_answered_is_down() {
     let mut bench = Bench::with(MAX, 0, Duration::from_millis(1));
     bench.run(NOTICED);
-    assert_eq!(bench.take(), [Finding::Down]);
+    assert_eq!(bench.take(), [PathEvent::Down]);
     let sent = bench.sent;
     bench.seconds(60);
     assert!((29..=31).contains(&(bench.sent - sent)), "{} in a minute", bench.sent - sent);
@@ -190,7 +190,7 @@ fn long_frames_on_a_path_that_became_short() {
         let from = bench.probe.mtu();
         bench.wire = wire;
         bench.run(NOTICED);
-        assert_eq!(bench.take(), [Finding::Mtu { from, to: wire, cause: Cause::Probes }]);
+        assert_eq!(bench.take(), [PathEvent::Mtu { from, to: wire, cause: Cause::Probes }]);
     }
 }
 
@@ -200,7 +200,7 @@ fn what_is_less_than_every_host_takes_is_no_mtu() {
     bench.seconds(5);
     bench.wire = 300;
     bench.run(NOTICED);
-    assert_eq!(bench.take(), [Finding::Up { after: None }, Bench::narrow(UNDERLAY_MTU_MIN)]);
+    assert_eq!(bench.take(), [PathEvent::Up { after: None }, Bench::narrow(UNDERLAY_MTU_MIN)]);
 }
 
 #[test]
@@ -208,10 +208,10 @@ fn a_narrow_path_is_tried_again_soon_then_seldom_and_grows_back() {
     let mut bench = Bench::active();
     bench.wire = 1400;
     bench.seconds(5);
-    assert_eq!(bench.take(), [Finding::Up { after: None }, Bench::narrow(1400)]);
+    assert_eq!(bench.take(), [PathEvent::Up { after: None }, Bench::narrow(1400)]);
     bench.wire = MAX;
     bench.run(RAISE_MIN);
-    assert_eq!(bench.take(), [Finding::Mtu { from: 1400, to: MAX, cause: Cause::Probes }]);
+    assert_eq!(bench.take(), [PathEvent::Mtu { from: 1400, to: MAX, cause: Cause::Probes }]);
 
     bench.wire = 1400;
     bench.seconds(5);
@@ -223,10 +223,14 @@ fn a_narrow_path_is_tried_again_soon_then_seldom_and_grows_back() {
         bench.seconds(1);
     }
     assert!(bench.now - changed <= RAISE_MAX + NOTICED);
-    assert_eq!(bench.take(), [Finding::Mtu { from: 1400, to: 1450, cause: Cause::Probes }]);
+    assert_eq!(bench.take(), [PathEvent::Mtu { from: 1400, to: 1450, cause: Cause::Probes }]);
     bench.wire = MAX;
     bench.run(RAISE_MIN + NOTICED);
-    assert_eq!(bench.take(), [Finding::Mtu { from: 1450, to: MAX, cause: Cause::Probes }], "soon");
+    assert_eq!(
+        bench.take(),
+        [PathEvent::Mtu { from: 1450, to: MAX, cause: Cause::Probes }],
+        "soon"
+    );
 }
 
 #[test]
@@ -235,7 +239,7 @@ fn losses_by_chance_are_told_and_make_no_path_narrow_or_dead() {
         let mut bench = Bench::active();
         bench.lose_one_in = Some(one_in);
         bench.seconds(600);
-        assert_eq!(bench.take(), [Finding::Up { after: None }], "one in {one_in}");
+        assert_eq!(bench.take(), [PathEvent::Up { after: None }], "one in {one_in}");
         let loss = bench.probe.report().loss.unwrap();
         let expected = 1.0 / one_in as f32;
         assert!((loss - expected).abs() < 0.25, "{loss} of {expected}");
@@ -282,14 +286,14 @@ fn what_the_kernel_knows_counts_at_once_and_until_it_forgets() {
     bench.probe.handle_kernel(wire, now);
     assert!(bench.probe.is_narrow_by_kernel());
     bench.run(Duration::ZERO);
-    let told = Finding::Mtu { from: MAX, to: wire, cause: Cause::Kernel };
+    let told = PathEvent::Mtu { from: MAX, to: wire, cause: Cause::Kernel };
     assert_eq!(bench.take(), [told]);
     bench.wire = MAX;
     bench.seconds(300);
     assert_eq!(bench.take(), [], "the kernel would refuse longer ones");
     bench.probe.handle_kernel(MAX, bench.now);
     bench.run(NOTICED);
-    assert_eq!(bench.take(), [Finding::Mtu { from: wire, to: MAX, cause: Cause::Probes }]);
+    assert_eq!(bench.take(), [PathEvent::Mtu { from: wire, to: MAX, cause: Cause::Probes }]);
     assert!(!bench.probe.is_narrow_by_kernel());
 }
 

@@ -241,7 +241,7 @@ fn ip_of(packet: &[u8]) -> wire::Ip {
 
 fn cut(frame: &Frame) -> Vec<Vec<u8>> {
     let headers = wire::parse(frame.data()).unwrap();
-    let cut = Cut::new(frame, &headers).unwrap();
+    let cut = Segmenter::new(frame, &headers).unwrap();
     assert_eq!(u64::try_from(cut.segments()).unwrap(), frame.packets());
     (0..cut.segments())
         .map(|ix| {

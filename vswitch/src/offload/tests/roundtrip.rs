@@ -2,7 +2,7 @@
 //!
 //! Packets from several senders arrive interleaved, reordered and duplicated, from the tunnel or
 //! from pods, with every variation that can end coalescing. They are coalesced and then segmented,
-//! by [`Cut`] or, for BIG TCP writes, by a model of Linux. The output must match the input byte for
+//! by [`Segmenter`] or, for BIG TCP writes, by a model of Linux. The output must match the input byte for
 //! byte in each flow, except for the PSH and IPv4 ID changes that [`crate::offload`] allows.
 //!
 //! The properties must hold for all coalescer settings, which [`limits`] generates.

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::frame::{Gso, GsoKind};
-use crate::offload::Cut;
+use crate::offload::Segmenter;
 use crate::pipeline::icmp_error::{self, Ends, Error};
 use crate::wire::{self, Network, checksum};
 
@@ -72,7 +72,7 @@ fn partial(tuple: &Tuple, payload: &[u8], gso: Option<Gso>) -> Frame {
 /// Segments the frame into wire packets.
 fn on_wire(frame: &Frame) -> Vec<Vec<u8>> {
     let headers = wire::parse(frame.data()).unwrap();
-    let cut = Cut::new(frame, &headers).unwrap();
+    let cut = Segmenter::new(frame, &headers).unwrap();
     (0..cut.segments())
         .map(|ix| {
             let mut packet = vec![0; cut.segment_len(ix)];
