@@ -14,8 +14,14 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Fails with [`io::ErrorKind::NotFound`] if the program is not installed, and with
 /// [`io::ErrorKind::TimedOut`] if it had to be killed after `timeout`.
 pub(super) fn run(command: &mut Command, input: String, timeout: Duration) -> io::Result<Output> {
+    let spawned =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    // The search reports an unreadable directory in PATH in place of a missing program.
     let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        spawned.map_err(|error| match error.kind() == io::ErrorKind::PermissionDenied {
+            true => io::Error::new(io::ErrorKind::NotFound, error),
+            false => error,
+        })?;
     let pid = Pid::from_child(&child);
     let (sender, receiver) = mpsc::channel();
     // The thread also reaps a killed child, however long the kernel takes to release it.

@@ -40,7 +40,7 @@ const NODE_LINK: &str = "eth0";
 const SOCKET_PATH_LEN_MAX: usize = 107;
 
 /// How long a daemon may take until pods can be attached.
-const READY_LIMIT: Duration = Duration::from_secs(20);
+const READY_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long a daemon may take to stop before it is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
