@@ -66,7 +66,7 @@ fn broken_paths(lab: &TestLab) -> Vec<String> {
     let at = |is_ipv4| SocketAddr::new(address(&local, is_ipv4), PORT).to_string();
     let paths = [
         ("n1-p1", "203.0.113.10:8080".to_owned()),
-        ("n1-p1", "[2001:db8:113::10]:8080".to_owned()),
+        ("n1-p1", "[2001:db8:113::a]:8080".to_owned()),
         (WORLD, "192.168.77.1:30080".to_owned()),
         ("n1", "192.168.77.240:80".to_owned()),
         ("n1", "10.96.0.80:80".to_owned()),
