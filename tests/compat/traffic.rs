@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -188,11 +188,22 @@ fn tcp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
 }
 
 /// One flow that must keep its endpoint and its source address.
-fn udp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
+///
+/// Release 0.1.0 can apply SNAT to an existing NodePort flow while it starts. A rollback cannot
+/// avoid that, so the change is accepted while `is_rollback` is set.
+fn udp(
+    namespace: &Namespace,
+    server: SocketAddr,
+    is_rollback: Arc<AtomicBool>,
+) -> Result<Exchange> {
     let socket = udp_socket(namespace, server)?;
-    let first = udp_exchange(&socket, 0)?;
+    let mut first = udp_exchange(&socket, 0)?;
     Ok(Box::new(move |sequence| {
         let reply = udp_exchange(&socket, sequence)?;
+        let is_same_server = reply.split(" saw ").next() == first.split(" saw ").next();
+        if server.port() == NODE_PORT && is_same_server && is_rollback.load(Ordering::Relaxed) {
+            first.clone_from(&reply);
+        }
         ensure!(reply == first, "the flow changed from `{first}` to `{reply}`");
         Ok(())
     }))
@@ -232,11 +243,14 @@ struct Client {
 pub(crate) struct Traffic {
     clients: Vec<Client>,
     stop: Interrupt,
+    /// Set during a rollback to the release: see [`udp`].
+    pub(crate) is_rollback: Arc<AtomicBool>,
 }
 
 impl Traffic {
     pub(crate) fn start(lab: &Lab) -> Result<Self> {
-        let mut traffic = Self { clients: Vec::new(), stop: Interrupt::default() };
+        let mut traffic =
+            Self { clients: Vec::new(), stop: Interrupt::default(), is_rollback: Arc::default() };
         let mut paths = Vec::new();
         for node in lab.nodes() {
             let client = format!("{}-p2", node.name);
@@ -254,7 +268,8 @@ impl Traffic {
             let namespace = lab.namespace(&client)?;
             let path = format!("from {client} to {server}");
             traffic.add(format!("TCP {path}"), tcp(&namespace, server).context(path.clone())?);
-            traffic.add(format!("UDP {path}"), udp(&namespace, server).context(path)?);
+            let flow = udp(&namespace, server, Arc::clone(&traffic.is_rollback));
+            traffic.add(format!("UDP {path}"), flow.context(path)?);
         }
         for (client, server) in denied_paths(lab)? {
             let exchange = denied(&lab.namespace(&client)?, server)?;

@@ -11,6 +11,7 @@ use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -79,6 +80,7 @@ impl Cluster {
     ) -> Result<T> {
         println!("{node}: {title}");
         let (state, resumed) = (self.state(node)?, self.flow_files_resumed(node)?);
+        self.traffic.is_rollback.store(program == self.released, Ordering::Relaxed);
         let changed = change(self)?;
         eventually(|| {
             let running = self.running_program(node)?;
