@@ -14,7 +14,7 @@ use crate::events::{EventRecord, Level};
 
 /// Stream node and cluster events
 ///
-/// Each event has a code that is stable across releases; docs/operations.md lists the codes and
+/// Each event has a code that is stable across releases; docs/events.md lists the codes and
 /// what to do about each. A reader that falls behind gets a count of the missed events. The
 /// daemon's log contains all events.
 #[derive(Debug, Args)]

@@ -45,7 +45,8 @@ pub(super) fn start(config: &NodeConfig) {
         Err(error) => (EnvFilter::new(default()), Some(error)),
     };
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let log = log.with_ansi(false).with_target(false);
+    // Reporting a failed write to standard error would panic, for example on a full disk.
+    let log = log.with_ansi(false).with_target(false).log_internal_errors(false);
     if std::env::var_os("JOURNAL_STREAM").is_some() {
         log.without_time().init();
     } else {

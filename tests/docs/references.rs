@@ -1,0 +1,125 @@
+//! The reference pages that are generated from the code.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+
+use overlay::node_id::NodeId;
+use serde_json::{Value, from_value, json};
+use vswitch::verdict::Reason;
+use weft::api::capability::CapabilityName;
+use weft::control::{Control, Identity};
+use weft::events::{Code, ExtraCode};
+
+/// Compares `docs/NAME` with `body`, or writes it.
+#[track_caller]
+fn assert_page(name: &str, title: &str, body: &str) {
+    let command = "WEFT_WRITE_DOCS=1 cargo test --test docs";
+    let expected =
+        format!("# {title}\n\n<!-- Generated from the code by `{command}`. -->\n\n{body}");
+    let path = super::root().join("docs").join(name);
+    if std::env::var_os("WEFT_WRITE_DOCS").is_some() {
+        fs::write(&path, &expected).unwrap();
+    }
+    assert!(fs::read_to_string(path).unwrap() == expected, "docs/{name} is stale: run {command}");
+}
+
+#[test]
+fn cli_page_is_current() {
+    fn add(path: &[&str], page: &mut String) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
+        let output = command.args(path).arg("--help").env("COLUMNS", "100").output().unwrap();
+        let help = String::from_utf8(output.stdout).unwrap();
+        let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+        let name = if path == ["daemon"] {
+            "weftd".to_owned()
+        } else {
+            [&["weft"], path].concat().join(" ")
+        };
+        writeln!(page, "\n## `{name}`\n\n```text\n{}\n```", lines.join("\n")).unwrap();
+        let commands = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
+        for line in commands.take_while(|line| !line.is_empty()) {
+            let name = line[2..].split(' ').next().unwrap();
+            if !name.is_empty() && name != "help" {
+                add(&[path, &[name]].concat(), page);
+            }
+        }
+    }
+    let mut page = "The `--help` text of every command.\n".to_owned();
+    add(&["daemon"], &mut page);
+    add(&[], &mut page);
+    assert_page("cli.md", "Command line", &page);
+}
+
+#[test]
+fn events_page_is_current() {
+    let mut page =
+        "## Event codes\n\nEvery event is logged with its code and streamed by `weft watch`.\n\n\
+                    | code | level | meaning | what to do |\n|---|---|---|---|\n"
+            .to_owned();
+    let codes = Code::ALL.iter().map(|it| (it.as_str(), it.level(), it.meaning(), it.remedy()));
+    let extra =
+        ExtraCode::ALL.iter().map(|it| (it.as_str(), it.level(), it.meaning(), it.remedy()));
+    for (code, level, meaning, remedy) in codes.chain(extra) {
+        writeln!(page, "| `{code}` | {} | {meaning} | {remedy} |", level.name()).unwrap();
+    }
+    page += "\n## Drop reasons\n\n`weft counters` and `weft_dropped_packets_total` count drops by reason.\n\n\
+             | reason | meaning |\n|---|---|\n";
+    for reason in Reason::ALL {
+        writeln!(page, "| `{reason}` | {} |", reason.describe()).unwrap();
+    }
+    page += "\n## Capabilities\n\n`weft status` lists the kernel capabilities that are off.\n\n\
+             | name | meaning |\n|---|---|\n";
+    for name in CapabilityName::ALL {
+        writeln!(page, "| `{name}` | {} |", name.describe()).unwrap();
+    }
+    assert_page("events.md", "Events and drop reasons", &page);
+}
+
+/// Returns the metrics for the recorded admin responses of a cluster, so that labels appear.
+fn sample_metrics() -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let identity = Identity { id: NodeId([1; 16]), name: "n1".into(), boot_id: "boot".into() };
+    let ipam = ipam::Ipam::open(&dir.path().join("pods.json")).unwrap();
+    let config = Arc::new(conf::NodeConfig::new("docs", Vec::new()));
+    let mut report = Control::new(config, identity, ipam).unwrap().report();
+    let mut responses: Value =
+        serde_json::from_str(include_str!("../compat/fixtures/responses.json")).unwrap();
+    responses["/v1/status"]["api_server"] = json!({"server": "https://api.test", "synced": true});
+    report.status = from_value(responses["/v1/status"].take()).unwrap();
+    report.nodes = from_value(responses["/v1/nodes"].take()).unwrap();
+    report.pods = from_value(responses["/v1/pods"].take()).unwrap();
+    report.counters = from_value(responses["/v1/counters"].take()).unwrap();
+    report.dns = from_value(responses["/v1/dns"].take()).unwrap();
+    report.policies = from_value(responses["/v1/policies"].take()).unwrap();
+    report.ipam = from_value(responses["/v1/ipam"].take()).unwrap();
+    weft::admin::metrics::encode(report).unwrap()
+}
+
+#[test]
+fn metrics_page_is_current() {
+    let text = sample_metrics();
+    let mut rows = BTreeMap::new();
+    // A family is its help line, its type line and its samples.
+    for family in text.split("# HELP ").skip(1) {
+        let mut lines = family.lines();
+        let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
+        let kind = lines.next().unwrap().rsplit(' ').next().unwrap();
+        let pairs =
+            lines.filter_map(|line| line.split_once('{')).flat_map(|(_, rest)| rest.split("\","));
+        let labels: BTreeSet<_> =
+            pairs.filter_map(|pair| Some(format!("`{}`", pair.split_once('=')?.0))).collect();
+        let name = if kind == "counter" { format!("{name}_total") } else { name.to_owned() };
+        rows.insert(name, format!("{kind} | {} | {help}", Vec::from_iter(labels).join(", ")));
+    }
+    let mut page =
+        "`weftd` serves these at `/metrics` on the address of `listen` under `[metrics]`.\n\n\
+                    | name | type | labels | meaning |\n|---|---|---|---|\n"
+            .to_owned();
+    for (name, row) in rows {
+        writeln!(page, "| `{name}` | {row} |").unwrap();
+    }
+    assert_page("metrics.md", "Metrics", &page);
+}
