@@ -294,6 +294,8 @@ impl Control {
     pub fn reattach(&mut self) {
         self.advertise_pods();
         self.plug_missing();
+        self.is_reattached = true;
+        self.reconcile();
         self.pods.report_free_addresses(&mut self.cx);
     }
 

@@ -31,6 +31,8 @@ const INTERFACE: Topic = Topic::Node(ProblemTopic::Host);
 #[derive(Debug)]
 pub(super) struct HostNetwork {
     device: Option<Host>,
+    /// Whether the engine lacks the port of `device`.
+    needs_port: bool,
     desired: DesiredHost,
     reconciler: Reconciler,
     /// Whether the DNS server has to listen on port 53, because nftables does not redirect it.
@@ -44,6 +46,7 @@ impl HostNetwork {
     pub(super) fn new(cx: &Context, now: Instant) -> Self {
         Self {
             device: None,
+            needs_port: false,
             desired: DesiredHost::default(),
             reconciler: Reconciler::new(nft::table_of(&cx.config), now),
             dns_on_port_53: watch::Sender::new(false),
@@ -52,22 +55,24 @@ impl HostNetwork {
         }
     }
 
-    /// Opens `weft0` if it is needed and not open. The caller publishes the tables and then gives
-    /// the returned port to the engine.
-    pub(super) fn open(
-        &mut self,
-        cx: &mut Context,
-        node: &NodeState,
-        workers: usize,
-    ) -> Option<Port> {
+    /// Opens `weft0` if it is needed and not open.
+    pub(super) fn open(&mut self, cx: &mut Context, node: &NodeState) {
         if !cx.dirty.host || self.is_open(cx) || node.gateways().is_empty() {
-            return None;
+            return;
         }
-        let opened = Host::open(&cx.config.host.interface);
-        let host = opened.inspect_err(|error| raise_unusable(cx, error)).ok()?;
+        match Host::open(&cx.config.host.interface) {
+            Ok(host) => self.device = Some(host),
+            Err(error) => return raise_unusable(cx, &error),
+        }
+        self.needs_port = true;
         cx.dirty.tables = true;
         cx.dirty.announcements = true;
-        Some(self.device.insert(host).port(workers))
+    }
+
+    /// Returns the switch port of a newly opened `weft0`. The tables must be published first.
+    pub(super) fn take_port(&mut self, workers: usize) -> Option<Port> {
+        let host = self.device.as_ref()?;
+        mem::take(&mut self.needs_port).then(|| host.port(workers))
     }
 
     /// Deletes `weft0` after the engine has dropped its port. The next `reconcile` recreates it.

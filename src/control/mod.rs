@@ -105,6 +105,9 @@ pub struct Control {
     cluster: ClusterView,
     pods: LocalPods,
     host: HostNetwork,
+    /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
+    /// the switch would treat those of existing connections as new ones.
+    is_reattached: bool,
     started: Instant,
     /// The generation of the published tables.
     generation: u64,
@@ -165,6 +168,7 @@ impl Control {
             cx,
             engine,
             started,
+            is_reattached: false,
             generation: 0,
             next_growth: started,
         })

@@ -24,11 +24,12 @@ impl Control {
     /// switch's tables, the host, announcements.
     pub(super) fn reconcile(&mut self) {
         self.cluster.reconcile(&mut self.cx, self.node.underlay_address());
-        let host_port = self.host.open(&mut self.cx, &self.node, self.engine.workers());
+        self.host.open(&mut self.cx, &self.node);
         if mem::take(&mut self.cx.dirty.tables) {
             self.publish();
         }
-        if let Some(port) = host_port
+        if self.is_reattached
+            && let Some(port) = self.host.take_port(self.engine.workers())
             && let Err(error) = self.engine.add_port(PortIx::HOST, port)
         {
             self.host.close(&mut self.cx);
@@ -75,6 +76,7 @@ impl Control {
         if let Some(lease) = self.node.unsaved_lease() {
             self.set_lease(lease);
         }
+        self.is_reattached = true;
         self.node.reopen_tunnel(&mut self.cx, &self.engine);
         self.node.expire_grace(&mut self.cx, Instant::now());
         self.check_host();

@@ -81,14 +81,15 @@ pub fn configure_host(
     in_netns(netns, || {
         let mut netlink = Netlink::open()?;
         let link = netlink.link(ifname)?;
+        // First, because an interface with an MTU below 1280 has no IPv6 settings.
+        if link.mtu != wanted.mtu {
+            netlink.set_mtu(link.index, wanted.mtu)?;
+        }
         if wanted.addresses.iter().any(IpAddr::is_ipv6) {
             prepare_ipv6(ifname)?;
         }
         if link.mac != Some(wanted.mac) {
             netlink.set_mac(link.index, wanted.mac)?;
-        }
-        if link.mtu != wanted.mtu {
-            netlink.set_mtu(link.index, wanted.mtu)?;
         }
         if link.master.is_some() {
             netlink.set_master(link.index, None)?;

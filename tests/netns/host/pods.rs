@@ -37,7 +37,11 @@ fn restart_keeps_what_a_pod_changed() {
         let client = lab.namespace("n2-p1").unwrap();
         eventually("the renamed interface carries traffic", || tcp(&client, target).is_ok());
         assert_no_problems(&lab);
-        eventually("the interfaces are as the pods left them", || state(&lab) == before);
+        eventually("the interfaces are as the pods left them", || {
+            let after = state(&lab);
+            eprintln!("{before:?}\n{after:?}");
+            after == before
+        });
     }
 
     // An MTU change while the daemon is down reaches only the pods that kept the assigned MTU.
