@@ -1,5 +1,7 @@
 //! After ADD, a pod's interface belongs to the pod.
 
+use cni::link::Netlink;
+
 use super::{assert_no_problems, cluster};
 use crate::common::place::pod;
 use crate::common::service::{address, tcp};
@@ -22,11 +24,8 @@ fn restart_keeps_what_a_pod_changed() {
     in_pod(&lab, &legacy, "ip link set eth0 mtu 1400 alias x; ip route del default");
     let state = |lab: &TestLab| {
         [renamed, &stripped, &legacy].map(|name| {
-            let links = in_pod(lab, name, "ip -br link");
-            let mtus = in_pod(lab, name, "ip -o link");
-            let mtus: Vec<_> =
-                mtus.split(" mtu ").skip(1).map(|rest| rest[..4].to_owned()).collect();
-            (links, mtus, in_pod(lab, name, "ip -br addr show scope global; ip -4 route"))
+            let mut netlink = Netlink::open_in(lab.namespace(name).unwrap().path()).unwrap();
+            (netlink.links().unwrap(), netlink.addresses(None).unwrap(), netlink.routes().unwrap())
         })
     };
     let before = state(&lab);
@@ -37,11 +36,7 @@ fn restart_keeps_what_a_pod_changed() {
         let client = lab.namespace("n2-p1").unwrap();
         eventually("the renamed interface carries traffic", || tcp(&client, target).is_ok());
         assert_no_problems(&lab);
-        eventually("the interfaces are as the pods left them", || {
-            let after = state(&lab);
-            eprintln!("{before:?}\n{after:?}");
-            after == before
-        });
+        eventually("the interfaces are as the pods left them", || state(&lab) == before);
     }
 
     // An MTU change while the daemon is down reaches only the pods that kept the assigned MTU.
