@@ -1,11 +1,12 @@
-//! How long a container runtime waits for ADD and DEL, with 1, 100 and 250 pods on the node.
+//! Latency of CNI ADD and DEL with 1, 100 and 250 pods on the node.
 //!
 //! ```console
 //! # cargo bench --bench cni
 //! ```
 //!
-//! Each call is a process of its own, as runtimes start it: the plugin, the daemon's work with two synced writes of its
-//! file, the interface, its addresses and routes. As root, or where a user may make network namespaces.
+//! Each call starts a new process, as a runtime does. The time covers the plugin, the daemon's two
+//! synced state writes, and the setup of the interface, addresses and routes. Needs root or
+//! unprivileged user namespaces.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 use weft::lab::{Lab, LabConfig, Labs, Namespace, sandbox, socket};
 
 const NODE: &str = "n1";
-/// Pods that are there already.
+/// Numbers of pods that are already attached.
 const LEVELS: [usize; 3] = [1, 100, 250];
 /// Calls at each level.
 const CALLS: usize = 100;
@@ -67,7 +68,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// A container that the plugin is called for.
+/// A container to run the plugin for.
 struct Call<'a> {
     lab: &'a Lab,
     id: String,

@@ -1,14 +1,14 @@
-//! The name server alone: how many questions one CPU answers, how soon, and whether any is lost.
+//! Benchmark of the DNS server alone: queries per CPU second, latency and loss.
 //!
 //! ```console
-//! $ cargo bench --bench dns                       10 000 services, a million pairs of A and AAAA
+//! $ cargo bench --bench dns                       10,000 Services, a million pairs of A and AAAA
 //! $ cargo bench --bench dns -- --pairs 50000      fewer
 //! ```
 //!
-//! One socket asks for A and AAAA of a name at the same time, as libraries do, and keeps some pairs under way.
-//! The server's CPU time is that of the process without the client's thread.
+//! One socket sends the A and AAAA queries for a name together, as resolver libraries do, and keeps
+//! several pairs in flight. The server's CPU time is that of the process minus the client thread.
 
-// Its report is what it is for.
+// The benchmark prints its report.
 #![allow(clippy::print_stdout)]
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -24,19 +24,19 @@ use tokio::sync::watch;
 use weft::dns::directory::{Port, Target};
 use weft::dns::{self, Dns};
 
-/// Asks the name server on loopback.
+/// Benchmark the DNS server over loopback.
 #[derive(Debug, Parser)]
 struct Options {
-    /// Pairs of questions
+    /// Number of query pairs
     #[arg(long, default_value_t = 1_000_000)]
     pairs: usize,
-    /// Services that have names
+    /// Number of Services with DNS records
     #[arg(long, default_value_t = 10_000)]
     services: usize,
-    /// Pairs that are under way at a time
+    /// Number of pairs in flight
     #[arg(long, default_value_t = 16)]
     window: usize,
-    /// Passed by cargo, without a meaning here
+    /// Passed by cargo; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -44,7 +44,7 @@ struct Options {
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 53, 2, 1));
 const PORT: u16 = 5300;
 
-/// After this long a question is lost.
+/// Time after which a query counts as lost.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 fn main() {
@@ -63,7 +63,7 @@ fn main() {
             directory.set_service("default", &format!("service-{ix}"), Some(target));
         }
     });
-    println!("{} services taken up in {:?}", options.services, began.elapsed());
+    println!("{} Services loaded in {:?}", options.services, began.elapsed());
     let (stop, stopped) = watch::channel(false);
     let mut server = Dns::start(&config, &resolver, PORT, &stopped);
     server.listen(&config.addresses).expect("the server starts");
@@ -72,14 +72,14 @@ fn main() {
     println!("one pair at a time:   {quiet}");
     let busy = run(&options);
     println!("{:>3} pairs at a time:  {busy}", options.window);
-    assert_eq!(quiet.lost + busy.lost, 0, "questions were lost");
+    assert_eq!(quiet.lost + busy.lost, 0, "queries were lost");
 
     stop.send_replace(true);
     runtime.block_on(server.stopped());
     drop(within);
 }
 
-/// What came of a run.
+/// The result of a run.
 struct Outcome {
     answered: u64,
     lost: usize,
@@ -93,7 +93,7 @@ impl std::fmt::Display for Outcome {
         let per = |time: Duration| self.answered as f64 / time.as_secs_f64();
         write!(
             f,
-            "{} answers, {} lost; {:.0}/s, {:.0}/s for each CPU of the server; p50 {} us, p99 {} us",
+            "{} responses, {} lost; {:.0}/s, {:.0}/s per server CPU; p50 {} us, p99 {} us",
             self.answered,
             self.lost,
             per(self.took),
@@ -108,7 +108,7 @@ fn run(options: &Options) -> Outcome {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     socket.connect(SocketAddr::new(ADDRESS, PORT)).expect("the server's address");
     socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-    // Two identifiers for each pair under way.
+    // Two query IDs for each pair in flight.
     let slots = options.window * 2;
     let mut sent_at = vec![None; slots];
     let mut latency = Histogram::new(3).expect("three digits");
@@ -154,11 +154,11 @@ fn run(options: &Options) -> Outcome {
     Outcome { answered, lost, took, server: server_time() - server_before, latency }
 }
 
-/// CPU time of the process without this thread.
+/// Returns the CPU time of the process, excluding this thread.
 fn server_time() -> Duration {
     let of = |clock| {
         let time = clock_gettime(clock);
-        let seconds = u64::try_from(time.tv_sec).expect("after the start");
+        let seconds = u64::try_from(time.tv_sec).expect("CPU time is not negative");
         Duration::new(seconds, u32::try_from(time.tv_nsec).expect("below a second"))
     };
     of(ClockId::ProcessCPUTime).saturating_sub(of(ClockId::ThreadCPUTime))

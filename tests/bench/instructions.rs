@@ -1,29 +1,29 @@
-//! Counts the instructions that the data path takes per frame, and compares them with the committed baseline.
-//! Unlike times, they are the same on a busy machine and on an idle one.
+//! Data path instruction counts per frame, compared with the committed baseline. Unlike timings,
+//! the counts do not depend on machine load.
 //!
 //! ```console
 //! $ cargo bench --bench instructions              # compare
 //! $ cargo bench --bench instructions -- forward   # only the workloads with this in their name
-//! $ cargo bench --bench instructions -- --bless   # write the baseline anew
+//! $ cargo bench --bench instructions -- --bless   # rewrite the baseline
 //! ```
 //!
-//! The workloads are those of the criterion benchmarks (`vswitch/benches`, `overlay/benches`). For each of
-//! them this program starts itself under valgrind's callgrind, which counts what happens inside of
-//! [`measured_round`] and nowhere else. It fails when
+//! The workloads are those of the criterion benchmarks (`vswitch/benches`, `overlay/benches`). For
+//! each one, this program runs itself under valgrind's callgrind, which counts only the
+//! instructions inside [`measured_round`]. It fails when
 //!
-//! - a workload takes over 5 % more instructions than the baseline says;
+//! - a workload takes over 5 % more instructions than its baseline;
 //! - a `scale` workload takes over 10 % more in a large cluster than in a small one;
 //! - the baseline and the workloads do not have the same names.
 //!
 //! Hash tables have random seeds, so counts differ by up to 2 % from run to run.
 //!
-//! They depend on the compiler, the C library (which copies memory), the architecture, and the vector
-//! instructions that code chooses at run time among those that valgrind has. `instructions.toml` records them;
-//! where they differ, counts are shown and not judged, but for the scale. With `--strict`, as in CI, a baseline
-//! that was made with another compiler or C library is a failure, too: whoever changes them writes it anew.
-//! Only the vector instructions of CI's machine are taken as they come.
+//! The counts depend on the compiler, the C library (for memory copies), the architecture, and the
+//! vector instructions selected at run time under valgrind. `instructions.toml` records these. If
+//! they differ, the counts are printed but only the scale check applies. With `--strict`, as in CI,
+//! a baseline from another compiler or C library is also a failure, so a toolchain update must
+//! rewrite it. Only a difference in vector instructions is tolerated.
 
-#![allow(clippy::print_stdout, reason = "a benchmark prints what it found")]
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "instructions/baseline.rs"]
 mod baseline;
@@ -45,24 +45,24 @@ use baseline::{Baseline, Environment};
 use clap::Parser;
 use support::{Growth, Round, Workload};
 
-/// Counts instructions per frame and compares them with the baseline.
+/// Count instructions per frame and compare them with the baseline.
 #[derive(Debug, Parser)]
 struct Options {
-    /// Only workloads with this in their name
+    /// Run only workloads whose name contains this text
     filter: Option<String>,
-    /// Write the baseline anew
+    /// Rewrite the baseline
     #[arg(long, conflicts_with = "filter")]
     bless: bool,
     /// Fail when the baseline was made with another compiler or C library
     #[arg(long)]
     strict: bool,
-    /// Do this workload, to be counted (the program calls itself with it)
+    /// Run this workload for counting (used internally)
     #[arg(long, hide = true)]
     measure: Option<String>,
-    /// Print the vector instructions that are there (likewise)
+    /// Print the available vector instructions (used internally)
     #[arg(long, hide = true)]
     vectors: bool,
-    /// Cargo says so to every benchmark
+    /// Passed by cargo; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -112,12 +112,12 @@ fn workloads() -> Vec<Workload> {
     groups.into_iter().flatten().collect()
 }
 
-/// Does a workload often enough for everything in it to have its turn.
+/// Runs a workload for enough rounds to exercise all of it.
 fn measure(name: &str) -> anyhow::Result<()> {
     let workload = workloads()
         .into_iter()
         .find(|workload| workload.name == name)
-        .with_context(|| format!("there is no workload {name}"))?;
+        .with_context(|| format!("unknown workload {name}"))?;
     let mut round = workload.warm();
     for _ in 0..workload.rounds {
         round.prepare();
@@ -126,15 +126,15 @@ fn measure(name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What is counted. Callgrind knows it by its name, [`callgrind::MEASURED`].
+/// The measured function. Callgrind finds it by name; see [`callgrind::MEASURED`].
 #[inline(never)]
 fn measured_round(round: &mut dyn Round) {
     round.run();
-    // Otherwise the call above were a jump, and this function over before the round began.
+    // Prevents a tail call, which would leave this function before the round starts.
     black_box(());
 }
 
-/// Instructions per unit of each workload. As many are counted at a time as there are CPUs.
+/// Returns the instructions per unit of each workload, counting one workload per CPU at a time.
 fn count_all(workloads: &[Workload]) -> anyhow::Result<BTreeMap<String, f64>> {
     let next = AtomicUsize::new(0);
     let count_some = || -> anyhow::Result<Vec<(String, f64)>> {
@@ -142,7 +142,7 @@ fn count_all(workloads: &[Workload]) -> anyhow::Result<BTreeMap<String, f64>> {
         while let Some(workload) = workloads.get(next.fetch_add(1, Ordering::Relaxed)) {
             let instructions = callgrind::count(&workload.name)?;
             let units = workload.rounds * workload.units;
-            // A tenth of an instruction is exact enough.
+            // Round to a tenth of an instruction.
             let per_unit = (10.0 * instructions as f64 / units as f64).round() / 10.0;
             counts.push((workload.name.clone(), per_unit));
         }
@@ -153,7 +153,7 @@ fn count_all(workloads: &[Workload]) -> anyhow::Result<BTreeMap<String, f64>> {
         let threads: Vec<_> = (0..threads).map(|_| scope.spawn(count_some)).collect();
         let mut all = BTreeMap::new();
         for thread in threads {
-            let Ok(counts) = thread.join() else { bail!("a thread that counts has panicked") };
+            let Ok(counts) = thread.join() else { bail!("a counting thread panicked") };
             all.extend(counts?);
         }
         Ok(all)
@@ -183,7 +183,10 @@ fn compare(
     counts: &BTreeMap<String, f64>,
 ) -> anyhow::Result<Vec<String>> {
     let baseline = Baseline::load()?;
-    println!("\n{:44} {:>12} {:>10}", "instructions per frame, sum or lookup", "now", "baseline");
+    println!(
+        "\n{:44} {:>12} {:>10}",
+        "instructions per frame, checksum or lookup", "now", "baseline"
+    );
     for (name, now) in counts {
         match baseline.instructions.get(name) {
             Some(before) => {
@@ -210,8 +213,8 @@ fn compare(
     if differences.is_empty() {
         failures.extend(found.worse);
     } else {
-        println!("WARNING: so the counts are not judged, but for the scale");
-        found.worse.iter().for_each(|line| println!("NOT JUDGED: {line}"));
+        println!("WARNING: the counts are not comparable; only the scale is checked");
+        found.worse.iter().for_each(|line| println!("NOT CHECKED: {line}"));
     }
     found.better.iter().for_each(|line| println!("BETTER: {line}"));
     Ok(failures)

@@ -1,9 +1,9 @@
-//! What the objects of a large Kubernetes cluster take on each node: time to read and take up the lists, and
-//! memory that stays.
+//! Per-node cost of a large Kubernetes cluster: the time to parse and apply the object lists, and
+//! the retained memory.
 //!
-//! `cargo bench --bench kubernetes` prints it; `-- --test` takes a hundredth.
+//! Run `cargo bench --bench kubernetes`; `-- --test` uses a hundredth of the objects.
 
-// What a benchmark prints is what it is for; and it ends when something is not as it should be.
+// The benchmark prints its report and panics on failure.
 #![allow(clippy::print_stdout, clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
 use std::fs;
@@ -30,7 +30,7 @@ fn main() {
     println!("{nodes} nodes, {pods} pods, {services} Services with {services} slices");
     println!(
         "{:<14} {:>8} {:>9} {:>10} {:>10} {:>12}",
-        "kind", "objects", "MB sent", "read", "taken up", "RSS after"
+        "kind", "objects", "MB sent", "read", "applied", "RSS after"
     );
 
     let config = ServiceConfig { authority: Authority::Kubernetes, ..ServiceConfig::default() };
@@ -45,7 +45,7 @@ fn main() {
             ObjectKind::Service => (services, service),
             ObjectKind::EndpointSlice => (services, slice),
             ObjectKind::Pod => (pods, pod),
-            // Kinds of which clusters have few.
+            // Clusters have few objects of these kinds.
             _ => (0, namespace),
         };
         let mut reflector = Reflector::new(*resource, Timing::default(), 1, Instant::now());
@@ -112,14 +112,14 @@ fn main() {
     );
 }
 
-/// Resident memory of this process. Freed memory is given back to the system first, as far as it is whole pages.
+/// Returns this process's resident memory, after releasing whole free pages to the system.
 fn rss_mb() -> f64 {
     let text = fs::read_to_string("/proc/self/statm").unwrap();
     let pages: f64 = text.split_whitespace().nth(1).unwrap().parse().unwrap();
     pages * 4096.0 / 1e6
 }
 
-/// An object with all that a server adds, of about the length that real ones have.
+/// Adds the metadata that an API server would, with a realistic size.
 fn served(mut object: Value, ix: usize) -> Value {
     let meta = &mut object["metadata"];
     meta["resourceVersion"] = (100_000_000 + ix).to_string().into();

@@ -1,18 +1,18 @@
-//! Measures what the data path is made of, on this machine, and computes from it the bound for one stream.
+//! Costs of the data path's primitives, and the resulting throughput bound for one stream.
 //!
 //! ```console
 //! $ cargo bench --bench primitives
 //! ```
 //!
-//! Everything is the median of many single calls. *Same CPU*: who made the data and who takes it run on one,
-//! so it is in that CPU's cache. *Other CPU*: it has to be fetched from another's. As the benchmark `overlay`,
-//! it stands in namespaces of its own, and nothing else should run meanwhile.
+//! Each figure is the median of many single calls. *Same CPU*: the producer and consumer of the
+//! data share a CPU, so the data is in its cache. *Other CPU*: the data comes from another CPU's
+//! cache. Like the `overlay` benchmark, this one uses its own namespaces and needs an idle machine.
 //!
-//! **The bound.** A super-frame of one stream is written and read by pods, which costs what TCP between two
-//! namespaces over a bare `veth` costs, and between them it takes the steps of the first table. If every
-//! CPU worked at nothing else and never waited, the stream would have the speed that is printed last.
+//! **The bound.** Pods write and read each GSO frame of a stream, at the cost of TCP over a bare
+//! `veth` pair. In between, the frame passes through the steps of the first table. The last figure
+//! printed is the throughput if all CPUs did only this work and never waited.
 
-#![allow(clippy::print_stdout, reason = "a benchmark prints what it found")]
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 #[path = "primitives/path.rs"]
 mod path;
@@ -29,33 +29,33 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use vswitch::wire::checksum;
 use weft::lab::Namespace;
 
-/// Bytes of payload in a super-frame: what one send into the tunnel holds of an MTU of 1450.
+/// Payload bytes in a GSO frame: the most that one tunnel send holds at an MTU of 1450.
 pub(crate) const SUPER_FRAME: usize = 44 * 1398;
 
-/// How often each thing is done.
+/// Number of repetitions of each measurement.
 const TIMES: usize = 400;
 
 fn main() -> Result<()> {
-    // What cargo says to every benchmark.
+    // Cargo passes `--bench` to every benchmark.
     if let Some(argument) = std::env::args().nth(1).filter(|argument| argument != "--bench") {
-        anyhow::bail!("this benchmark takes no arguments, and `{argument}` is one");
+        anyhow::bail!("unexpected argument `{argument}`: this benchmark takes none");
     }
     weft::lab::sandbox::enter_own()?;
     let cpus = cpus()?;
     println!("{:<52}{:>12}{:>12}", "", "same CPU", "other CPU");
-    let directory = tempfile::tempdir().context("making a directory for namespaces")?;
+    let directory = tempfile::tempdir().context("creating a directory for namespaces")?;
     let near = Namespace::create(directory.path().join("near"))?;
     let far = Namespace::create(directory.path().join("far"))?;
     let steps = path::measure(&cpus, &near, &far)?;
     println!();
     row(
-        "reading the thread's own identity (a system call)",
+        "reading the thread ID (a system call)",
         repeat(|| {
             black_box(rustix::thread::gettid());
         }),
         None,
     );
-    row("sched_yield with nobody else there", repeat(rustix::thread::sched_yield), None);
+    row("sched_yield on an idle CPU", repeat(rustix::thread::sched_yield), None);
     copies();
     let (source, mut target) = (vec![1_u8; SUPER_FRAME], 0);
     row("checksum of 61.5 kB in the cache", repeat(|| target ^= checksum::internet(&source)), None);
@@ -67,7 +67,7 @@ fn main() -> Result<()> {
     let way = steps.as_secs_f64() / SUPER_FRAME as f64 * 1e9;
     let count = cpus.len() as f64;
     println!("{:<52}{ends:>12.2} s/GB", "TCP's ends, and a bare veth between them");
-    println!("{:<52}{way:>12.2} s/GB", "the way from pod to pod: the table's first part");
+    println!("{:<52}{way:>12.2} s/GB", "pod-to-pod path: the table's first part");
     println!(
         "{:<52}{:>12.1} Gbit/s",
         format!("bound for one stream on {count} CPUs"),
@@ -82,7 +82,7 @@ pub(crate) fn row(what: &str, same: Duration, other: Option<Duration>) {
     println!("{what:<52}{:>12}{:>12}", text(same), other.map_or_else(String::new, text));
 }
 
-/// The median time of `work`, which is so short that one reading of the clock would be much of it.
+/// Returns the median time of `work`, which is too short to time with one clock reading per call.
 fn repeat(mut work: impl FnMut()) -> Duration {
     const CALLS: u32 = 64;
     median(|| {
@@ -95,14 +95,14 @@ fn repeat(mut work: impl FnMut()) -> Duration {
     .unwrap_or_default()
 }
 
-/// The median of what `measure` says.
+/// Returns the median result of `measure`.
 pub(crate) fn median(mut measure: impl FnMut() -> Result<Duration>) -> Result<Duration> {
     let mut times = (0..TIMES).map(|_| measure()).collect::<Result<Vec<_>>>()?;
     times.sort();
     Ok(times[times.len() / 2])
 }
 
-/// Copying a super-frame that is in the cache, and one that is not.
+/// Measures copying a GSO frame with a warm and a cold cache.
 fn copies() {
     let (source, mut target) = (vec![1_u8; SUPER_FRAME], vec![0_u8; SUPER_FRAME]);
     let copy = || {
@@ -111,7 +111,7 @@ fn copies() {
     };
     row("copying 61.5 kB in the cache", repeat(copy), None);
 
-    // Far more than any CPU's own cache holds.
+    // Much larger than any per-CPU cache.
     const LARGE: usize = 1024;
     let (source, mut target) = (vec![1_u8; LARGE * SUPER_FRAME], vec![0_u8; LARGE * SUPER_FRAME]);
     let mut at = 0;
@@ -124,7 +124,7 @@ fn copies() {
     row("copying 61.5 kB from memory to memory", repeat(copy), None);
 }
 
-/// How long it takes until a thread runs that waits for an event: half of there and back.
+/// Measures the wakeup latency of a blocked thread as half of a round trip.
 fn wakeups(cpus: &[usize]) -> Result<()> {
     let mut times = Vec::new();
     for cpu in [cpus[0], *cpus.last().context("no CPU")?] {
@@ -151,13 +151,13 @@ fn wakeups(cpus: &[usize]) -> Result<()> {
         })?;
         times.push(time);
     }
-    row("waking a thread that sleeps", times[0], Some(times[1]));
+    row("waking a sleeping thread", times[0], Some(times[1]));
     Ok(())
 }
 
 /// The CPUs that this process may use.
 fn cpus() -> Result<Vec<usize>> {
-    let allowed = sched_getaffinity(None).context("asking for the usable CPUs")?;
+    let allowed = sched_getaffinity(None).context("reading the CPU affinity")?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect())
 }
 

@@ -1,4 +1,4 @@
-//! The committed counts, and what they were made with.
+//! The committed instruction counts and the environment that produced them.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -10,17 +10,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::callgrind;
 
-/// The committed file, from the root of the repository.
+/// Path of the baseline, relative to the repository root.
 pub(crate) const PATH: &str = "tests/bench/instructions.toml";
 
-/// What to do about a baseline that does not fit.
+/// The hint for an outdated baseline.
 pub(crate) const BLESS: &str =
-    "if that is meant so, write it anew: cargo bench --bench instructions -- --bless";
+    "if this is intended, rewrite the baseline: cargo bench --bench instructions -- --bless";
 
-/// Counts may grow by so much.
+/// Maximum growth of a count.
 const MORE_MAX: f64 = 1.05;
 
-/// Below so much of the baseline, it hides what would be lost next.
+/// A count below this share of its baseline means that the baseline would hide a later regression.
 const LESS_MIN: f64 = 0.95;
 
 const HEADER: &str = "\
@@ -33,32 +33,32 @@ const HEADER: &str = "\
 #[serde(deny_unknown_fields)]
 pub(crate) struct Baseline {
     pub(crate) environment: Environment,
-    /// By the workload's name.
+    /// Counts by workload name.
     pub(crate) instructions: BTreeMap<String, f64>,
 }
 
-/// What counts depend on beside the code.
+/// The factors other than the code that affect the counts.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Environment {
-    /// Compiler, and with it the standard library.
+    /// The compiler, which also determines the standard library.
     rustc: String,
-    /// What the compiler compiles for.
+    /// The compilation target.
     target: String,
     /// The C library.
     libc: String,
-    /// The widest vector instructions, of the CPU and of valgrind.
+    /// The widest vector instructions that both the CPU and valgrind support.
     vectors: String,
 }
 
-/// Something that is not as it was when the baseline was made.
+/// A difference from the baseline's environment.
 pub(crate) struct Difference {
     pub(crate) what: String,
-    /// Whether it belongs to what is installed, so that it does not change by itself.
+    /// Whether it concerns installed software, which changes only deliberately.
     pub(crate) is_ours: bool,
 }
 
-/// What changed too much.
+/// The counts that changed beyond the tolerance.
 pub(crate) struct Changes {
     pub(crate) worse: Vec<String>,
     pub(crate) better: Vec<String>,
@@ -75,7 +75,7 @@ impl Baseline {
         fs::write(path(), format!("{HEADER}{text}")).with_context(|| format!("cannot write {PATH}"))
     }
 
-    /// Workloads that only one side has. Where only some were counted, the others are not missed.
+    /// Reports workloads that only one side has. A filtered run ignores those that it skipped.
     pub(crate) fn name_differences(
         &self,
         counts: &BTreeMap<String, f64>,
@@ -87,7 +87,7 @@ impl Baseline {
             .map(|name| format!("{name} is not in the baseline; {BLESS}"));
         let gone =
             self.instructions.keys().filter(|name| is_whole && !counts.contains_key(*name)).map(
-                |name| format!("{name} is in the baseline, and no workload any more; {BLESS}"),
+                |name| format!("{name} is in the baseline but is no longer a workload; {BLESS}"),
             );
         unknown.chain(gone).collect()
     }
@@ -102,7 +102,7 @@ impl Baseline {
                 changes.worse.push(format!("{line}: over 5 % more; {BLESS}"));
             } else if ratio < LESS_MIN {
                 changes.better.push(format!(
-                    "{line}: run with --bless to write the new baseline, so that it is not lost again"
+                    "{line}: run with --bless to record the improvement in the baseline"
                 ));
             }
         }
@@ -111,13 +111,13 @@ impl Baseline {
 }
 
 impl Environment {
-    /// Asks the compiler, the C library, and this program under valgrind.
+    /// Queries the compiler, the C library, and this program under valgrind.
     pub(crate) fn find() -> anyhow::Result<Self> {
         let rustc = env::var("RUSTC").unwrap_or_else(|_| "rustc".to_owned());
         let about = output_of(&rustc, &["-vV"])?;
         let field = |name: &str| {
             let value = about.lines().find_map(|line| line.strip_prefix(name));
-            value.map(str::to_owned).with_context(|| format!("rustc -vV does not say {name}"))
+            value.map(str::to_owned).with_context(|| format!("rustc -vV does not print {name}"))
         };
         Ok(Self {
             rustc: field("rustc ")?,
@@ -127,7 +127,7 @@ impl Environment {
         })
     }
 
-    /// What is different in `now`.
+    /// Returns the differences in `now`.
     pub(crate) fn differences(&self, now: &Self) -> Vec<Difference> {
         let pairs = [
             ("rustc", &self.rustc, &now.rustc, true),
@@ -146,7 +146,7 @@ impl Environment {
     }
 }
 
-/// The widest vector instructions that this process can choose.
+/// Returns the widest vector instructions available to this process.
 pub(crate) fn vectors() -> &'static str {
     #[cfg(target_arch = "x86_64")]
     {
@@ -171,6 +171,6 @@ fn output_of(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         .args(arguments)
         .output()
         .with_context(|| format!("cannot start {program}"))?;
-    ensure!(output.status.success(), "{program} {arguments:?} ended with {}", output.status);
+    ensure!(output.status.success(), "{program} {arguments:?} exited with {}", output.status);
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -1,4 +1,4 @@
-//! Runs this program under valgrind.
+//! Execution of this program under valgrind.
 
 use std::env;
 use std::fs;
@@ -8,13 +8,13 @@ use std::process::{Command, Output};
 
 use anyhow::{Context, bail, ensure};
 
-/// Matches the name of the function whose instructions count, those of what it calls included; however the
-/// compiler mangles it.
+/// Pattern for the measured function's name, under any mangling. Its callees are counted too.
 pub(crate) const MEASURED: &str = "*measured_round*";
 
 /// Counts the instructions of all measured rounds of a workload.
 pub(crate) fn count(workload: &str) -> anyhow::Result<u64> {
-    let dir = tempfile::tempdir().context("no temporary directory for callgrind's output")?;
+    let dir = tempfile::tempdir()
+        .context("cannot create a temporary directory for callgrind's output")?;
     let path = dir.path().join("callgrind.out");
     let out = format!("--callgrind-out-file={}", path.display());
     let toggle = format!("--toggle-collect={MEASURED}");
@@ -28,15 +28,16 @@ pub(crate) fn count(workload: &str) -> anyhow::Result<u64> {
     Ok(total)
 }
 
-/// What this program says of the vector instructions that valgrind shows to it.
+/// Returns the vector instructions that this program detects under valgrind.
 pub(crate) fn vectors() -> anyhow::Result<String> {
-    let output = run(&["--tool=none"], &["--vectors"]).context("asking for vectors failed")?;
+    let output =
+        run(&["--tool=none"], &["--vectors"]).context("cannot detect vector instructions")?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The environment is left out: its length moves the stack, and what copies memory looks at addresses.
+/// Clears the environment: its size shifts the stack, and memory copies depend on alignment.
 fn run(valgrind: &[&str], own: &[&str]) -> anyhow::Result<Output> {
-    let exe = env::current_exe().context("this program has no path")?;
+    let exe = env::current_exe().context("cannot find this program's path")?;
     let kept = env::vars_os().filter(|(name, _)| name == "PATH" || name == "VALGRIND_LIB");
     let output = Command::new("valgrind")
         .arg("-q")
@@ -54,17 +55,17 @@ fn run(valgrind: &[&str], own: &[&str]) -> anyhow::Result<Output> {
     };
     ensure!(
         output.status.success(),
-        "valgrind ended with {}: {}",
+        "valgrind exited with {}: {}",
         output.status,
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(output)
 }
 
-/// Callgrind writes the sum of all counts into a line "totals: N" (Callgrind Format Specification).
+/// Reads the line "totals: N", the sum of all counts (Callgrind Format Specification).
 fn total_in(path: &Path) -> anyhow::Result<u64> {
     let text = fs::read_to_string(path).context("callgrind left no output")?;
     let total = text.lines().find_map(|line| line.strip_prefix("totals: "));
     let total = total.context("callgrind's output has no totals")?;
-    total.trim().parse().with_context(|| format!("callgrind's total is no number: {total}"))
+    total.trim().parse().with_context(|| format!("callgrind's total is not a number: {total}"))
 }

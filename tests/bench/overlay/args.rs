@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,65 +8,63 @@ use clap::Parser;
 use super::lines::Job;
 use super::wire::Wire;
 
-/// Measures Weft against the kernel's bridge and vxlan device, side by side on this machine.
+/// Compare Weft with the kernel's bridge and vxlan device on this machine.
 ///
-/// Runs as root, or as an ordinary user where the machine permits user namespaces. Nothing but the
-/// measurement should run meanwhile.
+/// Needs root or unprivileged user namespaces, and an otherwise idle machine.
 #[derive(Debug, Parser)]
 #[command(name = "overlay", bin_name = "cargo bench --bench overlay --", max_term_width = 100)]
 pub(crate) struct Args {
-    /// Measure only these.
+    /// Run only these measurements.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,...")]
     pub(crate) only: Vec<Job>,
 
-    /// On these wires between the nodes [default: all].
+    /// Use these underlay types [default: all].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WIRE,...")]
     pub(crate) wire: Vec<Wire>,
 
-    /// How often each contestant is measured, in turns with the others [default: 5].
+    /// Number of interleaved rounds per contestant [default: 5].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: Option<u16>,
 
-    /// How long each measurement takes, after its warm-up [default: 2].
+    /// Duration of each measurement in seconds, excluding warm-up [default: 2].
     #[arg(long, value_parser = seconds)]
     seconds: Option<Duration>,
 
-    /// One short round on the wires `ideal` and `1500`, in about a minute: shows that all works, not how
-    /// fast it is.
+    /// Run one short round on the wires `ideal` and `1500`: a smoke test of about a minute.
     #[arg(long)]
     pub(crate) quick: bool,
 
-    /// Also Open vSwitch's userspace datapath and wireguard-go, where installed, and a plain forwarder
-    /// with one frame a system call.
+    /// Also measure Open vSwitch's userspace datapath and wireguard-go, if installed, and a plain
+    /// forwarder that makes one system call per frame.
     #[arg(long)]
     pub(crate) all: bool,
 
-    /// Also this tree with policies that isolate every pod and admit what is measured.
+    /// Also measure this build with policies that isolate every pod and allow the test traffic.
     #[arg(long)]
     pub(crate) policies: bool,
 
-    /// Also another build of Weft: the path of its program `weft`.
+    /// Also measure another build of Weft, given the path of its `weft` binary.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) against: Option<PathBuf>,
 
-    /// A file with TOML for the `weft.toml` of every node, to measure settings.
+    /// Add this TOML file to the `weft.toml` of every node, to compare settings.
     #[arg(long, value_name = "FILE")]
     pub(crate) weft_toml: Option<PathBuf>,
 
-    /// Measures nothing: shows the results of earlier runs, written by `--json`, as if they were of one run.
-    /// For a machine that is quiet for some minutes only. A figure that is in several is taken from the last.
+    /// Merge and print results saved with `--json` instead of measuring, for machines that are only
+    /// idle for short periods. If several files have a figure, the last one wins.
     #[arg(long, value_delimiter = ',', value_name = "FILE,...", conflicts_with_all = ["only", "quick", "all", "policies", "against"])]
     pub(crate) join: Vec<PathBuf>,
 
-    /// Writes all values to this file.
+    /// Write all values to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 
-    /// Draws the charts of docs/performance.md into this directory.
+    /// Write the charts of docs/performance.md to this directory.
     #[arg(long, value_name = "DIR")]
     pub(crate) charts: Option<PathBuf>,
 
-    /// What cargo says to every benchmark.
+    /// Passed by cargo; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -94,16 +92,16 @@ impl Args {
         }
     }
 
-    /// Whether a job is to be done.
+    /// Whether the job is selected.
     pub(crate) fn wants(&self, job: Job) -> bool {
         if self.only.is_empty() { !(self.quick && job.is_long()) } else { self.only.contains(&job) }
     }
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("`{text}` is no number of seconds"))?;
+    let seconds: f64 = text.parse().map_err(|_| format!("`{text}` is not a number of seconds"))?;
     if !(0.1..=600.0).contains(&seconds) {
-        return Err("a measurement takes 0.1 to 600 seconds".to_owned());
+        return Err("the duration must be 0.1 to 600 seconds".to_owned());
     }
     Ok(Duration::from_secs_f64(seconds))
 }

@@ -1,4 +1,4 @@
-//! Bar charts of the results, as SVG: rectangles and text, and the reader's own fonts and colors.
+//! SVG bar charts of the results, using the viewer's fonts and colors.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -18,7 +18,7 @@ struct Chart {
     groups: &'static [Group],
 }
 
-/// One figure of all contestants.
+/// One figure for all contestants.
 struct Group {
     title: &'static str,
     wire: Wire,
@@ -77,7 +77,7 @@ const fn group(title: &'static str, wire: Wire, figure: &'static str) -> Group {
     Group { title, wire, figure }
 }
 
-/// Draws all charts for which there are results into `dir`, and gives how many.
+/// Writes every chart that has results to `dir`, and returns their number.
 pub(crate) fn draw(dir: &Path, results: &Results) -> Result<usize> {
     fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
     let mut count = 0;
@@ -99,7 +99,7 @@ pub(crate) fn draw(dir: &Path, results: &Results) -> Result<usize> {
     Ok(count)
 }
 
-/// What a contestant reached.
+/// A contestant's result.
 struct Bar {
     contestant: Contestant,
     value: Summary,
@@ -116,8 +116,8 @@ fn bars(results: &Results, group: &Group) -> Vec<Bar> {
     results.contestants(group.wire).into_iter().filter_map(bar).collect()
 }
 
-/// Groups below each other; in each, a bar from zero per contestant with a line from its smallest to its
-/// largest value. Every group has its own scale, so that a small one can be read.
+/// Stacks the groups vertically. Each contestant gets a bar from zero and a whisker from its
+/// minimum to its maximum. Each group has its own scale, so that small values stay readable.
 fn svg(title: &str, groups: &[(&Group, Vec<Bar>)]) -> String {
     let rows: usize = groups.iter().map(|(_, bars)| bars.len()).sum();
     let height = TOP + groups.len() * (GROUP_HEAD + GROUP_GAP) + rows * ROW;

@@ -1,4 +1,4 @@
-//! CPU time: what a measurement takes of it, and other work that takes it away.
+//! CPU time accounting and background CPU load.
 
 use std::fs;
 use std::io::Read;
@@ -15,12 +15,12 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 #[derive(Debug)]
 pub(crate) struct Window {
     sampler: JoinHandle<Result<f64>>,
-    // Dropped, it ends the sampler early.
+    // Dropping this stops the sampler early.
     _end: mpsc::Sender<()>,
 }
 
 impl Window {
-    /// Takes note of what all CPUs do between `warm_up` from now and `duration` after that.
+    /// Samples all CPUs for `duration`, starting `warm_up` from now.
     pub(crate) fn open(warm_up: Duration, duration: Duration) -> Result<Self> {
         let (end, ended) = mpsc::channel();
         let sampler = move || {
@@ -30,7 +30,7 @@ impl Window {
                     Err(RecvTimeoutError::Timeout) => {
                         samples.push((Instant::now(), busy_seconds()?));
                     }
-                    _ => return Err(anyhow!("the measurement ended before its time")),
+                    _ => return Err(anyhow!("the measurement ended early")),
                 }
             }
             let [(start, before), (end, after)] = samples[..] else {
@@ -42,17 +42,16 @@ impl Window {
         Ok(Self { sampler: thread.spawn(sampler)?, _end: end })
     }
 
-    /// How many CPUs were busy in the mean. To be called when the measurement has ended.
+    /// Returns the mean number of busy CPUs. Call this after the measurement.
     pub(crate) fn busy(self) -> Result<f64> {
-        self.sampler.join().map_err(|_| anyhow!("the sampler of CPU time panicked"))?
+        self.sampler.join().map_err(|_| anyhow!("the CPU time sampler panicked"))?
     }
 }
 
-/// What all CPUs have worked since the machine started: everything but idling, waiting for disks, and what
-/// a hypervisor gave to others (proc_stat(5)).
+/// Returns the busy time of all CPUs since boot, excluding idle, iowait and steal (proc_stat(5)).
 fn busy_seconds() -> Result<f64> {
     let text = fs::read_to_string("/proc/stat").context("reading /proc/stat")?;
-    let ticks = busy_ticks(&text).context("/proc/stat is not understood")?;
+    let ticks = busy_ticks(&text).context("cannot parse /proc/stat")?;
     Ok(ticks / TICKS_PER_SECOND)
 }
 
@@ -67,7 +66,7 @@ fn busy_ticks(text: &str) -> Option<f64> {
 /// Ticks of `/proc/stat` in a second, on x86-64 and arm64 alike (`USER_HZ`, asm-generic/param.h).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// CPU seconds that a process has taken, from the scheduler: in nanoseconds, not ticks.
+/// Returns a process's CPU seconds from the scheduler, with nanosecond resolution.
 pub(crate) fn of_process(pid: i32) -> Result<f64> {
     let mut sum = 0.0;
     for task in fs::read_dir(format!("/proc/{pid}/task"))? {
@@ -77,7 +76,7 @@ pub(crate) fn of_process(pid: i32) -> Result<f64> {
         })?;
         let nanoseconds: Option<f64> =
             text.split_whitespace().next().and_then(|text| text.parse().ok());
-        sum += nanoseconds.with_context(|| format!("{} is not understood", path.display()))?;
+        sum += nanoseconds.with_context(|| format!("cannot parse {}", path.display()))?;
     }
     Ok(sum / 1e9)
 }
@@ -92,27 +91,27 @@ pub(crate) fn resident(pid: i32) -> Result<f64> {
     Ok(kib.with_context(|| format!("no VmRSS in {path}"))? * 1024.0)
 }
 
-/// Other work: a process per CPU that never rests, at normal priority. Ends when dropped.
+/// Background load: one spinning process per CPU, at normal priority. Stops when dropped.
 #[derive(Debug)]
 pub(crate) struct OtherWork(Vec<Child>);
 
-/// The argument by which this program is told to be such a process.
+/// The argument that runs this program as a load process.
 pub(crate) const ARGUMENT: &str = "__spin";
 
 impl OtherWork {
-    /// Starts it, and waits until all of them run.
+    /// Starts the processes and waits until all are running.
     pub(crate) fn start() -> Result<Self> {
-        let allowed = sched_getaffinity(None).context("asking for the usable CPUs")?;
+        let allowed = sched_getaffinity(None).context("reading the CPU affinity")?;
         let mut work = Self(Vec::new());
         for cpu in (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)) {
             let mut command = Command::new(std::env::current_exe()?);
             command.args([ARGUMENT, &cpu.to_string()]).stdin(Stdio::null()).stdout(Stdio::piped());
-            let mut child = command.spawn().context("starting other work")?;
+            let mut child = command.spawn().context("starting the background load")?;
             let stdout = child.stdout.take();
             work.0.push(child);
             let mut ready = [0];
             let read = stdout.context("no pipe")?.read(&mut ready)?;
-            ensure!(read == 1, "the process that keeps CPU {cpu} busy does not start");
+            ensure!(read == 1, "the process that loads CPU {cpu} did not start");
         }
         Ok(work)
     }
@@ -121,20 +120,20 @@ impl OtherWork {
 impl Drop for OtherWork {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // It may have ended by itself; then there is nothing to do.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// What such a process does: nothing, on one CPU, until it is killed or its parent ends.
+/// Spins on one CPU until this process is killed or its parent exits.
 pub(crate) fn spin(cpu: &str) -> Result<()> {
     use std::io::Write;
 
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     let mut set = CpuSet::new();
-    set.set(cpu.parse().with_context(|| format!("`{cpu}` is no CPU"))?);
+    set.set(cpu.parse().with_context(|| format!("`{cpu}` is not a CPU number"))?);
     sched_setaffinity(None, &set).with_context(|| format!("moving to CPU {cpu}"))?;
     let mut stdout = std::io::stdout();
     stdout.write_all(b"r")?;

@@ -1,4 +1,4 @@
-//! The results as a file that programs read, this one among them.
+//! JSON output and input of the results.
 
 use std::fs::{self, File};
 use std::io::BufWriter;
@@ -12,25 +12,25 @@ use super::results::Results;
 use super::topology::Contestant;
 use super::wire::Wire;
 
-/// Writes all values and all judged lines to `path`.
+/// Writes all values and evaluated lines to `path`.
 pub(crate) fn write(path: &Path, results: &Results, wires: &[Wire]) -> Result<()> {
     let context = || format!("writing {}", path.display());
     let file = File::create(path).with_context(context)?;
     serde_json::to_writer_pretty(BufWriter::new(file), &value(results, wires)).with_context(context)
 }
 
-/// Adds the values in `path`, which [`write`] has written.
+/// Adds the values from a file that [`write`] created.
 pub(crate) fn read(path: &Path, results: &mut Results) -> Result<()> {
     let text = fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
     let file: Written = serde_json::from_str(&text)
-        .with_context(|| format!("{} holds no results of this benchmark", path.display()))?;
+        .with_context(|| format!("{} is not a result file of this benchmark", path.display()))?;
     for Row { wire, contestant, figure, values } in file.values {
         let known = || {
             let line = LINES.iter().find(|line| line.figure == figure)?;
             Some((Contestant::of_name(&contestant)?, line.figure))
         };
         let (contestant, figure) = known().with_context(|| {
-            format!("{}: `{figure}` of `{contestant}` is not known here", path.display())
+            format!("{}: unknown figure `{figure}` or contestant `{contestant}`", path.display())
         })?;
         results.set(wire, contestant, figure, values);
     }
@@ -39,7 +39,7 @@ pub(crate) fn read(path: &Path, results: &mut Results) -> Result<()> {
     Ok(())
 }
 
-/// What is read back.
+/// The part of the file that is read back.
 #[derive(Debug, serde::Deserialize)]
 struct Written {
     values: Vec<Row>,

@@ -1,30 +1,30 @@
-//! The lines of the table: what is measured, where, and how good it has to be.
+//! The rows of the result table: measurements, wires and targets.
 
 use super::topology::Contestant;
 use super::wire::Wire;
 
-/// A measurement, which may give several figures.
+/// A measurement, which may produce several figures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Job {
-    /// TCP between nodes, one stream; also what it costs, and reordering.
+    /// One TCP stream between nodes, with its CPU cost and reordering.
     Tcp1,
     /// Four streams.
     Tcp4,
-    /// A stream each way.
+    /// One stream in each direction.
     Bidir,
-    /// Datagrams of 64 bytes, as many as arrive.
+    /// Delivery rate of 64-byte datagrams.
     Udp64,
-    /// Round trip of 64 bytes by TCP, CPUs idle otherwise.
+    /// TCP round trip of 64 bytes on idle CPUs.
     RttTcp,
-    /// The same by UDP.
+    /// The same over UDP.
     RttUdp,
-    /// Round trip by TCP while a thread of other work runs on each CPU.
+    /// TCP round trip with background load on every CPU.
     BusyTcp,
-    /// The same by UDP.
+    /// The same over UDP.
     BusyUdp,
-    /// TCP connections made and closed.
+    /// Rate of TCP connection setup and teardown.
     Connect,
-    /// The same to a Service's address, translated on the client's node.
+    /// The same to a Service IP, with DNAT on the client's node.
     ServiceConnect,
     /// One stream to a Service's address.
     #[value(name = "service-tcp1")]
@@ -32,7 +32,7 @@ pub(crate) enum Job {
     /// Datagrams of 64 bytes to a Service's address.
     #[value(name = "service-udp64")]
     ServiceUdp64,
-    /// Round trip by TCP to a Service's address.
+    /// TCP round trip to a Service's address.
     ServiceRtt,
     /// Round trip of other pods on the same nodes while one stream runs.
     Fair,
@@ -40,16 +40,16 @@ pub(crate) enum Job {
     LocalTcp1,
     /// Datagrams of 64 bytes between pods of one node.
     LocalUdp64,
-    /// Round trip by TCP between pods of one node.
+    /// TCP round trip between pods of one node.
     LocalRtt,
     /// One stream between nodes, IPv6 inside the tunnel.
     #[value(name = "tcp1-v6")]
     Tcp1V6,
-    /// Round trip by TCP, IPv6 inside the tunnel.
+    /// TCP round trip, IPv6 inside the tunnel.
     RttV6,
     /// 8 pods on each of 3 nodes, every pod to every pod of the other nodes.
     Mesh,
-    /// What a daemon with 10 pods and no traffic takes.
+    /// CPU and memory use of an idle daemon with 10 pods.
     Idle,
     /// The same with 250 pods.
     Full,
@@ -78,16 +78,16 @@ impl Job {
         Self::RttV6,
     ];
 
-    /// What it is called in progress lines: its name as an argument.
+    /// Returns the name used in arguments and progress lines.
     pub(crate) fn name(self) -> String {
         let value = clap::ValueEnum::to_possible_value(&self);
         value.map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether it says something new on this wire.
+    /// Whether the job is relevant on this wire.
     pub(crate) fn belongs_on(self, wire: Wire) -> bool {
         match self {
-            // The wire does not matter within a node, nor for what IPv6 inside costs.
+            // The wire affects neither same-node traffic nor the cost of inner IPv6.
             Self::LocalTcp1 | Self::LocalUdp64 | Self::LocalRtt | Self::Tcp1V6 | Self::RttV6 => {
                 wire == Wire::Ideal
             }
@@ -106,13 +106,13 @@ impl Job {
         }
     }
 
-    /// Whether it needs a stage of its own, and is left out of the quick run.
+    /// Whether the job needs its own stage, which excludes it from the quick run.
     pub(crate) fn is_long(self) -> bool {
         matches!(self, Self::Mesh | Self::Idle | Self::Full)
     }
 
-    /// Whether a contestant can do it: only Weft and the kernel carry IPv6, have Services and stand on three
-    /// nodes, and only Weft has a daemon.
+    /// Whether a contestant supports the job. Only Weft and the kernel have IPv6, Services and
+    /// three nodes, and only Weft has a daemon.
     pub(crate) fn suits(self, contestant: &Contestant) -> bool {
         let is_weft = matches!(
             contestant,
@@ -135,25 +135,25 @@ impl Job {
     }
 }
 
-/// What a figure of Weft is compared with.
+/// The baseline for one of Weft's figures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Baseline {
-    /// The kernel's, in the same round.
+    /// The kernel's figure in the same round.
     Kernel,
-    /// Another of its own, in the same round.
+    /// Another Weft figure in the same round.
     Own(&'static str),
-    /// Its own over an IPv4 underlay, in the same round.
+    /// Weft's figure over an IPv4 underlay in the same round.
     WeftOverV4,
-    /// Nothing: the value itself is judged.
+    /// No baseline: the absolute value is evaluated.
     None,
 }
 
-/// How good a value has to be.
+/// A limit for a value.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Bound {
-    /// Not less.
+    /// A lower bound.
     AtLeast(f64),
-    /// Not more.
+    /// An upper bound.
     AtMost(f64),
 }
 
@@ -175,27 +175,27 @@ impl std::fmt::Display for Bound {
     }
 }
 
-/// What has to be reached, and what would be better still.
+/// A required target and a stretch goal.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Target {
     pub(crate) must: Bound,
     pub(crate) stretch: Option<Bound>,
-    /// Whether the value itself is judged, not its ratio to the baseline.
+    /// Whether the target applies to the value instead of its ratio to the baseline.
     pub(crate) is_absolute: bool,
 }
 
 /// A line of the table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Line {
-    /// The figure of it.
+    /// The name of the figure.
     pub(crate) figure: &'static str,
-    /// What it is called.
+    /// The row label.
     pub(crate) title: &'static str,
     /// The unit of its values.
     pub(crate) unit: &'static str,
-    /// What it is compared with.
+    /// The baseline.
     pub(crate) baseline: Baseline,
-    /// What has to be reached, by wire.
+    /// The target for each wire.
     pub(crate) target: fn(Wire) -> Option<Target>,
     /// Whether it is shown on this wire.
     pub(crate) on: fn(Wire) -> bool,
@@ -232,7 +232,7 @@ fn on_main(wire: Wire, target: Option<Target>) -> Option<Target> {
     by_wire(wire, target, target)
 }
 
-/// All of them, in the order of the table.
+/// All rows, in table order.
 pub(crate) const LINES: [Line; 40] = [
     line("tcp1", "TCP 1 stream", "Gbit/s", |wire| {
         by_wire(wire, at_least(0.95, 1.15), at_least(1.10, 1.25))
@@ -339,7 +339,7 @@ const fn line(
     Line { figure, title, unit, baseline: Baseline::Kernel, target, on: |_| true }
 }
 
-/// A line that is compared with nothing.
+/// Returns a row without a baseline.
 const fn alone(
     figure: &'static str,
     title: &'static str,

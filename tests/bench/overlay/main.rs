@@ -1,9 +1,9 @@
 //! `cargo bench --bench overlay`: Weft and the kernel's own overlay, side by side.
 //!
-//! Builds the same nodes and pods for every contestant, measures them in turns, and prints a table with
-//! medians, spreads and ratios. What the figures mean: `tests/bench/README.md`.
+//! Builds the same nodes and pods for every contestant, interleaves their measurements, and prints
+//! medians, ranges and ratios. `tests/bench/README.md` defines the figures.
 
-// A benchmark is a command, and its results go to the standard output.
+// The benchmark prints its results to standard output.
 #![allow(clippy::print_stdout)]
 
 mod args;
@@ -68,7 +68,7 @@ fn run() -> Result<ExitCode> {
         None => String::new(),
     };
     let labs = Labs::of_user();
-    // Alone in its namespaces, nothing of the benchmark can outlive it, whatever happens to it.
+    // The benchmark has its own namespaces, so nothing outlives it, even after a crash.
     sandbox::enter_own()?;
     let interrupt = Interrupt::default();
     signals::install(&interrupt)?;
@@ -79,13 +79,13 @@ fn run() -> Result<ExitCode> {
     let schedule = Schedule::new(&args, &mut results)?;
     eprintln!("{schedule}");
     let done = schedule.run(&site, &mut results);
-    // What was measured before a failure or ctrl-C is still true.
+    // Results from before a failure or Ctrl-C are still valid.
     show(&args, &results)?;
     done?;
     Ok(code(&results))
 }
 
-/// The table, and the files that are asked for.
+/// Prints the table and writes the requested files.
 fn show(args: &Args, results: &Results) -> Result<()> {
     print!("{}", table::text(results, &args.wires()));
     if let Some(path) = &args.json {
@@ -93,7 +93,7 @@ fn show(args: &Args, results: &Results) -> Result<()> {
     }
     if let Some(dir) = &args.charts {
         let count = chart::draw(dir, results)?;
-        eprintln!("{count} charts are in {}", dir.display());
+        eprintln!("wrote {count} charts to {}", dir.display());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Carries out one measurement on one contestant.
+//! Execution of one measurement on one contestant.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -12,31 +12,31 @@ use super::lines::Job;
 use super::mesh;
 use super::topology::{Pod, Service, Stage};
 
-/// What a measurement gives: the figures of [`super::lines::LINES`] by name, each in its line's unit.
+/// A measurement's figures, with the names and units of [`super::lines::LINES`].
 pub(crate) type Figures = Vec<(&'static str, f64)>;
 
 /// How long each part of a measurement takes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timing {
-    /// Before anything counts.
+    /// The unmeasured warm-up.
     pub(crate) warm_up: Duration,
-    /// While it counts.
+    /// The measured period.
     pub(crate) duration: Duration,
 }
 
 /// Bytes of a small datagram and of a request.
 const SMALL_LEN: u16 = 64;
 
-/// How long the other flow of [`Job::Fair`] runs before and after what is measured beside it.
+/// How long the bulk stream of [`Job::Fair`] runs before and after the latency measurement.
 const MARGIN: Duration = Duration::from_millis(300);
 
-/// Threads that make connections: one a CPU of the machine that the targets are for.
+/// Number of connecting threads: one per CPU of the machine that the targets assume.
 const CONNECTING_THREADS: u16 = 2;
 
-/// How long pods may take to reach each other for the first time.
+/// Timeout for the first connection between pods.
 const REACH_LIMIT: Duration = Duration::from_secs(20);
 
-/// Does `job` on `stage`.
+/// Runs `job` on `stage`.
 pub(crate) fn measure(
     job: Job,
     stage: &Stage,
@@ -107,7 +107,7 @@ pub(crate) fn measure(
         Job::RttV6 => {
             let outcome = remote()?.over_v6().run(round_trip(Protocol::Tcp), timing)?;
             let [p50, _] = percentiles(["rtt-v6-p50", "rtt-v6-p99"], &outcome)?[..] else {
-                bail!("two percentiles were asked for");
+                bail!("expected two percentiles");
             };
             Ok(vec![p50])
         }
@@ -120,7 +120,7 @@ pub(crate) fn measure(
     }
 }
 
-/// Waits until a stage's pods reach each other, which also fills what has to be learned.
+/// Waits until a stage's pods reach each other, which also warms the neighbor caches.
 pub(crate) fn wait_until_reachable(stage: &Stage, interrupt: &Interrupt) -> Result<()> {
     use weft::lab::probe::Ping;
 
@@ -144,14 +144,14 @@ pub(crate) fn wait_until_reachable(stage: &Stage, interrupt: &Interrupt) -> Resu
     Ok(())
 }
 
-/// Moves enough bytes from one node to another that every kind of frame is among them.
+/// Transfers enough data between two nodes to produce every kind of frame.
 pub(crate) fn send_a_little(stage: &Stage, from: usize, to: usize) -> Result<()> {
     let timing = Timing { warm_up: Duration::ZERO, duration: Duration::from_millis(200) };
     let test = Test::TcpThroughput { streams: 2, direction: Direction::Send };
     Route::between(&stage.pods(from)[0], &stage.pods(to)[0]).run(test, timing).map(drop)
 }
 
-/// The way of a measurement's traffic.
+/// The path of a measurement's traffic.
 #[derive(Debug, Clone)]
 pub(crate) struct Route<'a> {
     source: &'a Pod,
@@ -169,12 +169,12 @@ impl<'a> Route<'a> {
         Self { family: Family::V6, ..self }
     }
 
-    /// Starts what answers at the target.
+    /// Starts the server at the target.
     fn server(&self) -> Result<Server> {
         serve(self.target, self.target.address(self.family)?)
     }
 
-    /// Measures.
+    /// Runs the measurement.
     pub(crate) fn run(&self, test: Test, timing: Timing) -> Result<Outcome> {
         let server = self.server()?;
         self.run_against(server.address(), test, timing)
@@ -204,7 +204,7 @@ fn tcp_with_costs(route: &Route<'_>, timing: Timing) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Measures towards a Service whose one endpoint is on the other node.
+/// Measures traffic to a Service whose only endpoint is on the other node.
 fn through_a_service(
     stage: &Stage,
     test: Test,
@@ -218,7 +218,7 @@ fn through_a_service(
     route.run_against(address, test, timing)
 }
 
-/// A round trip between the second pods of both nodes, while the first keep a stream going.
+/// Measures the round trip between the nodes' second pods while their first pods run a stream.
 fn beside_a_stream(stage: &Stage, timing: Timing) -> Result<Figures> {
     let bulk = Route::between(&stage.pods(0)[0], &stage.pods(1)[0]);
     let beside = Route::between(&stage.pods(0)[1], &stage.pods(1)[1]);
@@ -233,7 +233,7 @@ fn beside_a_stream(stage: &Stage, timing: Timing) -> Result<Figures> {
         let test = Test::RoundTrip { protocol: Protocol::Tcp, payload: SMALL_LEN };
         let outcome = beside.run_against(beside_server.address(), test, timing);
         let stream = stream.join().map_err(|_| anyhow!("the stream's thread panicked"))?;
-        stream.context("the stream beside which a round trip is measured")?;
+        stream.context("running the background stream")?;
         outcome
     })?;
     percentiles(["fair-p50", "fair-p99"], &outcome)
@@ -242,7 +242,7 @@ fn beside_a_stream(stage: &Stage, timing: Timing) -> Result<Figures> {
 /// How long an idle daemon is watched.
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(10);
 
-/// What the first node's daemon takes when there is no traffic.
+/// Measures the CPU and memory use of the first node's idle daemon.
 fn idle(figures: [&'static str; 2], stage: &Stage, interrupt: &Interrupt) -> Result<Figures> {
     let node = stage.lab().nodes().first().context("there is no node")?;
     let daemon = node.daemon.with_context(|| format!("no daemon runs on {}", node.name))?;
@@ -253,7 +253,7 @@ fn idle(figures: [&'static str; 2], stage: &Stage, interrupt: &Interrupt) -> Res
     Ok(vec![(figures[0], share * 100.0), (figures[1], memory / 1e6)])
 }
 
-/// Lets time pass, unless interrupted.
+/// Sleeps unless interrupted.
 pub(crate) fn pass(time: Duration, interrupt: &Interrupt) -> Result<()> {
     let start = Instant::now();
     interrupt.wait_for(time * 2, || {
@@ -267,7 +267,7 @@ pub(crate) fn pass(time: Duration, interrupt: &Interrupt) -> Result<()> {
 
 fn throughput(figure: &'static str, outcome: &Outcome) -> Result<Figures> {
     let Outcome::Throughput { bytes, elapsed, .. } = outcome else {
-        bail!("a stream was measured, and its outcome is {outcome:?}");
+        bail!("unexpected outcome of a stream measurement: {outcome:?}");
     };
     ensure!(*bytes > 0, "no byte arrived");
     Ok(vec![(figure, float(*bytes) * 8.0 / elapsed.as_secs_f64() / 1e9)])
@@ -275,7 +275,7 @@ fn throughput(figure: &'static str, outcome: &Outcome) -> Result<Figures> {
 
 fn rate(figure: &'static str, outcome: &Outcome) -> Result<Figures> {
     let Outcome::Rate { sent, received, elapsed } = outcome else {
-        bail!("datagrams were measured, and their outcome is {outcome:?}");
+        bail!("unexpected outcome of a datagram measurement: {outcome:?}");
     };
     ensure!(*received > 0, "none of {sent} datagrams arrived");
     Ok(vec![(figure, float(*received) / elapsed.as_secs_f64() / 1e3)])
@@ -283,15 +283,15 @@ fn rate(figure: &'static str, outcome: &Outcome) -> Result<Figures> {
 
 fn percentiles(figures: [&'static str; 2], outcome: &Outcome) -> Result<Figures> {
     let Outcome::RoundTrip { count, lost, p50, p99, .. } = outcome else {
-        bail!("a round trip was measured, and its outcome is {outcome:?}");
+        bail!("unexpected outcome of a round-trip measurement: {outcome:?}");
     };
-    ensure!(*count > 0, "no answer came; {lost} requests were lost");
+    ensure!(*count > 0, "no response arrived; {lost} requests were lost");
     Ok(vec![(figures[0], p50.as_secs_f64() * 1e6), (figures[1], p99.as_secs_f64() * 1e6)])
 }
 
 fn connects(figure: &'static str, outcome: &Outcome) -> Result<Figures> {
     let Outcome::Connects { count, failed, elapsed } = outcome else {
-        bail!("connections were measured, and their outcome is {outcome:?}");
+        bail!("unexpected outcome of a connection measurement: {outcome:?}");
     };
     ensure!(*count > 0, "no connection was made; {failed} failed");
     Ok(vec![(figure, float(*count) / elapsed.as_secs_f64() / 1e3)])

@@ -1,7 +1,7 @@
-//! Streams from every pod to every pod of the other nodes, and how much all of them carry together.
+//! Total throughput of streams from every pod to every pod on the other nodes.
 //!
-//! Hundreds of measurements that each have their own beginning and end would not add up: here all
-//! connections stand before the first byte is sent, and one counter is read twice.
+//! Hundreds of separately timed measurements cannot be summed. Instead, all connections are
+//! established before the first byte is sent, and one shared counter is read twice.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -15,13 +15,13 @@ use weft::lab::{Family, Interrupt};
 use super::measure::{Timing, float, pass};
 use super::topology::{Pod, Stage};
 
-/// How long a connection may take.
+/// Timeout for establishing a connection.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Bytes of one call to read or write.
+/// Bytes per read or write call.
 const CHUNK_LEN: usize = 64 * 1024;
 
-/// Stack of a thread that only reads or writes.
+/// Stack size of a reader or writer thread.
 const STACK_LEN: usize = 64 * 1024;
 
 /// The two ends of a connection.
@@ -30,7 +30,7 @@ struct Stream {
     target: TcpStream,
 }
 
-/// Bits per second that all streams carry together.
+/// Returns the total throughput in bits per second.
 pub(crate) fn bits_per_s(stage: &Stage, timing: Timing, interrupt: &Interrupt) -> Result<f64> {
     let streams = connect(stage)?;
     let received = AtomicU64::new(0);
@@ -45,20 +45,20 @@ pub(crate) fn bits_per_s(stage: &Stage, timing: Timing, interrupt: &Interrupt) -
             let (start, before) = (Instant::now(), received.load(Ordering::Relaxed));
             pass(timing.duration, interrupt)?;
             let bytes = received.load(Ordering::Relaxed) - before;
-            ensure!(bytes > 0, "no byte arrived by any of {} streams", streams.len());
+            ensure!(bytes > 0, "no data arrived on any of {} streams", streams.len());
             Ok(float(bytes) * 8.0 / start.elapsed().as_secs_f64())
         };
         let measured = measured();
-        // This ends the threads, which the scope waits for.
+        // Shutting down the sockets ends the threads that the scope waits for.
         for end in streams.iter().flat_map(|stream| [&stream.source, &stream.target]) {
-            // It may have been closed by an error, which the other end has seen.
+            // An error may already have closed it; the other end has seen that error.
             let _ = end.shutdown(Shutdown::Both);
         }
         measured
     })
 }
 
-/// Makes all connections.
+/// Establishes all connections.
 fn connect(stage: &Stage) -> Result<Vec<Stream>> {
     let nodes: Vec<&[Pod]> = (0..stage.lab().nodes().len()).map(|node| stage.pods(node)).collect();
     let mut listeners: Vec<(usize, TcpListener)> = Vec::new();
@@ -92,7 +92,7 @@ fn stream(to: &TcpListener) -> Result<Stream> {
     Ok(Stream { source, target })
 }
 
-/// Until the connection is shut down.
+/// Runs until the connection is shut down.
 fn send(mut stream: &TcpStream) {
     static CHUNK: [u8; CHUNK_LEN] = [0; CHUNK_LEN];
     while stream.write(&CHUNK).is_ok_and(|len| len > 0) {}

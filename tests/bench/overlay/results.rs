@@ -1,4 +1,4 @@
-//! Everything that was measured, and what follows from it for a line of the table.
+//! The measured values and their evaluation against the table's targets.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,23 @@ use super::wire::Wire;
 /// All values of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Results {
-    /// One value a round; absent where the measurement failed.
+    /// One value per round; absent if the measurement failed.
     values: BTreeMap<(Wire, Contestant, &'static str), Vec<Option<f64>>>,
-    /// What could not be measured, and why.
+    /// Failed measurements, with reasons.
     pub(crate) failures: Vec<String>,
-    /// What was left out on purpose, and why.
+    /// Skipped measurements, with reasons.
     pub(crate) left_out: Vec<String>,
 }
 
-/// How a line turned out.
+/// The result of comparing a row with its targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Verdict {
-    /// Also the second target, where there is one.
+    /// The stretch goal is met too, if there is one.
     Stretch,
-    /// The first target.
+    /// The required target is met.
     Must,
-    /// Not even that.
+    /// The required target is missed.
     Missed,
 }
 
@@ -35,18 +35,18 @@ pub(crate) enum Verdict {
 #[derive(Debug, Clone)]
 pub(crate) struct Judged {
     pub(crate) line: Line,
-    /// What it is compared with.
+    /// The baseline's values.
     pub(crate) baseline: Option<Summary>,
-    /// Weft.
+    /// Weft's values.
     pub(crate) subject: Summary,
-    /// Subject to baseline, round by round.
+    /// The per-round ratios of subject to baseline.
     pub(crate) ratio: Option<Summary>,
     pub(crate) target: Option<Target>,
     pub(crate) verdict: Option<Verdict>,
 }
 
 impl Results {
-    /// Adds what a contestant reached in a round.
+    /// Records a contestant's result for a round.
     pub(crate) fn add(
         &mut self,
         wire: Wire,
@@ -61,7 +61,7 @@ impl Results {
         }
     }
 
-    /// Takes over all values of a figure, in the place of those that it had.
+    /// Replaces all values of a figure.
     pub(crate) fn set(
         &mut self,
         wire: Wire,
@@ -72,7 +72,7 @@ impl Results {
         self.values.insert((wire, contestant, figure), values);
     }
 
-    /// The values of a figure, one a round.
+    /// Returns the values of a figure, one per round.
     pub(crate) fn of(
         &self,
         wire: Wire,
@@ -82,7 +82,7 @@ impl Results {
         self.values.get(&(wire, contestant.clone(), figure)).map_or(&[], Vec::as_slice)
     }
 
-    /// All values, for a machine to read.
+    /// Returns all values, for machine-readable output.
     pub(crate) fn all(
         &self,
     ) -> impl Iterator<Item = (Wire, &Contestant, &'static str, &[Option<f64>])> {
@@ -91,7 +91,7 @@ impl Results {
         })
     }
 
-    /// Everybody who was measured on a wire.
+    /// Returns the contestants measured on a wire.
     pub(crate) fn contestants(&self, wire: Wire) -> Vec<Contestant> {
         let mut contestants: Vec<Contestant> =
             self.values.keys().filter(|key| key.0 == wire).map(|key| key.1.clone()).collect();
@@ -100,7 +100,7 @@ impl Results {
         contestants
     }
 
-    /// How Weft turned out in a line; none if it was not measured.
+    /// Evaluates Weft's result for a row; `None` if it was not measured.
     pub(crate) fn judge(&self, wire: Wire, line: &Line) -> Option<Judged> {
         if !(line.on)(wire) {
             return None;

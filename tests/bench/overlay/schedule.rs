@@ -1,4 +1,4 @@
-//! Who is measured when: contestants in turns, round by round.
+//! The measurement schedule, which interleaves the contestants in each round.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use super::tools;
 use super::topology::{Contestant, LINK, Layout, Site, Stage};
 use super::wire::{Watch, Wire};
 
-/// What a run consists of.
+/// The plan of a run.
 #[derive(Debug)]
 pub(crate) struct Schedule {
     scenes: Vec<Scene>,
@@ -22,7 +22,7 @@ pub(crate) struct Schedule {
     timing: Timing,
 }
 
-/// Stages that stand at the same time, and what is measured on them.
+/// Stages that exist at the same time, and the jobs to run on them.
 #[derive(Debug)]
 struct Scene {
     wire: Wire,
@@ -33,12 +33,12 @@ struct Scene {
 }
 
 impl Schedule {
-    /// What the arguments ask for. Notes what cannot be had.
+    /// Builds the plan from the arguments and records what is unavailable.
     pub(crate) fn new(args: &Args, results: &mut Results) -> Result<Self> {
         tools::require(&[tools::IP, tools::BRIDGE])?;
         if args.wires().iter().any(|wire| !wire.has_offloads()) {
             tools::require(&[tools::ETHTOOL]).context(
-                "the wires 1500 and 9000 are made by ethtool; without it, measure on `--wire ideal,v6`",
+                "the wires 1500 and 9000 need ethtool; without it, measure on `--wire ideal,v6`",
             )?;
         }
         let timing = Timing { warm_up: args.warm_up(), duration: args.duration() };
@@ -49,7 +49,7 @@ impl Schedule {
         }
         ensure!(
             !schedule.scenes.is_empty(),
-            "nothing is left to measure: see --help for what belongs on which wire"
+            "nothing is left to measure: see --help for the measurements of each wire"
         );
         Ok(schedule)
     }
@@ -78,7 +78,7 @@ impl Schedule {
         }
     }
 
-    /// Measures all. What fails is noted, and the rest goes on.
+    /// Runs all measurements. A failure is recorded and does not stop the run.
     ///
     /// # Errors
     /// Only when interrupted.
@@ -102,7 +102,7 @@ impl Schedule {
     }
 }
 
-/// Who is asked for and can be measured. Notes who cannot.
+/// Returns the requested contestants that are available, and records the others.
 fn contestants(args: &Args, results: &mut Results) -> Vec<Contestant> {
     let mut contestants = vec![Contestant::Kernel, Contestant::Weft];
     contestants.extend(args.policies.then_some(Contestant::WeftPolicies));
@@ -126,7 +126,7 @@ impl fmt::Display for Schedule {
         let measurements: usize = self.scenes.iter().map(Scene::measurements).sum();
         write!(
             f,
-            "{measurements} measurements of {:.1} s in {} scenes: about {minutes:.0} minutes. Let nothing else run.",
+            "{measurements} measurements of {:.1} s in {} scenes: about {minutes:.0} minutes. Keep the machine idle.",
             self.timing.duration.as_secs_f64(),
             self.scenes.len()
         )
@@ -153,7 +153,7 @@ impl Scene {
         }
         for round in 0..self.rounds {
             for job in &self.jobs {
-                // Every second round backwards: who is measured first has no advantage by that.
+                // Reverse every second round, so that the order favors no contestant.
                 let mut turns: Vec<&Stage> = stages.iter().collect();
                 if round % 2 == 1 {
                     turns.reverse();
@@ -187,7 +187,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Measures, again if it took so long that the machine or this process must have been suspended.
+    /// Runs a measurement, and repeats it if its duration suggests a suspended machine or process.
     fn measure(&self, job: Job, stage: &Stage, timing: Timing, site: &Site) -> Result<Figures> {
         let limit = self.length_of_one(timing) + SUSPENDED_MIN;
         let mut attempts = 0;
@@ -201,11 +201,11 @@ impl Scene {
                 return measured;
             }
             let elapsed = start.elapsed().as_secs();
-            eprintln!("{} on {}: took {elapsed} s, measured again", job.name(), stage.contestant);
+            eprintln!("{} on {}: took {elapsed} s, repeating", job.name(), stage.contestant);
         }
     }
 
-    /// Pods reach each other, and the wire is what it is called.
+    /// Checks that pods reach each other and that frames respect the wire's size limit.
     fn check(&self, stage: Stage, site: &Site) -> Result<Stage> {
         measure::wait_until_reachable(&stage, &site.interrupt)?;
         if self.wire.has_offloads() || self.layout.nodes != 2 {
@@ -218,7 +218,7 @@ impl Scene {
             let seen = watch.finish()?;
             ensure!(
                 seen.count > 0 && seen.len_max <= longest,
-                "{} on wire {}: {} frames reached node {}, the longest of {} bytes; it may have {longest}",
+                "{} on wire {}: {} frames reached node {}, the longest of {} bytes; the limit is {longest}",
                 stage.contestant,
                 self.wire.name(),
                 seen.count,
@@ -234,7 +234,7 @@ impl Scene {
         self.rounds * self.jobs.iter().map(suited).sum::<usize>()
     }
 
-    /// About how long one measurement takes.
+    /// Estimates the duration of one measurement.
     fn length_of_one(&self, timing: Timing) -> Duration {
         match self.jobs[..] {
             [Job::Idle | Job::Full] => measure::IDLE_TIME,
@@ -242,7 +242,7 @@ impl Scene {
         }
     }
 
-    /// About how long it takes.
+    /// Estimates the total duration.
     fn length(&self, timing: Timing) -> Duration {
         let pods = u32::from(self.layout.nodes) * u32::from(self.layout.pods_per_node);
         let build = (BUILD + BUILD_POD * pods) * u32::try_from(self.contestants.len()).unwrap_or(1);
@@ -269,21 +269,20 @@ fn note(results: &mut Results, failure: String) {
     results.failures.push(failure);
 }
 
-/// Of Ethernet II.
+/// Length of an Ethernet II header.
 const ETHERNET_HEADER_LEN: usize = 14;
 
-/// How much longer than planned a measurement takes if it was suspended: longer than anything else lets it
-/// wait.
+/// The overrun that indicates a suspension. It exceeds every other timeout of a measurement.
 const SUSPENDED_MIN: Duration = Duration::from_secs(8);
 
-/// How often something is measured that takes too long.
+/// Maximum number of attempts at a measurement that overruns.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// What a measurement takes besides its time, for the estimate.
+/// Estimated overhead per measurement.
 const OVERHEAD: Duration = Duration::from_millis(100);
 
-/// What the making of a stage takes, for the estimate.
+/// Estimated time to build a stage.
 const BUILD: Duration = Duration::from_secs(3);
 
-/// What the making of a pod takes, for the estimate.
+/// Estimated time to create a pod.
 const BUILD_POD: Duration = Duration::from_millis(150);

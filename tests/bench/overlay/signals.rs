@@ -1,11 +1,11 @@
-//! Ctrl-C: the benchmark gives up and removes what it has built.
+//! Signal handling: Ctrl-C stops the benchmark and removes what it built.
 
 use anyhow::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use weft::lab::Interrupt;
 
-/// Sets `interrupt` on SIGINT, SIGTERM and SIGHUP. A second signal changes nothing: cleaning up is not to
-/// be interrupted. Starts a thread.
+/// Starts a thread that sets `interrupt` on SIGINT, SIGTERM or SIGHUP. Further signals are ignored
+/// so that cleanup completes.
 pub(crate) fn install(interrupt: &Interrupt) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];

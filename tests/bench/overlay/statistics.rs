@@ -1,11 +1,11 @@
-//! What is said about several measurements of one thing.
+//! Summary statistics of repeated measurements.
 
 /// Median and extremes of a few values.
 #[derive(Debug, Clone, Copy, PartialEq, serde::Serialize)]
 pub(crate) struct Summary {
-    /// How many values there are.
+    /// The number of values.
     pub(crate) count: usize,
-    /// The middle one, or the mean of the two in the middle.
+    /// The middle value, or the mean of the two middle values.
     pub(crate) median: f64,
     /// The smallest.
     pub(crate) min: f64,
@@ -14,7 +14,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Of `values`; none of no values, and of any that is not a number.
+    /// Summarizes `values`. Returns `None` if there are none or any is NaN.
     pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<f64> = values.into_iter().collect();
         if values.is_empty() || values.iter().any(|value| !value.is_finite()) {
@@ -30,8 +30,8 @@ impl Summary {
     }
 }
 
-/// The ratios of what was measured in the same rounds: noise that lasts longer than a round is in both.
-/// A round in which either is missing gives none.
+/// Returns the per-round ratios, which cancel noise that lasts longer than a round. Rounds that
+/// lack either value are skipped.
 pub(crate) fn ratios(subject: &[Option<f64>], baseline: &[Option<f64>]) -> Vec<f64> {
     let rounds = subject.iter().zip(baseline);
     let both = rounds.filter_map(|(subject, baseline)| Some(((*subject)?, (*baseline)?)));

@@ -1,4 +1,4 @@
-//! The results as a text that people read.
+//! Text output of the results.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use super::statistics::Summary;
 use super::topology::Contestant;
 use super::wire::Wire;
 
-/// The tables of all wires, with what was left out or failed.
+/// Renders the tables of all wires, and the skipped and failed measurements.
 pub(crate) fn text(results: &Results, wires: &[Wire]) -> String {
     let mut text = String::new();
     for wire in wires {
@@ -31,7 +31,7 @@ pub(crate) fn text(results: &Results, wires: &[Wire]) -> String {
     text
 }
 
-/// Weft beside what it is compared with, and beside its targets.
+/// Renders Weft's figures beside their baselines and targets.
 fn targets(text: &mut String, wire: Wire, judged: &[Judged]) {
     let _ = writeln!(text, "wire {}: {}", wire.name(), wire.description());
     let _ = writeln!(
@@ -65,7 +65,8 @@ fn targets(text: &mut String, wire: Wire, judged: &[Judged]) {
 
 /// Medians of all contestants, each with its ratio to the kernel's.
 fn everybody(text: &mut String, wire: Wire, results: &Results, contestants: &[Contestant]) {
-    let _ = write!(text, "wire {}: everybody, median (ratio to kernel)\n{:<47}", wire.name(), "");
+    let _ =
+        write!(text, "wire {}: all contestants, median (ratio to kernel)\n{:<47}", wire.name(), "");
     for contestant in contestants {
         let _ = write!(text, "{:<20}", contestant.name());
     }
@@ -106,12 +107,12 @@ fn spread(summary: &Summary) -> String {
     format!("{} ({}–{})", number(summary.median), number(summary.min), number(summary.max))
 }
 
-/// In the place of a value.
+/// Placeholder for a missing value.
 fn none() -> String {
     "–".to_owned()
 }
 
-/// Three digits that matter.
+/// Formats a value with three significant digits.
 fn number(value: f64) -> String {
     let decimals = match value.abs() {
         0.0 => 0,

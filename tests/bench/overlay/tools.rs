@@ -1,4 +1,4 @@
-//! Programs of the machine that the benchmark calls.
+//! External programs that the benchmark runs.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use weft::lab::Namespace;
 
-/// A program and the Debian package that it is in.
+/// A program and its Debian package.
 pub(crate) type Program = (&'static str, &'static str);
 
-/// Makes links, addresses and routes.
+/// Configures links, addresses and routes.
 pub(crate) const IP: Program = ("ip", "iproute2");
 
 /// Fills forwarding tables of bridges and VXLAN devices.
@@ -19,17 +19,17 @@ pub(crate) const BRIDGE: Program = ("bridge", "iproute2");
 /// Filters and translates packets.
 pub(crate) const NFT: Program = ("nft", "nftables");
 
-/// Switches offloads of devices.
+/// Configures device offloads.
 pub(crate) const ETHTOOL: Program = ("ethtool", "ethtool");
 
-/// The path of a program: also where administrators' programs are, which is not on every user's path.
+/// Finds a program, also in the `sbin` directories that a user's `PATH` may lack.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
     dirs.map(|dir| dir.join(program)).find(|path| path.is_file())
 }
 
-/// What is not there, as a text with the packages to install; none if all is there.
+/// Describes the missing programs and their packages; `None` if all are installed.
 pub(crate) fn missing(programs: &[Program]) -> Option<String> {
     let missing = programs.iter().filter(|(program, _)| find(program).is_none());
     let missing: Vec<String> =
@@ -37,7 +37,7 @@ pub(crate) fn missing(programs: &[Program]) -> Option<String> {
     if missing.is_empty() { None } else { Some(missing.join(", ")) }
 }
 
-/// Fails with what to install unless all programs are there.
+/// Fails, naming the packages to install, if any program is missing.
 pub(crate) fn require(programs: &[Program]) -> Result<()> {
     match missing(programs) {
         Some(missing) => bail!("not installed: {missing}"),
@@ -53,22 +53,22 @@ pub(crate) fn command(namespace: &Namespace, program: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Runs a command in `namespace`, and gives what it prints.
+/// Runs a command in `namespace` and returns its output.
 pub(crate) fn run(namespace: &Namespace, program: &str, arguments: &[&str]) -> Result<String> {
     run_with_input(namespace, program, arguments, "")
 }
 
-/// Carries out the lines of `script` by `ip -batch` in `namespace`.
+/// Runs `script` with `ip -batch` in `namespace`.
 pub(crate) fn ip(namespace: &Namespace, script: &str) -> Result<()> {
     run_with_input(namespace, IP.0, &["-batch", "-"], script).map(drop)
 }
 
-/// Carries out the lines of `script` by `bridge -batch` in `namespace`.
+/// Runs `script` with `bridge -batch` in `namespace`.
 pub(crate) fn bridge(namespace: &Namespace, script: &str) -> Result<()> {
     run_with_input(namespace, BRIDGE.0, &["-batch", "-"], script).map(drop)
 }
 
-/// The same, with something to read.
+/// Runs a command in `namespace` with the given standard input.
 pub(crate) fn run_with_input(
     namespace: &Namespace,
     program: &str,
@@ -81,7 +81,7 @@ pub(crate) fn run_with_input(
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(what)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that ends early closes its input; why it did is on its stderr.
+        // A command that exits early closes its input, and its stderr gives the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().with_context(what)?;

@@ -1,6 +1,6 @@
-//! The network between the nodes, and the proof that it is what it is called.
+//! The underlay between the nodes, and verification of its frame sizes.
 
-// A packet socket is bound to one device by an address that `socket2` cannot make.
+// Binding a packet socket to a device needs an address that `socket2` cannot construct.
 #![allow(unsafe_code)]
 
 use std::io::{self, ErrorKind};
@@ -16,7 +16,7 @@ use weft::lab::{Family, Namespace};
 
 use super::tools;
 
-/// What joins the nodes.
+/// The type of underlay link.
 #[derive(
     Debug,
     Clone,
@@ -31,7 +31,7 @@ use super::tools;
     serde::Deserialize,
 )]
 pub(crate) enum Wire {
-    /// MTU 1500, and super-frames cross unsegmented: a NIC with segmentation offload.
+    /// MTU 1500, and GSO frames cross unsegmented: a NIC with segmentation offload.
     #[value(name = "ideal")]
     #[serde(rename = "ideal")]
     Ideal,
@@ -61,10 +61,10 @@ impl Wire {
         }
     }
 
-    /// What a reader has to know.
+    /// Returns the description for the report.
     pub(crate) fn description(self) -> &'static str {
         match self {
-            Self::Ideal => "underlay MTU 1500, veth offloads on: super-frames cross unsegmented",
+            Self::Ideal => "underlay MTU 1500, veth offloads on: GSO frames cross unsegmented",
             Self::Mtu1500 => {
                 "underlay MTU 1500, offloads off: every frame at most 1500 bytes, checksums real"
             }
@@ -89,12 +89,12 @@ impl Wire {
         }
     }
 
-    /// Whether the wire cuts super-frames and fills in checksums itself.
+    /// Whether GSO frames are segmented and checksummed before they cross the wire.
     pub(crate) fn has_offloads(self) -> bool {
         matches!(self, Self::Ideal | Self::V6)
     }
 
-    /// Makes `device`, one end of a wire, what this wire is called.
+    /// Configures `device` as one end of this wire.
     pub(crate) fn prepare(self, namespace: &Namespace, device: &str) -> Result<()> {
         if self.has_offloads() {
             return Ok(());
@@ -110,17 +110,17 @@ impl Wire {
         {
             ensure!(
                 state.contains(line),
-                "{device} does not give up its offloads: no `{line}` in\n{state}"
+                "cannot disable the offloads of {device}: no `{line}` in\n{state}"
             );
         }
         Ok(())
     }
 }
 
-/// What a NIC without offloads leaves to the kernel, as `ethtool` calls it.
+/// The offloads to disable, by their `ethtool` names.
 const OFFLOADS: [&str; 6] = ["tx", "rx", "tso", "gso", "gro", "tx-udp-segmentation"];
 
-/// Watches the frames that arrive at one end of a wire, until it is asked what it saw.
+/// A monitor of the frames that arrive at one end of a wire.
 #[derive(Debug)]
 pub(crate) struct Watch {
     stop: Arc<AtomicBool>,
@@ -130,14 +130,14 @@ pub(crate) struct Watch {
 /// What a [`Watch`] saw.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Seen {
-    /// Frames, without those that were missed.
+    /// The number of frames, excluding any that the socket dropped.
     pub(crate) count: u64,
-    /// Bytes of the longest one, with its Ethernet header.
+    /// The longest frame in bytes, including its Ethernet header.
     pub(crate) len_max: usize,
 }
 
 impl Watch {
-    /// Begins to watch `device` in `namespace`.
+    /// Starts monitoring `device` in `namespace`.
     pub(crate) fn start(namespace: &Namespace, device: &str) -> Result<Self> {
         let socket = namespace
             .run(|| open(device))?
@@ -148,16 +148,16 @@ impl Watch {
         Ok(Self { stop, thread: thread.spawn(move || count(&socket, &stopped))? })
     }
 
-    /// Ends it.
+    /// Stops monitoring and returns the result.
     pub(crate) fn finish(self) -> Result<Seen> {
         self.stop.store(true, Ordering::Relaxed);
-        let seen = self.thread.join().map_err(|_| anyhow!("the watch of the wire panicked"))?;
+        let seen = self.thread.join().map_err(|_| anyhow!("the wire monitor panicked"))?;
         seen.context("watching the frames on the wire")
     }
 }
 
 fn open(device: &str) -> io::Result<Socket> {
-    // No protocol yet: before it is bound, such a socket gets nothing (packet(7)).
+    // With protocol 0, the socket receives nothing until it is bound (packet(7)).
     let socket = Socket::new(Domain::PACKET, Type::RAW, None)?;
     let index = rustix::net::netdevice::name_to_index(&socket, device)?;
     socket.bind(&arrivals_at(index)?)?;
@@ -165,11 +165,10 @@ fn open(device: &str) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// The address that stands for every frame of the device `index` (packet(7)).
+/// Returns the address that matches every frame on the device `index` (packet(7)).
 fn arrivals_at(index: u32) -> io::Result<SockAddr> {
     let mut storage = SockAddrStorage::zeroed();
-    // SAFETY: the type is the one that the family says, it is not larger than the storage, and any bytes
-    // are valid in it.
+    // SAFETY: the type matches the address family, fits in the storage, and is valid for any bytes.
     let address = unsafe { storage.view_as::<libc::sockaddr_ll>() };
     address.sll_family = libc::AF_PACKET.try_into().map_err(io::Error::other)?;
     address.sll_protocol = u16::try_from(libc::ETH_P_ALL).map_err(io::Error::other)?.to_be();
@@ -183,7 +182,7 @@ fn count(socket: &Socket, stop: &AtomicBool) -> io::Result<Seen> {
     let mut seen = Seen::default();
     let mut start = [MaybeUninit::uninit(); 1];
     while !stop.load(Ordering::Relaxed) {
-        // With MSG_TRUNC the length is the frame's, whatever fits (packet(7)).
+        // With MSG_TRUNC, the result is the frame's full length even if truncated (packet(7)).
         match socket.recv_from_with_flags(&mut start, libc::MSG_TRUNC) {
             Ok((len, from)) if !is_outgoing(&from) => {
                 seen.count += 1;
@@ -198,7 +197,7 @@ fn count(socket: &Socket, stop: &AtomicBool) -> io::Result<Seen> {
     Ok(seen)
 }
 
-/// Whether a frame from `address` left through the device; its length is not yet the wire's.
+/// Whether the frame from `address` is outgoing, and so not yet segmented for the wire.
 fn is_outgoing(address: &SockAddr) -> bool {
     let mut storage = address.clone().as_storage();
     // SAFETY: see `arrivals_at`; the kernel filled it in for a packet socket.
@@ -206,5 +205,5 @@ fn is_outgoing(address: &SockAddr) -> bool {
     address.sll_pkttype == libc::PACKET_OUTGOING
 }
 
-/// How soon a watch sees that it is over, when nothing arrives.
+/// How often an idle monitor checks whether to stop.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,7 +1,7 @@
-//! The steps of a super-frame from pod to pod, one by one, each by the product's own code.
+//! The steps of a GSO frame from pod to pod, measured individually with the production code.
 //!
 //! ```text
-//!  socket ─► TAP ─► read ─► cut ─► send ══ veth ══► receive ─► merge ─► write ─► TAP ─► socket
+//!  socket ─► TAP ─► read ─► segment ─► send ══ veth ══► receive ─► coalesce ─► write ─► TAP ─► socket
 //! ```
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -28,20 +28,20 @@ use weft::lab::Namespace;
 
 use super::{SUPER_FRAME, median, pin, row};
 
-/// Payload of one datagram of the super-frame.
+/// Payload of one segment of the GSO frame.
 const DATAGRAM: usize = 1398;
 
 const POD_PORT: u16 = 5000;
 
-/// Without an IPv6 address nobody solicits routers or reports groups, which would come among the super-frames.
+/// Without an IPv6 address, no router solicitations or MLD reports mix with the GSO frames.
 const QUIET_NEAR: &str = "link set near addrgenmode none";
 const NEAR: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
 const FAR: Ipv4Addr = Ipv4Addr::new(10, 99, 1, 1);
 const UNDERLAY_NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 pub(crate) const UNDERLAY_FAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
-/// Measures every step, prints it, and returns what a super-frame takes altogether if each happens where the
-/// step before was, but for the two where it changes hands.
+/// Measures and prints every step. Returns the total time per GSO frame if each step runs on the
+/// CPU of the previous one, except for the two handoffs between threads.
 pub(crate) fn measure(cpus: &[usize], near: &Namespace, far: &Namespace) -> Result<Duration> {
     let mut path = near.run(|| Path::build(far))??;
     let (here, there) = (cpus[0], cpus[cpus.len() - 1]);
@@ -55,7 +55,7 @@ pub(crate) fn measure(cpus: &[usize], near: &Namespace, far: &Namespace) -> Resu
     Ok(sum)
 }
 
-/// What happens to a super-frame.
+/// A processing step of a GSO frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Read,
@@ -72,22 +72,22 @@ const STEPS: [Step; 6] =
 impl Step {
     fn title(self) -> &'static str {
         match self {
-            Self::Read => "reading 61.5 kB from a TAP, and that there is no more",
-            Self::Cut => "cutting it into 44 datagrams, with checksums",
+            Self::Read => "reading 61.5 kB from a TAP until it is empty",
+            Self::Cut => "segmenting it into 44 datagrams, with checksums",
             Self::Send => "sending them at once, to the other node's queue",
-            Self::Receive => "receiving them at once, and that there is no more",
-            Self::Merge => "checking and merging them",
+            Self::Receive => "receiving them at once, until the socket is empty",
+            Self::Merge => "validating and coalescing them",
             Self::Write => "writing 61.5 kB to a TAP, to the pod's queue",
         }
     }
 
-    /// Whether what it works on was made by another thread.
+    /// Whether another thread produced this step's input.
     fn changes_hands(self) -> bool {
         matches!(self, Self::Read | Self::Receive)
     }
 }
 
-/// Two pods' TAPs and two nodes' sockets, here and in another namespace.
+/// Two pod TAP devices and two node sockets, split between this namespace and another.
 struct Path {
     tables: Tables,
     counters: Counters,
@@ -162,13 +162,13 @@ impl Path {
         })
     }
 
-    /// Takes a super-frame up to `step` on the CPU `before`, and measures that step on the CPU `cpu`.
+    /// Runs the steps before `step` on the CPU `before`, then measures `step` on the CPU `cpu`.
     fn go(&mut self, step: Step, before: usize, cpu: usize) -> Result<Duration> {
         let mut taken = None;
         pin(before)?;
         let to = SocketAddr::from((FAR, POD_PORT));
         let sent = self.pod.send(&mut self.offload, to, DATAGRAM, &[0; SUPER_FRAME], Instant::now);
-        ensure!(sent.taken == 44, "the pod sends: {sent:?}");
+        ensure!(sent.taken == 44, "incomplete send from the pod: {sent:?}");
         for now in STEPS {
             let is_it = now == step;
             if is_it {
@@ -181,8 +181,8 @@ impl Path {
                 pin(before)?;
             }
         }
-        let received = self.other_pod.receive()?.context("nothing comes to the other pod")?;
-        ensure!(received.bytes.len() == SUPER_FRAME, "it comes in parts");
+        let received = self.other_pod.receive()?.context("the other pod received nothing")?;
+        ensure!(received.bytes.len() == SUPER_FRAME, "the GSO frame arrived in parts");
         taken.context("no such step")
     }
 
@@ -193,11 +193,13 @@ impl Path {
         match step {
             Step::Read => self.source.receive(&mut context, &mut self.batch)?,
             Step::Cut => {
-                let frame: Frame = self.batch.pop().context("nothing came out of the TAP")?;
-                ensure!(frame.packets() == 44, "a super-frame of {} packets", frame.packets());
-                let headers = wire::parse(frame.data())
-                    .map_err(|reason| anyhow::anyhow!("what the TAP gave: {reason:?}"))?;
-                // All super-frames are alike, so one copy for the next steps is enough.
+                let frame: Frame =
+                    self.batch.pop().context("no frame was read from the TAP device")?;
+                ensure!(frame.packets() == 44, "the GSO frame has {} packets", frame.packets());
+                let headers = wire::parse(frame.data()).map_err(|reason| {
+                    anyhow::anyhow!("invalid frame from the TAP device: {reason:?}")
+                })?;
+                // All GSO frames are identical, so the later steps need only one copy.
                 let datagrams = &mut self.datagrams;
                 let mut keep = |transmit: Transmit<'_>| {
                     if datagrams.is_empty() {
@@ -236,11 +238,11 @@ impl Path {
                     &mut self.batch,
                 );
                 self.decapsulator.finish(&context, &mut self.batch);
-                // The next super-frame would find it merged in part.
-                ensure!(self.batch.len() == 1, "merged into {} frames", self.batch.len());
+                // Leftover frames would be coalesced with the next GSO frame.
+                ensure!(self.batch.len() == 1, "coalesced into {} frames", self.batch.len());
             }
             Step::Write => {
-                let frame = self.batch.pop().context("nothing was merged")?;
+                let frame = self.batch.pop().context("nothing was coalesced")?;
                 self.sink.send(&mut context, frame);
                 self.sink.flush(&mut context);
             }
@@ -249,7 +251,7 @@ impl Path {
     }
 }
 
-/// In the other namespace: a pod's TAP, a node's receiving socket, and the pod's socket.
+/// Creates a pod TAP device, a node receive socket and the pod's socket in the other namespace.
 fn far_end() -> Result<(Tap, ReceiveSocket, ReceiveSocket)> {
     let tap = Tap::open("far")?;
     for command in [
@@ -257,7 +259,7 @@ fn far_end() -> Result<(Tap, ReceiveSocket, ReceiveSocket)> {
         "link set under-far up".to_owned(),
         "link set far address 0e:00:00:00:00:02 mtu 1450 up".to_owned(),
         format!("address add {FAR}/32 dev far"),
-        // So that the kernel believes where they come from.
+        // The reverse path filter needs a route to the source.
         format!("route add {NEAR}/32 dev far"),
     ] {
         ip(&command)?;

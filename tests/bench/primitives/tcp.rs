@@ -1,4 +1,4 @@
-//! What TCP itself costs: a stream over the underlay's bare `veth`, with all offloads.
+//! The cost of TCP itself: one stream over the bare underlay `veth`, with all offloads.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,11 +12,11 @@ use super::path::UNDERLAY_FAR;
 /// How long the stream runs.
 const LENGTH: Duration = Duration::from_secs(2);
 
-/// As that of `weft bench`.
+/// The same value as in `weft bench`.
 const CHUNK_LEN: usize = 128 << 10;
 
-/// CPU seconds that both ends take for a gigabyte, the way between them included: a `veth` carries a frame in
-/// the time of whoever sends it.
+/// Returns the CPU seconds per gigabyte of both ends. This includes the link, because a `veth`
+/// delivers a frame on the sender's CPU time.
 pub(crate) fn seconds_per_gigabyte(near: &Namespace, far: &Namespace) -> Result<f64> {
     let listener = far.run(|| TcpListener::bind((UNDERLAY_FAR, 0)))??;
     let to = listener.local_addr()?;
@@ -46,7 +46,7 @@ pub(crate) fn seconds_per_gigabyte(near: &Namespace, far: &Namespace) -> Result<
 /// CPU time of the calling thread, from the scheduler.
 fn own_cpu_time() -> Result<Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat")
-        .context("a kernel without CONFIG_SCHED_INFO does not tell a thread's CPU time")?;
-    let nanoseconds = text.split_whitespace().next().context("an empty schedstat")?;
+        .context("cannot read the thread's CPU time; the kernel needs CONFIG_SCHED_INFO")?;
+    let nanoseconds = text.split_whitespace().next().context("schedstat is empty")?;
     Ok(Duration::from_nanos(nanoseconds.parse()?))
 }

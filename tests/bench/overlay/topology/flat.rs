@@ -1,5 +1,5 @@
-//! Pods on one link that spans all nodes, and that know each other's MAC addresses beforehand: for
-//! contestants that only switch, and answer no ARP.
+//! Pods on one layer 2 segment across all nodes, with static neighbor entries, for contestants that
+//! only switch frames and do not answer ARP.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use super::{Ground, Pod};
 /// Address of an interface.
 pub(super) type Mac = [u8; 6];
 
-/// A pod with its place.
+/// A pod and its location.
 #[derive(Debug)]
 pub(super) struct Place {
     /// Index of its node.
@@ -24,7 +24,7 @@ pub(super) struct Place {
     pub(super) pod: Pod,
 }
 
-/// Makes the pods' namespaces, still without a device.
+/// Creates the pods' namespaces, without devices.
 pub(super) fn make_pods(ground: &mut Ground) -> Result<Vec<Place>> {
     let mut places = Vec::new();
     for node in 0..usize::from(ground.layout.nodes) {
@@ -53,7 +53,7 @@ pub(super) fn configure(place: &Place, everybody: &[Place], mtu: u16) -> Result<
     tools::ip(&place.pod.namespace, &script)
 }
 
-/// A MAC address as programs take it.
+/// Formats a MAC address for a command line.
 pub(super) fn text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }

@@ -1,8 +1,8 @@
-//! The kernel's own: what flannel's vxlan backend and the CNI plugin `bridge` set up.
+//! The kernel baseline, as flannel's vxlan backend and the `bridge` CNI plugin configure it.
 //!
-//! On every node a bridge `cni0` with the pods' veths and the node's subnet, a device `flannel.1` (VXLAN,
-//! VNI 1, UDP 8472, no learning), and for every other node a route to its subnet, a neighbor and an FDB
-//! entry, all static. And the rules by which pods reach the world, for which the kernel tracks their connections.
+//! Each node has a bridge `cni0` with the pods' veths and the node's subnet, a device `flannel.1`
+//! (VXLAN, VNI 1, UDP 8472, no learning), and a static route, neighbor and FDB entry for every
+//! other node. Masquerading rules make the kernel track the pods' connections.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -79,8 +79,8 @@ fn add_tunnel(ground: &Ground, node: usize, mtu: u16) -> Result<()> {
     tools::bridge(&namespace, &entries)
 }
 
-/// What flannel has nftables do where it masquerades (`--ip-masq`, as its manifest for Kubernetes has it): pods go out
-/// to the world under the node's address, and nothing else on the machine stops those who talk to each other.
+/// Installs flannel's nftables rules for `--ip-masq`, which its Kubernetes manifest sets: SNAT for
+/// external traffic, and forwarding accepted for pod traffic.
 fn add_rules(ground: &Ground, node: usize) -> Result<()> {
     let number = node + 1;
     let mut rules = String::new();
@@ -111,13 +111,13 @@ fn add_rules(ground: &Ground, node: usize) -> Result<()> {
     }
     let node = ground.node(node)?;
     tools::run_with_input(&node, tools::NFT.0, &["-f", "-"], &rules)?;
-    // Connections that end by a reset are remembered for ten seconds, and the table would be full before a long
-    // measurement ends.
+    // Reset connections stay in conntrack for ten seconds, which would fill the table during a long
+    // measurement.
     let path = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close";
     node.run(|| fs::write(path, "1"))?.with_context(|| format!("writing {path}"))
 }
 
-/// A pod on the bridge, as the CNI plugin `bridge` makes it.
+/// Attaches a pod to the bridge, as the `bridge` CNI plugin does.
 pub(super) fn add_pod(ground: &mut Ground, node: usize, pod: u8, mtu: u16) -> Result<()> {
     let (number, host) = (u8::try_from(node + 1)?, pod + 2);
     let v6 = [0xfd00, 0x10, 0x244, number.into(), 0, 0, 0, host.into()];

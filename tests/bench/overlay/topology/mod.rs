@@ -1,4 +1,5 @@
-//! What is compared: one set of nodes and pods per contestant, all alike up to what joins the pods.
+//! The test topologies: one set of nodes and pods per contestant, differing only in the pod
+//! network.
 //!
 //! ```text
 //!   p1  p2            p1  p2       pods, each a network namespace
@@ -6,7 +7,7 @@
 //!     n1 ────────────── n2         two nodes: one veth pair; more: a bridge in a namespace of its own
 //! ```
 //!
-//! Sets stand beside each other; one that is not being measured costs nothing.
+//! The sets exist side by side; an idle one costs nothing.
 
 mod flat;
 mod kernel;
@@ -38,20 +39,20 @@ pub(crate) use service::Service;
 /// A node's device on the wire.
 pub(crate) const LINK: &str = "eth0";
 
-/// Who is measured.
+/// An implementation to measure.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Contestant {
     /// Bridge, vxlan device and static routes, as flannel's vxlan backend sets them up.
     Kernel,
     /// This tree's daemon and plugin.
     Weft,
-    /// The same with policies that isolate every pod, and admit what is measured.
+    /// The same with policies that isolate every pod and allow the test traffic.
     WeftPolicies,
     /// [`Self::Weft`] over IPv4 where the others run over IPv6.
     WeftOverV4,
     /// Another build of Weft.
     OtherWeft(PathBuf),
-    /// One frame a system call.
+    /// A forwarder that makes one system call per frame.
     Plain,
     /// Open vSwitch's userspace datapath with TAP ports.
     Ovs,
@@ -60,7 +61,7 @@ pub(crate) enum Contestant {
 }
 
 impl Contestant {
-    /// Those who are measured with `--all`.
+    /// The contestants that `--all` adds.
     pub(crate) const OTHERS: [Self; 3] = [Self::Plain, Self::Ovs, Self::WireguardGo];
 
     /// Its name in tables, files and arguments.
@@ -77,7 +78,7 @@ impl Contestant {
         }
     }
 
-    /// The one with this [`Contestant::name`]. Which other build it was, a name does not say.
+    /// Looks up a contestant by [`Contestant::name`]. The name of another build omits its path.
     pub(crate) fn of_name(name: &str) -> Option<Self> {
         let others = [
             Self::Kernel,
@@ -89,7 +90,7 @@ impl Contestant {
         others.into_iter().chain(Self::OTHERS).find(|one| one.name() == name)
     }
 
-    /// What its name stands for, for a footnote.
+    /// Returns the description for the table's footnote.
     pub(crate) fn description(&self) -> String {
         match self {
             Self::Kernel => {
@@ -110,7 +111,7 @@ impl Contestant {
         }
     }
 
-    /// What is not installed of that which it needs.
+    /// Describes the missing prerequisites.
     pub(crate) fn missing(&self) -> Option<String> {
         match self {
             Self::Kernel
@@ -124,7 +125,7 @@ impl Contestant {
         }
     }
 
-    /// Whether it is set up for a wire. The others are for comparison, and have IPv4 only.
+    /// Whether the contestant runs on this wire. The additional ones support only IPv4.
     pub(crate) fn suits(&self, wire: Wire) -> bool {
         !(Self::OTHERS.contains(self) && wire.underlay() == Family::V6)
     }
@@ -150,16 +151,16 @@ impl fmt::Display for Contestant {
     }
 }
 
-/// How many of what.
+/// The size of a topology.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Layout {
-    /// Nodes.
+    /// The number of nodes.
     pub(crate) nodes: u8,
-    /// Pods on each.
+    /// The number of pods per node.
     pub(crate) pods_per_node: u8,
 }
 
-/// Where traffic begins or ends.
+/// A source or destination of traffic.
 #[derive(Debug, Clone)]
 pub(crate) struct Pod {
     /// Its network namespace.
@@ -169,15 +170,15 @@ pub(crate) struct Pod {
 }
 
 impl Pod {
-    /// Its address of one protocol.
+    /// Returns the pod's address in one IP family.
     pub(crate) fn address(&self, family: Family) -> Result<IpAddr> {
         address_of(&self.addresses, family).with_context(|| {
-            format!("the pod has no address of {family:?}, but {:?}", self.addresses)
+            format!("the pod has no {family:?} address, only {:?}", self.addresses)
         })
     }
 }
 
-/// A contestant's nodes with pods that reach each other. All of it goes when this is dropped.
+/// A contestant's nodes and connected pods. Dropping it removes them.
 #[derive(Debug)]
 pub(crate) struct Stage {
     pub(crate) contestant: Contestant,
@@ -185,7 +186,8 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// Builds it. The thread that does must live as long as it: its processes end with the thread.
+    /// Builds the stage. The calling thread must outlive it, because its processes end with the
+    /// thread.
     pub(crate) fn build(
         contestant: Contestant,
         wire: Wire,
@@ -208,12 +210,12 @@ impl Stage {
         self.ground.node(node)
     }
 
-    /// The lab in which it is.
+    /// Returns the stage's lab.
     pub(crate) fn lab(&self) -> &Lab {
         &self.ground.lab
     }
 
-    /// Removes it.
+    /// Removes the stage.
     pub(crate) fn down(self) -> Result<()> {
         let Ground { lab, processes, .. } = self.ground;
         drop(processes);
@@ -221,21 +223,21 @@ impl Stage {
     }
 }
 
-/// What all stages have in common.
+/// The settings shared by all stages.
 #[derive(Debug)]
 pub(crate) struct Site {
-    /// Where labs are.
+    /// The parent directory of the labs.
     pub(crate) labs: Labs,
-    /// Set when the work is to end.
+    /// Set to stop the run.
     pub(crate) interrupt: Interrupt,
     /// Text for the `weft.toml` of every node.
     pub(crate) weft_extra: String,
 }
 
-/// Nodes that reach each other, and what a contestant adds to them.
+/// Connected nodes, and the resources that a contestant adds to them.
 #[derive(Debug)]
 struct Ground {
-    // Dropped in this order: what runs in the namespaces goes before them.
+    // Field order matters: processes must stop before their namespaces are removed.
     processes: Vec<Process>,
     lab: Lab,
     wire: Wire,
@@ -244,7 +246,7 @@ struct Ground {
 }
 
 impl Ground {
-    /// The underlay: machines on which nothing runs yet.
+    /// Creates the underlay and nodes without daemons.
     fn lay(contestant: &Contestant, wire: Wire, layout: Layout, site: &Site) -> Result<Self> {
         let is_over_v4 = *contestant == Contestant::WeftOverV4;
         let underlay = if is_over_v4 { Family::V4 } else { wire.underlay() };
@@ -316,14 +318,14 @@ impl Ground {
         Ok(node.underlay)
     }
 
-    /// Makes the namespace of a pod that is attached by hand. It goes with the lab.
+    /// Creates the namespace of a manually attached pod. It is removed with the lab.
     fn make_pod(&mut self, node: usize, addresses: Vec<IpAddr>) -> Result<Pod> {
         if self.pods.len() <= node {
             self.pods.resize_with(node + 1, Vec::new);
         }
         let name = format!("{}-p{}", self.lab.nodes()[node].name, self.pods[node].len() + 1);
         let namespace = Namespace::create(self.lab.dir().join("ns").join(&name))
-            .with_context(|| format!("making the namespace of pod {name}"))?;
+            .with_context(|| format!("creating the namespace of pod {name}"))?;
         tools::ip(&namespace, "link set lo up\n")?;
         let pod = Pod { namespace, addresses };
         self.pods[node].push(pod.clone());
@@ -337,7 +339,8 @@ struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself, and one that does not stop is killed: then its files stay.
+        // The process may already have exited. One that does not stop is killed and leaves its
+        // files.
         if let Ok(id) = ProcessId::of(self.0.id())
             && id.signal(Signal::TERM).is_ok()
         {
@@ -348,7 +351,7 @@ impl Drop for Process {
     }
 }
 
-/// Removes what benchmarks have left that were killed in a way which nothing can survive.
+/// Removes the leftovers of benchmarks that were killed before they could clean up.
 pub(crate) fn remove_abandoned(labs: &Labs) -> Result<()> {
     for name in labs.names()?.iter().filter(|name| name.starts_with(LAB_PREFIX)) {
         if labs.read(name).is_ok_and(|state| state.is_abandoned()) {
@@ -364,5 +367,5 @@ const VXLAN_OVERHEAD: u16 = 50;
 /// How long a process may take to stop before it is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(2);
 
-/// What the names of the labs begin with.
+/// The prefix of the lab names.
 const LAB_PREFIX: &str = "bench-";

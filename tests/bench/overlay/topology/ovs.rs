@@ -1,8 +1,8 @@
-//! Open vSwitch's userspace datapath, in a directory of its own: nothing of it touches an Open vSwitch that
-//! the machine may run, or a kernel module.
+//! Open vSwitch's userspace datapath, run in a private directory. It uses no kernel module and does
+//! not affect an Open vSwitch that the machine already runs.
 //!
-//! On every node a bridge `br-int` with a TAP per pod and a VXLAN port per node, whose flows know where every
-//! pod is, and a bridge `br-phy` that has the node's device and underlay address.
+//! Each node has a bridge `br-int` with a TAP device per pod, a VXLAN port per node and static
+//! flows for all pods, and a bridge `br-phy` with the node's device and underlay address.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::super::tools::{self, Program};
 use super::flat::{self, Place};
 use super::{Ground, LINK, Process, VXLAN_OVERHEAD};
 
-/// The programs that it needs.
+/// The required programs.
 pub(super) const PROGRAMS: [Program; 6] = [
     ("ovs-vswitchd", "openvswitch-switch"),
     ("ovs-vsctl", "openvswitch-switch"),
@@ -26,10 +26,10 @@ pub(super) const PROGRAMS: [Program; 6] = [
     ("ovs-appctl", "openvswitch-common"),
 ];
 
-/// The database's layout, as the packages install it.
+/// The database schema, as the packages install it.
 const SCHEMA: &str = "/usr/share/openvswitch/vswitch.ovsschema";
 
-/// How long anything of it may take to appear.
+/// Timeout for each startup step.
 const LIMIT: Duration = Duration::from_secs(20);
 
 pub(super) fn join(ground: &mut Ground) -> Result<()> {
@@ -80,7 +80,7 @@ impl Ovs {
         Ok(ovs)
     }
 
-    /// Makes the node's device a port of a bridge, which takes over its address: tunnel packets leave only
+    /// Adds the node's device to a bridge and moves its address there: tunnel packets leave only
     /// through a bridge that has the local address.
     fn take_link(&self, ground: &Ground, node: usize) -> Result<()> {
         let mtu = ground.wire.mtu();
@@ -103,7 +103,7 @@ impl Ovs {
             Ok(if routes.contains(&known) {
                 Wait::Done(())
             } else {
-                Wait::NotYet(format!("Open vSwitch does not know its address {}", own.ip()))
+                Wait::NotYet(format!("Open vSwitch has no route for its address {}", own.ip()))
             })
         })
     }
@@ -120,7 +120,7 @@ impl Ovs {
         self.wait_for_device("br-int")
     }
 
-    /// Makes a TAP, and moves it to its pod. Open vSwitch holds it open there.
+    /// Creates a TAP device and moves it into its pod, where Open vSwitch keeps it open.
     fn add_pod(&self, place: &Place) -> Result<()> {
         let name = tap(place);
         self.vsctl(&format!("add-port br-int {name} -- set interface {name} type=internal"))?;
@@ -129,7 +129,7 @@ impl Ovs {
         tools::ip(&self.namespace, &format!("link set {name} netns {pod} name eth0\n"))
     }
 
-    /// Changes the configuration without waiting for it to be carried out.
+    /// Changes the configuration without waiting for it to be applied.
     fn vsctl(&self, line: &str) -> Result<()> {
         let database = format!("--db={}", self.socket());
         let arguments: Vec<&str> =
@@ -159,7 +159,7 @@ impl Ovs {
             })
         });
         waited.with_context(|| {
-            format!("Open vSwitch says: {}", fs::read_to_string(log).unwrap_or_default())
+            format!("Open vSwitch log: {}", fs::read_to_string(log).unwrap_or_default())
         })
     }
 

@@ -1,7 +1,7 @@
-//! A VXLAN forwarder as the textbook has it: one thread a port, one frame a system call, no
-//! offloads, no checksums of its own. It is here to show what a userspace overlay costs that does nothing about it.
+//! A naive VXLAN forwarder: one thread per port, one system call per frame, no offloads and no
+//! checksum code. It shows the cost of an unoptimized userspace overlay.
 //!
-//! Pods share one link, and know each other's MAC addresses beforehand: there is no ARP to answer.
+//! Pods share one link and have static neighbor entries, so there is no ARP to answer.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -16,7 +16,7 @@ use super::super::tools;
 use super::flat::{self, Mac};
 use super::{Ground, Process, VXLAN_OVERHEAD};
 
-/// The argument by which this program is told to be the forwarder of a node.
+/// The argument that runs this program as a node's forwarder.
 pub(crate) const ARGUMENT: &str = "__plain";
 
 /// UDP port of VXLAN (RFC 7348 §8.1).
@@ -48,7 +48,7 @@ pub(super) fn join(ground: &mut Ground) -> Result<()> {
         ground.processes.push(Process(child));
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
-        ensure!(line == "ready\n", "the plain forwarder does not start");
+        ensure!(line == "ready\n", "the plain forwarder did not start");
         for place in places.iter().filter(|place| place.node == node) {
             flat::configure(place, &places, mtu)?;
         }
@@ -58,12 +58,12 @@ pub(super) fn join(ground: &mut Ground) -> Result<()> {
 
 fn parse(text: &str) -> Result<Mac> {
     let bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16));
-    let bytes: Vec<u8> = bytes.collect::<Result<_, _>>().context("no MAC address")?;
+    let bytes: Vec<u8> = bytes.collect::<Result<_, _>>().context("invalid MAC address")?;
     bytes.try_into().ok().context("a MAC address has six bytes")
 }
 
-/// The forwarder. Every argument is a pod's MAC address, `=`, and the address of its node or, on this
-/// node, the path of its network namespace.
+/// Runs the forwarder. Each argument is `MAC=NODE_ADDRESS` for a remote pod, or `MAC=NETNS_PATH`
+/// for a local one.
 pub(crate) fn main(arguments: &[String]) -> Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     let (mut remote, mut local) = (Vec::new(), Vec::new());
@@ -92,7 +92,7 @@ pub(crate) fn main(arguments: &[String]) -> Result<()> {
 
 fn open_tap(namespace: &Namespace) -> Result<Iface> {
     let opened = namespace.run(|| Iface::without_packet_info("eth0", Mode::Tap))?;
-    opened.context("making a TAP")
+    opened.context("creating a TAP device")
 }
 
 struct Forwarder {
@@ -123,7 +123,8 @@ impl Forwarder {
         }
     }
 
-    /// Hands a frame behind a VXLAN header to whom it is for; one for nobody is dropped.
+    /// Sends a frame, preceded by its VXLAN header, to its destination. Drops it if that is
+    /// unknown.
     fn deliver(&self, packet: &[u8]) -> Result<()> {
         let Some(frame) = packet.strip_prefix(&VXLAN_HEADER) else { return Ok(()) };
         if let Some((_, tap)) = self.local.iter().find(|(mac, _)| frame.starts_with(mac)) {

@@ -1,5 +1,5 @@
-//! Policies that isolate every pod in both directions, and admit its peers by their labels: every packet that is
-//! measured is of a flow that they judged.
+//! Policies that isolate every pod in both directions and allow its peers by label, so that they
+//! evaluate every measured flow.
 
 use std::fs;
 use std::time::Duration;
@@ -20,10 +20,10 @@ const POLICY: &str = "apiVersion: networking.k8s.io/v1\n\
       ingress: [{from: [{podSelector: {}}]}]\n  \
       egress: [{to: [{podSelector: {}}]}]\n";
 
-/// How long it may take to be in force on every node.
+/// Timeout for all nodes to enforce the policies.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Puts them in force on every node.
+/// Applies the policies on every node.
 pub(super) fn apply(ground: &Ground, interrupt: &Interrupt) -> Result<()> {
     let lab = &ground.lab;
     let file = lab.manifests().join("policies.yaml");

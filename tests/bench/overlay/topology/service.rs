@@ -1,8 +1,8 @@
-//! A Service in front of one pod: by Weft's own means, and by what kube-proxy's nftables mode sets up.
+//! A Service with one endpoint, implemented by Weft or by the rules of kube-proxy's nftables mode.
 //!
-//! The traffic generator listens where the kernel lets it, so that the Service has as many ports as the kernel may
-//! choose from. It stands only while it is measured: the kernel would ask its rules about the connections of other
-//! measurements, too.
+//! The traffic generator listens on an ephemeral port, so the Service covers the pod's whole
+//! ephemeral range. It exists only during its measurement, because the kernel would otherwise
+//! evaluate its rules for the other measurements' connections too.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -18,26 +18,26 @@ use super::{Contestant, Pod, Stage};
 /// The Service's address.
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 7));
 
-/// The ports that the pod may listen on, and the Service has.
+/// The pod's ephemeral ports, which are also the Service's ports.
 const PORTS: std::ops::RangeInclusive<u16> = 20_000..=20_063;
 
-/// What each port carries.
+/// The protocols of each port.
 const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
 
-/// How long it may take to be in force.
+/// Timeout for the Service to become active.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// A Service that stands until this is dropped.
+/// A Service that exists until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Service<'s> {
     stage: &'s Stage,
     target: &'s Pod,
-    /// The ports that the pod might listen on before.
+    /// The pod's previous ephemeral port range.
     ports_before: String,
 }
 
 impl<'s> Service<'s> {
-    /// Puts a Service before `target`, a pod of the second node, for clients on the first.
+    /// Creates a Service for `target`, a pod of the second node, with clients on the first.
     pub(crate) fn make(stage: &'s Stage, target: &'s Pod) -> Result<Self> {
         let ports = format!("{} {}", PORTS.start(), PORTS.end());
         let ports_before = set_local_ports(&target.namespace, &ports)?;
@@ -56,7 +56,7 @@ impl<'s> Service<'s> {
         Ok(service)
     }
 
-    /// Where a server of the pod is reached through the Service, once it is.
+    /// Waits until the pod's server is reachable through the Service, and returns that address.
     pub(crate) fn wait_for(
         &self,
         client: &Pod,
@@ -68,14 +68,14 @@ impl<'s> Service<'s> {
             let connect = || TcpStream::connect_timeout(&at, Duration::from_millis(200));
             Ok(match client.namespace.run(connect)? {
                 Ok(_) => Wait::Done(()),
-                Err(error) => Wait::NotYet(format!("{at} does not lead to {server}: {error}")),
+                Err(error) => Wait::NotYet(format!("{at} is not forwarded to {server}: {error}")),
             })
         })?;
         Ok(at)
     }
 
-    /// The chains and maps that kube-proxy makes: one map from address and port to the Service's chain, one chain
-    /// for each endpoint, marks for what must be masqueraded, and the look at new connections on their way.
+    /// Creates kube-proxy's rules: a map from address and port to the Service's chain, a chain per
+    /// endpoint, masquerade marks, and the filter check of new connections.
     fn translate(&self, address: IpAddr) -> Result<()> {
         let (mut elements, mut chains) = (Vec::new(), String::new());
         for (protocol, port) in
@@ -164,12 +164,12 @@ impl<'s> Service<'s> {
 impl Drop for Service<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.remove() {
-            eprintln!("the Service of {} stays: {error:#}", self.stage.contestant);
+            eprintln!("cannot remove the Service of {}: {error:#}", self.stage.contestant);
         }
     }
 }
 
-/// Sets where the kernel chooses ports in a namespace; gives what it was.
+/// Sets a namespace's ephemeral port range and returns the previous one.
 fn set_local_ports(namespace: &Namespace, ports: &str) -> Result<String> {
     const PATH: &str = "/proc/sys/net/ipv4/ip_local_port_range";
     let set = || {

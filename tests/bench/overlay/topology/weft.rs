@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::{Ground, Pod};
 
-/// How long the nodes may take to learn of each other.
+/// Timeout for the nodes to discover each other.
 const MAP_LIMIT: Duration = Duration::from_secs(20);
 
 pub(super) fn join(ground: &mut Ground) -> Result<()> {

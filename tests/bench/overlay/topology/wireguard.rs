@@ -11,11 +11,11 @@ use weft::lab::{Interrupt, Namespace, Wait};
 use super::super::tools::{self, Program};
 use super::{Ground, Process, kernel};
 
-/// The programs that it needs.
+/// The required programs.
 const PROGRAMS: [Program; 3] =
     [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools"), tools::IP];
 
-/// Where wireguard-go puts its sockets, whatever the namespace: devices need names of their own.
+/// The socket directory of wireguard-go. All namespaces share it, so device names must be unique.
 const SOCKETS: &str = "/var/run/wireguard";
 
 /// UDP port of the tunnel.
@@ -24,12 +24,12 @@ const PORT: u16 = 51820;
 /// Bytes that the tunnel adds over IPv6, as WireGuard's own default assumes for both protocols.
 const OVERHEAD: u16 = 80;
 
-/// How long it may take to start.
+/// Startup timeout.
 const START_LIMIT: Duration = Duration::from_secs(10);
 
-/// What it needs and does not find.
+/// Describes the missing prerequisites.
 pub(super) fn missing() -> Option<String> {
-    let unwritable = |error| format!("{SOCKETS} cannot be made ({error}): run this as root");
+    let unwritable = |error| format!("cannot create {SOCKETS} ({error}): run this as root");
     tools::missing(&PROGRAMS).or_else(|| std::fs::create_dir_all(SOCKETS).map_err(unwritable).err())
 }
 
@@ -85,15 +85,15 @@ fn start(ground: &mut Ground, namespace: &Namespace, device: &str) -> Result<()>
     let mut command = tools::command(namespace, "wireguard-go")?;
     command
         .args(["--foreground", device])
-        // Without it, it refuses to run where the kernel has WireGuard itself.
+        // Without this, wireguard-go refuses to run if the kernel supports WireGuard.
         .env("WG_I_PREFER_BUGGY_USERSPACE_TO_POLISHED_KMOD", "1")
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log);
     ground.processes.push(Process(command.spawn().context("starting wireguard-go")?));
     Interrupt::default().wait_for(START_LIMIT, || {
-        let process = ground.processes.last_mut().context("it was just added")?;
-        ensure!(process.0.try_wait()?.is_none(), "wireguard-go ended at once");
+        let process = ground.processes.last_mut().context("the wireguard-go process is missing")?;
+        ensure!(process.0.try_wait()?.is_none(), "wireguard-go exited immediately");
         Ok(match tools::run(namespace, "wg", &["show", device]) {
             Ok(_) => Wait::Done(()),
             Err(error) => Wait::NotYet(format!("{error:#}")),
