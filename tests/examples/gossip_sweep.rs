@@ -1,15 +1,15 @@
-//! Puts simulated clusters through everything that can happen to one, with many seeds:
+//! A sweep of the gossip fault scenarios over many seeds:
 //!
 //! ```sh
 //! cargo run --release --example gossip_sweep                              # all cases, 10 000 seeds each
 //! cargo run --release --example gossip_sweep -- --case split --seeds 500
-//! cargo run --release --example gossip_sweep -- --replay split 4711       # what happened, in words
+//! cargo run --release --example gossip_sweep -- --replay split 4711       # trace one run
 //! ```
 //!
-//! It runs the shipped code with virtual time, and looks after every step whether the promises of
-//! `docs/gossip.md` hold.
+//! It runs the production code in virtual time and checks the invariants of `docs/gossip.md` after
+//! every step.
 
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::io::{IsTerminal, Write as _};
 use std::process::ExitCode;
@@ -20,20 +20,19 @@ use overlay::gossip::sim::cases::{self, CASES, Case};
 use overlay::gossip::sim::sweep::{Sum, sweep};
 use overlay::gossip::sim::trial;
 
-/// Puts simulated clusters through everything that can happen to one.
+/// Run simulated clusters through the gossip fault scenarios.
 ///
-/// One seed decides on everything in a run: who is where, what is lost, when what happens. The promises of
-/// docs/gossip.md (I1 to I6) are looked at after every datagram and every timer.
+/// The seed determines a whole run: topology, packet loss and timing. The invariants of
+/// docs/gossip.md (I1 to I6) are checked after every datagram and timer.
 #[derive(Debug, Parser)]
 #[command(name = "gossip_sweep")]
 struct Options {
-    /// Run only the case with this name, or those whose name contains it; may be given several times. Without it, all
-    /// are run.
+    /// Run only the case with this name, or those whose name contains it; repeatable. Default: all.
     #[arg(long = "case", value_name = "NAME")]
     cases: Vec<String>,
 
-    /// How many seeds each case is run with. Cases of many nodes or hours are run with fewer, as the table
-    /// says, unless they are named in full with --case.
+    /// Number of seeds per case. Large or long cases use fewer, as the table shows, unless named in
+    /// full with --case.
     #[arg(long, default_value_t = 10_000)]
     seeds: u64,
 
@@ -41,16 +40,15 @@ struct Options {
     #[arg(long, default_value_t = 0)]
     from: u64,
 
-    /// How many runs at a time. Default: one per processor.
+    /// Number of parallel runs. Default: one per CPU.
     #[arg(long)]
     jobs: Option<usize>,
 
-    /// Run one case with one seed, and tell what happened.
+    /// Run one case with one seed and print a trace.
     #[arg(long, num_args = 2, value_names = ["CASE", "SEED"], conflicts_with_all = ["cases", "from"])]
     replay: Option<Vec<String>>,
 
-    /// With --replay: for how many seconds before its end every datagram is told. All of them with a large
-    /// number.
+    /// With --replay: print every datagram of this many final seconds. A large value prints all.
     #[arg(long, default_value_t = 3.0)]
     talk: f64,
 
@@ -79,7 +77,7 @@ fn main() -> ExitCode {
     };
     let cases: Vec<&Case> = CASES.iter().filter(wanted).collect();
     if cases.is_empty() {
-        println!("No case has such a name. These are there: {}", names());
+        println!("No case matches. Available cases: {}", names());
         return ExitCode::from(2);
     }
     let jobs = options.jobs.or_else(|| std::thread::available_parallelism().ok().map(Into::into));
@@ -92,7 +90,7 @@ fn names() -> String {
     CASES.iter().map(|case| case.name).collect::<Vec<_>>().join(", ")
 }
 
-/// Runs a case, and tells how far it is.
+/// Runs a case and prints its progress.
 fn run(case: &Case, options: &Options, jobs: usize) -> (Sum, Duration) {
     let begun = Instant::now();
     let is_named = options.cases.iter().any(|name| name == case.name);
@@ -103,7 +101,7 @@ fn run(case: &Case, options: &Options, jobs: usize) -> (Sum, Duration) {
         if shown && told.elapsed() >= Duration::from_millis(200) {
             told = Instant::now();
             eprint!("\r{:20} {done} of {seeds}", case.name);
-            // A terminal that is gone is no reason to stop.
+            // Ignore a closed terminal.
             let _shown = std::io::stderr().flush();
         } else if told.elapsed() >= Duration::from_secs(60) {
             told = Instant::now();
@@ -112,7 +110,7 @@ fn run(case: &Case, options: &Options, jobs: usize) -> (Sum, Duration) {
     };
     let sum = sweep(case, options.from..options.from + seeds, jobs, progress);
     eprintln!(
-        "\r{:20} {} seeds in {:.1} s, {} broken",
+        "\r{:20} {} seeds in {:.1} s, {} failed",
         case.name,
         sum.seeds,
         begun.elapsed().as_secs_f64(),
@@ -142,7 +140,10 @@ fn table(results: &[(&Case, (Sum, Duration))]) -> ExitCode {
     let broken: usize = results.iter().map(|(_, (sum, _))| sum.failures.len()).sum();
     let steps: u64 = results.iter().map(|(_, (sum, _))| sum.steps).sum();
     let seeds: u64 = results.iter().map(|(_, (sum, _))| sum.seeds).sum();
-    println!("\n{} cases, {seeds} runs, {steps} steps, {broken} broken promises", results.len());
+    println!(
+        "\n{} cases, {seeds} runs, {steps} steps, {broken} invariant violations",
+        results.len()
+    );
     for (case, (sum, _)) in results {
         for (seed, violation) in sum.failures.iter().take(3) {
             println!("\n{} with seed {seed}: {violation}", case.name);
@@ -157,7 +158,7 @@ fn table(results: &[(&Case, (Sum, Duration))]) -> ExitCode {
 
 fn replay(case: &str, seed: &str, talk: f64) -> ExitCode {
     let (Some(case), Ok(seed)) = (cases::find(case), seed.parse()) else {
-        println!("--replay wants the name of a case and a number. The cases are: {}", names());
+        println!("--replay needs a case name and a seed. Available cases: {}", names());
         return ExitCode::from(2);
     };
     let talk = Duration::try_from_secs_f64(talk).unwrap_or(Duration::MAX);
@@ -166,7 +167,7 @@ fn replay(case: &str, seed: &str, talk: f64) -> ExitCode {
     print!("{}", history.render(talk));
     match outcome.violation {
         None => {
-            println!("\nno promise was broken in {} steps", outcome.tally.steps);
+            println!("\nno invariant was violated in {} steps", outcome.tally.steps);
             ExitCode::SUCCESS
         }
         Some(violation) => {

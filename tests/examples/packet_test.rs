@@ -1,9 +1,9 @@
 //! A packet-level test in one process: `cargo run --example packet_test`.
 //!
-//! Two nodes on a lossy wire, a transfer between their pods, and a look at every datagram that was on the
-//! wire. The capture is left in a file that Wireshark opens.
+//! Transfers data between the pods of two nodes over a lossy link, inspects every datagram on the
+//! link, and saves a capture for Wireshark.
 
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::error::Error;
 use std::fs::File;
@@ -32,9 +32,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let data: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_be_bytes).take(1_000_000).collect();
     let transfer = cluster.tcp(client, server, Family::V4, &data, Duration::from_secs(120));
     if transfer.received != data {
-        return Err("the data arrived damaged, or not at all".into());
+        return Err("the data was corrupted or lost".into());
     }
-    println!("1 MB arrived whole after {:?} of virtual time", transfer.took);
+    println!("1 MB arrived intact after {:?} of virtual time", transfer.took);
 
     let captured = cluster.take_capture();
     let (mut packets, mut longest) = (0, 0);

@@ -1,7 +1,7 @@
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: JoinConfiguration
 discovery:
-  # Nobody else is on this wire.
+  # The test network is private.
   bootstrapToken: {apiServerEndpoint: "192.168.78.1:6443", token: weft00.0000000000000000, unsafeSkipCAVerification: true}
 nodeRegistration:
   ignorePreflightErrors: [all]

@@ -1,4 +1,5 @@
-# A web server on each node, which says where it is and who asks, and a Service of each kind before them.
+# A web server on each node that returns its node name and the client address, and a Service of each
+# type.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: web}
@@ -88,7 +89,7 @@ kind: Service
 metadata: {name: empty}
 spec: {selector: {app: none}, ports: [{port: 80}]}
 ---
-# What Weft cannot honour.
+# An object that Weft rejects.
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
 metadata: {name: by-name, labels: {kubernetes.io/service-name: empty}}

@@ -1,4 +1,4 @@
-//! What a container runtime says to the plugin, and the plugin to the daemon.
+//! Fuzz targets for the runtime's input to the plugin, and the plugin's requests to the daemon.
 
 use std::ffi::OsString;
 
@@ -35,6 +35,7 @@ pub fn cni(input: &[u8]) {
     let _pairs = environment.pairs();
     let request = CniRequest { environment, config, delegated: None };
     let sent = serde_json::to_vec(&request).expect("a request is JSON");
-    let received: CniRequest = serde_json::from_slice(&sent).expect("the daemon reads the plugin");
+    let received: CniRequest =
+        serde_json::from_slice(&sent).expect("the daemon parses the plugin's request");
     assert_eq!(handler::interpret(&received).is_ok(), handler::interpret(&request).is_ok());
 }

@@ -1,4 +1,4 @@
-//! The node file, `weft.toml`, and manifests.
+//! Fuzz targets for `weft.toml` and manifests.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use conf::cluster::ClusterState;
 use conf::cluster::parse::parse;
 use conf::source::Directory;
 
-/// The text of a node file. What is wrong with it must be said, with a place in the file.
+/// Parses a configuration file. Every error must have a message and a position in the file.
 pub fn node_file(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else {
         return;
@@ -17,8 +17,8 @@ pub fn node_file(input: &[u8]) {
     }
 }
 
-/// The text of a file of manifests. Whatever is refused has a reason at a line of the file, and what is
-/// accepted can be taken up and removed again without a trace.
+/// Parses a manifest file. Every rejection must have a reason and a line in the file, and applying
+/// and removing the accepted objects must leave no state.
 pub fn manifests(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else {
         return;

@@ -1,7 +1,7 @@
-//! What the fuzz targets do. Each function takes any bytes and panics if something does not hold.
+//! The bodies of the fuzz targets. Each takes arbitrary bytes and panics if an invariant fails.
 //!
-//! One file for each crate that is fuzzed. It uses nothing but that crate's public API, so that the
-//! crate's `corpus` tests can include it and replay the committed corpus with the stable compiler.
+//! There is one file per fuzzed crate. It uses only that crate's public API, so that the crate's
+//! `corpus` tests can include it and replay the committed corpus on stable Rust.
 
 pub mod cni_targets;
 pub mod conf_targets;

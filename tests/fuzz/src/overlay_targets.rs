@@ -1,4 +1,4 @@
-//! What other nodes, or anybody who can reach the ports, send.
+//! Fuzz targets for datagrams from the underlay and for the overlay's state files.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -19,14 +19,14 @@ use overlay::vxlan::{self, Vni};
 pub fn vxlan(datagram: &[u8]) {
     if let Ok(inner) = vxlan::decode(datagram, Vni::WEFT) {
         assert_eq!(inner.len() + vxlan::HEADER_LEN, datagram.len());
-        // The reserved bits are ignored; everything else is what we write.
+        // Reserved bits are ignored; the rest of the header must match the encoder's output.
         let ours = vxlan::encode(Vni::WEFT);
         assert_eq!(datagram[0] & ours[0], ours[0]);
         assert_eq!(datagram[4..7], ours[4..7]);
         if message::is_probe(inner)
             && let Ok((destination, source, found)) = message::read(inner)
         {
-            // A probe is as long as it says, and a reply written anew from what was read is what was read.
+            // A probe's length matches its header, and a parsed reply encodes to the same value.
             assert!(found.kind == Kind::Reply || usize::from(found.len) == inner.len());
             let mut written = [0; REPLY_LEN];
             message::write(&mut written, destination, source, &found);
@@ -35,8 +35,7 @@ pub fn vxlan(datagram: &[u8]) {
     }
 }
 
-/// The state file of a node, `gossip.json`. What is read can be written and read again, and a node can live
-/// with it.
+/// Parses `gossip.json`. Accepted state must survive a round trip, and a node must run with it.
 pub fn state(input: &[u8]) {
     let path = Path::new("gossip.json");
     let (id, memory) = match memory_file::decode(path, input) {
@@ -46,9 +45,9 @@ pub fn state(input: &[u8]) {
             return;
         }
     };
-    let text = memory_file::encode(path, id, &memory).expect("what was read can be written");
+    let text = memory_file::encode(path, id, &memory).expect("decoded state encodes");
     assert_eq!(
-        memory_file::decode(path, &text).expect("it can be read again"),
+        memory_file::decode(path, &text).expect("encoded state decodes"),
         (id, memory.clone())
     );
     let mut now = Instant::now();
@@ -72,7 +71,7 @@ pub fn underlay_pin(input: &[u8]) {
     }
 }
 
-/// The file with a node's id.
+/// The node ID file.
 pub fn node_id(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else { return };
     if let Ok(id) = text.trim().parse::<NodeId>() {
@@ -80,25 +79,28 @@ pub fn node_id(input: &[u8]) {
     }
 }
 
-/// Two nodes that gossip in clear over a bad network. Each step of the input says what the network does with
-/// the next datagram on its way, or that time passes.
+/// Runs plaintext gossip between two nodes over a faulty network. Each input step selects the fate
+/// of the next datagram in flight or advances time.
 pub fn gossip(input: &[u8]) {
     run(Pair::new(Seal::None), input);
 }
 
-/// The same with a seal. What is changed on its way is refused; what is made up has a right seal, of a
-/// session of its own or of the other node, and any content.
+/// The same with encryption. Modified datagrams must be rejected. Forged ones have arbitrary
+/// content and valid authentication, in a new session or in the other node's.
 pub fn seal(input: &[u8]) {
     run(Pair::new(Seal::Key), input);
 }
 
-/// A file with keys.
+/// A key file.
 pub fn key_file(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let path = Path::new("keys");
     match KeyFile::parse(path, text) {
         Ok(file) => {
-            assert_eq!(KeyFile::parse(path, &file.text()).expect("what was read"), file);
+            assert_eq!(
+                KeyFile::parse(path, &file.text()).expect("a written key file parses"),
+                file
+            );
             let ring = file.ring().expect("one key is in use");
             assert_eq!(ring.ids().len(), file.keys().count());
         }
@@ -130,7 +132,7 @@ fn run(mut pair: Pair, mut input: &[u8]) {
 
 const STEPS_MAX: usize = 400;
 const NODES_MAX: usize = 8;
-/// Most datagrams on their way at a time.
+/// Maximum number of datagrams in flight.
 const FLYING_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -142,7 +144,7 @@ enum Seal {
 struct Pair {
     seal: Seal,
     nodes: [Gossip; 2],
-    /// To which node, and what.
+    /// The datagrams in flight, with their destination nodes.
     flying: VecDeque<(usize, Vec<u8>)>,
     now: Instant,
 }
@@ -169,7 +171,7 @@ impl Pair {
         pair
     }
 
-    /// Does what a driver does after every call.
+    /// Processes a node's output, as the driver does after every call.
     fn collect(&mut self) {
         for (ix, node) in self.nodes.iter_mut().enumerate() {
             while node.poll_memory().is_some() {
@@ -180,7 +182,7 @@ impl Pair {
                 assert!(datagram.len() <= overlay::gossip::DATAGRAM_MAX);
                 if to == address(1 - ix) && self.flying.len() < FLYING_MAX {
                     if self.seal == Seal::None {
-                        let sum = "the sum is not that of envelope.rs";
+                        let sum = "the checksum differs from that of envelope.rs";
                         assert_eq!(checked(datagram.clone()), datagram, "{sum}");
                     }
                     self.flying.push_back((1 - ix, datagram));
@@ -220,7 +222,7 @@ impl Pair {
         rest
     }
 
-    /// Changes a byte (its place in two bytes, its value in a third) of the next datagram.
+    /// Modifies a byte of the next datagram. The input has a two-byte offset and a one-byte value.
     fn damage<'a>(&mut self, rest: &'a [u8]) -> &'a [u8] {
         let Some(([high, low, value], rest)) = rest.split_first_chunk() else {
             return &[];
@@ -240,7 +242,8 @@ impl Pair {
         rest
     }
 
-    /// Makes up a datagram: receiver and kind in a byte, its length in another, then its body.
+    /// Forges a datagram. The input has one byte for receiver and kind, one for length, then the
+    /// body.
     fn forge<'a>(&mut self, rest: &'a [u8]) -> &'a [u8] {
         let Some(([what, len], rest)) = rest.split_first_chunk() else {
             return &[];
@@ -268,7 +271,7 @@ impl Pair {
     }
 }
 
-/// How much a node has refused, or not believed.
+/// Returns how much input a node has rejected.
 fn refused(node: &Gossip) -> u64 {
     let counters = node.counters();
     counters.refused.values().sum::<u64>() + counters.unproven
@@ -288,10 +291,10 @@ fn local_node(ix: u8) -> LocalNode {
     }
 }
 
-/// Where the summed part of a datagram begins: at its kind, behind version, form, network and sum.
+/// Start of the checksummed part: the kind, which follows version, form, network and checksum.
 const SUMMED_FROM: usize = 14;
 
-/// Fills in the check sum, as the gossip's `envelope.rs` does.
+/// Fills in the checksum, as the gossip's `envelope.rs` does.
 fn checked(mut datagram: Vec<u8>) -> Vec<u8> {
     if datagram.len() > SUMMED_FROM {
         let hash = datagram[SUMMED_FROM..].iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

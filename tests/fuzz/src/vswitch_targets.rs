@@ -1,4 +1,4 @@
-//! The parsers of the data path.
+//! Fuzz targets for the data path.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -49,14 +49,14 @@ pub fn cut(input: &[u8]) {
     }
     offload::encode(&frame);
     let Ok(headers) = wire::parse(frame.data()) else {
-        assert_eq!(frame.meta.gso, None, "a super-frame can be parsed");
+        assert_eq!(frame.meta.gso, None, "a GSO frame must parse");
         return;
     };
     let is_super_frame = frame.meta.gso.is_some();
     let packets = cut_all(&frame, &headers);
     assert!(packets.len() <= usize::from(offload::SEGMENTS_MAX));
     for packet in packets {
-        let after = wire::parse(&packet).expect("a part of a packet is a packet");
+        let after = wire::parse(&packet).expect("every segment parses");
         assert_eq!((after.source, after.destination), (headers.source, headers.destination));
         if let (Network::Ip(before), Network::Ip(after)) = (headers.network, after.network) {
             assert_eq!(before.source, after.source);
@@ -69,8 +69,8 @@ pub fn cut(input: &[u8]) {
     }
 }
 
-/// Packets out of the tunnel: the first byte says whether their checksums are made right, and every
-/// packet has its length, in two bytes, in front.
+/// Coalesces packets from the tunnel. The first byte selects whether checksums are corrected, and
+/// each packet has a two-byte length prefix.
 pub fn coalesce(input: &[u8]) {
     let Some((&mode, mut rest)) = input.split_first() else {
         return;
@@ -96,7 +96,7 @@ pub fn coalesce(input: &[u8]) {
     coalescer.finish(&mut batch);
     let mut cut = Vec::new();
     for frame in &batch {
-        let headers = wire::parse(frame.data()).expect("a merged frame is one");
+        let headers = wire::parse(frame.data()).expect("a coalesced frame parses");
         let packets = cut_all(frame, &headers);
         assert_eq!(packets.len() as u64, frame.packets());
         cut.extend(packets);
@@ -110,8 +110,8 @@ pub fn coalesce(input: &[u8]) {
     assert_eq!(sorted(&cut), sorted(&accepted));
 }
 
-/// Frames through the whole pipeline: the first byte says whether checksums are made right; each frame
-/// has where it comes in, and its length in two bytes, in front.
+/// Runs frames through the whole pipeline. The first byte selects whether checksums are corrected,
+/// and each frame is prefixed with its ingress and a two-byte length.
 pub fn switch(input: &[u8]) {
     let Some((&mode, mut rest)) = input.split_first() else {
         return;
@@ -131,7 +131,7 @@ pub fn switch(input: &[u8]) {
         if mode & 1 != 0 {
             repair(&mut packet);
         }
-        let mut frame = pool.take().expect("all buffers came back");
+        let mut frame = pool.take().expect("all buffers were returned to the pool");
         assert!(frame.append(&packet));
         frame.meta.ingress = match from % 4 {
             3 => Ingress::Node(NodeIx(0)),
@@ -143,7 +143,7 @@ pub fn switch(input: &[u8]) {
         switch.forward(&mut context, now, &mut batch, &mut out);
         assert!(batch.is_empty());
         for (egress, frame) in out.drain(..) {
-            let headers = wire::parse(frame.data()).expect("what goes out is sound");
+            let headers = wire::parse(frame.data()).expect("every output frame parses");
             let mtu = match egress {
                 Egress::Port(port) => tables.port(port).expect("it exists").mtu,
                 Egress::Node(node) => tables.peer(node).expect("it exists").mtu,
@@ -199,7 +199,7 @@ fn tables() -> Tables {
     builder.build()
 }
 
-/// Services at addresses that the recorded packets go to, with no, one and two endpoints.
+/// Services with zero, one and two endpoints, at destinations of the recorded packets.
 fn services() -> ServiceTable {
     let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
     let mut table = ServiceTableBuilder::new(vec!["10.99.7.0/24".parse().expect("a range")]);
@@ -236,7 +236,7 @@ fn services() -> ServiceTable {
 
 const POD_MACS: [Mac; 2] = [Mac([2, 0, 0, 0, 0, 1]), Mac([2, 0, 0, 0, 0, 2])];
 
-/// Most packets that one input stands for.
+/// Maximum number of packets that one input represents.
 const PACKETS_MAX: usize = 256;
 
 fn next_packet(input: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -246,7 +246,7 @@ fn next_packet(input: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn cut_all(frame: &Frame, headers: &Headers) -> Vec<Vec<u8>> {
-    let cut = Segmenter::new(frame, headers).expect("the meta data fits the frame");
+    let cut = Segmenter::new(frame, headers).expect("the metadata matches the frame");
     (0..cut.segments())
         .map(|ix| {
             let mut packet = vec![0; cut.segment_len(ix)];
@@ -256,7 +256,7 @@ fn cut_all(frame: &Frame, headers: &Headers) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Makes checksums right, so that a changed byte does not hide what lies behind the check.
+/// Corrects checksums, so that mutated packets reach the code behind checksum validation.
 fn repair(packet: &mut [u8]) {
     if let Some(header) = packet.get_mut(ETHERNET_LEN..)
         && header.first().is_some_and(|first| first >> 4 == 4)
@@ -288,10 +288,10 @@ fn repair(packet: &mut [u8]) {
 /// Addresses and ports.
 type Flow = (IpAddr, IpAddr, (u16, u16));
 
-/// A packet's flow in its direction, and the packet without what coalescing may change: padding, a
-/// checksum that was left to be done, PSH, and an identification that means nothing.
+/// Returns a packet's directed flow, and the packet without the fields that coalescing may change:
+/// padding, a deferred checksum, PSH and an unused IP identification.
 fn comparable(packet: &[u8]) -> (Option<Flow>, Vec<u8>) {
-    let headers = wire::parse(packet).expect("accepted, so it is sound");
+    let headers = wire::parse(packet).expect("an accepted packet parses");
     let Network::Ip(ip) = headers.network else {
         return (None, packet.to_vec());
     };

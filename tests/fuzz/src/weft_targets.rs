@@ -1,4 +1,4 @@
-//! From manifests to the switch's verdicts.
+//! Fuzz target for policy compilation, from manifests to verdicts.
 
 use std::net::IpAddr;
 
@@ -11,11 +11,11 @@ use vswitch::service::Protocol;
 use weft::compile::policies::{Mode, PolicyTables, Scope};
 use weft::policy::{add_addresses, is_own_node};
 
-/// Addresses that are asked about.
+/// The addresses to evaluate.
 const ADDRESSES_MAX: usize = 12;
 
-/// The text of a file of manifests, of which the second half comes after the first. However the rules were arrived at,
-/// change by change or at once, they judge alike; and when all objects are gone, nothing is left.
+/// Applies the two halves of a manifest file in turn. Incremental and full compilation must give
+/// the same verdicts, and removing all objects must leave no state.
 pub fn policies(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else {
         return;
