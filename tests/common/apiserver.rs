@@ -1,7 +1,8 @@
-//! A stand-in for the API server of a Kubernetes cluster: it lists in chunks, tells what happens, forgets, and
-//! fails in every way that servers and the networks before them do.
+//! Mock Kubernetes API server with paginated lists, watches, compaction and injected server and
+//! network faults.
 //!
-//! It keeps JSON, checks nothing, and adds to each object what a server of today adds.
+//! Objects are stored as JSON without schema validation and get the fields that a current API
+//! server adds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,33 +23,33 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 
-/// How often things go wrong, each as a probability.
+/// Fault probabilities.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Faults {
-    /// A request is answered with an error.
+    /// A request fails with an error status.
     pub(crate) refuse: f64,
-    /// The place in a list, or the version of a watch, is forgotten.
+    /// A continue token or a watch's resource version has expired.
     pub(crate) forget: f64,
-    /// An answer ends in the middle of an object.
+    /// A response is truncated in the middle of an object.
     pub(crate) cut: f64,
-    /// A watch ends as watches do, at an event.
+    /// A watch ends cleanly after an event.
     pub(crate) end: f64,
-    /// An event that was told before is told again.
+    /// An event is delivered twice.
     pub(crate) again: f64,
-    /// Two events are told in the wrong order.
+    /// Two events are delivered out of order.
     pub(crate) swap: f64,
-    /// An event comes in pieces.
+    /// An event is split across chunks.
     pub(crate) slow: f64,
 }
 
-/// A request as somebody has sent it.
+/// A recorded request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Recorded {
-    /// What for, as the rules of roles name it: `list`, `watch`, `get`, `create`, `update`, `patch`.
+    /// The RBAC verb: `list`, `watch`, `get`, `create`, `update` or `patch`.
     pub(crate) verb: String,
     /// The API group; empty for the core.
     pub(crate) group: String,
-    /// The kind's name in paths, and a subresource behind `/`.
+    /// The resource, optionally followed by `/` and a subresource.
     pub(crate) resource: String,
     /// The namespace; empty for all.
     pub(crate) namespace: String,
@@ -56,32 +57,32 @@ pub(crate) struct Recorded {
     pub(crate) name: String,
 }
 
-/// What a server has. It may be served by one server after the other.
+/// Cluster state, which can outlive a server and be reused by the next.
 #[derive(Debug, Clone)]
 pub(crate) struct Store(Arc<Mutex<World>>);
 
 #[derive(Debug)]
 struct World {
     version: u64,
-    /// By plural, namespace and name.
+    /// Keyed by resource, namespace and name.
     objects: BTreeMap<(String, String, String), Value>,
     history: Vec<Happened>,
-    /// What happened up to this version is forgotten.
+    /// History up to this resource version is compacted.
     forgotten: u64,
-    /// The versions of events that were told in the wrong order, the earlier one first.
+    /// Resource versions of reordered events, the earlier one first.
     swapped: Vec<[u64; 2]>,
     chunk_len_max: usize,
-    /// Lists that are being fetched, by number, each with its version.
+    /// Paginated lists in progress, keyed by number, with their resource versions.
     lists: Vec<(u64, Vec<Value>)>,
     faults: Faults,
     rng: StdRng,
     requests: Vec<Recorded>,
-    /// Kinds that are not there.
+    /// Resources that the server does not serve.
     absent: Vec<String>,
-    /// Who may ask; `None` for everybody.
+    /// Accepted bearer tokens; `None` disables authentication.
     tokens: Option<Vec<String>>,
     changed: watch::Sender<u64>,
-    /// Kinds whose lists take long.
+    /// Resources whose list requests block.
     held: watch::Sender<Vec<String>>,
 }
 
@@ -97,7 +98,7 @@ impl Store {
     /// An empty cluster. The seed decides which requests fail.
     pub(crate) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(World {
-            // Real ones have counted for a while.
+            // Real clusters do not start at resource version zero.
             version: 1000,
             objects: BTreeMap::new(),
             history: Vec::new(),
@@ -119,33 +120,33 @@ impl Store {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How often things go wrong from now on.
+    /// Sets the fault probabilities.
     pub(crate) fn set_faults(&self, faults: Faults) {
         self.lock().faults = faults;
     }
 
-    /// At most so many objects in one answer, whatever is asked for.
+    /// Caps the page size, regardless of the client's `limit`.
     pub(crate) fn set_chunk_len_max(&self, len: usize) {
         self.lock().chunk_len_max = len;
     }
 
-    /// Kinds that the server has not.
+    /// Sets the resources that the server does not serve.
     pub(crate) fn set_absent(&self, plurals: &[&str]) {
         self.lock().absent = plurals.iter().map(|plural| (*plural).to_owned()).collect();
     }
 
-    /// Who lists one of these kinds waits for the answer until it is not among them any more.
+    /// Blocks list requests for these resources until a later call omits them.
     pub(crate) fn hold(&self, plurals: &[&str]) {
         let held = plurals.iter().map(|plural| (*plural).to_owned()).collect();
         self.lock().held.send_replace(held);
     }
 
-    /// Only who sends one of these bearer tokens is answered from now on.
+    /// Requires one of these bearer tokens on all further requests.
     pub(crate) fn set_tokens(&self, tokens: &[&str]) {
         self.lock().tokens = Some(tokens.iter().map(|token| (*token).to_owned()).collect());
     }
 
-    /// Makes or changes an object.
+    /// Creates or updates an object.
     pub(crate) fn set(&self, plural: &str, object: &Value) {
         self.lock().set(plural, object.clone());
     }
@@ -160,7 +161,7 @@ impl Store {
         world.happen(plural, "DELETED", object);
     }
 
-    /// An object as it is there now.
+    /// Returns the current version of an object.
     pub(crate) fn get(&self, plural: &str, namespace: &str, name: &str) -> Option<Value> {
         let key = (plural.to_owned(), namespace.to_owned(), name.to_owned());
         self.lock().objects.get(&key).cloned()
@@ -173,11 +174,12 @@ impl Store {
         of_kind.map(|(_, object)| object.clone()).collect()
     }
 
-    /// Forgets what happened so far, as etcd does when it is compacted: no watch begins before now any more. One that
-    /// is open is still told all of it, as no server leaves out an event in silence.
+    /// Discards the history, like etcd compaction: new watches cannot start at an earlier version.
+    /// Open watches still receive every event, because a real server never drops one silently.
     pub(crate) fn forget(&self) {
         let mut world = self.lock();
-        // So that the next list's version is not that of two events that were swapped, whose watches begin earlier.
+        // Keep the next list's version distinct from that of swapped events, for which watches
+        // resume earlier.
         world.version += 1;
         world.forgotten = world.version;
     }
@@ -225,7 +227,7 @@ impl World {
     }
 }
 
-/// A server that answers, until it is dropped.
+/// A running server. Stops when dropped.
 #[derive(Debug)]
 pub(crate) struct ApiServer {
     address: SocketAddr,
@@ -234,7 +236,7 @@ pub(crate) struct ApiServer {
 }
 
 impl ApiServer {
-    /// Serves a store at an address; port 0 is any.
+    /// Serves a store at an address. Port 0 selects a free port.
     pub(crate) fn start(store: Store, address: SocketAddr) -> std::io::Result<Self> {
         let listener = std::net::TcpListener::bind(address)?;
         Self::serve(store, listener)
@@ -245,7 +247,7 @@ impl ApiServer {
         Self::run(store, listener, None)
     }
 
-    /// Serves a store to those who speak TLS.
+    /// Serves a store over TLS.
     pub(crate) fn serve_tls(
         store: Store,
         listener: std::net::TcpListener,
@@ -279,17 +281,17 @@ impl ApiServer {
         Ok(Self { address, scheme, runtime: Some(runtime) })
     }
 
-    /// Where it is.
+    /// The listen address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The text of a kubeconfig that leads there.
+    /// Returns a kubeconfig for this server.
     pub(crate) fn kubeconfig(&self) -> String {
         self.kubeconfig_of("", "token: secret")
     }
 
-    /// The same, with what else it says of the cluster and of the user: fields of YAML, in one line.
+    /// Returns a kubeconfig with extra cluster and user fields, each given as one line of YAML.
     pub(crate) fn kubeconfig_of(&self, cluster: &str, user: &str) -> String {
         let Self { address, scheme, .. } = self;
         format!(
@@ -301,7 +303,7 @@ impl ApiServer {
     }
 }
 
-/// Connections that have shaken hands.
+/// Connections that have completed the TLS handshake.
 struct Tls {
     made: mpsc::Receiver<(TlsStream<TcpStream>, SocketAddr)>,
     address: SocketAddr,
@@ -315,7 +317,8 @@ impl Tls {
             let acceptor = TlsAcceptor::from(config);
             while let Ok((stream, client)) = listener.accept().await {
                 let (acceptor, send) = (acceptor.clone(), send.clone());
-                // Nobody waits for who is slow; and whoever does not believe this server has gone.
+                // A slow handshake must not block others. Clients that reject the certificate
+                // disconnect.
                 tokio::spawn(async move {
                     if let Ok(stream) = acceptor.accept(stream).await {
                         let _ = send.send((stream, client)).await;
@@ -344,17 +347,17 @@ impl axum::serve::Listener for Tls {
 }
 
 impl Drop for ApiServer {
-    /// All its connections break.
+    /// Aborts all connections.
     fn drop(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
-        // Not on this thread, which may be one of another runtime.
+        // Shut down on another thread: this one may belong to a different runtime.
         let end = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(5)));
-        // A panic there has been reported by itself.
+        // The panic hook has already reported any panic.
         let _ = end.join();
     }
 }
 
-/// What a path names.
+/// The resource that a request path refers to.
 struct Target {
     group: String,
     plural: String,
@@ -472,7 +475,7 @@ async fn answer(State(store): State<Store>, request: Request) -> Response {
 fn list(store: &Store, target: &Target, limit: Option<String>, from: Option<String>) -> Response {
     let mut world = store.lock();
     let limit = limit.and_then(|limit| limit.parse().ok()).unwrap_or(usize::MAX);
-    // A list in one piece is one, whatever the chunks are.
+    // Page size does not apply to an unpaginated list.
     let limit = if limit == usize::MAX { limit } else { limit.min(world.chunk_len_max) };
     let (number, offset) = match from {
         Some(from) => {
@@ -496,7 +499,7 @@ fn list(store: &Store, target: &Target, limit: Option<String>, from: Option<Stri
             let items: Vec<Value> = of_kind
                 .map(|(_, object)| {
                     let mut object = object.clone();
-                    // Those of a typed list do not say what they are.
+                    // Items of a typed list omit `kind` and `apiVersion`.
                     if let Some(fields) = object.as_object_mut() {
                         fields.remove("kind");
                         fields.remove("apiVersion");
@@ -528,7 +531,7 @@ fn list(store: &Store, target: &Target, limit: Option<String>, from: Option<Stri
     bytes.into_response()
 }
 
-/// An answer whose connection breaks before its end.
+/// A response that is cut short by a connection error.
 fn broken(pieces: Vec<Bytes>) -> Response {
     let pieces = pieces.into_iter().map(Ok).chain([Err(std::io::Error::other("cut"))]);
     Body::from_stream(futures_util::stream::iter(pieces)).into_response()
@@ -538,7 +541,7 @@ fn watch_kind(store: &Store, target: &Target, version: Option<String>) -> Respon
     let mut version: u64 = version.and_then(|version| version.parse().ok()).unwrap_or(0);
     {
         let mut world = store.lock();
-        // Who has heard the later one of two, and not the earlier one because the connection broke between them, is told.
+        // If the connection broke between two swapped events, resend the earlier one.
         if let Some([earlier, _]) = world.swapped.iter().find(|[_, later]| *later == version) {
             version = earlier - 1;
         }
@@ -563,7 +566,7 @@ fn watch_kind(store: &Store, target: &Target, version: Option<String>) -> Respon
     Body::from_stream(stream).into_response()
 }
 
-/// What becomes of a watch.
+/// How a watch proceeds.
 enum Fate {
     Goes,
     Ends,
@@ -598,7 +601,7 @@ async fn tell(
             Fate::Goes => {}
             Fate::Ends => return,
             Fate::Breaks => {
-                // The other side may have gone already.
+                // The client may have disconnected.
                 let _ = send.send(Err(std::io::Error::other("cut"))).await;
                 return;
             }
@@ -607,7 +610,7 @@ async fn tell(
             _ = send.closed() => return,
             more = changed.changed() => if more.is_err() { return },
             () = tokio::time::sleep(Duration::from_millis(200)) => {
-                // Real ones come every minute.
+                // A real server sends these once a minute.
                 let mark = json!({"type": "BOOKMARK", "object": {
                     "kind": "Bookmark", "apiVersion": "v1",
                     "metadata": {"resourceVersion": version.to_string(), "creationTimestamp": null},
@@ -621,7 +624,7 @@ async fn tell(
     }
 }
 
-/// What a watch is told after a version, in the pieces that it comes in.
+/// Returns the chunks that a watch receives after a resource version.
 fn lines(
     world: &mut World,
     plural: &str,
@@ -673,7 +676,8 @@ fn lines(
     (pieces, Fate::Goes)
 }
 
-/// What a server of 1.36 checks of an event of `events.k8s.io/v1` (pkg/apis/core/validation/events.go).
+/// Validates an `events.k8s.io/v1` event as Kubernetes 1.36 does
+/// (pkg/apis/core/validation/events.go).
 fn check_event(target: &Target, event: &Value) -> Result<(), String> {
     if target.plural != "events" {
         return Ok(());
@@ -747,7 +751,7 @@ fn write(store: &Store, target: &Target, verb: &str, body: &[u8]) -> Response {
     axum::Json(world.set(&target.plural, new)).into_response()
 }
 
-/// RFC 7386; and lists of conditions are merged by their types, as in a strategic merge.
+/// JSON merge patch (RFC 7386), except that conditions merge by type as in a strategic merge patch.
 fn merge(into: &mut Value, patch: &Value) {
     let Some(fields) = patch.as_object() else {
         *into = patch.clone();

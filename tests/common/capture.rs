@@ -1,4 +1,4 @@
-//! Captures by tcpdump, judged by tshark: two programs that know nothing of Weft.
+//! Packet capture with tcpdump and independent validation with tshark.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
@@ -38,8 +38,8 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
-    /// Starts capturing frames that leave through `device`, into a file at `path`. Frames longer than
-    /// `frame_len_max` are cut; their length is kept.
+    /// Starts capturing frames that leave through `device` into `path`. Frames longer than
+    /// `frame_len_max` are truncated, but their original length is recorded.
     #[track_caller]
     pub(crate) fn start(
         namespace: &Namespace,
@@ -48,8 +48,8 @@ impl Capture {
         frame_len_max: u32,
     ) -> Self {
         let mut command = Command::new(find("tcpdump").unwrap());
-        // 64 MiB of buffers, in which nothing waits: what was sent before the end is in the file. Without
-        // waiting, each frame takes a buffer of the longest frame's length.
+        // Immediate mode ensures that every frame sent before the stop is in the file. In this mode
+        // each frame takes a full-size slot of the 64 MiB buffer.
         command.args([
             "-i",
             device,
@@ -69,12 +69,12 @@ impl Capture {
         let mut messages = BufReader::new(tcpdump.stderr.take().unwrap());
         let mut text = String::new();
         while !text.contains("listening on") {
-            assert!(messages.read_line(&mut text).unwrap() > 0, "tcpdump does not start: {text}");
+            assert!(messages.read_line(&mut text).unwrap() > 0, "tcpdump failed to start: {text}");
         }
         Self { tcpdump, messages, path }
     }
 
-    /// Ends it, and gives the file's path. Fails if a frame was missed.
+    /// Stops the capture and returns the file's path. Panics if a frame was dropped.
     #[track_caller]
     pub(crate) fn finish(mut self) -> PathBuf {
         let pid = Pid::from_raw(i32::try_from(self.tcpdump.id()).unwrap()).unwrap();
@@ -87,8 +87,8 @@ impl Capture {
     }
 }
 
-/// Whether, of the TCP segments that `device` hands on while `traffic` flows, any lacks its checksum, and
-/// whether any is longer than a packet: what an offloading sender leaves for others to do.
+/// Reports the offloads left to the receiver in the TCP segments that `device` forwards during
+/// `traffic`: whether any lacks a checksum, and whether any exceeds the MTU.
 #[track_caller]
 pub(crate) fn left_undone(lab: &Lab, device: &str, traffic: impl FnOnce()) -> (bool, bool) {
     let path = lab.dir().join("left-undone.pcap");
@@ -104,17 +104,18 @@ pub(crate) fn left_undone(lab: &Lab, device: &str, traffic: impl FnOnce()) -> (b
     (lacks_checksum, is_long)
 }
 
-/// How tshark writes the state of a checksum (Wireshark, epan/proto.h).
+/// tshark's checksum status values (Wireshark, epan/proto.h).
 pub(crate) const BAD: &str = "0";
 pub(crate) const GOOD: &str = "1";
 
-/// Longest IP packet that the kernel makes without BIG TCP, and room for what is around it.
+/// Largest IP packet without BIG TCP, plus room for encapsulation.
 const SUPER_FRAME_LEN_MAX: u32 = 65_536 + 200;
 
-/// Writes frames as if they had been captured.
+/// Writes frames to a pcap file.
 pub(crate) fn write(path: &Path, frames: &[Vec<u8>]) {
-    // https://www.tcpdump.org/manpages/pcap-savefile.5.html: magic number, version 2.4 as two halves,
-    // nothing, nothing, longest frame, Ethernet; then per frame seconds, microseconds, and its length twice.
+    // https://www.tcpdump.org/manpages/pcap-savefile.5.html: magic number, version 2.4, two
+    // reserved words, snapshot length, link type; then per frame seconds, microseconds, captured
+    // length and original length.
     let [major, minor] = [2_u16, 4].map(u16::to_ne_bytes);
     let version = u32::from_ne_bytes([major[0], major[1], minor[0], minor[1]]);
     let mut file: Vec<u8> = Vec::new();
@@ -149,11 +150,12 @@ pub(crate) fn flip_last_bit(capture: &Path, len: usize) {
     fs::write(capture, bytes).unwrap();
 }
 
-/// Reads a capture with tshark: one row per frame, one text per field, with `,` between the values of a
-/// field that is there several times (outer before inner). All checksums are verified.
+/// Decodes a capture with tshark, verifying all checksums. Returns one row per frame and one string
+/// per field. Repeated fields are comma-separated, outermost first.
 ///
-/// Linux writes a TCP checksum of zero as 0xffff (`CSUM_MANGLED_0` in `skb_checksum_help`), which every
-/// receiver takes: both are zero in ones' complement. tshark calls it bad (RFC 1624); here it is good.
+/// Linux writes a zero TCP checksum as 0xffff (`CSUM_MANGLED_0` in `skb_checksum_help`). Receivers
+/// accept it because both are zero in ones' complement. tshark flags it (RFC 1624), but this
+/// function reports it as good.
 #[track_caller]
 pub(crate) fn read(capture: &Path, fields: &[&str]) -> Vec<Vec<String>> {
     let mut command = Command::new(find("tshark").unwrap());

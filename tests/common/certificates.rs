@@ -1,6 +1,6 @@
-//! Certificates for a stand-in server and for those who ask it.
+//! TLS certificates for the mock API server and its clients.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
-/// Somebody who signs certificates.
+/// A certificate authority.
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
-    /// One with keys of its own.
+    /// Creates a CA with a new key pair.
     pub(crate) fn new(name: &str) -> Self {
         let mut params = params(name, &[]);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -27,12 +27,12 @@ impl Authority {
         Self(CertifiedIssuer::self_signed(params, key).unwrap())
     }
 
-    /// Its own certificate, as a file of CAs has it.
+    /// The CA certificate in PEM format.
     pub(crate) fn pem(&self) -> String {
         self.0.pem()
     }
 
-    /// A server that is found under these names and addresses. Clients need no certificate.
+    /// Returns a server configuration for these names and addresses, without client authentication.
     pub(crate) fn server(&self, names: &[&str]) -> Arc<ServerConfig> {
         let (chain, key) = self.identity(names);
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()))
@@ -41,7 +41,7 @@ impl Authority {
         Arc::new(builder.with_no_client_auth().with_single_cert(chain, key).unwrap())
     }
 
-    /// The same, for clients with a certificate of this authority, and no others.
+    /// Returns a server configuration that requires a client certificate from this CA.
     pub(crate) fn server_for_clients(&self, names: &[&str]) -> Arc<ServerConfig> {
         let (chain, key) = self.identity(names);
         let provider = Arc::new(default_provider());
@@ -56,7 +56,7 @@ impl Authority {
         Arc::new(builder.with_single_cert(chain, key).unwrap())
     }
 
-    /// A client's certificate and its key, as files have them.
+    /// Issues a client certificate and key in PEM format.
     pub(crate) fn client(&self, name: &str) -> (String, String) {
         let mut params = params(name, &[]);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

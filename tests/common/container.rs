@@ -1,4 +1,4 @@
-//! A container and its interface, as a runtime that calls the plugin knows them.
+//! Simulated container that calls the CNI plugin as a runtime would.
 
 use std::io::Write;
 use std::net::IpAddr;
@@ -11,26 +11,26 @@ use weft::lab::{Lab, Namespace, socket};
 
 use super::traffic::End;
 
-/// An interface of a container, as a runtime knows it.
+/// A container's network attachment.
 #[derive(Clone)]
 pub(crate) struct Container {
     pub(crate) id: String,
     pub(crate) ifname: String,
     pub(crate) namespace: Namespace,
-    /// The node's.
+    /// The node's namespace.
     pub(crate) on: Namespace,
     pub(crate) program: PathBuf,
     pub(crate) socket: PathBuf,
 }
 
 impl Container {
-    /// Makes the namespace of a container on a node.
+    /// Creates a container's network namespace on a node.
     #[track_caller]
     pub(crate) fn new(lab: &Lab, node: &str, id: &str) -> Self {
         Self {
             id: id.to_owned(),
             ifname: "eth0".to_owned(),
-            // The lab removes what is left there.
+            // The lab cleans up this directory.
             namespace: Namespace::create(lab.dir().join("ns").join(id)).unwrap(),
             on: lab.namespace(node).unwrap(),
             program: lab.dir().join("bin/weft-cni"),
@@ -46,7 +46,7 @@ impl Container {
         self.namespace.path().display().to_string()
     }
 
-    /// Removes the namespace, as a runtime does with its container's.
+    /// Removes the container's network namespace.
     #[track_caller]
     pub(crate) fn remove(&self) {
         self.namespace.remove().unwrap();
@@ -57,7 +57,7 @@ impl Container {
         netlink.find_link(name).unwrap().is_some()
     }
 
-    /// The names of all interfaces that its node has.
+    /// Lists the interface names on the container's node.
     pub(crate) fn interfaces_of_node(&self) -> Vec<String> {
         let links = Netlink::open_in(self.on.path()).unwrap().links().unwrap();
         links.into_iter().map(|link| link.name).collect()
@@ -74,7 +74,7 @@ impl Container {
         }
     }
 
-    /// As an end of traffic, with the addresses of a result.
+    /// Returns a traffic endpoint with the addresses from a CNI result.
     pub(crate) fn end(&self, result: &Value) -> End {
         End {
             name: self.id.clone(),
@@ -114,7 +114,7 @@ impl Container {
         self.command_under(&[], verb)
     }
 
-    /// The plugin, run by another program.
+    /// Runs the plugin under a wrapper program.
     pub(crate) fn command_under(&self, wrapper: &[String], verb: &str) -> Command {
         let mut command = match wrapper.split_first() {
             Some((program, arguments)) => {
@@ -139,18 +139,18 @@ impl Container {
     }
 }
 
-/// What the plugin answers: its result, or its error. Both are JSON; a result may be nothing at all.
+/// Parses the plugin's JSON result or error. A result may be empty.
 #[track_caller]
 pub(crate) fn call(mut command: Command, config: &Value) -> Result<Value, Value> {
     let mut child = command.spawn().unwrap();
     let sent = child.stdin.take().unwrap().write_all(config.to_string().as_bytes());
     let output = child.wait_with_output().unwrap();
     if let Err(error) = sent {
-        // What is wrong with the environment is told before anything is read, and a plugin may be killed.
+        // The plugin may exit without reading its input: on an invalid environment, or when killed.
         assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(stderr, "", "everything is said on standard output");
+    assert_eq!(stderr, "", "the plugin must write only to stdout");
     let answer = match output.stdout.is_empty() {
         true => Value::Null,
         false => serde_json::from_slice(&output.stdout).unwrap(),

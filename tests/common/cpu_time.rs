@@ -1,10 +1,10 @@
-//! How long something takes on a CPU: what else the machine does meanwhile does not count.
+//! Thread CPU time, which is unaffected by other load on the machine.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A moment of this thread's time.
+/// A reading of the current thread's CPU clock.
 pub(crate) struct CpuTime(Duration);
 
 impl CpuTime {

@@ -1,4 +1,4 @@
-//! Daemons that a test starts by itself, beside those that the lab looks after.
+//! Daemons that a test manages itself, outside the lab's control.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use weft::lab::Lab;
 
-/// Starts a daemon as a node of the lab, with what `change` makes of the node's configuration.
+/// Starts a daemon on a lab node after applying `change` to the node's configuration.
 #[track_caller]
 pub(crate) fn start(
     lab: &Lab,
@@ -26,12 +26,12 @@ pub(crate) fn start(
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
 }
 
-/// What the last such daemon of a node has to say.
+/// Returns the log of the daemon most recently started on a node.
 pub(crate) fn log(lab: &Lab, node: &str) -> PathBuf {
     lab.dir().join("nodes").join(node).join("beside.log")
 }
 
-/// Stops one in order.
+/// Stops a daemon gracefully.
 #[track_caller]
 pub(crate) fn stop(mut daemon: Child) {
     let pid = Pid::from_raw(i32::try_from(daemon.id()).unwrap()).unwrap();

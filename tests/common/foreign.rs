@@ -1,4 +1,4 @@
-//! A member of the cluster that is not Weft: gossip speaks for it, something else carries its packets.
+//! Cluster member with a third-party data plane. An in-process agent handles its gossip.
 
 use std::path::PathBuf;
 use std::thread::JoinHandle;
@@ -17,10 +17,10 @@ use weft::lab::{Lab, Namespace};
 use super::place::skip_duplicate_detection;
 use super::run;
 
-/// How long joining may take.
+/// Timeout for joining the cluster.
 const JOIN_LIMIT: Duration = Duration::from_secs(20);
 
-/// A machine of the lab for which an agent in this process gossips.
+/// A lab machine that an in-process gossip agent represents.
 pub(crate) struct Foreign {
     /// Name of the machine.
     pub(crate) name: String,
@@ -37,13 +37,13 @@ pub(crate) struct Foreign {
 }
 
 impl Foreign {
-    /// Makes the idle machine `name` a member, and waits until all see it with its leases.
+    /// Joins the idle machine `name` to the cluster and waits until all nodes see its leases.
     #[track_caller]
     pub(crate) fn join(lab: &Lab, name: &str) -> Self {
         Self::join_as(lab, name, "")
     }
 
-    /// The same, with this name and version of its software in its record.
+    /// Joins the cluster, advertising the given software name and version.
     #[track_caller]
     pub(crate) fn join_as(lab: &Lab, name: &str, software: &str) -> Self {
         let node = lab.state().node(name).unwrap();
@@ -80,21 +80,21 @@ impl Foreign {
         Self { name: name.to_owned(), namespace, vtep_mac, leases, inner_mtu, leave, gossip }
     }
 
-    /// The other members, as one of them sees them.
+    /// The other members, as reported by one of them.
     pub(crate) fn peers(&self, lab: &Lab) -> Vec<NodeStatus> {
         let mut nodes = lab.admin(&lab.nodes()[0].name).unwrap().nodes().unwrap();
         nodes.retain(|node| node.name != self.name);
         nodes
     }
 
-    /// Says goodbye.
+    /// Leaves the cluster gracefully.
     pub(crate) fn leave(self) {
         self.leave.send(()).unwrap();
         self.gossip.join().unwrap();
     }
 
-    /// Makes a namespace on this machine, joined to it by a veth pair: `eth0` inside, `name` outside. As
-    /// `container` runtimes do, but with nothing of Weft.
+    /// Creates a namespace on this machine, connected by a plain veth pair: `eth0` inside, `name`
+    /// outside.
     pub(crate) fn add_pod(&self, lab: &Lab, name: &str) -> Namespace {
         let path: PathBuf = lab.dir().join("ns").join(format!("{}-{name}", self.name));
         let pod = Namespace::create(&path).unwrap();
@@ -108,7 +108,7 @@ impl Foreign {
     }
 }
 
-/// What the lab's nodes are configured with: all must deal out addresses alike.
+/// The lab nodes' settings. All members must allocate subnets the same way.
 fn leases() -> LeaseConfig {
     let ranges = ["10.244.0.0/16", "fd00:10:244::/56"];
     let ranges = ranges.iter().map(|range| range.parse().unwrap()).collect();
@@ -127,7 +127,7 @@ fn gossip(
         let state = lease.wait_for(|state| matches!(state, LeaseState::Held { .. })).await.unwrap();
         tell.send(state.held().to_vec()).unwrap();
         drop(state);
-        // A test that failed drops the sender, which ends the wait, too.
+        // A failed test drops the sender, which also ends the wait.
         let _failed = left.await;
         agent.leave().await;
     });

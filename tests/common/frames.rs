@@ -1,4 +1,4 @@
-//! Frames as tshark tells of them, and how to capture such as would be on a wire.
+//! Capture of frames as they would appear on a wire, and checks on tshark's decoding of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::run;
 /// Length of an Ethernet header, which tcpdump counts and an MTU does not.
 pub(crate) const ETHERNET_LEN: u32 = 14;
 
-/// Room for a captured frame: more than any may have.
+/// Snapshot length, larger than any valid frame.
 pub(crate) const BUFFER_LEN: u32 = 2048;
 
 /// RFC 6335 §6: the dynamic ports, which RFC 7348 §5 recommends for the outer source.
@@ -24,7 +24,7 @@ pub(crate) fn require_frames() {
     super::require_programs(&[("ethtool", "ethtool")]);
 }
 
-/// Everything that a network card may be asked to do for the kernel.
+/// Enables or disables all offloads of a device.
 #[track_caller]
 pub(crate) fn switch_offloads(lab: &Lab, name: &str, device: &str, on: bool) {
     let word = if on { "on" } else { "off" };
@@ -36,14 +36,14 @@ pub(crate) fn switch_offloads(lab: &Lab, name: &str, device: &str, on: bool) {
     }
 }
 
-/// The frames in a file.
+/// Decodes the frames in a capture file.
 #[track_caller]
 pub(crate) fn frames(capture: &Path) -> Vec<Frame> {
     let rows = capture::read(capture, &FIELDS).into_iter();
     rows.map(|values| Frame(FIELDS.into_iter().zip(values).collect())).collect()
 }
 
-/// What tshark is asked for.
+/// The fields requested from tshark.
 const FIELDS: [&str; 27] = [
     "frame.len",
     "frame.protocols",
@@ -74,7 +74,7 @@ const FIELDS: [&str; 27] = [
     "vxlan.flag_i",
 ];
 
-/// A frame as tshark tells of it.
+/// A frame decoded by tshark.
 pub(crate) struct Frame(BTreeMap<&'static str, String>);
 
 impl Frame {
@@ -96,24 +96,24 @@ impl Frame {
         self.last(field).map(|value| value.parse().unwrap())
     }
 
-    /// Its length with the Ethernet header.
+    /// The frame length, including the Ethernet header.
     pub(crate) fn len(&self) -> u32 {
         self.number("frame.len").unwrap()
     }
 
-    /// The source port of the tunnel's own packet.
+    /// The outer UDP source port.
     pub(crate) fn outer_source_port(&self) -> u16 {
         self.first("udp.srcport").unwrap().parse().unwrap()
     }
 
-    /// Checks length and checksums, and of a packet of the tunnel what is around it.
+    /// Checks the length, the checksums and, for tunnel packets, the encapsulation.
     #[track_caller]
     pub(crate) fn assert_well_formed(&self, case: &str, underlay: Family, mtu: u16) {
         let what = || format!("{case}: {:?}", self.0);
         assert!(self.checksums().all(|status| status == GOOD), "{}", what());
         assert!(self.len() <= u32::from(mtu) + ETHERNET_LEN, "longer than the MTU: {}", what());
         if !self.is_tunnelled() {
-            // The nodes' own: gossip, ARP, neighbor discovery.
+            // Node traffic: gossip, ARP, neighbor discovery.
             return;
         }
         assert_eq!(self.first("vxlan.vni"), Some("1"), "{}", what());
@@ -124,8 +124,8 @@ impl Frame {
             Family::V6 => assert!(self.protocols().starts_with("eth:ethertype:ipv6:udp:")),
         }
         assert!(SOURCE_PORTS.contains(&self.outer_source_port()), "{}", what());
-        // The outer UDP checksum; one per IPv4 header; and the inner one, if this is a whole packet. A probe of the path
-        // is none.
+        // Expect the outer UDP checksum, one per IPv4 header, and the inner transport checksum
+        // unless this is a fragment or a path probe.
         let is_whole = !self.is_probe() && (!self.is_inner_fragment() || self.is_reassembled());
         let checksums = 1
             + usize::from(underlay == Family::V4)
@@ -138,7 +138,7 @@ impl Frame {
         &self.0["frame.protocols"]
     }
 
-    /// Whether it is a whole packet of the tunnel. Fails on an outer fragment.
+    /// Whether this is a tunnel packet. Panics on an outer fragment.
     pub(crate) fn is_tunnelled(&self) -> bool {
         let outer = self.protocols().split(":vxlan").next().unwrap();
         assert!(!outer.contains("fraghdr"), "an outer fragment: {:?}", self.0);
@@ -150,12 +150,12 @@ impl Frame {
         self.protocols().contains(":vxlan:")
     }
 
-    /// Whether it is a probe of the path, or the reply to one.
+    /// Whether this is a path probe or a probe reply.
     pub(crate) fn is_probe(&self) -> bool {
         self.is_tunnelled() && self.inner_protocols() == "eth:ethertype:data"
     }
 
-    /// What tshark thinks of each of its checksums.
+    /// tshark's status for each checksum.
     pub(crate) fn checksums(&self) -> impl Iterator<Item = &str> {
         let fields = FIELDS.iter().filter(|field| field.ends_with(".checksum.status"));
         fields.flat_map(|field| self.all(field))
@@ -178,7 +178,7 @@ impl Frame {
         }
     }
 
-    /// Whether tshark shows, with the last of its fragments, the packet as it was before.
+    /// Whether this is a last fragment for which tshark shows the reassembled packet.
     pub(crate) fn is_reassembled(&self) -> bool {
         let inner = self.inner_protocols();
         self.is_inner_fragment() && (inner.contains(":udp") || inner.contains(":icmp"))
@@ -199,7 +199,7 @@ impl Frame {
         }
     }
 
-    /// What the packets of one inner flow have in common; of a fragmented packet, all its fragments.
+    /// A key that identifies the inner flow or, for fragments, the original packet.
     pub(crate) fn flow(&self) -> String {
         let (source, target, identifier) = if self.is_inner_v4() {
             ("ip.src", "ip.dst", "ip.id")

@@ -1,8 +1,8 @@
-//! A command with all that it starts: none of it outlives the test.
+//! Process groups that are killed when the test ends.
 
-// Every test program compiles all of this and uses a part of it.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::os::unix::process::CommandExt as _;
@@ -12,38 +12,38 @@ use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid,
 };
 
-/// The processes of a container, in a word.
+/// A process group, standing in for a container.
 #[derive(Debug)]
 pub(crate) struct Group(Child);
 
 impl Group {
-    /// Starts a command that reads nothing and writes nothing: whoever reads what the tests print would wait for its
-    /// end.
+    /// Starts a command with null stdio. Inherited pipes would block the reader of the test output
+    /// until the command exits.
     pub(crate) fn start(command: &mut Command) -> Self {
         Self::start_logging(command, Stdio::null())
     }
 
-    /// The same with what it says of errors.
+    /// Starts a command with the given stderr.
     pub(crate) fn start_logging(command: &mut Command, log: impl Into<Stdio>) -> Self {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
         Self(command.spawn().unwrap())
     }
 
-    /// The command's own process.
+    /// The group leader.
     pub(crate) fn id(&self) -> Pid {
         Pid::from_child(&self.0)
     }
 
-    /// Tells the command to end, as the runtime tells a container, and waits until it has.
+    /// Stops the command gracefully, as a container runtime does, and waits for it.
     pub(crate) fn stop(mut self) -> ExitStatus {
         kill_process(self.id(), Signal::TERM).unwrap();
-        // As long as nobody has asked how it ended, its number is nobody else's.
+        // The PID cannot be reused until the process is reaped.
         waitid(WaitId::Pid(self.id()), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
         kill_process_group(self.id(), Signal::KILL).unwrap();
         self.0.wait().unwrap()
     }
 
-    /// Whether the command itself still runs.
+    /// Whether the group leader is still running.
     pub(crate) fn runs(&mut self) -> bool {
         self.0.try_wait().unwrap().is_none()
     }
@@ -51,7 +51,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // Already waited for: then its number may be somebody else's.
+        // The PID of a reaped process may have been reused.
         if let Ok(None) = self.0.try_wait() {
             let _ = kill_process_group(self.id(), Signal::KILL);
             let _ = self.0.wait();

@@ -1,9 +1,9 @@
-//! What tests with real kernels share: a lab in a place of its own, programs that may be missing, and
+//! Shared helpers for tests that use the real kernel: isolated labs, prerequisite checks and
 //! commands in namespaces.
 
-// Every test program compiles all of this and uses a part of it.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 pub(crate) mod capture;
@@ -38,21 +38,21 @@ pub(crate) const NFT: Program = ("nft", "nftables");
 pub(crate) const PING: Program = ("ping", "iputils-ping");
 pub(crate) const SOCAT: Program = ("socat", "socat");
 
-/// A lab that nobody else sees and that is removed when this is dropped.
+/// A private lab that is removed on drop.
 pub(crate) struct TestLab {
     lab: Lab,
     _place: TempDir,
 }
 
 impl TestLab {
-    /// Makes the lab with the programs of this build.
+    /// Creates a lab that runs the binaries of this build.
     #[track_caller]
     pub(crate) fn up(config: LabConfig) -> Self {
-        // Not in a long $TMPDIR: the path of a Unix socket has at most 107 bytes.
+        // Avoid $TMPDIR, which may be long: Unix socket paths are limited to 107 bytes.
         Self::up_in(Path::new("/tmp"), config)
     }
 
-    /// The same with all its files below `directory`.
+    /// Creates a lab with all its files under `directory`.
     #[track_caller]
     pub(crate) fn up_in(directory: &Path, config: LabConfig) -> Self {
         let place = tempfile::Builder::new().prefix("weft-test-").tempdir_in(directory).unwrap();
@@ -61,8 +61,8 @@ impl TestLab {
         Self { lab: lab.unwrap_or_else(|error| panic!("{error:#}")), _place: place }
     }
 
-    /// Every daemon has accounted for every packet: received and originated are delivered, answered or
-    /// dropped for a reason.
+    /// Checks on every daemon that each received or originated packet was delivered, answered or
+    /// dropped with a reason.
     #[track_caller]
     pub(crate) fn assert_conserved(&self) {
         for node in self.lab.nodes().iter().filter(|node| node.daemon.is_some()) {
@@ -72,15 +72,15 @@ impl TestLab {
         }
     }
 
-    /// How many packets the node has dropped for this reason.
+    /// Returns the node's drop count for this reason.
     #[track_caller]
     pub(crate) fn dropped(&self, node: &str, reason: Reason) -> u64 {
         let counters = self.lab.admin(node).unwrap().counters().unwrap();
         counters.dropped.get(reason.as_str()).copied().unwrap_or(0)
     }
 
-    /// What every test ends with: all packets are accounted for, and nothing of the lab stays behind, neither
-    /// processes nor mounts nor files.
+    /// Final check of every test: all packets are accounted for, and teardown leaves no processes,
+    /// mounts or files.
     #[track_caller]
     pub(crate) fn finish(self) {
         self.assert_conserved();
@@ -94,7 +94,7 @@ impl TestLab {
         let commands = commands.map(|bytes| String::from_utf8_lossy(&bytes).replace('\0', " "));
         let left: Vec<_> = commands.filter(|command| command.contains(&path)).collect();
         assert!(left.is_empty(), "{left:?}");
-        // The last lab takes the directory of all labs with it.
+        // Removing the last lab also removes the parent directory.
         assert!(!place.path().exists(), "{path} is left");
     }
 }
@@ -157,8 +157,7 @@ pub(crate) fn is_expected(problem: &Problem) -> bool {
             && std::thread::spawn(raise_priority).join().unwrap().is_err())
 }
 
-/// Runs a command, written as in a shell but without quoting, inside `namespace`, and gives what it
-/// prints.
+/// Runs a whitespace-separated command line (no quoting) in `namespace` and returns its output.
 #[track_caller]
 pub(crate) fn run(namespace: &Namespace, line: &str) -> String {
     let mut words = line.split_whitespace();
@@ -175,12 +174,12 @@ pub(crate) fn run(namespace: &Namespace, line: &str) -> String {
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !holds() {
-        assert!(Instant::now() < deadline, "not within 20 s: {what}");
+        assert!(Instant::now() < deadline, "timed out after 20 s: {what}");
         pause();
     }
 }
 
-/// Other processes' state can only be looked at again and again.
+/// The state of other processes has to be polled.
 #[allow(clippy::disallowed_methods)]
 fn pause() {
     std::thread::sleep(Duration::from_millis(20));

@@ -1,5 +1,5 @@
-//! Open vSwitch with its userspace datapath, in one namespace of a lab and in a directory of its own:
-//! nothing of it touches an Open vSwitch that the machine may run, or a kernel module.
+//! Open vSwitch with the userspace datapath, confined to a lab namespace and a private directory.
+//! It uses no kernel module and does not affect an instance on the host.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub(crate) const PROGRAMS: [(&str, &str); 6] = [
     ("ovs-appctl", "openvswitch-common"),
 ];
 
-/// The database's layout, as the packages install it.
+/// Path of the packaged database schema.
 const SCHEMA: &str = "/usr/share/openvswitch/vswitch.ovsschema";
 
 /// A running Open vSwitch. Killed when dropped.
@@ -30,7 +30,7 @@ pub(crate) struct Ovs {
 }
 
 impl Ovs {
-    /// Starts it on the machine `name` of the lab.
+    /// Starts Open vSwitch on the lab machine `name`.
     #[track_caller]
     pub(crate) fn start(lab: &Lab, name: &str) -> Self {
         let dir = lab.dir().join(format!("{name}-ovs"));
@@ -51,7 +51,7 @@ impl Ovs {
         ovs
     }
 
-    /// Changes the configuration without waiting for it to be carried out.
+    /// Changes the configuration without waiting for it to be applied.
     #[track_caller]
     pub(crate) fn vsctl(&self, line: &str) {
         let database = format!("--db={}", self.socket());
@@ -60,14 +60,14 @@ impl Ovs {
         self.run("ovs-vsctl", &arguments);
     }
 
-    /// Adds a flow to a bridge, whose ports may be named.
+    /// Adds a flow to a bridge. The flow may refer to ports by name.
     #[track_caller]
     pub(crate) fn add_flow(&self, bridge: &str, flow: &str) {
         let bridge = format!("unix:{}", self.path(&format!("{bridge}.mgmt")));
         self.run("ovs-ofctl", &["--names", "add-flow", &bridge, flow]);
     }
 
-    /// What `ovs-appctl` says to a command.
+    /// Runs an `ovs-appctl` command and returns its output.
     #[track_caller]
     pub(crate) fn appctl(&self, line: &str) -> String {
         let target = format!("--target={}", self.control());
@@ -116,7 +116,7 @@ impl Ovs {
 impl Drop for Ovs {
     fn drop(&mut self) {
         for process in self.processes.iter_mut().rev() {
-            // It may have ended by itself; then there is nothing to do.
+            // The process may already have exited.
             drop(process.kill());
             drop(process.wait());
         }

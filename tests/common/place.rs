@@ -1,4 +1,4 @@
-//! The nodes and pods of a lab as ends of traffic, and changes to their devices.
+//! Traffic endpoints for lab nodes and pods, and helpers to configure their devices.
 
 use std::fs;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use weft::lab::{Lab, Namespace};
 use super::foreign::address;
 use super::traffic::End;
 
-/// A pod.
+/// Returns the traffic endpoint of a pod.
 #[track_caller]
 pub(crate) fn pod(lab: &Lab, name: &str) -> End {
     let (_, pod) = lab.state().pod(name).unwrap();
@@ -21,7 +21,8 @@ pub(crate) fn pod(lab: &Lab, name: &str) -> End {
     }
 }
 
-/// A node, under its underlay address and the first addresses of its lease.
+/// Returns the traffic endpoint of a node: its underlay address and the first addresses of its
+/// lease.
 #[track_caller]
 pub(crate) fn node(lab: &Lab, name: &str) -> End {
     let underlay = lab.state().node(name).unwrap().underlay;

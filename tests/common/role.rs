@@ -1,4 +1,4 @@
-//! What the roles of a manifest permit.
+//! RBAC permissions parsed from a manifest.
 
 #![allow(clippy::unwrap_used, reason = "only tests use it")]
 
@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// One thing that is permitted.
+/// A single permission.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rule {
     /// `list`, `watch`, `get`, `create`, `update`, `patch`.
     pub(crate) verb: String,
     /// The API group; empty for the core.
     pub(crate) group: String,
-    /// Resource, and a subresource behind `/`.
+    /// The resource, optionally followed by `/` and a subresource.
     pub(crate) resource: String,
     /// The namespace; empty for all.
     pub(crate) namespace: String,
@@ -21,7 +21,7 @@ pub(crate) struct Rule {
     pub(crate) name: String,
 }
 
-/// The documents of a file.
+/// Parses the YAML documents in a file.
 pub(crate) fn documents(text: &str) -> Vec<Value> {
     let documents = text.split("\n---\n");
     documents
@@ -29,7 +29,7 @@ pub(crate) fn documents(text: &str) -> Vec<Value> {
         .collect()
 }
 
-/// All that the ClusterRoles and Roles of a file permit.
+/// Returns all permissions that the ClusterRoles and Roles in a file grant.
 pub(crate) fn granted(text: &str) -> BTreeSet<Rule> {
     let mut granted = BTreeSet::new();
     for role in documents(text) {

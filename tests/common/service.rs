@@ -1,4 +1,4 @@
-//! Servers that say who they are and whom they see, and clients that ask them.
+//! Test servers that report their name and the client's address, and matching clients.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 use weft::lab::{Lab, Namespace};
 
-/// How long a client waits for anything.
+/// Client timeout.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Who answered, and whom it saw.
+/// The responding server and the client address that it saw.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) server: String,
@@ -26,13 +26,13 @@ impl Answer {
     }
 }
 
-/// Serves `port` on all addresses of a pod or node, TCP and UDP, until the test's process ends. Each connection begins
-/// with the name of the place and the client's address; each line after that is answered with the same.
+/// Serves TCP and UDP on `port` on all addresses of a pod or node until the test process exits. The
+/// server sends its name and the client's address on connect and in reply to each line.
 pub(crate) fn serve(lab: &Lab, place: &str, port: u16) {
     serve_in(&lab.namespace(place).unwrap(), place, port);
 }
 
-/// The same in a namespace that the lab has no name for.
+/// Starts the server in a namespace that the lab does not manage.
 pub(crate) fn serve_in(namespace: &Namespace, place: &str, port: u16) {
     let open = || {
         let any: IpAddr = "::".parse().unwrap();
@@ -66,7 +66,7 @@ fn answer(mut stream: TcpStream, line: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// A connection to a server, and what it said first.
+/// A connection to a server, with its first response.
 pub(crate) struct Connection {
     reader: BufReader<TcpStream>,
     pub(crate) first: Answer,
@@ -87,33 +87,33 @@ impl Connection {
         Self::of(stream)
     }
 
-    /// Opens one from a port that others of the same client may have, too.
+    /// Connects from a source port that the client's other connections may share.
     pub(crate) fn open_from(namespace: &Namespace, port: u16, to: SocketAddr) -> io::Result<Self> {
         let socket =
             namespace.run(|| Socket::new(Domain::for_address(to), Type::STREAM, None))??;
         socket.set_reuse_address(true)?;
         socket.bind(&SocketAddr::from(([0; 4], port)).into())?;
-        // The first request may be lost to an earlier connection, and a kernel asks again after 1, 3 and 7 s.
+        // The first SYN may hit an earlier connection. The kernel retransmits after 1, 3 and 7 s.
         socket.connect_timeout(&to.into(), 3 * PATIENCE)?;
         let stream = TcpStream::from(socket);
         stream.set_read_timeout(Some(PATIENCE))?;
         Self::of(stream)
     }
 
-    /// Takes up a connection that is there.
+    /// Wraps an established stream.
     pub(crate) fn of(stream: TcpStream) -> io::Result<Self> {
         let mut reader = BufReader::new(stream);
         let first = read(&mut reader)?;
         Ok(Self { reader, first })
     }
 
-    /// Asks again on the same connection.
+    /// Sends another request on the connection.
     pub(crate) fn again(&mut self) -> io::Result<Answer> {
         self.reader.get_mut().write_all(b"again\n")?;
         read(&mut self.reader)
     }
 
-    /// Asks so often at once that the answers fill packets.
+    /// Pipelines enough requests for the responses to fill whole packets.
     pub(crate) fn many(&mut self, count: usize) -> io::Result<()> {
         self.reader.get_mut().write_all("again\n".repeat(count).as_bytes())?;
         (0..count).try_for_each(|_| read(&mut self.reader).map(drop))
@@ -129,17 +129,17 @@ fn read(reader: &mut BufReader<TcpStream>) -> io::Result<Answer> {
     Answer::read(&line)
 }
 
-/// Asks by a connection of its own.
+/// Sends a request on a new TCP connection.
 pub(crate) fn tcp(namespace: &Namespace, to: SocketAddr) -> io::Result<Answer> {
     Connection::open(namespace, to).map(|connection| connection.first)
 }
 
-/// Asks by a datagram from a socket of its own.
+/// Sends a request from a new UDP socket.
 pub(crate) fn udp(namespace: &Namespace, to: SocketAddr) -> io::Result<Answer> {
     ask(&udp_socket(namespace, to)?)
 }
 
-/// A socket that is connected.
+/// Returns a connected UDP socket.
 pub(crate) fn udp_socket(namespace: &Namespace, to: SocketAddr) -> io::Result<UdpSocket> {
     let open = || {
         let any: IpAddr = if to.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
@@ -150,13 +150,13 @@ pub(crate) fn udp_socket(namespace: &Namespace, to: SocketAddr) -> io::Result<Ud
     namespace.run(open)?
 }
 
-/// Asks by a datagram from `socket`, which is connected.
+/// Sends a request on the connected `socket`.
 pub(crate) fn ask(socket: &UdpSocket) -> io::Result<Answer> {
     socket.set_read_timeout(Some(PATIENCE))?;
     ask_at_length(socket, 3)
 }
 
-/// Asks by a datagram with so many bytes.
+/// Sends a request of `len` bytes.
 pub(crate) fn ask_at_length(socket: &UdpSocket, len: usize) -> io::Result<Answer> {
     socket.send(&vec![b'?'; len])?;
     let mut answer = [0; 200];
@@ -164,7 +164,7 @@ pub(crate) fn ask_at_length(socket: &UdpSocket, len: usize) -> io::Result<Answer
     Answer::read(&String::from_utf8_lossy(&answer[..len]))
 }
 
-/// What a client learns, and whether it learns that at once.
+/// Asserts that the request is refused within a second.
 #[track_caller]
 pub(crate) fn refused_at_once(what: &str, ask: impl FnOnce() -> io::Result<Answer>) {
     let asked = Instant::now();
@@ -174,7 +174,7 @@ pub(crate) fn refused_at_once(what: &str, ask: impl FnOnce() -> io::Result<Answe
     assert!(asked.elapsed() < Duration::from_secs(1), "{what}: after {:?}", asked.elapsed());
 }
 
-/// The client hears nothing.
+/// Asserts that the request gets no response.
 #[track_caller]
 pub(crate) fn silent(what: &str, answer: &io::Result<Answer>) {
     let kind = answer.as_ref().map_err(io::Error::kind);
@@ -182,8 +182,8 @@ pub(crate) fn silent(what: &str, answer: &io::Result<Answer>) {
     assert!(waited, "{what}: {answer:?}");
 }
 
-/// An EndpointSlice of the Service `service` with one port `http` on TCP, one `dns` on UDP and one `sctp` on SCTP, all
-/// `port`. Each endpoint is a pod, with what else is to be said of it.
+/// Returns an EndpointSlice for `service` with the ports `http` (TCP), `dns` (UDP) and `sctp`
+/// (SCTP), all on `port`. Each endpoint is a pod name plus extra YAML fields.
 pub(crate) fn slice(
     lab: &Lab,
     (service, kind): (&str, &str),

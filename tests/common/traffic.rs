@@ -1,23 +1,23 @@
-//! The same traffic for every pair of ends that is tested: ICMP, UDP and TCP, both ways, both protocols.
+//! Standard connectivity check: ICMP, UDP and TCP in both directions over IPv4 and IPv6.
 
 use std::net::{IpAddr, SocketAddr};
 
 use weft::lab::Namespace;
 use weft::lab::probe::{Amount, EchoServer, Ping, Transfer, tcp_seen_as, udp_seen_as};
 
-/// Somebody who can be talked to.
+/// A traffic endpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct End {
-    /// What it is called in messages.
+    /// Name used in failure messages.
     pub(crate) name: String,
-    /// Where it is.
+    /// Network namespace.
     pub(crate) namespace: Namespace,
-    /// Its addresses.
+    /// IP addresses.
     pub(crate) addresses: Vec<IpAddr>,
 }
 
-/// Pings, datagrams of one packet and of several fragments, and a TCP stream of `bulk_len` bytes of which
-/// each is compared: from `one` to `other` and back, over every protocol that both have.
+/// Sends pings, whole and fragmented datagrams, and a verified TCP stream of `bulk_len` bytes in
+/// both directions, over each IP family that both endpoints have.
 #[track_caller]
 pub(crate) fn both_ways(one: &End, other: &End, bulk_len: u64) {
     for (source, target) in [(one, other), (other, one)] {

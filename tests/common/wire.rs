@@ -1,4 +1,4 @@
-//! A bad wire: between the nodes of a lab, frames get lost and overtake each other.
+//! Lossy link between lab nodes that drops and reorders frames.
 //!
 //! ```text
 //!  n1 eth0 ═══ n1 ─┐                ┌─ n2 ═══ eth0 n2
@@ -6,9 +6,9 @@
 //!                tap-n1 ── relay ── tap-n2
 //! ```
 //!
-//! The TAPs have no offloads: the kernel cuts super-frames and fills in checksums before the relay, a thread of
-//! this process, gets to see them. So each loss is the loss of one packet.
-// The crate that makes the TAPs lends its descriptors only as numbers.
+//! The TAPs have no offloads, so the kernel segments GSO frames and fills in checksums before the
+//! relay thread reads them. Each drop therefore loses exactly one packet.
+// The TAP crate exposes only raw file descriptors.
 #![allow(unsafe_code)]
 
 use std::cmp::Reverse;
@@ -30,44 +30,44 @@ use super::run;
 /// The bridge that joins all nodes of a lab.
 const BRIDGE: &str = "br0";
 
-/// How many frames wait at a TAP until the relay is given time. What comes beyond is lost too, and nobody chose
-/// which. Each of some hundred flows that lose packets now and then has a few on the way.
+/// TAP queue length. Overflow causes unplanned loss, so it must hold a few frames for each of
+/// several hundred flows.
 const QUEUE_LEN: u32 = 20_000;
 
-/// Room for a frame.
+/// Frame buffer size.
 const FRAME_LEN_MAX: usize = 2048;
 
-/// Most frames that are taken from one node in a row.
+/// Maximum number of frames read from one node in a row.
 const BURST_MAX: usize = 64;
 
-/// How often the relay looks whether it is to stop.
+/// How often the relay checks the stop flag.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What happens to frames.
+/// Fault settings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Faults {
-    /// Of a thousand frames so many are lost.
+    /// Frames dropped per thousand.
     pub(crate) lost_per_mille: u32,
-    /// Of a thousand frames so many are late, and overtaken by those behind them.
+    /// Frames delayed per thousand. Later frames overtake them.
     pub(crate) late_per_mille: u32,
-    /// By at most so much.
+    /// Maximum delay.
     pub(crate) late_max: Duration,
-    /// Where chance begins.
+    /// Random seed.
     pub(crate) seed: u64,
 }
 
-/// What happened.
+/// Relay statistics.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Carried {
-    /// Frames that came to the relay.
+    /// Frames received.
     pub(crate) frames: u64,
-    /// Of those, the ones that were lost.
+    /// Frames dropped.
     pub(crate) lost: u64,
-    /// And the ones that were late.
+    /// Frames delayed.
     pub(crate) late: u64,
 }
 
-/// Joins all nodes of a lab instead of the lab's own bridge, until [`BadWire::finish`].
+/// Replaces the lab's bridge until [`BadWire::finish`].
 pub(crate) struct BadWire {
     underlay: Namespace,
     nodes: Vec<String>,
@@ -76,7 +76,7 @@ pub(crate) struct BadWire {
 }
 
 impl BadWire {
-    /// Puts the wire between the nodes.
+    /// Inserts the link between the nodes.
     #[track_caller]
     pub(crate) fn between_nodes(lab: &Lab, faults: Faults) -> Self {
         let underlay = lab.namespace(UNDERLAY).unwrap();
@@ -104,7 +104,7 @@ impl BadWire {
         Self { underlay, nodes, stop, relay }
     }
 
-    /// Gives the nodes their own bridge back, and tells what happened.
+    /// Restores the lab's bridge and returns the statistics.
     #[track_caller]
     pub(crate) fn finish(self) -> Carried {
         self.stop.set();
@@ -121,18 +121,18 @@ impl BadWire {
     }
 }
 
-/// A switch with as many ports as there are nodes, on which things go wrong.
+/// A learning switch with one port per node that injects faults.
 struct Relay {
     taps: Vec<Iface>,
     faults: Faults,
     chance: StdRng,
-    /// At which TAP a MAC address was seen.
+    /// The TAP on which each MAC address was learned.
     places: BTreeMap<[u8; 6], usize>,
     late: BinaryHeap<Reverse<Late>>,
     carried: Carried,
 }
 
-/// A frame that is due at some time: ordered by that, and by the number of late frames before it.
+/// A delayed frame, ordered by due time and then by sequence number.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Late {
     due: Instant,
@@ -167,7 +167,7 @@ impl Relay {
         self.carried
     }
 
-    /// Until there is something to read, or to send.
+    /// Waits until a TAP is readable or a delayed frame is due.
     fn wait(&self) {
         let due = self.late.peek().map(|Reverse(late)| late.due);
         let until_due = due.map(|due| due.saturating_duration_since(Instant::now()));
@@ -186,7 +186,7 @@ impl Relay {
         for _ in 0..BURST_MAX {
             let frame = match self.taps[from].recv(&mut buffer) {
                 Ok(len) => {
-                    assert!(len < FRAME_LEN_MAX, "a frame of {len} bytes or more was not cut");
+                    assert!(len < FRAME_LEN_MAX, "unsegmented frame of {len} bytes or more");
                     &buffer[..len]
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
