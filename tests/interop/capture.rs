@@ -1,11 +1,10 @@
-//! What the underlay sees, captured by tcpdump and judged by tshark: for TCP, UDP and ICMP over IPv4 and
-//! IPv6, with offloads of pods and of nodes on and off, over both underlays.
+//! Validation of underlay traffic with tcpdump and tshark: TCP, UDP and ICMP over IPv4 and IPv6,
+//! with pod and node offloads on and off, on both underlay families.
 //!
-//! The capture is taken where the bridge between the nodes hands frames to a node. There all offloads are
-//! off, so that the kernel cuts and sums what is left to do as a network card would, and what is captured
-//! is what would be on a wire.
+//! Frames are captured on the bridge port that leads to a node. Offloads are off there, so the
+//! kernel segments and checksums as a NIC would, and the capture matches a physical wire.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,18 +23,18 @@ use weft::lab::{Family, LabConfig, UNDERLAY};
 const BULK_LEN: u64 = 3_000_000;
 
 #[test]
-fn everything_on_an_ipv4_underlay_is_well_formed() {
+fn ipv4_underlay_frames_are_well_formed() {
     underlay_frames(Family::V4);
 }
 
 #[test]
-fn everything_on_an_ipv6_underlay_is_well_formed() {
+fn ipv6_underlay_frames_are_well_formed() {
     underlay_frames(Family::V6);
 }
 
-/// That all is well means something only if tshark sees what is not.
+/// Verifies that the other tests would detect corruption.
 #[test]
-fn a_single_wrong_bit_would_be_seen() {
+fn tshark_detects_a_flipped_bit() {
     require_frames();
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("bit") });
     switch_offloads(&lab, UNDERLAY, "n2", false);
@@ -45,7 +44,7 @@ fn a_single_wrong_bit_would_be_seen() {
     let ping = Ping { payload_len: 999, ..Ping::new(target) };
     assert!(ping.run(&lab.namespace("n1-p1").unwrap()).unwrap().is_ok());
     let path = capture.finish();
-    // Ethernet, IPv4, UDP, VXLAN; Ethernet, IPv4, ICMP. Probes of the path have other lengths.
+    // Ethernet, IPv4, UDP, VXLAN; Ethernet, IPv4, ICMP. Path probes have other lengths.
     let headers_len = 14 + 20 + 8 + 8 + 14 + 20 + 8;
     capture::flip_last_bit(&path, headers_len + ping.payload_len);
     let bad: Vec<_> = frames(&path).into_iter().filter(|frame| frame.is_tunnelled()).collect();
@@ -55,7 +54,7 @@ fn a_single_wrong_bit_would_be_seen() {
 }
 
 #[test]
-fn a_tcp_checksum_of_zero_is_good_in_both_forms() {
+fn both_encodings_of_zero_tcp_checksum_are_valid() {
     require_programs(&[("tshark", "tshark")]);
     let segment = |payload: [u8; 2]| {
         let builder =
@@ -66,7 +65,7 @@ fn a_tcp_checksum_of_zero_is_good_in_both_forms() {
     };
     // Ethernet 14, IPv4 20; the checksum is at 16 (RFC 9293 §3.1).
     let checksum = 50..52;
-    // What is added to the payload, the checksum has less.
+    // Adding to the payload subtracts the same amount from the checksum.
     let rest = segment([0, 0])[checksum.clone()].try_into().unwrap();
     let [mut zero, mut other_zero, mut wrong] = [(); 3].map(|()| segment(rest));
     zero[checksum.clone()].fill(0);
@@ -107,7 +106,7 @@ fn underlay_frames(underlay: Family) {
     lab.assert_conserved();
 }
 
-/// All frames that go to either node while their pods talk to each other.
+/// Captures the frames sent to either node while their pods exchange traffic.
 fn captured(lab: &TestLab) -> Vec<Frame> {
     let namespace = lab.namespace(UNDERLAY).unwrap();
     let captures = ["n1", "n2"].map(|port| {
@@ -123,7 +122,7 @@ fn captured(lab: &TestLab) -> Vec<Frame> {
     captures.map(Capture::finish).iter().flat_map(|path| frames(path)).collect()
 }
 
-/// Checks every frame, and that all kinds were there. Gives the source ports that were used.
+/// Checks every frame and that every traffic type was seen. Returns the source ports used.
 fn judge(lab: &TestLab, underlay: Family, case: &str, frames: &[Frame]) -> BTreeSet<u16> {
     let mtu = lab.state().config.underlay_mtu;
     let frame_len_max = u32::from(mtu) + ETHERNET_LEN;

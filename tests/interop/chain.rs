@@ -1,8 +1,8 @@
-//! The reference plugins before, behind and below ours, run one after the other as a runtime does it (CNI specification
-//! 1.1, "Execution of Network Configurations"): ADD and CHECK in the list's order, DEL backwards, each with what the
-//! one before has answered.
+//! Chaining with the reference CNI plugins: before Weft, after it, and as its IPAM delegate. As in
+//! CNI specification 1.1, "Execution of Network Configurations", ADD and CHECK run in list order
+//! and DEL in reverse, each with the previous result.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -24,11 +24,11 @@ use weft::lab::{LabConfig, WORLD};
 
 const PLUGINS: &str = "/usr/lib/cni";
 const NODE: &str = "n1";
-/// What the reference plugins of Debian 12 speak.
+/// The CNI version of Debian 12's reference plugins.
 const VERSION: &str = "1.0.0";
 
 #[test]
-fn reference_plugins_work_behind_ours() {
+fn reference_plugins_chain_after_weft() {
     require_labs();
     require_plugins(&["portmap", "firewall", "tuning"]);
     require_programs(&[IPTABLES, NFT]);
@@ -68,10 +68,10 @@ fn reference_plugins_work_behind_ours() {
     let sysctl = run(&pod.namespace, "sysctl -n net.ipv4.conf.eth0.arp_announce");
     assert_eq!(sysctl.trim(), "2");
 
-    // What one of them did is undone by somebody: its own CHECK tells, and what is ours is ours to tell.
+    // Each plugin's CHECK reports damage to its own state.
     run(&on, "iptables -t nat -F");
     let error = check(&pod, &chain, &result).unwrap_err();
-    assert!(text(&error).contains("CNI-"), "portmap tells: {error}");
+    assert!(text(&error).contains("CNI-"), "portmap reports the failure: {error}");
 
     del(&pod, &chain, &result).unwrap();
     for table in ["nat", "filter"] {
@@ -83,12 +83,12 @@ fn reference_plugins_work_behind_ours() {
 }
 
 #[test]
-fn ours_works_behind_a_reference_plugin() {
+fn weft_chains_after_a_reference_plugin() {
     require_labs();
     require_plugins(&["loopback"]);
     let lab = TestLab::up(config("chained-behind"));
     let pod = Container::new(&lab, NODE, "behind");
-    // Of those that can be the first, it alone leaves the container's interface to us.
+    // This is the only possible first plugin that leaves the container's interface to Weft.
     let ours = json!({ "type": "weft-cni", "socket": pod.socket });
     let chain = [json!({ "type": "loopback" }), ours];
     let result = add(&pod, &chain).unwrap();
@@ -110,7 +110,7 @@ fn ours_works_behind_a_reference_plugin() {
 }
 
 #[test]
-fn the_reference_plugin_for_rates_limits_a_pod_with_a_veth_pair() {
+fn bandwidth_plugin_limits_a_veth_pod() {
     const RATE_BPS: u32 = 4_000_000;
     require_labs();
     require_plugins(&["bandwidth"]);
@@ -128,7 +128,7 @@ fn the_reference_plugin_for_rates_limits_a_pod_with_a_veth_pair() {
 
     chain[0]["device"] = json!("veth");
     let result = add(&pod, &chain).unwrap();
-    // What the other plugin has set is none of the next daemon's business.
+    // A restarted daemon must preserve the other plugin's settings.
     lab.kill(NODE).unwrap();
     lab.start(NODE).unwrap();
     check(&pod, &chain, &result).unwrap();
@@ -138,7 +138,7 @@ fn the_reference_plugin_for_rates_limits_a_pod_with_a_veth_pair() {
         let transfer = Transfer { amount: two_seconds, verify: true };
         let start = Instant::now();
         transfer.run(&from.namespace, &to.namespace, to.addresses[0]).unwrap();
-        // A busy machine only makes it longer.
+        // Load can only slow the transfer, so a lower bound is safe.
         let took = start.elapsed();
         assert!(took > Duration::from_millis(1900), "{} to {}: {took:?}", from.name, to.name);
     }
@@ -148,7 +148,7 @@ fn the_reference_plugin_for_rates_limits_a_pod_with_a_veth_pair() {
 }
 
 #[test]
-fn other_plugins_hand_out_addresses_of_the_nodes_subnet() {
+fn delegated_ipam_allocates_from_the_node_subnet() {
     require_labs();
     require_plugins(&["host-local", "static", "dhcp"]);
     let lab = TestLab::up(config("delegated"));
@@ -175,15 +175,15 @@ fn other_plugins_hand_out_addresses_of_the_nodes_subnet() {
         assert_eq!(addresses(result), [IpAddr::from(nth(n))], "{result}");
         assert_reaches(&lab, "n2-p1", addresses(result)[0]);
     }
-    // Its own error, when it has no more.
+    // The delegate's error is passed on when its pool is exhausted.
     let error = results[2].as_ref().unwrap_err();
     assert!(text(error).contains("no IP addresses available in range"), "{error}");
     assert!(!pods[2].has_interface("eth0"));
     let first = results[0].as_ref().unwrap();
     check(&pods[0], &list(&pods[0], &host_local), first).unwrap();
-    // Its CHECK comes before ours.
+    // The delegate's CHECK runs first.
     let reserved = files(&store).into_iter().find(|file| file.ends_with(&nth(100).to_string()));
-    let reserved = reserved.expect("it keeps a file for each address");
+    let reserved = reserved.expect("the delegate stores one file per address");
     let content = fs::read(&reserved).unwrap();
     fs::remove_file(&reserved).unwrap();
     let error = check(&pods[0], &list(&pods[0], &host_local), first).unwrap_err();
@@ -198,9 +198,9 @@ fn other_plugins_hand_out_addresses_of_the_nodes_subnet() {
         let in_use = |file: &String| file.rsplit('/').next().unwrap().starts_with("10.");
         files(store).into_iter().filter(in_use).count()
     };
-    assert_eq!(addresses_of(&store), 0, "all are given back: {:?}", files(&store));
+    assert_eq!(addresses_of(&store), 0, "all addresses are released: {:?}", files(&store));
 
-    // What no other node could reach is refused, and given back.
+    // An address that other nodes cannot reach is rejected and released.
     let elsewhere = json!({ "type": "host-local", "dataDir": store, "subnet": "10.99.0.0/24" });
     let pod = &pods[2];
     let error = add(pod, &list(pod, &elsewhere)).unwrap_err();
@@ -218,12 +218,12 @@ fn other_plugins_hand_out_addresses_of_the_nodes_subnet() {
     assert_eq!(error["code"], 104, "{error}");
     del(pod, &list(pod, &fixed), &result).unwrap();
 
-    a_dhcp_client_is_told_of_the_interfaces_address(&lab, pod);
+    dhcp_client_gets_the_interface_address(&lab, pod);
     lab.finish();
 }
 
 #[test]
-fn interfaces_of_other_plugins_get_addresses_of_the_node() {
+fn weft_serves_as_ipam_for_other_plugins() {
     require_labs();
     require_plugins(&["ptp", "bridge", "macvlan"]);
     let lab = TestLab::up(config("addresses"));
@@ -249,8 +249,8 @@ fn interfaces_of_other_plugins_get_addresses_of_the_node() {
     lab.finish();
 }
 
-/// The reference plugin `dhcp` has a daemon, which asks on the interface and renews the lease.
-fn a_dhcp_client_is_told_of_the_interfaces_address(lab: &TestLab, pod: &Container) {
+/// The reference `dhcp` plugin runs a daemon that requests and renews a lease on the interface.
+fn dhcp_client_gets_the_interface_address(lab: &TestLab, pod: &Container) {
     let socket = lab.dir().join("dhcp.sock");
     let ipam = json!({ "type": "dhcp", "daemonSocketPath": socket });
     let list = [json!({ "type": "weft-cni", "socket": pod.socket, "ipam": ipam })];
@@ -261,7 +261,7 @@ fn a_dhcp_client_is_told_of_the_interfaces_address(lab: &TestLab, pod: &Containe
     let mut daemon = Command::new(Path::new(PLUGINS).join("dhcp"));
     daemon.arg("daemon").arg("-socketpath").arg(&socket).stderr(Stdio::null());
     let mut daemon = daemon.spawn().unwrap();
-    eventually("its daemon listens", || socket.exists());
+    eventually("the DHCP daemon listens", || socket.exists());
     let added = add(pod, &list);
     let deleted = added.as_ref().map(|result| {
         let held = lab.admin(NODE).unwrap().pods().unwrap();
@@ -276,7 +276,7 @@ fn a_dhcp_client_is_told_of_the_interfaces_address(lab: &TestLab, pod: &Containe
     assert!(!pod.has_interface("eth0"));
 }
 
-/// ADD of a whole list: what the last one answers.
+/// Runs ADD for a whole conflist and returns the last plugin's result.
 fn add(pod: &Container, chain: &[Value]) -> Result<Value, Value> {
     let mut result = Value::Null;
     for plugin in chain {
@@ -307,7 +307,7 @@ fn call_one(pod: &Container, verb: &str, plugin: &Value, previous: &Value) -> Re
     };
     let mut command = Container { program, ..pod.clone() }.command(verb);
     let path = match kind {
-        // Its CHECK looks for every container's rules in both families, if it finds programs for both.
+        // The plugin's CHECK expects rules in both families if it finds the binaries for both.
         "portmap" => only_iptables(pod),
         _ => "/usr/sbin:/usr/bin:/sbin:/bin".into(),
     };
@@ -316,7 +316,7 @@ fn call_one(pod: &Container, verb: &str, plugin: &Value, previous: &Value) -> Re
     call(command, &config)
 }
 
-/// A directory of programs where there is nothing but iptables.
+/// Creates a `PATH` directory that contains only iptables.
 fn only_iptables(pod: &Container) -> PathBuf {
     let programs = pod.socket.with_file_name("iptables");
     if fs::create_dir(&programs).is_ok() {

@@ -1,7 +1,7 @@
-//! Real container runtimes on our network: containerd (`ctr run --cni`) and podman with its CNI backend, each node
-//! in a namespace of its own, with a root file system that is made of a static busybox on the spot.
+//! Tests with containerd (`ctr run --cni`) and podman's CNI backend. Each node has its own
+//! namespace, and the root file system is built from a static busybox.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -31,19 +31,19 @@ pub(crate) const CONTAINERD: [(&str, &str); 5] = [
 pub(crate) const PODMAN: [(&str, &str); 3] =
     [("podman", "podman"), ("busybox", "busybox-static"), ("runc", "runc")];
 
-/// What the containers of pod sandboxes are made from: [`super::sandboxes`] makes it.
+/// The pod sandbox image, built by [`super::sandboxes`].
 pub(crate) const SANDBOX_IMAGE: &str = "weft.test/web:1";
 
-/// Where containerd looks for the network list of pod sandboxes.
+/// containerd's CNI configuration directory for pod sandboxes.
 pub(crate) const SANDBOX_LISTS: &str = "cri.d";
 
 const NETWORK: [&str; 2] = ["--network", "weft"];
 
-/// Those of many machines, also where podman's defaults are above.
+/// Conservative limits, because podman's defaults exceed what some machines allow.
 const LIMITS: [&str; 4] = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=4096:4096"];
 
 #[test]
-fn containers_of_containerd_on_two_nodes_talk_and_outlive_restarts() {
+fn containerd_containers_connect_and_survive_restarts() {
     require_labs();
     require_programs(&CONTAINERD);
     require_plugins(&["loopback"]);
@@ -64,19 +64,19 @@ fn containers_of_containerd_on_two_nodes_talk_and_outlive_restarts() {
     };
     all_talk(&nodes, "at first");
 
-    // A container that ends gives its addresses back: the runtime calls DEL.
+    // When a container exits, the runtime calls DEL and its addresses are released.
     let extra = nodes[0].run(&lab, "extra");
     assert!(extra.addresses.iter().all(|address| !addresses[0].contains(address)));
     nodes[0].kill("extra", extra);
-    eventually("its addresses are free", || nodes[0].pods(&lab, "extra").is_empty());
+    eventually("the addresses are released", || nodes[0].pods(&lab, "extra").is_empty());
 
     // The node's daemon restarts under running containers.
     lab.stop("n1").unwrap();
     lab.start("n1").unwrap();
     all_talk(&nodes, "after a restart of weftd");
 
-    // The runtime restarts, and who waited for the container is gone, so that nobody will call DEL for it. The shim
-    // keeps the container.
+    // Restart the runtime. The shim keeps the container alive, but the waiting client is gone, so
+    // DEL will never be called.
     containers[0].process.kill().unwrap();
     containers[0].process.wait().unwrap();
     nodes[0].restart();
@@ -84,7 +84,7 @@ fn containers_of_containerd_on_two_nodes_talk_and_outlive_restarts() {
     let still = nodes[0].pods(&lab, "web");
     assert_eq!(still[0].addresses, addresses[0]);
 
-    // It ends while weftd does not run, and is gone when that starts again. containerd 1.6 calls no DEL for it.
+    // The container exits while weftd is down. containerd 1.6 does not call DEL for it.
     lab.stop("n1").unwrap();
     nodes[0].ctr(&["task", "kill", "-s", "KILL", &nodes[0].id("web")]);
     eventually("the container has ended", || {
@@ -93,9 +93,9 @@ fn containers_of_containerd_on_two_nodes_talk_and_outlive_restarts() {
         !tasks.contains("web") || running.contains("STOPPED")
     });
     lab.start("n1").unwrap();
-    eventually("nobody holds its addresses", || nodes[0].pods(&lab, "web").is_empty());
+    eventually("the stale addresses are released", || nodes[0].pods(&lab, "web").is_empty());
 
-    // A new one under the name of the old one.
+    // Reuse the name for a new container.
     nodes[0].ctr(&["task", "delete", &nodes[0].id("web")]);
     nodes[0].ctr(&["container", "delete", &nodes[0].id("web")]);
     containers[0] = nodes[0].run(&lab, "web");
@@ -108,14 +108,16 @@ fn containers_of_containerd_on_two_nodes_talk_and_outlive_restarts() {
     nodes[0].kill("web", first);
     nodes[1].kill("web", second);
     for node in ["n1", "n2"] {
-        eventually("all is given back", || lab.admin(node).unwrap().pods().unwrap().is_empty());
+        eventually("all addresses are released", || {
+            lab.admin(node).unwrap().pods().unwrap().is_empty()
+        });
     }
     nodes.into_iter().for_each(Containerd::stop);
     lab.finish();
 }
 
 #[test]
-fn containers_of_podman_get_what_they_ask_for() {
+fn podman_containers_get_requested_addresses() {
     require_labs();
     require_programs(&PODMAN);
     require_plugins(&["loopback"]);
@@ -128,14 +130,14 @@ fn containers_of_podman_get_what_they_ask_for() {
     let any = any.or_else(|| pods_named(&lab, "any")).expect("podman's container is attached");
     let wanted = unused_of(&any.addresses);
     run(&["--name", "asked", "--ip", &wanted.to_string(), "--mac-address", "c2:11:22:33:44:55"]);
-    let asked = holder(&lab, wanted).expect("who asked for it has it");
+    let asked = holder(&lab, wanted).expect("the requested address is allocated");
     assert_eq!(asked.mac.to_string(), "c2:11:22:33:44:55");
     for (pod, address) in [(&any, any.addresses[0]), (&asked, wanted)] {
         eventually(&format!("{address} is reached: {pod:?}"), || {
             fetch_from(&lab, "n2-p1", address).as_deref() == Some("n1")
         });
     }
-    // The same address for a second one.
+    // A second container requests the same address.
     let address = wanted.to_string();
     let again = [&["run", "--rm"], &NETWORK[..], &LIMITS[..], &["--ip", &address]].concat();
     let rootfs = podman.rootfs.to_string_lossy().into_owned();
@@ -144,22 +146,22 @@ fn containers_of_podman_get_what_they_ask_for() {
     let why = text(&refused.stderr);
     assert!(why.contains(&format!("{wanted} was asked for and is held by")), "{why}");
 
-    // Stopped and started: a new attachment each time, and none is left behind.
+    // Each stop and start creates a new attachment and removes the old one.
     podman.ok(&["stop", "-t", "0", "asked"]);
     assert!(holder(&lab, wanted).is_none());
     podman.ok(&["start", "asked"]);
-    eventually("it is reached again", || {
+    eventually("the container is reachable again", || {
         fetch_from(&lab, "n2-p1", wanted).as_deref() == Some("n1")
     });
     podman.ok(&["rm", "-f", "-t", "0", "any", "asked"]);
     let left = lab.admin("n1").unwrap().pods().unwrap();
-    assert_eq!(left.len(), 1, "only the lab's own: {left:?}");
+    assert_eq!(left.len(), 1, "only the lab's pod remains: {left:?}");
     drop(podman);
     lab.finish();
 }
 
 #[test]
-fn ports_that_podman_publishes_reach_its_containers() {
+fn podman_published_ports_reach_containers() {
     require_labs();
     require_programs(&PODMAN);
     require_programs(&[NFT]);
@@ -168,19 +170,16 @@ fn ports_that_podman_publishes_reach_its_containers() {
     let podman = Podman::new(&lab, "n1");
     podman.require_cni();
     let run = |options: &[&str]| podman.serve(&[&NETWORK[..], options].concat());
-    published_ports_lead_to_containers(&lab, &podman, &run);
+    check_published_ports(&lab, &podman, &run);
     let left = lab.admin("n1").unwrap().pods().unwrap();
-    assert_eq!(left.len(), 1, "only the lab's own: {left:?}");
+    assert_eq!(left.len(), 1, "only the lab's pod remains: {left:?}");
     drop(podman);
     lab.finish();
 }
 
-/// `podman run -p`: to the world, to pods, and to the node; kept over a restart of the node's daemon, and given back.
-fn published_ports_lead_to_containers(
-    lab: &Lab,
-    podman: &Podman,
-    run: &impl Fn(&[&str]) -> String,
-) {
+/// Ports from `podman run -p` serve external clients, pods and the node, survive a daemon restart,
+/// and are released.
+fn check_published_ports(lab: &Lab, podman: &Podman, run: &impl Fn(&[&str]) -> String) {
     let node: IpAddr = [192, 168, 77, 1].into();
     let clients = [WORLD, "n2", "n2-p1", "n1-p1", "n1"];
     let all_read = |port: u16, when: &str| {
@@ -207,7 +206,7 @@ fn published_ports_lead_to_containers(
     assert_eq!(fetch_port(lab, WORLD, node, 8080), None);
 }
 
-/// A containerd of a node, with a root and a socket of its own.
+/// A node's containerd instance, with a private root directory and socket.
 pub(crate) struct Containerd {
     pub(crate) node: String,
     pub(crate) dir: PathBuf,
@@ -236,7 +235,7 @@ impl Containerd {
         make_rootfs(&dir.join("rootfs"), node);
         write_list(&dir.join("net.d"), lab, node);
         link_plugins(&dir.join("bin"), lab);
-        // Not every machine on which tests run lets a process lower its oom_score_adj.
+        // Some test machines do not let a process lower its oom_score_adj.
         let config = format!(
             "version = 2\nroot = {:?}\nstate = {:?}\n[grpc]\naddress = {:?}\n[ttrpc]\naddress = {:?}\n\
              [plugins.\"io.containerd.grpc.v1.cri\"]\nsandbox_image = {SANDBOX_IMAGE:?}\n\
@@ -250,7 +249,8 @@ impl Containerd {
             dir.join(SANDBOX_LISTS),
         );
         fs::write(dir.join("config.toml"), config).unwrap();
-        // ctr takes configuration and plugins from fixed places: for `run`, and since containerd 2 for `task kill`, too.
+        // ctr reads CNI configuration and plugins from fixed paths, for `run` and (since containerd
+        // 2) `task kill`.
         let enter = format!(
             "set -e; mkdir -p /etc/cni/net.d; mount --bind {dir}/net.d /etc/cni/net.d; \
              mount -t tmpfs tmpfs /opt; mkdir -p /opt/cni/bin; ln -s {plugin} /opt/cni/bin/weft-cni; \
@@ -295,9 +295,9 @@ impl Containerd {
     pub(crate) fn stop(mut self) {
         self.daemon.kill().unwrap();
         self.daemon.wait().unwrap();
-        // A shim ends with its container, a moment later.
+        // A shim exits shortly after its container.
         let dir = self.dir.to_string_lossy().into_owned();
-        eventually("its shims have ended", || !is_on_a_command_line(&dir));
+        eventually("the shims have exited", || !is_on_a_command_line(&dir));
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -323,7 +323,7 @@ impl Containerd {
         text(&output.stdout)
     }
 
-    /// Runs a web server in a container, attached as `ctr` does it.
+    /// Runs a web server in a container that `ctr` attaches to the network.
     #[track_caller]
     pub(crate) fn run(&self, lab: &Lab, id: &str) -> Container {
         let mut command = self.command(&["run", "--cni", "--rm", "--rootfs"]);
@@ -344,15 +344,16 @@ impl Containerd {
         Container { process, addresses: pods[0].addresses.clone() }
     }
 
-    /// An id that no other node has, and no other test: all share the machine's cgroups and the directory of runc.
+    /// Returns an ID unique across nodes and tests, which share the host's cgroups and runc
+    /// directory.
     fn id(&self, name: &str) -> String {
         let lab = self.dir.ancestors().nth(2).and_then(Path::file_name).unwrap().to_string_lossy();
         format!("{name}-{}-{lab}-{}", self.node, std::process::id())
     }
 
-    /// What the node's daemon knows of a container.
+    /// Returns the daemon's records for a container.
     fn pods(&self, lab: &Lab, name: &str) -> Vec<PodStatus> {
-        // containerd's namespace stands before the id.
+        // The ID is prefixed with the containerd namespace.
         let id = format!("default-{}", self.id(name));
         let pods = lab.admin(&self.node).unwrap().pods().unwrap();
         pods.into_iter().filter(|pod| pod.container_id == id).collect()
@@ -364,16 +365,16 @@ impl Containerd {
         container.process.wait().unwrap();
     }
 
-    /// What a container reads from the web server at `address`.
+    /// Fetches the page at `address` from inside a container.
     pub(crate) fn fetch(&self, id: &str, address: IpAddr) -> Option<String> {
         self.fetch_as("default", &self.id(id), address)
     }
 
-    /// The same, of a container with this id in a namespace of containerd's.
+    /// Fetches the page from a container identified by containerd namespace and ID.
     pub(crate) fn fetch_as(&self, namespace: &str, id: &str, address: IpAddr) -> Option<String> {
         let url = url(address);
         let arguments = ["-n", namespace, "task", "exec", "--exec-id", "fetch", id, "/bin/busybox"];
-        // Its own option for that (-T) crashes when it is linked statically.
+        // The client's own timeout option (-T) crashes in static builds.
         let arguments = [&arguments[..], &["timeout", "3", "wget", "-qO-", &url]].concat();
         let output = self.command(&arguments).output().unwrap();
         output.status.success().then(|| text(&output.stdout).trim().to_owned())
@@ -381,7 +382,7 @@ impl Containerd {
 }
 
 impl Drop for Containerd {
-    /// Containers would outlive a test that fails.
+    /// Removes containers that a failed test left running.
     fn drop(&mut self) {
         if std::thread::panicking() {
             for namespace in ["default", "k8s.io"] {
@@ -397,7 +398,7 @@ impl Drop for Containerd {
     }
 }
 
-/// A podman on a node, with storage and networks of its own.
+/// A node's podman instance, with private storage and networks.
 pub(crate) struct Podman {
     pub(crate) dir: PathBuf,
     rootfs: PathBuf,
@@ -425,7 +426,7 @@ impl Podman {
     fn run(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new("podman");
         command.env("CONTAINERS_CONF", self.dir.join("containers.conf"));
-        // crun of Debian 12 refuses machines with both versions of cgroups.
+        // Debian 12's crun does not support hybrid cgroup hierarchies.
         command.args(["--runtime", "runc"]).arg("--root").arg(self.dir.join("root"));
         command.arg("--runroot").arg(self.dir.join("run")).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -459,13 +460,13 @@ impl Podman {
 }
 
 impl Drop for Podman {
-    /// Containers would outlive a test that fails.
+    /// Removes containers that a failed test left running.
     fn drop(&mut self) {
         let _ = self.run(&["rm", "-f", "-a", "-t", "0"]);
     }
 }
 
-/// A root file system with a web server that tells where it is.
+/// Builds a root file system with a web server that reports its location.
 fn make_rootfs(root: &Path, page: &str) {
     for directory in ["bin", "dev", "etc", "proc", "sys", "tmp", "run", "www"] {
         fs::create_dir_all(root.join(directory)).unwrap();
@@ -479,7 +480,7 @@ fn make_rootfs(root: &Path, page: &str) {
     writeln!(file, "{page}").unwrap();
 }
 
-/// A directory with our plugin and the reference ones.
+/// Creates a directory with the Weft and reference plugins.
 fn link_plugins(directory: &Path, lab: &Lab) {
     fs::create_dir_all(directory).unwrap();
     symlink(lab.dir().join("bin/weft-cni"), directory.join("weft-cni")).unwrap();
@@ -489,7 +490,7 @@ fn link_plugins(directory: &Path, lab: &Lab) {
     }
 }
 
-/// The network list as it is shipped, for the daemon of a node of the lab.
+/// Returns the shipped conflist, adapted to a lab node's daemon.
 fn write_list(directory: &Path, lab: &Lab, node: &str) {
     fs::create_dir_all(directory).unwrap();
     let shipped = include_str!("../../conf/cni/10-weft.conflist");
@@ -523,14 +524,14 @@ fn holder(lab: &Lab, address: IpAddr) -> Option<PodStatus> {
     pods.into_iter().find(|pod| pod.addresses.contains(&address))
 }
 
-/// An IPv4 address of the same lease that nobody has: far from those that are handed out first.
+/// Returns a free IPv4 address in the same lease, far from those allocated first.
 fn unused_of(addresses: &[IpAddr]) -> IpAddr {
     let IpAddr::V4(v4) = addresses[0] else { panic!("{addresses:?}") };
     let [a, b, c, _] = v4.octets();
     IpAddr::from([a, b, c, 200])
 }
 
-/// What a pod of the lab reads from the web server at `address`.
+/// Fetches the page at `address` from a lab pod.
 pub(crate) fn fetch_from(lab: &Lab, pod: &str, address: IpAddr) -> Option<String> {
     fetch_port(lab, pod, address, 80)
 }

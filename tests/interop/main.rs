@@ -1,4 +1,5 @@
-//! Against what others wrote: the kernel's VXLAN, Open vSwitch, containerd, podman, the reference CNI plugins, and tshark's eyes.
+//! Interoperability tests: kernel VXLAN, Open vSwitch, containerd, podman, the reference CNI
+//! plugins and tshark.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
 

@@ -6,12 +6,11 @@
 //!                 and tunnels                      address
 //! ```
 //!
-//! Open vSwitch reads and writes devices one frame at a time, so nobody may hand it super-frames: the
-//! bridge between the nodes cuts them, as a wire would, and the pod makes none. Checksums are another
-//! matter: with its offload on, the pod leaves them to be filled in, and Open vSwitch sends them as they
-//! are. Outer checksums are tested as zero, which is its default over IPv4, and computed.
+//! Open vSwitch cannot handle GSO frames, so the bridge between the nodes segments them and the pod
+//! sends none. With checksum offload on, the pod leaves checksums unfilled and Open vSwitch
+//! forwards them unchanged. Outer checksums are tested both zero (its IPv4 default) and computed.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::capture::{self, Part};
@@ -25,7 +24,7 @@ use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
 /// Bytes of each TCP stream.
 const BULK_LEN: u64 = 24_000_000;
 
-/// The pod's device, and the router that it believes to have.
+/// The MAC addresses of the pod and of its virtual gateway.
 const POD_MAC: &str = "0a:58:00:00:00:02";
 const ROUTER_MAC: &str = "0a:58:00:00:00:01";
 
@@ -85,7 +84,7 @@ fn userspace_datapath(underlay: Family, offloads: bool, outer_checksums: bool, p
             namespace: lab.namespace(&pod.name).unwrap(),
             addresses: pod.addresses.clone(),
         };
-        // It drops what it sends before it knows the MAC address of the other end.
+        // Open vSwitch drops packets until it has resolved the peer's MAC address.
         eventually("Open vSwitch carries packets", || {
             let ping = Ping { count: 1, ..Ping::new(weft_pod.addresses[0]) };
             ping.run(&foreign_pod.namespace).unwrap().is_ok()
@@ -96,12 +95,12 @@ fn userspace_datapath(underlay: Family, offloads: bool, outer_checksums: bool, p
                 let undone = capture::left_undone(&lab, node, || {
                     both_ways(&weft_pod, &foreign_pod, BULK_LEN / 32);
                 });
-                assert_eq!(undone, (offloads, false), "checksums left to Weft, but not cutting");
+                assert_eq!(undone, (offloads, false), "only checksums are left to Weft");
             }
         }
     }
     let counters = lab.admin("n1").unwrap().counters().unwrap();
-    assert!(counters.offenders.is_empty(), "nothing of its was refused: {counters:?}");
+    assert!(counters.offenders.is_empty(), "no packet was rejected: {counters:?}");
     assert!(!counters.dropped.contains_key("bad_checksum"), "{counters:?}");
     drop(ovs);
     foreign.leave();
@@ -114,7 +113,7 @@ fn set_up_underlay(lab: &TestLab, ovs: &Ovs, machine: &str) {
     let namespace = lab.namespace(machine).unwrap();
     ovs.vsctl("add-br br-phy -- set bridge br-phy datapath_type=netdev -- add-port br-phy eth0");
     let has_bridge = || run(&namespace, "ip -o link").contains(" br-phy: ");
-    eventually("br-phy is there", has_bridge);
+    eventually("br-phy exists", has_bridge);
     run(&namespace, "ip address flush dev eth0");
     run(&namespace, "ip link set br-phy up");
     let number = lab.state().node(machine).unwrap().number;
@@ -129,7 +128,7 @@ fn set_up_underlay(lab: &TestLab, ovs: &Ovs, machine: &str) {
     });
 }
 
-/// A pod whose only neighbor is a router that does not exist: flows act for it.
+/// Creates a pod whose gateway is emulated by OpenFlow rules.
 fn set_up_pod(lab: &TestLab, foreign: &Foreign, offloads: bool) -> Namespace {
     let pod = foreign.add_pod(lab, "pod");
     run(&pod, &format!("ip link set eth0 address {POD_MAC}"));
@@ -159,7 +158,7 @@ fn set_up_tunnels(lab: &TestLab, ovs: &Ovs, foreign: &Foreign, outer_checksums: 
             "add-port br-int vx-{name} -- set interface vx-{name} type=vxlan options:remote_ip={underlay} \
              options:key=1 options:dst_port=4789 options:csum={outer_checksums}"
         ));
-        eventually("the tunnel port is there", || {
+        eventually("the tunnel port exists", || {
             ovs.appctl("dpif/show").contains(&format!("vx-{name} "))
         });
         for lease in &peer.leases {

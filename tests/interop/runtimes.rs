@@ -1,6 +1,6 @@
-//! containerd and podman on one node at the same time, each with a network list of its own.
+//! containerd and podman on the same node, each with its own conflist.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -24,7 +24,7 @@ const NODE: &str = "n1";
 const FAR_POD: &str = "n2-p1";
 
 #[test]
-fn two_runtimes_of_a_node_release_only_what_is_theirs() {
+fn gc_releases_only_the_calling_runtimes_containers() {
     require_labs();
     require_programs(&CONTAINERD);
     require_programs(&PODMAN);
@@ -34,7 +34,8 @@ fn two_runtimes_of_a_node_release_only_what_is_theirs() {
     let podman = Podman::new(&lab, NODE);
     containerd.require_containers();
     podman.require_cni();
-    // As on any node, both read the same directory. containerd takes the first list, podman the one with its name.
+    // Both read the same directory. containerd uses the first conflist, and podman selects one by
+    // name.
     let lists = containerd.dir.join("net.d");
     fs::remove_dir_all(podman.dir.join("net.d")).unwrap();
     symlink(&lists, podman.dir.join("net.d")).unwrap();
@@ -62,7 +63,7 @@ fn two_runtimes_of_a_node_release_only_what_is_theirs() {
     reaches(db_pod, "at first");
     assert_eq!(containerd.fetch("web", db_pod.addresses[0]).as_deref(), Some(NODE));
 
-    // What each of them does not know is the other's.
+    // Neither runtime's GC lists the other's containers.
     collect(&lab, &first, &[web_pod]);
     collect(&lab, &second, &[db_pod]);
     reaches(web_pod, "after GC of both");
@@ -79,7 +80,7 @@ fn two_runtimes_of_a_node_release_only_what_is_theirs() {
     lab.finish();
 }
 
-/// `weft cni install`, as on every node.
+/// Runs `weft cni install`.
 #[track_caller]
 fn install(lab: &Lab, lists: &Path, more: &[&str]) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
@@ -89,7 +90,7 @@ fn install(lab: &Lab, lists: &Path, more: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// GC as libcni 1.1 calls it for a list. Neither containerd (up to 2.1) nor podman 4 does.
+/// Runs GC for a conflist as libcni 1.1 does. containerd (up to 2.1) and podman 4 never call it.
 #[track_caller]
 fn collect(lab: &Lab, list: &Path, valid: &[&PodStatus]) {
     let list: Value = serde_json::from_slice(&fs::read(list).unwrap()).unwrap();

@@ -1,9 +1,9 @@
-//! Pod sandboxes on our network, as a kubelet asks containerd for them: through the CRI.
+//! Pod sandboxes created through containerd's CRI, as a kubelet does.
 //!
-//! That is gRPC on containerd's socket. `curl` speaks the HTTP/2 below it, and the few messages are written here by
-//! hand, with their numbers from `pkg/apis/runtime/v1/api.proto` of k8s.io/cri-api.
+//! The CRI is gRPC on containerd's socket. `curl` provides HTTP/2, and the few messages are encoded
+//! directly, with field numbers from `pkg/apis/runtime/v1/api.proto` in k8s.io/cri-api.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -20,7 +20,7 @@ use super::containers::{
     CONTAINERD, Containerd, SANDBOX_IMAGE, SANDBOX_LISTS, fetch_port, require_plugins, two_nodes,
 };
 
-/// Where containerd keeps what the CRI makes.
+/// The containerd namespace that the CRI uses.
 const NAMESPACE: &str = "k8s.io";
 
 const PROGRAMS: [(&str, &str); 3] = [("curl", "curl"), ("tar", "tar"), ("sha256sum", "coreutils")];
@@ -28,7 +28,7 @@ const PROGRAMS: [(&str, &str); 3] = [("curl", "curl"), ("tar", "tar"), ("sha256s
 const HOST_PORT: u16 = 8080;
 
 #[test]
-fn pod_sandboxes_on_two_nodes_talk_and_outlive_restarts() {
+fn sandboxes_connect_and_survive_restarts() {
     require_labs();
     require_programs(&CONTAINERD);
     require_programs(&PROGRAMS);
@@ -38,14 +38,14 @@ fn pod_sandboxes_on_two_nodes_talk_and_outlive_restarts() {
     nodes[0].require_containers();
     for node in &nodes {
         import_image(node);
-        assert!(network_trouble(node).is_some(), "there is no network list yet");
+        assert!(network_trouble(node).is_some(), "no conflist is installed yet");
         install(&lab, node);
-        eventually("containerd has found the list", || network_trouble(node).is_none());
+        eventually("containerd has loaded the conflist", || network_trouble(node).is_none());
     }
     let pods = nodes.each_ref().map(|node| Sandbox::run(node, "web", 0));
     for (node, pod) in nodes.iter().zip(&pods) {
         let known = pod_of(&lab, &node.node, "web").expect("the pod is known by its name");
-        assert_eq!(known.addresses, pod.addresses(node), "the kubelet is told what the pod has");
+        assert_eq!(known.addresses, pod.addresses(node), "the CRI reports the pod's addresses");
         assert_eq!(known.addresses.len(), 2, "one of each family");
     }
     assert_all_talk(&lab, &nodes, &pods, "at first");
@@ -56,26 +56,26 @@ fn pod_sandboxes_on_two_nodes_talk_and_outlive_restarts() {
     std::thread::scope(|scope| {
         let asked = scope.spawn(|| network_trouble(&nodes[0]));
         lab.start("n1").unwrap();
-        assert_eq!(asked.join().unwrap(), None, "a restart is no trouble");
+        assert_eq!(asked.join().unwrap(), None, "the network stays ready during a restart");
     });
     assert_all_talk(&lab, &nodes, &pods, "after kill -9 of weftd");
 
-    // The kubelet makes a pod anew: the next sandbox has other addresses, and the same host port.
+    // Recreate the pod: the new sandbox has different addresses and the same host port.
     let [first, second] = pods;
     let before = first.addresses(&nodes[0]);
     first.stop(&nodes[0]);
-    assert!(pod_of(&lab, "n1", "web").is_none(), "its addresses are given back");
+    assert!(pod_of(&lab, "n1", "web").is_none(), "the addresses are released");
     assert_eq!(read_host_port(&lab, WORLD), None);
     let again = Sandbox::run(&nodes[0], "web", 1);
     let after = again.addresses(&nodes[0]);
     assert!(after.iter().all(|address| !before.contains(address)), "they rest: {after:?}");
-    eventually("the host port leads to the next one", || {
+    eventually("the host port reaches the new sandbox", || {
         read_host_port(&lab, WORLD).as_deref() == Some("n1")
     });
     first.remove(&nodes[0]);
 
-    // Pods are stopped also while the node's daemon is away. That it is, a kubelet learns from containerd 2; the former
-    // ones do not call STATUS, and a network list is all that they want.
+    // Pods can be stopped while the daemon is down. containerd 2 reports the outage to the kubelet;
+    // older versions do not call STATUS and only require a conflist.
     lab.stop("n1").unwrap();
     match network_trouble(&nodes[0]) {
         Some(trouble) => assert!(trouble.contains("cannot connect to weftd"), "{trouble}"),
@@ -90,7 +90,7 @@ fn pod_sandboxes_on_two_nodes_talk_and_outlive_restarts() {
     second.stop(&nodes[1]);
     second.remove(&nodes[1]);
     for node in &nodes {
-        eventually("all is given back", || {
+        eventually("all addresses are released", || {
             lab.admin(&node.node).unwrap().pods().unwrap().is_empty()
         });
         let left = call(node, "ListPodSandbox", &Message::default()).unwrap();
@@ -100,7 +100,7 @@ fn pod_sandboxes_on_two_nodes_talk_and_outlive_restarts() {
     lab.finish();
 }
 
-/// Writes plugin and list, as on every node.
+/// Installs the plugin and conflist.
 #[track_caller]
 fn install(lab: &Lab, node: &Containerd) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
@@ -111,7 +111,7 @@ fn install(lab: &Lab, node: &Containerd) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Why a kubelet does not take its node for ready, if it does not.
+/// Returns the reason why the CRI reports the network as not ready, if any.
 fn network_trouble(node: &Containerd) -> Option<String> {
     let status = call(node, "Status", &Message::default()).unwrap().messages(1).remove(0);
     let ready = Message::default().text(1, "NetworkReady").number(2, 1);
@@ -125,7 +125,7 @@ fn version(node: &Containerd) -> String {
     call(node, "Version", &Message::default()).unwrap().texts(3).remove(0)
 }
 
-/// The pods read from each other, and everybody from the host port.
+/// Checks that the pods reach each other and that all clients reach the host port.
 #[track_caller]
 fn assert_all_talk(lab: &Lab, nodes: &[Containerd; 2], pods: &[Sandbox; 2], when: &str) {
     for (from, to) in [(0, 1), (1, 0)] {
@@ -152,7 +152,7 @@ fn pod_of(lab: &Lab, node: &str, name: &str) -> Option<PodStatus> {
     pods.into_iter().find(|pod| pod.name.as_deref() == Some(name))
 }
 
-/// A pod sandbox. Its own container serves the web page of the node.
+/// A pod sandbox whose container serves the node's web page.
 struct Sandbox {
     id: String,
 }
@@ -176,7 +176,7 @@ impl Sandbox {
         Self { id: made.texts(1).remove(0) }
     }
 
-    /// What the kubelet takes for the pod's addresses.
+    /// The pod addresses that the CRI reports.
     #[track_caller]
     fn addresses(&self, node: &Containerd) -> Vec<IpAddr> {
         let answer = call(node, "PodSandboxStatus", &self.named()).unwrap();
@@ -206,7 +206,7 @@ fn call(node: &Containerd, method: &str, request: &Message) -> Result<Message, S
     let mut command = Command::new("curl");
     command.args(["-sS", "--http2-prior-knowledge", "--max-time", "60", "--unix-socket"]);
     command.arg(node.dir.join("c.sock")).args(["-H", "content-type: application/grpc"]);
-    // The status comes behind the answer, among the headers for curl.
+    // The gRPC status is a trailer, which curl writes with the headers.
     command.args(["-H", "te: trailers", "-D", "/dev/stderr", "--data-binary", "@-"]);
     command.arg(format!("http://localhost/runtime.v1.RuntimeService/{method}"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -223,7 +223,7 @@ fn call(node: &Containerd, method: &str, request: &Message) -> Result<Message, S
     Ok(Message(output.stdout[5..].to_vec()))
 }
 
-/// A message of Protocol Buffers.
+/// A Protocol Buffers message.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Message(Vec<u8>);
 
@@ -262,7 +262,7 @@ impl Message {
         messages.map(|message| String::from_utf8(message.0).unwrap()).collect()
     }
 
-    /// The values of a field that has a length. Those that have none are numbers here.
+    /// Returns the values of a length-delimited field. All other fields are assumed to be varints.
     fn messages(&self, field: u64) -> Vec<Self> {
         let mut rest = &self.0[..];
         let mut found = Vec::new();
@@ -294,7 +294,7 @@ fn take_varint(bytes: &mut &[u8]) -> u64 {
     value
 }
 
-/// Gives containerd an image of the root file system that it runs containers in, so that nothing is pulled.
+/// Imports the root file system as an image so that containerd pulls nothing.
 fn import_image(node: &Containerd) {
     let dir = node.dir.join("image");
     fs::create_dir(&dir).unwrap();

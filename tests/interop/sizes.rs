@@ -1,7 +1,7 @@
-//! TCP segments and UDP datagrams of every size that a pod can send, alone and out of super-frames, over IPv4 and
-//! IPv6: each arrives as it was sent, and tshark finds nothing wrong with what a wire would see of it.
+//! TCP segments and UDP datagrams of every size, with and without GSO, over IPv4 and IPv6. Each
+//! must arrive intact and pass tshark's checks on the wire.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 // `UDP_SEGMENT` has no safe wrapper in the crates that we use.
 #![allow(unsafe_code)]
@@ -23,7 +23,7 @@ use crate::common::traffic::End;
 use socket2::{Domain, Socket, Type};
 use weft::lab::{Family, LabConfig, UNDERLAY};
 
-/// Where servers listen. No protocol that tshark looks into.
+/// Server port, chosen so that no tshark dissector claims it.
 const PORT: u16 = 9;
 
 /// Shortest maximum segment size that a program may ask for (`TCP_MIN_MSS`, linux/tcp.h).
@@ -32,7 +32,7 @@ const MSS_MIN: u16 = 88;
 /// Bytes of the timestamps in each segment, with their padding (RFC 7323 appendix A).
 const TIMESTAMPS_LEN: u16 = 12;
 
-/// How long to wait for what must come.
+/// Receive timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[test]
@@ -50,7 +50,7 @@ fn every_size(underlay: Family) {
     let config = LabConfig { nodes: 2, pods_per_node: 1, underlay, ..LabConfig::new("sizes") };
     let lab = TestLab::up(config);
     let (source, target) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
-    // The bridge hands on what the nodes leave undone only after doing it: as a wire would get it.
+    // Make the bridge segment and checksum frames, so the capture matches a physical wire.
     for port in ["n1", "n2"] {
         switch_offloads(&lab, UNDERLAY, port, false);
     }
@@ -62,13 +62,13 @@ fn every_size(underlay: Family) {
     });
     for address in &target.addresses {
         let route = Route { source: &source, target: &target, address: *address, mtu };
-        // Those of a kind share their sockets: a program that another test starts may hold a closed one open for a moment.
+        // Reuse sockets: a child process of another test may briefly keep a closed one open.
         let sockets = route.sockets();
         route.datagrams(&sockets);
-        route.datagrams_of_super_frames(&sockets);
+        route.send_gso_datagrams(&sockets);
         let listener = route.listener();
         route.segments(&listener);
-        route.segments_of_super_frames(&listener);
+        route.send_gso_segments(&listener);
     }
     let [to_source, mut to_target] = captures.map(|capture| frames(&capture.finish()));
     for frame in to_source.iter().chain(&to_target) {
@@ -84,12 +84,12 @@ fn every_size(underlay: Family) {
     lab.finish();
 }
 
-/// Who sends to whom.
+/// A sender and a receiver.
 struct Route<'a> {
     source: &'a End,
     target: &'a End,
     address: IpAddr,
-    /// Of the pods.
+    /// The pod MTU.
     mtu: u16,
 }
 
@@ -126,7 +126,7 @@ impl Route<'_> {
         (client, server)
     }
 
-    /// One of each size.
+    /// Sends one datagram of each size.
     fn datagrams(&self, (client, server): &(UdpSocket, UdpSocket)) {
         let mut buffer = vec![0; usize::from(u16::MAX)];
         for len in self.datagram_lens() {
@@ -139,8 +139,8 @@ impl Route<'_> {
         }
     }
 
-    /// Of each size as many as one write gives: two, and a shorter one.
-    fn datagrams_of_super_frames(&self, (client, server): &(UdpSocket, UdpSocket)) {
+    /// Sends one GSO write per size: two full datagrams and a shorter one.
+    fn send_gso_datagrams(&self, (client, server): &(UdpSocket, UdpSocket)) {
         let mut buffer = vec![0; usize::from(u16::MAX)];
         for len in self.datagram_lens().skip(1) {
             let what = || self.what("datagrams in one write", len);
@@ -176,7 +176,7 @@ impl Route<'_> {
         self.target.namespace.run(|| TcpListener::bind(self.server())).unwrap().unwrap()
     }
 
-    /// One of each size: each is read before the next is written.
+    /// Sends one segment of each size, reading each before writing the next.
     fn segments(&self, listener: &TcpListener) {
         let (mut client, mut server) = self.connect(listener, None);
         for len in self.segment_lens() {
@@ -184,8 +184,8 @@ impl Route<'_> {
         }
     }
 
-    /// Of each maximum size that can be asked for, as many as one write gives: two, and a shorter one.
-    fn segments_of_super_frames(&self, listener: &TcpListener) {
+    /// Sends one GSO write per valid MSS: two full segments and a shorter one.
+    fn send_gso_segments(&self, listener: &TcpListener) {
         for mss in MSS_MIN..=self.segment_lens().end() + TIMESTAMPS_LEN {
             let (mut client, mut server) = self.connect(listener, Some(mss));
             let len = mss - TIMESTAMPS_LEN;
@@ -203,7 +203,7 @@ impl Route<'_> {
         assert!(received == sent, "{}", what());
     }
 
-    /// Every size was on the wire.
+    /// Asserts that the capture contains every size.
     fn assert_all_seen(&self, frames: &[Frame]) {
         let (tcp, udp) = if self.address.is_ipv4() { ("tcp4", "udp4") } else { ("tcp6", "udp6") };
         let tunnelled = || frames.iter().filter(|frame| frame.is_tunnelled());
@@ -215,7 +215,7 @@ impl Route<'_> {
         let datagrams = tunnelled().filter(|frame| frame.kind() == udp);
         let datagrams = count(datagrams.map(|frame| frame.number("udp.length").unwrap() - 8));
         for len in self.datagram_lens() {
-            // Alone, twice out of a super-frame, and as the last of such ones.
+            // Once alone, twice from a GSO frame, and as the tail of other GSO frames.
             let shorter =
                 self.datagram_lens().skip(1).filter(|long| long.div_ceil(2) == len).count();
             let expected = if len == 0 { 1 } else { 3 + shorter };
@@ -235,16 +235,16 @@ fn count(lens: impl Iterator<Item = u32>) -> BTreeMap<u32, usize> {
     counts
 }
 
-/// Bytes in which no short piece comes twice, and no two sizes have the same.
+/// Returns a payload with no short repeats that differs for each size.
 fn content(seed: u16, len: usize) -> Vec<u8> {
     let start = u32::from(seed) << 16;
     (start..).map(|n| (n.wrapping_mul(0x9e37_79b1) >> 24).to_le_bytes()[0]).take(len).collect()
 }
 
-/// Makes the kernel, or who does it for the kernel, cut what is written into datagrams of `len` bytes (udp(7)).
+/// Enables UDP GSO with a segment size of `len` bytes (udp(7)).
 fn set_udp_segment(socket: &UdpSocket, len: u16) {
     let value = libc::c_int::from(len);
-    // SAFETY: the option's value is an int, which is alive during the call; the length is its own.
+    // SAFETY: the option value is an int that outlives the call, and the length is its size.
     let result = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),

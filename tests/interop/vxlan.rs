@@ -1,7 +1,7 @@
-//! Weft and a kernel `vxlan` device as two ends of one tunnel, set up as flannel's vxlan backend does it:
-//! a device with VNI 1 that learns nothing, a forwarding entry, a neighbor and an `onlink` route per peer.
+//! Tunnel between Weft and a kernel `vxlan` device configured like flannel's: VNI 1, no learning,
+//! and an FDB entry, a neighbor entry and an `onlink` route per peer.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -23,29 +23,29 @@ const BULK_LEN: u64 = 24_000_000;
 const DEVICE: &str = "flannel.1";
 
 #[test]
-fn a_kernel_tunnel_endpoint_over_ipv4_with_offloads() {
+fn kernel_vxlan_over_ipv4_with_offloads() {
     kernel_endpoint(Family::V4, true, Part::Traffic);
 }
 
 #[test]
-fn a_kernel_tunnel_endpoint_over_ipv4_without_offloads() {
+fn kernel_vxlan_over_ipv4_without_offloads() {
     kernel_endpoint(Family::V4, false, Part::Traffic);
 }
 
 #[test]
-fn a_kernel_tunnel_endpoint_over_ipv6_with_offloads() {
+fn kernel_vxlan_over_ipv6_with_offloads() {
     kernel_endpoint(Family::V6, true, Part::Traffic);
 }
 
 #[test]
-fn a_kernel_tunnel_endpoint_over_ipv6_without_offloads() {
+fn kernel_vxlan_over_ipv6_without_offloads() {
     kernel_endpoint(Family::V6, false, Part::Traffic);
 }
 
-/// It is taken for a Weft node, as one would be whose daemon does not answer: it is probed for as long as the test
-/// runs, small and long, and searched for its MTU, and neither it nor its pods notice.
+/// The peer looks like an unresponsive Weft node, so it receives liveness and MTU probes throughout
+/// the test. They must not affect it or its pods.
 #[test]
-fn a_kernel_tunnel_endpoint_is_not_disturbed_by_probes() {
+fn kernel_vxlan_ignores_probes() {
     require_labs();
     require_programs(&[IP, ("bridge", "iproute2")]);
     let config = LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("probed") };
@@ -60,7 +60,7 @@ fn a_kernel_tunnel_endpoint_is_not_disturbed_by_probes() {
     };
     let weft_pod = crate::common::place::pod(&lab, "n1-p1");
     let admin = lab.admin("n1").unwrap();
-    eventually("it is probed, and found not to answer", || {
+    eventually("probes to the peer go unanswered", || {
         both_ways(&weft_pod, &kernel_pod, BULK_LEN / 32);
         let nodes = admin.nodes().unwrap();
         let found = nodes.iter().find(|node| node.name == machine).unwrap();
@@ -77,7 +77,7 @@ fn a_kernel_tunnel_endpoint_is_not_disturbed_by_probes() {
 }
 
 #[test]
-fn a_kernel_tunnel_endpoint_leaves_checksums_and_segmentation_to_weft() {
+fn kernel_vxlan_leaves_checksums_and_segmentation_to_weft() {
     capture::require_capture();
     for underlay in Family::ALL {
         for offloads in [true, false] {
@@ -97,7 +97,7 @@ fn kernel_endpoint(underlay: Family, offloads: bool, part: Part) {
     set_up_device(&lab, &foreign);
     let pod = set_up_pod(&lab, &foreign);
     if !offloads {
-        // Also what belongs to it: segmentation and scatter-gather.
+        // This also affects the dependent segmentation and scatter-gather offloads.
         run(&foreign.namespace, &format!("ethtool -K {DEVICE} tx off"));
         for (namespace, device) in
             [(&foreign.namespace, "eth0"), (&foreign.namespace, "pod"), (&pod, "eth0")]
@@ -130,7 +130,11 @@ fn kernel_endpoint(underlay: Family, offloads: bool, part: Part) {
                 let undone = capture::left_undone(&lab, node, || {
                     both_ways(&weft_pod, &kernel_pod, BULK_LEN / 32);
                 });
-                assert_eq!(undone, (offloads, offloads), "checksums and cutting left to Weft");
+                assert_eq!(
+                    undone,
+                    (offloads, offloads),
+                    "checksums and segmentation are left to Weft"
+                );
             }
         }
     }
@@ -138,13 +142,13 @@ fn kernel_endpoint(underlay: Family, offloads: bool, part: Part) {
 
     let admin = lab.admin("n1").unwrap();
     let counters = admin.counters().unwrap();
-    assert!(counters.offenders.is_empty(), "nothing of the kernel's was refused: {counters:?}");
+    assert!(counters.offenders.is_empty(), "no packet was rejected: {counters:?}");
     assert!(!counters.dropped.contains_key("bad_checksum"), "{counters:?}");
 
     let source = foreign.namespace.clone();
     foreign.leave();
     let weft_pod = lab.state().pod("n1-p1").unwrap().1.addresses[0];
-    eventually("a tunnel endpoint that is no member is refused and named", || {
+    eventually("a non-member sender is rejected and reported", || {
         let answered = Ping { count: 1, ..Ping::new(weft_pod) }.run(&source).unwrap().received;
         let counters = admin.counters().unwrap();
         let offender = lab.state().node(&machine).unwrap().underlay;
@@ -155,7 +159,7 @@ fn kernel_endpoint(underlay: Family, offloads: bool, part: Part) {
     lab.assert_conserved();
 }
 
-/// Nodes themselves, under their lease's first address and under their underlay address.
+/// Checks node connectivity on the first lease address and the underlay address.
 fn nodes_reach_each_other(lab: &TestLab, foreign: &Foreign, kernel_pod: &End) {
     let weft_node = lab.namespace("n1").unwrap();
     for address in &kernel_pod.addresses {
@@ -175,7 +179,7 @@ fn nodes_reach_each_other(lab: &TestLab, foreign: &Foreign, kernel_pod: &End) {
     }
 }
 
-/// The device and what it knows of its peers.
+/// Creates the device and its per-peer entries.
 fn set_up_device(lab: &TestLab, foreign: &Foreign) {
     let Foreign { namespace, vtep_mac, inner_mtu, leases, .. } = foreign;
     let local = lab.state().node(&foreign.name).unwrap().underlay;
@@ -206,7 +210,7 @@ fn set_up_device(lab: &TestLab, foreign: &Foreign) {
     }
 }
 
-/// A pod on a bridge that has the lease's first address, as the CNI plugin `bridge` makes it.
+/// Creates a pod on a bridge that has the lease's first address, like the `bridge` CNI plugin.
 fn set_up_pod(lab: &TestLab, foreign: &Foreign) -> Namespace {
     let Foreign { namespace, inner_mtu, leases, .. } = foreign;
     for path in ["/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding"] {
