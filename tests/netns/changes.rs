@@ -1,6 +1,6 @@
-//! What changes under a daemon that runs: the address of its underlay interface, and its configuration.
+//! Underlay address and configuration changes on a running daemon.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -18,11 +18,11 @@ use weft::api::LeasePhase;
 use weft::lab::probe::Ping;
 use weft::lab::{LabConfig, Namespace};
 
-/// How long nodes may take to find each other, and one another at its new address.
+/// Timeout for peer discovery, including after an address change.
 const LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
-fn a_node_goes_on_under_another_underlay_address() {
+fn node_survives_underlay_address_change() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("moves") };
     let mut lab = TestLab::up(config);
@@ -31,16 +31,16 @@ fn a_node_goes_on_under_another_underlay_address() {
     let (old, new) = (lab.state().node("n2").unwrap().underlay, IpAddr::from([192, 168, 77, 99]));
     let lease = leases(&lab, "n2");
 
-    // Its file leaves open which address of the network it has.
+    // Configure the underlay as a prefix instead of a fixed address.
     lab.stop("n2").unwrap();
     let beside = daemon::start(&lab, "n2", &[], |text| {
         text.replace(&format!("address = \"{old}\""), "address = \"192.168.77.0/24\"")
     });
     lab.wait_for_map(&nodes, LIMIT).unwrap();
-    // A map is there a moment before the tables that follow from it.
+    // Forwarding tables lag slightly behind the cluster map.
     let (one, other) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
     for address in other.addresses.clone() {
-        eventually("traffic goes on after the restart", || {
+        eventually("traffic resumes after the restart", || {
             Ping::new(address).run(&one.namespace).is_ok_and(|report| report.is_ok())
         });
     }
@@ -49,7 +49,7 @@ fn a_node_goes_on_under_another_underlay_address() {
     let namespace = lab.namespace("n2").unwrap();
     let start = Instant::now();
     readdress(&namespace, old, new);
-    eventually("the others know it under its new address, and it knows them", || {
+    eventually("membership converges on the new address", || {
         let seen = |node: &str, other: &str, at: Option<IpAddr>| {
             let map = lab.admin(node).unwrap().nodes().unwrap();
             map.iter().any(|it| {
@@ -59,11 +59,11 @@ fn a_node_goes_on_under_another_underlay_address() {
         };
         ["n1", "n3"].iter().all(|node| seen(node, "n2", Some(new)) && seen("n2", node, None))
     });
-    eprintln!("followed after {:?}", start.elapsed());
+    eprintln!("converged after {:?}", start.elapsed());
     let status = lab.admin("n2").unwrap().status().unwrap();
     assert_eq!(status.underlay, Some(new));
-    eventually("it has its lease as before", || leases(&lab, "n2") == lease);
-    eventually("nothing is wrong", || {
+    eventually("the node keeps its lease", || leases(&lab, "n2") == lease);
+    eventually("no problems are reported", || {
         nodes.iter().all(|node| unexpected_problems(&lab, node).is_empty())
     });
     for other in ["n1-p1", "n3-p1"] {
@@ -80,7 +80,7 @@ fn a_node_goes_on_under_another_underlay_address() {
 }
 
 #[test]
-fn a_range_is_added_while_all_daemons_run() {
+fn range_is_added_without_restart() {
     require_labs();
     let lease = "ranges = [\"10.244.0.0/23\"]";
     let config = LabConfig {
@@ -103,21 +103,23 @@ fn a_range_is_added_while_all_daemons_run() {
         rewrite(&lab, node, |text| text.replace(lease, wider));
         hang_up(&lab, node);
     }
-    eventually("it has one of the new range", || phase(&lab) == Some(LeasePhase::Held));
+    eventually("the third node leases from the new range", || {
+        phase(&lab) == Some(LeasePhase::Held)
+    });
     let held = leases(&lab, &third);
     let range: IpNetwork = "10.245.0.0/16".parse().unwrap();
     assert!(held.len() == 1 && held[0].prefix() == 26 && range.contains(held[0].ip()), "{held:?}");
-    assert_eq!([leases(&lab, "n1"), leases(&lab, "n2")], before, "the others keep theirs");
+    assert_eq!([leases(&lab, "n1"), leases(&lab, "n2")], before, "the other leases are unchanged");
     let name = lab.add_pod(&third).unwrap();
     lab.wait_for_map(&["n1", "n2", &third], LIMIT).unwrap();
     for other in ["n1-p1", "n2-p1"] {
         both_ways(&pod(&lab, other), &pod(&lab, &name), 10_000);
     }
 
-    // A file with errors changes nothing, and says so.
+    // An invalid file is reported and not applied.
     rewrite(&lab, &third, |text| text.replace("10.245.0.0/16", "10.245.0.0/99"));
     hang_up(&lab, &third);
-    eventually("the file is refused", || {
+    eventually("the file is rejected", || {
         fs::read_to_string(lab.log_path(&third)).unwrap().contains("config-refused")
     });
     assert_eq!(leases(&lab, &third), held);

@@ -1,6 +1,6 @@
-//! The plugin as container runtimes call it: the real program, real daemons, real namespaces.
+//! CNI plugin tests with the real binary, daemons and namespaces.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -18,40 +18,40 @@ use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, Namespace, socket};
 
 const NODE: &str = "n1";
-/// A pod on the other node, from which the ones here are looked for.
+/// A pod on the other node, used to check reachability.
 const FAR_POD: &str = "n2-p1";
 
-/// What a node leases, without the patience that real networks need.
+/// Lease settings with short timeouts.
 const QUICK_LEASES: &str = "claim_wait_ms = 300\nclaim_confirm_ms = 300";
 
 #[test]
-fn the_verbs_keep_what_the_specification_asks_for() {
+fn cni_verbs_follow_the_specification() {
     require_labs();
     let mut lab = TestLab::up(dual_stack("verbs", 2));
     let forgotten = Container::new(&lab, NODE, "forgotten");
     forgotten.add();
     forgotten.remove();
-    repeated_calls_change_nothing(&lab);
+    repeated_calls_are_idempotent(&lab);
     del_needs_no_namespace(&lab);
-    check_names_what_is_missing(&lab);
-    any_interface_name_will_do(&lab);
-    a_second_interface_leaves_the_default_route(&lab);
-    what_others_in_the_chain_did_is_passed_on(&lab);
-    every_version_has_its_form(&lab);
-    what_is_missing_is_named_at_once(&lab);
-    status_says_whether_add_would_work(&lab);
-    a_list_for_another_network_does_not_share_this_one(&lab);
-    the_switch_keeps_its_mac_addresses(&lab);
-    an_address_is_taken_back_by_hand(&lab);
+    check_reports_missing_state(&lab);
+    interface_names_are_validated(&lab);
+    second_interface_keeps_default_route(&lab);
+    prev_result_is_passed_on(&lab);
+    result_format_matches_cni_version(&lab);
+    missing_parameters_fail_fast(&lab);
+    status_reports_readiness(&lab);
+    conflist_for_another_network_is_rejected(&lab);
+    switch_mac_addresses_are_reserved(&lab);
+    address_is_released_manually(&lab);
     eventually("a pod whose runtime never calls DEL is released", || {
         pods_called(&lab, &forgotten.id) == 0
     });
-    without_a_daemon_the_runtime_tries_again(&mut lab);
+    calls_are_retryable_without_daemon(&mut lab);
     lab.finish();
 }
 
 #[test]
-fn pods_that_come_at_once_all_get_a_network() {
+fn concurrent_adds_succeed() {
     require_labs();
     const PODS: usize = 100;
     let lab = TestLab::up(dual_stack("burst", 2));
@@ -78,7 +78,7 @@ fn pods_that_come_at_once_all_get_a_network() {
 }
 
 #[test]
-fn a_full_lease_refuses_the_pod_and_keeps_the_others() {
+fn exhausted_subnet_rejects_only_the_new_pod() {
     require_labs();
     // Four addresses: the network's, the node's, one pod's and the broadcast address.
     let mut lab = TestLab::up(ipv4_only("full", "10.244.0.0/24", 2));
@@ -95,20 +95,20 @@ fn a_full_lease_refuses_the_pod_and_keeps_the_others() {
     lab.check_pod("n1-p1").unwrap();
 
     lab.remove_pod("n1-p1").unwrap();
-    assert_eq!(status(), Ok(Value::Null), "there is room again");
+    assert_eq!(status(), Ok(Value::Null), "an address is free again");
     let forgotten = Container::new(&lab, NODE, "forgotten");
     forgotten.add();
-    // Nobody calls DEL.
+    // The runtime never calls DEL.
     forgotten.remove();
     let next = lab.add_pod(NODE).unwrap();
     let given = lab.state().pod(&next).unwrap().1.addresses[0];
-    assert_eq!(given, held, "the only one");
+    assert_eq!(given, held, "the only address is reused");
     assert_reaches(&lab, FAR_POD, given);
     lab.finish();
 }
 
 #[test]
-fn few_free_addresses_are_told_of_before_there_are_none() {
+fn low_address_warning_precedes_exhaustion() {
     require_labs();
     // Eight addresses, five of them for pods.
     let lease = Some("ranges = [\"10.244.0.0/24\"]\nprefix_len_v4 = 29".to_owned());
@@ -133,13 +133,13 @@ fn few_free_addresses_are_told_of_before_there_are_none() {
 }
 
 #[test]
-fn check_tells_of_a_port_that_is_missing() {
+fn check_reports_missing_port() {
     require_labs();
     let extra = "[switch]\nports_max = 3".to_owned();
     let mut lab = TestLab::up(LabConfig { pods_per_node: 0, extra, ..dual_stack("portless", 1) });
     let pods = ["first", "second"].map(|id| Container::new(&lab, NODE, id));
     let results = pods.each_ref().map(Container::add);
-    // The daemon comes back with room for one of them.
+    // Restart the daemon with capacity for only one of the pods.
     lab.stop(NODE).unwrap();
     let file = lab.dir().join("nodes").join(NODE).join("weft.toml");
     let text = std::fs::read_to_string(&file).unwrap();
@@ -149,7 +149,7 @@ fn check_tells_of_a_port_that_is_missing() {
     let mut command = lab.command(NODE, &program.to_string_lossy()).unwrap();
     let mut daemon = command.arg("--config").arg(&smaller).stderr(Stdio::null()).spawn().unwrap();
     let admin = lab.admin(NODE).unwrap();
-    eventually("it is ready", || admin.status().is_ok_and(|status| status.ready));
+    eventually("the daemon is ready", || admin.status().is_ok_and(|status| status.ready));
     pods[0].check(&results[0]).unwrap();
     let error = pods[1].check(&results[1]).unwrap_err();
     assert_eq!(error["code"], 103, "{error}");
@@ -164,14 +164,14 @@ fn check_tells_of_a_port_that_is_missing() {
 }
 
 #[test]
-fn without_a_free_port_there_are_still_addresses_for_others() {
+fn ipam_only_add_needs_no_free_port() {
     require_labs();
-    // The node's own, and one more.
+    // The host port and one pod port.
     let extra = "[switch]\nports_max = 2".to_owned();
     let config = LabConfig { pods_per_node: 0, extra, ..dual_stack("ports", 1) };
     let lab = TestLab::up(config);
     let pod = Container::new(&lab, NODE, "other");
-    // A list that has a name of its own, and an interface that is another plugin's.
+    // A conflist with its own name, in which another plugin creates the interface.
     let ipam = json!({ "type": "weft-cni", "socket": pod.socket });
     let bridge = json!({ "cniVersion": "1.1.0", "name": "mynet", "type": "bridge", "ipam": ipam });
     let last = Container::new(&lab, NODE, "last");
@@ -191,7 +191,7 @@ fn without_a_free_port_there_are_still_addresses_for_others() {
 }
 
 #[test]
-fn a_node_too_many_for_the_range_says_so() {
+fn node_reports_exhausted_cluster_range() {
     require_labs();
     let mut lab = TestLab::up(ipv4_only("range", "10.244.0.0/29", 2));
     let third = lab.add_idle_node().unwrap();
@@ -220,12 +220,12 @@ fn a_node_too_many_for_the_range_says_so() {
 }
 
 #[test]
-fn two_nodes_with_one_identity_are_told_apart() {
+fn duplicate_node_id_suspends_one_node() {
     require_labs();
     let mut lab = TestLab::up(LabConfig { pods_per_node: 0, ..dual_stack("clone", 1) });
     let clone = lab.add_idle_node().unwrap();
     let node_id = |lab: &Lab, node: &str| lab.dir().join("nodes").join(node).join("state/node-id");
-    // It has a pod already when it becomes one.
+    // The node already has a pod when it becomes a clone.
     lab.start(&clone).unwrap();
     lab.add_pod(&clone).unwrap();
     lab.stop(&clone).unwrap();
@@ -252,7 +252,7 @@ fn two_nodes_with_one_identity_are_told_apart() {
     assert_eq!(error["code"], 51, "its pod is cut off: {error}");
     assert!(text(&error).contains("node-id"), "{error}");
 
-    // What the text of the problem advises.
+    // Apply the fix that the problem message suggests.
     lab.stop(&clone).unwrap();
     std::fs::remove_file(node_id(&lab, &clone)).unwrap();
     lab.start(&clone).unwrap();
@@ -267,7 +267,7 @@ fn two_nodes_with_one_identity_are_told_apart() {
     lab.finish();
 }
 
-fn repeated_calls_change_nothing(lab: &TestLab) {
+fn repeated_calls_are_idempotent(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "twice");
     let first = pod.add();
     assert_eq!(pod.add(), first);
@@ -296,14 +296,14 @@ fn del_needs_no_namespace(lab: &TestLab) {
         call(command, &pod.config()).unwrap();
         assert_eq!(pods_called(lab, name), 0);
         let next = Container::new(lab, NODE, &format!("after-{name}"));
-        assert_ne!(addresses(&next.add()), given, "an address rests before somebody else gets it");
+        assert_ne!(addresses(&next.add()), given, "the address is in its reuse delay");
         next.del();
     }
     let never = Container::new(lab, NODE, "never-added");
     never.del();
 }
 
-fn check_names_what_is_missing(lab: &TestLab) {
+fn check_reports_missing_state(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "checked");
     let result = pod.add();
     pod.check(&result).unwrap();
@@ -317,7 +317,7 @@ fn check_names_what_is_missing(lab: &TestLab) {
     assert!(details.contains(&address.to_string()), "{error}");
     assert!(!details.contains(&addresses(&result)[1].to_string()), "only what is missing: {error}");
 
-    // ADD again mends it.
+    // Repeating ADD repairs it.
     assert_eq!(pod.add(), result);
     pod.check(&result).unwrap();
     assert_reaches(lab, FAR_POD, address);
@@ -347,8 +347,8 @@ fn add_reports_an_address_that_receives_no_packets() {
     lab.finish();
 }
 
-fn any_interface_name_will_do(lab: &TestLab) {
-    // A point separates names in other spellings of sysctl keys; 15 bytes are the most.
+fn interface_names_are_validated(lab: &TestLab) {
+    // A dot is a separator in sysctl keys, and 15 bytes is the maximum length.
     for name in ["net0.7", "abcdefghijklmno"] {
         let pod = Container::new(lab, NODE, "named").with_interface(name);
         let result = pod.add();
@@ -371,7 +371,7 @@ fn any_interface_name_will_do(lab: &TestLab) {
     assert_eq!(pods_called(lab, "misnamed"), 0);
 }
 
-fn a_second_interface_leaves_the_default_route(lab: &TestLab) {
+fn second_interface_keeps_default_route(lab: &TestLab) {
     let first = Container::new(lab, NODE, "double");
     let given = first.add();
     let second = Container { ifname: "net1".to_owned(), ..first.clone() };
@@ -401,7 +401,7 @@ fn a_second_interface_leaves_the_default_route(lab: &TestLab) {
     first.del();
 }
 
-fn what_others_in_the_chain_did_is_passed_on(lab: &TestLab) {
+fn prev_result_is_passed_on(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "chained");
     let mut config = pod.config();
     let loopback = json!({ "name": "lo", "mac": "00:00:00:00:00:00", "sandbox": pod.netns() });
@@ -422,7 +422,7 @@ fn what_others_in_the_chain_did_is_passed_on(lab: &TestLab) {
     pod.del();
 }
 
-fn every_version_has_its_form(lab: &TestLab) {
+fn result_format_matches_cni_version(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "versions");
     for version in ["0.2.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"] {
         let mut config = pod.config();
@@ -440,7 +440,7 @@ fn every_version_has_its_form(lab: &TestLab) {
     assert_eq!(error["code"], 1, "{error}");
 }
 
-fn what_is_missing_is_named_at_once(lab: &TestLab) {
+fn missing_parameters_fail_fast(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "missing");
     let mut command = pod.command("ADD");
     for name in ["CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME"] {
@@ -458,12 +458,12 @@ fn what_is_missing_is_named_at_once(lab: &TestLab) {
     assert_eq!(pods_called(lab, "missing"), 0);
 }
 
-fn status_says_whether_add_would_work(lab: &TestLab) {
+fn status_reports_readiness(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "status");
     assert_eq!(pod.call("STATUS", &pod.config()).unwrap(), Value::Null);
 }
 
-fn a_list_for_another_network_does_not_share_this_one(lab: &TestLab) {
+fn conflist_for_another_network_is_rejected(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "other-list");
     let network = lab.admin(NODE).unwrap().status().unwrap().network;
     let mut config = pod.config();
@@ -476,7 +476,7 @@ fn a_list_for_another_network_does_not_share_this_one(lab: &TestLab) {
         assert!(text(&error).contains(&format!("\"network\": {network:?}")), "{error}");
     }
     assert!(!pod.has_interface("eth0"));
-    // It says that it means this one. GC of a list is about its own containers.
+    // This conflist selects the network explicitly. Its GC affects only its own containers.
     config["network"] = json!(network);
     assert_eq!(pod.call("STATUS", &config).unwrap(), Value::Null);
     pod.call("ADD", &config).unwrap();
@@ -487,12 +487,12 @@ fn a_list_for_another_network_does_not_share_this_one(lab: &TestLab) {
     assert_eq!(pods_called(lab, "other-list"), 1);
     pod.call("GC", &config).unwrap();
     assert_eq!(pods_called(lab, "other-list"), 0);
-    // For DEL, nothing has to be right.
+    // DEL succeeds even with an invalid configuration.
     config["network"] = json!("red");
     pod.call("DEL", &config).unwrap();
 }
 
-fn the_switch_keeps_its_mac_addresses(lab: &TestLab) {
+fn switch_mac_addresses_are_reserved(lab: &TestLab) {
     let pod = Container::new(lab, NODE, "impostor");
     for mac in [Mac::ROUTER, Mac::HOST] {
         let mut config = pod.config();
@@ -504,7 +504,7 @@ fn the_switch_keeps_its_mac_addresses(lab: &TestLab) {
     assert_eq!(pods_called(lab, "impostor"), 0);
 }
 
-fn an_address_is_taken_back_by_hand(lab: &TestLab) {
+fn address_is_released_manually(lab: &TestLab) {
     let release = |address: IpAddr, more: &[&str]| {
         let address = address.to_string();
         try_weft(lab, NODE, &[&["ipam", "release", &address], more].concat())
@@ -517,7 +517,7 @@ fn an_address_is_taken_back_by_hand(lab: &TestLab) {
     let taken_back = format!("released {held} from stuck/eth0\n");
     assert_eq!(release(held, &["--force"]), Ok(taken_back));
     assert!(!pod.has_interface("eth0"));
-    // It rests now, and then it is nobody's.
+    // The address enters its reuse delay, and a second release frees it.
     assert_eq!(release(held, &[]), Ok(format!("ended the reuse delay of {held}\n")));
     let error = release(held, &[]).unwrap_err();
     assert!(error.contains(&held.to_string()), "{error}");
@@ -528,7 +528,7 @@ fn an_address_is_taken_back_by_hand(lab: &TestLab) {
     assert_eq!(pods_called(lab, "stuck"), 0);
 }
 
-fn without_a_daemon_the_runtime_tries_again(lab: &mut TestLab) {
+fn calls_are_retryable_without_daemon(lab: &mut TestLab) {
     let pod = Container::new(lab, NODE, "patient");
     lab.stop(NODE).unwrap();
     for (verb, code) in [("ADD", 11), ("GC", 11), ("STATUS", 51)] {
@@ -540,7 +540,7 @@ fn without_a_daemon_the_runtime_tries_again(lab: &mut TestLab) {
         assert!(text(&error).contains("weftd.sock"), "{error}");
     }
     assert_eq!(version_without_input(&pod), json!("1.1.0"));
-    // No runtime is to take this node for ready.
+    // STATUS must report the node as not ready.
     let place = lab.dir().join("installed");
     let (bin, lists) = (place.join("bin"), place.join("net.d"));
     let places = ["--bin-dir", bin.to_str().unwrap(), "--conf-dir", lists.to_str().unwrap()];
@@ -556,7 +556,7 @@ fn without_a_daemon_the_runtime_tries_again(lab: &mut TestLab) {
     pod.del();
 }
 
-/// Asks for the version with an input that stays open and empty.
+/// Calls VERSION with stdin open and empty.
 fn version_without_input(pod: &Container) -> Value {
     let mut command = pod.command("VERSION");
     for name in ["CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME"] {
@@ -570,14 +570,14 @@ fn version_without_input(pod: &Container) -> Value {
     serde_json::from_slice::<Value>(&output.stdout).unwrap()["cniVersion"].clone()
 }
 
-/// How many interfaces of this container the daemon knows.
+/// Counts the daemon's attachments for this container.
 #[track_caller]
 fn pods_called(lab: &Lab, id: &str) -> usize {
     let pods = lab.admin(NODE).unwrap().pods().unwrap();
     pods.iter().filter(|pod| pod.container_id == id).count()
 }
 
-/// The first packet gets through: what was attached works from then on.
+/// Asserts that the very first packet after ADD is delivered.
 #[track_caller]
 fn assert_reaches(lab: &Lab, pod: &str, address: IpAddr) {
     let namespace = lab.namespace(pod).unwrap();
@@ -586,13 +586,13 @@ fn assert_reaches(lab: &Lab, pod: &str, address: IpAddr) {
     assert!(report.is_ok(), "{pod} to {address}: {report:?}");
 }
 
-/// What the command line prints.
+/// Runs the CLI and returns its output.
 #[track_caller]
 fn weft(lab: &Lab, node: &str, arguments: &[&str]) -> String {
     try_weft(lab, node, arguments).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// What the command line prints, or says when it fails.
+/// Runs the CLI and returns its output or error message.
 #[track_caller]
 fn try_weft(lab: &Lab, node: &str, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(lab.dir().join("bin/weft"));

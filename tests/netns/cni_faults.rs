@@ -1,11 +1,11 @@
-//! Daemon and plugin are killed at every step of ADD and DEL that writes anything, and after that nothing is
-//! leaked and nothing is lost.
+//! Crash tests that kill the daemon or plugin at each write of ADD and DEL, then check that nothing
+//! is leaked or lost.
 //!
-//! `strace` kills: it counts the system calls of a kind, and at the n-th sends SIGKILL. Which n there are shows
-//! itself: when the call comes through, they have all been tried. Of the daemon's, which has to start again each time,
-//! the first ones are tried, and then fewer and fewer; `WEFT_SOAK_SECONDS` has them all.
+//! `strace` sends SIGKILL at the n-th system call of a given type, and n grows until the operation
+//! completes. Daemon restarts are slow, so later steps are sampled with a growing stride unless
+//! `WEFT_SOAK_SECONDS` is set.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -22,13 +22,13 @@ use weft::lab::LabConfig;
 
 const NODE: &str = "n1";
 
-/// System calls by which something changes: files, devices, the kernel's network (netlink), answers. Each is counted by
-/// itself.
+/// System calls that modify files, devices or netlink state, or send a response. Each entry is
+/// counted separately.
 const WRITES: [&str; 9] = [
-    // A change of the allocations.
+    // Allocation updates.
     "pwrite64",
     "fdatasync",
-    // The same where the file has no room for it, which is seldom.
+    // The rare case in which an update does not fit in the file.
     "fsync,rename,unlink,unlinkat,mkdir",
     "openat",
     "ioctl",
@@ -38,15 +38,15 @@ const WRITES: [&str; 9] = [
     "writev",
 ];
 
-/// The plugin's steps: it asks the daemon, notes what it cannot ask, and answers.
+/// System calls with which the plugin contacts the daemon, records deferred requests and responds.
 const PLUGIN_STEPS: &str =
     "connect,write,writev,sendto,sendmsg,recvfrom,recvmsg,openat,fsync,rename,mkdir";
 
-/// More steps than a call has.
+/// Upper bound on the steps in one call.
 const STEPS_MAX: u32 = 200;
 
 #[test]
-fn a_daemon_that_is_killed_at_any_step_leaks_and_loses_nothing() {
+fn killed_daemon_leaks_and_loses_nothing() {
     require_labs();
     require_programs(&[("strace", "strace"), NFT]);
     let is_whole = std::env::var_os("WEFT_SOAK_SECONDS").is_some();
@@ -59,11 +59,11 @@ fn a_daemon_that_is_killed_at_any_step_leaks_and_loses_nothing() {
             while is_killed_at(&mut lab, verb, writes, step, (&bystander, &kept)) {
                 kills += 1;
                 step += if is_whole { 1 } else { 1 + step / 2 };
-                assert!(step < STEPS_MAX, "{verb} has no end");
+                assert!(step < STEPS_MAX, "{verb} never completes");
             }
             eprintln!("{verb}: killed at {kills} of the calls of {writes}");
             let is_sure = ["pwrite64", "fdatasync"].contains(&writes);
-            assert!(kills > 0 || !is_sure, "{verb} writes down what it does");
+            assert!(kills > 0 || !is_sure, "{verb} persists its changes");
         }
     }
     bystander.check(&kept).unwrap();
@@ -71,7 +71,8 @@ fn a_daemon_that_is_killed_at_any_step_leaks_and_loses_nothing() {
     lab.finish();
 }
 
-/// Kills the daemon, or the `nft` that it runs, at the so-manieth call of a kind. Whether there was one.
+/// Kills the daemon, or its `nft` child, at the n-th matching system call. Returns whether that
+/// call was reached.
 #[track_caller]
 fn is_killed_at(
     lab: &mut TestLab,
@@ -84,7 +85,7 @@ fn is_killed_at(
     let (first, _) = writes.split_once(',').unwrap_or((writes, ""));
     let victim = Container::new(lab, NODE, &format!("{}-{first}-{step}", verb.to_lowercase()));
     let mut config = victim.config();
-    // Always the same port: nobody has it any more.
+    // Reuse the same port to verify that it was released.
     config["runtimeConfig"] = json!({
         "portMappings": [{ "hostPort": 8080, "containerPort": 80, "protocol": "tcp" }],
         "bandwidth": { "ingressRate": 10_000_000, "egressRate": 10_000_000 },
@@ -96,10 +97,10 @@ fn is_killed_at(
     let killer = Killer::attach(daemon.pid, writes, step, lab.dir().join("strace"));
     let answer = victim.call(verb, &config);
     let was_killed = killer.end();
-    // It may also have been at something else that this step was reached.
+    // An unrelated system call may also have reached this step.
     let survived = lab.admin(NODE).unwrap().status().is_ok();
     if verb == "DEL" {
-        // Either it was done, or it is noted: the runtime is never asked to remember it.
+        // The request is either completed or recorded, so the runtime never has to retry it.
         assert_eq!(answer, Ok(Value::Null), "{what}");
     } else if let Err(error) = answer {
         assert_eq!(error["code"], 11, "{what}: {error}");
@@ -115,13 +116,13 @@ fn is_killed_at(
     }
     collect(bystander, &[bystander]);
     assert_only(lab, bystander, kept, &what);
-    assert!(!victim.has_interface("eth0"), "{what}: the interface is left");
+    assert!(!victim.has_interface("eth0"), "{what}: the interface leaked");
     victim.remove();
     was_killed
 }
 
 #[test]
-fn a_plugin_that_is_killed_at_any_step_leaks_and_loses_nothing() {
+fn killed_plugin_leaks_and_loses_nothing() {
     require_labs();
     require_programs(&[("strace", "strace")]);
     let mut lab = TestLab::up(one_node("killed"));
@@ -131,7 +132,7 @@ fn a_plugin_that_is_killed_at_any_step_leaks_and_loses_nothing() {
         let mut steps = 0;
         loop {
             steps += 1;
-            assert!(steps < STEPS_MAX, "{verb} has no end");
+            assert!(steps < STEPS_MAX, "{verb} never completes");
             let victim =
                 Container::new(&lab, NODE, &format!("plugin-{daemon_runs}-{verb}-{steps}"));
             if verb == "DEL" {
@@ -154,7 +155,7 @@ fn a_plugin_that_is_killed_at_any_step_leaks_and_loses_nothing() {
             collect(&bystander, &[&bystander]);
             let what = format!("{verb} of a plugin that is killed at step {steps}");
             assert_only(&lab, &bystander, &kept, &what);
-            assert!(!victim.has_interface("eth0"), "{what}: the interface is left");
+            assert!(!victim.has_interface("eth0"), "{what}: the interface leaked");
             victim.remove();
             if came_through {
                 break;
@@ -167,7 +168,7 @@ fn a_plugin_that_is_killed_at_any_step_leaks_and_loses_nothing() {
     lab.finish();
 }
 
-/// GC, with these still in use.
+/// Runs GC with these attachments marked valid.
 #[track_caller]
 fn collect(caller: &Container, valid: &[&Container]) {
     let mut config = caller.config();
@@ -176,7 +177,7 @@ fn collect(caller: &Container, valid: &[&Container]) {
     assert_eq!(caller.call("GC", &config), Ok(Value::Null));
 }
 
-/// The bystander has what it was given, and nobody else has anything.
+/// Asserts that the bystander keeps its allocation and that no others exist.
 #[track_caller]
 fn assert_only(lab: &TestLab, bystander: &Container, kept: &Value, what: &str) {
     let expected: BTreeSet<IpAddr> = addresses(kept).into_iter().collect();
@@ -201,7 +202,7 @@ fn killing(calls: &str, step: u32, log: &Path) -> Vec<String> {
         .collect()
 }
 
-/// An strace that waits for a step of a process.
+/// An strace process that waits for a given system call.
 struct Killer {
     strace: Child,
     log: PathBuf,
@@ -217,16 +218,16 @@ impl Killer {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut strace = command.spawn().unwrap();
         let mut lines = BufReader::new(strace.stderr.take().unwrap()).lines();
-        let first = lines.next().expect("strace says that it is there").unwrap();
+        let first = lines.next().expect("strace reports that it attached").unwrap();
         assert!(first.contains("attached"), "{first}");
-        // It says more when threads come and go.
+        // strace also logs thread creation and exit.
         std::thread::spawn(move || lines.for_each(drop));
         Self { strace, log }
     }
 
-    /// Whether it has killed anybody.
+    /// Whether strace killed a process.
     fn end(mut self) -> bool {
-        // Whom it has attached to lives on without it. It may have ended by itself, when there is nobody any more.
+        // The tracee survives strace, which may already have exited if no tracee is left.
         self.strace.kill().unwrap();
         self.strace.wait().unwrap();
         fs::read_to_string(&self.log).unwrap().contains("killed by SIGKILL")

@@ -1,14 +1,14 @@
-//! Random ADD, DEL, CHECK, GC, kill, restart and reboot against a model that is too simple to be wrong: no address is
-//! held twice, none is lost, none is given to somebody else before it has rested, and a host port has one holder.
+//! Model-based test with random ADD, DEL, CHECK, GC, kill, restart and reboot steps. No address may
+//! be allocated twice, leaked or reused before its reuse delay, and each host port has one owner.
 //!
-//! The daemon is the real one, and so is the plugin, but for its process. Half of the containers get interfaces, the
-//! others only addresses, as from an IPAM plugin. `WEFT_SOAK_SECONDS` gives it its full length:
+//! The test uses the real daemon and runs the plugin in-process. Half of the containers get
+//! interfaces; the rest use IPAM only. Set `WEFT_SOAK_SECONDS` for the full run:
 //!
 //! ```console
 //! # WEFT_SOAK_SECONDS=60 cargo test --test netns cni_model -- --nocapture
 //! ```
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,13 +32,13 @@ const CONTAINERS: usize = 12;
 /// A /28 without the network's, the node's and the broadcast address.
 const ADDRESSES: usize = 13;
 const REUSE_DELAY: Duration = Duration::from_secs(2);
-/// The daemon counts whole seconds.
+/// The daemon's clock has a resolution of one second.
 const RESOLUTION: Duration = Duration::from_secs(1);
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[test]
-fn ten_thousand_steps_hold_no_address_twice_and_lose_none() {
+fn random_operations_never_duplicate_or_leak_addresses() {
     require_labs();
     // A private mount namespace, in which the test can replace the boot ID.
     sandbox::enter_own().unwrap();
@@ -52,7 +52,7 @@ fn ten_thousand_steps_hold_no_address_twice_and_lose_none() {
         }
     }
     world.start();
-    world.wait_for_a_rested_address();
+    world.wait_for_reuse_delay();
     world.compare("at the end");
     eprintln!("{steps} steps: {:?}", world.done);
     for what in ["given when rested", "given early"] {
@@ -70,13 +70,13 @@ struct World {
     held: BTreeMap<usize, Vec<IpAddr>>,
     /// Results of ADD, for CHECK.
     results: BTreeMap<usize, Value>,
-    /// Who had an address last, and between which two moments it was given back.
+    /// Each address's previous owner and the interval in which it was released.
     released: BTreeMap<IpAddr, (usize, [Instant; 2])>,
-    /// When the step began that is being made.
+    /// Start time of the current step.
     began: Instant,
-    /// Deleted while no daemon ran.
+    /// Containers deleted while the daemon was down.
     noted: BTreeSet<usize>,
-    /// What the daemon has counted since it started.
+    /// Expected count since the daemon last started.
     shortened: u64,
     boots: u32,
     done: BTreeMap<&'static str, u32>,
@@ -89,7 +89,7 @@ impl World {
         let mounted = Command::new("mount").arg("--bind").arg(&boot_file).arg(BOOT_ID).status();
         assert!(mounted.unwrap().success());
         let extra = format!("[ipam]\nreuse_delay_s = {}\n", REUSE_DELAY.as_secs());
-        // Little more than the containers, so that addresses come round while they rest.
+        // Use few spare addresses, so that some are needed during their reuse delay.
         let lease = Some("ranges = [\"10.244.0.0/16\"]\nprefix_len_v4 = 28".to_owned());
         let config = LabConfig {
             nodes: 1,
@@ -99,7 +99,8 @@ impl World {
             extra,
             ..LabConfig::new("model")
         };
-        // In memory: it is processes that are killed, and a disk takes most of the time to sync.
+        // Keep state in memory: only processes are killed, and disk syncs would dominate the run
+        // time.
         let memory = Path::new("/dev/shm");
         let place = if memory.is_dir() { memory } else { Path::new("/tmp") };
         let lab = TestLab::up_in(place, config);
@@ -159,7 +160,7 @@ impl World {
         let result = outcome.output.unwrap();
         let given: Vec<IpAddr> = addresses(&result);
         if let Some(known) = self.held.get(&who) {
-            assert_eq!(given, *known, "the same answer again");
+            assert_eq!(given, *known, "ADD is idempotent");
             return;
         }
         let others = self.held.iter().find(|(_, held)| held.iter().any(|ip| given.contains(ip)));
@@ -170,17 +171,17 @@ impl World {
         self.results.insert(who, result);
     }
 
-    /// Nobody gets an address that has not rested, unless there is no other.
+    /// Checks that an address in its reuse delay is allocated only when no other is free.
     fn has_rested(&mut self, address: IpAddr) {
         let Some((former, [after, _])) = self.released.get(&address) else { return };
         let shortened = self.lab.admin(NODE).unwrap().ipam().unwrap().shortened;
         if shortened == self.shortened {
             let rested = after.elapsed() + RESOLUTION;
-            assert!(rested >= REUSE_DELAY, "{address} was {former}'s, and rested {rested:?}");
+            assert!(rested >= REUSE_DELAY, "{address} of {former} was reused after {rested:?}");
             return self.count("given when rested");
         }
         self.shortened = shortened;
-        // Once is enough, and reading all metrics takes its time.
+        // Check only once, because reading the metrics is slow.
         if !self.done.contains_key("given early") {
             let (_, _, metrics) = ports::get(&self.lab, NODE, "/metrics");
             let series = format!("\nweft_ipam_reuse_delay_shortened_total {shortened}\n");
@@ -190,17 +191,21 @@ impl World {
         let free = self.released.iter().filter(|(address, _)| !held.contains(address));
         let rests = |before: &Instant| self.began.saturating_duration_since(*before) < REUSE_DELAY;
         let resting = free.filter(|(_, (_, [_, before]))| rests(before)).count();
-        assert_eq!(held.len() + resting, ADDRESSES, "{address} did not rest, and others were free");
+        assert_eq!(
+            held.len() + resting,
+            ADDRESSES,
+            "{address} was reused early while others were free"
+        );
         self.count("given early");
     }
 
-    /// There may have been none before on a fast machine, where all come round too soon.
-    fn wait_for_a_rested_address(&mut self) {
+    /// Forces one reuse after the full delay, which a fast machine may otherwise never reach.
+    fn wait_for_reuse_delay(&mut self) {
         let who = 1;
         self.began = Instant::now();
         self.del(who);
         let admin = self.lab.admin(NODE).unwrap();
-        eventually("an address has rested", || {
+        eventually("a reuse delay has ended", || {
             let report = admin.ipam().unwrap();
             report.held.len() + report.resting.len() < ADDRESSES
         });
@@ -265,7 +270,7 @@ impl World {
         }
     }
 
-    /// All namespaces are gone, and so is what was in /run.
+    /// Simulates a reboot, which removes all namespaces and the contents of /run.
     fn reboot(&mut self) {
         self.count("reboot");
         self.kill();
@@ -290,7 +295,7 @@ impl World {
         }
     }
 
-    /// What the daemon knows is what the model says.
+    /// Compares the daemon's state with the model.
     fn compare(&mut self, when: &str) {
         if !self.is_up {
             return;
@@ -351,7 +356,7 @@ impl World {
     }
 }
 
-/// The port of the node that a container asks for; some ask for the same. Those that only get addresses have none.
+/// The host port that a container requests. Some collide, and IPAM-only containers have none.
 fn host_port(who: usize) -> Option<usize> {
     who.is_multiple_of(2).then_some(8000 + who / 4)
 }

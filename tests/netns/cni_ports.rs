@@ -1,7 +1,7 @@
-//! Ports of a node that lead to its containers (capability `portMappings`): for every kind of client, across restarts,
-//! and given to one at a time.
+//! Host ports (the `portMappings` capability): reachability from all client types, restarts and
+//! exclusive ownership.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -26,7 +26,7 @@ const V6: &str = "fd00:77::1";
 /// Where all containers listen.
 const PORT: u16 = 80;
 
-/// Who is outside of the node, who is on it, and the node.
+/// Clients: off the node, on the node, and the node itself.
 const CLIENTS: [&str; 5] = [WORLD, "n2", "n2-p1", "n1-p1", NODE];
 
 const SERVICE: &str = "\
@@ -41,7 +41,7 @@ spec:
 ";
 
 #[test]
-fn host_ports_lead_to_the_container_from_everywhere() {
+fn host_ports_are_reachable_from_all_clients() {
     require_labs();
     require_programs(&[NFT]);
     let mut lab = lab("hostports", 2);
@@ -52,16 +52,16 @@ fn host_ports_lead_to_the_container_from_everywhere() {
         { "hostPort": 8080, "containerPort": 80, "protocol": "UDP" },
         { "hostPort": 8081, "containerPort": 80, "protocol": "tcp", "hostIP": V4 },
         { "hostPort": 8082, "containerPort": 80, "protocol": "tcp", "hostIP": "::" },
-        // Only told of.
+        // Informational: host port 0 is not published.
         { "hostPort": 0, "containerPort": 9090, "protocol": "tcp" }
     ]);
     let result = with_ports(&pod, &ports).unwrap();
     all_clients_reach(&lab, "at first");
-    the_client_is_seen(&lab);
-    other_places_stay_as_they_are(&lab);
-    they_are_listed(&lab);
-    check_notices_what_is_missing(&lab, &pod, &ports, &result);
-    what_is_somebody_elses_is_refused(&lab);
+    client_address_is_preserved(&lab);
+    other_ports_and_nodes_are_unaffected(&lab);
+    host_ports_are_listed(&lab);
+    check_detects_missing_mappings(&lab, &pod, &ports, &result);
+    conflicting_mappings_are_rejected(&lab);
 
     lab.stop(NODE).unwrap();
     lab.start(NODE).unwrap();
@@ -71,18 +71,18 @@ fn host_ports_lead_to_the_container_from_everywhere() {
         lab.kill(NODE).unwrap();
         lab.start(NODE).unwrap();
     });
-    assert_eq!(refused, 0, "who connects meanwhile waits");
+    assert_eq!(refused, 0, "no connection is refused during the restart");
     all_clients_reach(&lab, "after the daemon was killed");
     let mut config = config(&pod, &ports);
     config["prevResult"] = result.clone();
     pod.call("CHECK", &config).unwrap();
 
-    // Repeating ADD with others changes them under the running container.
+    // Repeating ADD with different mappings updates the running container.
     let other = json!([{ "hostPort": 8090, "containerPort": 80 }]);
     assert_eq!(with_ports(&pod, &other).unwrap(), result);
     let world = lab.namespace(WORLD).unwrap();
     assert_eq!(server(tcp(&world, at(V4, 8090))), "published");
-    refused_at_once("a port of before", || tcp(&world, at(V4, 8080)));
+    refused_at_once("a removed port", || tcp(&world, at(V4, 8080)));
     pod.del();
     for client in CLIENTS {
         let namespace = lab.namespace(client).unwrap();
@@ -91,9 +91,10 @@ fn host_ports_lead_to_the_container_from_everywhere() {
     lab.finish();
 }
 
-/// As the conformance tests of Kubernetes have it: one number, three pods of a node, told apart by `hostIP` and protocol.
+/// Mirrors the Kubernetes conformance test: three pods on a node share a port number and differ by
+/// `hostIP` and protocol.
 #[test]
-fn one_host_port_is_three_pods_by_address_and_protocol() {
+fn host_port_is_shared_by_address_and_protocol() {
     require_labs();
     require_programs(&[NFT]);
     let lab = lab("threeports", 2);
@@ -111,7 +112,8 @@ fn one_host_port_is_three_pods_by_address_and_protocol() {
         with_ports(&pod, &port).unwrap();
         pods.push(pod);
     }
-    // From the node's address, as the test asks, and from wherever the kernel takes it.
+    // Connect from the node's address, as the conformance test does, and from a kernel-selected
+    // one.
     for (loopback, source, name) in [("127.0.0.1", V4, "pod1"), ("::1", V6, "pod4")] {
         let to = at(loopback, 54323);
         let answer = read_answer(connect_from(&node, at(source, 0), to).unwrap());
@@ -120,7 +122,7 @@ fn one_host_port_is_three_pods_by_address_and_protocol() {
     }
     assert_eq!(server(tcp(&node, at(V4, 54323))), "pod2");
     assert_eq!(server(udp(&node, at(V4, 54323))), "pod3");
-    // Who is not on the node never meets what is at its loopback address.
+    // A loopback mapping is unreachable from off the node.
     for client in [WORLD, "n2", "n2-p1", "n1-p1"] {
         let namespace = lab.namespace(client).unwrap();
         assert_eq!(server(tcp(&namespace, at(V4, 54323))), "pod2", "{client}");
@@ -149,7 +151,7 @@ fn read_answer(stream: TcpStream) -> Answer {
 }
 
 #[test]
-fn a_host_port_has_one_holder_at_a_time() {
+fn host_port_has_one_owner() {
     require_labs();
     require_programs(&[NFT]);
     let mut lab = lab("oneholder", 1);
@@ -171,14 +173,14 @@ fn a_host_port_has_one_holder_at_a_time() {
     };
     all_hear("first");
 
-    // DEL frees it, and clients that go on from the same port are heard by the next.
+    // DEL frees the port, and clients that keep their source port reach the next owner.
     first.del();
     let second = Container::new(&lab, NODE, "second");
     serve_in(&second.namespace, "second", PORT);
     with_ports(&second, &ports).unwrap();
     all_hear("second");
 
-    // The same without a pause: the old container is there and has its address, but not the port.
+    // Immediate transfer: the old container keeps its address but loses the port.
     with_ports(&second, &json!([])).unwrap();
     first.namespace.remove().unwrap();
     let third = Container::new(&lab, NODE, "third");
@@ -199,14 +201,14 @@ fn a_host_port_has_one_holder_at_a_time() {
     as_pod(&fourth, "db", &ports).unwrap();
     all_hear("fourth");
 
-    // A container that is gone without DEL holds nothing.
+    // A container that disappeared without DEL does not block the port.
     fourth.namespace.remove().unwrap();
     let fifth = Container::new(&lab, NODE, "fifth");
     serve_in(&fifth.namespace, "fifth", PORT);
     as_pod(&fifth, "db", &ports).unwrap();
     all_hear("fifth");
 
-    // A new sandbox of the same pod, before the old one was taken away; and that DEL does no harm to the new one.
+    // A pod's new sandbox is added before the old one is deleted. The late DEL must not affect it.
     let sixth = Container::new(&lab, NODE, "sixth");
     serve_in(&sixth.namespace, "sixth", PORT);
     let error = as_pod(&sixth, "other", &ports).unwrap_err();
@@ -220,12 +222,12 @@ fn a_host_port_has_one_holder_at_a_time() {
     lab.start(NODE).unwrap();
     all_hear("sixth");
 
-    // The namespace goes while no daemon runs.
+    // The namespace is removed while the daemon is down.
     lab.stop(NODE).unwrap();
     sixth.namespace.remove().unwrap();
     lab.start(NODE).unwrap();
     let world = lab.namespace(WORLD).unwrap();
-    eventually("nobody has it", || {
+    eventually("the port is released", || {
         tcp(&world, at(V4, 53)).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     });
     lab.finish();
@@ -259,7 +261,7 @@ fn all_clients_reach(lab: &TestLab, when: &str) {
     }
 }
 
-fn the_client_is_seen(lab: &TestLab) {
+fn client_address_is_preserved(lab: &TestLab) {
     let world = lab.namespace(WORLD).unwrap();
     for (address, family) in [(V4, Family::V4), (V6, Family::V6)] {
         assert_eq!(tcp(&world, at(address, 8080)).unwrap().seen, Plan::world(family).ip());
@@ -270,7 +272,7 @@ fn the_client_is_seen(lab: &TestLab) {
 }
 
 /// The node's other ports, and other nodes.
-fn other_places_stay_as_they_are(lab: &TestLab) {
+fn other_ports_and_nodes_are_unaffected(lab: &TestLab) {
     serve(lab, NODE, 8089);
     for client in CLIENTS {
         let namespace = lab.namespace(client).unwrap();
@@ -286,10 +288,10 @@ fn other_places_stay_as_they_are(lab: &TestLab) {
         let stream = connect_from(&node, at("127.0.0.1", port), at("127.0.0.1", 8089)).unwrap();
         read_answer(stream)
     };
-    assert_eq!(from(8080).server, NODE, "a client whose own port is a pod's");
+    assert_eq!(from(8080).server, NODE, "the client's source port equals a host port");
 }
 
-fn they_are_listed(lab: &TestLab) {
+fn host_ports_are_listed(lab: &TestLab) {
     let pods = lab.admin(NODE).unwrap().pods().unwrap();
     let pod = pods.iter().find(|pod| pod.container_id == "published").unwrap();
     assert_eq!(pod.host_ports.len(), 4, "{pod:?}");
@@ -302,7 +304,7 @@ fn they_are_listed(lab: &TestLab) {
     assert!(shown.contains(expected), "{shown}");
 }
 
-fn check_notices_what_is_missing(lab: &TestLab, pod: &Container, ports: &Value, result: &Value) {
+fn check_detects_missing_mappings(lab: &TestLab, pod: &Container, ports: &Value, result: &Value) {
     let check = |ports: &Value| {
         let mut config = config(pod, ports);
         config["prevResult"] = result.clone();
@@ -327,7 +329,7 @@ fn check_notices_what_is_missing(lab: &TestLab, pod: &Container, ports: &Value, 
     assert_eq!(server(tcp(&world, at(V4, 8080))), "published");
 }
 
-fn what_is_somebody_elses_is_refused(lab: &TestLab) {
+fn conflicting_mappings_are_rejected(lab: &TestLab) {
     fs::write(lab.manifests().join("service.yaml"), SERVICE).unwrap();
     let admin = lab.admin(NODE).unwrap();
     eventually("the Service is known", || admin.services().is_ok_and(|all| !all.is_empty()));
@@ -369,9 +371,9 @@ fn what_is_somebody_elses_is_refused(lab: &TestLab) {
     let same =
         json!([{ "hostPort": 9, "containerPort": 80 }, { "hostPort": 9, "containerPort": 81 }]);
     assert_eq!(with_ports(&pod, &same).unwrap_err()["code"], 104);
-    assert_eq!(free(admin.ipam().unwrap()), before, "no address was spent on that");
+    assert_eq!(free(admin.ipam().unwrap()), before, "no address was allocated");
 
-    // What is nobody's: the same number by another protocol, at another address.
+    // The same number is still available with another protocol or address.
     run(&lab.namespace(NODE).unwrap(), "ip address add 192.168.77.101/24 dev eth0");
     let ports = json!([
         { "hostPort": 30080, "containerPort": 80, "protocol": "udp" },
@@ -419,7 +421,7 @@ fn at(address: &str, port: u16) -> SocketAddr {
     SocketAddr::new(address, port)
 }
 
-/// Nodes with two families, each of which is told of in a Node object, so that host ports are at both.
+/// Creates dual-stack nodes whose Node objects list both addresses, so host ports use both.
 fn lab(name: &str, nodes: u8) -> TestLab {
     let lease = "ranges = [\"10.244.0.0/16\", \"fd00:10:244::/56\"]\nclaim_wait_ms = 300\nclaim_confirm_ms = 300";
     let extra = "[services]\nranges = [\"10.96.0.0/16\"]\n";
@@ -447,7 +449,7 @@ fn lab(name: &str, nodes: u8) -> TestLab {
     lab
 }
 
-/// How many connections to the host port were refused while `restart` went on.
+/// Counts the connections to the host port that were refused during `restart`.
 fn refused_while(client: &Namespace, restart: impl FnOnce()) -> usize {
     let server = SocketAddr::new(V4.parse().unwrap(), 8080);
     let is_over = AtomicBool::new(false);

@@ -1,7 +1,6 @@
-//! Two machines that were given one address on a real link, where only one of them gets what is sent to it; and
-//! two with one identity.
+//! Nodes with a duplicate underlay address (only one receives the traffic) or a duplicate node ID.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -21,13 +20,13 @@ const SEED: &str = "n1";
 const FIRST: &str = "n2";
 
 #[test]
-fn two_nodes_with_one_underlay_address_do_not_go_unnoticed() {
+fn duplicate_underlay_address_is_detected() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("twins") };
     let mut lab = TestLab::up(config);
     lab.wait_for_map(&[SEED, FIRST], Duration::from_secs(20)).unwrap();
     let second = lab.add_idle_node().unwrap();
-    // Its file and its identity.
+    // Configuration file and node ID.
     lab.start(&second).unwrap();
     lab.stop(&second).unwrap();
 
@@ -38,9 +37,9 @@ fn two_nodes_with_one_underlay_address_do_not_go_unnoticed() {
     let twin = daemon::start(&lab, &second, &[], |text| {
         text.replace(&format!("address = \"{own}\""), &format!("address = \"{taken}\""))
     });
-    // Whichever the network sends the answers to: the other one hears nobody. If it changes its mind, all hear
-    // of both and name the two.
-    eventually("one of the two notices", || {
+    // The node that gets no replies reports isolation. If the network switches between the two, all
+    // nodes see both and report the conflict.
+    eventually("one of the two reports a problem", || {
         [FIRST, &second].iter().any(|node| is_amiss(&lab, node).unwrap_or(false))
     });
 
@@ -48,7 +47,7 @@ fn two_nodes_with_one_underlay_address_do_not_go_unnoticed() {
     readdress(&namespace, taken, own);
     lab.start(&second).unwrap();
     for node in [SEED, FIRST, second.as_str()] {
-        let what = format!("{node} sees that it is solved");
+        let what = format!("{node} clears the conflict");
         eventually(&what, || is_amiss(&lab, node) == Some(false));
     }
     lab.wait_for_map(&[SEED, FIRST, &second], Duration::from_secs(20)).unwrap();
@@ -56,7 +55,7 @@ fn two_nodes_with_one_underlay_address_do_not_go_unnoticed() {
 }
 
 #[test]
-fn pods_of_a_node_that_stands_down_for_its_twin_are_cut_off_until_it_has_an_id_of_its_own() {
+fn duplicate_id_isolates_pods_until_resolved() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("clones") };
     let mut lab = TestLab::up(config);
@@ -67,20 +66,20 @@ fn pods_of_a_node_that_stands_down_for_its_twin_are_cut_off_until_it_has_an_id_o
     let (theirs, own) = (id(first), id(clone));
     fs::copy(&theirs, &own).unwrap();
     lab.launch(clone).unwrap();
-    eventually("the one with the higher address stands down, and its pod is cut off", || {
+    eventually("the node with the higher address suspends and its pod is unreachable", || {
         lab.admin(clone).unwrap().status().is_ok_and(|status| {
             let mut texts = status.problems.iter().map(|problem| problem.text.as_str());
             status.lease_state == LeasePhase::Suspended
                 && texts.any(|text| text.contains("lab/n3-p1") && text.contains("is cut off"))
         })
     });
-    eventually("the other one names it, too, and goes on", || {
+    eventually("the other node reports the conflict and stays active", || {
         is_amiss(&lab, first) == Some(true)
             && lab.admin(first).unwrap().status().unwrap().lease_state == LeasePhase::Held
     });
-    // A third node may lose sight of it for a moment, when it hears of the two.
+    // A third node may briefly drop the surviving node when it learns of the conflict.
     let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
-    eventually("its pod is reached", || {
+    eventually("the active node's pod is reachable", || {
         Ping::new(there.addresses[0]).run(&here.namespace).unwrap().is_ok()
     });
 
@@ -88,7 +87,7 @@ fn pods_of_a_node_that_stands_down_for_its_twin_are_cut_off_until_it_has_an_id_o
     fs::remove_file(&own).unwrap();
     lab.start(clone).unwrap();
     lab.wait_for_map(&[SEED, first, clone], Duration::from_secs(20)).unwrap();
-    eventually("its pod is cut off no more", || {
+    eventually("the isolated pod is reachable again", || {
         let status = lab.admin(clone).unwrap().status().unwrap();
         !status.problems.iter().any(|problem| problem.topic == ProblemTopic::Pod)
     });
@@ -96,14 +95,14 @@ fn pods_of_a_node_that_stands_down_for_its_twin_are_cut_off_until_it_has_an_id_o
     lab.finish();
 }
 
-/// Whether the node has trouble with other nodes; `None` when it does not answer.
+/// Whether the node reports a peer problem; `None` if it does not respond.
 fn is_amiss(lab: &TestLab, node: &str) -> Option<bool> {
     let problems = lab.admin(node).unwrap().status().ok()?.problems;
     let mut topics = problems.iter().map(|problem| &problem.topic);
     Some(topics.any(|topic| matches!(topic, ProblemTopic::Conflict | ProblemTopic::Gossip)))
 }
 
-/// Also makes it forget its neighbors.
+/// Also flushes the neighbor cache.
 fn readdress(namespace: &Namespace, old: IpAddr, new: IpAddr) {
     let mut netlink = Netlink::open_in(namespace.path()).unwrap();
     let index = netlink.link("eth0").unwrap().index;

@@ -1,11 +1,9 @@
-//! A lab whose nodes get their objects from a directory, or from an API server with the same objects: tests of what
-//! they are used for are the same with both.
+//! Lab fixture that runs the same test against a manifest directory or an API server.
 //!
-//! Whoever declares objects writes manifests in any case. For nodes of a Kubernetes cluster a stand-in reads them, and
-//! does with them what a control plane and the kubelets do: Services get their addresses and ports, Pods and Nodes
-//! have objects, and an API server tells all that.
+//! Tests always write manifests. In API server mode, a mock control plane reads them, allocates
+//! Service addresses and ports, creates Pod and Node objects, and serves the result.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -28,10 +26,10 @@ use weft::lab::{LabConfig, UNDERLAY, socket};
 use crate::apiserver::{ApiServer, Store};
 use crate::common::TestLab;
 
-/// Where the server is: on the router between the nodes.
+/// The API server's address, on the router between the nodes.
 const SERVER: &str = "192.168.77.254:6443";
 
-/// How often the directory is looked at.
+/// Poll interval for the manifest directory.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Where a lab's nodes get their objects from.
@@ -43,14 +41,14 @@ pub(crate) enum Source {
     Kubernetes,
 }
 
-/// A lab with such a source.
+/// A lab with a given object source.
 pub(crate) struct SourcedLab {
     lab: TestLab,
     plane: Option<ControlPlane>,
 }
 
 impl SourcedLab {
-    /// Makes the lab, and waits until its nodes know each other.
+    /// Creates the lab and waits for membership to converge.
     #[track_caller]
     pub(crate) fn up(source: Source, config: LabConfig) -> Self {
         if source == Source::Manifests {
@@ -109,7 +107,7 @@ impl DerefMut for SourcedLab {
     }
 }
 
-/// The stand-in.
+/// The mock control plane.
 struct ControlPlane {
     server: ApiServer,
     stop: Sender<()>,
@@ -151,7 +149,7 @@ impl ControlPlane {
 
     #[track_caller]
     fn stop(self) {
-        // It has ended already when it has panicked.
+        // The thread has already exited if it panicked.
         let _ = self.stop.send(());
         self.working.join().unwrap();
     }
@@ -163,7 +161,7 @@ struct Work {
     store: Store,
     manifests: PathBuf,
     nodes: Vec<String>,
-    /// Of the daemon that is asked for the pods.
+    /// Socket of the daemon that is queried for pods.
     socket: PathBuf,
     allocation: ServiceConfig,
     pods: Vec<MapPod>,
@@ -171,13 +169,13 @@ struct Work {
 }
 
 impl Work {
-    /// Looks at what is declared and which pods there are, and tells what is different.
+    /// Publishes changes in the manifests and pods to the API server.
     fn turn(&mut self) {
-        // While no daemon runs there, the pods are those of before.
+        // Keep the previous pods while the daemon is down.
         if let Ok(pods) = Admin::new(&self.socket).map_pods() {
             self.pods = pods;
         }
-        // A file may be half written just now.
+        // The file may be partially written.
         let Some(objects) = self.objects() else { return };
         for (key, object) in &objects {
             if self.told.get(key) == Some(object) {
@@ -185,7 +183,7 @@ impl Work {
             }
             let (plural, namespace, name) = key;
             let mut object = object.clone();
-            // What others have written there stays.
+            // Preserve fields that other clients wrote.
             if let Some(known) = self.store.get(plural, namespace, name)
                 && plural == "services"
             {
@@ -236,7 +234,7 @@ impl Work {
         let files = fs::read_dir(&self.manifests).ok()?.flatten().map(|entry| entry.path());
         for file in files.filter(|file| file.extension().is_some_and(|it| it == "yaml")) {
             let text = fs::read_to_string(file).ok()?;
-            // A directory's reader takes `y` for a text, too.
+            // Like the directory source, treat `y` as a string.
             let options = || serde_saphyr::options! { strict_booleans: true };
             let documents = text.split("---\n").filter(|text| !text.trim().is_empty());
             for document in documents {
@@ -268,7 +266,7 @@ impl Work {
     }
 }
 
-/// A pod's object when its kubelet has started it.
+/// Returns the Pod object of a running pod.
 fn run(mut object: Value, pod: &MapPod) -> Value {
     let addresses: Vec<Value> =
         pod.addresses.iter().map(|address| json!({"ip": address.to_string()})).collect();
@@ -280,7 +278,8 @@ fn run(mut object: Value, pod: &MapPod) -> Value {
     object
 }
 
-/// A Service's object when the API server has given it what it needs. `None` while its manifest is not whole.
+/// Returns the Service with server-allocated fields filled in, or `None` if its manifest is
+/// incomplete.
 fn allocated(mut object: Value, state: &ClusterState) -> Option<Value> {
     let text = |field: &str| object["metadata"][field].as_str().map(str::to_owned);
     let view: &ServiceView = state.service(&text("namespace")?, &text("name")?)?;

@@ -1,6 +1,6 @@
-//! Names as pods see them: `dig` and the C library in pods, a name server in the world outside.
+//! DNS resolution from pods with `dig` and libc, including an upstream resolver.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -21,10 +21,10 @@ use weft::lab::{Lab, LabConfig};
 
 const PROGRAMS: [(&str, &str); 2] = [("dig", "bind9-dnsutils"), ("getent", "libc-bin")];
 
-/// Where pods find their name server.
+/// The cluster DNS address.
 const SERVER: &str = "10.96.0.10";
 
-/// The world outside has a name server of its own.
+/// DNS configuration with an external upstream resolver.
 const DNS: &str = "
 [dns]
 upstreams = [\"203.0.113.10:5353\"]
@@ -52,12 +52,12 @@ spec: {clusterIP: None, ports: [{name: http, port: 8080}]}
 ";
 
 #[test]
-fn pods_resolve_names_of_the_cluster_of_the_lab_and_of_the_world() {
+fn pods_resolve_cluster_static_and_external_names() {
     pods_resolve_names(Source::Manifests);
 }
 
 #[test]
-fn pods_resolve_names_of_the_cluster_of_an_api_server() {
+fn pods_resolve_names_from_api_server() {
     pods_resolve_names(Source::Kubernetes);
 }
 
@@ -70,17 +70,17 @@ fn pods_resolve_names(source: Source) {
     config.extra = DNS.to_owned();
     let lab = SourcedLab::up(source, config);
     let world = World::start(&lab);
-    pods_have_names(&lab);
-    records_of_the_configuration_are_answered(&lab);
-    an_external_name_costs_the_world_one_question_a_family(&lab, &world);
-    services_have_names(&lab);
-    many_questions_from_one_socket_are_all_answered(&lab);
-    the_node_itself_may_ask(&lab);
-    the_log_names_the_pod_that_asks(&lab);
+    pod_names_resolve(&lab);
+    static_records_resolve(&lab);
+    external_name_needs_one_upstream_query_per_family(&lab, &world);
+    service_names_resolve(&lab);
+    concurrent_queries_are_all_answered(&lab);
+    node_can_query(&lab);
+    query_log_names_the_pod(&lab);
     lab.finish();
 }
 
-/// The name server outside: it knows `*.example.test`.
+/// The upstream resolver, which serves `*.example.test`.
 struct World {
     asked: Arc<Mutex<BTreeMap<String, usize>>>,
 }
@@ -118,7 +118,7 @@ impl World {
     }
 }
 
-/// Runs a command, written as in a shell but without quoting, in a pod or node as `weft lab exec` does.
+/// Runs a whitespace-separated command line (no quoting) in a pod or node, like `weft lab exec`.
 #[track_caller]
 fn exec(lab: &Lab, place: &str, line: &str) -> (bool, String) {
     let mut words = line.split_whitespace();
@@ -128,7 +128,7 @@ fn exec(lab: &Lab, place: &str, line: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8(output.stdout).unwrap())
 }
 
-/// What `dig` prints of the answer section, sorted.
+/// Returns the sorted answer section from `dig`.
 #[track_caller]
 fn dig(lab: &Lab, place: &str, question: &str) -> String {
     let (done, text) =
@@ -139,7 +139,7 @@ fn dig(lab: &Lab, place: &str, question: &str) -> String {
     lines.join(" ")
 }
 
-fn pods_have_names(lab: &Lab) {
+fn pod_names_resolve(lab: &Lab) {
     for (pod, other) in [("n1-p1", "n2-p1"), ("n2-p1", "n1-p1")] {
         for address in &lab.state().pod(other).unwrap().1.addresses {
             let label = address.to_string().replace(['.', ':'], "-");
@@ -162,15 +162,16 @@ fn pods_have_names(lab: &Lab) {
     assert_eq!(dig(lab, "n1-p1", "99.99.244.10.in-addr.arpa PTR"), "");
 }
 
-fn records_of_the_configuration_are_answered(lab: &Lab) {
+fn static_records_resolve(lab: &Lab) {
     assert_eq!(dig(lab, "n1-p1", "db.lab.example"), "192.0.2.7");
     assert_eq!(dig(lab, "n1-p1", "shop.apps.lab.example"), "192.0.2.7 db.lab.example.");
     let (_, text) = exec(lab, "n1-p1", &format!("dig @{SERVER} none.lab.example"));
     assert!(text.contains("status: NXDOMAIN"), "{text}");
 }
 
-/// The library's first question has the pod's own search domain behind the name; the server walks the path.
-fn an_external_name_costs_the_world_one_question_a_family(lab: &Lab, world: &World) {
+/// libc's first query has the pod's search domain appended. The server walks the rest of the search
+/// path.
+fn external_name_needs_one_upstream_query_per_family(lab: &Lab, world: &World) {
     let (done, text) = exec(lab, "n1-p1", "getent ahosts www.example.test");
     assert!(done && text.contains("198.51.100.7"), "{text}");
     let asked = world.asked.lock().unwrap().clone();
@@ -185,7 +186,7 @@ fn an_external_name_costs_the_world_one_question_a_family(lab: &Lab, world: &Wor
     assert!(!done);
 }
 
-fn services_have_names(lab: &Lab) {
+fn service_names_resolve(lab: &Lab) {
     let pods = ["n1-p1", "n2-p1"];
     let ready = pods.map(|pod| (pod, ""));
     let slices = ["IPv4", "IPv6"].map(|kind| slice(lab, ("peers", kind), 8080, &ready));
@@ -208,16 +209,16 @@ fn services_have_names(lab: &Lab) {
         let what = format!("{question} is answered with {answer}");
         eventually(&what, || dig(lab, "n1-p1", question) == answer);
     }
-    // The first and the second domain of the pod's search path lead there.
+    // These names resolve through the pod's first and second search domains.
     for name in ["web", "web.lab"] {
         let (done, text) = exec(lab, "n1-p1", &format!("getent ahosts {name}"));
         assert!(done && text.contains("10.96.0.80"), "{name}: {text}");
     }
 }
 
-/// A and AAAA from one socket at the same time: what loses packets where such questions are translated. Five thousand
-/// pairs, or as many as `WEFT_DNS_PAIRS` says.
-fn many_questions_from_one_socket_are_all_answered(lab: &Lab) {
+/// Sends concurrent A and AAAA queries from one socket, the pattern that loses packets under DNAT.
+/// `WEFT_DNS_PAIRS` overrides the default of 5000 pairs.
+fn concurrent_queries_are_all_answered(lab: &Lab) {
     const UNDER_WAY: u16 = 50;
     let pairs = match std::env::var("WEFT_DNS_PAIRS") {
         Ok(text) => text.parse::<u32>().expect("WEFT_DNS_PAIRS is a number"),
@@ -242,7 +243,7 @@ fn many_questions_from_one_socket_are_all_answered(lab: &Lab) {
         let mut asked = u32::from(UNDER_WAY);
         let mut buffer = [0; 1500];
         for _ in 0..u64::from(pairs.max(asked)) * 2 {
-            let len = socket.recv(&mut buffer).expect("a question was lost");
+            let len = socket.recv(&mut buffer).expect("a query was lost");
             let message = Message::from_vec(&buffer[..len]).unwrap();
             assert_eq!(message.metadata.response_code, ResponseCode::NoError);
             let id = message.metadata.id;
@@ -259,7 +260,7 @@ fn many_questions_from_one_socket_are_all_answered(lab: &Lab) {
     lab.namespace("n1-p1").unwrap().run(run).unwrap();
 }
 
-fn the_node_itself_may_ask(lab: &Lab) {
+fn node_can_query(lab: &Lab) {
     assert_eq!(dig(lab, "n1", "dns-version.cluster.local TXT"), "\"1.1.0\"");
     let answer =
         lab.admin("n1").unwrap().dns_query("dns-version.cluster.local", "TXT", None).unwrap();
@@ -282,8 +283,8 @@ fn the_node_itself_may_ask(lab: &Lab) {
     );
 }
 
-/// The log is there while somebody reads it, and knows the pods by name.
-fn the_log_names_the_pod_that_asks(lab: &Lab) {
+/// The query log is active while it has a reader and identifies pods by name.
+fn query_log_names_the_pod(lab: &Lab) {
     let admin = lab.admin("n1").unwrap();
     let (tell, begun) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {

@@ -1,6 +1,6 @@
-//! `weft explain`, `services`, `endpoints` and `flows` of running nodes, beside what connections really do.
+//! Comparison of `weft explain`, `services`, `endpoints` and `flows` with real connections.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use weft::lab::probe::{EchoServer, tcp_seen_as};
 use weft::lab::{Family, Lab, LabConfig, address_of};
 
 #[test]
-fn explanations_of_running_nodes_are_what_connections_do() {
+fn explain_matches_real_connections() {
     require_labs();
     let mut config = LabConfig::new("explain");
     config.nodes = 2;
@@ -53,7 +53,7 @@ fn explanations_of_running_nodes_are_what_connections_do() {
         });
     }
 
-    // Both nodes' switches, each asked at both nodes: what a node says of another is what that one says.
+    // Both nodes must give the same explanation for a client on either node.
     for (client, endpoint) in [("n1-p1", "n1-p2"), ("n2-p2", "n2-p1")] {
         let port = servers.iter().find(|(pod, _)| pod == endpoint).unwrap().1.port();
         for asked in ["n1", "n2"] {
@@ -70,7 +70,7 @@ fn explanations_of_running_nodes_are_what_connections_do() {
             assert_eq!(seen.seen.ip(), address(&lab, client));
         }
     }
-    // Who talked through what, at the node of each client alone.
+    // Flows are listed only on the client's node.
     let query = FlowsQuery { service: Some("lab/web".to_owned()), ..FlowsQuery::default() };
     let flows = lab.admin("n1").unwrap().flows(&query).unwrap().flows;
     assert_eq!(flows.len(), 5, "{flows:?}");
@@ -87,7 +87,7 @@ fn explanations_of_running_nodes_are_what_connections_do() {
         endpoints.into_iter().map(|end| (end.pod.unwrap_or_default(), end.flows)).collect();
     assert_eq!(used, [("lab/n1-p2".to_owned(), 5), ("lab/n2-p1".to_owned(), 0)].into());
 
-    // Nobody serves: told at once, as it was foretold.
+    // A Service without endpoints rejects immediately, as predicted.
     let answer = ask(&lab, "n1", "lab/n1-p1", "lab/empty", "80");
     assert_eq!((answer.verdict, answer.endpoints.len()), (Verdict::Reject, 0), "{answer:?}");
     let refused = tcp_seen_as(&lab.namespace("n1-p1").unwrap(), "10.96.0.8:80".parse().unwrap());

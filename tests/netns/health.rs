@@ -1,7 +1,7 @@
-//! What the tunnel carries to each node is found out, told, and heeded: gossip that passes where VXLAN does not, long
-//! packets that vanish without a word, and the way back.
+//! Path health probing: detection, reporting and recovery when VXLAN is blocked but gossip passes,
+//! or when large packets are silently dropped.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -22,18 +22,18 @@ use weft::events::{EventRecord, Level};
 use weft::lab::LabConfig;
 use weft::lab::probe::{Amount, Ping, Transfer, TransferReport};
 
-/// Three seconds are promised; and machines that run tests are busy with other work, too.
+/// The three-second detection target, plus slack for loaded machines.
 const NOTICED_MAX: Duration = Duration::from_secs(3 + 2);
 
-/// What the link in the middle lets through, and what that is inside the tunnel over IPv4.
+/// The reduced path MTU and the resulting inner MTU over IPv4.
 const NARROW: u16 = 1400;
 const NARROW_INNER: u16 = 1350;
 
-/// How long streams run: longer than all that is done to their path.
+/// Stream duration, long enough to span all path changes.
 const STREAM: Duration = Duration::from_secs(25);
 
 #[test]
-fn a_firewall_against_vxlan_alone_is_noticed_without_any_traffic() {
+fn blocked_vxlan_is_detected_without_traffic() {
     require_labs();
     require_programs(&[NFT]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("firewall") });
@@ -84,7 +84,7 @@ fn a_firewall_against_vxlan_alone_is_noticed_without_any_traffic() {
 }
 
 #[test]
-fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
+fn mtu_black_hole_is_detected_and_reported_to_pods() {
     require_labs();
     require_programs(&[NFT, ("ethtool", "ethtool")]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 2, ..LabConfig::new("blackhole") });
@@ -96,7 +96,7 @@ fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
     eventually("data passes", || path(&lab, "n1", "n2").state == PathState::Up);
     let target = there.addresses[0];
     let gateway = same_family(&gateways(&lab, "n1"), target);
-    // The kernel of a pod with a stream keeps what it was told to itself; this one asks.
+    // Probe from a separate pod, because the streaming pod's kernel caches the path MTU.
     let beside = pod(&lab, "n1-p2");
     assert!(full(target, 1450).run(&beside.namespace).unwrap().is_ok());
 
@@ -108,12 +108,12 @@ fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
     let line = shown(&lab, "n1", "n2");
     assert_eq!((line.data.as_str(), line.mtu.as_str()), ("narrow", "1400/1500"));
     assert_eq!((metric(&lab, "narrow"), metric(&lab, "mtu_bytes")), (1.0, NARROW.into()));
-    assert_eq!(path(&lab, "n2", "n1").mtu, 1500, "the way back is as it was");
-    eventually("the other end is told", || {
+    assert_eq!(path(&lab, "n2", "n1").mtu, 1500, "the reverse path is unaffected");
+    eventually("the peer reports the reduced MTU", || {
         path(&lab, "n2", "n1").pod_mtu_back == Some(NARROW_INNER)
     });
 
-    eventually("pods are told the right number", || {
+    eventually("pods receive the reduced MTU", || {
         let refused = full(target, 1450).run(&beside.namespace).unwrap();
         refused.error.as_deref() == Some(&*format!("too big: mtu {NARROW_INNER}, says {gateway}"))
     });
@@ -122,14 +122,14 @@ fn a_black_hole_for_long_packets_is_found_and_pods_are_told() {
     assert!(status.problems.iter().any(|problem| problem.text.contains("1400")), "{status:?}");
 
     run(&lab.namespace("n2").unwrap(), "nft delete table inet health");
-    eventually("the path is wide again", || shown(&lab, "n1", "n2").mtu == "1500");
+    eventually("the path MTU recovers", || shown(&lab, "n1", "n2").mtu == "1500");
     assert!(unexpected_problems(&lab, "n1").is_empty());
     let report = stream.join().unwrap();
-    assert!(report.bytes > 1_000_000, "the stream went on: {report:?}");
+    assert!(report.bytes > 1_000_000, "the stream survived: {report:?}");
     lab.finish();
 }
 
-/// What the metrics of the first node say of its path to the second.
+/// Reads the first node's metrics for its path to the second.
 fn metric(lab: &TestLab, name: &str) -> f64 {
     let (_, _, text) = crate::ports::get(lab, "n1", "/metrics");
     let series = format!("weft_path_{name}{{node=\"n2\"");
@@ -137,7 +137,7 @@ fn metric(lab: &TestLab, name: &str) -> f64 {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-/// Sends a stream of which each byte is compared, in the background.
+/// Sends a verified TCP stream in the background.
 fn stream(from: &End, to: &End, address: IpAddr) -> JoinHandle<TransferReport> {
     let (source, target) = (from.namespace.clone(), to.namespace.clone());
     std::thread::spawn(move || {
@@ -146,7 +146,7 @@ fn stream(from: &End, to: &End, address: IpAddr) -> JoinHandle<TransferReport> {
     })
 }
 
-/// Lets a node drop what comes to it and matches.
+/// Drops matching inbound packets on a node.
 fn drop_at(lab: &TestLab, node: &str, matches: &str) {
     let namespace = lab.namespace(node).unwrap();
     run(&namespace, "nft add table inet health");
@@ -154,14 +154,14 @@ fn drop_at(lab: &TestLab, node: &str, matches: &str) {
     run(&namespace, &format!("nft add rule inet health input {matches} drop"));
 }
 
-/// `weft watch`, running.
+/// A running `weft watch`.
 struct Watch {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl Watch {
-    /// Starts it, and waits until it misses nothing any more.
+    /// Starts the command and waits until it has subscribed.
     fn start(lab: &TestLab, node: &str) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
         let socket = lab.admin(node).unwrap().socket().to_owned();
@@ -174,11 +174,11 @@ impl Watch {
         Self { child, lines }
     }
 
-    /// Reads on to the next event with this code.
+    /// Reads up to the next event with this code.
     fn wait_for(&mut self, code: &str) -> EventRecord {
         let records = self.lines.by_ref().map(|line| serde_json::from_str(&line.unwrap()).unwrap());
         let mut records = records.inspect(|record: &EventRecord| eprintln!("{record:?}"));
-        records.find(|record| record.code == code).expect("the daemon goes on telling")
+        records.find(|record| record.code == code).expect("the event stream stays open")
     }
 }
 
@@ -218,7 +218,7 @@ fn shown(lab: &TestLab, node: &str, other: &str) -> Line {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).unwrap();
     let mut lines = text.lines();
-    // Two blanks part columns, and one may be within.
+    // Columns are separated by two spaces and may contain single spaces.
     let cells = |line: &str| -> Vec<String> {
         line.split("  ")
             .map(|cell| cell.trim().to_owned())

@@ -1,7 +1,7 @@
-//! The files of the image that `conf/kubernetes/Containerfile` makes: all that its containers run works with nothing
-//! else around. The program is the one of this build, so nothing is built again.
+//! Checks that the image from `conf/kubernetes/Containerfile` contains everything its containers
+//! need. The image reuses the binary of this build.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -35,11 +35,11 @@ spec: {type: NodePort, ports: [{name: http, port: 80, nodePort: 30080}]}
 struct Image<'p>(&'p Path);
 
 impl Image<'_> {
-    /// Runs a command with the image as its root, and the path that the Containerfile says.
+    /// Runs a command chrooted into the image, with the Containerfile's `PATH`.
     fn run(&self, words: &[&str], environment: &[(&str, &str)]) -> Output {
         let recipe = fs::read_to_string("conf/kubernetes/Containerfile").unwrap();
         let path = recipe.lines().find_map(|line| line.strip_prefix("ENV PATH=")).unwrap();
-        // As every container, it has devices.
+        // Provide /dev, as a container runtime does.
         let script = "mount --rbind /dev \"$0/dev\" && exec chroot \"$0\" /bin/env -i \"$@\"";
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", script]).arg(self.0).arg(format!("PATH={path}"));
@@ -56,7 +56,7 @@ impl Image<'_> {
 }
 
 #[test]
-fn a_node_runs_from_the_files_of_the_image() {
+fn image_is_self_contained() {
     let programs = [
         ("nft", "nftables"),
         ("xtables-nft-multi", "iptables"),
@@ -73,10 +73,10 @@ fn a_node_runs_from_the_files_of_the_image() {
     assert!(made.status.success(), "{made:?}");
     let image = Image(place.path());
     programs_answer(&image);
-    the_daemon_starts_as_the_pages_say(&image);
-    small_containers_find_what_they_call(&image);
+    daemon_starts_as_documented(&image);
+    auxiliary_containers_find_their_tools(&image);
     removal_leaves_nothing(&image);
-    a_daemon_serves(&image);
+    daemon_serves_from_image(&image);
 }
 
 fn programs_answer(image: &Image<'_>) {
@@ -87,11 +87,11 @@ fn programs_answer(image: &Image<'_>) {
     let answer: Value = serde_json::from_str(&answer).unwrap();
     assert!(answer["supportedVersions"].as_array().unwrap().contains(&"1.1.0".into()), "{answer}");
     assert!(image.says(&["nft", "--version"], &[]).starts_with("nftables"));
-    // Where the C library looks for names, and TLS for those whom everybody believes.
+    // Files for libc name resolution and the TLS trust store.
     for file in ["etc/nsswitch.conf", "etc/ssl/certs/ca-certificates.crt"] {
         assert!(fs::metadata(image.0.join(file)).unwrap().len() > 0, "{file}");
     }
-    // containerd says /var/run/netns, others /run/netns.
+    // containerd uses /var/run/netns; other runtimes use /run/netns.
     assert_eq!(fs::read_link(image.0.join("var/run")).unwrap(), Path::new("../run"));
 }
 
@@ -100,7 +100,8 @@ fn shipped(kind: &str) -> Value {
     all.find(|object| object["kind"] == kind).unwrap()
 }
 
-/// What `kubectl` does about the keys: it runs a command in the container, and changes the Secret that the daemon sees.
+/// Mock `kubectl` for key management: runs commands in the container and updates the daemon's
+/// Secret.
 const KUBECTL: &str = r#"#!/bin/sh
 case $* in
     *" create secret generic weft-keys --from-file=keys "*) cat keys ;;
@@ -112,8 +113,9 @@ case $* in
 esac
 "#;
 
-/// With the configuration that is shipped, the key that the cluster makes, and another one as the page makes it.
-fn the_daemon_starts_as_the_pages_say(image: &Image<'_>) {
+/// Uses the shipped configuration, the cluster-generated key and a second key created as
+/// documented.
+fn daemon_starts_as_documented(image: &Image<'_>) {
     let write = |path: &str, text: &str| {
         let path = image.0.join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -144,7 +146,7 @@ fn the_daemon_starts_as_the_pages_say(image: &Image<'_>) {
     };
     let first = keys();
     assert!(first.len() == 1 && first[0].starts_with("use "), "{first:?}");
-    a_daemon_asks_with_its_account(image, &authority);
+    daemon_uses_service_account(image, &authority);
 
     let page = fs::read_to_string("docs/kubernetes.md").unwrap();
     let (_, section) = page.split_once("\n## Another key\n").unwrap();
@@ -157,9 +159,9 @@ fn the_daemon_starts_as_the_pages_say(image: &Image<'_>) {
     assert!(both.len() == 2 && both[0] == first[0] && both[1].starts_with("accept "), "{both:?}");
 }
 
-/// On a node without a network it runs and waits, learns of the cluster once its API server is there, and ends when it
-/// is told to.
-fn a_daemon_asks_with_its_account(image: &Image<'_>, authority: &Authority) {
+/// Without a network, the daemon waits, syncs once the API server is available, and stops on
+/// request.
+fn daemon_uses_service_account(image: &Image<'_>, authority: &Authority) {
     let script = "ip link set lo up && ip address add 10.96.0.1/32 dev lo &&\n\
          for place in dev proc; do mount --rbind \"/$place\" \"$0/$place\" || exit 1; done &&\n\
          exec chroot \"$0\" /bin/env KUBERNETES_SERVICE_HOST=10.96.0.1 KUBERNETES_SERVICE_PORT=443 \
@@ -169,7 +171,7 @@ fn a_daemon_asks_with_its_account(image: &Image<'_>, authority: &Authority) {
     command.args(["--mount", "--net", "sh", "-c", script]).arg(image.0);
     let mut daemon = Group::start_logging(&mut command, fs::File::create(&log).unwrap());
     let admin = Admin::new(image.0.join("run/weft/weftd.sock"));
-    eventually("the daemon answers", || {
+    eventually("the daemon responds", || {
         assert!(daemon.runs(), "{}", fs::read_to_string(&log).unwrap());
         admin.status().is_ok()
     });
@@ -180,14 +182,14 @@ fn a_daemon_asks_with_its_account(image: &Image<'_>, authority: &Authority) {
     let namespace = Namespace::at(format!("/proc/{}/ns/net", daemon.id().as_raw_nonzero()));
     let listener = namespace.run(|| TcpListener::bind("10.96.0.1:443")).unwrap().unwrap();
     let _server = ApiServer::serve_tls(store, listener, authority.server(&["10.96.0.1"])).unwrap();
-    eventually("the cluster is known", || {
+    eventually("the daemon has synced", || {
         admin.status().unwrap().api_server.is_some_and(|server| server.synced)
     });
     assert!(daemon.stop().success(), "{}", fs::read_to_string(&log).unwrap());
 }
 
-/// The containers beside the daemon are a few lines of shell each.
-fn small_containers_find_what_they_call(image: &Image<'_>) {
+/// The auxiliary containers run short shell scripts.
+fn auxiliary_containers_find_their_tools(image: &Image<'_>) {
     let set = shipped("DaemonSet");
     let pod = &set["spec"]["template"]["spec"];
     let words = |command: &Value| -> Vec<String> {
@@ -211,7 +213,7 @@ fn small_containers_find_what_they_call(image: &Image<'_>) {
     let probe = words(&beside["readinessProbe"]["exec"]["command"]);
     assert!(!run(&probe).status.success(), "there is no configuration yet");
     fs::write(image.0.join("run/weft-pod/health"), "ready\n").unwrap();
-    // The script ends when it has nothing more to do.
+    // The script exits when its work is done.
     let stand_in = "sleep() { :; }\nwait() { exit; }\n";
     let mut script = words(&beside["command"]);
     let text = script.last_mut().unwrap();
@@ -225,8 +227,8 @@ fn small_containers_find_what_they_call(image: &Image<'_>) {
     assert_eq!(fs::read_dir(image.0.join("host/bin")).unwrap().count(), 1, "nothing else is left");
 }
 
-/// What takes the daemon's place in the end leaves nothing of it, nor of what runs beside it, but what something is mounted
-/// at: a disk of its own for the state, say.
+/// The uninstaller removes everything that the daemon and auxiliary containers created, except
+/// mount points such as a dedicated state disk.
 fn removal_leaves_nothing(image: &Image<'_>) {
     let text = fs::read_to_string("conf/kubernetes/remove.yaml").unwrap();
     let set = documents(&text).remove(0);
@@ -257,8 +259,8 @@ fn removal_leaves_nothing(image: &Image<'_>) {
     assert_eq!(there(), Vec::<&str>::new());
 }
 
-/// The daemon of a node is stopped, and the next one sees nothing but the image and what the DaemonSet mounts.
-fn a_daemon_serves(image: &Image<'_>) {
+/// Replaces a node's daemon with one that sees only the image and the DaemonSet's mounts.
+fn daemon_serves_from_image(image: &Image<'_>) {
     let mut lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("image") });
     serve(&lab, "n2-p1", PORT);
     let text = SERVICE.to_owned() + &slice(&lab, ("web", "IPv4"), PORT, &[("n2-p1", "")]);
@@ -275,10 +277,10 @@ fn a_daemon_serves(image: &Image<'_>) {
     fs::write(&daemon, script).unwrap();
     fs::set_permissions(&daemon, fs::Permissions::from_mode(0o755)).unwrap();
     lab.start("n1").unwrap();
-    // A node port takes the image's `nft`.
+    // A NodePort requires the image's `nft`.
     let world = lab.namespace(WORLD).unwrap();
     let to: SocketAddr = "192.168.77.1:30080".parse().unwrap();
-    eventually("the world is served by way of the node", || {
+    eventually("an external client reaches the NodePort", || {
         tcp(&world, to).is_ok_and(|answer| answer.server == "n2-p1")
     });
     let status = lab.admin("n1").unwrap().status().unwrap();

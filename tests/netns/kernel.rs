@@ -1,6 +1,6 @@
-//! What the kernel offers, drops and cannot carry is seen from outside, and what it takes back comes back.
+//! Reporting of kernel capabilities, kernel drops and path MTU changes.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -24,13 +24,13 @@ use weft::host::big_tcp::{self, NotTaken, Probed};
 use weft::lab::LabConfig;
 use weft::lab::probe::Ping;
 
-/// The MTU of the path, between links of 1500 bytes, and what is left of it for pods.
+/// The reduced path MTU (the links have 1500) and the resulting pod MTU.
 const PATH_MTU: u16 = 1400;
 const PATH_INNER_MTU: u16 = 1350;
 const INNER_MTU: u16 = 1450;
 
 #[test]
-fn every_capability_is_told_with_the_reason_where_it_is_off() {
+fn disabled_capabilities_report_a_reason() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 1, ..LabConfig::new("capable") });
     let found = status(&lab, "n1").capabilities;
@@ -59,9 +59,9 @@ fn every_capability_is_told_with_the_reason_where_it_is_off() {
     lab.finish();
 }
 
-/// What Linux 6.6 and later take; this kernel's answer for IPv6 is its own, but one it must be.
+/// Linux 6.6 and later accept BIG TCP over IPv4. The IPv6 result varies but must be conclusive.
 #[test]
-fn whether_long_super_frames_are_taken_is_found_out_soon_and_without_a_trace() {
+fn big_tcp_probe_is_fast_and_cleans_up() {
     require_labs();
     let here = Netns::current().unwrap().identity().unwrap();
     let mut fastest = Duration::MAX;
@@ -76,15 +76,15 @@ fn whether_long_super_frames_are_taken_is_found_out_soon_and_without_a_trace() {
         assert!(!untried(&tcp4) && !untried(&tcp6), "{tcp4:?}, {tcp6:?}");
         println!("IPv4: {tcp4:?}, IPv6: {tcp6:?}");
     }
-    println!("found out within {fastest:?}");
+    println!("probed in {fastest:?}");
     assert!(fastest < Duration::from_secs(1), "{fastest:?}");
     assert_eq!(Netns::current().unwrap().identity().unwrap(), here);
     assert_eq!(Netlink::open().unwrap().find_link("probe").unwrap(), None);
 }
 
-/// A firewall does to long packets what an older kernel does.
+/// A firewall rule simulates an older kernel that drops large packets.
 #[test]
-fn why_long_super_frames_are_not_taken_is_told_per_protocol() {
+fn big_tcp_failure_is_reported_per_family() {
     require_labs();
     require_programs(&[NFT]);
     let refusing = |rule: &str| {
@@ -103,7 +103,11 @@ fn why_long_super_frames_are_not_taken_is_told_per_protocol() {
     assert!(text(tcp6.clone()).contains(&format!("{told} IPv6; Linux 5.19 ")), "{tcp6:?}");
 
     let Probed { tcp4, tcp6 } = refusing("meta nfproto ipv4 meta length < 65536 drop");
-    assert_eq!(tcp6.is_ok(), big_tcp::probe().tcp6.is_ok(), "one does not depend on the other");
+    assert_eq!(
+        tcp6.is_ok(),
+        big_tcp::probe().tcp6.is_ok(),
+        "the families are probed independently"
+    );
     assert!(text(tcp4).contains("over IPv4 could not be found out: the kernel did not answer"));
 
     let without = Netns::create().unwrap();
@@ -115,9 +119,9 @@ fn why_long_super_frames_are_not_taken_is_told_per_protocol() {
     assert!(told.contains("over IPv6 could not be found out: cannot give interface"), "{told}");
 }
 
-/// Both are off then, and nothing else is.
+/// BIG TCP is disabled for both families, and other capabilities are unaffected.
 #[test]
-fn without_the_right_to_make_a_namespace_long_super_frames_are_off() {
+fn big_tcp_is_off_without_namespace_privilege() {
     require_labs();
     let unprivileged = || {
         let held = CapabilitySets {
@@ -136,19 +140,19 @@ fn without_the_right_to_make_a_namespace_long_super_frames_are_off() {
     }
 }
 
-/// While its daemon stands still, the kernel has to drop, and tells where.
+/// Pauses the daemon to force kernel drops, which must be reported by location.
 #[test]
-fn what_the_kernel_drops_is_told_beside_the_conservation_law() {
+fn kernel_drops_are_counted_separately() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("kdrops") });
     let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
     assert_eq!(counters(&lab, "n1").kernel_dropped, KernelDropped::default());
 
-    // A daemon that stands still answers no ARP.
+    // A paused daemon does not answer ARP.
     let target = same_family(&there.addresses, here.addresses[0]);
     assert!(Ping::new(target).run(&here.namespace).unwrap().is_ok());
     still(&lab, "n1", || flood(&here, &there, 5_000));
-    eventually("the pod's drops are told", || counters(&lab, "n1").kernel_dropped.ports > 0);
+    eventually("port drops are counted", || counters(&lab, "n1").kernel_dropped.ports > 0);
     let pods = lab.admin("n1").unwrap().pods().unwrap();
     let of = |name: &str| {
         let addresses = &lab.state().pod(name).unwrap().1.addresses;
@@ -156,8 +160,8 @@ fn what_the_kernel_drops_is_told_beside_the_conservation_law() {
     };
     assert_eq!((of("n1-p1"), of("n1-p2")), (counters(&lab, "n1").kernel_dropped.ports, 0));
 
-    // What the largest buffer holds, and more, as often as it takes: on a busy machine, much of it is lost on the way.
-    eventually("the tunnel's drops are told", || {
+    // Overflow the largest buffer. Repeat, because a loaded machine loses many packets earlier.
+    eventually("tunnel drops are counted", || {
         still(&lab, "n2", || flood(&here, &there, 60_000));
         counters(&lab, "n2").kernel_dropped.tunnel > 0
     });
@@ -166,13 +170,13 @@ fn what_the_kernel_drops_is_told_beside_the_conservation_law() {
     let before = counters(&lab, "n1").kernel_dropped.ports;
     let mut lab = lab;
     lab.remove_pod(&pod).unwrap();
-    assert!(counters(&lab, "n1").kernel_dropped.ports >= before, "they are not forgotten");
+    assert!(counters(&lab, "n1").kernel_dropped.ports >= before, "the drop count persists");
     lab.finish();
 }
 
-/// A route with a smaller MTU is to the tunnel what a router's "fragmentation needed" makes of one.
+/// A route with a smaller MTU has the same effect as an ICMP "fragmentation needed".
 #[test]
-fn a_path_that_carries_less_is_named_heeded_and_given_up_again() {
+fn reduced_path_mtu_is_reported_applied_and_cleared() {
     require_labs();
     require_programs(&[IP]);
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("narrow") });
@@ -192,7 +196,7 @@ fn a_path_that_carries_less_is_named_heeded_and_given_up_again() {
     assert_eq!(full(INNER_MTU).run(&here.namespace).unwrap().received, 0);
     assert_eq!(lab.dropped("n1", Reason::PathMtu), 1);
     assert_eq!(lab.dropped("n1", Reason::UnderlayError), 0);
-    eventually("the path is named", || path_problem(&lab).is_some());
+    eventually("the reduced MTU is reported", || path_problem(&lab).is_some());
     let problem = path_problem(&lab).unwrap();
     assert!(problem.contains(&format!("to node n2 ({far}) carries only 1400 bytes")), "{problem}");
 
@@ -203,13 +207,13 @@ fn a_path_that_carries_less_is_named_heeded_and_given_up_again() {
     assert_eq!(lab.dropped("n1", Reason::PathMtu), 1, "nothing more is lost");
 
     run(&node, &format!("ip route del {far} dev eth0"));
-    eventually("the path is as before", || path_problem(&lab).is_none());
-    // This pod's own kernel was not told anything.
+    eventually("the path MTU recovers", || path_problem(&lab).is_none());
+    // This pod has no cached path MTU.
     assert!(full(INNER_MTU).run(&beside.namespace).unwrap().is_ok());
     lab.finish();
 }
 
-/// The release of the kernel that runs.
+/// The running kernel's version.
 fn kernel() -> (u32, u32) {
     let uname = rustix::system::uname();
     let mut numbers = uname.release().to_str().unwrap().split(['.', '-']);
@@ -230,7 +234,7 @@ fn path_problem(lab: &TestLab) -> Option<String> {
     problems.filter(|problem| problem.topic == ProblemTopic::Path).map(|p| p.text).next()
 }
 
-/// Holds the daemon of `node` while `work` is done, which must not take long: others would miss it.
+/// Pauses the daemon of `node` during `work`, which must finish before peers detect a failure.
 fn still(lab: &TestLab, node: &str, work: impl FnOnce()) {
     let daemon = lab.state().node(node).unwrap().daemon.unwrap();
     daemon.signal(Signal::STOP).unwrap();
@@ -238,12 +242,12 @@ fn still(lab: &TestLab, node: &str, work: impl FnOnce()) {
     daemon.signal(Signal::CONT).unwrap();
 }
 
-/// Sends datagrams without waiting for anybody.
+/// Sends datagrams without blocking.
 fn flood(from: &End, to: &End, datagrams: usize) {
     let target = same_family(&to.addresses, from.addresses[0]);
     let socket = from.namespace.run(|| UdpSocket::bind((from.addresses[0], 0))).unwrap().unwrap();
     for _ in 0..datagrams {
-        // The interface's queue may refuse, which is as good as a drop.
+        // A full interface queue counts as a drop.
         let _sent_or_not = socket.send_to(&[7; 1400], (target, 9));
     }
 }

@@ -1,7 +1,7 @@
-//! Keys on real nodes: rotation while traffic flows, and nodes without the right key, which see nothing, join
-//! nothing and get nothing through the tunnel.
+//! Key rotation under traffic, and exclusion of nodes without a valid key from gossip and the
+//! tunnel.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{ErrorKind, Read, Write};
@@ -29,7 +29,7 @@ const VXLAN_PORT: u16 = 4789;
 const ETH_P_ALL: u16 = 3;
 
 #[test]
-fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
+fn key_rotation_loses_no_traffic() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("rotate") };
     let lab = TestLab::up(config);
@@ -45,7 +45,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
     let line = stdout(&line);
     assert!(line.starts_with("accept ") && line.ends_with("  # the new one\n"), "{line}");
     assert_done(&key(&lab, "n2", &["add"], &line));
-    // Not before all have it.
+    // The key cannot be used until all nodes have it.
     let refused = key(&lab, "n1", &["use", &new], "");
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && text.contains("n3 ("), "{text}");
@@ -60,7 +60,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
     for node in nodes {
         eventually_done(&lab, node, &["remove", &old]);
     }
-    eventually("all have the new key only", || {
+    eventually("all nodes have only the new key", || {
         nodes.iter().all(|node| {
             let status = lab.admin(node).unwrap().status().unwrap();
             unexpected_problems(&lab, node).is_empty() && status.keys.len() == 1
@@ -81,7 +81,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
         assert!(!log.contains(secret), "a key in the log");
     }
 
-    // Whoever does not get the next key is locked out as soon as this one is removed, here by force.
+    // Forcing removal of the current key locks out a node that lacks the next one.
     assert_done(&key(&lab, "n1", &["generate"], ""));
     let next = other_key(&lab, "n1", &new);
     let line = stdout(&key(&lab, "n1", &["list", "--secret", &next], ""));
@@ -92,7 +92,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
     }
     lab.wait_for_map(&["n1", "n2"], Duration::from_secs(15)).unwrap();
     let locked_out = lab.state().node("n3").unwrap().underlay;
-    eventually("the node that is locked out is named", || {
+    eventually("the locked-out node is reported", || {
         let problems = lab.admin("n1").unwrap().status().unwrap().problems;
         problems.iter().any(|problem| {
             problem.topic == ProblemTopic::Keys
@@ -105,7 +105,7 @@ fn keys_are_changed_while_traffic_flows_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_the_tunnel() {
+fn node_without_key_is_excluded() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("outside") };
     let extra_of_node = [("n3".to_owned(), "[overlay]\ninsecure = true\n".to_owned())].into();
@@ -114,13 +114,14 @@ fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_th
     let outside = lab.add_idle_node().unwrap();
     assert_eq!(outside, "n3");
 
-    // Everything that crosses the underlay while a member restarts, the third node tries to join, and pods talk.
+    // Capture the underlay while a member restarts, the third node tries to join and pods send
+    // traffic.
     let capture = Capture::start(&lab.namespace(UNDERLAY).unwrap());
     lab.stop("n2").unwrap();
     lab.start("n2").unwrap();
     lab.start("n3").unwrap();
     let eavesdropper = lab.state().node("n3").unwrap().underlay;
-    eventually("the members name the one without a seal", || {
+    eventually("members report the unauthenticated peer", || {
         let problems = lab.admin("n1").unwrap().status().unwrap().problems;
         problems.iter().any(|problem| {
             problem.text.contains(&format!("without a seal from {eavesdropper}:{GOSSIP_PORT}"))
@@ -132,7 +133,7 @@ fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_th
     let own = lab.admin("n3").unwrap().status().unwrap();
     assert!(own.insecure && own.keys.is_empty());
     assert!(own.problems.iter().any(|problem| problem.text.contains("gossip is in plaintext")));
-    assert_eq!(lab.admin("n3").unwrap().nodes().unwrap().len(), 1, "it sees itself");
+    assert_eq!(lab.admin("n3").unwrap().nodes().unwrap().len(), 1, "the node sees only itself");
     for node in ["n1", "n2"] {
         let names: Vec<_> =
             lab.admin(node).unwrap().nodes().unwrap().into_iter().map(|node| node.name).collect();
@@ -153,9 +154,9 @@ fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_th
             assert!(!needles.iter().flatten().any(finds), "from {from}: {payload:02x?}");
         }
     }
-    assert!(sealed > 100 && clear > 0, "{sealed} sealed, {clear} in clear");
+    assert!(sealed > 100 && clear > 0, "{sealed} encrypted, {clear} plaintext");
 
-    // What it sends into the tunnel goes nowhere, and is counted.
+    // The node's tunnel packets are dropped and counted.
     let target = SocketAddr::new(lab.state().node("n1").unwrap().underlay, VXLAN_PORT);
     let before = lab.dropped("n1", Reason::VxlanNotMember);
     let mut datagram = vec![8, 0, 0, 0, 0, 0, 1, 0];
@@ -170,12 +171,12 @@ fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_th
         })
         .unwrap();
     eventually("all ten are counted", || lab.dropped("n1", Reason::VxlanNotMember) >= before + 10);
-    eventually("its sender is named", || {
+    eventually("the sender is reported", || {
         let offenders = lab.admin("n1").unwrap().counters().unwrap().offenders;
         offenders.iter().any(|offender| offender.address == eavesdropper)
     });
 
-    // With the key it is one of them, under the name and lease that it has.
+    // With the key, the node joins under its existing name and lease.
     lab.stop("n3").unwrap();
     let file = lab.dir().join("nodes/n3/weft.toml");
     let text = std::fs::read_to_string(&file).unwrap();
@@ -194,7 +195,7 @@ fn a_node_without_the_key_sees_nothing_joins_nothing_and_gets_nothing_through_th
 }
 
 #[test]
-fn a_daemon_without_a_key_says_what_to_do() {
+fn missing_key_error_gives_the_fix() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("weft.toml");
     let keys = dir.path().join("keys");
@@ -222,7 +223,7 @@ fn a_daemon_without_a_key_says_what_to_do() {
     assert_done(&weft(&["key", "generate", "--config", path]));
     let check = weft(&["daemon", "--check", "--config", path]);
     assert!(!String::from_utf8_lossy(&check.stderr).contains("warning"), "{check:?}");
-    // What the daemon does not start with, the check does not pass.
+    // The configuration check rejects the same key files as the daemon.
     let other = format!("accept {}\n", "0123456789abcdef".repeat(4));
     for (wrong, why) in [("use 12\n", ":1: a key is 64"), (&*other, ": no key is in use")] {
         std::fs::write(&keys, wrong).unwrap();
@@ -262,7 +263,7 @@ fn assert_done(output: &Output) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// What other nodes have must have got around first.
+/// Retries until the other nodes' key state has propagated.
 #[track_caller]
 fn eventually_done(lab: &TestLab, node: &str, arguments: &[&str]) {
     eventually(&format!("{node}: weft key {arguments:?}"), || {
@@ -287,7 +288,8 @@ fn other_key(lab: &TestLab, node: &str, known: &str) -> String {
     keys(lab, node).into_iter().find(|(id, _)| id != known).unwrap().0
 }
 
-/// What would tell who a node is: its id, its address, its pods' addresses and names, its software.
+/// Byte patterns that identify a node: its ID, address, pod addresses, pod names and software
+/// version.
 fn needles(lab: &TestLab, node: &str) -> Vec<Vec<u8>> {
     let id: NodeId = lab.admin(node).unwrap().status().unwrap().node_id.parse().unwrap();
     let mut needles = vec![id.0.to_vec(), id.vtep_mac().0.to_vec(), b"weft/".to_vec()];
@@ -297,11 +299,11 @@ fn needles(lab: &TestLab, node: &str) -> Vec<Vec<u8>> {
         needles.extend(pod.addresses.iter().map(|address| octets(*address)));
     }
     needles.push(octets(state.underlay));
-    // Four bytes are found in a megabyte of random ones with a probability of one to four thousand.
+    // A four-byte pattern matches a megabyte of random data with a probability of 1 in 4000.
     needles
 }
 
-/// What a node in clear cannot help telling.
+/// Byte patterns that an insecure node always sends in plaintext.
 fn needles_of_insecure(lab: &TestLab) -> Vec<Vec<u8>> {
     let id: NodeId = lab.admin("n3").unwrap().status().unwrap().node_id.parse().unwrap();
     vec![id.0.to_vec(), octets(lab.state().node("n3").unwrap().underlay)]
@@ -314,7 +316,7 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Pings and a TCP stream between two pods, until they are asked how it went.
+/// Background pings and a TCP stream between two pods.
 struct Traffic {
     stop: Arc<AtomicBool>,
     pings: JoinHandle<(u32, u32)>,
@@ -360,7 +362,7 @@ impl Traffic {
         Self { stop, pings, stream }
     }
 
-    /// Nothing was lost.
+    /// Stops the traffic and asserts that nothing was lost.
     #[track_caller]
     fn finish(self) {
         self.stop.store(true, Ordering::Relaxed);
@@ -372,7 +374,7 @@ impl Traffic {
     }
 }
 
-/// All datagrams of gossip that cross a namespace, with their senders' addresses.
+/// Captures the gossip datagrams that cross a namespace, with their source addresses.
 struct Capture {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Vec<(IpAddr, Vec<u8>)>>,

@@ -10,7 +10,7 @@ use weft::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, Wait};
 use crate::common::require_labs;
 
 #[test]
-fn links_carry_are_cut_and_heal_and_nothing_stays_behind() {
+fn lab_links_partition_heal_and_clean_up() {
     require_labs();
     let base = std::env::temp_dir().join(format!("weft-cluster-{}", std::process::id()));
     let labs = Labs::under(&base);
@@ -59,7 +59,7 @@ fn links_carry_are_cut_and_heal_and_nothing_stays_behind() {
     lab.down().unwrap();
     assert!(!orphan.wait().unwrap().success());
     assert!(labs.names().unwrap().is_empty());
-    assert!(!base.exists(), "the directory of the last lab stays");
+    assert!(!base.exists(), "the lab directory was not removed");
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(!mounts.contains(&*base.to_string_lossy()), "{mounts}");
 }

@@ -1,12 +1,12 @@
-//! Real daemons, devices, namespaces and kernel TCP. One program for all of it: building each file by itself
-//! would link the whole of Weft once more. What is measured by the clock is in `netns_timed`.
+//! End-to-end tests with real daemons, devices, namespaces and kernel TCP. They share one binary to
+//! avoid linking Weft once per file. Timing-sensitive tests are in `netns_timed`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
 
 #[macro_use]
 extern crate harness;
 
-// Shared with other programs of tests, which use more of them.
+// Shared with other test binaries, which use more of these helpers.
 #[allow(dead_code)]
 #[path = "../common/apiserver.rs"]
 mod apiserver;

@@ -1,6 +1,6 @@
-//! Several networks on the same nodes: each with a daemon of its own, and pods with an interface in two of them.
+//! Multiple networks on the same nodes, each with its own daemon, and pods attached to two of them.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs::{self, File};
@@ -28,11 +28,11 @@ use crate::common::{
 
 const BLUE: &str = "blue";
 
-/// Of VNI 2.
+/// The tunnel port of VNI 2.
 const BLUE_PORT: u16 = 20_004;
 
 #[test]
-fn two_networks_with_one_range_share_nodes_and_nothing_else() {
+fn networks_with_the_same_range_are_isolated() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("nets") };
     let mut lab = TestLab::up(config);
@@ -42,23 +42,23 @@ fn two_networks_with_one_range_share_nodes_and_nothing_else() {
     let pods = ["n1", "n2"].map(|node| Pod::attach(&lab, node));
     let [one, other] = &pods;
     leaves_the_rest_of_the_pod_alone(one);
-    both_networks_carry(&pods);
-    nothing_leads_from_one_to_the_other(one, other);
-    a_pod_may_be_in_the_second_network_alone(&lab, one);
+    both_networks_forward(&pods);
+    networks_are_isolated(one, other);
+    pod_can_join_only_the_second_network(&lab, one);
 
-    // Each may fail without the other.
+    // The networks fail independently.
     blue[0].kill();
     assert!(reaches(one, other, Own::Eth0), "without the daemon of the second network");
     assert!(!reaches(one, other, Own::Net1));
     blue[0] = Daemon::start(&lab, "n1");
-    eventually("the second network carries again", || reaches(one, other, Own::Net1));
+    eventually("the second network recovers", || reaches(one, other, Own::Net1));
     lab.kill("n1").unwrap();
-    assert!(reaches(one, other, Own::Net1), "without the daemon of the node's own network");
+    assert!(reaches(one, other, Own::Net1), "without the daemon of the primary network");
     lab.start("n1").unwrap();
-    eventually("the node's own network carries again", || reaches(one, other, Own::Eth0));
-    both_networks_carry(&pods);
+    eventually("the primary network recovers", || reaches(one, other, Own::Eth0));
+    both_networks_forward(&pods);
 
-    what_is_released_in_one_stays_in_the_other(&lab, &blue, &pods);
+    release_affects_only_one_network(&lab, &blue, &pods);
     for (daemon, node) in blue.into_iter().zip(["n1", "n2"]) {
         let admin = Admin::new(&daemon.socket);
         let what = format!("{node} has accounted for every packet of the second network");
@@ -69,7 +69,7 @@ fn two_networks_with_one_range_share_nodes_and_nothing_else() {
 }
 
 #[test]
-fn what_two_networks_would_share_is_refused_at_the_start() {
+fn conflicting_networks_are_rejected_at_startup() {
     require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("shared") };
     let lab = TestLab::up(config);
@@ -80,7 +80,7 @@ fn what_two_networks_would_share_is_refused_at_the_start() {
         let file = write_file(&lab, "n1", |text| text.replace(before, after));
         let refused = weftd(&lab, "n1", &file).output().unwrap();
         let said = String::from_utf8_lossy(&refused.stderr);
-        // Starting it again would not help.
+        // The exit status marks the failure as permanent.
         assert_eq!(refused.status.code(), Some(2), "{said}");
         for part in ["\"blue\"", "\"lab-shared\"", "blue.toml"].iter().chain(reasons) {
             assert!(said.contains(part), "{part} is not in: {said}");
@@ -89,10 +89,10 @@ fn what_two_networks_would_share_is_refused_at_the_start() {
     lab.finish();
 }
 
-/// A pod's packet to the tunnel of a node that only the other network knows must not get this node's address on its
-/// way: that node would believe what is in it.
+/// A pod's packet to the tunnel port of a node in another network must not be masqueraded, or that
+/// node would trust its contents.
 #[test]
-fn pods_of_one_network_cannot_speak_in_the_tunnel_of_another() {
+fn pods_cannot_inject_into_another_networks_tunnel() {
     require_labs();
     require_programs(&[NFT]);
     let config = LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("forge") };
@@ -109,16 +109,16 @@ fn pods_of_one_network_cannot_speak_in_the_tunnel_of_another() {
     };
     let pod = lab.namespace("n1-p1").unwrap();
     let socket = pod.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
-    eventually("the packet arrives as what it is", || {
+    eventually("the packet arrives with the pod's source address", || {
         socket.send_to(b"forged", to).unwrap();
         dropped(Reason::VxlanNotMember) > 0
     });
-    assert_eq!(dropped(Reason::VxlanTruncated), 0, "it was taken for the node's");
+    assert_eq!(dropped(Reason::VxlanTruncated), 0, "the packet was accepted as the node's");
     blue.into_iter().for_each(Daemon::stop);
     lab.finish();
 }
 
-/// Also where the other network has the same range, and the node the same subnet of it.
+/// Holds even when both networks use the same range and node subnet.
 fn leaves_the_rest_of_the_pod_alone(pod: &Pod) {
     let mut netlink = Netlink::open_in(pod.eth0.namespace.path()).unwrap();
     let eth0 = netlink.link("eth0").unwrap().index;
@@ -134,7 +134,7 @@ fn leaves_the_rest_of_the_pod_alone(pod: &Pod) {
     assert_eq!(pod.net1.call("ADD", &blue_config(&pod.net1)).unwrap(), pod.net1_result);
 }
 
-fn both_networks_carry([one, other]: &[Pod; 2]) {
+fn both_networks_forward([one, other]: &[Pod; 2]) {
     for (from, to) in [(one, other), (other, one)] {
         for own in [Own::Eth0, Own::Net1] {
             assert!(reaches(from, to, own), "from {} by {own:?}", from.eth0.id);
@@ -149,10 +149,10 @@ fn both_networks_carry([one, other]: &[Pod; 2]) {
     }
 }
 
-fn nothing_leads_from_one_to_the_other(one: &Pod, other: &Pod) {
+fn networks_are_isolated(one: &Pod, other: &Pod) {
     for (own, theirs) in [(Own::Eth0, Own::Net1), (Own::Net1, Own::Eth0)] {
         for (source, target) in pairs(one.of(own), other.of(theirs)) {
-            // Somebody else may have that address in the network that is asked, but not this server.
+            // The address may exist in the source network, but it must not reach this server.
             let server = EchoServer::start(&other.eth0.namespace, target).unwrap();
             let server = SocketAddr::new(target, server.port());
             let seen = connect(&one.eth0.namespace, source, server);
@@ -167,14 +167,14 @@ fn with_two_networks(name: &str, check: impl FnOnce(&Lab, &[Pod; 2])) {
     let blue = [Daemon::start(&lab, "n1"), Daemon::start(&lab, "n2")];
     blue.iter().for_each(Daemon::wait_until_ready);
     let pods = ["n1", "n2"].map(|node| Pod::attach(&lab, node));
-    both_networks_carry(&pods);
+    both_networks_forward(&pods);
     check(&lab, &pods);
     blue.into_iter().for_each(Daemon::stop);
     lab.finish();
 }
 
 #[test]
-fn each_network_has_its_own_port_and_vni_on_the_wire() {
+fn each_network_uses_its_own_port_and_vni() {
     capture::require_capture();
     with_two_networks("wires", |lab, [one, other]| {
         for (own, port, vni) in [(Own::Eth0, 4789, 1), (Own::Net1, BLUE_PORT, 2)] {
@@ -206,10 +206,11 @@ fn del_removes_the_routing_rules_of_a_second_network() {
     });
 }
 
-fn a_pod_may_be_in_the_second_network_alone(lab: &Lab, other: &Pod) {
+fn pod_can_join_only_the_second_network(lab: &Lab, other: &Pod) {
     let alone = Container::new(lab, "n2", "alone").with_interface("net1");
     let alone = Container { socket: socket(lab, "n2"), ..alone };
-    // As Multus calls the delegate of a NetworkAttachmentDefinition for `"ips"` in a pod's annotation.
+    // Call the plugin as Multus does for a NetworkAttachmentDefinition with `"ips"` in the pod
+    // annotation.
     let subnet = leases(lab, "n2")[0];
     let IpAddr::V4(first) = subnet.network() else { panic!("{subnet}") };
     let wanted = IpAddr::from((first.to_bits() + 77).to_be_bytes());
@@ -230,7 +231,7 @@ fn a_pod_may_be_in_the_second_network_alone(lab: &Lab, other: &Pod) {
         let report = Ping::new(*address).run(&alone.namespace).unwrap();
         assert!(report.is_ok(), "to {address}: {report:?}");
     }
-    // Nor the node, nor the world.
+    // The node and external hosts are unreachable too.
     for outside in [lab.state().node("n2").unwrap().underlay, [203, 0, 113, 10].into()] {
         let ping = Ping { count: 1, source: Some(wanted), ..Ping::new(outside) };
         assert_eq!(ping.run(&alone.namespace).unwrap().received, 0, "{outside}");
@@ -243,7 +244,7 @@ fn a_pod_may_be_in_the_second_network_alone(lab: &Lab, other: &Pod) {
     alone.call("DEL", &config).unwrap();
 }
 
-fn what_is_released_in_one_stays_in_the_other(lab: &Lab, blue: &[Daemon; 2], pods: &[Pod; 2]) {
+fn release_affects_only_one_network(lab: &Lab, blue: &[Daemon; 2], pods: &[Pod; 2]) {
     let [one, other] = pods;
     let held = |admin: &Admin, id: &str| {
         admin.pods().unwrap().iter().filter(|pod| pod.container_id == id).count()
@@ -261,7 +262,7 @@ fn what_is_released_in_one_stays_in_the_other(lab: &Lab, blue: &[Daemon; 2], pod
     one.net1.call("GC", &nothing).unwrap();
     assert_eq!((held(&own, &one.eth0.id), held(&second, &one.eth0.id)), (1, 0));
     assert!(reaches(one, other, Own::Eth0));
-    // What the node's own network releases is not the second one's.
+    // A release in the primary network does not affect the second.
     one.net1.call("ADD", &blue_config(&one.net1)).unwrap();
     one.eth0.del();
     assert_eq!((held(&own, &one.eth0.id), held(&second, &one.eth0.id)), (0, 1));
@@ -280,7 +281,7 @@ enum Own {
     Net1,
 }
 
-/// A pod with `eth0` in the node's own network and `net1` in the second one.
+/// A pod with `eth0` in the primary network and `net1` in the second.
 struct Pod {
     eth0: Container,
     eth0_result: Value,
@@ -325,7 +326,7 @@ fn reaches(from: &Pod, to: &Pod, own: Own) -> bool {
     })
 }
 
-/// Connects from `source`, and asks the server whom it sees.
+/// Connects from `source` and returns the client address that the server saw.
 fn connect(namespace: &Namespace, source: IpAddr, server: SocketAddr) -> io::Result<IpAddr> {
     const PATIENCE: Duration = Duration::from_secs(2);
     let socket =
@@ -405,7 +406,8 @@ fn socket(lab: &Lab, node: &str) -> PathBuf {
     lab.dir().join("nodes").join(node).join("run-blue/weftd.sock")
 }
 
-/// The file of the second network on a node. Where the node has a lease of its own network, it is to have the same here.
+/// Returns a node's configuration for the second network, with the same subnet as its primary
+/// lease, if any.
 #[track_caller]
 fn write_file(lab: &Lab, node: &str, change: impl FnOnce(String) -> String) -> PathBuf {
     let dir = lab.dir().join("nodes").join(node);

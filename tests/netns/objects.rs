@@ -1,6 +1,6 @@
-//! Manifests in the directory of running daemons: taken up, refused with a reason, and gone with their file.
+//! Loading, rejection and removal of manifests while the daemon runs.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -18,7 +18,7 @@ spec:
 ";
 
 #[test]
-fn objects_come_and_go_with_their_files() {
+fn objects_track_manifest_files() {
     require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("objects") };
     let mut lab = TestLab::up(config);
@@ -34,7 +34,7 @@ fn objects_come_and_go_with_their_files() {
     let wrong = SERVICE.replace("NAME", "b").replace("80", "0");
     fs::write(dir.join("a.yaml"), SERVICE.replace("NAME", "a") + "---\n" + &wrong).unwrap();
     let problems = |lab: &TestLab| lab.admin("n1").unwrap().status().unwrap().problems;
-    eventually("the wrong object is told", || {
+    eventually("the invalid object is reported", || {
         problems(&lab).iter().any(|problem| problem.topic == ProblemTopic::Objects)
     });
     assert_eq!(names(&lab), ["a"]);
@@ -48,7 +48,7 @@ fn objects_come_and_go_with_their_files() {
     let log = fs::read_to_string(lab.log_path("n1")).unwrap();
     assert!(log.contains("a.yaml:11: spec.ports[0].port"), "{log}");
 
-    // What is there when the daemon starts is in force when it says that it runs.
+    // Manifests present at startup are applied before the daemon reports that it is running.
     lab.stop("n1").unwrap();
     fs::remove_file(dir.join("a.yaml")).unwrap();
     fs::write(dir.join("c.yaml"), SERVICE.replace("NAME", "c")).unwrap();
@@ -56,6 +56,6 @@ fn objects_come_and_go_with_their_files() {
     assert_eq!(names(&lab), ["c"]);
     assert!(problems(&lab).iter().all(|problem| problem.topic != ProblemTopic::Objects));
     fs::remove_file(dir.join("c.yaml")).unwrap();
-    eventually("nothing is left", || names(&lab).is_empty());
+    eventually("all objects are removed", || names(&lab).is_empty());
     lab.finish();
 }

@@ -1,7 +1,6 @@
-//! Every node knows the pods of every node by name: while they come and go, while daemons are restarted, and
-//! after the network was in two parts.
+//! Propagation of pod names across pod churn, daemon restarts and network partitions.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -14,10 +13,10 @@ use crate::common::{TestLab, eventually, require_labs};
 use weft::api::MapPod;
 use weft::lab::LabConfig;
 
-/// How long it may take until a pod is known everywhere, or gone.
+/// Time limit for a pod's addition or removal to propagate.
 const KNOWN_MAX: Duration = Duration::from_secs(2);
 
-/// How long the two parts of a network may take to lose each other, and to find together again.
+/// Time limit for detecting a partition and for healing it.
 const LOSS_MAX: Duration = Duration::from_secs(15);
 const HEAL_MAX: Duration = Duration::from_secs(30);
 
@@ -39,31 +38,31 @@ fn pods_are_known_by_name_on_every_node() {
     assert_eq!(seen.labels["lab/pod"], added);
     assert!(seen.age_s < 10, "{seen:?}");
 
-    // Killed and started again: nobody is told anything but by the state on its disk.
+    // After a kill, the daemon recovers from its on-disk state alone.
     lab.kill("n1").unwrap();
     lab.start("n1").unwrap();
     eventually("all pods are known again", || knows(&lab, &nodes));
     assert!(find(&lab, "n3", &added).is_some());
 
-    // One that goes while others do not hear of it.
+    // Remove a pod while the other nodes cannot receive the update.
     lab.cut("n1").unwrap();
     lab.remove_pod(&added).unwrap();
     lab.heal("n1").unwrap();
     lab.wait_for_map(&nodes, HEAL_MAX).unwrap();
-    eventually("the pod that went is gone everywhere", || knows(&lab, &nodes));
+    eventually("the removed pod is gone everywhere", || knows(&lab, &nodes));
 
     let start = Instant::now();
     lab.remove_pod("n1-p1").unwrap();
-    within(KNOWN_MAX, start, "the other one is, too", || knows(&lab, &nodes));
+    within(KNOWN_MAX, start, "the second removal propagates", || knows(&lab, &nodes));
     assert!(find(&lab, "n2", "n1-p1").is_none());
 
     lab.stop("n3").unwrap();
-    eventually("a node that left takes its pods along", || find(&lab, "n2", "n3-p1").is_none());
+    eventually("a departed node's pods are removed", || find(&lab, "n2", "n3-p1").is_none());
     lab.finish();
 }
 
 #[test]
-fn a_network_in_two_parts_becomes_one_with_all_pods() {
+fn partition_heals_with_all_pods() {
     require_labs();
     let config = LabConfig { nodes: 5, pods_per_node: 1, ..LabConfig::new("parts") };
     let mut lab = TestLab::up(config);
@@ -80,7 +79,9 @@ fn a_network_in_two_parts_becomes_one_with_all_pods() {
     }
     lab.remove_pod("n2-p1").unwrap();
     lab.remove_pod("n5-p1").unwrap();
-    eventually("each part knows its own", || knows(&lab, large) && knows(&lab, small));
+    eventually("each partition lists only its own pods", || {
+        knows(&lab, large) && knows(&lab, small)
+    });
     both_ways(&pod(&lab, "n1-p2"), &pod(&lab, "n3-p2"), 10_000);
     both_ways(&pod(&lab, "n4-p2"), &pod(&lab, "n5-p2"), 10_000);
 
@@ -88,7 +89,7 @@ fn a_network_in_two_parts_becomes_one_with_all_pods() {
     lab.unite().unwrap();
     lab.wait_for_map(&nodes, HEAL_MAX).unwrap();
     eventually("all pods are known everywhere", || knows(&lab, &nodes));
-    eprintln!("one again after {:?}", start.elapsed());
+    eprintln!("healed after {:?}", start.elapsed());
     let first = listed(&lab, "n1");
     for node in &nodes[1..] {
         assert_eq!(listed(&lab, node), first, "{node}");
@@ -102,7 +103,7 @@ fn a_network_in_two_parts_becomes_one_with_all_pods() {
     lab.finish();
 }
 
-/// Whether all these nodes know exactly the pods of all of them.
+/// Whether each of these nodes lists exactly the pods of all of them.
 fn knows(lab: &TestLab, nodes: &[&str]) -> bool {
     let of_nodes = lab.state().pods().filter(|(node, _)| nodes.contains(&node.name.as_str()));
     let real: BTreeSet<(String, String, Vec<IpAddr>)> = of_nodes
@@ -111,7 +112,7 @@ fn knows(lab: &TestLab, nodes: &[&str]) -> bool {
     nodes.iter().all(|node| listed(lab, node) == real)
 }
 
-/// What a node lists: name, node and addresses of every pod.
+/// Returns the name, node and addresses of every pod that a node lists.
 fn listed(lab: &TestLab, node: &str) -> BTreeSet<(String, String, Vec<IpAddr>)> {
     let pods = lab.admin(node).unwrap().map_pods().unwrap_or_default();
     pods.into_iter().map(|pod| (pod.name, pod.node.unwrap_or_default(), pod.addresses)).collect()

@@ -1,7 +1,7 @@
-//! Paths that carry less than their ends would send: towards a node with a smaller link, and to and from the
-//! world. Who sends too much is told so, and what may be cut is cut.
+//! Path MTU handling towards a node with a smaller link and to and from external hosts: ICMP errors
+//! and fragmentation.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::net::{IpAddr, UdpSocket};
@@ -26,14 +26,14 @@ const SMALL_INNER_MTU: u16 = 1350;
 /// Bytes of each TCP stream.
 const STREAM_LEN: u64 = 4_000_000;
 
-/// How soon a pod must hear that there is nobody.
+/// Time limit for an ICMP unreachable error.
 const ERROR_MAX: Duration = Duration::from_millis(500);
 
-/// How long a datagram may take.
+/// Datagram timeout.
 const DATAGRAM_MAX: Duration = Duration::from_secs(5);
 
 #[test]
-fn paths_that_carry_less_are_found_out() {
+fn reduced_path_mtu_is_discovered() {
     require_labs();
     let config = LabConfig { nodes: 1, ..LabConfig::new("paths") };
     let mut lab = TestLab::up(config);
@@ -45,10 +45,10 @@ fn paths_that_carry_less_are_found_out() {
     let (here, beside) = (pod(&lab, "n1-p1"), pod(&lab, "n1-p2"));
     let there = pod(&lab, &small_pod);
     hops_on_one_node(&lab, &here, &beside);
-    nobody_is_told_at_once(&lab, &here);
+    unallocated_addresses_fail_fast(&lab, &here);
 
-    the_smaller_end_decides(&lab, &here, &there);
-    long_datagrams_are_cut(&here, &there);
+    smaller_mtu_applies(&lab, &here, &there);
+    large_datagrams_are_fragmented(&here, &there);
     streams_find_the_path_mtu(&here, &there);
 
     let world = End {
@@ -58,13 +58,13 @@ fn paths_that_carry_less_are_found_out() {
     };
     route_back(&lab, "n1");
     route_back(&lab, &small);
-    the_world_is_told(&lab, &world, &here, INNER_MTU, "n1");
-    the_world_is_told(&lab, &world, &there, SMALL_INNER_MTU, &small);
-    pods_are_told_about_the_way_out(&lab, &beside, &world);
+    external_host_learns_pod_mtu(&lab, &world, &here, INNER_MTU, "n1");
+    external_host_learns_pod_mtu(&lab, &world, &there, SMALL_INNER_MTU, &small);
+    pod_learns_egress_mtu(&lab, &beside, &world);
     lab.finish();
 }
 
-/// Pods of one node are one hop apart, and a pod and its own node none.
+/// Pods on one node are one hop apart. There is no hop between a pod and its node.
 fn hops_on_one_node(lab: &TestLab, here: &End, beside: &End) {
     for target in &beside.addresses {
         let gateway = same_family(&gateways(lab, "n1"), *target);
@@ -77,8 +77,8 @@ fn hops_on_one_node(lab: &TestLab, here: &End, beside: &End) {
     }
 }
 
-/// Addresses that no pod holds, of this node's lease and of one that nobody has.
-fn nobody_is_told_at_once(lab: &TestLab, here: &End) {
+/// Covers unallocated addresses in the local subnet and in an unleased subnet.
+fn unallocated_addresses_fail_fast(lab: &TestLab, here: &End) {
     let held: Vec<_> = lab.nodes().iter().flat_map(|node| leases(lab, &node.name)).collect();
     for lease in leases(lab, "n1") {
         let unleased = (1..=250).map(|number: u8| match lease.network() {
@@ -98,7 +98,7 @@ fn nobody_is_told_at_once(lab: &TestLab, here: &End) {
     }
 }
 
-fn the_smaller_end_decides(lab: &TestLab, here: &End, there: &End) {
+fn smaller_mtu_applies(lab: &TestLab, here: &End, there: &End) {
     for target in &there.addresses {
         let gateway = same_family(&gateways(lab, "n1"), *target);
         assert!(full(*target, SMALL_INNER_MTU).run(&here.namespace).unwrap().is_ok(), "{target}");
@@ -109,8 +109,8 @@ fn the_smaller_end_decides(lab: &TestLab, here: &End, there: &End) {
     }
 }
 
-/// Without DF the switch cuts them, in IPv4.
-fn long_datagrams_are_cut(here: &End, there: &End) {
+/// The switch fragments IPv4 packets without DF.
+fn large_datagrams_are_fragmented(here: &End, there: &End) {
     let receiver = (there.addresses[0], 0);
     let receiver = there.namespace.run(|| UdpSocket::bind(receiver)).unwrap().unwrap();
     receiver.set_read_timeout(Some(DATAGRAM_MAX)).unwrap();
@@ -127,7 +127,7 @@ fn long_datagrams_are_cut(here: &End, there: &End) {
     }
 }
 
-/// Both ends believe that they may send 1450 bytes; the switches say what they may.
+/// Both ends start with an MTU of 1450 and learn the path MTU from the switches.
 fn streams_find_the_path_mtu(here: &End, there: &End) {
     set_mtu(&there.namespace, "eth0", INNER_MTU.into());
     for (source, target) in [(here, there), (there, here)] {
@@ -141,8 +141,8 @@ fn streams_find_the_path_mtu(here: &End, there: &End) {
     set_mtu(&there.namespace, "eth0", SMALL_INNER_MTU.into());
 }
 
-/// The world's packets are as long as its own link allows; the node's kernel knows how long a pod's may be.
-fn the_world_is_told(lab: &TestLab, world: &End, pod: &End, mtu: u16, node: &str) {
+/// The node's kernel reports the pod MTU to an external host that sends larger packets.
+fn external_host_learns_pod_mtu(lab: &TestLab, world: &End, pod: &End, mtu: u16, node: &str) {
     let number = lab.state().node(node).unwrap().number;
     for target in &pod.addresses {
         let family = if target.is_ipv4() { Family::V4 } else { Family::V6 };
@@ -152,8 +152,8 @@ fn the_world_is_told(lab: &TestLab, world: &End, pod: &End, mtu: u16, node: &str
     }
 }
 
-/// A pod that raises its own MTU is told by the switch.
-fn pods_are_told_about_the_way_out(lab: &TestLab, pod: &End, world: &End) {
+/// A pod that raises its own MTU gets an ICMP error from the switch.
+fn pod_learns_egress_mtu(lab: &TestLab, pod: &End, world: &End) {
     for target in &world.addresses {
         assert!(full(*target, INNER_MTU).run(&pod.namespace).unwrap().is_ok(), "{target}");
     }
@@ -165,7 +165,7 @@ fn pods_are_told_about_the_way_out(lab: &TestLab, pod: &End, world: &End) {
     }
 }
 
-/// One echo request that is a packet of `packet_len` bytes and may not be fragmented.
+/// Builds one echo request of `packet_len` bytes that must not be fragmented.
 fn full(target: IpAddr, packet_len: u16) -> Ping {
     let header_len = if target.is_ipv4() { 20 + 8 } else { 40 + 8 };
     let payload_len = usize::from(packet_len) - header_len;
@@ -182,7 +182,7 @@ fn world() -> Vec<IpAddr> {
     Family::ALL.map(|family| Plan::world(family).ip()).to_vec()
 }
 
-/// Gives the world a way to the node's pods, which it does not have by itself.
+/// Adds a route from the external host to the node's pods.
 fn route_back(lab: &TestLab, node: &str) {
     let number = lab.state().node(node).unwrap().number;
     for lease in leases(lab, node) {

@@ -1,6 +1,6 @@
-//! Network policies with real pods: who reaches whom, for each of many policies, on three nodes with real traffic.
+//! NetworkPolicy connectivity matrices, tested with real traffic on three nodes.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -17,11 +17,11 @@ use weft::api::PolicyEnforcement;
 use weft::lab::probe::{Reach, ReachServer, reach};
 use weft::lab::{LabConfig, Namespace};
 
-/// How long an answer may take that is to come.
+/// Timeout for an expected response.
 const WAIT: Duration = Duration::from_millis(400);
 
-/// How long a change may take until all nodes act on it: the directory is looked at after 100 ms of silence, and the
-/// machine is busy with other tests.
+/// Time limit for all nodes to apply a change, allowing for the 100 ms debounce and a loaded
+/// machine.
 const SETTLE_MAX: Duration = Duration::from_secs(20);
 
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
@@ -29,23 +29,23 @@ const PODS: [&str; 3] = ["a", "b", "c"];
 const PORTS: [u16; 2] = [80, 81];
 const TCP_AND_UDP: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
-/// A pod by the names that policies know it by.
+/// A pod's namespace and name.
 type Name = (&'static str, &'static str);
 
-/// What is expected: from, to, port and protocol.
+/// Expected reachability by source, destination, port and protocol.
 type Expect = fn(Name, Name, u16, Protocol) -> bool;
 
 struct Pod {
     name: Name,
     lab_name: String,
-    /// The IPv4 one.
+    /// The IPv4 address.
     address: IpAddr,
     address_v6: IpAddr,
     namespace: Namespace,
     _server: ReachServer,
 }
 
-/// Three namespaces with three pods each, of which every two are on one node or on two.
+/// Three namespaces with three pods each, covering same-node and cross-node pairs.
 struct World {
     lab: SourcedLab,
     pods: Vec<Pod>,
@@ -83,7 +83,7 @@ impl World {
         Self { lab, pods, protocols }
     }
 
-    /// Everything that can be asked.
+    /// All combinations to probe.
     fn questions(&self) -> Vec<(Name, Name, u16, Protocol)> {
         let mut all = Vec::new();
         for from in &self.pods {
@@ -122,7 +122,7 @@ impl World {
         reach(&questions, WAIT).unwrap()
     }
 
-    /// Puts these manifests in force, with `{x/a}` for that pod's address and `{pod x/a}` for its name.
+    /// Applies manifests, replacing `{x/a}` with that pod's address and `{pod x/a}` with its name.
     fn apply(&self, yaml: &str) {
         let mut text = yaml.to_owned();
         for pod in &self.pods {
@@ -133,22 +133,22 @@ impl World {
         write(&self.lab, "policy", &text);
     }
 
-    /// The same with one policy more, which is for nobody, and waits until all nodes have that. Where as much is
-    /// expected as before, nothing else shows that the new manifests are in force.
+    /// Applies manifests plus a marker policy that selects no pods, and waits for the marker on all
+    /// nodes. This detects the update even if the expected matrix is unchanged.
     #[track_caller]
     fn apply_and_wait(&self, yaml: &str, mark: &str) {
-        // Behind all others, also where they come one by one.
+        // The marker must come last, even if objects arrive one at a time.
         self.apply(&(yaml.to_owned() + &policy("zz", mark, "{podSelector: {}}")));
         let name = format!("zz/{mark}");
         for node in ["n1", "n2", "n3"] {
             let admin = self.lab.admin(node).unwrap();
-            eventually("the policies are in force", || {
+            eventually("the policies are applied", || {
                 admin.policies().unwrap().policies.iter().any(|counts| counts.name == name)
             });
         }
     }
 
-    /// Waits until everybody reaches those and only those that are expected; says who does not.
+    /// Waits until connectivity matches the expectation. Reports the mismatches on timeout.
     #[track_caller]
     fn expect(&self, what: &str, expected: Expect) {
         self.expect_by(what, expected, |to| to.address);
@@ -193,7 +193,7 @@ impl World {
     }
 }
 
-/// Puts a file of manifests in its place, as a whole or not at all.
+/// Writes a manifest file atomically.
 fn write(lab: &SourcedLab, name: &str, text: &str) {
     let dir = lab.manifests();
     fs::write(dir.join(format!("{name}.new")), text).unwrap();
@@ -215,7 +215,7 @@ fn namespaces(label: fn(&str) -> &str) -> String {
 struct Stream {
     near: TcpStream,
     far: TcpStream,
-    /// The server goes on to listen, as servers do.
+    /// The server's listener stays open.
     _listener: TcpListener,
 }
 
@@ -229,7 +229,7 @@ impl Stream {
         Self { near, far, _listener: listener }
     }
 
-    /// A byte there and back, after everything that is on its way.
+    /// Round-trips one byte after any data in flight.
     fn exchange(&mut self) {
         for end in [&self.near, &self.far] {
             end.set_nonblocking(false).unwrap();
@@ -244,8 +244,8 @@ impl Stream {
         }
     }
 
-    /// Lets the client or the server send all the time, until nothing has come for a second and more. How long something
-    /// came.
+    /// Sends continuously from the client or server until nothing arrives for over a second.
+    /// Returns how long data kept arriving.
     #[track_caller]
     fn time_until_silent(&mut self, is_upload: bool, limit: Duration) -> Duration {
         const SILENCE: Duration = Duration::from_millis(1200);
@@ -256,21 +256,21 @@ impl Stream {
         let start = Instant::now();
         let mut last = Instant::now();
         while last.elapsed() < SILENCE {
-            assert!(start.elapsed() < limit, "it goes on and on");
+            assert!(start.elapsed() < limit, "traffic was not blocked");
             match from.write(b".") {
                 Ok(_) => {}
-                // What was sent before has not arrived.
+                // Earlier data has not arrived.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => panic!("{error}"),
             }
             let mut bytes = [0; 4096];
             match to.read(&mut bytes) {
-                Ok(0) => panic!("it was closed"),
+                Ok(0) => panic!("the connection was closed"),
                 Ok(_) => last = Instant::now(),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => panic!("{error}"),
             }
-            // A rate, not a wait for a state.
+            // This sleep paces the sender.
             #[allow(clippy::disallowed_methods)]
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -289,14 +289,14 @@ const TCP: Protocol = Protocol::Tcp;
 const UDP: Protocol = Protocol::Udp;
 const SCTP: Protocol = Protocol::Sctp;
 
-/// A policy and what is expected of it.
+/// A policy and its expected connectivity.
 type Case = (&'static str, String, Expect);
 
 fn case(what: &'static str, yaml: String, expected: Expect) -> Case {
     (what, yaml, expected)
 }
 
-/// Policies, each with what is expected of it.
+/// The policy test cases.
 fn cases() -> Vec<Case> {
     let p = policy;
     let x = |spec: &str| policy("x", "p", spec);
@@ -316,11 +316,11 @@ fn cases() -> Vec<Case> {
         case("allow all ingress", to_x("{}"), |_, _, _, _| true),
         case("allow all egress", from_x("{}"), |_, _, _, _| true),
         case("one pod is isolated", x("{podSelector: {matchLabels: {pod: a}}}"), |_, to, _, _| to != ("x", "a")),
-        case("an empty from is everybody", to_x("{from: []}"), |_, _, _, _| true),
-        case("an empty podSelector is the own namespace", to_x("{from: [{podSelector: {}}]}"), |from, to, _, _| {
+        case("an empty from allows all sources", to_x("{from: []}"), |_, _, _, _| true),
+        case("an empty podSelector selects the namespace", to_x("{from: [{podSelector: {}}]}"), |from, to, _, _| {
             to.0 != "x" || from.0 == "x"
         }),
-        case("a podSelector is of the own namespace", to_x("{from: [{podSelector: {matchLabels: {pod: b}}}]}"), |from, to, _, _| {
+        case("a podSelector is namespace-local", to_x("{from: [{podSelector: {matchLabels: {pod: b}}}]}"), |from, to, _, _| {
             to.0 != "x" || from == ("x", "b")
         }),
         case("an empty namespaceSelector is all pods", to_x("{from: [{namespaceSelector: {}}]}"), |_, _, _, _| true),
@@ -328,7 +328,7 @@ fn cases() -> Vec<Case> {
             to.0 != "x" || from.0 == "y"
         }),
         case(
-            "a namespace by the name that the API server gives",
+            "a namespace by its automatic name label",
             to_x("{from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: z}}}]}"),
             |from, to, _, _| to.0 != "x" || from.0 == "z",
         ),
@@ -363,7 +363,7 @@ fn cases() -> Vec<Case> {
             |_, to, _, _| to.0 != "x",
         ),
         case(
-            "several expressions are all meant",
+            "expressions are ANDed",
             to_x("{from: [{namespaceSelector: {}, podSelector: {matchLabels: {app: lab}, matchExpressions: [{key: pod, operator: In, values: [a, b]}, {key: pod, operator: NotIn, values: [a]}]}}]}"),
             |from, to, _, _| to.0 != "x" || from.1 == "b",
         ),
@@ -373,7 +373,7 @@ fn cases() -> Vec<Case> {
         case("a port of UDP", to_x("{ports: [{port: 81, protocol: UDP}]}"), |_, to, port, protocol| {
             to.0 != "x" || (port == 81 && protocol == UDP)
         }),
-        case("SCTP isolates, and is no TCP", to_x("{ports: [{port: 80, protocol: SCTP}]}"), |_, to, port, protocol| {
+        case("an SCTP rule does not allow TCP", to_x("{ports: [{port: 80, protocol: SCTP}]}"), |_, to, port, protocol| {
             to.0 != "x" || (port == 80 && protocol == SCTP)
         }),
         case("all of a protocol", to_x("{ports: [{protocol: UDP}]}"), |_, to, _, protocol| to.0 != "x" || protocol == UDP),
@@ -383,10 +383,10 @@ fn cases() -> Vec<Case> {
         case("endPort", to_x("{ports: [{port: 81, endPort: 90}]}"), |_, to, port, protocol| {
             to.0 != "x" || (port == 81 && protocol == TCP)
         }),
-        case("endPort holds both ends", to_x("{ports: [{port: 80, endPort: 81}]}"), |_, to, _, protocol| {
+        case("endPort is inclusive", to_x("{ports: [{port: 80, endPort: 81}]}"), |_, to, _, protocol| {
             to.0 != "x" || protocol == TCP
         }),
-        case("peers and ports are both meant", to_x("{from: [{namespaceSelector: {matchLabels: {ns: y}}}], ports: [{port: 80}]}"), |from, to, port, protocol| {
+        case("peers and ports are ANDed", to_x("{from: [{namespaceSelector: {matchLabels: {ns: y}}}], ports: [{port: 80}]}"), |from, to, port, protocol| {
             to.0 != "x" || (from.0 == "y" && (port, protocol) == (80, TCP))
         }),
         case(
@@ -398,14 +398,14 @@ fn cases() -> Vec<Case> {
                     || (from.0 == "x" && (port, protocol) == (81, TCP))
             },
         ),
-        case("a block is about pods, too", to_x("{from: [{ipBlock: {cidr: '{y/a}/32'}}]}"), |from, to, _, _| {
+        case("an ipBlock also matches pods", to_x("{from: [{ipBlock: {cidr: '{y/a}/32'}}]}"), |from, to, _, _| {
             to.0 != "x" || from == ("y", "a")
         }),
         case("an except", to_x("{from: [{ipBlock: {cidr: 10.244.0.0/16, except: ['{y/a}/32', '{z/c}/32']}}]}"), |from, to, _, _| {
             to.0 != "x" || ![("y", "a"), ("z", "c")].contains(&from)
         }),
         case(
-            "what one rule excepts another may accept",
+            "one rule can allow what another excepts",
             to_x("{from: [{ipBlock: {cidr: 10.244.0.0/16, except: ['{y/a}/32', '{z/c}/32']}}]}, {from: [{ipBlock: {cidr: '{z/c}/32'}}]}"),
             |from, to, _, _| to.0 != "x" || from != ("y", "a"),
         ),
@@ -431,7 +431,7 @@ fn cases() -> Vec<Case> {
             |from, to, _, _| (from.0 != "x" || to.0 == "y") && (to.0 != "y" || from.0 == "z"),
         ),
         case(
-            "all namespaces are isolated, and two pods meet",
+            "only two pods connect across isolated namespaces",
             NAMESPACES.map(|ns| policy(ns, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}")).concat()
                 + &p("x", "out", "{podSelector: {matchLabels: {pod: a}}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {}, podSelector: {matchLabels: {pod: b}}}], ports: [{port: 80}]}]}")
                 + &p("y", "in", "{podSelector: {matchLabels: {pod: b}}, ingress: [{from: [{namespaceSelector: {matchLabels: {ns: x}}}]}]}"),
@@ -440,7 +440,7 @@ fn cases() -> Vec<Case> {
             },
         ),
         case(
-            "a name of a port is each pod's own",
+            "named ports resolve per pod",
             "---\napiVersion: v1\nkind: Pod\nmetadata: {name: '{pod x/a}', namespace: x, labels: {pod: a}}\nspec: {containers: [{name: c, image: i, ports: [{name: web, containerPort: 80}]}]}\n\
              ---\napiVersion: v1\nkind: Pod\nmetadata: {name: '{pod x/b}', namespace: x, labels: {pod: b}}\nspec: {containers: [{name: c, image: i, ports: [{name: web, containerPort: 81}]}]}\n"
                 .to_owned()
@@ -450,7 +450,7 @@ fn cases() -> Vec<Case> {
             },
         ),
         case(
-            "a name of a port that is sent to is the receiver's",
+            "named egress ports resolve on the destination",
             "---\napiVersion: v1\nkind: Pod\nmetadata: {name: '{pod y/a}', namespace: y, labels: {pod: a}}\nspec: {containers: [{name: c, image: i, ports: [{name: web, containerPort: 81}]}]}\n"
                 .to_owned()
                 + &from_x("{to: [{namespaceSelector: {}}], ports: [{port: web}]}"),
@@ -458,17 +458,17 @@ fn cases() -> Vec<Case> {
                 from.0 != "x" || (to, port, protocol) == (("y", "a"), 81, TCP)
             },
         ),
-        case("a selector that nobody matches isolates nobody", x("{podSelector: {matchLabels: {pod: d}}}"), |_, _, _, _| true),
+        case("a selector that matches no pods has no effect", x("{podSelector: {matchLabels: {pod: d}}}"), |_, _, _, _| true),
     ]
 }
 
 #[test]
-fn each_policy_lets_through_what_it_says_and_no_more() {
+fn policies_allow_exactly_the_expected_traffic() {
     each_policy(Source::Manifests, &TCP_AND_UDP);
 }
 
 #[test]
-fn each_policy_of_an_api_server_lets_through_what_it_says_and_no_more() {
+fn api_server_policies_allow_exactly_the_expected_traffic() {
     each_policy(Source::Kubernetes, &TCP_AND_UDP);
 }
 
@@ -491,7 +491,7 @@ fn each_policy(source: Source, protocols: &[Protocol]) {
             world.apply_and_wait(&yaml, &format!("case-{ix}"));
         }
         world.expect(what, expected);
-        // Blocks are about the addresses that they name.
+        // An ipBlock applies only to the addresses that it lists.
         if !yaml.contains("ipBlock") {
             world.expect_by(&format!("{what}, by IPv6"), expected, |to| to.address_v6);
         }
@@ -503,12 +503,12 @@ fn each_policy(source: Source, protocols: &[Protocol]) {
 }
 
 #[test]
-fn changes_of_policies_and_labels_take_hold_under_traffic() {
+fn policy_and_label_changes_apply_under_traffic() {
     changes(Source::Manifests);
 }
 
 #[test]
-fn changes_of_policies_and_labels_of_an_api_server_take_hold_under_traffic() {
+fn api_server_policy_and_label_changes_apply_under_traffic() {
     changes(Source::Kubernetes);
 }
 
@@ -536,8 +536,7 @@ fn changes(source: Source) {
         world.expect("without policies", |_, _, _, _| true);
     }
 
-    // An open connection, about which there was no policy so far: it stops with the first, on the server's node and on the
-    // client's, whichever end speaks.
+    // A new policy blocks an established connection, on either node and in either direction.
     let (client, server) = (world.pod(("y", "a")), world.pod(("x", "a")));
     for (ns, kind) in [("x", "Ingress"), ("y", "Egress")] {
         for is_upload in [true, false] {
@@ -553,7 +552,7 @@ fn changes(source: Source) {
         }
     }
 
-    // A namespace that loses its label takes the connections of its pods with it.
+    // Removing a namespace's label blocks its pods' connections.
     world.apply(&policy(
         "x",
         "p",
@@ -565,7 +564,7 @@ fn changes(source: Source) {
     stream.exchange();
     write(&world.lab, "namespaces", &namespaces(|ns| if ns == "y" { "other" } else { ns }));
     let stops = stream.time_until_silent(true, SETTLE_MAX);
-    eprintln!("the connection stopped {stops:?} after its namespace had another label");
+    eprintln!("the connection stopped {stops:?} after its namespace was relabeled");
     world.expect("y has another label", nobody);
     write(&world.lab, "namespaces", &namespaces(|ns| ns));
     world.expect("y has the label again", only_y);
@@ -574,7 +573,7 @@ fn changes(source: Source) {
 }
 
 #[test]
-fn a_policy_that_was_broken_shuts_its_pods_after_a_restart_too() {
+fn invalid_policy_fails_closed_after_restart() {
     require_labs();
     let mut world = World::up(Source::Manifests, "policy-broken");
     let shut: Expect = |_, to, _, _| to.0 != "x";
@@ -583,7 +582,7 @@ fn a_policy_that_was_broken_shuts_its_pods_after_a_restart_too() {
     world.apply(&policy("x", "p", "{podSelector: {}, policyTypes: [Ingress], ingres: []}"));
     for node in ["n1", "n2", "n3"] {
         let refused = |lab: &SourcedLab| lab.admin(node).unwrap().objects().unwrap().refused;
-        eventually("the slip is told", || refused(&world.lab).len() == 1);
+        eventually("the invalid policy is reported", || refused(&world.lab).len() == 1);
         world.lab.kill(node).unwrap();
         world.lab.start(node).unwrap();
         let told = refused(&world.lab);
@@ -592,12 +591,12 @@ fn a_policy_that_was_broken_shuts_its_pods_after_a_restart_too() {
         let is_told = problems.iter().any(|one| one.text.contains("shut their pods"));
         assert!(is_told, "{problems:?}");
     }
-    world.expect("nobody knows the earlier version", shut);
+    world.expect("the last valid version is lost", shut);
     world.finish();
 }
 
 #[test]
-fn an_audited_namespace_is_open_and_tells_what_would_be_denied() {
+fn audit_mode_allows_and_logs_denials() {
     require_labs();
     let world = World::with(
         Source::Manifests,
@@ -609,8 +608,8 @@ fn an_audited_namespace_is_open_and_tells_what_would_be_denied() {
     );
     let deny = |ns| policy(ns, "deny-all", "{podSelector: {}}");
     world.apply(&(deny("x") + &deny("y")));
-    // That x is shut shows that both are in force: they are of one file.
-    world.expect("x is shut, and y is not", |_, to, _, _| to.0 != "x");
+    // Both policies are in one file, so isolation of x shows that both are applied.
+    world.expect("x is isolated and y is not", |_, to, _, _| to.0 != "x");
     let (client, server) = (world.pod(("z", "c")), world.pod(("y", "b")));
     let node = world.lab.state().pod(&server.lab_name).unwrap().0.name.clone();
     let admin = world.lab.admin(&node).unwrap();
@@ -623,14 +622,14 @@ fn an_audited_namespace_is_open_and_tells_what_would_be_denied() {
     let before = counted();
     let question = [(client.name, server.name, 80, Protocol::Tcp)];
     assert_eq!(world.ask(&question), [true]);
-    assert!(counted() > before, "what would be denied is counted");
+    assert!(counted() > before, "audited denials are counted");
     let expected = [
         "policy-audited".to_owned(),
         format!("z/{}", client.lab_name),
         format!("y/{}", server.lab_name),
         "y/deny-all".to_owned(),
     ];
-    eventually("the log tells who would be denied what, and by which policy", || {
+    eventually("the log names the audited flow and policy", || {
         assert_eq!(world.ask(&question), [true]);
         let log = fs::read_to_string(world.lab.log_path(&node)).unwrap();
         log.lines().any(|line| expected.iter().all(|part| line.contains(part)))
@@ -639,7 +638,7 @@ fn an_audited_namespace_is_open_and_tells_what_would_be_denied() {
 }
 
 #[test]
-fn a_denial_is_counted_named_and_told() {
+fn denial_is_counted_and_logged() {
     require_labs();
     let world = World::up(Source::Manifests, "policy-denied");
     world.apply(&policy("x", "deny-all", "{podSelector: {}}"));
@@ -663,7 +662,7 @@ fn a_denial_is_counted_named_and_told() {
         "x/deny-all".to_owned(),
         "policy-denied".to_owned(),
     ];
-    eventually("the log tells who was denied what, and by which policy", || {
+    eventually("the log names the denied flow and policy", || {
         world.ask(&question);
         let log = fs::read_to_string(world.lab.log_path(&node)).unwrap();
         log.lines().any(|line| expected.iter().all(|part| line.contains(part)))

@@ -1,7 +1,7 @@
-//! Pods that come to life, and daemons that come back, while somebody sends to every address that there is: not one
-//! packet gets past a policy.
+//! Policy enforcement during pod creation and daemon restarts. While every address is flooded, no
+//! packet may bypass a policy.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -28,7 +28,8 @@ fn starts() -> u32 {
     std::env::var("WEFT_POLICY_STARTS").map_or(SHORT, |text| text.parse().unwrap())
 }
 
-/// Everything in namespace `shut` is isolated in both directions, in `deaf` and `mute` in one; `open` is as ever.
+/// Namespace `shut` is isolated in both directions, `deaf` and `mute` in one, and `open` in
+/// neither.
 const POLICIES: &str = "\
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -46,11 +47,10 @@ metadata: {name: deny-egress, namespace: mute}
 spec: {podSelector: {}, policyTypes: [Egress], ingress: [{}]}
 ";
 
-/// How long the other nodes may take to learn of a new pod and its labels.
+/// Time limit for a new pod and its labels to reach other nodes.
 const LEARNED_MAX: Duration = Duration::from_secs(10);
 
-/// Sends datagrams, and segments that look like replies, to all addresses of a lease, round and round, until it is
-/// dropped.
+/// Floods all addresses of a lease with datagrams and forged TCP replies until dropped.
 struct Attack {
     stop: Interrupt,
     thread: Option<JoinHandle<()>>,
@@ -63,20 +63,20 @@ impl Attack {
         socket.set_nonblocking(true).unwrap();
         let segments = from.run(Segments::new).unwrap();
         let IpNetwork::V4(lease) = lease else { panic!("{lease} is no IPv4 lease") };
-        // The first two are the node's.
+        // The first two addresses belong to the node.
         let targets: Vec<Ipv4Addr> = lease.iter().skip(2).take(250).collect();
         let (stop, sent) = (Interrupt::default(), Arc::new(AtomicU64::new(0)));
         let (stopped, count) = (stop.clone(), Arc::clone(&sent));
         let thread = std::thread::spawn(move || {
             while !stopped.is_set() {
                 for target in &targets {
-                    // What does not fit is lost, as on any network.
+                    // Ignore drops from a full buffer.
                     segments.send(*target);
                     if socket.send_to(b"leak", (*target, 80)).is_ok() {
                         count.fetch_add(1, Ordering::Relaxed);
                     }
                 }
-                // A rate, not a wait for a state.
+                // This sleep paces the sender.
                 #[allow(clippy::disallowed_methods)]
                 std::thread::sleep(Duration::from_millis(2));
             }
@@ -88,10 +88,10 @@ impl Attack {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Waits until it has gone round twice from now on.
+    /// Waits for two more passes over the addresses.
     fn go_round(&self) {
         let before = self.sent();
-        eventually("the attack goes on", || self.sent() >= before + 500);
+        eventually("the flood continues", || self.sent() >= before + 500);
     }
 }
 
@@ -103,7 +103,7 @@ impl Drop for Attack {
     }
 }
 
-/// Sends TCP segments of connections that there are not: an acknowledgement with some data, as in a reply.
+/// Sends TCP ACKs with data that look like replies but belong to no connection.
 struct Segments(Socket);
 
 impl Segments {
@@ -119,12 +119,13 @@ impl Segments {
         let mut segment = Vec::new();
         header.write(&mut segment).unwrap();
         segment.extend(b"leak");
-        // What does not fit is lost, as on any network.
+        // Ignore drops from a full buffer.
         let _sent = self.0.send_to(&segment, &SocketAddr::from((target, 0)).into());
     }
 }
 
-/// IPv4 packets that the namespace was ever sent, whatever became of them there (proc_net_snmp, `InReceives`).
+/// Counts all IPv4 packets that the namespace received, including discarded ones (proc_net_snmp,
+/// `InReceives`).
 fn received(namespace: &Namespace) -> u64 {
     let text = namespace.run(|| fs::read_to_string("/proc/thread-self/net/snmp")).unwrap().unwrap();
     let mut lines = text.lines().filter(|line| line.starts_with("Ip:"));
@@ -136,10 +137,10 @@ fn received(namespace: &Namespace) -> u64 {
 struct Field {
     lab: TestLab,
     lease: IpNetwork,
-    /// On the same node, and on another.
+    /// One on the same node and one on another.
     attackers: Vec<Namespace>,
     victim: String,
-    /// On the other node; nobody sends it anything.
+    /// A pod on the other node that must receive nothing.
     quiet: String,
 }
 
@@ -149,7 +150,7 @@ fn field(name: &str) -> Field {
     fs::write(lab.manifests().join("policies.yaml"), POLICIES).unwrap();
     for node in ["n1", "n2"] {
         let admin = lab.admin(node).unwrap();
-        eventually("the policy is in force", || {
+        eventually("the policy is applied", || {
             admin.policies().unwrap().enforcement == PolicyEnforcement::On
         });
     }
@@ -166,13 +167,13 @@ fn field(name: &str) -> Field {
 }
 
 #[test]
-fn a_pod_is_born_with_its_policies() {
+fn policies_apply_from_a_pods_first_packet() {
     require_labs();
     let Field { mut lab, lease, attackers, victim, quiet } = field("birth");
     let attacks: Vec<_> = attackers.iter().map(|from| Attack::start(from, lease)).collect();
-    // The attack works: a pod without policies is hit at once.
+    // Control: a pod without policies receives the flood immediately.
     let open = lab.namespace(&victim).unwrap();
-    eventually("a pod that is open is hit", || received(&open) > 100);
+    eventually("an unisolated pod receives packets", || received(&open) > 100);
 
     let IpAddr::V4(target) = address(&lab, &quiet) else { panic!("the lab has no IPv6") };
     let quiet = lab.namespace(&quiet).unwrap();
@@ -182,7 +183,7 @@ fn a_pod_is_born_with_its_policies() {
         let name = lab.add_pod_as("n1", kind, BTreeMap::new()).unwrap();
         let namespace = lab.namespace(&name).unwrap();
         if kind != "deaf" {
-            // It sends with its first breath, too.
+            // The pod also sends as soon as it exists.
             let sent = namespace.run(move || {
                 let socket = UdpSocket::bind("0.0.0.0:0")?;
                 let segments = Segments::new();
@@ -195,11 +196,11 @@ fn a_pod_is_born_with_its_policies() {
         }
         attacks.iter().for_each(Attack::go_round);
         if kind != "mute" {
-            assert_eq!(received(&namespace), 0, "{name} was sent something, in turn {turn}");
+            assert_eq!(received(&namespace), 0, "{name} received packets in round {turn}");
         }
         lab.remove_pod(&name).unwrap();
     }
-    assert_eq!(received(&quiet), 0, "a pod that may not send has sent something");
+    assert_eq!(received(&quiet), 0, "an egress-isolated pod sent packets");
     eprintln!("{} starts in {:?}, nothing leaked", starts(), start.elapsed());
     let denied = lab.dropped("n1", Reason::PolicyDeniedIngress);
     assert!(denied > u64::from(starts()), "{denied}");
@@ -209,7 +210,7 @@ fn a_pod_is_born_with_its_policies() {
 }
 
 #[test]
-fn a_daemon_that_comes_back_opens_no_window() {
+fn daemon_restart_leaves_no_policy_gap() {
     require_labs();
     const RESTARTS: u32 = 5;
     let Field { mut lab, lease, attackers, victim, .. } = field("window");
@@ -228,7 +229,7 @@ fn a_daemon_that_comes_back_opens_no_window() {
             lab.stop("n1").unwrap();
             lab.start("n1").unwrap();
         }
-        eventually("a pod that is open is hit again", || received(&open) > before + 100);
+        eventually("an unisolated pod receives packets again", || received(&open) > before + 100);
         attacks.iter().for_each(Attack::go_round);
         assert_eq!(isolated.each_ref().map(received), [0, 0], "in turn {turn}");
     }
@@ -237,7 +238,7 @@ fn a_daemon_that_comes_back_opens_no_window() {
 }
 
 #[test]
-fn a_new_pod_is_known_to_other_nodes_by_its_labels_within_seconds() {
+fn new_pod_labels_propagate_within_seconds() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 0, ipv6: false, ..LabConfig::new("learned") };
     let mut lab = TestLab::up(config);
@@ -249,7 +250,7 @@ spec: {podSelector: {}, ingress: [{from: [{namespaceSelector: {}, podSelector: {
 ";
     fs::write(lab.manifests().join("policies.yaml"), accept).unwrap();
     let admin = lab.admin("n1").unwrap();
-    eventually("the policy is in force", || {
+    eventually("the policy is applied", || {
         admin.policies().unwrap().enforcement == PolicyEnforcement::On
     });
     let server = lab.add_pod_as("n1", "shut", BTreeMap::new()).unwrap();
@@ -271,7 +272,7 @@ spec: {podSelector: {}, ingress: [{from: [{namespaceSelector: {}, podSelector: {
             is_in = listener.recv_from(&mut bytes).is_ok();
         }
         assert_eq!(is_in, is_let_in, "after {:?}", start.elapsed());
-        eprintln!("let in: {is_in}, after {:?}", start.elapsed());
+        eprintln!("allowed: {is_in}, after {:?}", start.elapsed());
     }
     lab.finish();
 }
@@ -281,11 +282,11 @@ fn address(lab: &TestLab, pod: &str) -> IpAddr {
 }
 
 #[test]
-fn connections_under_policies_outlive_a_killed_daemon_whichever_end_speaks() {
+fn allowed_connections_survive_daemon_kill() {
     require_labs();
     let mut lab = field("outlive").lab;
     let mut connections = Vec::new();
-    // A server that may ask nobody, and clients that nobody may ask.
+    // The server is isolated for egress and the clients for ingress.
     for (node, client, server) in
         [("n2", "open", "mute"), ("n1", "deaf", "open"), ("n1", "deaf", "mute")]
     {

@@ -1,6 +1,6 @@
-//! What a node serves to machines that watch it, and which of its devices it does not give away.
+//! Health and metrics endpoints, and protection of devices that the node needs.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -25,15 +25,15 @@ const METRICS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9144);
 
 #[test]
-fn a_node_is_watched_and_keeps_its_own_devices() {
+fn node_serves_metrics_and_protects_its_devices() {
     require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("ports") });
     health_is_served(&lab);
     metrics_have_every_reason(&lab);
     metrics_add_up(&lab);
-    answers_to_names_are_counted_by_zone_and_code(&lab);
-    devices_that_the_node_needs_are_refused(&lab);
-    a_node_that_is_not_ready_says_so(&mut lab);
+    dns_responses_are_counted_by_zone_and_code(&lab);
+    node_devices_are_rejected(&lab);
+    readyz_fails_until_ready(&mut lab);
     lab.finish();
 }
 
@@ -73,7 +73,7 @@ fn metrics_have_every_reason(lab: &TestLab) {
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{names:?}");
 }
 
-/// What was received or made is delivered, answered, dropped, or under way.
+/// Every received or originated packet is delivered, answered, dropped or queued.
 fn metrics_add_up(lab: &TestLab) {
     let target = lab.state().pod("n2-p1").unwrap().1.addresses[0];
     let before = sum(&get(lab, NODE, "/metrics").2, "weft_received_packets_total");
@@ -89,7 +89,7 @@ fn metrics_add_up(lab: &TestLab) {
     });
 }
 
-fn devices_that_the_node_needs_are_refused(lab: &TestLab) {
+fn node_devices_are_rejected(lab: &TestLab) {
     let node = lab.namespace(NODE).unwrap();
     let mut netlink = Netlink::open_in(node.path()).unwrap();
     netlink.create_veth("addressed", "addressed-far", None).unwrap();
@@ -136,23 +136,23 @@ fn devices_that_the_node_needs_are_refused(lab: &TestLab) {
     }
 }
 
-/// A daemon that was only just started waits for a lease: alive, but not ready.
-fn a_node_that_is_not_ready_says_so(lab: &mut TestLab) {
+/// A newly started daemon is live but not ready until it has a lease.
+fn readyz_fails_until_ready(lab: &mut TestLab) {
     let idle = lab.add_idle_node().unwrap();
     lab.cut(&idle).unwrap();
     lab.launch(&idle).unwrap();
     eventually("the daemon serves", || lab.admin(&idle).unwrap().status().is_ok());
     let (status, _, body) = get(lab, &idle, "/healthz");
     assert_eq!(status, 200, "{body}");
-    // Nobody answers, so it first waits for seeds, for five seconds.
+    // No seed responds, so the daemon waits five seconds.
     let (status, _, body) = get(lab, &idle, "/readyz");
     assert_eq!(status, 503, "{body}");
     assert!(body.starts_with("not ready\n"), "{body}");
     lab.heal(&idle).unwrap();
-    eventually("it is ready", || get(lab, &idle, "/readyz").0 == 200);
+    eventually("the daemon is ready", || get(lab, &idle, "/readyz").0 == 200);
 }
 
-/// Status, head and body of an answer over HTTP/1.1.
+/// Sends an HTTP/1.1 GET and returns the status, headers and body.
 #[track_caller]
 pub(crate) fn get(lab: &TestLab, node: &str, path: &str) -> (u16, String, String) {
     let namespace = lab.namespace(node).unwrap();
@@ -174,7 +174,7 @@ pub(crate) fn get(lab: &TestLab, node: &str, path: &str) -> (u16, String, String
     (status, head.to_ascii_lowercase(), body.to_owned())
 }
 
-fn answers_to_names_are_counted_by_zone_and_code(lab: &TestLab) {
+fn dns_responses_are_counted_by_zone_and_code(lab: &TestLab) {
     let series = |zone: &str, code: &str| {
         format!("weft_dns_responses_total{{zone=\"{zone}\",part=\"cluster\",rcode=\"{code}\"}} ")
     };

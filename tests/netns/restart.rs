@@ -1,7 +1,7 @@
-//! Daemons come and go, in order and not in order: pods keep what they have, a node returns as itself, and
-//! nothing is guessed at or left behind.
+//! Graceful and abrupt daemon restarts: pods keep their configuration, nodes keep their identity,
+//! damaged state is rejected and nothing leaks.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -27,23 +27,22 @@ use weft::api::PoolStatus;
 use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, Namespace};
 
-/// How long pods may be without network after the start of a daemon: a second is promised, and another one
-/// is for machines that are busy with other tests.
+/// Maximum outage after a daemon starts: the one-second target plus a second for loaded machines.
 const OUTAGE_MAX: Duration = Duration::from_secs(2);
 
-/// How long other nodes may count a node that says goodbye.
+/// Time limit for peers to remove a node that leaves gracefully.
 const LEAVE_MAX: Duration = Duration::from_secs(2);
 
-/// How long other nodes may count a node that is gone without a word.
+/// Time limit for peers to detect a failed node.
 const LOSS_MAX: Duration = Duration::from_secs(10);
 
 /// How long a repair may take.
 const REPAIR_MAX: Duration = Duration::from_secs(5);
 
-/// How long an answer over an open connection may take: TCP waits longer from one retry to the next.
+/// Response timeout on an open connection, allowing for TCP retransmission backoff.
 const TCP_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The node's own interface.
+/// The host interface.
 const HOST_INTERFACE: &str = "weft0";
 
 #[test]
@@ -62,9 +61,9 @@ fn pods_outlive_a_killed_daemon() {
     lab.kill("n1").unwrap();
     assert_eq!(self::devices(&[&here, &beside]), devices);
     connections.iter_mut().for_each(|connection| connection.near.write_all(&MESSAGE).unwrap());
-    // As pods do that need each other: the kernel asks for the gateway, and nobody answers.
+    // Send traffic during the outage, so that the pods' gateway lookups fail.
     for address in beside.addresses.iter().chain(&far.addresses) {
-        assert!(!is_answered(&here, *address), "the data path has not gone");
+        assert!(!is_answered(&here, *address), "traffic still flows without the daemon");
     }
 
     let start = Instant::now();
@@ -93,27 +92,27 @@ fn pods_outlive_a_killed_daemon() {
     lab.finish();
 }
 
-/// A resolver asks again after silence, and gives up at once when it is refused.
+/// A resolver retries after a timeout but fails immediately on a refusal.
 #[test]
-fn no_question_for_a_name_is_refused_between_two_daemons() {
+fn dns_queries_are_not_refused_during_handover() {
     require_labs();
     require_programs(&[NFT]);
     let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("asked") });
     let [in_pod, on_node] = ["n1-p1", "n1"].map(|name| lab.namespace(name).unwrap());
     let (server, patience) = (SocketAddr::from(([10, 96, 0, 10], 53)), Duration::from_millis(5));
     let by_tcp = || in_pod.run(|| TcpStream::connect_timeout(&server, patience)).unwrap().map(drop);
-    eventually("the name server is there", || by_tcp().is_ok());
+    eventually("the DNS server is listening", || by_tcp().is_ok());
     let by_udp = on_node.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     by_udp.connect(server).unwrap();
     by_udp.set_read_timeout(Some(patience)).unwrap();
     let mut refused = [0, 0];
     std::thread::scope(|scope| {
-        // Also a panic ends the questions.
+        // Stop the queries on a panic too.
         let scene = Arc::new(());
         let (goes_on, refused) = (Arc::downgrade(&scene), &mut refused);
         scope.spawn(move || {
             while goes_on.strong_count() > 0 {
-                // Too short to be answered, so that this waits.
+                // The query is too short to get a response, so this blocks.
                 let heard = by_udp.send(b"?").and_then(|_| by_udp.recv(&mut [0])).map(drop);
                 for (count, outcome) in refused.iter_mut().zip([by_tcp(), heard]) {
                     *count += u32::from(
@@ -127,16 +126,18 @@ fn no_question_for_a_name_is_refused_between_two_daemons() {
         let health = lab.dir().join("next-health");
         let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
         let next = daemon::start(&lab, "n1", &arguments, |text| text);
-        eventually("it has the node", || fs::read(&health).is_ok_and(|it| it == b"ready\n"));
+        eventually("the new daemon has taken over", || {
+            fs::read(&health).is_ok_and(|it| it == b"ready\n")
+        });
         daemon::stop(next);
-        eventually("the former one has it again", || lab.admin("n1").unwrap().status().is_ok());
+        eventually("the old daemon has resumed", || lab.admin("n1").unwrap().status().is_ok());
     });
-    assert_eq!(refused, [0, 0], "of the pod, and of the node");
+    assert_eq!(refused, [0, 0], "refusals seen by the pod and the node");
     lab.finish();
 }
 
 #[test]
-fn an_update_that_fails_gives_the_node_back() {
+fn failed_update_rolls_back() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("update") });
     let (here, beside, far) = (pod(&lab, "n1-p1"), pod(&lab, "n1-p2"), pod(&lab, "n2-p1"));
@@ -149,10 +150,10 @@ fn an_update_that_fails_gives_the_node_back() {
     };
     let events = |code: &str| said_by_former(&format!("code=\"{code}\""));
 
-    // As a kubelet does: the next version runs beside the former one until it is told to stop.
+    // As under a kubelet, the new version runs alongside the old one until it is stopped.
     let health = lab.dir().join("next-health");
     let take_over = || {
-        // What a killed one has left there is no sign of the next.
+        // Files left by a killed daemon must not be mistaken for the new one's.
         fs::write(&health, "").unwrap();
         let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
         daemon::start(&lab, "n1", &arguments, |text| text)
@@ -172,51 +173,51 @@ fn an_update_that_fails_gives_the_node_back() {
         }
     });
     assert_eq!(events("daemon-hands-over"), 1);
-    assert_eq!(lab.dropped("n1", Reason::NoSuchAddress), 0, "nobody is told that nobody is there");
+    assert_eq!(lab.dropped("n1", Reason::NoSuchAddress), 0, "no pod was reported as unreachable");
     connections.iter_mut().for_each(Connection::exchange);
     assert_eq!(self::devices(&[&here, &beside]), devices);
     lab.wait_until_ready("n1").unwrap();
     assert_eq!(leases(&lab, "n1"), lease);
-    assert!(next.try_wait().unwrap().is_none(), "it runs");
-    eventually("it says so", is_ready);
+    assert!(next.try_wait().unwrap().is_none(), "the new daemon is running");
+    eventually("the new daemon reports ready", is_ready);
     let alive = health.with_file_name("alive");
     fs::File::open(&alive).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     let date = || fs::metadata(&alive).unwrap().modified().unwrap();
-    eventually("it shows life again", || date() > SystemTime::UNIX_EPOCH);
+    eventually("the heartbeat is updated", || date() > SystemTime::UNIX_EPOCH);
 
-    // The configuration is the next version's by now, which the former one may not understand.
+    // The file now holds the new version's configuration, which the old version may not parse.
     let config = config_file(&lab, "n1");
     let theirs = fs::read_to_string(&config).unwrap();
     fs::write(&config, format!("{theirs}\nunheard_of = true\n")).unwrap();
     next.kill().unwrap();
     next.wait().unwrap();
-    eventually("the former one goes on", || events("daemon-started") == 2);
+    eventually("the old daemon resumes", || events("daemon-started") == 2);
     connections.iter_mut().for_each(Connection::exchange);
     assert_eq!(self::devices(&[&here, &beside]), devices);
     lab.wait_until_ready("n1").unwrap();
     assert_eq!(leases(&lab, "n1"), lease);
 
-    // It is the daemon that it was, under its name and with its file.
+    // The resumed daemon keeps its process name and configuration file.
     let former = lab.state().node("n1").unwrap().daemon.unwrap();
     let name = fs::read_to_string(format!("/proc/{}/comm", former.pid)).unwrap();
     assert_eq!(name, "weftd\n");
     former.signal(Signal::HUP).unwrap();
-    eventually("it reads its file again", || events("config-refused") == 1);
+    eventually("the daemon reloads its configuration", || events("config-refused") == 1);
     fs::write(&config, theirs).unwrap();
 
-    // One that fails and is started again at once meets a daemon that only starts, and is heard all the same.
+    // A new daemon that fails and restarts immediately can take over while the old one is starting.
     let mut failing = take_over();
-    eventually("the next one has the node", is_ready);
+    eventually("the new daemon has taken over", is_ready);
     failing.kill().unwrap();
     failing.wait().unwrap();
-    eventually("the former one starts", || said_by_former("weftd starts") == 3);
+    eventually("the old daemon starts", || said_by_former("weftd starts") == 3);
     let next = take_over();
-    eventually("it is ready when it is started again", is_ready);
+    eventually("the restarted daemon is ready", is_ready);
     daemon::stop(next);
-    eventually("the former one goes on again", || said_by_former("weftd starts") == 4);
+    eventually("the old daemon resumes again", || said_by_former("weftd starts") == 4);
     lab.wait_until_ready("n1").unwrap();
 
-    // One that waits for its turn is no daemon yet, and ends at once.
+    // A daemon that is still waiting to take over exits immediately.
     let waiting = daemon::start(&lab, "n1", &["--stand-by"], |text| text);
     let said = || fs::read_to_string(daemon::log(&lab, "n1")).unwrap();
     eventually("it stands by", || said().contains("stands by"));
@@ -227,7 +228,7 @@ fn an_update_that_fails_gives_the_node_back() {
 }
 
 #[test]
-fn a_node_that_leaves_or_dies_returns_as_itself() {
+fn node_keeps_identity_after_leave_or_crash() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("return") };
     let mut lab = TestLab::up(config);
@@ -240,7 +241,7 @@ fn a_node_that_leaves_or_dies_returns_as_itself() {
     lab.stop("n1").unwrap();
     let left = |node| state_seen(&lab, node, "n1") == Some(MemberState::Left);
     let elapsed = time_until(LEAVE_MAX, start, || ["n2", "n3"].into_iter().all(left));
-    eprintln!("n1 has left for all after {elapsed:?}");
+    eprintln!("all peers saw n1 leave after {elapsed:?}");
     assert_eq!(self::devices(&[leaving]), devices);
     reach_each_other(&pods[1..]);
     assert!(!is_answered(&pods[1], leaving.addresses[0]));
@@ -254,7 +255,7 @@ fn a_node_that_leaves_or_dies_returns_as_itself() {
     lab.kill("n3").unwrap();
     lab.cut("n3").unwrap();
     lab.wait_for_map(&["n1", "n2"], LOSS_MAX).unwrap();
-    eprintln!("n3 is dead for all after {:?}", start.elapsed());
+    eprintln!("all peers marked n3 dead after {:?}", start.elapsed());
     assert!(start.elapsed() < LOSS_MAX);
     for node in ["n1", "n2"] {
         assert_eq!(state_seen(&lab, node, "n3"), Some(MemberState::Dead));
@@ -268,7 +269,7 @@ fn a_node_that_leaves_or_dies_returns_as_itself() {
 }
 
 #[test]
-fn a_reboot_gives_the_addresses_of_its_pods_back() {
+fn reboot_releases_pod_addresses() {
     require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("reboot") };
     let mut lab = TestLab::up(config);
@@ -301,7 +302,7 @@ fn a_damaged_state_file_and_a_second_daemon_are_refused() {
     assert!(said.contains("in use by another process: a second weftd"), "{said}");
     assert!(said.contains(&*state.to_string_lossy()), "{said}");
     reach_each_other(&pods);
-    assert!(lab.admin("n1").unwrap().status().unwrap().ready, "the first one goes on");
+    assert!(lab.admin("n1").unwrap().status().unwrap().ready, "the first daemon is unaffected");
 
     lab.stop("n1").unwrap();
     for name in ["pods.json", "gossip.json", "node-id"] {
@@ -314,7 +315,7 @@ fn a_damaged_state_file_and_a_second_daemon_are_refused() {
         assert_eq!(refused.status.code(), Some(2), "{name}: {said}");
         assert!(said.contains(&*path.to_string_lossy()), "{name}: {said}");
         assert!(said.to_lowercase().contains("restore it from a backup"), "{name}: {said}");
-        assert_eq!(fs::read(&path).unwrap(), half, "{name} is evidence");
+        assert_eq!(fs::read(&path).unwrap(), half, "{name} is preserved for diagnosis");
         fs::write(&path, whole).unwrap();
     }
     lab.start("n1").unwrap();
@@ -324,7 +325,7 @@ fn a_damaged_state_file_and_a_second_daemon_are_refused() {
 }
 
 #[test]
-fn a_node_without_its_seeds_serves_its_pods_and_is_joined_later() {
+fn node_without_seeds_serves_pods_and_rejoins() {
     require_labs();
     let config = LabConfig { nodes: 0, ..LabConfig::new("seeds") };
     let mut lab = TestLab::up(config);
@@ -342,7 +343,7 @@ fn a_node_without_its_seeds_serves_its_pods_and_is_joined_later() {
     reach_each_other(&pods);
     let lease = leases(&lab, &alone);
 
-    // The same after a start with no answer from anywhere.
+    // Repeat after a restart with no peer reachable.
     lab.kill(&alone).unwrap();
     let start = Instant::now();
     lab.launch(&alone).unwrap();
@@ -361,7 +362,7 @@ fn a_node_without_its_seeds_serves_its_pods_and_is_joined_later() {
 }
 
 #[test]
-fn an_uninstalled_node_is_as_it_was() {
+fn uninstall_restores_the_node() {
     require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 0, ..LabConfig::new("removed") });
     let name = lab.add_idle_node().unwrap();
@@ -395,7 +396,7 @@ fn an_uninstalled_node_is_as_it_was() {
 }
 
 #[test]
-fn a_deleted_host_interface_is_made_again() {
+fn deleted_host_interface_is_recreated() {
     require_labs();
     let config = LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("repair") };
     let lab = TestLab::up(config);
@@ -410,13 +411,13 @@ fn a_deleted_host_interface_is_made_again() {
     let elapsed = time_until(REPAIR_MAX, start, reaches);
     eprintln!("{HOST_INTERFACE} is back after {elapsed:?}");
     assert_ne!(netlink.link(HOST_INTERFACE).unwrap().index, index);
-    eventually("nothing is amiss any more", || unexpected_problems(&lab, "n1").is_empty());
+    eventually("the problems are cleared", || unexpected_problems(&lab, "n1").is_empty());
     lab.finish();
 }
 
 const MESSAGE: [u8; 1000] = [7; 1000];
 
-/// A TCP connection, of which this process holds both ends.
+/// A TCP connection with both ends in this process.
 struct Connection {
     near: TcpStream,
     far: TcpStream,
@@ -454,7 +455,7 @@ impl Connection {
     }
 }
 
-/// What a namespace has in the way of network.
+/// A snapshot of a namespace's network configuration.
 #[derive(Debug, PartialEq)]
 struct Listing {
     links: Vec<(u32, String, u32, bool)>,
@@ -479,7 +480,7 @@ impl Listing {
     }
 }
 
-/// The pods' devices with their numbers and addresses, which change if they are made anew.
+/// Returns the pods' devices with indexes and addresses, which change if a device is recreated.
 #[track_caller]
 fn devices(pods: &[&End]) -> Vec<(u32, Option<[u8; 6]>, Vec<IpAddr>)> {
     let device = |pod: &&End| {
@@ -504,7 +505,7 @@ fn state_seen(lab: &Lab, node: &str, other: &str) -> Option<MemberState> {
     seen.iter().find(|seen| seen.name == other).map(|seen| seen.state)
 }
 
-/// Every one reaches every other, over all its addresses, within the time that a change needs to spread.
+/// Waits until all pods reach each other on all addresses.
 #[track_caller]
 fn reach_each_other(pods: &[End]) {
     for one in pods {
@@ -525,7 +526,7 @@ fn is_answered(source: &End, target: IpAddr) -> bool {
     ping.run(&source.namespace).unwrap().received > 0
 }
 
-/// How long after `start` it `holds`, which is less than `limit`.
+/// Returns the time from `start` until `holds`. Panics if it reaches `limit`.
 #[track_caller]
 fn time_until(limit: Duration, start: Instant, mut holds: impl FnMut() -> bool) -> Duration {
     while !holds() {
@@ -537,7 +538,7 @@ fn time_until(limit: Duration, start: Instant, mut holds: impl FnMut() -> bool) 
     elapsed
 }
 
-/// Runs the program under that name in the first node, with its configuration file, until it ends by itself.
+/// Runs the binary as `name` on the first node, with that node's configuration, until it exits.
 #[track_caller]
 fn weft(lab: &Lab, name: &str, arguments: &[&str]) -> Output {
     let mut command = Command::new(lab.dir().join("bin").join(name));

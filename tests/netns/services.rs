@@ -1,6 +1,6 @@
-//! Services over three nodes, for every kind of client: pods, nodes, the world outside.
+//! Services on three nodes, with pods, nodes and external hosts as clients.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,7 +122,7 @@ spec:
 ---
 ";
 
-/// Whose endpoints nobody writes down.
+/// A Service whose endpoints come from its selector.
 const SELECTING: &str = "\
 apiVersion: v1
 kind: Service
@@ -143,12 +143,12 @@ struct Place {
 }
 
 #[test]
-fn every_service_for_every_client() {
+fn services_work_for_all_clients() {
     every_service(Source::Manifests);
 }
 
 #[test]
-fn every_service_of_an_api_server_for_every_client() {
+fn api_server_services_work_for_all_clients() {
     every_service(Source::Kubernetes);
 }
 
@@ -167,12 +167,12 @@ fn every_service(source: Source) {
 }
 
 #[test]
-fn a_service_serves_sctp() {
+fn service_supports_sctp() {
     serves_sctp(Source::Manifests);
 }
 
 #[test]
-fn a_service_of_an_api_server_serves_sctp() {
+fn api_server_service_supports_sctp() {
     serves_sctp(Source::Kubernetes);
 }
 
@@ -188,20 +188,20 @@ fn serves_sctp(source: Source) {
 }
 
 #[test]
-fn a_service_follows_the_pods_that_it_selects() {
+fn endpoints_track_selected_pods() {
     require_labs();
     let mut config = LabConfig::new("selector");
     (config.nodes, config.pods_per_node) = (2, 1);
     config.extra = CONFIG.to_owned();
     let mut lab = TestLab::up(config);
-    // It would answer, and is not selected.
+    // This pod runs a server but is not selected.
     serve(&lab, "n2-p1", PORT);
     fs::write(lab.manifests().join("web.yaml"), SELECTING).unwrap();
     let client = lab.namespace("n1-p1").unwrap();
     let services = ["10.96.0.80", "fd00:10:96::80"].map(|address| to(address, 80));
     let nobody_serves = || {
         for service in services {
-            eventually(&format!("nobody serves {service}"), || {
+            eventually(&format!("{service} has no endpoints"), || {
                 let answer = tcp(&client, service);
                 answer.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
             });
@@ -211,7 +211,7 @@ fn a_service_follows_the_pods_that_it_selects() {
     let serves_alone = |pod: &str| {
         for service in services {
             eventually(&format!("{pod} alone serves {service}"), || {
-                // That all go to one of two by chance does not happen.
+                // Use enough requests that two endpoints would both be chosen.
                 let mut answers = (0..20).map(|_| tcp(&client, service));
                 answers.all(|answer| answer.is_ok_and(|answer| answer.server == pod))
             });
@@ -230,7 +230,7 @@ fn a_service_follows_the_pods_that_it_selects() {
     let near = add(&mut lab, "n1");
     let both = BTreeSet::from([far.clone(), near.clone()]);
     let mut servers = BTreeSet::new();
-    eventually("both serve", || {
+    eventually("both endpoints receive requests", || {
         servers.insert(tcp(&client, services[0]).unwrap().server);
         servers == both
     });
@@ -243,20 +243,20 @@ fn a_service_follows_the_pods_that_it_selects() {
 
 impl Place {
     const STEPS: [fn(&Self); 14] = [
-        Self::all_addresses_are_reached_by_all,
+        Self::all_clients_reach_all_addresses,
         Self::datagrams_of_every_length_arrive,
-        Self::sources_are_kept_where_they_can_be,
+        Self::source_address_is_preserved_where_possible,
         Self::a_pod_reaches_itself,
-        Self::one_port_is_enough_for_a_service_and_its_endpoint,
-        Self::nobody_serves_and_everybody_is_told_at_once,
-        Self::local_drops_what_is_from_outside,
-        Self::health_is_told_as_kube_proxy_tells_it,
+        Self::source_port_is_shared_by_service_and_endpoint,
+        Self::service_without_endpoints_rejects_immediately,
+        Self::local_policy_drops_external_traffic,
+        Self::health_check_matches_kube_proxy,
         Self::source_ranges_and_affinity,
-        Self::names_lead_to_pods,
+        Self::names_resolve_to_pods,
         Self::tcp_and_udp_are_served,
-        Self::the_node_itself_serves_and_is_served_at_localhost,
-        Self::a_machine_without_a_daemon_reaches_pods_through_any_node,
-        Self::a_client_behind_a_smaller_link_gets_all_of_a_long_answer,
+        Self::host_endpoints_and_localhost_node_ports_work,
+        Self::host_without_daemon_reaches_pods_via_any_node,
+        Self::large_response_crosses_a_smaller_link,
     ];
 
     fn declare(&self) {
@@ -287,7 +287,7 @@ impl Place {
             );
         }
         fs::write(lab.manifests().join("all.yaml"), text).unwrap();
-        // The world's router sends external IPs to a node of its choice.
+        // The external router sends external IPs to an arbitrary node.
         let underlay = lab.namespace(UNDERLAY).unwrap();
         run(&underlay, "ip route add 198.51.100.5 via 192.168.77.1");
         run(&lab.namespace(WORLD).unwrap(), "ip route add 198.51.100.5 via 203.0.113.1");
@@ -298,7 +298,7 @@ impl Place {
                 listing.accepted.len() >= 22
             });
         }
-        eventually("the addresses for the world are announced", || {
+        eventually("the LoadBalancer IPs are announced", || {
             tcp(&lab.namespace(WORLD).unwrap(), to("192.168.77.240", 80)).is_ok()
                 && self.balancer6().is_some_and(|address| {
                     tcp(&lab.namespace(WORLD).unwrap(), to(&address, 80)).is_ok()
@@ -306,7 +306,7 @@ impl Place {
         });
     }
 
-    /// The IPv6 address for the world that `web` was given.
+    /// The IPv6 LoadBalancer IP allocated to `web`.
     fn balancer6(&self) -> Option<String> {
         let notes = self.notes("n1", "web");
         let announced = notes.iter().filter_map(|note| note.split_once(" is announced by "));
@@ -317,7 +317,7 @@ impl Place {
         tcp(&self.lab.namespace(from).unwrap(), to)
     }
 
-    /// The addresses that `name` has as a client.
+    /// The source addresses that client `name` may use.
     fn own_addresses(&self, name: &str) -> BTreeSet<IpAddr> {
         let state = self.lab.state();
         if name == WORLD {
@@ -344,7 +344,7 @@ impl Place {
         behind.collect()
     }
 
-    fn all_addresses_are_reached_by_all(&self) {
+    fn all_clients_reach_all_addresses(&self) {
         let inside = ["10.96.0.80", "fd00:10:96::80"];
         let balancer6 = self.balancer6().unwrap();
         let outside = ["198.51.100.5", "192.168.77.240", &balancer6];
@@ -355,7 +355,7 @@ impl Place {
             let clusterwide = inside.chain(&outside).map(|address| (*address, 80, 53));
             let ports = nodes.iter().map(|address| (*address, 30080, 30053));
             for (target, http, dns) in clusterwide.chain(ports) {
-                // The lab's world has one route for external IPs.
+                // The external host has a single route for external IPs.
                 let answer = tcp(&namespace, to(target, http));
                 let answer = answer.unwrap_or_else(|e| panic!("TCP {client} to {target}: {e}"));
                 assert!(["n1-p1", "n2-p1"].contains(&answer.server.as_str()), "{answer:?}");
@@ -365,8 +365,8 @@ impl Place {
         }
     }
 
-    /// Longer than pods' packets may be, and longer than any on the wire. Who sends too long a packet is told so by whom it
-    /// asked, and cuts the next.
+    /// Sends datagrams above the pod and underlay MTUs. The sender gets an ICMP error from the
+    /// target address and fragments the next one.
     fn datagrams_of_every_length_arrive(&self) {
         let targets = [
             ("10.96.0.80", 53),
@@ -380,7 +380,7 @@ impl Place {
             let namespace = self.lab.namespace(client).unwrap();
             for (target, port) in targets {
                 let is_inside = port == 53 && target != "198.51.100.5";
-                // To itself a node's kernel sends what its loopback interface takes, and learns nothing from errors.
+                // Local traffic uses the loopback MTU, and the kernel ignores ICMP errors for it.
                 let is_own = self.own_addresses(client).contains(&target.parse().unwrap());
                 if (client == WORLD && is_inside) || is_own {
                     continue;
@@ -396,7 +396,7 @@ impl Place {
         }
     }
 
-    fn sources_are_kept_where_they_can_be(&self) {
+    fn source_address_is_preserved_where_possible(&self) {
         let switches: BTreeSet<IpAddr> =
             ["n1", "n2", "n3"].iter().flat_map(|node| self.lease(node, 0)).collect();
         for client in ["n1-p2", "n3-p1", "n1", "n3", WORLD] {
@@ -408,13 +408,14 @@ impl Place {
                 ("192.168.77.3", 30080, Some("n3")),
                 ("fd00:77::2", 30080, Some("n2")),
             ] {
-                // The switches know a node by one underlay address; at others the world's rules hold.
+                // Switches know one underlay address per node. Other addresses are treated as
+                // external.
                 let is_worlds = node.is_some() && target.contains(':');
                 if (client == WORLD && node.is_none()) || (client != WORLD && is_worlds) {
                     continue;
                 }
                 let mut servers = BTreeSet::new();
-                // That all go to one of the two by chance does not happen.
+                // Use enough requests that both endpoints are chosen.
                 for _ in 0..20 {
                     let answer = self.tcp(client, to(target, port)).unwrap();
                     let is_inside = client.contains('-') || node.is_none() || node == Some(client);
@@ -429,7 +430,7 @@ impl Place {
                     }
                     servers.insert(answer.server);
                 }
-                assert_eq!(servers.len(), 2, "{client} to {target}: both serve");
+                assert_eq!(servers.len(), 2, "{client} to {target}: both endpoints are used");
             }
         }
     }
@@ -440,8 +441,8 @@ impl Place {
         assert!(self.lease("n1", 0).contains(&answer.seen), "{answer:?}");
     }
 
-    /// A kernel takes them for two destinations; to the endpoint, both connections come from one client.
-    fn one_port_is_enough_for_a_service_and_its_endpoint(&self) {
+    /// The client's kernel sees two destinations, but the endpoint sees the same source for both.
+    fn source_port_is_shared_by_service_and_endpoint(&self) {
         let client = self.lab.namespace("n2-p1").unwrap();
         let (_, pod) = self.lab.state().pod("n1-p1").unwrap();
         let endpoint = SocketAddr::new(address(&pod.addresses, true), PORT);
@@ -454,7 +455,7 @@ impl Place {
         }
     }
 
-    fn nobody_serves_and_everybody_is_told_at_once(&self) {
+    fn service_without_endpoints_rejects_immediately(&self) {
         let world = self.lab.namespace(WORLD).unwrap();
         eventually("the address is announced", || {
             let answer = tcp(&world, to("192.168.77.243", 80));
@@ -480,29 +481,29 @@ impl Place {
         }
     }
 
-    fn local_drops_what_is_from_outside(&self) {
+    fn local_policy_drops_external_traffic(&self) {
         let answer = self.tcp(WORLD, to("192.168.77.1", 30081)).unwrap();
         assert!(self.own_addresses(WORLD).contains(&answer.seen), "{answer:?}");
         let before = self.lab.dropped("n2", Reason::NoLocalEndpoint);
         silent("world to n2", &self.tcp(WORLD, to("192.168.77.2", 30081)));
         assert!(self.lab.dropped("n2", Reason::NoLocalEndpoint) > before);
-        // From inside, the way is cut short.
+        // In-cluster traffic is short-circuited.
         for client in ["n2-p1", "n2"] {
             assert_eq!(self.tcp(client, to("192.168.77.2", 30081)).unwrap().server, "n1-p1");
         }
-        // To another node, pods are as any client from outside of it.
+        // Another node treats pods as external clients.
         let answer = self.tcp("n2-p1", to("192.168.77.1", 30081)).unwrap();
         assert_eq!(answer.server, "n1-p1");
         assert!(self.own_addresses("n2-p1").contains(&answer.seen), "{answer:?}");
         let before = self.lab.dropped("n2", Reason::NoLocalEndpoint);
         silent("a pod of n1 to n2", &self.tcp("n1-p2", to("192.168.77.2", 30081)));
         assert!(self.lab.dropped("n2", Reason::NoLocalEndpoint) > before);
-        // Only the node with the endpoint announces the address, so the client is seen.
+        // Only the endpoint's node announces the address, which preserves the client IP.
         eventually("n1 announces", || {
             let notes = self.notes("n3", "near");
             notes.iter().any(|note| note == "192.168.77.241 is announced by n1")
         });
-        eventually("the world reaches it there", || {
+        eventually("the external client reaches the address", || {
             let answer = self.tcp(WORLD, to("192.168.77.241", 80));
             answer.is_ok_and(|answer| self.own_addresses(WORLD).contains(&answer.seen))
         });
@@ -517,7 +518,7 @@ impl Place {
         found.unwrap().notes
     }
 
-    fn health_is_told_as_kube_proxy_tells_it(&self) {
+    fn health_check_matches_kube_proxy(&self) {
         let ask = |target: &str| {
             let world = self.lab.namespace(WORLD).unwrap();
             let connect = || TcpStream::connect_timeout(&to(target, 32000), PATIENCE).unwrap();
@@ -551,8 +552,10 @@ impl Place {
     }
 
     fn source_ranges_and_affinity(&self) {
-        eventually("the world may", || self.tcp(WORLD, to("192.168.77.242", 80)).is_ok());
-        silent("a node may not", &self.tcp("n1", to("192.168.77.242", 80)));
+        eventually("the external client is allowed", || {
+            self.tcp(WORLD, to("192.168.77.242", 80)).is_ok()
+        });
+        silent("a node is denied", &self.tcp("n1", to("192.168.77.242", 80)));
         for (client, target, port) in [("n3-p1", "10.96.0.84", 80), (WORLD, "192.168.77.3", 30084)]
         {
             let servers: BTreeSet<_> =
@@ -561,7 +564,7 @@ impl Place {
         }
     }
 
-    fn names_lead_to_pods(&self) {
+    fn names_resolve_to_pods(&self) {
         let admin = self.lab.admin("n1").unwrap();
         let look_up = |name: &str| {
             let answer = admin.dns_query(&format!("{name}.default.svc.cluster.local"), "A", None);
@@ -593,7 +596,7 @@ impl Place {
         }
     }
 
-    fn the_node_itself_serves_and_is_served_at_localhost(&self) {
+    fn host_endpoints_and_localhost_node_ports_work(&self) {
         for client in ["n1-p1", "n1", "n2"] {
             let answer = self.tcp(client, to("10.96.0.86", 80));
             let answer = answer.unwrap_or_else(|error| panic!("{client}: {error}"));
@@ -611,12 +614,12 @@ impl Place {
             udp(&self.lab.namespace(node).unwrap(), to(loopback, 30053)).unwrap();
         }
         refused_at_once("no endpoint", || self.tcp("n1", to("127.0.0.1", 30083)));
-        // What stands for it inside of the node is nobody else's to use.
+        // The internal stand-in address must not be usable by other clients.
         for client in ["n1-p1", "n2-p1", WORLD] {
             let answer = self.tcp(client, to("240.119.255.1", 30080));
             assert!(answer.is_err(), "{client}: {answer:?}");
         }
-        // A datagram's socket that is connected hears from the address that it asked.
+        // A connected UDP socket gets replies from the address that it sent to.
         let open = || {
             let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
             socket.connect("192.168.77.3:30053").unwrap();
@@ -626,15 +629,15 @@ impl Place {
         for _ in 0..3 {
             ask(&socket).unwrap();
         }
-        // What follows on a connection goes where its first packet went.
+        // Later packets of a connection go to the same endpoint as the first.
         let mut connection =
             Connection::open(&self.lab.namespace(WORLD).unwrap(), to("192.168.77.3", 30080))
                 .unwrap();
         assert_eq!(connection.again().unwrap(), connection.first);
     }
 
-    /// Such as one of the control plane, which calls pods and Services.
-    fn a_machine_without_a_daemon_reaches_pods_through_any_node(&self) {
+    /// For example, a control plane host that calls pods and Services.
+    fn host_without_daemon_reaches_pods_via_any_node(&self) {
         let (world, underlay) =
             (self.lab.namespace(WORLD).unwrap(), self.lab.namespace(UNDERLAY).unwrap());
         for (family, range, node) in [
@@ -665,8 +668,9 @@ impl Place {
         tcp(&world, to("10.96.0.80", 80)).unwrap();
     }
 
-    /// Neither end knows of the link: its router tells the endpoint, which is on another node than the client asks.
-    fn a_client_behind_a_smaller_link_gets_all_of_a_long_answer(&self) {
+    /// Neither end knows the link's MTU. The router's ICMP error must reach an endpoint on a node
+    /// other than the one that the client contacted.
+    fn large_response_crosses_a_smaller_link(&self) {
         let (world, underlay) =
             (self.lab.namespace(WORLD).unwrap(), self.lab.namespace(UNDERLAY).unwrap());
         for family in [Family::V4, Family::V6] {
@@ -674,7 +678,7 @@ impl Place {
             run(&underlay, &format!("ip route add {client} dev {WORLD} mtu 1300"));
         }
         let pod = self.lab.state().pod("n2-p1").unwrap().1.addresses.clone();
-        // By n3's node ports, and as a machine without a daemon does, through n1.
+        // Through n3's NodePorts, and routed through n1 like a host without a daemon.
         let ports = ["192.168.77.3", "fd00:77::3"].map(|address| to(address, 30080));
         for target in pod.into_iter().map(|pod| SocketAddr::new(pod, PORT)).chain(ports) {
             let mut connection = Connection::open(&world, target).unwrap();

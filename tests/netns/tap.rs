@@ -1,9 +1,9 @@
-//! A virtual machine beside the pods: behind a plain TAP without any offload, whose one end a hypervisor
-//! (here: this process, with a TCP/IP stack of its own) holds, and whose other end is a port of the switch.
+//! Virtual machine on a plain TAP without offloads. The test process acts as the hypervisor with
+//! its own TCP/IP stack, and the other end of the TAP is a switch port.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
-// The crate that makes the TAP lends its descriptor only as a number.
+// The TAP crate exposes only a raw file descriptor.
 #![allow(unsafe_code)]
 
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ use weft::lab::{Lab, LabConfig, Namespace};
 
 /// The host's end.
 const DEVICE: &str = "vm0";
-/// The machine's own address, as hypervisors choose them.
+/// The guest's MAC address, in the style that hypervisors use.
 const MAC: Mac = Mac([0x52, 0x54, 0, 0x12, 0x34, 0x56]);
 const NODE: &str = "n1";
 const PORT: u16 = 7;
@@ -38,7 +38,7 @@ const BULK_LEN: usize = 3_000_000;
 const LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_virtual_machine_is_a_port_like_a_pod() {
+fn vm_on_tap_works_like_a_pod() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("tap") };
     let lab = TestLab::up(config);
@@ -65,13 +65,13 @@ fn a_virtual_machine_is_a_port_like_a_pod() {
             machine.serve_echo(|| exchange(&namespace, *address));
         }
     }
-    // Pods send super-frames, which came in packets of full length; the machine has checked all.
+    // The pods' GSO frames arrived as full-size segments, each validated by the guest.
     assert_eq!(machine.longest, ETHERNET_LEN + usize::from(mtu));
 
     for (reason, frame) in [
         ("vlan_tagged", [&Mac::ROUTER.0[..], &MAC.0, &[0x81, 0, 0, 5, 8, 0], &[0x45; 50]].concat()),
         ("spoofed", [&Mac::ROUTER.0[..], &[2; 6], &ipv4_from(&port)].concat()),
-        ("spoofed", [&Mac::ROUTER.0[..], &MAC.0, &ipv4_from_nobody()].concat()),
+        ("spoofed", [&Mac::ROUTER.0[..], &MAC.0, &spoofed_ipv4()].concat()),
     ] {
         let before = dropped(&lab, reason);
         machine.tap.send(&frame).unwrap();
@@ -79,28 +79,28 @@ fn a_virtual_machine_is_a_port_like_a_pod() {
     }
     lab.assert_conserved();
 
-    // The node's own stack does not answer in the switch's place, until the port is removed.
+    // The node's stack must not respond on the device until the port is removed.
     let index = Netlink::open_in(node.path()).unwrap().link(DEVICE).unwrap().index;
     let address = "198.18.0.1/24".parse().unwrap();
     Netlink::open_in(node.path()).unwrap().add_address(index, address).unwrap();
     assert_eq!(ipv6_is_disabled(&node), "1");
     let before = dropped(&lab, "spoofed");
     machine.tap.send(&arp_request([198, 18, 0, 1])).unwrap();
-    eventually("the switch refuses it", || dropped(&lab, "spoofed") > before);
-    assert!(!machine.hears_arp_reply());
+    eventually("the switch drops the spoofed packet", || dropped(&lab, "spoofed") > before);
+    assert!(!machine.received_arp_reply());
 
     let removed = weft(&lab, &["port", "remove", DEVICE]);
     assert!(removed.status.success(), "{}", String::from_utf8_lossy(&removed.stderr));
     assert_eq!(ipv6_is_disabled(&node), "0");
     eventually("the node answers on its device again", || {
         machine.tap.send(&arp_request([198, 18, 0, 1])).unwrap();
-        machine.hears_arp_reply()
+        machine.received_arp_reply()
     });
     let pods = lab.admin(NODE).unwrap().pods().unwrap();
     assert!(pods.iter().all(|pod| pod.ifname != DEVICE), "{pods:?}");
     lab.assert_conserved();
 
-    // It can be had again.
+    // The device can be attached again.
     Netlink::open_in(node.path()).unwrap().delete_address(index, address).unwrap();
     let again = add_port(&lab);
     assert!(!again.addresses.is_empty());
@@ -109,7 +109,7 @@ fn a_virtual_machine_is_a_port_like_a_pod() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("already is a port"));
 }
 
-/// Makes the TAP as a hypervisor does: no virtio-net header, so no offloads.
+/// Creates the TAP without a virtio-net header, and therefore without offloads.
 fn make_tap(node: &Namespace, mtu: u16) -> Iface {
     let tap = node.run(|| Iface::without_packet_info(DEVICE, Mode::Tap)).unwrap().unwrap();
     let mut netlink = Netlink::open_in(node.path()).unwrap();
@@ -147,7 +147,7 @@ fn exchange(pod: &Namespace, address: IpAddr) {
     let mut stream = pod.run(|| TcpStream::connect_timeout(&to, LIMIT)).unwrap().unwrap();
     stream.set_read_timeout(Some(LIMIT)).unwrap();
     stream.set_write_timeout(Some(LIMIT)).unwrap();
-    // No part of it is like another of a packet's length (251 is prime).
+    // The prime period of 251 makes packet-sized pieces differ.
     let sent: Vec<u8> = (0..=250).cycle().take(BULK_LEN).collect();
     std::thread::scope(|scope| {
         let mut writing = stream.try_clone().unwrap();
@@ -159,7 +159,7 @@ fn exchange(pod: &Namespace, address: IpAddr) {
     });
 }
 
-/// An Ethernet type and a packet from an address of the machine's.
+/// Returns an EtherType and a packet from one of the guest's addresses.
 fn ipv4_from(port: &PodStatus) -> Vec<u8> {
     let Some(IpAddr::V4(source)) = port.addresses.iter().find(|address| address.is_ipv4()) else {
         panic!("no IPv4 address");
@@ -167,8 +167,8 @@ fn ipv4_from(port: &PodStatus) -> Vec<u8> {
     ipv4(source.octets())
 }
 
-/// The same from an address that is another's.
-fn ipv4_from_nobody() -> Vec<u8> {
+/// Returns an EtherType and a packet with a spoofed source.
+fn spoofed_ipv4() -> Vec<u8> {
     ipv4([10, 244, 200, 200])
 }
 
@@ -193,7 +193,7 @@ struct Machine {
     tap: Iface,
     host: Host,
     mtu: u16,
-    /// The longest frame that it was given.
+    /// The longest frame received.
     longest: usize,
 }
 
@@ -217,18 +217,18 @@ impl Machine {
         Self { tap, host: Host::new(&config, Instant::now()), mtu: port.mtu, longest: 0 }
     }
 
-    /// Lives until `holds`.
+    /// Runs the guest until `holds`.
     #[track_caller]
     fn run_until(&mut self, mut holds: impl FnMut(&mut Host) -> bool) {
         let deadline = Instant::now() + LIMIT;
         while !holds(&mut self.host) {
-            assert!(Instant::now() < deadline, "nothing happens");
+            assert!(Instant::now() < deadline, "timed out");
             self.step();
         }
     }
 
-    /// Asks until an answer comes: its stack looks for no second neighbor within a second, and drops what
-    /// was for it.
+    /// Retries until a reply arrives. The stack resolves at most one neighbor per second and drops
+    /// packets for others.
     #[track_caller]
     fn ping(&mut self, address: IpAddr) {
         let mut next = Instant::now();
@@ -243,7 +243,7 @@ impl Machine {
         });
     }
 
-    /// Lives as long as `work` takes on a thread of its own.
+    /// Runs the guest while `work` runs on another thread.
     #[track_caller]
     fn run_beside<T: Send>(&mut self, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
@@ -253,7 +253,7 @@ impl Machine {
         })
     }
 
-    /// Sends back what comes over one TCP connection, as long as `work` takes.
+    /// Echoes one TCP connection while `work` runs.
     #[track_caller]
     fn serve_echo(&mut self, work: impl FnOnce() + Send) {
         let socket = self.host.tcp_listen(PORT);
@@ -272,7 +272,7 @@ impl Machine {
         self.run_until(|host| host.tcp_is_closed(socket));
     }
 
-    /// Waits a little for a frame; reads, acts and sends.
+    /// Waits briefly for a frame, then polls the stack.
     fn step(&mut self) {
         self.wait();
         while let Some(bytes) = self.read() {
@@ -300,7 +300,7 @@ impl Machine {
         poll(&mut [PollFd::new(&fd, PollFlags::IN)], Some(&patience)).unwrap() > 0
     }
 
-    /// The next frame, which must be as one that a card without offloads gets.
+    /// Reads the next frame and checks that it needs no offloads.
     fn read(&mut self) -> Option<Vec<u8>> {
         if !self.is_readable(Duration::ZERO) {
             return None;
@@ -321,8 +321,8 @@ impl Machine {
         Some(buffer)
     }
 
-    /// Reads what waits, and tells whether an ARP reply is among it.
-    fn hears_arp_reply(&mut self) -> bool {
+    /// Drains pending frames and returns whether any was an ARP reply.
+    fn received_arp_reply(&mut self) -> bool {
         let is_reply = |frame: &Vec<u8>| frame[12..14] == [8, 6] && frame[20..22] == [0, 2];
         self.wait();
         std::iter::from_fn(|| self.read()).filter(is_reply).count() > 0

@@ -1,6 +1,6 @@
-//! Pods, nodes and the world outside talk to each other: real daemons, real TAPs, the kernel's own TCP.
+//! Connectivity between pods, nodes and external hosts with real daemons, TAPs and kernel TCP.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::io::Read;
@@ -26,16 +26,16 @@ const STREAM_LEN: u64 = 4_000_000;
 const BULK_LEN: u64 = 1_000_000_000;
 
 #[test]
-fn everybody_reaches_everybody_over_an_ipv4_underlay() {
-    everybody_reaches_everybody(Family::V4);
+fn full_connectivity_over_ipv4_underlay() {
+    check_full_connectivity(Family::V4);
 }
 
 #[test]
-fn everybody_reaches_everybody_over_an_ipv6_underlay() {
-    everybody_reaches_everybody(Family::V6);
+fn full_connectivity_over_ipv6_underlay() {
+    check_full_connectivity(Family::V6);
 }
 
-fn everybody_reaches_everybody(underlay: Family) {
+fn check_full_connectivity(underlay: Family) {
     require_labs();
     let config = LabConfig { nodes: 2, underlay, ..LabConfig::new("traffic") };
     let lab = TestLab::up(config);
@@ -53,7 +53,7 @@ fn everybody_reaches_everybody(underlay: Family) {
     lab.finish();
 }
 
-/// Almost as long as UDP can be: 45 fragments.
+/// Close to the maximum UDP size: 45 fragments.
 fn long_datagrams(one: &End, other: &End) {
     for (source, target) in [(one, other), (other, one)] {
         for address in &target.addresses {
@@ -70,7 +70,7 @@ fn long_datagrams(one: &End, other: &End) {
     }
 }
 
-/// A connection that a node makes from its underlay address arrives under that address.
+/// Connections from a node's underlay address keep that source address.
 fn nodes_keep_their_underlay_address(lab: &TestLab, pod: &End) {
     for name in ["n1", "n2"] {
         let node = node(lab, name);
@@ -144,7 +144,7 @@ fn pods_reach_external_hosts(underlay: Family) {
 }
 
 #[test]
-fn a_gigabyte_each_way_arrives_whole() {
+fn gigabyte_transfers_arrive_intact() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("bulk") });
     for (source, target) in
@@ -164,7 +164,7 @@ fn a_gigabyte_each_way_arrives_whole() {
 const INNER_MTU: usize = 1450;
 
 #[test]
-fn what_cannot_be_carried_is_refused_with_the_right_words() {
+fn undeliverable_packets_get_the_right_error() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("refused") });
     let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
@@ -172,9 +172,9 @@ fn what_cannot_be_carried_is_refused_with_the_right_words() {
     hops_are_counted(&lab, &here, &there);
     unknown_addresses_are_unreachable(&lab, &here);
     longer_packets_are_refused(&here, &there);
-    the_tunnel_is_out_of_reach(&lab, &here);
-    // Last: the pod keeps the addresses that it gave itself.
-    foreign_sources_are_dropped(&lab, &here, &there);
+    pods_cannot_reach_the_tunnel_port(&lab, &here);
+    // Must run last, because the pod keeps its spoofed addresses.
+    spoofed_sources_are_dropped(&lab, &here, &there);
     lab.finish();
 }
 
@@ -191,7 +191,7 @@ fn longest_packets_pass(here: &End, there: &End) {
     }
 }
 
-/// A pod that raises its own MTU is told the one of the path.
+/// A pod that raises its own MTU gets an ICMP error with the path MTU.
 fn longer_packets_are_refused(here: &End, there: &End) {
     set_mtu(&here.namespace, "eth0", 9000);
     for target in &there.addresses {
@@ -199,7 +199,7 @@ fn longer_packets_are_refused(here: &End, there: &End) {
         let ping = Ping { payload_len, dont_fragment: true, ..Ping::new(*target) };
         let report = ping.run(&here.namespace).unwrap();
         assert_eq!(report.received, 0, "to {target}");
-        // The first was refused on the way; having learned, the kernel refuses the others itself.
+        // The first packet triggers the ICMP error. The kernel then rejects the rest locally.
         assert!(report.error.unwrap_or_default().contains("known path"), "to {target}");
         if let IpAddr::V4(target) = target {
             assert_eq!(path_mtu(here, *target), u32::try_from(INNER_MTU).unwrap());
@@ -207,7 +207,7 @@ fn longer_packets_are_refused(here: &End, there: &End) {
     }
 }
 
-/// What the pod's kernel believes after the ICMP error (`IP_MTU`, ip(7)).
+/// Returns the pod kernel's path MTU after the ICMP error (`IP_MTU`, ip(7)).
 fn path_mtu(from: &End, target: Ipv4Addr) -> u32 {
     let socket = from.namespace.run(|| {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
@@ -242,8 +242,8 @@ fn unknown_addresses_are_unreachable(lab: &TestLab, here: &End) {
     }
 }
 
-/// Of an address that the pod gave itself, nothing gets out.
-fn foreign_sources_are_dropped(lab: &TestLab, here: &End, there: &End) {
+/// Packets from a self-assigned address are dropped.
+fn spoofed_sources_are_dropped(lab: &TestLab, here: &End, there: &End) {
     for lease in leases(lab, "n1") {
         let stolen = crate::common::foreign::address(&[lease], lease.is_ipv4(), 201);
         let mut netlink = Netlink::open_in(here.namespace.path()).unwrap();
@@ -257,13 +257,13 @@ fn foreign_sources_are_dropped(lab: &TestLab, here: &End, there: &End) {
     }
 }
 
-fn the_tunnel_is_out_of_reach(lab: &TestLab, here: &End) {
+fn pods_cannot_reach_the_tunnel_port(lab: &TestLab, here: &End) {
     let own = here.addresses[0];
     for name in ["n1", "n2"] {
         for port in [4789, 7946] {
             let before = lab.dropped("n1", Reason::TunnelPort);
             send(here, own, SocketAddr::new(node(lab, name).addresses[0], port));
-            eventually("the packet is counted as for the tunnel", || {
+            eventually("the packet to the tunnel port is counted", || {
                 lab.dropped("n1", Reason::TunnelPort) > before
             });
         }

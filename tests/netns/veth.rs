@@ -1,7 +1,7 @@
-//! A machine behind one end of a veth pair, with the kernel's own stack and all its offloads; the other end is
-//! a port of the switch. And pods that get such a pair from the plugin.
+//! Switch ports on veth pairs: a machine with the kernel's stack and all offloads, and pods whose
+//! pair the plugin creates.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -30,7 +30,7 @@ const MAC: Mac = Mac([0x52, 0x54, 0, 0xab, 0xcd, 0xef]);
 const STREAM_LEN: u64 = 20_000_000;
 
 #[test]
-fn a_machine_behind_a_veth_pair_is_a_port_like_a_pod() {
+fn machine_on_veth_works_like_a_pod() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("veth") };
     let mut lab = TestLab::up(config);
@@ -44,7 +44,7 @@ fn a_machine_behind_a_veth_pair_is_a_port_like_a_pod() {
 
     let port = add_port(&lab);
     assert_eq!((port.mac, port.ifname.as_str(), &port.netns), (MAC, DEVICE, &None));
-    // What a person would type in the machine, as the answer tells it.
+    // Configure the machine manually from the response.
     let interface = PodInterface {
         mac: MAC.0,
         mtu: port.mtu.into(),
@@ -65,7 +65,7 @@ fn a_machine_behind_a_veth_pair_is_a_port_like_a_pod() {
     lab.kill(NODE).unwrap();
     lab.start(NODE).unwrap();
     let far = pod(&lab, "n2-p1");
-    eventually("the port is there again after a restart", || reaches(&machine, &far));
+    eventually("the port is restored after a restart", || reaches(&machine, &far));
     lab.assert_conserved();
 
     let removed = weft(&lab, &["port", "remove", DEVICE]);
@@ -73,14 +73,14 @@ fn a_machine_behind_a_veth_pair_is_a_port_like_a_pod() {
     assert!(!reaches(&machine, &far));
     let ports = lab.admin(NODE).unwrap().pods().unwrap();
     assert!(ports.iter().all(|port| port.ifname != DEVICE), "{ports:?}");
-    // The device is its owner's.
+    // Weft does not own the device and leaves it in place.
     assert_eq!(netlink.link(DEVICE).unwrap().index, index);
     lab.finish();
 }
 
-/// A virtual machine configures itself, as its image does everywhere.
+/// A virtual machine with a stock image configures itself by DHCP.
 #[test]
-fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
+fn machine_gets_its_address_by_dhcp() {
     let programs = [("busybox", "busybox-static"), ("ip", "iproute2")];
     require_labs();
     require_programs(&programs);
@@ -91,7 +91,7 @@ fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
     netlink.create_veth(DEVICE, "eth0", Some(&inside)).unwrap();
     let index = netlink.link(DEVICE).unwrap().index;
     netlink.set_up(index).unwrap();
-    // As the kernel has it, whatever this machine's settings are.
+    // Use the kernel defaults, regardless of the host's settings.
     for ifname in ["all", DEVICE] {
         let unfilter = || set_sysctl(Sysctl::Ipv4 { ifname, key: "rp_filter" }, "0");
         lab.namespace(NODE).unwrap().run(unfilter).unwrap().unwrap();
@@ -99,7 +99,7 @@ fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
     run(&machine, &format!("ip link set eth0 address {MAC} up"));
     let port = add_port(&lab);
 
-    // What it is told, as clients hand it to the script that carries it out.
+    // The lease, as the DHCP client passes it to its script.
     let script = lab.dir().join("dhcp-script");
     let text = "#!/bin/sh\n\
         [ \"$1\" = bound ] || exit 0\n\
@@ -123,12 +123,12 @@ fn a_machine_behind_a_port_is_told_its_address_by_dhcp() {
         other.addresses.retain(IpAddr::is_ipv4);
         assert!(reaches(&machine, &other) && reaches(&other, &machine), "{}", other.name);
     }
-    assert_no_way_past_the_switch(&lab, &machine, DEVICE);
+    assert_switch_cannot_be_bypassed(&lab, &machine, DEVICE);
     lab.finish();
 }
 
 #[test]
-fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
+fn veth_pod_works_like_other_pods() {
     require_labs();
     require_programs(&[IP, ("tc", "iproute2"), NFT]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("pair") });
@@ -157,8 +157,8 @@ fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
         assert_eq!(add_with(&paired, "veth").unwrap(), result);
     }
     run(&paired.namespace, "ip link del eth0");
-    eventually("the pair is made again", || paired.check(&result).is_ok());
-    assert_no_way_past_the_switch(&lab, &end, host_end);
+    eventually("the pair is recreated", || paired.check(&result).is_ok());
+    assert_switch_cannot_be_bypassed(&lab, &end, host_end);
     let rules = run(&paired.on, "nft list chain inet weft untracked_in");
     let rule = rules.lines().find(|rule| rule.contains("weftV")).unwrap();
     assert!(!rule.contains("packets 0 "), "broadcasts end before `rp_filter` is asked: {rule}");
@@ -166,7 +166,7 @@ fn a_pod_with_a_veth_pair_is_a_pod_like_the_others() {
 }
 
 #[test]
-fn nothing_of_a_veth_pair_is_left_on_the_node() {
+fn veth_pair_is_cleaned_up() {
     require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("pairs") });
     let paired = Container::new(&lab, NODE, "paired");
@@ -190,7 +190,7 @@ fn nothing_of_a_veth_pair_is_left_on_the_node() {
     lab.kill(NODE).unwrap();
     paired.remove();
     lab.start(NODE).unwrap();
-    assert_eq!(paired.interfaces_of_node(), before, "after an end that no daemon saw");
+    assert_eq!(paired.interfaces_of_node(), before, "after removal while the daemon was down");
     lab.finish();
 }
 
@@ -200,9 +200,9 @@ fn add_with(container: &Container, device: &str) -> Result<Value, Value> {
     container.call("ADD", &config)
 }
 
-/// Frames for the node's own end of the pair, or for everybody, do not reach the node with a forged source.
+/// Asserts that spoofed frames sent to the host end or to broadcast do not reach the node.
 #[track_caller]
-fn assert_no_way_past_the_switch(lab: &TestLab, sender: &End, host_end: &str) {
+fn assert_switch_cannot_be_bypassed(lab: &TestLab, sender: &End, host_end: &str) {
     const FORGED: &str = "192.168.77.2";
     let on = lab.namespace(NODE).unwrap();
     let listener = on.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))).unwrap().unwrap();
@@ -217,7 +217,8 @@ fn assert_no_way_past_the_switch(lab: &TestLab, sender: &End, host_end: &str) {
     let own = Netlink::open_in(on.path()).unwrap().link(host_end).unwrap().mac.unwrap();
     send(FORGED, &Mac(own).to_string());
     send(FORGED, "ff:ff:ff:ff:ff:ff");
-    // The honest one takes the longer way, and is the first all the same.
+    // The legitimate datagram takes the longer path, so it arrives first only if the others are
+    // dropped.
     send(&sender.addresses[0].to_string(), &Mac::ROUTER.to_string());
     let mut first = [0; 17];
     eventually("a datagram arrives", || listener.recv(&mut first).is_ok());

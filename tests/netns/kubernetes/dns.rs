@@ -1,4 +1,4 @@
-//! Where pods find the name server on a Kubernetes cluster.
+//! Selection of the cluster DNS address on Kubernetes.
 
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::{CLUSTER_IP, Cluster, service};
 use crate::common::place::{self, pod};
 use crate::common::{eventually, require_labs, unexpected_problems};
 
-/// How long an answer may take that comes from the same node.
+/// Timeout for a response from the local node.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// The Service of the DNS: its selector finds nobody, and it has no slice.
+/// The DNS Service. Its selector matches no pods, and it has no EndpointSlice.
 fn kube_dns(address: &str) -> Value {
     let mut service = service("kube-dns", "ClusterIP", address);
     service["metadata"]["namespace"] = "kube-system".into();
@@ -26,12 +26,12 @@ fn kube_dns(address: &str) -> Value {
     service
 }
 
-/// What a name server says the address of `name` is: nothing for no answer, or one without an address.
+/// Resolves `name`. The result is empty if there is no response or it has no address.
 pub(super) fn asked(from: &Namespace, server: &str, name: &str) -> Option<String> {
     let at: SocketAddr = format!("{server}:53").parse().unwrap();
     let socket = from.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    // An error is an ICMP message about the question before.
+    // A socket error here is an ICMP error for the previous query.
     socket.connect(at).unwrap();
     let mut request = Message::new(7, MessageType::Query, OpCode::Query);
     request.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
@@ -48,7 +48,7 @@ fn connects(from: &Namespace, server: &str) -> bool {
 }
 
 #[test]
-fn the_name_server_is_where_its_service_is() {
+fn dns_address_follows_its_service() {
     require_labs();
     let mut cluster = Cluster::new("kube-dns", 1, "");
     cluster.store.set("services", &service("web", "ClusterIP", &CLUSTER_IP.to_string()));
@@ -70,17 +70,17 @@ fn the_name_server_is_where_its_service_is() {
         dns.addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" ")
     };
 
-    // Without the Service, where the configuration says.
+    // Without the Service, the configured address applies.
     eventually("the configured address answers", || answers("10.96.0.10"));
     assert_eq!(told(&cluster), "10.96.0.10");
 
-    // The Service comes, without a pod behind it, and moves: made anew, it has another address.
+    // Create the Service without endpoints, then recreate it with another address.
     for (address, before) in [("10.96.0.53", "10.96.0.10"), ("10.96.7.7", "10.96.0.53")] {
         cluster.store.delete("services", "kube-system", "kube-dns");
         cluster.store.set("services", &kube_dns(address));
         eventually(&format!("{address} answers"), || answers(address));
         assert_eq!(told(&cluster), address);
-        eventually(&format!("{before} is nobody's"), || is_silent(before));
+        eventually(&format!("{before} stops responding"), || is_silent(before));
         let own = ["kube-dns.kube-system.svc", "ns.dns"];
         for name in own.map(|name| format!("{name}.cluster.local.")) {
             eventually(&format!("{name} is {address}"), || {
@@ -89,13 +89,13 @@ fn the_name_server_is_where_its_service_is() {
         }
     }
 
-    // A daemon that starts finds it there, and it goes.
+    // A restarted daemon uses the Service's address until the Service is deleted.
     cluster.lab.stop("n1").unwrap();
     cluster.lab.start("n1").unwrap();
     eventually("the address answers after a restart", || answers("10.96.7.7"));
     cluster.store.delete("services", "kube-system", "kube-dns");
     eventually("the configured address answers again", || answers("10.96.0.10"));
-    eventually("the Service's address is nobody's", || is_silent("10.96.7.7"));
+    eventually("the Service's address stops responding", || is_silent("10.96.7.7"));
     let problems = unexpected_problems(&cluster.lab, "n1");
     assert!(problems.is_empty(), "{problems:?}");
     cluster.lab.finish();

@@ -1,7 +1,6 @@
-//! Nodes that read their objects from an API server: what they take up, what they write, and what happens to
-//! pods when it is gone.
+//! Nodes backed by an API server: objects they read and write, and behavior during outages.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 mod dns;
@@ -24,15 +23,15 @@ use weft::api::ApiServerStatus;
 use weft::lab::probe::tcp_seen_as;
 use weft::lab::{LabConfig, UNDERLAY};
 
-/// Where the server is: on the router between the nodes.
+/// The API server's address, on the router between the nodes.
 const SERVER: &str = "192.168.77.254:6443";
 
-/// Where pods are told that it is: the cluster IP of the Service `kubernetes`.
+/// The cluster IP of the `kubernetes` Service, through which pods reach the API server.
 const SERVER_SERVICE: &str = "10.96.0.1";
 
 const CLUSTER_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 20));
 
-/// A lab without nodes yet, whose nodes will ask a server between them.
+/// A lab with an API server, before its nodes are started.
 struct Cluster {
     lab: TestLab,
     store: Store,
@@ -42,7 +41,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Whose server has the objects of so many nodes, and the namespaces that every cluster has.
+    /// Creates a cluster with the given number of Node objects and the standard namespaces.
     fn new(name: &str, nodes: u8, extra: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let kubeconfig = folder.path().join("kubeconfig");
@@ -86,12 +85,12 @@ impl Cluster {
         self.server = Some(ApiServer::serve_tls(self.store.clone(), listener, tls).unwrap());
     }
 
-    /// All its connections break, and nobody answers.
+    /// Stops the API server and aborts its connections.
     fn stop_server(&mut self) {
         self.server = None;
     }
 
-    /// How a node stands with the server.
+    /// A node's API server connection status.
     #[track_caller]
     fn api(&self, node: &str) -> ApiServerStatus {
         self.lab.admin(node).unwrap().status().unwrap().api_server.unwrap()

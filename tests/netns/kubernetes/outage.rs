@@ -1,4 +1,4 @@
-//! What happens to pods when the API server is gone, and what nodes tell it while it is there.
+//! Writes to the API server, and pod connectivity during an API server outage.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,17 +21,17 @@ use crate::common::service::{Answer, Connection, ask, serve};
 use crate::common::traffic::both_ways;
 use crate::common::{eventually, require_labs};
 
-/// A Service whose connections stay, and where its server listens.
+/// The Service for long-lived connections, and its server's port.
 const LASTING: ([u8; 4], u16) = ([10, 96, 0, 22], 8080);
 
-/// Flows that began before something happened, and are to go on all the while.
+/// Long-lived flows that must survive the outage.
 struct Flows {
     end: Arc<AtomicBool>,
     asking: Vec<JoinHandle<io::Result<usize>>>,
 }
 
 impl Flows {
-    /// One over TCP and one over UDP, by way of the Service.
+    /// Opens one TCP and one UDP flow through the Service.
     fn start(from: &Namespace, server: &str) -> Self {
         let to = SocketAddr::from(LASTING);
         let mut connection = Connection::open(from, to).unwrap();
@@ -52,7 +52,7 @@ impl Flows {
         Self { end, asking }
     }
 
-    /// How often each was answered. None of them broke, and no answer was lost.
+    /// Returns each flow's response count. Panics if a flow broke or lost a response.
     #[track_caller]
     fn finish(self) -> Vec<usize> {
         self.end.store(true, Ordering::Relaxed);
@@ -79,14 +79,14 @@ fn keep_asking(
 }
 
 #[test]
-fn a_cluster_lives_with_its_api_server_and_without() {
+fn cluster_survives_api_server_outage() {
     require_labs();
     let extra = "[services]\nload_balancer_pool = [\"198.51.100.0/28\"]\n";
     let mut cluster = Cluster::new("kube", 3, extra);
     let store = cluster.store.clone();
     store.set("services", &service("web", "ClusterIP", &CLUSTER_IP.to_string()));
     store.set("services", &service("out", "LoadBalancer", "10.96.0.21"));
-    // Both want one port of one address, and the first by name has it.
+    // Both Services claim the same address and port. The first by name wins.
     for (name, address) in [("first", "10.96.0.23"), ("second", "10.96.0.24")] {
         let mut wanting = service(name, "ClusterIP", address);
         wanting["spec"]["externalIPs"] = json!(["198.51.100.99"]);
@@ -97,7 +97,7 @@ fn a_cluster_lives_with_its_api_server_and_without() {
     names["addressType"] = "FQDN".into();
     store.set("endpointslices", &names);
 
-    // The control plane's subnets are what nodes have, and they find each other by their Node objects.
+    // Nodes use the subnets from the control plane and discover peers through Node objects.
     cluster.lab.add_nodes(3).unwrap();
     cluster.lab.wait_for_map(&["n1", "n2", "n3"], Duration::from_secs(20)).unwrap();
     for number in 1..=3 {
@@ -108,7 +108,7 @@ fn a_cluster_lives_with_its_api_server_and_without() {
     let pods = names.map(|name| pod(&cluster.lab, &name));
     both_ways(&pods[0], &pods[1], 100_000);
 
-    // Endpoints are what slices say, whatever the selector.
+    // Endpoints come from EndpointSlices, regardless of the selector.
     assert!(!is_served(&pods[0]));
     let echo = EchoServer::start(&pods[2].namespace, pods[2].addresses[0]).unwrap();
     store.set("endpointslices", &slice(pods[2].addresses[0], echo.port()));
@@ -117,8 +117,8 @@ fn a_cluster_lives_with_its_api_server_and_without() {
     }
     assert_eq!((cluster.api("n1").synced, cluster.api("n1").stale_s), (true, None));
 
-    // What people look for in the API: the node's condition, the load balancer's address, events.
-    eventually("every node's network is said to be up", || {
+    // Status written to the API: node condition, LoadBalancer IP and events.
+    eventually("every node reports its network as available", || {
         (1..=3).all(|number| {
             let node = store.get("nodes", "", &format!("n{number}")).unwrap();
             let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
@@ -139,24 +139,24 @@ fn a_cluster_lives_with_its_api_server_and_without() {
     ];
     eventually("both have their events", || store.all("events").len() >= told.len());
     let events = store.all("events");
-    assert_eq!(events.len(), told.len(), "one node tells, and once: {events:?}");
+    assert_eq!(events.len(), told.len(), "each event is written once: {events:?}");
     for (plural, name, reason, note) in told {
         let object = store.get(plural, "default", name).unwrap();
         let is_about_it = |event: &&Value| event["regarding"]["uid"] == object["metadata"]["uid"];
         let event = events.iter().find(is_about_it);
-        let event = event.unwrap_or_else(|| panic!("none is about {name}: {events:?}"));
+        let event = event.unwrap_or_else(|| panic!("no event for {name}: {events:?}"));
         assert_eq!(event["reason"], reason, "{event}");
         assert!(event["note"].as_str().unwrap().starts_with(note), "{event}");
     }
 
-    // Every request is in the role, and all of the role is used.
+    // The role grants exactly the requests that were made.
     let granted = crate::role::granted(&fs::read_to_string("conf/kubernetes/weft.yaml").unwrap());
     let made = || store.requests().iter().map(rule_of).collect::<BTreeSet<_>>();
-    eventually("all of the role is used", || granted.is_subset(&made()));
+    eventually("every permission is used", || granted.is_subset(&made()));
     let more: Vec<_> = made().difference(&granted).cloned().collect();
     assert!(more.is_empty(), "not granted: {more:?}");
 
-    // Without the server: nothing is lost, a new pod gets its address, a daemon starts.
+    // During the outage, flows continue, new pods get addresses and a daemon can start.
     let ports = |port: u16| {
         json!([{"name": "tcp", "port": port, "protocol": "TCP"},
                {"name": "udp", "port": port, "protocol": "UDP"}])
@@ -170,7 +170,7 @@ fn a_cluster_lives_with_its_api_server_and_without() {
     endpoint["ports"] = ports(LASTING.1);
     store.set("endpointslices", &endpoint);
     serve(&cluster.lab, &pods[1].name, LASTING.1);
-    eventually("the lasting Service answers", || {
+    eventually("the long-lived Service responds", || {
         Connection::open(&pods[0].namespace, LASTING.into()).is_ok()
     });
     let flows = Flows::start(&pods[0].namespace, &pods[1].name);
@@ -182,7 +182,7 @@ fn a_cluster_lives_with_its_api_server_and_without() {
         Ping { count: 1000, interval, ..Ping::new(target) }.run(&source)
     });
     cluster.stop_server();
-    eventually("the nodes miss it", || {
+    eventually("the nodes report the outage", || {
         ["n1", "n2", "n3"].iter().all(|node| cluster.api(node).stale_s.is_some())
     });
     let status = cluster.lab.admin("n2").unwrap().status().unwrap();
@@ -195,37 +195,35 @@ fn a_cluster_lives_with_its_api_server_and_without() {
     cluster.start_server();
     let echo = EchoServer::start(&pods[1].namespace, pods[1].addresses[0]).unwrap();
     store.set("endpointslices", &slice(pods[1].addresses[0], echo.port()));
-    eventually("the nodes hear it again", || {
+    eventually("the nodes reconnect", || {
         ["n1", "n2", "n3"].iter().all(|node| cluster.api(node).stale_s.is_none())
     });
     eventually("the Service has its new endpoint", || is_served(&pods[0]));
     let report = pinging.join().unwrap().unwrap();
     assert_eq!((report.sent, report.lost()), (1000, 0), "{report:?}");
-    assert_eq!(lists(), listed, "watches go on from where they were");
+    assert_eq!(lists(), listed, "watches resume without a relist");
 
     cluster.stop_server();
     cluster.lab.stop("n3").unwrap();
     cluster.lab.start("n3").unwrap();
     assert_eq!(leases(&cluster.lab, "n3"), ["10.244.103.0/24".parse().unwrap()]);
-    // Its pods are shut until it knows what policies there are; all others go on.
+    // This node's pods fail closed until its policies are loaded. Other pods are unaffected.
     both_ways(&pods[0], &pods[1], 10_000);
     cluster.start_server();
-    eventually("the objects are known on the node that began without them", || {
-        cluster.api("n3").synced
-    });
+    eventually("the node that started during the outage has synced", || cluster.api("n3").synced);
     both_ways(&pods[0], &pods[2], 10_000);
     let answers = flows.finish();
     assert!(answers.iter().all(|count| *count > 100), "{answers:?}");
-    // Our own line says that the server is away, and not one of a library for each kind and try.
+    // Weft logs the outage itself; the client library must not log each resource and retry.
     let log = fs::read_to_string(cluster.lab.log_path("n1")).unwrap();
     assert!(!log.contains("failed with error"), "{log}");
     cluster.lab.finish();
 }
 
-/// A request as a rule of a role would have to permit it.
+/// Converts a request to the RBAC permission that it needs.
 fn rule_of(request: &Recorded) -> crate::role::Rule {
     let Recorded { verb, group, resource, namespace, name } = request;
-    // Only the Lease is of one namespace; all else is of the cluster, whichever object it is.
+    // Only the Lease permission is namespaced. All others are cluster-wide.
     let is_lease = resource == "leases";
     let is_named = is_lease && verb != "create";
     crate::role::Rule {

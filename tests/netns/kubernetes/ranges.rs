@@ -1,4 +1,4 @@
-//! ServiceCIDRs say where cluster IPs are.
+//! Cluster IP ranges from ServiceCIDR objects.
 
 use std::net::SocketAddr;
 
@@ -11,10 +11,10 @@ use crate::common::place::{self, pod};
 use crate::common::{eventually, require_labs, unexpected_problems};
 
 #[test]
-fn nodes_reach_services_where_service_cidrs_say_that_they_are() {
+fn nodes_route_service_cidrs() {
     require_labs();
     let mut cluster = Cluster::new("ranges", 1, "");
-    // Outside of what is configured.
+    // This address is outside the configured range.
     let address = "10.43.0.20";
     cluster.store.set("services", &service("web", "ClusterIP", address));
     cluster.lab.add_nodes(1).unwrap();
@@ -27,8 +27,8 @@ fn nodes_reach_services_where_service_cidrs_say_that_they_are() {
     let node = place::node(&cluster.lab, "n1");
     let at: SocketAddr = format!("{address}:80").parse().unwrap();
     let is_served = |from: &crate::common::traffic::End| tcp_seen_as(&from.namespace, at).is_ok();
-    eventually("pods are served by their switch anyhow", || is_served(&client));
-    assert!(!is_served(&node), "nobody leads the node there");
+    eventually("pods reach the Service regardless", || is_served(&client));
+    assert!(!is_served(&node), "the node has no route to the Service");
 
     let cidr = |ranges: &[&str]| {
         json!({
@@ -40,20 +40,20 @@ fn nodes_reach_services_where_service_cidrs_say_that_they_are() {
     };
     cluster.store.set("servicecidrs", &cidr(&["10.43.0.0/16"]));
     eventually("the node is served", || is_served(&node));
-    // An address there that no Service has leads nowhere.
+    // An unallocated address in the range is unreachable.
     let none: SocketAddr = "10.43.9.9:80".parse().unwrap();
     let before = cluster.lab.dropped("n1", Reason::NoSuchService);
     tcp_seen_as(&client.namespace, none).unwrap_err();
     assert!(cluster.lab.dropped("n1", Reason::NoSuchService) > before);
 
-    // The pods' own range is none for Services, and that is told.
+    // A ServiceCIDR that overlaps the pod range is rejected and reported.
     cluster.store.set("servicecidrs", &cidr(&["10.244.0.0/20"]));
     let problems = || unexpected_problems(&cluster.lab, "n1");
-    eventually("the wrong range is told", || {
+    eventually("the invalid range is reported", || {
         problems().iter().any(|it| it.text.contains("10.244.0.0/20 overlaps pod range"))
     });
     cluster.store.delete("servicecidrs", "", "more");
-    eventually("nothing is wrong", || problems().is_empty());
-    eventually("the node is served no more", || !is_served(&node));
+    eventually("no problems are reported", || problems().is_empty());
+    eventually("the node no longer reaches the Service", || !is_served(&node));
     cluster.lab.finish();
 }

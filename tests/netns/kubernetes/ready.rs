@@ -1,4 +1,4 @@
-//! Pods come to a node when it knows where Services lead, and not before.
+//! Node readiness, which waits for the initial sync of Services.
 
 use std::net::SocketAddr;
 
@@ -13,8 +13,8 @@ use crate::common::place::pod;
 use crate::common::{NFT, eventually, require_labs, require_programs};
 
 #[test]
-fn a_node_takes_pods_when_it_knows_the_services() {
-    // The API server is no node here: pods reach it as they reach the world.
+fn node_accepts_pods_after_services_sync() {
+    // The API server is not on a node, so pods reach it as an external host.
     require_labs();
     require_programs(&[NFT]);
     let mut cluster = Cluster::new("ready", 2, "");
@@ -25,7 +25,7 @@ fn a_node_takes_pods_when_it_knows_the_services() {
     let store = cluster.store.clone();
     store.set("services", &service("web", "ClusterIP", &CLUSTER_IP.to_string()));
     store.set("endpointslices", &slice(server.addresses[0], echo.port()));
-    // As every cluster has it.
+    // The standard `kubernetes` Service.
     let mut kubernetes = service("kubernetes", "ClusterIP", SERVER_SERVICE);
     kubernetes["spec"]["ports"][0]["port"] = 443.into();
     store.set("services", &kubernetes);
@@ -35,7 +35,7 @@ fn a_node_takes_pods_when_it_knows_the_services() {
                                   "labels": {"kubernetes.io/service-name": "kubernetes"}});
     store.set("endpointslices", &endpoint);
 
-    // The server takes its time: everything is there but one kind.
+    // Delay the list of one resource.
     store.hold(&["endpointslices"]);
     let node = cluster.lab.add_idle_node().unwrap();
     cluster.lab.launch(&node).unwrap();
@@ -58,16 +58,16 @@ fn a_node_takes_pods_when_it_knows_the_services() {
     cluster.lab.wait_until_ready(&node).unwrap();
     let client = cluster.lab.add_pod(&node).unwrap();
     let client = pod(&cluster.lab, &client);
-    assert!(is_served(&client), "from its first connection on");
+    assert!(is_served(&client), "the first connection succeeds");
 
-    // Whoever needs the API server in a pod asks at the Service's address, and needs no name for that.
+    // In-cluster clients reach the API server by cluster IP, without DNS.
     let access = Access {
         kubeconfig: Some(cluster.folder.path().join("kubeconfig")),
         servers: vec![format!("https://{SERVER_SERVICE}:443")],
         ..Access::default()
     };
     let ask = || {
-        // On this thread alone: no other one is in the pod.
+        // Use a single thread, because only this one is in the pod's namespace.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async { Api::new(access).await.unwrap().get("/api/v1/nodes").await })
     };

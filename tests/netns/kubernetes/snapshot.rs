@@ -1,4 +1,4 @@
-//! A start without the API server: what was known before is in force.
+//! Startup from the on-disk snapshot when the API server is unavailable.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -34,7 +34,7 @@ fn object(cluster: &Cluster, end: &End, role: &str) -> Value {
     })
 }
 
-/// Servers accept clients, and nobody else.
+/// A policy that lets only clients reach servers.
 fn policy() -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
@@ -77,18 +77,19 @@ impl Setting {
         self.cluster.lab.dir().join("nodes").join(node).join("state").join(FILE)
     }
 
-    /// The client is served by address and by name, and the stranger is not.
+    /// Asserts that the client reaches the Service by address and name, and that the stranger is
+    /// denied.
     #[track_caller]
-    fn is_in_force(&self) {
+    fn assert_enforced(&self) {
         let web = "web.default.svc.cluster.local.";
         eventually("the Service answers the client", || is_served(&self.client));
-        eventually("its name is answered", || {
+        eventually("the Service name resolves", || {
             asked(&self.client.namespace, "10.96.0.10", web) == Some(CLUSTER_IP.to_string())
         });
         assert!(!is_served(&self.stranger), "the policy denies it");
     }
 
-    fn restart_without_a_word(&mut self) {
+    fn restart_abruptly(&mut self) {
         for node in ["n1", "n2"] {
             self.cluster.lab.kill(node).unwrap();
         }
@@ -104,21 +105,21 @@ impl Setting {
 }
 
 #[test]
-fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
+fn node_starts_from_snapshot_without_api_server() {
     require_labs();
     let mut setting = Setting::new();
-    eventually("the policy is there", || {
+    eventually("the policy is loaded", || {
         let admin = setting.cluster.lab.admin("n2").unwrap();
         admin.policies().unwrap().enforcement == PolicyEnforcement::On
     });
-    setting.is_in_force();
+    setting.assert_enforced();
 
-    // A daemon that has just read all of it keeps it at once.
+    // The daemon writes a snapshot right after the initial sync.
     let begun = SystemTime::now();
-    setting.restart_without_a_word();
+    setting.restart_abruptly();
     for node in ["n1", "n2"] {
         let file = setting.file(node);
-        eventually("what is known is on disk", || {
+        eventually("the snapshot is on disk", || {
             fs::metadata(&file).is_ok_and(|file| file.modified().unwrap() > begun)
         });
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -126,23 +127,23 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
     }
 
     setting.cluster.stop_server();
-    setting.restart_without_a_word();
-    setting.is_in_force();
+    setting.restart_abruptly();
+    setting.assert_enforced();
     for node in ["n1", "n2"] {
         let api = setting.cluster.api(node);
         assert!(api.remembered && !api.synced && api.stale_s.is_some(), "{api:?}");
-        eventually("the node has asked in vain", || {
+        eventually("the node reports the outage", || {
             setting.topics(node).contains(&ProblemTopic::Kubernetes)
         });
         let policies = setting.cluster.lab.admin(node).unwrap().policies().unwrap();
         assert_eq!(policies.enforcement, PolicyEnforcement::On);
     }
-    // Nobody knows the labels of a pod that comes now: its port is shut, though the policy is not for it.
+    // A new pod's labels are unknown, so it fails closed even though the policy does not select it.
     let late = setting.cluster.lab.add_pod("n1").unwrap();
     let late = pod(&setting.cluster.lab, &late);
-    assert!(!is_served(&late), "closed until its object is known");
+    assert!(!is_served(&late), "denied until the Pod object is known");
 
-    // The server comes back to a cluster that has changed: the Service has moved, and accepts everybody.
+    // The API server returns with changes: the Service has a new address and accepts all clients.
     let store = setting.cluster.store.clone();
     store.set("pods", &object(&setting.cluster, &late, "late"));
     store.delete("networkpolicies", NAMESPACE, "servers");
@@ -150,7 +151,7 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
     store.set("services", &service("web", "ClusterIP", moved));
     setting.cluster.start_server();
     for node in ["n1", "n2"] {
-        eventually("the node is told what there is", || {
+        eventually("the node has synced", || {
             let api = setting.cluster.api(node);
             !api.remembered && api.synced && api.stale_s.is_none()
         });
@@ -158,13 +159,13 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
     }
     let at: SocketAddr = SocketAddr::new(moved.parse::<IpAddr>().unwrap(), 80);
     for end in [&setting.client, &setting.stranger, &late] {
-        eventually("everybody is served at the new address", || {
+        eventually("all clients reach the new address", || {
             weft::lab::probe::tcp_seen_as(&end.namespace, at).is_ok()
         });
-        assert!(!is_served(end), "the old address is nobody's");
+        assert!(!is_served(end), "the old address is unreachable");
     }
 
-    // What is not whole is nothing: the node waits, as one that was never here.
+    // An incomplete snapshot is ignored, and the node waits as on its first start.
     setting.cluster.stop_server();
     let file = setting.file("n1");
     let bytes = fs::read(&file).unwrap();
@@ -175,7 +176,7 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
     eventually("the daemon answers", || admin.status().is_ok());
     let api = setting.cluster.api("n1");
     assert!(!api.remembered && !api.synced, "{api:?}");
-    assert!(!admin.status().unwrap().ready, "nobody knows where Services lead");
+    assert!(!admin.status().unwrap().ready, "not ready until Services are synced");
     let policies = setting.cluster.lab.admin("n1").unwrap().policies().unwrap();
     assert_eq!(policies.enforcement, PolicyEnforcement::Pending);
     let log = fs::read_to_string(setting.cluster.lab.log_path("n1")).unwrap();
@@ -183,7 +184,7 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
     setting.cluster.start_server();
     setting.cluster.lab.wait_until_ready("n1").unwrap();
     assert!(setting.cluster.api("n1").synced);
-    eventually("it is served", || {
+    eventually("the Service is reachable", || {
         weft::lab::probe::tcp_seen_as(&setting.client.namespace, at).is_ok()
     });
     let Setting { cluster, .. } = setting;
@@ -191,7 +192,7 @@ fn a_node_that_starts_without_the_api_server_goes_on_with_what_it_knew() {
 }
 
 #[test]
-fn a_daemon_that_takes_over_begins_with_all_that_the_former_one_knew() {
+fn handover_passes_on_the_latest_objects() {
     require_labs();
     let mut cluster = Cluster::new("handed", 1, "");
     cluster.lab.add_nodes(1).unwrap();
@@ -209,12 +210,12 @@ fn a_daemon_that_takes_over_begins_with_all_that_the_former_one_knew() {
     cluster.store.hold(&["services"]);
     let next = daemon::start(&cluster.lab, "n1", &["--take-over"], |text| text);
     let log = daemon::log(&cluster.lab, "n1");
-    eventually("the next one runs", || {
+    eventually("the new daemon is running", || {
         fs::read_to_string(&log).unwrap().contains("daemon-started")
     });
     let was_known = is_known();
     daemon::stop(next);
-    assert!(was_known, "before its own list has come");
-    eventually("the former one has the node again", is_known);
+    assert!(was_known, "known before the new daemon's first list");
+    eventually("the old daemon has resumed", is_known);
     cluster.lab.finish();
 }

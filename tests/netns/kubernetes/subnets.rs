@@ -1,4 +1,4 @@
-//! A node has the subnet that its Node object says, and no pod loses its address for another one.
+//! Subnet changes in the Node object, which must not take addresses from running pods.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use ipnetwork::IpNetwork;
 use serde_json::{Value, json};
 
 #[test]
-fn a_node_takes_up_another_subnet_when_its_pods_are_gone() {
+fn subnet_change_waits_for_pods_to_leave() {
     require_labs();
     let mut cluster = Cluster::new("subnets", 1, "");
     cluster.lab.add_nodes(1).unwrap();
@@ -20,12 +20,12 @@ fn a_node_takes_up_another_subnet_when_its_pods_are_gone() {
     assert!(has_subnet(&cluster, "10.244.101.0/24"));
     let first = cluster.lab.add_pod("n1").unwrap();
 
-    // As when somebody deletes the object, and the kubelet makes it again.
+    // Simulates deletion of the Node object and its recreation by the kubelet.
     let mut moved = node(1);
     moved["spec"] = json!({"podCIDR": "10.244.150.0/30", "podCIDRs": ["10.244.150.0/30"]});
     cluster.store.set("nodes", &moved);
     let problems = |cluster: &Cluster| unexpected_problems(&cluster.lab, "n1");
-    eventually("what to do is told", || {
+    eventually("the problem is reported with a fix", || {
         problems(&cluster).iter().any(|it| it.text.contains("Drain the node"))
     });
     let second = cluster.lab.add_pod("n1").unwrap();
@@ -39,7 +39,7 @@ fn a_node_takes_up_another_subnet_when_its_pods_are_gone() {
         cluster.lab.remove_pod(name).unwrap();
     }
     eventually("the node has the new subnet", || has_subnet(&cluster, "10.244.150.0/30"));
-    eventually("nothing is wrong", || problems(&cluster).is_empty());
+    eventually("no problems are reported", || problems(&cluster).is_empty());
     let name = cluster.lab.add_pod("n1").unwrap();
     let IpAddr::V4(address) = pod(&cluster.lab, &name).addresses[0] else { panic!("{name}") };
     assert_eq!(address.octets()[..3], [10, 244, 150]);
@@ -48,6 +48,10 @@ fn a_node_takes_up_another_subnet_when_its_pods_are_gone() {
     assert!(refused.contains("(code 101)"), "{refused}");
     let runtime = Container::new(&cluster.lab, "n1", "status");
     let status = runtime.call("STATUS", &runtime.config());
-    assert_eq!(status, Ok(Value::Null), "a kubelet would give up the pod that is there");
+    assert_eq!(
+        status,
+        Ok(Value::Null),
+        "STATUS must succeed, or the kubelet would abandon the running pod"
+    );
     cluster.lab.finish();
 }
