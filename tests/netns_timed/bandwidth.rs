@@ -1,6 +1,6 @@
-//! Rate limits of pods, as the capability `bandwidth` asks for them, measured in both directions.
+//! Pod rate limits (the `bandwidth` capability), measured in both directions.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -15,18 +15,19 @@ use weft::lab::{LabConfig, Namespace};
 
 const NODE: &str = "n1";
 const FAR_POD: &str = "n2-p1";
-/// How far from the rate what is measured may be.
+/// Allowed deviation from the configured rate.
 const TOLERANCE: f64 = 0.03;
 
 #[test]
-fn a_pod_sends_and_receives_at_its_rates_and_they_change_live() {
+fn rate_limits_apply_and_update_live() {
     require_labs();
     require_programs(&[("iperf3", "iperf3")]);
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("bandwidth") });
     let pod = Container::new(&lab, NODE, "limited");
     let far = lab.namespace(FAR_POD).unwrap();
     let near = lab.namespace("n1-p1").unwrap();
-    // The second one is a change under a running pod, for which one way will do; the last takes the limits away.
+    // The second case updates a running pod and needs only one direction. The last removes the
+    // limits.
     for (ingress, egress, ways) in
         [(80_000_000_u64, 40_000_000_u64, 3), (20_000_000, 120_000_000, 1)]
     {
@@ -40,7 +41,7 @@ fn a_pod_sends_and_receives_at_its_rates_and_they_change_live() {
                 iperf(&pod.namespace, from, address, &["-R"])
             });
         }
-        // More than is let through: what arrives is the rate, and not less.
+        // Send above the limit. The received rate must still reach it.
         for (what, from, to, address, wanted) in [
             ("to", &far, &pod.namespace, v4, ingress),
             ("from", &pod.namespace, &far, address_of(&lab, FAR_POD), egress),
@@ -52,7 +53,7 @@ fn a_pod_sends_and_receives_at_its_rates_and_they_change_live() {
     }
     let free = pod.add();
     let rate = iperf(&pod.namespace, &near, addresses(&free)[0], &[]);
-    assert!(rate > 200_000_000.0, "no limit any more: {rate}");
+    assert!(rate > 200_000_000.0, "the limit is removed: {rate}");
     pod.del();
     lab.finish();
 }
@@ -84,7 +85,7 @@ fn add(pod: &Container, ingress: u64, egress: u64) -> Value {
     pod.call("ADD", &config).unwrap()
 }
 
-/// The bits per second that arrive by iperf3, with a client in `client` and a server in `server` at `address`.
+/// Measures bits per second with iperf3, from `client` to `server` at `address`.
 #[track_caller]
 fn iperf(server: &Namespace, client: &Namespace, address: IpAddr, options: &[&str]) -> f64 {
     let start = |on: &Namespace, arguments: &[&str]| {
@@ -98,7 +99,7 @@ fn iperf(server: &Namespace, client: &Namespace, address: IpAddr, options: &[&st
     let arguments = [&["-c", &address, "-t", "4", "-O", "1", "-J"], options].concat();
     let mut answer = Value::Null;
     // The server takes a moment to listen.
-    eventually("iperf3 is answered", || {
+    eventually("iperf3 connects", || {
         let output = start(client, &arguments).wait_with_output().unwrap();
         answer = serde_json::from_slice(&output.stdout).unwrap_or_default();
         answer["error"].is_null() && answer["end"].is_object()
@@ -108,7 +109,8 @@ fn iperf(server: &Namespace, client: &Namespace, address: IpAddr, options: &[&st
     sum["bits_per_second"].as_f64().unwrap_or_else(|| panic!("{answer}"))
 }
 
-/// Measures again when it is off: a machine that stands still for a moment moves bytes from one second to another.
+/// Retries a measurement that is out of range, because a brief stall shifts bytes between
+/// intervals.
 #[track_caller]
 fn assert_rate(what: &str, wanted: u64, measure: impl Fn() -> f64) {
     let is_met = (0..3).any(|_| {
@@ -121,12 +123,12 @@ fn assert_rate(what: &str, wanted: u64, measure: impl Fn() -> f64) {
     assert!(is_met, "{what}: never near {wanted} bit/s");
 }
 
-/// Payload of a datagram in a flood, and the headers before it that count, too: IPv4 and UDP.
+/// Flood payload size, and the IPv4 and UDP headers that also count towards the rate.
 const PAYLOAD: usize = 1200;
 const HEADERS: usize = 20 + 8;
 
-/// Sends datagrams at `rate_bps` for some seconds. Returns the bits per second that arrive, counted where they do:
-/// iperf3 takes for lost what it sent before the other side began to count.
+/// Sends datagrams at `rate_bps` for a few seconds and returns the received bits per second. iperf3
+/// is unsuitable: it counts packets sent before the receiver starts as lost.
 #[track_caller]
 fn flood(from: &Namespace, to: &Namespace, address: IpAddr, rate_bps: u64) -> f64 {
     let any: IpAddr = [0; 4].into();
@@ -142,7 +144,7 @@ fn flood(from: &Namespace, to: &Namespace, address: IpAddr, rate_bps: u64) -> f6
             receiver.recv(&mut datagram).unwrap();
             Instant::now()
         };
-        // The burst and what the queue takes at first are gone by then.
+        // By then the initial burst and queue fill have passed.
         let begun = receive();
         let mut first = begun;
         while first < begun + Duration::from_secs(1) {
@@ -158,16 +160,16 @@ fn flood(from: &Namespace, to: &Namespace, address: IpAddr, rate_bps: u64) -> f6
     })
 }
 
-/// A program that sends at a rate has to wait in between.
+/// Sleeps between sends to pace them.
 #[allow(clippy::disallowed_methods)]
 fn send_at(socket: &UdpSocket, target: SocketAddr, rate_bps: u64, is_over: &AtomicBool) {
     let begun = Instant::now();
     let each = Duration::from_secs_f64(((PAYLOAD + HEADERS) * 8) as f64 / rate_bps as f64);
     let mut sent = 0;
-    // Nor does it go on when whoever counts has given up.
+    // Also stop if the receiver has given up.
     while !is_over.load(Ordering::Relaxed) && begun.elapsed() < Duration::from_secs(20) {
         while each * sent < begun.elapsed() {
-            // A full buffer is the limit at work.
+            // A full buffer is expected under the rate limit.
             let _ = socket.send_to(&[0; PAYLOAD], target);
             sent += 1;
         }

@@ -1,6 +1,6 @@
 //! `weft bench` between pods and nodes of a real cluster.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader};
@@ -17,12 +17,12 @@ use weft::lab::{LabConfig, Namespace};
 
 const WEFT: &str = env!("CARGO_BIN_EXE_weft");
 
-/// What `weft bench run` runs by itself.
+/// The default measurements of `weft bench run`.
 const TESTS: [&str; 8] =
     ["tcp", "tcp-receive", "tcp-both", "tcp-4", "udp", "rtt-tcp", "rtt-udp", "connect"];
 
 #[test]
-fn pods_on_two_nodes_measure_everything() {
+fn all_benchmarks_run_between_nodes() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("bench") });
     let (client, target) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
@@ -47,15 +47,12 @@ fn pods_on_two_nodes_measure_everything() {
         }
     }
     drop(server);
-    a_client_that_goes_away_ends_its_measurement(&client.namespace, &target);
+    client_disconnect_ends_measurement(&client.namespace, &target);
     lab.finish();
 }
 
-/// The threads of a measurement of an hour end with its client.
-fn a_client_that_goes_away_ends_its_measurement(
-    client: &Namespace,
-    target: &crate::common::traffic::End,
-) {
+/// The threads of an hour-long measurement exit when the client disconnects.
+fn client_disconnect_ends_measurement(client: &Namespace, target: &crate::common::traffic::End) {
     let address = SocketAddr::new(target.addresses[0], 0);
     let server = target.namespace.run(|| Server::start(address)).unwrap().unwrap();
     let command = ["bench", "run", "--seconds", "3600", "--test", "tcp-both"];
@@ -67,7 +64,7 @@ fn a_client_that_goes_away_ends_its_measurement(
     eventually("the measurement has ended", || bench_threads() == 0);
 }
 
-/// The threads of this process that make or take traffic.
+/// Counts this process's traffic threads.
 fn bench_threads() -> usize {
     let names = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     let names = names.filter_map(|entry| std::fs::read_to_string(entry.path().join("comm")).ok());
@@ -75,7 +72,7 @@ fn bench_threads() -> usize {
 }
 
 #[test]
-fn a_node_is_measured_by_its_name() {
+fn bench_resolves_node_names() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("bench") });
     let (here, there) = (node(&lab, "n1"), node(&lab, "n2"));
@@ -117,12 +114,12 @@ fn a_node_is_measured_by_its_name() {
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.starts_with("TEST ") && text.contains("OVERLAY\n"), "{text}");
     assert!(text.contains("round trip, UDP: p50"), "{text}");
-    by_its_name_in_a_lab(lab.dir());
+    bench_lab_node_by_name(lab.dir());
     lab.finish();
 }
 
-/// From outside of the lab's namespaces.
-fn by_its_name_in_a_lab(dir: &Path) {
+/// Runs from outside the lab's namespaces.
+fn bench_lab_node_by_name(dir: &Path) {
     let mut command = Command::new(WEFT);
     command.env("WEFT_LAB_DIR", dir.parent().unwrap());
     command.args(["bench", "run", "n2", "--node", "n1", "--lab", "bench", "--seconds", "1"]);
@@ -171,7 +168,7 @@ fn weft(namespace: &Namespace, arguments: &[&str]) -> Command {
 /// A running `weft bench serve`.
 struct Serving {
     child: Child,
-    /// Held open: the program ends when nobody can read what it prints.
+    /// Kept open, because the program exits when its stdout is closed.
     _stdout: BufReader<ChildStdout>,
 }
 

@@ -1,4 +1,5 @@
-//! Rates, delays and losses between real namespaces. One test at a time: what runs beside them would be measured.
+//! Rate, latency and loss tests between real namespaces. They run serially so that they do not skew
+//! each other.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
 

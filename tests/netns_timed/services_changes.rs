@@ -1,6 +1,6 @@
-//! What changes while clients go on: endpoints, the daemon, the node that announces an address.
+//! Service availability under load while endpoints, the daemon or the announcing node change.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -13,7 +13,7 @@ use crate::common::service::{Answer, Connection, refused_at_once, serve, slice, 
 use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 use weft::lab::{LabConfig, Namespace, WORLD};
 
-/// With one IPv6 address for the world, so that it is known which one the Service is given.
+/// The pool has a single IPv6 LoadBalancer IP, so the allocation is predictable.
 const CONFIG: &str = "
 [services]
 ranges = [\"10.96.0.0/16\", \"fd00:10:96::/112\"]
@@ -38,7 +38,7 @@ spec:
 /// Where all servers listen.
 const PORT: u16 = 8080;
 
-/// How long an address may have no node that announces it.
+/// Maximum time that an address may go unannounced.
 const FAILOVER_MAX: Duration = Duration::from_secs(2);
 
 fn up(name: &str) -> TestLab {
@@ -54,7 +54,7 @@ fn up(name: &str) -> TestLab {
 fn declare(lab: &TestLab, endpoints: &[(&str, &str)]) {
     let slices = ["IPv4", "IPv6"].map(|kind| slice(lab, ("web", kind), PORT, endpoints));
     let text = WEB.to_owned() + &slices.concat();
-    // Moved into place, as those do who write files that others read.
+    // Rename into place so that readers never see a partial file.
     let (new, file) = (lab.manifests().join(".web"), lab.manifests().join("web.yaml"));
     fs::write(&new, text).unwrap();
     fs::rename(new, file).unwrap();
@@ -64,7 +64,7 @@ fn to(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
-/// Clients that connect again and again while something happens.
+/// Clients that connect repeatedly in the background.
 struct Load<'t> {
     namespace: &'t Namespace,
     target: SocketAddr,
@@ -91,7 +91,7 @@ impl<'t> Load<'t> {
 }
 
 #[test]
-fn endpoints_change_under_load_and_no_request_fails() {
+fn endpoint_changes_under_load_fail_no_request() {
     let lab = up("bluegreen");
     let (blue, green) = (["n1-p1", "n2-p1"], ["n1-p2", "n2-p2"]);
     let ready = |pods: [&'static str; 2]| pods.map(|pod| (pod, ""));
@@ -115,7 +115,7 @@ fn endpoints_change_under_load_and_no_request_fails() {
             let pods = if round % 2 == 0 { green } else { blue };
             declare(&lab, &ready(pods));
             for client in &clients {
-                eventually("the new ones serve, and none of the old", || {
+                eventually("only the new endpoints serve", || {
                     let answers: Vec<Answer> =
                         (0..8).filter_map(|_| tcp(client.namespace, client.target).ok()).collect();
                     answers.iter().all(|answer| pods.contains(&answer.server.as_str()))
@@ -127,12 +127,12 @@ fn endpoints_change_under_load_and_no_request_fails() {
     });
     for client in &clients {
         let (asked, failed) = (&client.asked, &client.failed);
-        eprintln!("{}: {asked:?} asked, {failed:?} failed", client.target);
+        eprintln!("{}: {asked:?} requests, {failed:?} failed", client.target);
         assert!(asked.load(Ordering::Relaxed) > 50);
         assert_eq!(failed.load(Ordering::Relaxed), 0, "to {}", client.target);
     }
 
-    // A connection stays with its endpoint while that terminates, and when no slice has it any more.
+    // A connection keeps its endpoint during termination and after removal from all slices.
     let server = kept.first.server.clone();
     let other = if server == blue[0] { blue[1] } else { blue[0] };
     let leaving = ", conditions: {ready: false, serving: true, terminating: true}";
@@ -142,16 +142,18 @@ fn endpoints_change_under_load_and_no_request_fails() {
     });
     assert_eq!(kept.again().unwrap().server, server);
     declare(&lab, &[(&server, leaving)]);
-    eventually("who terminates serves while nobody else does", || {
+    eventually("a terminating endpoint serves when no other is ready", || {
         tcp(&pod, to("10.96.0.80:80")).is_ok_and(|answer| answer.server == server)
     });
     declare(&lab, &[(other, "")]);
-    eventually("it is gone", || tcp(&pod, to("10.96.0.80:80")).unwrap().server == other);
+    eventually("the endpoint is removed", || {
+        tcp(&pod, to("10.96.0.80:80")).unwrap().server == other
+    });
     assert_eq!(kept.again().unwrap().server, server);
 
-    // To nobody and back again, for a socket that is there all the time.
+    // Scale to zero endpoints and back while one socket stays open.
     declare(&lab, &[]);
-    eventually("nobody serves", || {
+    eventually("the Service has no endpoints", || {
         tcp(&world, to("192.168.77.3:30080"))
             .is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
     });
@@ -162,25 +164,26 @@ fn endpoints_change_under_load_and_no_request_fails() {
 }
 
 #[test]
-fn a_daemon_that_is_killed_and_one_that_is_removed() {
+fn services_handle_daemon_kill_and_removal() {
     let mut lab = up("servekill");
     declare(&lab, &[("n1-p1", "")]);
     let world = lab.namespace(WORLD).unwrap();
     let target = to("192.168.77.1:30080");
-    eventually("it serves", || tcp(&world, target).is_ok());
+    eventually("the Service responds", || tcp(&world, target).is_ok());
     let mut kept = Connection::open(&world, target).unwrap();
-    // What an endpoint sends again after the restart, before the client has sent anything, does not find its flow.
+    // After the restart, an endpoint's retransmission matches no flow until the client sends a
+    // packet.
     let pod = lab.namespace("n1-p1").unwrap();
-    eventually("the client has confirmed what it got", || {
+    eventually("the client has acknowledged all data", || {
         let sockets = run(&pod, "ss -Htn state established");
         sockets.lines().all(|line| line.split_whitespace().nth(1) == Some("0"))
     });
     lab.kill("n1").unwrap();
     lab.start("n1").unwrap();
-    eventually("it serves again", || tcp(&world, target).is_ok());
-    assert_eq!(kept.again().unwrap(), kept.first, "the connection goes on");
+    eventually("the Service responds again", || tcp(&world, target).is_ok());
+    assert_eq!(kept.again().unwrap(), kept.first, "the connection survives");
 
-    // The host's table follows what is declared, and nothing is left of what is not.
+    // The host's nftables table tracks the declared Services and keeps no stale rules.
     let node = lab.namespace("n1").unwrap();
     let ruleset = || run(&node, "nft list table inet weft");
     let routes = || run(&node, "ip route show");
@@ -189,20 +192,20 @@ fn a_daemon_that_is_killed_and_one_that_is_removed() {
     eventually("the port is the node's again", || !ruleset().contains("30080"));
     eventually("the address, too", || !routes().contains("192.168.77.240"));
     refused_at_once("the node's kernel", || tcp(&world, target));
-    // Somebody meddles with the table.
+    // Modify the table externally.
     run(&node, "nft delete table inet weft");
     declare(&lab, &[("n1-p1", "")]);
-    eventually("it is made anew", || tcp(&world, target).is_ok());
+    eventually("the table is restored", || tcp(&world, target).is_ok());
     lab.finish();
 }
 
 #[test]
-fn an_address_moves_when_its_node_dies() {
+fn address_fails_over_when_node_dies() {
     address_moves("failover", to("192.168.77.240:80"));
 }
 
 #[test]
-fn an_address_moves_over_ipv6_too() {
+fn ipv6_address_fails_over_when_node_dies() {
     address_moves("failover6", to("[fd00:77::f0]:80"));
 }
 
@@ -211,12 +214,12 @@ fn address_moves(name: &str, target: SocketAddr) {
     let announcer = |lab: &TestLab, node: &str| announcer(lab, node, target.ip());
     declare(&lab, &[("n1-p1", ""), ("n2-p1", ""), ("n3-p1", "")]);
     let world = lab.namespace(WORLD).unwrap();
-    eventually("the world reaches it", || tcp(&world, target).is_ok());
+    eventually("the external client reaches the address", || tcp(&world, target).is_ok());
     let first = announcer(&lab, "n1");
     for node in ["n1", "n2", "n3"] {
-        eventually("all say the same", || announcer(&lab, node) == first);
+        eventually("all nodes agree on the announcer", || announcer(&lab, node) == first);
     }
-    // An endpoint that dies with the node is another matter.
+    // Keep endpoints off the failing node, so that only address failover is measured.
     let others: Vec<_> = ["n1-p1", "n2-p1", "n3-p1"]
         .into_iter()
         .filter(|pod| !pod.starts_with(&first))
@@ -224,7 +227,7 @@ fn address_moves(name: &str, target: SocketAddr) {
         .collect();
     declare(&lab, &others);
     let witness = others[0].0.split_once('-').unwrap().0.to_owned();
-    eventually("those serve", || {
+    eventually("the new endpoints serve", || {
         (0..10).all(|_| tcp(&world, target).is_ok_and(|answer| !answer.server.starts_with(&first)))
     });
     let mut gaps = Vec::new();
@@ -244,12 +247,12 @@ fn address_moves(name: &str, target: SocketAddr) {
         } else {
             lab.heal(&first).unwrap();
         }
-        // And back, without a request lost, but for the one that is under way when the address moves: where it goes on, nobody
-        // knows its connection.
+        // Failback may lose only the request in flight, because the new announcer does not track
+        // its connection.
         let deadline = Instant::now() + Duration::from_secs(30);
         let mut lost = Vec::new();
         while announcer(&lab, &witness) != first {
-            assert!(Instant::now() < deadline, "it does not come back");
+            assert!(Instant::now() < deadline, "the address did not fail back");
             lost.extend(tcp(&world, target).err());
         }
         for _ in 0..20 {
@@ -259,16 +262,16 @@ fn address_moves(name: &str, target: SocketAddr) {
     }
     assert!(gaps.iter().all(|gap| *gap < FAILOVER_MAX), "{gaps:?}");
 
-    // One that leaves in order leaves nothing to find out.
+    // A graceful leave needs no failure detection.
     let last = Instant::now();
     lab.stop(&first).unwrap();
     let gap = gap(&world, target, last);
-    eprintln!("{target}, stopped in order: {gap:?}");
+    eprintln!("{target}, graceful stop: {gap:?}");
     assert!(gap < FAILOVER_MAX + Duration::from_secs(1), "{gap:?}");
     lab.finish();
 }
 
-/// How long after `last` a connection is answered again.
+/// Returns the time from `last` until a connection succeeds.
 fn gap(world: &Namespace, target: SocketAddr, last: Instant) -> Duration {
     let deadline = last + Duration::from_secs(20);
     loop {
@@ -278,7 +281,7 @@ fn gap(world: &Namespace, target: SocketAddr, last: Instant) -> Duration {
         if answered && now > last {
             return now - last;
         }
-        assert!(now < deadline, "nobody answers for {:?}", now - last);
+        assert!(now < deadline, "no response for {:?}", now - last);
     }
 }
 

@@ -1,10 +1,10 @@
-//! Many TCP flows at once over a wire on which frames get lost and overtake each other, and single ones over
-//! one on which nothing goes wrong: every byte arrives, every packet is accounted for, and nobody but the wire
-//! changes the order.
+//! Soak test: many concurrent TCP flows over a lossy, reordering link, and single flows over a
+//! clean one. Every byte must arrive, every packet must be accounted for, and Weft must not
+//! reorder.
 //!
 //! `WEFT_SOAK_SECONDS=60` makes the flows last longer than the default of ten seconds.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -23,62 +23,63 @@ use rand::{RngExt, SeedableRng};
 use vswitch::verdict::Reason;
 use weft::lab::{LabConfig, Namespace, UNDERLAY};
 
-/// Flows over the bad wire.
+/// Number of flows over the lossy link.
 const FLOWS: usize = 200;
 
-/// Flows over the good one, one after another.
+/// Number of sequential flows over the clean link.
 const SINGLE_FLOWS: usize = 60;
 
-/// Bytes of each of those.
+/// Bytes per sequential flow.
 const SINGLE_LEN: u64 = 4_000_000;
 
-/// How many single flows may be repeated because something was lost, which leaves holes as well.
+/// Maximum retries of sequential flows after packet loss, which also looks like reordering.
 const REPEATS_MAX: usize = 30;
 
 /// How long a peer may be silent: several retransmissions in a row may be lost.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// How long the nodes may take to see each other once the wire is good again.
+/// Time limit for membership to recover after the link is restored.
 const MAP_LIMIT: Duration = Duration::from_secs(20);
 
 /// Bytes of one write.
 const CHUNK_LEN: usize = 64 * 1024;
 
-/// What is sent, again and again. A prime, so that no lost or doubled piece of a common size fits.
+/// Length of the repeating payload. A prime, so that lost or duplicated chunks of common sizes are
+/// detected.
 const CONTENT_LEN: usize = 1_000_003;
 
-/// One after the other, as each would disturb the other's timing.
+/// The two phases run sequentially, because they would disturb each other's timing.
 #[test]
-fn order_is_kept_and_nothing_is_lost_for_good() {
+fn flows_stay_ordered_and_survive_loss() {
     require_labs();
     require_programs(&[IP]);
     let lab = TestLab::up(LabConfig::new("soak"));
     let pods: Vec<End> = lab.state().pods().map(|(_, one)| pod(&lab, &one.name)).collect();
     for pod in &pods {
-        yield_to_losses(&pod.namespace);
+        use_loss_based_congestion_control(&pod.namespace);
     }
     let routes = routes(&pods);
     let content = content();
     single_flows_are_in_order(&lab, &pods, &routes, &content);
-    flows_survive_a_bad_wire(&lab, &pods, &routes, &content);
+    flows_survive_a_lossy_link(&lab, &pods, &routes, &content);
     lab.finish();
 }
 
-/// Makes TCP send less where packets get lost, as most of the world's does (RFC 5681). BBR, which some kernels
-/// are set to, does not: some hundred such flows keep every queue full, and single ones starve for minutes.
-fn yield_to_losses(namespace: &Namespace) {
+/// Selects loss-based congestion control (RFC 5681). Under BBR, the default on some kernels,
+/// hundreds of flows keep every queue full and some starve for minutes.
+fn use_loss_based_congestion_control(namespace: &Namespace) {
     let path = "/proc/sys/net/ipv4/tcp_congestion_control";
     namespace.run(|| fs::write(path, "reno")).unwrap().unwrap_or_else(|e| panic!("{path}: {e}"));
 }
 
-/// Who sends to whom, and under which address.
+/// A sender, a receiver and the destination address.
 struct Route<'a> {
     source: &'a End,
     target: &'a End,
     address: IpAddr,
 }
 
-/// Every pod to every other one, over both protocols.
+/// Returns routes between all pairs of pods, over both IP families.
 fn routes(pods: &[End]) -> Vec<Route<'_>> {
     let pairs = pods.iter().flat_map(|source| pods.iter().map(move |target| (source, target)));
     let pairs = pairs.filter(|(source, target)| source.name != target.name);
@@ -90,8 +91,7 @@ fn routes(pods: &[End]) -> Vec<Route<'_>> {
     routes
 }
 
-/// On a wire without faults, no receiver sees a segment before the one in front of it, unless something was
-/// lost: for lack of time the kernel may drop, and says so.
+/// On a clean link, segments arrive in order unless the kernel reports drops due to load.
 fn single_flows_are_in_order(lab: &TestLab, pods: &[End], routes: &[Route<'_>], content: &[u8]) {
     let mut repeats = 0;
     for ix in 0..SINGLE_FLOWS {
@@ -112,13 +112,13 @@ fn single_flows_are_in_order(lab: &TestLab, pods: &[End], routes: &[Route<'_>], 
             );
             eprintln!("{}: {early} segments out of order, lost {lost:?}", flow.what());
             repeats += 1;
-            assert!(repeats <= REPEATS_MAX, "too much is lost on a wire without faults: {lost:?}");
+            assert!(repeats <= REPEATS_MAX, "too much loss on a clean link: {lost:?}");
         }
     }
     eprintln!("{SINGLE_FLOWS} single flows in order, {repeats} repeated after losses");
 }
 
-fn flows_survive_a_bad_wire(lab: &TestLab, pods: &[End], routes: &[Route<'_>], content: &[u8]) {
+fn flows_survive_a_lossy_link(lab: &TestLab, pods: &[End], routes: &[Route<'_>], content: &[u8]) {
     let faults = Faults {
         lost_per_mille: 10,
         late_per_mille: 20,
@@ -151,7 +151,7 @@ fn flows_survive_a_bad_wire(lab: &TestLab, pods: &[End], routes: &[Route<'_>], c
     let nodes: Vec<&str> = lab.nodes().iter().map(|node| node.name.as_str()).collect();
     lab.wait_for_map(&nodes, MAP_LIMIT).unwrap();
     for node in nodes {
-        // The wire loses and delays whole packets; whatever looks broken was broken by us.
+        // The link only drops and delays whole packets, so any corruption is Weft's.
         for reason in [Reason::Malformed, Reason::BadChecksum, Reason::BadOffload] {
             assert_eq!(lab.dropped(node, reason), 0, "{node}: {reason:?}");
         }
@@ -167,7 +167,7 @@ fn length() -> Duration {
 /// One TCP connection.
 struct Flow<'a> {
     route: &'a Route<'a>,
-    /// Tells flows apart: each begins at another place of the content.
+    /// Identifies the flow and sets its offset into the payload.
     number: usize,
     until: Until,
 }
@@ -178,7 +178,7 @@ enum Until {
     Time(Instant),
 }
 
-/// What one end of a flow had through its hands.
+/// The data that one end of a flow sent or received.
 #[derive(Debug, PartialEq, Eq)]
 struct Transferred {
     bytes: u64,
@@ -191,7 +191,7 @@ impl Flow<'_> {
         format!("flow {} from {} to {} at {address}", self.number, source.name, target.name)
     }
 
-    /// Sends, and gives what was received after comparing it with what was sent.
+    /// Sends the data, verifies it at the receiver and returns what was received.
     fn run(&self, content: &[u8]) -> Transferred {
         let Route { source, target, address } = self.route;
         let listener = target.namespace.run(|| TcpListener::bind((*address, 0))).unwrap().unwrap();
@@ -211,8 +211,8 @@ impl Flow<'_> {
         received
     }
 
-    /// Fails with what the kernels at both ends know of the connection (proc_net_tcp.rst in the kernel's
-    /// documentation says what the columns are).
+    /// Panics with both kernels' state for the connection (columns: proc_net_tcp.rst in the kernel
+    /// documentation).
     fn fail(&self, error: &std::io::Error, port: u16) -> ! {
         let Route { source, target, .. } = self.route;
         let port = format!(":{port:04X} ");
@@ -285,13 +285,13 @@ fn content() -> Vec<u8> {
     content
 }
 
-/// How many segments came to pods before the one in front of them, ever. Linux counts them where it also counts
-/// `rcv_ooopack` of the socket's `TCP_INFO` (`tcp_data_queue_ofo`, net/ipv4/tcp_input.c).
+/// Returns the total of out-of-order segments received by the pods. Linux counts them together with
+/// `rcv_ooopack` in `TCP_INFO` (`tcp_data_queue_ofo`, net/ipv4/tcp_input.c).
 fn out_of_order(pods: &[End]) -> u64 {
     pods.iter().map(|pod| counter(&pod.namespace, "netstat", "TcpExt", "TCPOFOQueue")).sum()
 }
 
-/// What was lost so far, by where it was lost. Whatever is not here has no place to get lost at.
+/// Returns the loss counters for every place where a packet can be dropped.
 fn lost(lab: &TestLab, pods: &[End]) -> BTreeMap<String, u64> {
     let mut lost = BTreeMap::new();
     let names = lab.nodes().iter().map(|node| node.name.as_str());
@@ -343,8 +343,8 @@ fn buffer_errors_v6(namespace: &Namespace) -> u64 {
 
 /// Frames that each device has dropped, in either direction.
 fn dropped_by_devices(namespace: &Namespace) -> Vec<(String, u64)> {
-    // Two lines of titles; then bytes, packets, errors, drops and four more, of what was received; and again
-    // of what was sent.
+    // Two header lines, then eight receive columns (bytes, packets, errors, drops and four more)
+    // and the same for transmit.
     let text = read_net(namespace, "dev");
     let lines = text.lines().skip(2).map(|line| line.split_once(':').unwrap());
     lines
