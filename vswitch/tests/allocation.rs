@@ -1,7 +1,7 @@
-//! The switch allocates nothing once it is warm.
+//! Test that the switch does not allocate after warm-up.
 
-#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
-#![allow(unsafe_code, reason = "a global allocator is an unsafe trait, and only one can count")]
+#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
+#![allow(unsafe_code, reason = "counting allocations needs an unsafe `GlobalAlloc` impl")]
 
 mod common;
 
@@ -31,22 +31,22 @@ fn count() {
     ALLOCATIONS.with(|allocations| allocations.set(allocations.get() + 1));
 }
 
-// SAFETY: every call is passed on to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: the caller's promises are the same as ours.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are the same as ours.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count();
-        // SAFETY: the caller's promises are the same as ours.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.realloc(pointer, layout, size) }
     }
 }
@@ -58,7 +58,7 @@ fn allocations() -> u64 {
     ALLOCATIONS.with(Cell::get)
 }
 
-/// The node of the other tests, with Services of every outcome.
+/// Builds the shared test node's tables with one Service for each outcome.
 fn serving() -> Tables {
     let mut table = ServiceTableBuilder::new(vec!["10.96.0.0/16".parse().unwrap()]);
     for (name, last, endpoints) in [
@@ -131,7 +131,7 @@ fn ten_thousand_frames_allocate_nothing() {
     let mut next_port = 0_u16;
     let mut before = 0;
     while forwarded < 10_000 {
-        // The first rounds make the pool's buffers.
+        // The first rounds allocate the pool's buffers.
         if bench.totals().received < 1000 {
             forwarded = 0;
             before = allocations();
@@ -140,7 +140,7 @@ fn ten_thousand_frames_allocate_nothing() {
             let mut frame = bench.pool.take().unwrap();
             assert!(frame.append(bytes));
             if bytes.get(30..33) == Some(&[10, 96, 0]) {
-                // Mostly new flows: many more than there is room for.
+                // Create many more flows than the table holds.
                 next_port = next_port.wrapping_add(1);
                 frame.data_mut()[34..36].copy_from_slice(&next_port.to_be_bytes());
             }

@@ -1,11 +1,11 @@
-//! TAP and AF_PACKET ports, and a whole switch between them, against the real kernel.
+//! Kernel tests for TAP and AF_PACKET ports, and for a switch that connects them.
 #![allow(
     unsafe_code,
     unreachable_pub,
     dead_code,
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "a test that speaks to the kernel, and shares its means with others"
+    reason = "kernel tests with shared helpers"
 )]
 
 #[macro_use]
@@ -56,10 +56,10 @@ fn a_tap_outlives_its_process_until_it_is_deleted() {
     let busy = net.run(|| Tap::open("eth0")).unwrap_err();
     assert!(busy.to_string().contains("another process has it open"), "{busy}");
     drop(tap);
-    assert_eq!(net.index("eth0"), made.index, "it stays");
+    assert_eq!(net.index("eth0"), made.index, "the device persists");
 
     let again = net.run(|| Tap::open("eth0")).unwrap();
-    assert_eq!(net.index("eth0"), made.index, "it is the same");
+    assert_eq!(net.index("eth0"), made.index, "the device is reused");
     assert!(again.offloads().checksum);
     let source = again.source(vswitch::port::PortIx(1));
     again.delete().unwrap();
@@ -68,7 +68,7 @@ fn a_tap_outlives_its_process_until_it_is_deleted() {
 }
 
 #[test]
-fn a_tap_that_cannot_be_had_says_why() {
+fn open_errors_name_the_cause() {
     require_kernel();
     let net = Net::new();
     net.netlink().create_veth("eth0", "other", None).unwrap();
@@ -97,14 +97,14 @@ fn two_taps_carry_tcp_and_udp() {
         assert_clean(&engine);
         let (from_a, to_b) = (engine.counters().port(a.port), engine.counters().port(b.port));
         assert!(from_a.received_bytes > 2 * BULK as u64 && to_b.delivered_bytes > 2 * BULK as u64);
-        assert_eq!(taps.map(|tap| tap.gso_refused()), [0, 0], "super-frames go whole");
+        assert_eq!(taps.map(|tap| tap.gso_refused()), [0, 0], "GSO frames are not segmented");
         engine.stop().unwrap();
     }
 }
 
-/// Every byte is compared that TCP gets out of them.
+/// The transfer also verifies every byte that TCP delivers.
 #[test]
-fn super_frames_that_follow_each_other_are_one_write() {
+fn consecutive_gso_frames_are_written_as_big_tcp() {
     require_kernel();
     let uname = rustix::system::uname();
     let release = uname.release().to_str().unwrap().split(['.', '-']);
@@ -113,13 +113,13 @@ fn super_frames_that_follow_each_other_are_one_write() {
     if (major, minor) < (6, 6) {
         skip(Missing::KernelFeature, "BIG TCP on a TAP device needs Linux 6.6");
     }
-    // Newer ones may do without the jumbo option of IPv6.
+    // Newer kernels may not use the IPv6 jumbo payload option.
     let long = LongFrames { tcp4: true, tcp6: major < 7 };
     let (a, b) = (Pod::new(1, 2, MTU), Pod::new(1, 3, MTU));
     let engine = start(2, &[&a, &b]);
     let taps = [&a, &b].map(|pod| pod.plug_tap_that_takes(&engine, long));
     for (address, is_long) in [(b.v4(), long.tcp4), (b.v6(), long.tcp6)] {
-        let watch = Watch::new(&b.net, "eth0");
+        let watch = Capture::new(&b.net, "eth0");
         eventually("a write that is longer than an IP packet", || {
             transfer(&a.net, &b.net, address, BULK);
             watch.longest() > 14 + 65_535 || !is_long
@@ -152,9 +152,9 @@ fn a_tap_and_a_veth_carry_tcp_and_udp() {
     engine.stop().unwrap();
 }
 
-/// Nobody reads from the port, so its buffer fills.
+/// Nothing reads from the port, so its receive buffer fills.
 #[test]
-fn what_a_veth_has_no_room_for_is_told() {
+fn veth_receive_overflow_is_reported() {
     require_kernel();
     let (host, other) = (Net::new(), Net::new());
     host.join("port0", &other, "eth0", 1500);
@@ -175,11 +175,11 @@ fn what_a_veth_has_no_room_for_is_told() {
         dropped > 0
     });
     assert!(dropped <= 1000, "{dropped}");
-    eventually("the last ones come", || veth.take_drops().unwrap() == 0);
+    eventually("no more drops are reported", || veth.take_drops().unwrap() == 0);
 }
 
 #[test]
-fn a_veth_is_restored() {
+fn veth_flags_are_restored_on_close() {
     require_kernel();
     let (host, other) = (Net::new(), Net::new());
     host.join("port0", &other, "eth0", 1500);
@@ -193,7 +193,7 @@ fn a_veth_is_restored() {
         assert!(!has_arp(), "while one half is open");
         drop(source);
         assert!(has_arp());
-        // What a process leaves that was killed; it is not taken for how the interface was before.
+        // Simulate the flag left by a killed process. It must not be saved as the original state.
         set_flags(&host, "port0", flags(&host, "port0") | libc::IFF_NOARP);
     }
 }
@@ -219,7 +219,7 @@ fn a_frame_with_a_vlan_tag_is_dropped() {
 }
 
 #[test]
-fn what_an_interface_that_is_down_gets_is_counted() {
+fn frames_to_a_down_interface_are_counted() {
     require_kernel();
     let (a, b, c, host) =
         (Pod::new(1, 2, MTU), Pod::new(1, 3, MTU), Pod::new(1, 4, MTU), Net::new());
@@ -251,7 +251,7 @@ fn a_veth_comes_up_again() {
     for _ in 0..2 {
         host.set_up("port0", false);
         let down = Instant::now();
-        eventually("a breath", || engine.health()[0].last_breath < down.elapsed());
+        eventually("a worker heartbeat", || engine.health()[0].last_breath < down.elapsed());
         host.set_up("port0", true);
         transfer(&b.net, &a.net, a.v4(), 1_000_000);
         transfer(&a.net, &b.net, b.v4(), 1_000_000);
@@ -260,7 +260,7 @@ fn a_veth_comes_up_again() {
 }
 
 #[test]
-fn a_deleted_tap_is_told() {
+fn deleted_tap_is_reported() {
     require_kernel();
     let a = Pod::new(1, 2, MTU);
     let engine = start(2, &[&a]);
@@ -269,7 +269,7 @@ fn a_deleted_tap_is_told() {
     assert_eq!(await_loss(&engine).port, Some(a.port));
     assert!(tap.delete().is_err(), "there is nothing to delete");
     engine.remove_port(a.port).unwrap();
-    // The worker lives, and the index can be used again.
+    // The worker survives, and the port index can be reused.
     let _again = a.plug_tap(&engine);
     let index = a.net.index("eth0");
     a.net.netlink().delete_link(index).unwrap();
@@ -277,7 +277,7 @@ fn a_deleted_tap_is_told() {
 }
 
 #[test]
-fn a_deleted_veth_is_told_whether_it_was_up_or_down() {
+fn deleted_veth_is_reported_up_or_down() {
     require_kernel();
     for is_up in [true, false] {
         let (a, host) = (Pod::new(1, 2, MTU), Net::new());
@@ -293,7 +293,7 @@ fn a_deleted_veth_is_told_whether_it_was_up_or_down() {
 #[track_caller]
 fn await_loss(engine: &Engine) -> LostSource {
     let mut lost = Vec::new();
-    eventually("the loss is told", || {
+    eventually("the lost source is reported", || {
         lost.extend(engine.take_lost_sources());
         !lost.is_empty()
     });
@@ -301,7 +301,7 @@ fn await_loss(engine: &Engine) -> LostSource {
     lost.remove(0)
 }
 
-/// Sends a frame out of an interface as its owner could.
+/// Sends a raw frame from an interface, as a process in its namespace could.
 fn send_raw(net: &Net, ifname: &str, frame: &[u8]) {
     let address = link_address(net, ifname);
     net.run(|| {
@@ -321,10 +321,10 @@ fn send_raw(net: &Net, ifname: &str, frame: &[u8]) {
     });
 }
 
-/// Sees the frames of an interface.
-struct Watch(OwnedFd);
+/// A packet socket that captures an interface's frames.
+struct Capture(OwnedFd);
 
-impl Watch {
+impl Capture {
     fn new(net: &Net, ifname: &str) -> Self {
         let mut address = link_address(net, ifname);
         address.sll_protocol = u16::try_from(libc::ETH_P_ALL).unwrap().to_be();
@@ -341,7 +341,7 @@ impl Watch {
         Self(socket)
     }
 
-    /// Length of the longest frame that was seen since the last call.
+    /// Returns the length of the longest frame captured since the last call.
     fn longest(&self) -> usize {
         let mut longest = 0;
         let flags = libc::MSG_TRUNC | libc::MSG_DONTWAIT;
@@ -401,6 +401,6 @@ fn open_socket(family: i32, kind: i32) -> OwnedFd {
     // SAFETY: takes numbers only.
     let socket = unsafe { libc::socket(family, kind | libc::SOCK_CLOEXEC, 0) };
     assert!(socket >= 0, "{}", io::Error::last_os_error());
-    // SAFETY: the descriptor is new, and nobody else knows it.
+    // SAFETY: the descriptor was just created and has no other owner.
     unsafe { OwnedFd::from_raw_fd(socket) }
 }

@@ -1,6 +1,6 @@
-//! A node with two pods, a host and two other nodes, and what its switch makes of frames.
+//! Shared fixture: a switch with three pods, a host port and two peers, plus packet helpers.
 
-#![allow(dead_code, unreachable_pub, reason = "each test uses a part")]
+#![allow(dead_code, unreachable_pub, reason = "each test uses a subset")]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Instant;
@@ -43,7 +43,8 @@ pub fn node() -> Node {
     }
 }
 
-/// 10.244.1.0/24 and fd00:10:244:1::/64 with pods at .2, .3 and .4; a node with lease 2, and one with 3.
+/// Builds a node with 10.244.1.0/24 and fd00:10:244:1::/64, pods at .2, .3 and .4, and peers that
+/// hold subnets 2 and 3.
 pub fn tables_builder() -> TablesBuilder {
     let ranges = ["10.244.0.0/16".parse().unwrap(), "fd00:10:244::/56".parse().unwrap()];
     let mut builder = TablesBuilder::new(1, node(), &ranges);
@@ -85,7 +86,7 @@ pub fn tables() -> Tables {
     builder.build()
 }
 
-/// A switch, and what a worker has around it.
+/// A switch with the tables, buffer pool and counters that a worker provides.
 pub struct Bench {
     pub tables: Tables,
     pub switch: Switch,
@@ -134,7 +135,7 @@ impl Bench {
         out
     }
 
-    /// Runs one frame through; returns what comes out, in the end as bytes.
+    /// Forwards one frame and returns the output as bytes.
     pub fn run(&mut self, ingress: Ingress, bytes: &[u8]) -> Vec<(Egress, Vec<u8>)> {
         let frame = self.frame(ingress, bytes);
         let out = self.forward(vec![frame]);
@@ -152,7 +153,7 @@ impl Bench {
                 (egress, bytes)
             })
             .collect();
-        assert_eq!(self.pool.in_use(), 0, "every buffer is back");
+        assert_eq!(self.pool.in_use(), 0, "every buffer is returned");
         bytes
     }
 
@@ -160,7 +161,7 @@ impl Bench {
         self.counters.sum()
     }
 
-    /// Why the last frame was dropped, if it was; forgets about it.
+    /// Forwards one frame and returns its drop reason, if any, and the output.
     pub fn reason_for(&mut self, ingress: Ingress, bytes: &[u8]) -> (Option<Reason>, Out) {
         let before = self.totals();
         let out = self.run(ingress, bytes);
@@ -210,11 +211,11 @@ pub fn with_ip(
         (IpAddr::V6(source), IpAddr::V6(destination)) => {
             link.ipv6(source.octets(), destination.octets(), ttl)
         }
-        _ => panic!("two families"),
+        _ => panic!("mixed address families"),
     }
 }
 
-/// What etherparse says of a packet that the switch let out, all of whose checksums must be right.
+/// An output packet as parsed by etherparse, with all checksums verified.
 pub struct Seen {
     pub source: IpAddr,
     pub destination: IpAddr,

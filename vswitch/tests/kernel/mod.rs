@@ -1,4 +1,4 @@
-//! Support for tests against the real kernel: namespaces with pods in them, and traffic.
+//! Helpers for kernel tests: network namespaces, pods and traffic generators.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -20,7 +20,7 @@ use vswitch::runtime::engine::{Engine, Port};
 use vswitch::tables::{Node, Peer, PortEntry, PortKind, Tables, TablesBuilder};
 use vswitch::verdict::Reason;
 
-/// Longest that anything here may take.
+/// Timeout for every wait in these tests.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Moves the test into namespaces of its own, or skips it if it cannot create them or TAP devices.
@@ -44,7 +44,7 @@ pub struct Net {
 impl Net {
     pub fn new() -> Self {
         let net = Self { netns: Netns::create().unwrap() };
-        // Addresses can be used at once, and fewer frames are sent that nobody asked for.
+        // Disabling DAD makes addresses usable at once and reduces unsolicited frames.
         net.run(|| {
             for ifname in ["all", "default"] {
                 set_sysctl(Sysctl::Ipv6 { ifname, key: "accept_dad" }, "0").unwrap();
@@ -153,7 +153,7 @@ impl Pod {
         self.plug_tap_that_takes(engine, LongFrames::NONE)
     }
 
-    /// The same, where the kernel takes `long`.
+    /// Like `plug_tap`, with the BIG TCP support given by `long`.
     pub fn plug_tap_that_takes(&self, engine: &Engine, long: LongFrames) -> Tap {
         let tap = self.net.run(|| Tap::open("eth0")).unwrap();
         let sinks =
@@ -187,8 +187,8 @@ pub fn vtep_mac(node: u8) -> Mac {
     Mac([2, 0, 0, 0, 0, node])
 }
 
-/// The tables of node `node` with `pods`, and `peers` by number, underlay address and MTU. All nodes
-/// receive VXLAN on `vxlan_port`.
+/// Builds the tables of node `node`. Each peer is given as (number, underlay address, MTU). All
+/// nodes receive VXLAN on `vxlan_port`.
 pub fn tables(
     (node, underlay): (u8, IpAddr),
     pods: &[&Pod],
@@ -205,7 +205,7 @@ pub fn tables(
         gossip_port: 7946,
     };
     let mut builder = TablesBuilder::new(1, own, &ranges);
-    // Its sink is not there: nobody sends to it in these tests, but pods ask for the gateways' MAC.
+    // The host port has no sink. It exists only so that pods can resolve the gateways' MAC address.
     let host =
         PortEntry { kind: PortKind::Host, mac: Mac::HOST, mtu: 1280, addresses: gateways(node) };
     builder.port(PortIx::HOST, host);
@@ -228,7 +228,7 @@ pub fn tables(
     builder.build()
 }
 
-/// Waits until `holds`.
+/// Polls until `holds` returns true; panics after `DEADLINE`.
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
@@ -238,8 +238,8 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Every packet is accounted for, and none was dropped but of the kinds that a kernel sends unasked
-/// (router solicitations, reports of groups).
+/// Asserts that every packet is accounted for and that only unsolicited kernel traffic (router
+/// solicitations, multicast reports) was dropped.
 #[track_caller]
 pub fn assert_clean(engine: &Engine) -> Totals {
     let mut totals = engine.counters().sum();
@@ -247,14 +247,14 @@ pub fn assert_clean(engine: &Engine) -> Totals {
         totals = engine.counters().sum();
         totals.queued() == 0
     });
-    let unasked = [Reason::Multicast, Reason::NeighborIgnored, Reason::Spoofed];
-    for reason in Reason::ALL.iter().filter(|reason| !unasked.contains(reason)) {
+    let unsolicited = [Reason::Multicast, Reason::NeighborIgnored, Reason::Spoofed];
+    for reason in Reason::ALL.iter().filter(|reason| !unsolicited.contains(reason)) {
         assert_eq!(totals.dropped(*reason), 0, "{reason}: {totals:?}");
     }
     totals
 }
 
-/// Sends `len` bytes over TCP from `source` to `target` at `address`, and compares each.
+/// Sends `len` bytes over TCP from `source` to `target` at `address` and verifies them.
 #[track_caller]
 pub fn transfer(source: &Net, target: &Net, address: IpAddr, len: usize) {
     let listener = target.run(|| TcpListener::bind((address, 0))).unwrap();
@@ -283,7 +283,7 @@ pub fn transfer(source: &Net, target: &Net, address: IpAddr, len: usize) {
             break;
         }
         pattern.fill(&mut expected[..part]);
-        assert!(buffer[..part] == expected[..part], "wrong bytes behind {received}");
+        assert!(buffer[..part] == expected[..part], "data mismatch after byte {received}");
         received += part;
     }
     sender.join().unwrap();
@@ -309,14 +309,14 @@ pub fn echo(source: &Net, target: &Net, address: IpAddr, lens: &[usize]) {
         pattern.fill(&mut sent);
         client.send(&sent).unwrap();
         let (received, from) = server.recv_from(&mut buffer).unwrap();
-        assert!(buffer[..received] == sent, "there, {len} bytes");
+        assert!(buffer[..received] == sent, "request of {len} bytes");
         server.send_to(&buffer[..received], from).unwrap();
         let received = client.recv(&mut buffer).unwrap();
-        assert!(buffer[..received] == sent, "back, {len} bytes");
+        assert!(buffer[..received] == sent, "reply of {len} bytes");
     }
 }
 
-/// Bytes that look random and are the same each time (splitmix64).
+/// A deterministic pseudo-random byte stream (splitmix64).
 #[derive(Default)]
 struct Pattern {
     state: u64,

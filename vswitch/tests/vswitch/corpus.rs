@@ -30,10 +30,10 @@ fn switch() {
     inputs("switch").for_each(|input| targets::switch(&input));
 }
 
-/// The strict checks of [`offload::decode`] never refuse what Linux hands over.
+/// The strict checks in [`offload::decode`] accept every frame recorded from Linux.
 #[test]
-fn what_a_kernel_hands_over_is_accepted() {
-    let mut super_frames = 0;
+fn recorded_kernel_frames_are_accepted() {
+    let mut gso_frames = 0;
     for input in inputs("cut/kernel-") {
         let header = VnetHeader::from_slice(&input).unwrap();
         let mut frame = Frame::new();
@@ -44,12 +44,12 @@ fn what_a_kernel_hands_over_is_accepted() {
             (again.flags, again.gso_type, again.gso_size, again.csum_start, again.csum_offset),
             (header.flags, header.gso_type, header.gso_size, header.csum_start, header.csum_offset)
         );
-        super_frames += usize::from(frame.meta.gso.is_some());
+        gso_frames += usize::from(frame.meta.gso.is_some());
     }
-    assert!(super_frames > 3, "the recording lost its super-frames");
+    assert!(gso_frames > 3, "the corpus has too few GSO frames");
 }
 
-/// The contents of the files whose path in the corpora begins with `prefix`; of a folder, all.
+/// Reads the corpus files whose path starts with `prefix`. A folder name selects all its files.
 fn inputs(prefix: &str) -> impl Iterator<Item = Vec<u8>> {
     let corpora = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus");
     let (folder, start) = prefix.split_once('/').unwrap_or((prefix, ""));

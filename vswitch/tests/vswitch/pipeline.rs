@@ -1,6 +1,6 @@
-//! What the switch makes of frames, by where they come from and go to, in both families.
+//! Forwarding tests for every combination of ingress and destination, over IPv4 and IPv6.
 
-#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
 
 use crate::common::*;
 use etherparse::{Icmpv4Type, Icmpv6Type, TransportHeader};
@@ -16,14 +16,14 @@ const FROM_HOST: Ingress = Ingress::Port(PortIx::HOST);
 const FROM_PEER: Ingress = Ingress::Node(PEER);
 const TO_HOST: Egress = Egress::Port(PortIx::HOST);
 
-/// What is expected of a frame.
+/// The expected outcome for a frame.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Expect {
-    /// Forwarded; with this TTL, having come with 64.
+    /// Forwarded with this TTL (sent with 64).
     Out(Egress, u8),
-    /// Dropped without a word.
+    /// Dropped silently.
     Drop(Reason),
-    /// Dropped, and an ICMP error sent: with this type and code.
+    /// Dropped with an ICMP error of this type and code.
     Refuse(Reason, Egress, u8, u8),
 }
 use Expect::{Drop, Out, Refuse};
@@ -77,7 +77,7 @@ fn icmp_kind(bytes: &[u8]) -> (u8, u8) {
 }
 
 #[test]
-fn every_way_through_the_switch_in_ipv4() {
+fn ipv4_forwarding_matrix() {
     let mut bench = Bench::new();
     let to_b = Egress::Port(POD_B);
     for (ingress, source, destination, expect) in [
@@ -107,7 +107,7 @@ fn every_way_through_the_switch_in_ipv4() {
         (FROM_HOST, "198.51.100.7", "10.244.1.3", Out(to_b, 64)),
         (FROM_HOST, "10.244.1.1", "10.244.2.9", Out(Egress::Node(PEER), 64)),
         (FROM_HOST, "192.0.2.1", "10.244.2.9", Out(Egress::Node(PEER), 64)),
-        // It takes the place of such senders, and here it has no address for that.
+        // This sender needs SNAT, and no SNAT address is configured.
         (FROM_HOST, "198.51.100.7", "10.244.2.9", Drop(Reason::NatPorts)),
         (FROM_HOST, "10.244.3.9", "10.244.2.9", Drop(Reason::ForeignSource)),
         (FROM_HOST, "127.0.0.1", "10.244.1.3", Drop(Reason::Martian)),
@@ -137,7 +137,7 @@ fn every_way_through_the_switch_in_ipv4() {
 }
 
 #[test]
-fn every_way_through_the_switch_in_ipv6() {
+fn ipv6_forwarding_matrix() {
     let mut bench = Bench::new();
     let (a, b) = ("fd00:10:244:1::2", "fd00:10:244:1::3");
     let (host, far) = ("fd00:10:244:1::1", "fd00:10:244:2::9");
@@ -172,7 +172,7 @@ fn every_way_through_the_switch_in_ipv6() {
 }
 
 #[test]
-fn who_sends_to_somebody_awaited_is_not_told_that_nobody_is_there() {
+fn no_icmp_error_during_restart_grace() {
     let mut builder = tables_builder();
     builder.awaited(Awaited::Nodes);
     let mut bench = Bench::with_tables(builder.build());
@@ -182,14 +182,14 @@ fn who_sends_to_somebody_awaited_is_not_told_that_nobody_is_there() {
 }
 
 #[test]
-fn without_a_host_nothing_leads_outside() {
+fn external_traffic_needs_a_host_port() {
     let mut bench = Bench::with_tables(tables_builder().build());
     let refused = Refuse(Reason::NoSuchAddress, Egress::Port(POD_A), 3, 0);
     check(&mut bench, FROM_A, "10.244.1.2", "198.51.100.7", refused);
 }
 
 #[test]
-fn errors_come_from_the_gateway_and_to_the_host_from_the_router() {
+fn icmp_error_source_is_gateway_or_router() {
     let mut bench = Bench::new();
     for (ingress, mac, source, nobody, expected) in [
         (FROM_A, MAC_A, "10.244.1.2", "10.244.1.99", "10.244.1.1"),
@@ -222,7 +222,7 @@ fn link_addresses_are_checked() {
 }
 
 #[test]
-fn padding_is_cut_off() {
+fn padding_is_trimmed() {
     let mut bench = Bench::new();
     let packet = udp(MAC_A, "10.244.1.2", "10.244.2.9", b"short");
     let padded = [&packet[..], &[0xee; 30_000]].concat();
@@ -260,7 +260,7 @@ fn fragments_do_not_reach_the_tunnel_either() {
     assert_eq!(bench.reason_for(FROM_A, &later).0, None);
 }
 
-/// The packet cut to `len` bytes of payload, with the given flags and offset.
+/// Truncates the IP payload to `len` bytes and sets the fragment flags and offset.
 fn with_fragment_field(whole: &[u8], field: u16, len: u16) -> Vec<u8> {
     let mut bytes = whole[..34 + usize::from(len)].to_vec();
     bytes[16..18].copy_from_slice(&(20 + len).to_be_bytes());
@@ -284,7 +284,7 @@ fn ttl_runs_out_between_pods_but_not_at_the_host() {
         let (reason, out) = bench.reason_for(FROM_A, &bytes);
         assert_eq!(reason, Some(Reason::TtlExpired));
         assert_eq!(icmp_kind(&out[0].1), (kind, 0));
-        assert_eq!(look(&out[0].1).payload, bytes[14..], "with the TTL that it came with");
+        assert_eq!(look(&out[0].1).payload, bytes[14..], "the quote has the original TTL");
     }
     let (reason, out) =
         bench.reason_for(FROM_A, &packet(MAC_A, Mac::ROUTER, "10.244.1.2", "10.244.1.1", 1));
@@ -298,7 +298,7 @@ fn ttl_runs_out_between_pods_but_not_at_the_host() {
 }
 
 #[test]
-fn too_long_packets_are_refused_with_the_mtu_ahead() {
+fn oversized_packets_get_next_hop_mtu() {
     let mut bench = Bench::new();
     let mut v4 = udp(MAC_A, "10.244.1.2", "10.244.2.9", &[1; 1400]);
     v4[20] |= 0x40;
@@ -328,7 +328,7 @@ fn too_long_packets_are_refused_with_the_mtu_ahead() {
 }
 
 #[test]
-fn packets_that_may_be_are_fragmented() {
+fn oversized_packets_without_df_are_fragmented() {
     let mut bench = Bench::new();
     let payload: Vec<u8> = (0..=255).cycle().take(5000).collect();
     let mut bytes = udp(MAC_A, "10.244.1.2", "10.244.2.9", &payload);
@@ -350,7 +350,7 @@ fn packets_that_may_be_are_fragmented() {
 }
 
 #[test]
-fn too_long_super_frames_are_judged_by_their_packets() {
+fn gso_frames_are_checked_by_segment_size() {
     let mut bench = Bench::new();
     for (size, egress) in [(1360, Some(Egress::Node(PEER))), (1361, None)] {
         let mut bytes = Vec::new();
@@ -385,7 +385,7 @@ fn too_long_super_frames_are_judged_by_their_packets() {
 }
 
 #[test]
-fn super_frames_that_contradict_themselves_are_dropped() {
+fn inconsistent_gso_frames_are_dropped() {
     let mut bench = Bench::new();
     let bytes = udp(MAC_A, "10.244.1.2", "10.244.1.3", &[0; 3000]);
     let mut frame = bench.frame(FROM_A, &bytes);
@@ -428,7 +428,7 @@ fn the_router_answers_echo_requests() {
 }
 
 #[test]
-fn errors_are_limited_in_rate() {
+fn icmp_errors_are_rate_limited() {
     let mut bench = Bench::new();
     let bytes = udp(MAC_A, "10.244.1.2", "10.244.1.99", b"");
     for _ in 0..5000 {
@@ -439,7 +439,7 @@ fn errors_are_limited_in_rate() {
 }
 
 #[test]
-fn without_buffers_nothing_is_lost_uncounted() {
+fn pool_exhaustion_drops_are_counted() {
     let mut bench = Bench::new();
     bench.pool = vswitch::frame::Pool::new(2);
     let mut bytes = udp(MAC_A, "10.244.1.2", "10.244.2.9", &[3; 5000]);
@@ -452,7 +452,7 @@ fn without_buffers_nothing_is_lost_uncounted() {
 }
 
 #[test]
-fn a_node_without_a_family_sends_no_errors_in_it() {
+fn no_icmp_errors_without_a_gateway_of_that_family() {
     let mut node = node();
     node.gateway_v6 = None;
     let ranges = ["fd00:10:244::/56".parse().unwrap()];
@@ -464,7 +464,7 @@ fn a_node_without_a_family_sends_no_errors_in_it() {
     assert_eq!(bench.reason_for(FROM_A, &bytes), (Some(Reason::NoSuchAddress), vec![]));
 }
 
-/// Frames that are nearly right, from which mutation starts.
+/// Returns the seed frames for mutation.
 fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![
         udp(MAC_A, "10.244.1.2", "10.244.1.3", &[0; 64]),
@@ -511,7 +511,7 @@ fn any_frame() -> impl Strategy<Value = Vec<u8>> {
     )
         .prop_map(|(mut bytes, changes, cut)| {
             for (at, value) in changes {
-                // Most of what matters is in the first bytes.
+                // Concentrate mutations on the headers.
                 let at = at.index(bytes.len().min(100));
                 bytes[at] = value;
             }
@@ -551,7 +551,7 @@ proptest! {
 
     /// `Bench::forward` checks the conservation law, `Bench::recycle` that no buffer is lost.
     #[test]
-    fn whatever_comes_in_is_accounted_for(
+    fn every_input_frame_is_accounted_for(
         frames in prop::collection::vec((any_frame(), any_ingress(), any_offload()), 1..8)
     ) {
         let mut bench = Bench::new();

@@ -1,7 +1,7 @@
-//! Packets of pods that policies apply to, through the whole pipeline: what passes, what ends and why, what its replies
-//! do, and what the next packet does after a change.
+//! Pipeline tests for policy enforcement: verdicts, drop reasons, replies, and the first packet
+//! after a policy change.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -33,12 +33,12 @@ const B: &str = "10.244.1.3";
 const SMALL: &str = "10.244.1.4";
 const REMOTE: &str = "10.244.2.9";
 const UNKNOWN: &str = "10.244.2.77";
-/// By which the other node takes clients' places.
+/// The peer node's SNAT address.
 const OTHER_SWITCH: &str = "10.244.2.0";
 const OTHER_GATEWAY: &str = "10.244.2.1";
 const GATEWAY: &str = "10.244.1.1";
 const NODE: &str = "192.0.2.1";
-const WORLD: &str = "203.0.113.9";
+const EXTERNAL: &str = "203.0.113.9";
 const VIP: &str = "10.96.0.7";
 const DNS: &str = "10.96.0.10";
 
@@ -87,7 +87,7 @@ fn pod(name: &str, selectors: &[SelectorIx]) -> Subject {
     Subject { name, selectors, egress: None, ingress: None, audit: false }
 }
 
-/// A and the remote pod have the label, B and the small one have not; nobody is isolated.
+/// Pods without isolation. Only A and the remote pod match `WEB`.
 fn subjects() -> Vec<(&'static str, Subject)> {
     vec![
         (A, pod("shop/a", &[WEB])),
@@ -97,7 +97,7 @@ fn subjects() -> Vec<(&'static str, Subject)> {
     ]
 }
 
-/// The policies with one pod's rules changed.
+/// Builds a policy table after applying `change` to each pod.
 fn policies(generation: u64, change: impl Fn(&str, &mut Subject)) -> PolicyTable {
     let mut builder = PolicyTableBuilder::new(Enforcement::On);
     for (address, mut subject) in subjects() {
@@ -127,7 +127,7 @@ fn egress_of(pod: &'static str, rules: Option<Arc<RuleSet>>) -> impl Fn(&str, &m
     }
 }
 
-/// The node of the other tests, with these policies, and a Service of the given endpoints.
+/// Builds the shared test node's tables with these policies and a Service with these endpoints.
 fn tables_of(policies: PolicyTable, established: Established, endpoints: &[&str]) -> Tables {
     let mut services = ServiceTableBuilder::new(vec!["10.96.0.0/16".parse().unwrap()]);
     services.answered(vec![ip(DNS)]);
@@ -169,7 +169,7 @@ fn bench(policies: PolicyTable) -> Bench {
     Bench::with_tables(tables_of(policies, Established::Recheck, &[]))
 }
 
-/// Who sends from this address: the ingress, and the MAC addresses that it sends with.
+/// Returns the ingress and MAC addresses of frames from this address.
 fn sender(source: &str) -> (Ingress, Mac, Mac) {
     match source {
         A => (FROM_A, MAC_A, Mac::ROUTER),
@@ -233,7 +233,7 @@ fn sctp(bench: &mut Bench, source: End<'_>, destination: End<'_>, chunk: u8) -> 
     raw(bench, source.0, destination.0, 132, &bytes)
 }
 
-/// An echo message: 8 asks, 0 answers.
+/// Sends an ICMP echo message: type 8 is a request, type 0 a reply.
 fn echo(bench: &mut Bench, source: &str, destination: &str, kind: u8, id: u16) -> Option<Reason> {
     let mut bytes = vec![kind, 0, 0, 0];
     bytes.extend(id.to_be_bytes());
@@ -242,7 +242,7 @@ fn echo(bench: &mut Bench, source: &str, destination: &str, kind: u8, id: u16) -
 }
 
 #[test]
-fn what_no_rule_accepts_is_dropped_and_replies_pass() {
+fn unmatched_traffic_is_dropped_and_replies_pass() {
     let rules = isolated(vec![allow(peers(&[WEB], &[]), &[(Protocol::Tcp, 80)])]);
     let mut bench = bench(policies(1, ingress_of(B, rules)));
     assert_eq!(tcp(&mut bench, (A, 4000), (B, 80), SYN), None);
@@ -251,44 +251,44 @@ fn what_no_rule_accepts_is_dropped_and_replies_pass() {
     assert_eq!(tcp(&mut bench, (REMOTE, 4000), (B, 80), SYN), None);
     assert_eq!(tcp(&mut bench, (A, 4000), (B, 81), SYN), INGRESS);
     assert_eq!(tcp(&mut bench, (SMALL, 4000), (B, 80), SYN), INGRESS);
-    assert_eq!(tcp(&mut bench, (WORLD, 4000), (B, 80), SYN), INGRESS);
+    assert_eq!(tcp(&mut bench, (EXTERNAL, 4000), (B, 80), SYN), INGRESS);
     assert_eq!(datagram(&mut bench, (A, 4000), (B, 80)), INGRESS);
     assert_eq!(sctp(&mut bench, (A, 4000), (B, 80), 1), INGRESS, "SCTP is not TCP");
     assert_eq!(raw(&mut bench, A, B, 47, &[0; 20]), INGRESS);
-    // B itself may send anything, and is answered.
-    for peer in [A, SMALL, REMOTE, WORLD] {
+    // B's egress is unrestricted, and replies to it pass.
+    for peer in [A, SMALL, REMOTE, EXTERNAL] {
         assert_eq!(tcp(&mut bench, (B, 5000), (peer, 443), SYN), None);
         assert_eq!(tcp(&mut bench, (peer, 443), (B, 5000), SYN | ACK), None, "{peer}");
         assert_eq!(datagram(&mut bench, (B, 5001), (peer, 53)), None);
         assert_eq!(datagram(&mut bench, (peer, 53), (B, 5001)), None, "{peer}");
     }
-    assert_eq!(datagram(&mut bench, (SMALL, 53), (B, 5002)), INGRESS, "nobody asked");
+    assert_eq!(datagram(&mut bench, (SMALL, 53), (B, 5002)), INGRESS, "unsolicited");
 }
 
 #[test]
-fn a_pod_that_may_not_send_answers_and_no_more() {
+fn egress_isolated_pod_can_only_reply() {
     let mut bench = bench(policies(1, egress_of(A, isolated(vec![]))));
     assert_eq!(tcp(&mut bench, (B, 4000), (A, 80), SYN), None);
     assert_eq!(tcp(&mut bench, (A, 80), (B, 4000), SYN | ACK), None);
     assert_eq!(tcp(&mut bench, (A, 80), (B, 4001), SYN), EGRESS);
-    assert_eq!(tcp(&mut bench, (A, 4000), (WORLD, 80), SYN), EGRESS);
+    assert_eq!(tcp(&mut bench, (A, 4000), (EXTERNAL, 80), SYN), EGRESS);
     assert_eq!(datagram(&mut bench, (A, 4000), (REMOTE, 80)), EGRESS);
     assert_eq!(sctp(&mut bench, (B, 5000), (A, 7), 1), None);
     assert_eq!(sctp(&mut bench, (A, 7), (B, 5000), 2), None, "an INIT ACK");
-    assert_eq!(sctp(&mut bench, (A, 7), (B, 5000), 1), EGRESS, "an INIT is no answer");
+    assert_eq!(sctp(&mut bench, (A, 7), (B, 5000), 1), EGRESS, "an INIT is not a reply");
     assert_eq!(echo(&mut bench, B, A, 8, 9), None);
     assert_eq!(echo(&mut bench, A, B, 0, 9), None);
     assert_eq!(echo(&mut bench, A, B, 8, 9), EGRESS);
-    assert_eq!(echo(&mut bench, A, B, 0, 10), EGRESS, "nobody asked");
+    assert_eq!(echo(&mut bench, A, B, 0, 10), EGRESS, "unsolicited");
     assert_eq!(raw(&mut bench, B, A, 47, &[0; 20]), None);
-    assert_eq!(raw(&mut bench, A, B, 47, &[0; 20]), None, "GRE has nothing to tell flows apart");
+    assert_eq!(raw(&mut bench, A, B, 47, &[0; 20]), None, "GRE is tracked by address only");
     assert_eq!(raw(&mut bench, A, REMOTE, 47, &[0; 20]), EGRESS);
 }
 
 #[test]
-fn a_request_against_a_flow_is_no_reply() {
+fn request_in_reverse_direction_is_not_a_reply() {
     let mut bench = bench(policies(1, ingress_of(B, isolated(vec![]))));
-    assert_eq!(tcp(&mut bench, (A, 80), (B, 4000), ACK), INGRESS, "nobody asked");
+    assert_eq!(tcp(&mut bench, (A, 80), (B, 4000), ACK), INGRESS, "unsolicited");
     assert_eq!(tcp(&mut bench, (B, 4000), (A, 80), SYN), None);
     assert_eq!(tcp(&mut bench, (A, 80), (B, 4000), SYN), INGRESS);
     assert_eq!(tcp(&mut bench, (A, 80), (B, 4000), SYN | ACK), None);
@@ -298,14 +298,14 @@ fn a_request_against_a_flow_is_no_reply() {
 }
 
 #[test]
-fn a_segment_that_asks_for_nothing_is_no_reply_either() {
-    // B may be asked by nobody, and may ask; then the other way round.
+fn untracked_non_syn_segment_is_not_a_reply() {
+    // B is isolated for ingress first, then for egress.
     let mut bench = bench(policies(1, ingress_of(B, isolated(vec![]))));
-    for (from, flags) in [(REMOTE, ACK), (A, SYN | ACK), (WORLD, 0)] {
+    for (from, flags) in [(REMOTE, ACK), (A, SYN | ACK), (EXTERNAL, 0)] {
         assert_eq!(tcp(&mut bench, (from, 80), (B, 4000), flags), INGRESS, "{from}");
     }
     let mut bench = self::bench(policies(1, egress_of(B, isolated(vec![]))));
-    for (to, flags) in [(REMOTE, ACK), (A, SYN | ACK), (WORLD, 0)] {
+    for (to, flags) in [(REMOTE, ACK), (A, SYN | ACK), (EXTERNAL, 0)] {
         assert_eq!(tcp(&mut bench, (B, 4000), (to, 80), flags), EGRESS, "{to}");
     }
 }
@@ -316,21 +316,21 @@ fn connection(client: End<'_>, server: End<'_>) -> Tuple {
 }
 
 #[test]
-fn a_connection_older_than_the_policies_is_judged_as_it_began() {
+fn adopted_connection_is_evaluated_in_its_original_direction() {
     let mut restarted = bench(policies(1, ingress_of(B, isolated(vec![]))));
     let own = [connection((B, 4000), (REMOTE, 80)), connection((REMOTE, 5000), (B, 80))];
     let tables = tables_of(policies(1, ingress_of(B, isolated(vec![]))), Established::Recheck, &[]);
     adopt(&tables, restarted.switch.flows(), own, Instant::now());
-    // Whoever speaks first: the client's connection goes on, and the other one is not allowed any more.
+    // Whichever end sends first, B's outbound connection continues and the inbound one is denied.
     assert_eq!(tcp(&mut restarted, (REMOTE, 80), (B, 4000), ACK), None);
     assert_eq!(tcp(&mut restarted, (B, 4000), (REMOTE, 80), ACK), None);
     assert_eq!(tcp(&mut restarted, (B, 80), (REMOTE, 5000), ACK), INGRESS);
     assert_eq!(tcp(&mut restarted, (REMOTE, 5000), (B, 80), ACK), INGRESS);
-    assert_eq!(tcp(&mut restarted, (REMOTE, 80), (B, 4001), ACK), INGRESS, "that is no connection");
+    assert_eq!(tcp(&mut restarted, (REMOTE, 80), (B, 4001), ACK), INGRESS, "never adopted");
 }
 
 #[test]
-fn connections_to_services_are_not_taken_up_as_they_seem() {
+fn service_connections_are_not_adopted_untranslated() {
     let tables = || {
         let isolated = policies(1, ingress_of(A, isolated(vec![])));
         tables_of(isolated, Established::Recheck, &[REMOTE])
@@ -339,20 +339,20 @@ fn connections_to_services_are_not_taken_up_as_they_seem() {
     adopt(&tables(), bench.switch.flows(), [connection((A, 4000), (VIP, 80))], Instant::now());
     assert_eq!(bench.switch.flows().len(), 0);
     assert_eq!(tcp(&mut bench, (A, 4000), (VIP, 80), ACK), None);
-    // Its endpoint's end of it is known by the flow that there is.
+    // The existing Service flow already covers the endpoint's side of the connection.
     adopt(&tables(), bench.switch.flows(), [connection((A, 4000), (REMOTE, 8080))], Instant::now());
     assert_eq!(bench.switch.flows().len(), 1);
     assert_eq!(tcp(&mut bench, (REMOTE, 8080), (A, 4000), ACK), None);
 }
 
 #[test]
-fn flows_go_on_in_the_next_process() {
+fn flows_survive_handover() {
     let tables = || {
         let egress = policies(1, egress_of(A, isolated(vec![])));
         tables_of(egress, Established::Recheck, &[A])
     };
     let mut last = Bench::with_tables(tables());
-    // The client of a Service, a datagram's sender, and one that has finished.
+    // A Service connection, a UDP flow, and a connection that was reset.
     assert_eq!(tcp(&mut last, (B, 4000), (VIP, 80), SYN), None);
     assert_eq!(tcp(&mut last, (A, 8080), (B, 4000), SYN | ACK), None);
     assert_eq!(tcp(&mut last, (B, 4000), (VIP, 80), ACK), None);
@@ -364,7 +364,7 @@ fn flows_go_on_in_the_next_process() {
 
     let mut next = Bench::with_tables(tables());
     assert_eq!(next.switch.flows().resume(&saved, Instant::now()), 2);
-    // The endpoint speaks first: its client sees the Service's address.
+    // The endpoint sends first, and the client still sees the cluster IP.
     let (reason, sent) = next.reason_for(FROM_A, &tcp_bytes((A, 8080), (B, 4000), ACK));
     assert_eq!(reason, None);
     assert_eq!(&sent[0].1[26..30], &[10, 96, 0, 7]);
@@ -373,7 +373,7 @@ fn flows_go_on_in_the_next_process() {
     assert_eq!(tcp(&mut next, (A, 80), (B, 4001), ACK), EGRESS);
 }
 
-/// The error that `source` sends `destination` about the packet in `about`.
+/// Builds a "port unreachable" error from `source` to `destination` that quotes `about`.
 fn unreachable(source: &str, destination: &str, about: &[u8]) -> Vec<u8> {
     let (_, from, to) = sender(source);
     let mut bytes = Vec::new();
@@ -384,7 +384,7 @@ fn unreachable(source: &str, destination: &str, about: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn errors_about_a_flow_pass_and_others_do_not() {
+fn only_icmp_errors_about_tracked_flows_pass() {
     let mut bench = bench(policies(1, ingress_of(B, isolated(vec![]))));
     let sent = udp_bytes((B, 5000), (REMOTE, 53), b"x");
     assert_eq!(bench.reason_for(FROM_B, &sent).0, None);
@@ -395,7 +395,7 @@ fn errors_about_a_flow_pass_and_others_do_not() {
     assert_eq!(bench.reason_for(FROM_PEER, &unreachable(REMOTE, B, &never)).0, INGRESS);
     let foreign = udp_bytes((A, 5000), (REMOTE, 53), b"x");
     assert_eq!(bench.reason_for(FROM_PEER, &unreachable(REMOTE, B, &foreign)).0, INGRESS);
-    // About an echo request, too.
+    // Errors about an echo request pass too.
     assert_eq!(echo(&mut bench, B, REMOTE, 8, 77), None);
     let mut asked = sent.clone();
     asked[23] = 1;
@@ -405,7 +405,7 @@ fn errors_about_a_flow_pass_and_others_do_not() {
 }
 
 #[test]
-fn a_change_stops_what_is_not_allowed_any_more_in_both_directions() {
+fn policy_change_stops_denied_flows_in_both_directions() {
     let open = || isolated(vec![allow(Peers::Everybody, &[])]);
     for (established, stops) in [(Established::Recheck, true), (Established::Keep, false)] {
         for first_from_server in [false, true] {
@@ -421,7 +421,7 @@ fn a_change_stops_what_is_not_allowed_any_more_in_both_directions() {
             }
             assert_eq!(tcp(&mut bench, (A, 4000), (B, 80), SYN), expected, "{established:?}");
             assert_eq!(tcp(&mut bench, (A, 4001), (B, 80), SYN), INGRESS);
-            // What is allowed by the new ones goes on.
+            // The flow continues once a policy allows it again.
             bench.tables = tables_of(policies(3, ingress_of(B, open())), established, &[]);
             assert_eq!(tcp(&mut bench, (A, 4000), (B, 80), ACK), None);
         }
@@ -429,7 +429,7 @@ fn a_change_stops_what_is_not_allowed_any_more_in_both_directions() {
 }
 
 #[test]
-fn what_a_change_has_stopped_is_taken_for_no_other_flow() {
+fn denied_flow_is_not_mistaken_for_a_new_one() {
     let open = || isolated(vec![allow(Peers::Everybody, &[])]);
     let (client, server) = ((A, 4000), (B, 80));
     for denied in [INGRESS, EGRESS] {
@@ -441,7 +441,7 @@ fn what_a_change_has_stopped_is_taken_for_no_other_flow() {
             };
             tables_of(policies, Established::Recheck, &[])
         };
-        // The other direction is allowed: either end's segments would pass if they were of no flow.
+        // The opposite direction is allowed, so untracked segments could pass as a new flow.
         for ends in [[client, server], [server, client]] {
             let mut bench = Bench::with_tables(of(1, open()));
             assert_eq!(tcp(&mut bench, client, server, SYN), None);
@@ -457,11 +457,11 @@ fn what_a_change_has_stopped_is_taken_for_no_other_flow() {
                 }
             }
             assert_eq!(bench.switch.flows().len(), 2);
-            // Once it is allowed again, it goes on.
+            // The flow resumes once it is allowed again.
             bench.tables = of(3, open());
             assert_eq!(tcp(&mut bench, ends[0], ends[1], ACK), None);
             assert_eq!(datagram(&mut bench, ends[0], ends[1]), None);
-            // The server may make a connection between the same ports.
+            // The server can open its own connection between the same ports.
             bench.tables = of(4, isolated(vec![]));
             assert_eq!(tcp(&mut bench, client, server, ACK), denied);
             assert_eq!(tcp(&mut bench, server, client, SYN), None);
@@ -472,15 +472,15 @@ fn what_a_change_has_stopped_is_taken_for_no_other_flow() {
     }
 }
 
-/// What it answers tells whose connection it is, and opens nothing.
+/// An endpoint's reply can reveal a port collision, but must not allow new connections.
 #[test]
-fn an_endpoint_gets_in_by_no_answer_to_a_request_through_its_service() {
+fn endpoint_reply_does_not_open_client_ingress() {
     let nobody = ingress_of(A, isolated(vec![]));
     let tables = tables_of(policies(1, nobody), Established::Recheck, &[B]);
     let mut bench = Bench::with_tables(tables);
     assert_eq!(tcp(&mut bench, (B, 8080), (A, 4000), SYN), INGRESS);
     assert_eq!(tcp(&mut bench, (A, 4000), (VIP, 80), SYN), None);
-    // As if the client had a connection past the Service.
+    // Reply as if the client also had a direct connection.
     assert_eq!(tcp(&mut bench, (B, 8080), (A, 4000), ACK), None);
     for port in [4000, 4001] {
         assert_eq!(tcp(&mut bench, (B, 8080), (A, port), SYN), INGRESS);
@@ -489,7 +489,7 @@ fn an_endpoint_gets_in_by_no_answer_to_a_request_through_its_service() {
 }
 
 #[test]
-fn services_are_judged_by_who_really_serves_and_who_really_asks() {
+fn service_traffic_is_evaluated_on_real_client_and_endpoint() {
     let web = || isolated(vec![allow(peers(&[WEB], &[]), &[(Protocol::Tcp, 8080)])]);
     let of = |endpoint: &str, policies| {
         Bench::with_tables(tables_of(policies, Established::Recheck, &[endpoint]))
@@ -499,36 +499,37 @@ fn services_are_judged_by_who_really_serves_and_who_really_asks() {
     assert_eq!(tcp(&mut ours, (B, 8080), (A, 4000), SYN | ACK), None);
     assert_eq!(tcp(&mut ours, (SMALL, 4000), (VIP, 80), SYN), INGRESS);
     assert_eq!(tcp(&mut ours, (SMALL, 4000), (VIP, 80), SYN), INGRESS, "the flow is not kept");
-    assert_eq!(tcp(&mut ours, (WORLD, 4000), (NODE, 30080), SYN), INGRESS);
-    assert_eq!(tcp(&mut ours, (B, 4000), (VIP, 80), SYN), None, "itself, by way of the Service");
+    assert_eq!(tcp(&mut ours, (EXTERNAL, 4000), (NODE, 30080), SYN), INGRESS);
+    assert_eq!(tcp(&mut ours, (B, 4000), (VIP, 80), SYN), None, "hairpin");
 
-    // The egress rule is about the endpoint and its port, not about the Service's.
+    // Egress rules match the endpoint's address and port, not the Service's.
     let to = |port| isolated(vec![allow(peers(&[], &["10.244.1.3/32"]), &[(Protocol::Tcp, port)])]);
     let mut theirs = of(B, policies(1, egress_of(A, to(8080))));
     assert_eq!(tcp(&mut theirs, (A, 4000), (VIP, 80), SYN), None);
     let mut theirs = of(B, policies(1, egress_of(A, to(80))));
     assert_eq!(tcp(&mut theirs, (A, 4000), (VIP, 80), SYN), EGRESS);
 
-    // What a pod elsewhere sends to this node's own ports was to the node when its own switch judged it.
+    // A remote pod's switch saw only the node address of a host port, so this node evaluates the
+    // pod's egress rules again after DNAT.
     let nodes = || isolated(vec![allow(peers(&[], &["192.0.2.0/24"]), &[])]);
     let mut theirs = of(B, policies(1, egress_of(REMOTE, nodes())));
     assert_eq!(tcp(&mut theirs, (REMOTE, 4000), (NODE, 8443), SYN), EGRESS);
     let mut theirs = of(B, policies(1, egress_of(REMOTE, to(8080))));
     assert_eq!(tcp(&mut theirs, (REMOTE, 4000), (NODE, 8443), SYN), None);
 
-    // A pod elsewhere does not see who asks from outside: this node judges for it.
-    let world = || isolated(vec![allow(peers(&[], &["203.0.113.0/28"]), &[])]);
-    let mut far = of(REMOTE, policies(1, ingress_of(REMOTE, world())));
-    assert_eq!(tcp(&mut far, (WORLD, 4000), (NODE, 30080), SYN), None);
+    // SNAT hides the external client from a remote pod, so this node evaluates its ingress rules.
+    let outside = || isolated(vec![allow(peers(&[], &["203.0.113.0/28"]), &[])]);
+    let mut far = of(REMOTE, policies(1, ingress_of(REMOTE, outside())));
+    assert_eq!(tcp(&mut far, (EXTERNAL, 4000), (NODE, 30080), SYN), None);
     assert_eq!(tcp(&mut far, ("203.0.113.99", 4000), (NODE, 30080), SYN), INGRESS);
     assert_eq!(tcp(&mut far, (A, 4000), (VIP, 80), SYN), None, "left to the pod's own node");
-    // The same of a machine that knows the pod's own address.
-    assert_eq!(tcp(&mut far, (WORLD, 4001), (REMOTE, 80), SYN), None);
+    // The same applies when the external client addresses the pod directly.
+    assert_eq!(tcp(&mut far, (EXTERNAL, 4001), (REMOTE, 80), SYN), None);
     assert_eq!(tcp(&mut far, ("203.0.113.99", 4001), (REMOTE, 80), SYN), INGRESS);
     let mut nobody = of(UNKNOWN, policies(1, |_, _| {}));
-    assert_eq!(tcp(&mut nobody, (WORLD, 4000), (NODE, 30080), SYN), PENDING);
+    assert_eq!(tcp(&mut nobody, (EXTERNAL, 4000), (NODE, 30080), SYN), PENDING);
 
-    // And what another node's switch has let through passes, from that node alone.
+    // Traffic from a peer's SNAT address is already evaluated, and is accepted only from that peer.
     let mut near = of(B, policies(1, ingress_of(B, isolated(vec![]))));
     assert_eq!(tcp(&mut near, (OTHER_SWITCH, 4000), (B, 8080), SYN), None);
     assert_eq!(tcp(&mut near, (OTHER_GATEWAY, 4000), (B, 8080), SYN), INGRESS);
@@ -537,7 +538,7 @@ fn services_are_judged_by_who_really_serves_and_who_really_asks() {
 }
 
 #[test]
-fn a_change_of_policy_reaches_flows_of_services() {
+fn policy_change_applies_to_service_flows() {
     let all = || isolated(vec![allow(Peers::Everybody, &[])]);
     let of = |generation, rules| {
         tables_of(policies(generation, ingress_of(B, rules)), Established::Recheck, &[B])
@@ -548,13 +549,17 @@ fn a_change_of_policy_reaches_flows_of_services() {
     bench.tables = of(2, isolated(vec![]));
     assert_eq!(tcp(&mut bench, (B, 8080), (SMALL, 4000), ACK), INGRESS);
     assert_eq!(tcp(&mut bench, (SMALL, 4000), (VIP, 80), ACK), INGRESS);
-    assert_eq!(tcp(&mut bench, (B, 8080), (SMALL, 4000), ACK), INGRESS, "and not as B's own");
+    assert_eq!(
+        tcp(&mut bench, (B, 8080), (SMALL, 4000), ACK),
+        INGRESS,
+        "not treated as a new flow from B"
+    );
     bench.tables = of(3, None);
     assert_eq!(tcp(&mut bench, (SMALL, 4001), (VIP, 80), SYN), None);
 }
 
 #[test]
-fn an_address_that_becomes_a_services_does_so_for_its_next_packet_whatever_replies_come_first() {
+fn new_external_ip_applies_to_tracked_flow_even_after_a_reply() {
     let external = |name: &str, address: &str, port| ServicePort {
         name: name.to_owned(),
         family: Family::V4,
@@ -582,37 +587,37 @@ fn an_address_that_becomes_a_services_does_so_for_its_next_packet_whatever_repli
         builder.policies(Arc::new(policies(1, egress_of(A, rules))), Established::Recheck);
         builder.build()
     };
-    // A port of A's own address is a Service's, so replies to A have to be looked at, too.
+    // A Service uses a port on A's address, so replies to A also go through Service lookup.
     let own = || external("shop/own:", A, 9999);
     let mut bench = Bench::with_tables(tables(1, vec![own()]));
     let egress = |bench: &mut Bench, source: End<'_>, destination: End<'_>, flags| {
         let out = bench.run(sender(source.0).0, &tcp_bytes(source, destination, flags));
         out.into_iter().map(|(egress, _)| egress).collect::<Vec<_>>()
     };
-    let (client, world) = ((A, 4000), (WORLD, 80));
-    assert_eq!(egress(&mut bench, client, world, SYN), [Egress::Port(PortIx::HOST)]);
-    assert_eq!(egress(&mut bench, world, client, SYN | ACK), [Egress::Port(POD_A)]);
-    bench.tables = tables(2, vec![own(), external("shop/taken:", WORLD, 80)]);
-    assert_eq!(egress(&mut bench, world, client, ACK), [Egress::Port(POD_A)]);
-    assert_eq!(egress(&mut bench, client, world, ACK), [Egress::Port(POD_B)]);
+    let (client, outside) = ((A, 4000), (EXTERNAL, 80));
+    assert_eq!(egress(&mut bench, client, outside, SYN), [Egress::Port(PortIx::HOST)]);
+    assert_eq!(egress(&mut bench, outside, client, SYN | ACK), [Egress::Port(POD_A)]);
+    bench.tables = tables(2, vec![own(), external("shop/taken:", EXTERNAL, 80)]);
+    assert_eq!(egress(&mut bench, outside, client, ACK), [Egress::Port(POD_A)]);
+    assert_eq!(egress(&mut bench, client, outside, ACK), [Egress::Port(POD_B)]);
 }
 
 #[test]
 fn a_pod_and_its_own_node_always_reach_each_other() {
-    let shut = policies(1, |address, subject| {
+    let deny_all = policies(1, |address, subject| {
         if address == B {
             (subject.ingress, subject.egress) = (isolated(vec![]), isolated(vec![]));
         }
     });
-    let mut bench = bench(shut);
+    let mut bench = bench(deny_all);
     for own in [GATEWAY, NODE] {
         assert_eq!(tcp(&mut bench, (own, 4000), (B, 80), SYN), None, "a probe");
         assert_eq!(tcp(&mut bench, (B, 80), (own, 4000), SYN | ACK), None);
         assert_eq!(tcp(&mut bench, (B, 4000), (own, 10250), SYN), None);
     }
-    assert_eq!(datagram(&mut bench, (B, 4000), (DNS, 53)), None, "the node answers there");
-    assert_eq!(tcp(&mut bench, (OTHER_GATEWAY, 4000), (B, 80), SYN), INGRESS, "not its own");
-    assert_eq!(tcp(&mut bench, (B, 4000), ("192.0.2.2", 10250), SYN), EGRESS, "not its own");
+    assert_eq!(datagram(&mut bench, (B, 4000), (DNS, 53)), None, "the node serves DNS");
+    assert_eq!(tcp(&mut bench, (OTHER_GATEWAY, 4000), (B, 80), SYN), INGRESS, "another node");
+    assert_eq!(tcp(&mut bench, (B, 4000), ("192.0.2.2", 10250), SYN), EGRESS, "another node");
 }
 
 #[test]
@@ -642,18 +647,18 @@ fn fragments_follow_the_first() {
     assert_eq!(run(cut), LOST);
 }
 
-/// An IPv6 packet from A to B with these headers behind the first, whose type is `next`.
-fn six(next: u8, behind: &[u8]) -> Vec<u8> {
+/// Builds an IPv6 packet from A to B with payload `behind` and next header `next`.
+fn ipv6_packet(next: u8, behind: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let step = with_ip(MAC_A, Mac::ROUTER, "fd00:10:244:1::2", "fd00:10:244:1::3", 64);
-    // Any number will do: another is written over it.
+    // The protocol number is a placeholder, overwritten below.
     step.write(&mut bytes, IpNumber(253), behind).unwrap();
     bytes[14 + 6] = next;
     bytes
 }
 
 #[test]
-fn extension_headers_hide_nothing() {
+fn extension_headers_do_not_bypass_policy() {
     let rules = isolated(vec![allow(Peers::Everybody, &[(Protocol::Udp, 53)])]);
     let mut bench = bench(policies(1, ingress_of(B, rules)));
     let datagram = |port: u16| [&[0x0f, 0xa0][..], &port.to_be_bytes(), &[0, 8, 0, 0]].concat();
@@ -665,58 +670,65 @@ fn extension_headers_hide_nothing() {
     let mut run = |bytes: Vec<u8>| bench.reason_for(FROM_A, &bytes).0;
     for (port, expected) in [(53, None), (54, INGRESS)] {
         let datagram = datagram(port);
-        assert_eq!(run(six(17, &datagram)), expected);
+        assert_eq!(run(ipv6_packet(17, &datagram)), expected);
         for header in [0, 60] {
-            assert_eq!(run(six(header, &[options(17), datagram.clone()].concat())), expected);
+            assert_eq!(
+                run(ipv6_packet(header, &[options(17), datagram.clone()].concat())),
+                expected
+            );
         }
         let route = vec![17, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(run(six(43, &[route, datagram.clone()].concat())), expected);
+        assert_eq!(run(ipv6_packet(43, &[route, datagram.clone()].concat())), expected);
         let chain = [options(60), options(44), fragment(17, 0, 1), datagram.clone()].concat();
-        assert_eq!(run(six(0, &chain)), expected, "an atomic fragment");
+        assert_eq!(run(ipv6_packet(0, &chain)), expected, "an atomic fragment");
         let first = [fragment(17, 1, 2), datagram].concat();
-        assert_eq!(run(six(44, &first)), expected);
-        assert_eq!(run(six(44, &[fragment(17, 8, 3), vec![0; 8]].concat())), LOST);
+        assert_eq!(run(ipv6_packet(44, &first)), expected);
+        assert_eq!(run(ipv6_packet(44, &[fragment(17, 8, 3), vec![0; 8]].concat())), LOST);
         if port == 53 {
-            assert_eq!(run(six(44, &[fragment(17, 8, 2), vec![0; 8]].concat())), None);
+            assert_eq!(run(ipv6_packet(44, &[fragment(17, 8, 2), vec![0; 8]].concat())), None);
         }
     }
-    // A fragment in a fragment could hide one behind the other.
+    // Nested fragment headers could hide the transport header.
     let nested = [fragment(44, 1, 5), fragment(17, 1, 6), datagram(53)].concat();
-    assert_eq!(run(six(44, &nested)), Some(Reason::Malformed));
+    assert_eq!(run(ipv6_packet(44, &nested)), Some(Reason::Malformed));
     for unknown in [50, 59, 135, 253] {
-        assert_eq!(run(six(unknown, &datagram(53))), INGRESS, "{unknown}: no ports, so no rule");
+        assert_eq!(
+            run(ipv6_packet(unknown, &datagram(53))),
+            INGRESS,
+            "{unknown}: no ports, so no rule"
+        );
     }
 }
 
 #[test]
-fn a_pod_that_nobody_knows_is_shut_off_until_somebody_does() {
-    let mut unborn = policies(1, |_, _| {}).edit();
-    unborn.remove_subject(ip(B));
-    let mut bench = bench(unborn.build(2));
-    for peer in [A, REMOTE, WORLD, GATEWAY] {
+fn unknown_pod_fails_closed_until_policies_load() {
+    let mut without_b = policies(1, |_, _| {}).edit();
+    without_b.remove_subject(ip(B));
+    let mut bench = bench(without_b.build(2));
+    for peer in [A, REMOTE, EXTERNAL, GATEWAY] {
         assert_eq!(tcp(&mut bench, (B, 4000), (peer, 80), SYN), PENDING, "{peer}");
         assert_eq!(tcp(&mut bench, (peer, 4000), (B, 80), SYN), PENDING, "{peer}");
     }
     assert_eq!(tcp(&mut bench, (A, 4000), (REMOTE, 80), SYN), None);
     bench.tables = tables_of(policies(3, |_, _| {}), Established::Recheck, &[]);
     assert_eq!(tcp(&mut bench, (A, 4000), (B, 80), SYN), None);
-    // Where there cannot be any policies, nobody is waited for.
+    // With enforcement off, unknown pods are not blocked.
     bench.tables = tables_of(PolicyTable::off(), Established::Recheck, &[]);
     assert_eq!(tcp(&mut bench, (B, 4000), (A, 80), SYN), None);
 }
 
 #[test]
-fn who_is_not_known_yet_does_not_slip_past_a_rule_about_labels() {
+fn unknown_peer_does_not_bypass_label_rules() {
     let admin = |action, peers| {
         let admin = vec![rule(Tier::Admin, action, peers, &[])];
         Some(Arc::new(RuleSet::new(RuleSetSpec { admin, ..RuleSetSpec::default() })))
     };
     let mut denies = bench(policies(1, ingress_of(B, admin(Action::Deny, peers(&[ADMIN], &[])))));
     assert_eq!(tcp(&mut denies, (UNKNOWN, 4000), (B, 80), SYN), PENDING);
-    assert_eq!(tcp(&mut denies, (REMOTE, 4000), (B, 80), SYN), None, "known to be no such");
+    assert_eq!(tcp(&mut denies, (REMOTE, 4000), (B, 80), SYN), None, "known not to match");
     assert_eq!(tcp(&mut denies, (OTHER_GATEWAY, 4000), (B, 80), SYN), None, "no pod");
-    assert_eq!(tcp(&mut denies, (WORLD, 4000), (B, 80), SYN), None, "no pod");
-    // A rule about addresses needs no labels; one that accepts labels accepts nobody without.
+    assert_eq!(tcp(&mut denies, (EXTERNAL, 4000), (B, 80), SYN), None, "no pod");
+    // CIDR rules need no labels, and an allow rule with a selector never matches an unknown pod.
     let blocks = admin(Action::Deny, peers(&[], &["10.244.2.128/25"]));
     let mut by_address = bench(policies(1, ingress_of(B, blocks)));
     assert_eq!(tcp(&mut by_address, (UNKNOWN, 4000), (B, 80), SYN), None);
@@ -726,7 +738,7 @@ fn who_is_not_known_yet_does_not_slip_past_a_rule_about_labels() {
 }
 
 #[test]
-fn a_denial_says_who_what_and_why() {
+fn denial_records_flow_and_policy() {
     let isolating = isolated(vec![]);
     let mut bench = bench(policies(1, ingress_of(B, isolating.clone())));
     assert_eq!(tcp(&mut bench, (SMALL, 4000), (B, 81), SYN), INGRESS);
@@ -739,17 +751,17 @@ fn a_denial_says_who_what_and_why() {
     assert!(denial.rule.is_none() && !denial.is_audited);
     assert_eq!(denial.isolating()[0].as_str(), "shop/p");
     assert_eq!(isolating.unwrap().isolating()[0].denied(Direction::Ingress), 1);
-    // The ring is bounded, and says what it lost.
+    // The ring buffer is bounded and counts lost records.
     for port in 0..1000 {
         assert_eq!(tcp(&mut bench, (SMALL, 4000), (B, port), SYN), INGRESS);
     }
     let waiting = std::iter::from_fn(|| flows.denials().take()).count();
     assert_eq!(u64::try_from(waiting).unwrap() + flows.denials().take_lost(), 1000);
-    assert_eq!(flows.len(), 0, "what is denied takes no room");
+    assert_eq!(flows.len(), 0, "denied flows are not tracked");
 }
 
 #[test]
-fn an_audit_counts_and_lets_pass() {
+fn audit_mode_counts_but_allows() {
     let mut audited = bench(policies(1, |address, subject| {
         if address == B {
             subject.ingress = isolated(vec![]);
@@ -764,16 +776,16 @@ fn an_audit_counts_and_lets_pass() {
 }
 
 #[test]
-fn pods_without_rules_leave_no_trace() {
+fn pods_without_rules_are_not_tracked() {
     let mut bench = bench(policies(1, ingress_of(SMALL, isolated(vec![]))));
     assert_eq!(tcp(&mut bench, (A, 4000), (B, 80), SYN), None);
-    assert_eq!(datagram(&mut bench, (A, 4000), (WORLD, 80)), None);
+    assert_eq!(datagram(&mut bench, (A, 4000), (EXTERNAL, 80)), None);
     assert_eq!(bench.switch.flows().len(), 0);
     assert_eq!(tcp(&mut bench, (SMALL, 4000), (B, 80), SYN), None);
     assert_eq!(bench.switch.flows().len(), 1);
 }
 
-/// Rules of every kind about the few who are here.
+/// Generates rule sets of every tier over the test addresses.
 fn rule_sets() -> impl Strategy<Value = Option<Arc<RuleSet>>> {
     let blocks = prop::sample::select(
         &["10.244.1.0/29", "10.244.2.0/24", "203.0.113.0/24", "0.0.0.0/0"][..],
@@ -816,9 +828,9 @@ fn rule_sets() -> impl Strategy<Value = Option<Arc<RuleSet>>> {
 }
 
 proptest! {
-    /// The data path and the explanation are one function, whatever way a packet takes to it.
+    /// The data path agrees with `evaluate`, both directly and through a Service.
     #[test]
-    fn a_first_packet_fares_as_the_judgement_says(
+    fn first_packet_matches_policy_verdict(
         sets in prop::collection::vec((rule_sets(), rule_sets()), 4),
         via_service in any::<bool>(),
     ) {
@@ -835,26 +847,26 @@ proptest! {
         }
         let table = builder.build(1);
         let mut source_port = 4000;
-        for from in [A, B, SMALL, REMOTE, WORLD] {
-            for to in [A, B, SMALL, REMOTE, WORLD] {
+        for from in [A, B, SMALL, REMOTE, EXTERNAL] {
+            for to in [A, B, SMALL, REMOTE, EXTERNAL] {
                 let is_here = |address: &str| address.starts_with("10.244.1.");
                 if from == to || !(is_here(from) || is_here(to)) {
                     continue;
                 }
                 for (protocol, port) in [(Protocol::Tcp, 80), (Protocol::Udp, 80), (Protocol::Sctp, 80), (Protocol::Tcp, 81)] {
                     source_port += 1;
-                    let serves = via_service && is_here(from) && to != WORLD && protocol == Protocol::Tcp;
-                    let judged_port = if serves { 8080 } else { port };
+                    let serves = via_service && is_here(from) && to != EXTERNAL && protocol == Protocol::Tcp;
+                    let target_port = if serves { 8080 } else { port };
                     let question = Question {
                         from: ip(from),
                         to: ip(to),
-                        traffic: Traffic::Port { protocol, port: judged_port },
+                        traffic: Traffic::Port { protocol, port: target_port },
                         is_own_node: false,
                     };
-                    let judgement = evaluate(&table, &question);
-                    let denied = if is_here(from) && !judgement.egress.passes() {
+                    let verdict = evaluate(&table, &question);
+                    let denied = if is_here(from) && !verdict.egress.passes() {
                         EGRESS
-                    } else if is_here(to) && !judgement.ingress.passes() {
+                    } else if is_here(to) && !verdict.ingress.passes() {
                         INGRESS
                     } else {
                         None
@@ -867,7 +879,7 @@ proptest! {
                         Protocol::Udp => datagram(&mut bench, (from, source_port), target),
                         Protocol::Sctp => sctp(&mut bench, (from, source_port), target, 1),
                     };
-                    prop_assert_eq!(found, denied, "{} → {} {}/{}", from, to, protocol, judged_port);
+                    prop_assert_eq!(found, denied, "{} → {} {}/{}", from, to, protocol, target_port);
                 }
             }
         }

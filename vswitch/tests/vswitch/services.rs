@@ -1,7 +1,7 @@
-//! Packets to Services, from every kind of client, through the whole pipeline: where they come out, what they look
-//! like there, what comes back, and what the next packet does after a change.
+//! Pipeline tests for Services, from every kind of client: egress port, address translation,
+//! replies, and the first packet after a change.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -36,9 +36,9 @@ const SWITCH: &str = "10.244.1.0";
 const SWITCH6: &str = "fd00:10:244:1::";
 const REMOTE: &str = "10.244.2.9";
 const REMOTE6: &str = "fd00:10:244:2::9";
-const WORLD: &str = "203.0.113.9";
-const WORLD6: &str = "2001:db8::9";
-/// On the way between the node and the world.
+const EXTERNAL: &str = "203.0.113.9";
+const EXTERNAL6: &str = "2001:db8::9";
+/// A router between the node and external clients.
 const ROUTER: &str = "192.0.2.254";
 const ROUTER6: &str = "2001:db8::1";
 
@@ -75,7 +75,7 @@ fn service(protocol: Protocol, endpoints: Vec<Endpoint>) -> ServicePort {
     }
 }
 
-/// The node of the other tests, with these Services.
+/// Builds the shared test node's tables with these Services.
 fn serving(generation: u64, services: Vec<ServicePort>) -> Tables {
     let ranges = vec!["10.96.0.0/16".parse().unwrap(), "fd00:10:96::/112".parse().unwrap()];
     let mut table = ServiceTableBuilder::new(ranges);
@@ -94,7 +94,7 @@ fn bench(protocol: Protocol, endpoints: &[&str]) -> Bench {
     Bench::with_tables(serving(1, vec![service(protocol, ready(endpoints))]))
 }
 
-/// Somebody who sends: the ingress, and the MAC addresses that it sends with.
+/// Returns the source and destination MAC addresses of frames from an ingress.
 fn macs(from: Ingress) -> (Mac, Mac) {
     match from {
         FROM_A => (MAC_A, Mac::ROUTER),
@@ -130,7 +130,7 @@ fn datagram(from: Ingress, source: End<'_>, destination: End<'_>) -> Vec<u8> {
     bytes
 }
 
-/// Both ends of a packet that came out, whose checksums are right.
+/// Verifies an output packet's checksums and returns its source and destination.
 fn ends(bytes: &[u8]) -> ((IpAddr, u16), (IpAddr, u16)) {
     let seen = look(bytes);
     let (source, destination) = match seen.transport.unwrap() {
@@ -147,14 +147,14 @@ fn end(text: &str, port: u16) -> (IpAddr, u16) {
     (ip(text), port)
 }
 
-/// The one packet that came out.
+/// Asserts that exactly one packet was output and returns it.
 fn single(out: Out) -> (Egress, Vec<u8>) {
     let [only] = <[_; 1]>::try_from(out).unwrap_or_else(|out| panic!("{} packets", out.len()));
     only
 }
 
 impl Bench {
-    /// Where a packet leaves, and its ends there.
+    /// Forwards a packet and returns its egress, source and destination.
     fn goes(&mut self, from: Ingress, bytes: &[u8]) -> (Egress, (IpAddr, u16), (IpAddr, u16)) {
         let (egress, bytes) = single(self.run(from, bytes));
         let (source, destination) = ends(&bytes);
@@ -167,7 +167,7 @@ impl Bench {
 }
 
 #[test]
-fn a_pod_reaches_a_pod_beside_it_and_hears_from_the_service() {
+fn local_endpoint_reply_comes_from_cluster_ip() {
     let mut bench = bench(Protocol::Tcp, &[B]);
     let out = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_000), (VIP, 80), SYN));
     assert_eq!(out, (Egress::Port(POD_B), end(A, 40_000), end(B, 8080)), "the source is kept");
@@ -185,7 +185,7 @@ fn a_pod_reaches_a_pod_on_another_node() {
     assert_eq!(out, (Egress::Node(PEER), end(A, 40_000), end(REMOTE, 8080)));
     let back = bench.goes(FROM_PEER, &tcp(FROM_PEER, (REMOTE, 8080), (A, 40_000), SYN | ACK));
     assert_eq!(back, (Egress::Port(POD_A), end(VIP, 80), end(A, 40_000)));
-    // By the NodePort of whichever node, and by the load balancer, too.
+    // Any node's NodePort and the LoadBalancer IP work too.
     for (address, port) in [(NODE, 30080), ("192.0.2.3", 30080), (BALANCER, 80)] {
         let out = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_001), (address, port), SYN));
         assert_eq!((out.0, out.2), (Egress::Node(PEER), end(REMOTE, 8080)), "{address}");
@@ -194,14 +194,14 @@ fn a_pod_reaches_a_pod_on_another_node() {
 }
 
 #[test]
-fn a_pod_reaches_itself_and_its_node_and_the_world_through_a_service() {
+fn pod_reaches_hairpin_node_and_external_endpoints() {
     let mut hairpin = bench(Protocol::Tcp, &[A]);
     let out = hairpin.goes(FROM_A, &tcp(FROM_A, (A, 40_000), (VIP, 80), SYN));
     assert_eq!(out, (Egress::Port(POD_A), end(SWITCH, 40_000), end(A, 8080)));
     let back = hairpin.goes(FROM_A, &tcp(FROM_A, (A, 8080), (SWITCH, 40_000), SYN | ACK));
     assert_eq!(back, (Egress::Port(POD_A), end(VIP, 80), end(A, 40_000)));
 
-    for (address, from) in [(NODE, FROM_HOST), (WORLD, FROM_HOST)] {
+    for (address, from) in [(NODE, FROM_HOST), (EXTERNAL, FROM_HOST)] {
         let mut bench = bench(Protocol::Tcp, &[address]);
         let out = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_000), (VIP, 80), SYN));
         assert_eq!(out, (TO_HOST, end(A, 40_000), end(address, 8080)));
@@ -212,12 +212,12 @@ fn a_pod_reaches_itself_and_its_node_and_the_world_through_a_service() {
 
 #[test]
 fn the_node_reaches_every_kind_of_endpoint() {
-    // Pods see the node as itself; what would be answered past the switch sees the switch.
+    // Pods see the node's address. SNAT applies where the reply would bypass the switch.
     for (address, egress, seen_as, from) in [
         (A, Egress::Port(POD_A), GATEWAY, FROM_A),
         (REMOTE, Egress::Node(PEER), GATEWAY, FROM_PEER),
         (NODE, TO_HOST, SWITCH, FROM_HOST),
-        (WORLD, TO_HOST, SWITCH, FROM_HOST),
+        (EXTERNAL, TO_HOST, SWITCH, FROM_HOST),
     ] {
         let mut bench = bench(Protocol::Tcp, &[address]);
         let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (GATEWAY, 40_000), (VIP, 80), SYN));
@@ -229,29 +229,29 @@ fn the_node_reaches_every_kind_of_endpoint() {
 }
 
 #[test]
-fn the_world_reaches_node_ports_and_its_address_is_kept_where_replies_come_back() {
+fn node_port_keeps_client_ip_for_local_pods() {
     for (address, egress, seen_as, from) in [
-        (A, Egress::Port(POD_A), WORLD, FROM_A),
+        (A, Egress::Port(POD_A), EXTERNAL, FROM_A),
         (REMOTE, Egress::Node(PEER), SWITCH, FROM_PEER),
         (NODE, TO_HOST, SWITCH, FROM_HOST),
     ] {
         let mut bench = bench(Protocol::Tcp, &[address]);
-        let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (WORLD, 5000), (NODE, 30080), SYN));
+        let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5000), (NODE, 30080), SYN));
         assert_eq!(out, (egress, end(seen_as, 5000), end(address, 8080)));
         let back = bench.goes(from, &tcp(from, (address, 8080), (seen_as, 5000), SYN | ACK));
-        assert_eq!(back, (TO_HOST, end(NODE, 30080), end(WORLD, 5000)), "{address}");
+        assert_eq!(back, (TO_HOST, end(NODE, 30080), end(EXTERNAL, 5000)), "{address}");
     }
 }
 
-/// Everybody who may use a host port, where their packets come in, and where the answers leave.
+/// Host port clients: address, ingress of requests, and egress of replies.
 const HOST_PORT_CLIENTS: [(&str, Ingress, Egress); 4] = [
     (REMOTE, FROM_PEER, Egress::Node(PEER)),
-    (WORLD, FROM_HOST, TO_HOST),
+    (EXTERNAL, FROM_HOST, TO_HOST),
     (GATEWAY, FROM_HOST, TO_HOST),
     (B, FROM_B, Egress::Port(POD_B)),
 ];
 
-/// A node whose port 8443 is a pod's.
+/// Builds a node that maps host port 8443 to a pod.
 fn with_host_port(protocol: Protocol) -> Bench {
     let spec = ServicePort {
         frontends: vec![Frontend::HostPort { address: ip(NODE), port: 8443 }],
@@ -261,7 +261,7 @@ fn with_host_port(protocol: Protocol) -> Bench {
 }
 
 #[test]
-fn host_ports_are_served_to_other_nodes_pods_and_to_everybody_else() {
+fn host_port_serves_every_kind_of_client() {
     let mut bench = with_host_port(Protocol::Tcp);
     for (client, from, egress) in HOST_PORT_CLIENTS {
         let out = bench.goes(from, &tcp(from, (client, 40_000), (NODE, 8443), SYN));
@@ -270,8 +270,8 @@ fn host_ports_are_served_to_other_nodes_pods_and_to_everybody_else() {
         assert_eq!(back, (egress, end(NODE, 8443), end(client, 40_000)), "{client}");
     }
     let out = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_000), (NODE, 8443), SYN));
-    assert_eq!(out, (Egress::Port(POD_A), end(SWITCH, 40_000), end(A, 8080)), "itself");
-    // Another node has its own, and the next port is the node's.
+    assert_eq!(out, (Egress::Port(POD_A), end(SWITCH, 40_000), end(A, 8080)), "hairpin");
+    // The mapping applies neither to other nodes' addresses nor to other ports.
     let out = bench.goes(FROM_B, &tcp(FROM_B, (B, 40_000), ("192.0.2.3", 8443), SYN));
     assert_eq!(out.2, end("192.0.2.3", 8443));
     let out = bench.goes(FROM_PEER, &tcp(FROM_PEER, (REMOTE, 40_000), (NODE, 8444), SYN));
@@ -279,31 +279,31 @@ fn host_ports_are_served_to_other_nodes_pods_and_to_everybody_else() {
 }
 
 #[test]
-fn what_other_nodes_send_to_services_is_decided_about_there() {
+fn service_traffic_from_peers_is_not_translated() {
     let mut bench = bench(Protocol::Tcp, &[A]);
     let out = bench.goes(FROM_PEER, &tcp(FROM_PEER, (REMOTE, 40_000), (NODE, 30080), SYN));
     assert_eq!(out, (TO_HOST, end(REMOTE, 40_000), end(NODE, 30080)));
 }
 
 #[test]
-fn a_machine_without_a_daemon_reaches_pods_of_other_nodes_in_the_switch_s_place() {
+fn external_traffic_to_remote_pods_uses_snat() {
     let mut bench = bench(Protocol::Tcp, &[]);
     for generation in 1..4 {
-        let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (WORLD, 5000), (REMOTE, 443), ACK));
+        let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5000), (REMOTE, 443), ACK));
         assert_eq!(out, (Egress::Node(PEER), end(SWITCH, 5000), end(REMOTE, 443)));
         let back = bench.goes(FROM_PEER, &tcp(FROM_PEER, (REMOTE, 443), (SWITCH, 5000), ACK));
-        assert_eq!(back, (TO_HOST, end(REMOTE, 443), end(WORLD, 5000)));
+        assert_eq!(back, (TO_HOST, end(REMOTE, 443), end(EXTERNAL, 5000)));
         bench.change(generation + 1, vec![]);
     }
-    // Pods of this node see who asks, and the node speaks for itself.
-    let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (WORLD, 5000), (A, 443), SYN));
-    assert_eq!(out, (Egress::Port(POD_A), end(WORLD, 5000), end(A, 443)));
+    // No SNAT for local pods, or for traffic from the node itself.
+    let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5000), (A, 443), SYN));
+    assert_eq!(out, (Egress::Port(POD_A), end(EXTERNAL, 5000), end(A, 443)));
     let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (GATEWAY, 5000), (REMOTE, 443), SYN));
     assert_eq!(out, (Egress::Node(PEER), end(GATEWAY, 5000), end(REMOTE, 443)));
 }
 
 #[test]
-fn many_clients_share_the_switch_s_address_and_each_gets_its_own_replies() {
+fn snat_keeps_clients_apart() {
     let mut bench = bench(Protocol::Tcp, &[REMOTE]);
     for n in 1..=250 {
         let client = format!("203.0.113.{n}");
@@ -317,12 +317,12 @@ fn many_clients_share_the_switch_s_address_and_each_gets_its_own_replies() {
 }
 
 #[test]
-fn without_endpoints_everybody_is_told_at_once() {
+fn service_without_endpoints_sends_reset() {
     let mut bench = bench(Protocol::Tcp, &[]);
     for (from, client, egress) in [
         (FROM_A, A, Egress::Port(POD_A)),
         (FROM_HOST, GATEWAY, TO_HOST),
-        (FROM_HOST, WORLD, TO_HOST),
+        (FROM_HOST, EXTERNAL, TO_HOST),
     ] {
         for (address, port) in [(VIP, 80), (BALANCER, 80), (NODE, 30080)] {
             let syn = tcp(from, (client, 40_000), (address, port), SYN);
@@ -340,14 +340,14 @@ fn without_endpoints_everybody_is_told_at_once() {
     let (_, bytes) = single(bench.run(FROM_A, &late));
     let Some(TransportHeader::Tcp(reset)) = look(&bytes).transport else { panic!() };
     assert!(reset.rst && !reset.ack);
-    assert_eq!(reset.sequence_number, 5000, "where the client expects it");
+    assert_eq!(reset.sequence_number, 5000, "the sequence number the client expects");
     let (_, out) = bench.reason_for(FROM_A, &tcp(FROM_A, (A, 40_000), (VIP, 80), RST));
     assert!(out.is_empty(), "a reset is not answered");
     assert!(bench.switch.flows().is_empty());
 }
 
 #[test]
-fn datagrams_without_endpoint_are_answered_by_the_service_s_address() {
+fn udp_without_endpoints_gets_port_unreachable() {
     let mut bench = bench(Protocol::Udp, &[]);
     let question = datagram(FROM_A, (A, 4000), (VIP, 80));
     let (reason, out) = bench.reason_for(FROM_A, &question);
@@ -378,25 +378,25 @@ fn wrong_ports_and_pings_are_refused_and_unknown_addresses_are_silent() {
 }
 
 #[test]
-fn only_remote_endpoints_under_local_drop_what_is_from_outside_and_nothing_else() {
+fn local_policy_without_local_endpoints_drops_only_external_traffic() {
     let local = ServicePort {
         external_policy: TrafficPolicy::Local,
         ..service(Protocol::Tcp, ready(&[REMOTE]))
     };
     let mut bench = Bench::with_tables(serving(1, vec![local.clone()]));
     let (reason, out) =
-        bench.reason_for(FROM_HOST, &tcp(FROM_HOST, (WORLD, 5000), (BALANCER, 80), SYN));
+        bench.reason_for(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5000), (BALANCER, 80), SYN));
     assert_eq!((reason, out.len()), (Some(Reason::NoLocalEndpoint), 0));
     let out = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_000), (BALANCER, 80), SYN));
     assert_eq!(out, (Egress::Node(PEER), end(A, 40_000), end(REMOTE, 8080)));
-    // With one here it is served, and sees who asks.
+    // A local endpoint serves the connection and sees the client's address.
     bench.change(2, vec![ServicePort { endpoints: ready(&[REMOTE, B]), ..local }]);
-    let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (WORLD, 5000), (BALANCER, 80), SYN));
-    assert_eq!(out, (Egress::Port(POD_B), end(WORLD, 5000), end(B, 8080)));
+    let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5000), (BALANCER, 80), SYN));
+    assert_eq!(out, (Egress::Port(POD_B), end(EXTERNAL, 5000), end(B, 8080)));
 }
 
 #[test]
-fn a_node_port_under_local_is_served_by_the_node_that_is_asked() {
+fn local_node_port_is_served_by_the_addressed_node() {
     let with = |endpoints: &[&str]| {
         vec![ServicePort {
             external_policy: TrafficPolicy::Local,
@@ -404,12 +404,12 @@ fn a_node_port_under_local_is_served_by_the_node_that_is_asked() {
         }]
     };
     let mut bench = Bench::with_tables(serving(1, with(&[REMOTE, B])));
-    // A pod's own node cuts the way short, and leaves other nodes theirs.
+    // The client's node translates only its own NodePort and forwards those of other nodes.
     let own = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_000), (NODE, 30080), SYN));
     assert_eq!(own.2.1, 8080);
     let other = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_000), ("192.0.2.2", 30080), SYN));
     assert_eq!(other, (Egress::Node(PEER), end(A, 40_000), end("192.0.2.2", 30080)));
-    // What comes from a pod of another node is served here, by who is here, and sees who asks.
+    // A remote pod's connection goes to a local endpoint, without SNAT.
     let asked = bench.goes(FROM_PEER, &tcp(FROM_PEER, (REMOTE, 40_000), (NODE, 30080), SYN));
     assert_eq!(asked, (Egress::Port(POD_B), end(REMOTE, 40_000), end(B, 8080)));
     let reply = tcp(FROM_B, (B, 8080), (REMOTE, 40_000), SYN | ACK);
@@ -422,70 +422,75 @@ fn a_node_port_under_local_is_served_by_the_node_that_is_asked() {
 }
 
 #[test]
-fn a_service_is_no_way_to_the_tunnel() {
+fn service_cannot_target_the_tunnel_port() {
     let endpoints = vec![endpoint("192.0.2.2", 4789, EndpointState::Ready)];
     let mut bench = Bench::with_tables(serving(1, vec![service(Protocol::Udp, endpoints)]));
     let (reason, _) = bench.reason_for(FROM_A, &datagram(FROM_A, (A, 4000), (VIP, 80)));
     assert_eq!(reason, Some(Reason::TunnelPort));
 }
 
-/// What a client's packet meets: an endpoint, or a refusal.
+/// The outcome for a client's packet.
 #[derive(Debug, PartialEq, Eq)]
-enum Met {
+enum Delivery {
     Endpoint(&'static str, u16),
     Refused(Reason),
 }
 
-fn meets(bench: &mut Bench, bytes: &[u8]) -> Met {
+fn deliver(bench: &mut Bench, bytes: &[u8]) -> Delivery {
     let (reason, out) = bench.reason_for(FROM_A, bytes);
     if let Some(reason) = reason {
-        return Met::Refused(reason);
+        return Delivery::Refused(reason);
     }
     let (_, bytes) = single(out);
     let (_, (address, port)) = ends(&bytes);
     let all = [A, B, REMOTE, "10.244.2.10", GATEWAY, NODE];
     let name = all.into_iter().find(|name| ip(name) == address).unwrap();
-    Met::Endpoint(name, port)
+    Delivery::Endpoint(name, port)
 }
 
-/// The transitions that other proxies got wrong, packet by packet: the first one after a change goes right.
+/// Covers transitions that other proxies have mishandled: the first packet after each change must
+/// already follow the new state.
 #[test]
-fn the_first_datagram_after_every_change_goes_right() {
+fn first_datagram_after_a_change_uses_new_state() {
     let mut bench = bench(Protocol::Udp, &[B]);
     let question = datagram(FROM_A, (A, 4000), (VIP, 80));
     let with = |endpoints| vec![service(Protocol::Udp, endpoints)];
     let state = |address, state| endpoint(address, 8080, state);
-    let (here, there) = (Met::Endpoint(B, 8080), Met::Endpoint(REMOTE, 8080));
-    let steps: Vec<(&str, Vec<ServicePort>, Met)> = vec![
+    let (here, there) = (Delivery::Endpoint(B, 8080), Delivery::Endpoint(REMOTE, 8080));
+    let steps: Vec<(&str, Vec<ServicePort>, Delivery)> = vec![
         ("as it was", with(ready(&[B])), here),
         ("N to M, the old one gone", with(ready(&[REMOTE])), there),
-        ("N to M, the old one still there", with(ready(&[REMOTE, B])), Met::Endpoint(REMOTE, 8080)),
-        ("N to 0", with(vec![]), Met::Refused(Reason::NoEndpoint)),
-        ("0 to N", with(ready(&[B])), Met::Endpoint(B, 8080)),
+        (
+            "N to M, the old one still there",
+            with(ready(&[REMOTE, B])),
+            Delivery::Endpoint(REMOTE, 8080),
+        ),
+        ("N to 0", with(vec![]), Delivery::Refused(Reason::NoEndpoint)),
+        ("0 to N", with(ready(&[B])), Delivery::Endpoint(B, 8080)),
         (
             "no longer serving",
             with(vec![state(B, EndpointState::Unavailable), state(REMOTE, EndpointState::Ready)]),
-            Met::Endpoint(REMOTE, 8080),
+            Delivery::Endpoint(REMOTE, 8080),
         ),
         (
             "draining, while others are ready",
             with(vec![state(REMOTE, EndpointState::Draining), state(B, EndpointState::Ready)]),
-            Met::Endpoint(REMOTE, 8080),
+            Delivery::Endpoint(REMOTE, 8080),
         ),
         (
             "the target port changed",
             with(vec![endpoint(REMOTE, 9090, EndpointState::Ready)]),
-            Met::Endpoint(REMOTE, 9090),
+            Delivery::Endpoint(REMOTE, 9090),
         ),
-        ("the Service deleted", vec![], Met::Refused(Reason::NoSuchService)),
-        ("and made again", with(ready(&[B])), Met::Endpoint(B, 8080)),
+        ("the Service deleted", vec![], Delivery::Refused(Reason::NoSuchService)),
+        ("and made again", with(ready(&[B])), Delivery::Endpoint(B, 8080)),
         (
             "the policy is Local",
             vec![ServicePort {
                 internal_policy: TrafficPolicy::Local,
                 ..service(Protocol::Udp, ready(&[REMOTE]))
             }],
-            Met::Refused(Reason::NoLocalEndpoint),
+            Delivery::Refused(Reason::NoLocalEndpoint),
         ),
         (
             "another Service has the address",
@@ -493,32 +498,32 @@ fn the_first_datagram_after_every_change_goes_right() {
                 name: "shop/other:".to_owned(),
                 ..service(Protocol::Udp, ready(&[REMOTE]))
             }],
-            Met::Endpoint(REMOTE, 8080),
+            Delivery::Endpoint(REMOTE, 8080),
         ),
         (
             "the port became TCP's",
             vec![service(Protocol::Tcp, ready(&[B]))],
-            Met::Refused(Reason::NoSuchPort),
+            Delivery::Refused(Reason::NoSuchPort),
         ),
     ];
     for (generation, (what, services, expected)) in (1..).zip(steps) {
         bench.change(generation, services);
-        assert_eq!(meets(&mut bench, &question), expected, "packet {generation}: {what}");
+        assert_eq!(deliver(&mut bench, &question), expected, "packet {generation}: {what}");
     }
     assert!(bench.switch.flows().is_empty());
-    the_type_changes(&mut bench);
+    check_type_changes(&mut bench);
 }
 
-/// By both addresses: the one that the Service keeps, and the one that it loses.
-fn the_type_changes(bench: &mut Bench) {
+/// Changes the Service type and checks both the cluster IP and the NodePort.
+fn check_type_changes(bench: &mut Bench) {
     let by_address = datagram(FROM_A, (A, 4000), (VIP, 80));
     let by_port = datagram(FROM_A, (A, 4001), (NODE, 30080));
     let all = service(Protocol::Udp, ready(&[B]));
     let cluster_ip = ServicePort { frontends: vec![all.frontends[0].clone()], ..all.clone() };
-    let served = || Met::Endpoint(B, 8080);
-    // Without the Service the port is the node's own.
-    let node = || Met::Endpoint(NODE, 30080);
-    let gone = || Met::Refused(Reason::NoSuchService);
+    let served = || Delivery::Endpoint(B, 8080);
+    // Without a NodePort frontend, the packet goes to the node itself.
+    let node = || Delivery::Endpoint(NODE, 30080);
+    let gone = || Delivery::Refused(Reason::NoSuchService);
     for (generation, (what, services, expected)) in (100..).zip([
         ("NodePort", vec![all.clone()], [served(), served()]),
         ("ClusterIP", vec![cluster_ip], [served(), node()]),
@@ -527,22 +532,22 @@ fn the_type_changes(bench: &mut Bench) {
     ]) {
         bench.change(generation, services);
         for _ in 0..2 {
-            let met = [&by_address, &by_port].map(|question| meets(bench, question));
+            let met = [&by_address, &by_port].map(|question| deliver(bench, question));
             assert_eq!(met, expected, "the type is {what}");
         }
     }
 }
 
 #[test]
-fn answered_connections_live_on_and_new_ones_go_right() {
+fn established_connections_survive_endpoint_changes() {
     let mut bench = bench(Protocol::Tcp, &[B]);
     let client = |port, flags| tcp(FROM_A, (A, port), (VIP, 80), flags);
     let with = |endpoints| vec![service(Protocol::Tcp, endpoints)];
-    assert_eq!(meets(&mut bench, &client(1000, SYN)), Met::Endpoint(B, 8080));
+    assert_eq!(deliver(&mut bench, &client(1000, SYN)), Delivery::Endpoint(B, 8080));
     bench.run(FROM_B, &tcp(FROM_B, (B, 8080), (A, 1000), SYN | ACK));
-    assert_eq!(meets(&mut bench, &client(1000, ACK)), Met::Endpoint(B, 8080));
-    // Not answered yet: it is as new as any.
-    assert_eq!(meets(&mut bench, &client(1001, SYN)), Met::Endpoint(B, 8080));
+    assert_eq!(deliver(&mut bench, &client(1000, ACK)), Delivery::Endpoint(B, 8080));
+    // A connection without a reply is treated as new.
+    assert_eq!(deliver(&mut bench, &client(1001, SYN)), Delivery::Endpoint(B, 8080));
 
     let draining = vec![
         endpoint(B, 8080, EndpointState::Draining),
@@ -550,24 +555,33 @@ fn answered_connections_live_on_and_new_ones_go_right() {
     ];
     for (generation, services) in [(2, with(draining)), (3, with(ready(&[REMOTE]))), (4, vec![])] {
         bench.change(generation, services);
-        assert_eq!(meets(&mut bench, &client(1000, ACK)), Met::Endpoint(B, 8080), "{generation}");
+        assert_eq!(
+            deliver(&mut bench, &client(1000, ACK)),
+            Delivery::Endpoint(B, 8080),
+            "{generation}"
+        );
         let back = bench.goes(FROM_B, &tcp(FROM_B, (B, 8080), (A, 1000), ACK));
         assert_eq!(back, (Egress::Port(POD_A), end(VIP, 80), end(A, 1000)));
-        let new = meets(&mut bench, &client(1001, SYN));
+        let new = deliver(&mut bench, &client(1001, SYN));
         let expected = if generation == 4 {
-            Met::Refused(Reason::NoSuchService)
+            Delivery::Refused(Reason::NoSuchService)
         } else {
-            Met::Endpoint(REMOTE, 8080)
+            Delivery::Endpoint(REMOTE, 8080)
         };
         assert_eq!(new, expected, "{generation}");
     }
     bench.change(5, with(ready(&[REMOTE])));
-    assert_eq!(meets(&mut bench, &client(1000, SYN)), Met::Endpoint(REMOTE, 8080), "asked anew");
+    assert_eq!(
+        deliver(&mut bench, &client(1000, SYN)),
+        Delivery::Endpoint(REMOTE, 8080),
+        "a new SYN"
+    );
 }
 
-/// A kernel gives one port to connections to two destinations, and does not know that the same pod is behind both.
+/// A client kernel can reuse a source port for two destinations, unaware that both are the same
+/// pod.
 #[test]
-fn a_connection_through_a_service_and_one_past_it_from_the_same_port_are_told_apart() {
+fn direct_connection_colliding_with_service_flow_is_remapped() {
     for (endpoint, from, egress) in
         [(REMOTE, FROM_PEER, Egress::Node(PEER)), (B, FROM_B, Egress::Port(POD_B))]
     {
@@ -578,18 +592,18 @@ fn a_connection_through_a_service_and_one_past_it_from_the_same_port_are_told_ap
         assert_eq!(bench.goes(FROM_A, &served(SYN)), expected);
         let (out, source, destination) = bench.goes(FROM_A, &direct(SYN));
         assert_eq!((out, source.0, destination), (egress, ip(A), end(endpoint, 8080)));
-        assert_ne!(source.1, 40_000, "it has a port of its own");
+        assert_ne!(source.1, 40_000, "the source port is remapped");
         for (flags, answer) in [(SYN, SYN | ACK), (ACK, ACK), (FIN | ACK, FIN | ACK)] {
             assert_eq!(bench.goes(FROM_A, &direct(flags)).1, source);
             assert_eq!(bench.goes(FROM_A, &served(flags)).1, end(A, 40_000));
             let answers = [(source.1, (endpoint, 8080)), (40_000, (VIP, 80))];
             for (port, speaker) in answers {
                 let back = bench.goes(from, &tcp(from, (endpoint, 8080), (A, port), answer));
-                let told = (Egress::Port(POD_A), end(speaker.0, speaker.1), end(A, 40_000));
-                assert_eq!(back, told);
+                let translated = (Egress::Port(POD_A), end(speaker.0, speaker.1), end(A, 40_000));
+                assert_eq!(back, translated);
             }
         }
-        // Any other needs no place in the table.
+        // Direct connections that do not collide are not tracked.
         let flows = bench.switch.flows().len();
         let other = tcp(FROM_A, (A, 40_001), (endpoint, 8080), SYN);
         assert_eq!(bench.goes(FROM_A, &other).1, end(A, 40_001));
@@ -597,9 +611,10 @@ fn a_connection_through_a_service_and_one_past_it_from_the_same_port_are_told_ap
     }
 }
 
-/// The same, the other way round: the endpoint takes the request for one of its connection's packets, and says where that is.
+/// The reverse order: the endpoint treats the SYN as part of the existing direct connection and
+/// answers with an ACK, which reveals the collision.
 #[test]
-fn a_connection_through_a_service_makes_way_for_an_earlier_one_past_it_from_the_same_port() {
+fn service_flow_colliding_with_direct_connection_is_remapped() {
     for (endpoint, from) in [(REMOTE, FROM_PEER), (B, FROM_B)] {
         let mut bench = bench(Protocol::Tcp, &[endpoint]);
         let served = |flags| tcp(FROM_A, (A, 40_000), (VIP, 80), flags);
@@ -611,14 +626,14 @@ fn a_connection_through_a_service_makes_way_for_an_earlier_one_past_it_from_the_
         }
         assert_eq!(bench.goes(FROM_A, &served(SYN)).1, end(A, 40_000));
         for _ in 0..3 {
-            let told = (Egress::Port(POD_A), end(endpoint, 8080), end(A, 40_000));
-            assert_eq!(bench.goes(from, &back(40_000, ACK)), told);
+            let translated = (Egress::Port(POD_A), end(endpoint, 8080), end(A, 40_000));
+            assert_eq!(bench.goes(from, &back(40_000, ACK)), translated);
             assert_eq!(bench.goes(FROM_A, &direct(ACK)).1, end(A, 40_000));
         }
-        // Its client asks again.
+        // The client retransmits its SYN.
         let (_, source, destination) = bench.goes(FROM_A, &served(SYN));
         assert_eq!(destination, end(endpoint, 8080));
-        assert_ne!(source.1, 40_000, "it has a port of its own");
+        assert_ne!(source.1, 40_000, "the source port is remapped");
         for (packet, answer) in [(SYN, SYN | ACK), (ACK, ACK), (FIN | ACK, FIN | ACK)] {
             assert_eq!(bench.goes(FROM_A, &served(packet)).1, source);
             assert_eq!(bench.goes(from, &back(source.1, answer)).1, end(VIP, 80));
@@ -628,9 +643,9 @@ fn a_connection_through_a_service_makes_way_for_an_earlier_one_past_it_from_the_
     }
 }
 
-/// Late packets of a client's former connection are no reason to think of another.
+/// Late packets of a closed connection must not be mistaken for a collision.
 #[test]
-fn a_request_with_the_port_of_a_connection_that_was_closed_keeps_it() {
+fn reused_port_of_closed_connection_is_not_remapped() {
     let mut bench = bench(Protocol::Tcp, &[B]);
     let back = |flags| tcp(FROM_B, (B, 8080), (A, 40_000), flags);
     for (packet, answer) in [(SYN, SYN | ACK), (RST, ACK), (SYN, ACK), (SYN, SYN | ACK)] {
@@ -640,11 +655,11 @@ fn a_request_with_the_port_of_a_connection_that_was_closed_keeps_it() {
     }
 }
 
-/// In whose place the switch asks, that client has no connection past the Service between the same ports.
+/// A client behind SNAT cannot have a direct connection with the same tuple.
 #[test]
-fn a_flow_from_the_switch_makes_way_for_none() {
+fn snat_flow_is_never_remapped() {
     let mut bench = bench(Protocol::Tcp, &[REMOTE]);
-    let asked = tcp(FROM_HOST, (WORLD, 5000), (NODE, 30080), SYN);
+    let asked = tcp(FROM_HOST, (EXTERNAL, 5000), (NODE, 30080), SYN);
     let (_, source, _) = bench.goes(FROM_HOST, &asked);
     assert_eq!(source.0, ip(SWITCH));
     let answer = tcp(FROM_PEER, (REMOTE, 8080), (SWITCH, source.1), ACK);
@@ -681,8 +696,8 @@ fn only_established_connections_wait_for_an_absent_node() {
 }
 
 #[test]
-fn a_connection_to_an_address_that_nobody_has_is_reset() {
-    // 10.244.1.77 is in the cluster range, and nobody's.
+fn connection_to_unassigned_endpoint_is_reset() {
+    // 10.244.1.77 is in the cluster range but unassigned.
     let mut bench = Bench::with_tables(serving(
         1,
         vec![service(Protocol::Tcp, vec![endpoint("10.244.1.77", 8080, EndpointState::Ready)])],
@@ -696,10 +711,10 @@ fn a_connection_to_an_address_that_nobody_has_is_reset() {
     assert!(bench.switch.flows().is_empty());
 }
 
-/// An unexpected packet is translated like any other: it never makes an endpoint reset what it does not know
-/// (the "invalid state" bug).
+/// Unexpected packets are translated like any other. An untranslated one would provoke a reset (the
+/// conntrack "invalid state" bug).
 #[test]
-fn packets_out_of_any_window_are_translated() {
+fn out_of_window_packets_are_translated() {
     let mut bench = bench(Protocol::Tcp, &[B]);
     bench.run(FROM_A, &tcp(FROM_A, (A, 1000), (VIP, 80), SYN));
     for flags in [SYN | ACK, ACK, RST, SYN | ACK, FIN, ACK, SYN | FIN] {
@@ -709,18 +724,18 @@ fn packets_out_of_any_window_are_translated() {
 }
 
 #[test]
-fn a_connection_that_the_switch_has_not_seen_begin_finds_its_endpoint_again() {
+fn untracked_connection_maps_to_the_same_endpoint() {
     let endpoints = ["10.244.2.9", "10.244.2.10", B, GATEWAY];
     let mut before = bench(Protocol::Tcp, &endpoints);
     let mut after = bench(Protocol::Tcp, &endpoints);
     for port in 1000..1100 {
-        let was = meets(&mut before, &tcp(FROM_A, (A, port), (VIP, 80), SYN));
-        assert_eq!(meets(&mut after, &tcp(FROM_A, (A, port), (VIP, 80), ACK)), was);
+        let was = deliver(&mut before, &tcp(FROM_A, (A, port), (VIP, 80), SYN));
+        assert_eq!(deliver(&mut after, &tcp(FROM_A, (A, port), (VIP, 80), ACK)), was);
     }
 }
 
 #[test]
-fn with_affinity_a_client_keeps_its_endpoint_as_long_as_it_may_be_chosen() {
+fn affinity_holds_while_endpoint_is_eligible() {
     for algorithm in [Algorithm::Random, Algorithm::Maglev] {
         keeps_its_endpoint(algorithm);
     }
@@ -737,33 +752,36 @@ fn keeps_its_endpoint(algorithm: Algorithm) {
     };
     let mut bench = Bench::with_tables(serving(1, sticky(&names)));
     let mut next = 1000;
-    let mut meets_next = |bench: &mut Bench| {
+    let mut deliver_next = |bench: &mut Bench| {
         next += 1;
-        meets(bench, &tcp(FROM_A, (A, next), (VIP, 80), SYN))
+        deliver(bench, &tcp(FROM_A, (A, next), (VIP, 80), SYN))
     };
-    let first = meets_next(&mut bench);
+    let first = deliver_next(&mut bench);
     for _ in 0..50 {
-        assert_eq!(meets_next(&mut bench), first);
+        assert_eq!(deliver_next(&mut bench), first);
         bench.now += Duration::from_secs(90);
     }
-    let Met::Endpoint(had, _) = first else { panic!("{first:?}") };
+    let Delivery::Endpoint(had, _) = first else { panic!("{first:?}") };
     let rest: Vec<&str> = names.into_iter().filter(|name| *name != had).collect();
     bench.change(2, sticky(&rest));
-    let second = meets_next(&mut bench);
+    let second = deliver_next(&mut bench);
     assert_ne!(second, first);
     bench.change(3, sticky(&names));
-    assert!((0..20).all(|_| meets_next(&mut bench) == second), "it has another one now");
-    let after_a_break: Vec<Met> = (0..40)
+    assert!(
+        (0..20).all(|_| deliver_next(&mut bench) == second),
+        "affinity moved to the new endpoint"
+    );
+    let after_a_break: Vec<Delivery> = (0..40)
         .map(|_| {
             bench.now += Duration::from_secs(101);
-            meets_next(&mut bench)
+            deliver_next(&mut bench)
         })
         .collect();
-    assert!(after_a_break.iter().any(|met| *met != second), "the time is over");
+    assert!(after_a_break.iter().any(|met| *met != second), "affinity expired");
 }
 
 #[test]
-fn chance_and_least_connections_spread_clients_over_endpoints() {
+fn random_and_least_connections_spread_load() {
     for (algorithm, spread) in
         [(Algorithm::Random, 60..141), (Algorithm::LeastConnections, 95..106)]
     {
@@ -771,7 +789,7 @@ fn chance_and_least_connections_spread_clients_over_endpoints() {
         let service = ServicePort { algorithm, ..service(Protocol::Tcp, ready(&addresses)) };
         let mut bench = Bench::with_tables(serving(1, vec![service]));
         for port in 1000..1400 {
-            meets(&mut bench, &tcp(FROM_A, (A, port), (VIP, 80), SYN));
+            deliver(&mut bench, &tcp(FROM_A, (A, port), (VIP, 80), SYN));
         }
         for address in addresses {
             let flows = bench.switch.flows();
@@ -782,27 +800,27 @@ fn chance_and_least_connections_spread_clients_over_endpoints() {
 }
 
 #[test]
-fn errors_about_translated_packets_reach_who_sent_them() {
+fn icmp_errors_are_translated_back_to_the_sender() {
     let mut bench = bench(Protocol::Udp, &[REMOTE]);
-    let question = datagram(FROM_HOST, (WORLD, 5000), (NODE, 30080));
+    let question = datagram(FROM_HOST, (EXTERNAL, 5000), (NODE, 30080));
     let (_, sent) = single(bench.run(FROM_HOST, &question));
-    // The other node says so about the packet as it came there.
+    // The peer's error quotes the translated packet.
     let error = too_big(FROM_PEER, "10.244.2.1", SWITCH, &sent);
     let (egress, bytes) = single(bench.run(FROM_PEER, &error));
     let seen = look(&bytes);
-    assert_eq!((egress, seen.source, seen.destination), (TO_HOST, ip("10.244.2.1"), ip(WORLD)));
+    assert_eq!((egress, seen.source, seen.destination), (TO_HOST, ip("10.244.2.1"), ip(EXTERNAL)));
     assert_eq!(bytes[40..42], 1300_u16.to_be_bytes());
-    // TTL and MAC addresses aside, the client finds its own packet in it.
+    // The quote matches the client's original packet, except for the TTL.
     assert_eq!(bytes[14 + 28 + 12..14 + 28 + 24], question[14 + 12..14 + 24]);
     assert_eq!(checksum::internet(&bytes[14 + 28..14 + 48]), 0);
 
-    // And the other way: the client does not want the answer.
+    // Reverse direction: the client rejects the reply.
     let reply = datagram(FROM_PEER, (REMOTE, 8080), (SWITCH, 5000));
     let (_, answer) = single(bench.run(FROM_PEER, &reply));
     let mut error = Vec::new();
     let kind = Icmpv4Type::DestinationUnreachable(DestUnreachableHeader::Port);
     let (sender, to) = macs(FROM_HOST);
-    with_ip(sender, to, WORLD, NODE, 64).icmpv4(kind).write(&mut error, &answer[14..]).unwrap();
+    with_ip(sender, to, EXTERNAL, NODE, 64).icmpv4(kind).write(&mut error, &answer[14..]).unwrap();
     let (egress, bytes) = single(bench.run(FROM_HOST, &error));
     let seen = look(&bytes);
     assert_eq!(
@@ -812,10 +830,10 @@ fn errors_about_translated_packets_reach_who_sent_them() {
     assert_eq!(bytes[14 + 28 + 12..14 + 28 + 24], reply[14 + 12..14 + 24]);
 }
 
-/// Other nodes believe this one no address of the world, so they hear of a link there from the switch, which they take
-/// for the client.
+/// Peers drop tunnel packets with an external source address, so ICMP errors from external routers
+/// get the same SNAT as the client.
 #[test]
-fn routers_before_a_client_are_heard_in_the_switch_s_place() {
+fn icmp_errors_from_external_routers_use_snat() {
     let v6 = ServicePort {
         family: Family::V6,
         frontends: vec![Frontend::ClusterIp { address: ip(VIP6), port: 80 }],
@@ -824,10 +842,10 @@ fn routers_before_a_client_are_heard_in_the_switch_s_place() {
     let v4 = service(Protocol::Tcp, ready(&[REMOTE]));
     let mut bench = Bench::with_tables(serving(1, vec![v4, v6]));
     for (client, router, asked, endpoint, switch) in [
-        (WORLD, ROUTER, (NODE, 30080), (REMOTE, 8080), SWITCH),
-        (WORLD, ROUTER, (REMOTE, 443), (REMOTE, 443), SWITCH),
-        (WORLD6, ROUTER6, (VIP6, 80), (REMOTE6, 8080), SWITCH6),
-        (WORLD6, ROUTER6, (REMOTE6, 443), (REMOTE6, 443), SWITCH6),
+        (EXTERNAL, ROUTER, (NODE, 30080), (REMOTE, 8080), SWITCH),
+        (EXTERNAL, ROUTER, (REMOTE, 443), (REMOTE, 443), SWITCH),
+        (EXTERNAL6, ROUTER6, (VIP6, 80), (REMOTE6, 8080), SWITCH6),
+        (EXTERNAL6, ROUTER6, (REMOTE6, 443), (REMOTE6, 443), SWITCH6),
     ] {
         let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (client, 5000), asked, SYN));
         assert_eq!(out, (Egress::Node(PEER), end(switch, 5000), (ip(endpoint.0), endpoint.1)));
@@ -841,20 +859,21 @@ fn routers_before_a_client_are_heard_in_the_switch_s_place() {
             (Egress::Node(PEER), ip(switch), ip(endpoint.0)),
             "{asked:?}"
         );
-        // The endpoint finds both ends of its own packet in it.
+        // The quote has the addresses and ports of the endpoint's original packet.
         let ends = if ip(client).is_ipv4() { 12..24 } else { 8..44 };
         assert_eq!(seen.payload[ends.clone()], reply[14..][ends], "{asked:?}");
     }
-    // Who sees the client sees its routers, too.
+    // Without SNAT, the router's address is preserved too.
     bench.change(2, vec![service(Protocol::Tcp, ready(&[A]))]);
-    bench.run(FROM_HOST, &tcp(FROM_HOST, (WORLD, 5001), (NODE, 30080), SYN));
-    let (_, answer) = single(bench.run(FROM_A, &tcp(FROM_A, (A, 8080), (WORLD, 5001), SYN | ACK)));
+    bench.run(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5001), (NODE, 30080), SYN));
+    let (_, answer) =
+        single(bench.run(FROM_A, &tcp(FROM_A, (A, 8080), (EXTERNAL, 5001), SYN | ACK)));
     let (egress, bytes) = single(bench.run(FROM_HOST, &too_big(FROM_HOST, ROUTER, NODE, &answer)));
     let seen = look(&bytes);
     assert_eq!((egress, seen.source, seen.destination), (Egress::Port(POD_A), ip(ROUTER), ip(A)));
 }
 
-/// What `speaker` says to the sender of a packet that does not fit its next link.
+/// Builds a "packet too big" ICMP error from `speaker` that quotes `packet`.
 fn too_big(from: Ingress, speaker: &str, to: &str, packet: &[u8]) -> Vec<u8> {
     let (sender, mac) = macs(from);
     let (step, mut bytes) = (with_ip(sender, mac, speaker, to, 64), Vec::new());
@@ -870,7 +889,7 @@ fn too_big(from: Ingress, speaker: &str, to: &str, packet: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_too_long_is_refused_as_its_sender_wrote_it() {
+fn too_big_error_quotes_untranslated_packet() {
     let mut bench = bench(Protocol::Udp, &[REMOTE]);
     let (sender, to) = macs(FROM_A);
     let mut long = Vec::new();
@@ -880,7 +899,7 @@ fn what_is_too_long_is_refused_as_its_sender_wrote_it() {
     let (_, bytes) = single(out);
     assert_eq!(look(&bytes).source, ip(VIP));
     assert_eq!(bytes[34..36], [3, 4]);
-    assert_eq!(bytes[42..70], long[14..42], "not what it would have become");
+    assert_eq!(bytes[42..70], long[14..42], "the quote is not translated");
 }
 
 #[test]
@@ -911,13 +930,13 @@ fn fragments_follow_the_first() {
         together.extend_from_slice(&bytes[34..]);
     }
     assert!(checksum::is_right(ip(A), ip(REMOTE), 17, &together));
-    // Without the first nobody knows where they go.
+    // Later fragments cannot be translated without the first.
     let (reason, _) = bench.reason_for(FROM_A, &piece(8, 1200, 1200));
     assert_eq!(reason, Some(Reason::FragmentUnknown));
 }
 
 #[test]
-fn super_frames_pass_whole() {
+fn gso_frames_are_translated_without_segmenting() {
     let mut bench = bench(Protocol::Tcp, &[B]);
     bench.run(FROM_A, &tcp(FROM_A, (A, 40_000), (VIP, 80), SYN));
     let mut bytes = Vec::new();
@@ -940,7 +959,7 @@ fn super_frames_pass_whole() {
 }
 
 #[test]
-fn ipv6_is_the_same() {
+fn ipv6_is_served() {
     let service = ServicePort {
         family: Family::V6,
         frontends: vec![Frontend::ClusterIp { address: ip(VIP6), port: 80 }],
@@ -963,7 +982,7 @@ fn ipv6_is_the_same() {
 fn sctp_is_served() {
     for (from, clients, asked, endpoint, switch) in [
         (FROM_A, [A; 2], (VIP, 80), (FROM_B, B), None),
-        (FROM_HOST, [WORLD, "203.0.113.10"], (NODE, 30080), (FROM_PEER, REMOTE), Some(SWITCH)),
+        (FROM_HOST, [EXTERNAL, "203.0.113.10"], (NODE, 30080), (FROM_PEER, REMOTE), Some(SWITCH)),
     ] {
         let mut bench = bench(Protocol::Sctp, &[endpoint.1]);
         for client in clients {
@@ -997,7 +1016,7 @@ fn sctp(from: Ingress, source: End<'_>, destination: End<'_>, chunk: u8) -> Vec<
     bytes
 }
 
-/// Both ends of an SCTP packet that came out, whose checksum is right.
+/// Verifies an SCTP packet's checksum and returns its source and destination.
 fn sctp_ends(bytes: &[u8]) -> ((IpAddr, u16), (IpAddr, u16)) {
     let seen = look(bytes);
     let mut packet = seen.payload;
@@ -1026,14 +1045,13 @@ fn host_ports_are_served_over_sctp() {
             "{client}"
         );
     }
-    // The same port over TCP is the node's own.
+    // The mapping does not apply to TCP on the same port.
     let out = bench.goes(FROM_PEER, &tcp(FROM_PEER, (REMOTE, 40_000), (NODE, 8443), SYN));
     assert_eq!(out, (TO_HOST, end(REMOTE, 40_000), end(NODE, 8443)));
 }
 
-/// The explanation and the pipeline are asked the same, and must say the same.
 #[test]
-fn explanations_say_what_the_pipeline_does() {
+fn explain_agrees_with_pipeline() {
     let none = || service(Protocol::Tcp, vec![]);
     let local = || ServicePort {
         external_policy: TrafficPolicy::Local,
@@ -1043,7 +1061,7 @@ fn explanations_say_what_the_pipeline_does() {
         vec![],
         vec![none()],
         vec![local()],
-        vec![service(Protocol::Tcp, ready(&[B, REMOTE, NODE, WORLD]))],
+        vec![service(Protocol::Tcp, ready(&[B, REMOTE, NODE, EXTERNAL]))],
         vec![service(Protocol::Tcp, ready(&[A]))],
     ];
     let clients = [(FROM_A, A), (FROM_HOST, GATEWAY), (FROM_HOST, "203.0.113.77")];
@@ -1055,7 +1073,7 @@ fn explanations_say_what_the_pipeline_does() {
         (B, 80),
         ("10.244.1.99", 80),
         ("10.96.1.1", 80),
-        (WORLD, 80),
+        (EXTERNAL, 80),
         (REMOTE, 443),
     ];
     for services in tables {
@@ -1065,7 +1083,7 @@ fn explanations_say_what_the_pipeline_does() {
                 let question =
                     Question { from: ip(client), to: ip(to), port, protocol: Protocol::Tcp };
                 let explanation = explain(&bench.tables, &question);
-                // So that every refusal is told.
+                // Refill the rate limiter so that every rejection is sent.
                 bench.now += Duration::from_secs(1);
                 // Many connections, so that every endpoint is chosen.
                 for source in 1000..1060 {
@@ -1116,7 +1134,7 @@ fn an_explanation_names_service_endpoints_and_reason() {
         (found.masquerade, &*found.reason),
         (false, "any eligible endpoint in the cluster (2 of 2 known)")
     );
-    assert!(explain(&tables, &question(WORLD, NODE, 30080)).masquerade);
+    assert!(explain(&tables, &question(EXTERNAL, NODE, 30080)).masquerade);
     let plain = explain(&tables, &question(A, B, 443));
     assert_eq!((plain.outcome, plain.endpoints), (Outcome::Forward, vec![end(B, 443)]));
     let nobody = explain(&tables, &question(A, "10.244.1.99", 443));
@@ -1124,23 +1142,24 @@ fn an_explanation_names_service_endpoints_and_reason() {
 }
 
 #[test]
-fn an_explanation_says_where_the_switch_hands_on_in_the_client_s_place() {
-    let question = Question { from: ip(WORLD), to: ip(REMOTE), port: 443, protocol: Protocol::Tcp };
+fn explain_reports_snat() {
+    let question =
+        Question { from: ip(EXTERNAL), to: ip(REMOTE), port: 443, protocol: Protocol::Tcp };
     let found = explain(&serving(1, vec![]), &question);
     assert_eq!((found.outcome, found.masquerade, found.service), (Outcome::Forward, true, None));
     assert_eq!(found.endpoints, [end(REMOTE, 443)]);
-    // Without an address to do so under.
+    // No SNAT address is configured.
     let mut bench = Bench::new();
     let found = explain(&bench.tables, &question);
     assert_eq!((found.outcome, found.drop), (Outcome::Drop, Some(Reason::NatPorts)));
     assert_eq!(found.endpoints, []);
-    let syn = tcp(FROM_HOST, (WORLD, 5000), (REMOTE, 443), SYN);
+    let syn = tcp(FROM_HOST, (EXTERNAL, 5000), (REMOTE, 443), SYN);
     let (reason, out) = bench.reason_for(FROM_HOST, &syn);
     assert_eq!((reason, out.len()), (found.drop, 0));
 }
 
 #[test]
-fn resets_and_errors_have_one_rate() {
+fn resets_share_the_icmp_rate_limit() {
     let mut bench = bench(Protocol::Tcp, &[]);
     let answered = (0..2000_u16)
         .filter(|port| {

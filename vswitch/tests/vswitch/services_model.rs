@@ -1,11 +1,12 @@
-//! The Service stage against a model that is too simple to be wrong: maps without limits, and the rules of who stays
-//! with whom written down once more, from their description.
+//! Model-based test of Service load balancing. The model uses unbounded maps and reimplements the
+//! endpoint selection rules from their documentation.
 //!
-//! Random clients send to Services, endpoints answer, routers on the way complain, and the Services change in between.
-//! Whatever comes out must be what the model allows, with addresses and checksums right, and nothing may ever go to an
-//! endpoint that the present Services do not allow it, or to another node in the name of somebody who is not here.
+//! Random clients send to Services, endpoints reply, routers send ICMP errors, and the Services
+//! change in between. Every output must be allowed by the model and have correct addresses and
+//! checksums. No packet may reach an endpoint that the current Services exclude, or leave for
+//! another node with a source address that does not belong to this node.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -30,13 +31,13 @@ use vswitch::wire::{self, Network};
 type End = (IpAddr, u16);
 
 const ENDPOINTS: [&str; 4] = ["10.244.1.2", "10.244.1.3", "10.244.2.9", "10.244.3.9"];
-const CLIENTS: [&str; 4] = ["10.244.1.2", "10.244.1.3", "10.244.1.1", WORLD];
-const WORLD: &str = "203.0.113.9";
+const CLIENTS: [&str; 4] = ["10.244.1.2", "10.244.1.3", "10.244.1.1", EXTERNAL];
+const EXTERNAL: &str = "203.0.113.9";
 const SWITCH: &str = "10.244.1.0";
 const VIPS: [&str; 2] = ["10.96.0.1", "10.96.0.2"];
 const BALANCER: &str = "198.51.100.8";
 
-/// A Service as the model knows it.
+/// The model's view of a Service.
 #[derive(Debug, Clone)]
 struct Declared {
     /// State of each of [`ENDPOINTS`], if it is one, and its port.
@@ -49,12 +50,12 @@ struct Declared {
 enum Step {
     /// A client sends to a cluster IP, or to the balancer's address (which is the first Service's).
     Send { client: usize, port: u16, to: usize, is_udp: bool, flags: u8 },
-    /// The endpoint of one of the flows answers.
+    /// The endpoint of a tracked flow replies.
     Answer { which: prop::sample::Index, flags: u8 },
-    /// A packet of one of the flows does not get through: to its client, or to its endpoint. The one that it is for says
-    /// so, or a router before that.
-    Complain { which: prop::sample::Index, is_to_client: bool, by_router: bool },
-    /// A Service is declared anew, or deleted.
+    /// An ICMP error about a packet to a flow's client or endpoint, sent by the destination or by a
+    /// router on the path.
+    IcmpError { which: prop::sample::Index, is_to_client: bool, by_router: bool },
+    /// A Service is replaced or deleted.
     Declare { which: usize, declared: Option<Declared> },
 }
 
@@ -86,7 +87,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         5 => (any::<prop::sample::Index>(), flags())
             .prop_map(|(which, flags)| Step::Answer { which, flags }),
         3 => (any::<prop::sample::Index>(), any::<bool>(), any::<bool>())
-            .prop_map(|(which, is_to_client, by_router)| Step::Complain { which, is_to_client, by_router }),
+            .prop_map(|(which, is_to_client, by_router)| Step::IcmpError { which, is_to_client, by_router }),
         2 => (0_usize..2, prop::option::weighted(0.85, declared()))
             .prop_map(|(which, declared)| Step::Declare { which, declared }),
     ];
@@ -135,17 +136,17 @@ fn tables(generation: u64, services: &[Option<Declared>; 2]) -> Tables {
     builder.build()
 }
 
-/// A flow as the model knows it.
+/// The model's view of a flow.
 #[derive(Debug, Clone)]
 struct Flow {
     service: usize,
     endpoint: End,
-    /// Whom the endpoint sees.
+    /// The source address and port that the endpoint sees.
     seen_as: End,
-    /// Whether it began with the request for a connection.
+    /// Whether the flow began with a SYN.
     requested: bool,
     answered: bool,
-    /// Who has finished: client, endpoint.
+    /// Whether a FIN was seen from the client and from the endpoint.
     finished: [bool; 2],
     reset: bool,
 }
@@ -173,18 +174,18 @@ struct Model {
     flows: HashMap<Key, Flow>,
 }
 
-/// What names a flow: client, frontend, and whether it is UDP.
+/// Flow key: client, frontend, and whether the protocol is UDP.
 type Key = (End, End, bool);
 
-/// What a packet to a Service may meet.
+/// The allowed outcomes for a packet to a Service.
 #[derive(Debug, PartialEq, Eq)]
-enum May {
+enum Allowed {
     Endpoints(Vec<End>),
     Refused(Reason),
 }
 
 impl Model {
-    /// One of the flows, if there is any.
+    /// Picks a tracked flow, if there is one.
     fn pick(&self, which: prop::sample::Index) -> Option<Key> {
         let mut keys: Vec<_> = self.flows.keys().copied().collect();
         keys.sort_unstable();
@@ -192,14 +193,14 @@ impl Model {
     }
 
     /// The endpoints that a new connection may get.
-    fn choice(&self, client: usize, to: usize) -> May {
+    fn choice(&self, client: usize, to: usize) -> Allowed {
         let service = to % 2;
         let Some(declared) = &self.services[service] else {
             let reason = if to == 2 { None } else { Some(Reason::NoSuchService) };
             return match reason {
-                Some(reason) => May::Refused(reason),
-                // The balancer's address is nobody's: it is in the world outside.
-                None => May::Endpoints(vec![(ip(BALANCER), 80)]),
+                Some(reason) => Allowed::Refused(reason),
+                // Without its Service, the LoadBalancer IP is an ordinary external address.
+                None => Allowed::Endpoints(vec![(ip(BALANCER), 80)]),
             };
         };
         let of = |state, local_only: bool| -> Vec<End> {
@@ -215,10 +216,14 @@ impl Model {
             if ready.is_empty() { of(EndpointState::Draining, local_only) } else { ready }
         };
         if either(false).is_empty() {
-            return May::Refused(Reason::NoEndpoint);
+            return Allowed::Refused(Reason::NoEndpoint);
         }
         let found = either(self.is_local_only(client, to));
-        if found.is_empty() { May::Refused(Reason::NoLocalEndpoint) } else { May::Endpoints(found) }
+        if found.is_empty() {
+            Allowed::Refused(Reason::NoLocalEndpoint)
+        } else {
+            Allowed::Endpoints(found)
+        }
     }
 
     fn is_local_only(&self, client: usize, to: usize) -> bool {
@@ -238,7 +243,7 @@ impl Model {
             return false;
         }
         let may_be_chosen = self.services[to % 2].is_some()
-            && matches!(self.choice(client, to), May::Endpoints(all) if all.contains(&flow.endpoint));
+            && matches!(self.choice(client, to), Allowed::Endpoints(all) if all.contains(&flow.endpoint));
         if may_be_chosen || opens {
             return may_be_chosen;
         }
@@ -246,7 +251,7 @@ impl Model {
             return true;
         }
         let Some(declared) = &self.services[to % 2] else { return false };
-        let is_refused = matches!(self.choice(client, to), May::Refused(_));
+        let is_refused = matches!(self.choice(client, to), Allowed::Refused(_));
         !is_refused
             && declared.endpoints.iter().enumerate().any(|(ix, endpoint)| {
                 let Some((state, port)) = *endpoint else { return false };
@@ -257,7 +262,7 @@ impl Model {
     }
 }
 
-/// The MAC addresses that a frame comes in with.
+/// Returns the source and destination MAC addresses of frames from an ingress.
 fn macs(from: Ingress) -> (Mac, Mac) {
     match from {
         Ingress::Port(POD_A) => (MAC_A, Mac::ROUTER),
@@ -286,8 +291,9 @@ fn packet(from: Ingress, source: End, destination: End, is_udp: bool, flags: u8)
     bytes
 }
 
-/// What `speaker` says of a packet that went from one of these ends to the other, and that does not fit its next link.
-fn complaint(from: Ingress, speaker: IpAddr, about: (End, End), is_udp: bool) -> Vec<u8> {
+/// Builds an ICMP "fragmentation needed" error from `speaker` about a packet between the ends in
+/// `about`.
+fn icmp_error(from: Ingress, speaker: IpAddr, about: (End, End), is_udp: bool) -> Vec<u8> {
     let quote = packet(Ingress::Switch, about.0, about.1, is_udp, ACK);
     let (sender, to) = macs(from);
     let why = DestUnreachableHeader::FragmentationNeeded { next_hop_mtu: 1300 };
@@ -298,24 +304,24 @@ fn complaint(from: Ingress, speaker: IpAddr, about: (End, End), is_udp: bool) ->
     bytes
 }
 
-/// Both ends of the packet that an ICMP error is about.
+/// Returns the source and destination of the packet quoted in an ICMP error.
 fn quoted(bytes: &[u8]) -> (End, End) {
     let Network::Ip(ip) = wire::parse(bytes).unwrap().network else { panic!("ARP") };
     let tuple = nat::quoted(bytes, &ip).unwrap().tuple;
     (tuple.source, tuple.destination)
 }
 
-/// A router that packets to `address` go through behind the switch.
+/// Returns a router between the switch and `address`, if there is one.
 fn router_before(address: IpAddr) -> Option<IpAddr> {
     match port_of(address) {
         Ingress::Node(PEER) => Some(ip("10.244.2.1")),
         Ingress::Node(_) => Some(ip("10.244.3.1")),
-        Ingress::Port(PortIx::HOST) if address == ip(WORLD) => Some(ip("192.0.2.254")),
+        Ingress::Port(PortIx::HOST) if address == ip(EXTERNAL) => Some(ip("192.0.2.254")),
         Ingress::Port(_) | Ingress::Switch => None,
     }
 }
 
-/// Whether other nodes believe this one packets from `address`.
+/// Whether peers accept `address` as a source address from this node.
 fn is_of_this_node(address: IpAddr) -> bool {
     address.to_string().starts_with("10.244.1.")
 }
@@ -350,11 +356,11 @@ fn egress_of(address: IpAddr) -> Egress {
     match port_of(address) {
         Ingress::Port(port) => Egress::Port(port),
         Ingress::Node(node) => Egress::Node(node),
-        Ingress::Switch => unreachable!("nobody lives there"),
+        Ingress::Switch => unreachable!("no address belongs to the switch's own ingress"),
     }
 }
 
-/// Whether the endpoint must see the switch's address.
+/// Whether the connection needs SNAT to the switch's address.
 fn masquerades(client: usize, endpoint: IpAddr) -> bool {
     let is_here = is_local(ENDPOINTS.iter().position(|name| ip(name) == endpoint).unwrap());
     match client {
@@ -368,7 +374,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn what_comes_out_is_what_the_model_allows(steps in steps()) {
+    fn output_matches_model(steps in steps()) {
         let mut model = Model::default();
         let mut generation = 1;
         let mut bench = Bench::with_tables(tables(generation, &model.services));
@@ -394,19 +400,19 @@ proptest! {
                     let bytes = packet(from, source, frontend, is_udp, flags);
                     let (reason, out) = bench.reason_for(from, &bytes);
                     let allowed = match model.flows.get(&key) {
-                        Some(flow) => May::Endpoints(vec![flow.endpoint]),
+                        Some(flow) => Allowed::Endpoints(vec![flow.endpoint]),
                         None => model.choice(client, to),
                     };
                     let endpoints = match allowed {
-                        May::Refused(expected) => {
+                        Allowed::Refused(expected) => {
                             prop_assert_eq!(reason, Some(expected));
                             prop_assert!(out.len() <= 1);
                             continue;
                         }
-                        May::Endpoints(endpoints) => endpoints,
+                        Allowed::Endpoints(endpoints) => endpoints,
                     };
                     if endpoints == [(ip(BALANCER), 80)] {
-                        // To the world, or back from where it came.
+                        // Forwarded externally, unless it came from the host port.
                         let lost = (client >= 2).then_some(Reason::NoSuchAddress);
                         prop_assert_eq!(reason, lost);
                         continue;
@@ -425,7 +431,7 @@ proptest! {
                             flow.note(is_udp, true, flags);
                         }
                         None => {
-                            // No other flow looks like this one to its endpoint.
+                            // The translated tuple must be unique.
                             let twin = model.flows.iter().find(|((.., udp), flow)| {
                                 *udp == is_udp && flow.endpoint == endpoint && flow.seen_as == seen_as
                             });
@@ -448,22 +454,22 @@ proptest! {
                     let Some(key) = model.pick(which) else { continue };
                     let flow = model.flows.get_mut(&key).unwrap();
                     let answers = flags & (SYN | RST) != 0;
-                    // Anything else would be of another connection.
+                    // Any other first reply would belong to a different connection.
                     let flags = if flow.requested && !flow.answered && !answers { SYN | ACK } else { flags };
                     let from = port_of(flow.endpoint.0);
                     let bytes = packet(from, flow.endpoint, flow.seen_as, key.2, flags);
                     let (reason, out) = bench.reason_for(from, &bytes);
-                    prop_assert_eq!(reason, None, "an answer is never refused");
+                    prop_assert_eq!(reason, None, "replies are never dropped");
                     let (egress, bytes) = &out[0];
                     prop_assert_eq!(*egress, egress_of(key.0.0));
                     prop_assert_eq!(ends(bytes), (key.1, key.0));
                     flow.note(key.2, false, flags);
                 }
-                Step::Complain { which, is_to_client, by_router } => {
+                Step::IcmpError { which, is_to_client, by_router } => {
                     let Some(key) = model.pick(which) else { continue };
                     let (client, frontend, is_udp) = key;
                     let flow = &model.flows[&key];
-                    // The packet as it left the switch, and as its sender wrote it.
+                    // The packet after and before translation.
                     let (left, written) = if is_to_client {
                         ((frontend, client), (flow.endpoint, flow.seen_as))
                     } else {
@@ -472,17 +478,17 @@ proptest! {
                     let router = router_before(left.1.0).filter(|_| by_router);
                     let speaker = router.unwrap_or(left.1.0);
                     let from = port_of(left.1.0);
-                    let (reason, out) = bench.reason_for(from, &complaint(from, speaker, left, is_udp));
+                    let (reason, out) = bench.reason_for(from, &icmp_error(from, speaker, left, is_udp));
                     prop_assert_eq!(reason, None);
                     let (egress, bytes) = &out[0];
                     prop_assert_eq!(*egress, egress_of(written.0.0));
                     let seen = look(bytes);
-                    // Nobody else on the side of a client whose place the switch takes is known behind it.
+                    // With SNAT, client-side router addresses are hidden from the endpoint too.
                     let is_masqueraded = is_to_client && flow.seen_as.0 != client.0;
                     let speaker = router.filter(|_| !is_masqueraded).unwrap_or(written.1.0);
                     prop_assert_eq!((seen.source, seen.destination), (speaker, written.0.0));
                     if let Egress::Node(_) = egress {
-                        prop_assert!(is_of_this_node(seen.source), "{} is believed of nobody here", seen.source);
+                        prop_assert!(is_of_this_node(seen.source), "source {} is not on this node", seen.source);
                     }
                     prop_assert_eq!(quoted(bytes), written);
                 }

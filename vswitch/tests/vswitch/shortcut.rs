@@ -1,10 +1,11 @@
-//! A flow's packets take a shortcut once nothing is left to decide about them, and nobody may ever notice.
+//! Differential test of the established-flow fast path against the full pipeline.
 //!
-//! Two switches get the same random frames, among random changes of Services, policies and ports. One is given tables
-//! of its own for every frame, which say the same but are others, so it has to decide about each. What comes out must be
-//! the same to the last byte, and so must everything that is counted, noted and told.
+//! Two switches receive the same random frames, interleaved with random changes to Services,
+//! policies and ports. One gets an equivalent but newly built `Tables` for every frame, which
+//! forces it through the full pipeline. Output bytes, counters, flow state and denial records must
+//! be identical.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,9 +29,9 @@ use vswitch::service::{
 use vswitch::tables::{Masquerade, PortEntry, PortKind, Tables};
 use vswitch::verdict::Egress;
 
-/// Who sends and is sent to, by the last part of the address. Pods of this node, one of another, the node itself, the
-/// world, and two Services.
-const PLACES: [[&str; 2]; 8] = [
+/// IPv4 and IPv6 addresses of three local pods, a remote pod, the node, an external host and two
+/// Services.
+const ADDRESSES: [[&str; 2]; 8] = [
     ["10.244.1.2", "fd00:10:244:1::2"],
     ["10.244.1.3", "fd00:10:244:1::3"],
     ["10.244.1.4", "fd00:10:244:1::4"],
@@ -47,37 +48,38 @@ const SYN: u8 = 2;
 const RST: u8 = 4;
 const ACK: u8 = 16;
 
-/// Everything that tables are made of.
+/// The inputs from which the tables are built.
 #[derive(Debug, Clone)]
-struct World {
-    /// Which of the first four places serve.
+struct Setup {
+    /// Endpoint state of the first four addresses; `None` if not an endpoint.
     endpoints: [Option<EndpointState>; 4],
     algorithm: Algorithm,
-    /// For what the first pod sends, and what the second is sent: whether only some ports are let through.
+    /// Isolation of the first pod's egress and the second pod's ingress. `Some(true)` allows only
+    /// some ports.
     isolated: [Option<bool>; 2],
     enforcement: Enforcement,
     established: Established,
-    /// Of the second pod.
+    /// MTU of the second pod.
     mtu: u16,
-    /// Whether the second pod has another interface.
+    /// Whether the second pod's interface was replaced (different MAC address).
     is_replaced: bool,
 }
 
 #[derive(Debug, Clone)]
 enum Step {
     Send(Packet),
-    /// One more packet the way of one before, or back.
-    GoOn {
+    /// Sends another packet of an earlier flow, in either direction.
+    Continue {
         which: prop::sample::Index,
         packet: Packet,
     },
-    Change(World),
+    Change(Setup),
     Wait(u64),
 }
 
-/// How packets of a flow travel in one direction.
+/// One direction of a flow.
 #[derive(Debug, Clone, Copy)]
-struct Way {
+struct FlowDirection {
     ingress: Ingress,
     source: (IpAddr, u16),
     destination: (IpAddr, u16),
@@ -90,33 +92,33 @@ struct Packet {
     to: usize,
     family: usize,
     port: u16,
-    /// Flags of TCP, or UDP.
+    /// TCP flags, or `None` for UDP.
     flags: Option<u8>,
     ttl: u8,
     payload_len: usize,
-    oddity: Oddity,
+    anomaly: Anomaly,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Oddity {
+enum Anomaly {
     None,
-    /// Behind the packet, as short frames have it.
+    /// Trailing Ethernet padding, as on short frames.
     Padded,
-    /// Three packets in one, whose checksum is open.
-    Super,
-    /// The same, and the meta data contradicts it.
-    FalseSuper,
-    /// From a MAC address that is not the sender's.
+    /// A GSO frame of three segments with a partial checksum.
+    ValidGso,
+    /// A GSO frame whose metadata contradicts its headers.
+    InvalidGso,
+    /// A spoofed source MAC address.
     ForeignMac,
-    /// To a group of interfaces.
+    /// A broadcast destination MAC address.
     ToGroup,
-    /// By the first pod's port, whosever the addresses are.
+    /// Arrives on the first pod's port regardless of the source address.
     ForeignPort,
-    /// With a wrong checksum in its IP header, or a wrong version.
+    /// A wrong IP version field.
     Damaged,
 }
 
-fn worlds() -> impl Strategy<Value = World> {
+fn setups() -> impl Strategy<Value = Setup> {
     use EndpointState::{Draining, Ready, Unavailable};
     let state = prop::sample::select(&[Ready, Ready, Draining, Unavailable][..]);
     let algorithm = prop::sample::select(
@@ -135,7 +137,7 @@ fn worlds() -> impl Strategy<Value = World> {
         prop::bool::weighted(0.2),
     )
         .prop_map(
-            |(endpoints, algorithm, isolated, enforcement, established, mtu, is_replaced)| World {
+            |(endpoints, algorithm, isolated, enforcement, established, mtu, is_replaced)| Setup {
                 endpoints,
                 algorithm,
                 isolated,
@@ -148,20 +150,20 @@ fn worlds() -> impl Strategy<Value = World> {
 }
 
 fn packets() -> impl Strategy<Value = Packet> {
-    use Oddity::*;
-    const ODDITIES: &[Oddity] =
-        &[Padded, Super, Super, FalseSuper, ForeignMac, ToGroup, ForeignPort, Damaged];
-    let oddity = prop_oneof![6 => Just(None), 1 => prop::sample::select(ODDITIES)];
+    use Anomaly::*;
+    const ANOMALIES: &[Anomaly] =
+        &[Padded, ValidGso, ValidGso, InvalidGso, ForeignMac, ToGroup, ForeignPort, Damaged];
+    let anomaly = prop_oneof![6 => Just(None), 1 => prop::sample::select(ANOMALIES)];
     let flags = prop::sample::select(&[SYN, ACK, ACK, ACK, ACK, ACK, FIN | ACK, RST][..]);
     (
-        (0..SENDERS, 0..PLACES.len(), 0..2_usize),
+        (0..SENDERS, 0..ADDRESSES.len(), 0..2_usize),
         40_000..40_002_u16,
         prop::option::weighted(0.6, flags),
         prop::sample::select(&[64_u8, 64, 64, 64, 2, 1][..]),
         prop::sample::select(&[1_usize, 1, 1, 700, 1500][..]),
-        oddity,
+        anomaly,
     )
-        .prop_map(|((from, to, family), port, flags, ttl, payload_len, oddity)| Packet {
+        .prop_map(|((from, to, family), port, flags, ttl, payload_len, anomaly)| Packet {
             from,
             to,
             family,
@@ -169,36 +171,36 @@ fn packets() -> impl Strategy<Value = Packet> {
             flags,
             ttl,
             payload_len,
-            oddity,
+            anomaly,
         })
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
-        // The same few flows again and again.
+        // The small address and port space makes flows repeat.
         12 => packets().prop_map(Step::Send),
         16 => (any::<prop::sample::Index>(), packets())
-            .prop_map(|(which, packet)| Step::GoOn { which, packet }),
-        2 => worlds().prop_map(Step::Change),
+            .prop_map(|(which, packet)| Step::Continue { which, packet }),
+        2 => setups().prop_map(Step::Change),
         1 => prop::sample::select(&[1_u64, 20, 40, 150][..]).prop_map(Step::Wait),
     ];
     prop::collection::vec(step, 1..120)
 }
 
-impl World {
+impl Setup {
     fn services(&self, generation: u64) -> ServiceTable {
         let ranges = ["10.96.0.0/16", "fd00:10:96::/112"].map(|range| range.parse().unwrap());
         let mut table = ServiceTableBuilder::new(ranges.into());
         for (number, place) in [(0_usize, 6), (1, 7)] {
             for family in [0, 1] {
                 let endpoints = self.endpoints.iter().enumerate().filter_map(|(ix, state)| {
-                    let address = ip(PLACES[ix][family]);
+                    let address = ip(ADDRESSES[ix][family]);
                     let state = (*state)?;
                     Some(Endpoint { address, port: 80, is_local: ix < 3, is_near: true, state })
                 });
                 let endpoints: Vec<_> = endpoints.collect();
                 for protocol in [Protocol::Tcp, Protocol::Udp] {
-                    let address = ip(PLACES[place][family]);
+                    let address = ip(ADDRESSES[place][family]);
                     let service = ServicePort {
                         name: format!("test/{number}:{protocol}"),
                         family: if family == 0 { Family::V4 } else { Family::V6 },
@@ -217,7 +219,7 @@ impl World {
         table.build(generation)
     }
 
-    /// The pods' rules, and the names that count.
+    /// Returns a pod's rule set and the rule name that holds its counters.
     fn rules(&self, direction: Direction, only_some: bool) -> (Arc<RuleSet>, Arc<RuleName>) {
         let policy = PolicyName::new(Tier::Namespace, "test/policy");
         let name = RuleName::new(Arc::clone(&policy), direction, 0);
@@ -234,41 +236,41 @@ impl World {
     }
 }
 
-/// A switch with all that it is given.
+/// A switch and its inputs.
 struct Node {
     bench: Bench,
-    world: World,
+    setup: Setup,
     services: Arc<ServiceTable>,
     policies: Arc<vswitch::policy::PolicyTable>,
-    /// What counts, of all worlds.
+    /// Rule counters from every configuration applied so far.
     names: Vec<Arc<RuleName>>,
-    /// Whether it gets tables of its own for every frame.
-    forgets: bool,
+    /// Whether tables are rebuilt for every frame, which defeats the fast path.
+    rebuilds_tables: bool,
 }
 
 impl Node {
-    fn new(world: &World, forgets: bool) -> Self {
+    fn new(setup: &Setup, rebuilds_tables: bool) -> Self {
         let mut node = Self {
             bench: Bench::new(),
-            world: world.clone(),
-            services: Arc::new(world.services(0)),
+            setup: setup.clone(),
+            services: Arc::new(setup.services(0)),
             policies: Arc::new(PolicyTableBuilder::new(Enforcement::Off).build(0)),
             names: Vec::new(),
-            forgets,
+            rebuilds_tables,
         };
-        node.change(world, 1);
+        node.change(setup, 1);
         node
     }
 
-    fn change(&mut self, world: &World, generation: u64) {
-        self.world = world.clone();
-        self.services = Arc::new(world.services(generation));
+    fn change(&mut self, setup: &Setup, generation: u64) {
+        self.setup = setup.clone();
+        self.services = Arc::new(setup.services(generation));
         let selectors: Arc<BitSet> = Arc::new([SelectorIx(1)].into_iter().collect());
-        let mut table = PolicyTableBuilder::new(world.enforcement);
-        for (ix, addresses) in PLACES.iter().enumerate().take(4) {
+        let mut table = PolicyTableBuilder::new(setup.enforcement);
+        for (ix, addresses) in ADDRESSES.iter().enumerate().take(4) {
             let mut rules = |of: usize, direction| {
-                let only_some = world.isolated[of].filter(|_| ix == of)?;
-                let (rules, name) = world.rules(direction, only_some);
+                let only_some = setup.isolated[of].filter(|_| ix == of)?;
+                let (rules, name) = setup.rules(direction, only_some);
                 self.names.push(name);
                 Some(rules)
             };
@@ -290,21 +292,21 @@ impl Node {
     fn tables(&self) -> Tables {
         let mut builder = tables_builder();
         builder.port(PortIx::HOST, host_port());
-        let mac = if self.world.is_replaced { MAC_SMALL } else { MAC_B };
-        let addresses = PLACES[1].map(ip).into();
+        let mac = if self.setup.is_replaced { MAC_SMALL } else { MAC_B };
+        let addresses = ADDRESSES[1].map(ip).into();
         let kind = PortKind::Pod;
-        builder.port(POD_B, PortEntry { kind, mac, mtu: self.world.mtu, addresses });
+        builder.port(POD_B, PortEntry { kind, mac, mtu: self.setup.mtu, addresses });
         builder.services(Arc::clone(&self.services));
         builder.masquerade(Masquerade {
             v4: Some([10, 244, 1, 0].into()),
             v6: Some("fd00:10:244:1::".parse().unwrap()),
         });
-        builder.policies(Arc::clone(&self.policies), self.world.established);
+        builder.policies(Arc::clone(&self.policies), self.setup.established);
         builder.build()
     }
 
     fn send(&mut self, ingress: Ingress, bytes: &[u8], meta: Option<(Gso, Checksum)>) -> Out {
-        if self.forgets {
+        if self.rebuilds_tables {
             self.bench.tables = self.tables();
         }
         let mut frame = self.bench.frame(ingress, bytes);
@@ -315,7 +317,7 @@ impl Node {
         self.bench.recycle(out)
     }
 
-    /// All that anybody can see.
+    /// Returns all externally observable state.
     fn state(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let flows = self.bench.switch.flows();
         let views: Vec<FlowView> = flows.view(self.bench.now, usize::MAX, |_| true);
@@ -332,7 +334,7 @@ impl Node {
 }
 
 fn ingress_of(address: &str) -> Ingress {
-    match PLACES.iter().position(|place| place.contains(&address)) {
+    match ADDRESSES.iter().position(|place| place.contains(&address)) {
         Some(0) => Ingress::Port(POD_A),
         Some(1) => Ingress::Port(POD_B),
         Some(2) => Ingress::Port(POD_SMALL),
@@ -341,20 +343,20 @@ fn ingress_of(address: &str) -> Ingress {
     }
 }
 
-/// The frame of a packet, and what a TAP says of it.
-fn frame_of(packet: &Packet, way: &Way) -> (Vec<u8>, Option<(Gso, Checksum)>) {
-    let (source, destination) = (way.source, way.destination);
-    let (mut from, mut to) = match way.ingress {
+/// Builds a packet's frame and the offload metadata that a TAP device would attach.
+fn frame_of(packet: &Packet, path: &FlowDirection) -> (Vec<u8>, Option<(Gso, Checksum)>) {
+    let (source, destination) = (path.source, path.destination);
+    let (mut from, mut to) = match path.ingress {
         Ingress::Port(POD_A) => (MAC_A, Mac::ROUTER),
         Ingress::Port(POD_B) => (MAC_B, Mac::ROUTER),
         Ingress::Port(POD_SMALL) => (MAC_SMALL, Mac::ROUTER),
         Ingress::Port(_) | Ingress::Switch => (Mac::HOST, Mac::ROUTER),
         Ingress::Node(_) => (PEER_VTEP, VTEP),
     };
-    if packet.oddity == Oddity::ForeignMac {
+    if packet.anomaly == Anomaly::ForeignMac {
         from = Mac([2; 6]);
     }
-    if packet.oddity == Oddity::ToGroup {
+    if packet.anomaly == Anomaly::ToGroup {
         to = Mac::BROADCAST;
     }
     let (a, b) = (source.0.to_string(), destination.0.to_string());
@@ -379,19 +381,19 @@ fn frame_of(packet: &Packet, way: &Way) -> (Vec<u8>, Option<(Gso, Checksum)>) {
     };
     let size = u16::try_from(packet.payload_len.div_ceil(3)).unwrap();
     let gso = |kind| Some((Gso { kind, size, segments: 3 }, Checksum::Partial { start, offset }));
-    match packet.oddity {
-        Oddity::Padded => bytes.extend([0; 9]),
-        Oddity::Damaged => bytes[14] ^= 0x10,
-        Oddity::Super => return (bytes, gso(kind)),
-        Oddity::FalseSuper if kind == GsoKind::Udp => return (bytes, gso(GsoKind::Tcp4)),
-        Oddity::FalseSuper => return (bytes, gso(GsoKind::Udp)),
-        Oddity::None | Oddity::ForeignMac | Oddity::ToGroup | Oddity::ForeignPort => {}
+    match packet.anomaly {
+        Anomaly::Padded => bytes.extend([0; 9]),
+        Anomaly::Damaged => bytes[14] ^= 0x10,
+        Anomaly::ValidGso => return (bytes, gso(kind)),
+        Anomaly::InvalidGso if kind == GsoKind::Udp => return (bytes, gso(GsoKind::Tcp4)),
+        Anomaly::InvalidGso => return (bytes, gso(GsoKind::Udp)),
+        Anomaly::None | Anomaly::ForeignMac | Anomaly::ToGroup | Anomaly::ForeignPort => {}
     }
     (bytes, None)
 }
 
-impl Way {
-    /// That of an answer to a packet that came out.
+impl FlowDirection {
+    /// Returns the direction of a reply to a forwarded packet.
     fn back(egress: Egress, bytes: &[u8]) -> Option<Self> {
         let packet = look(bytes);
         let (source_port, destination_port, is_tcp) = match packet.transport? {
@@ -415,16 +417,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
-    fn nobody_can_tell_who_took_it(world in worlds(), steps in steps()) {
-        let mut nodes = [false, true].map(|forgets| Node::new(&world, forgets));
+    fn fast_path_matches_full_pipeline(setup in setups(), steps in steps()) {
+        let mut nodes = [false, true].map(|rebuilds_tables| Node::new(&setup, rebuilds_tables));
         let mut generation = 1;
-        // Who can answer whom, and by what.
-        let mut seen: Vec<Way> = Vec::new();
+        // Flow directions that later steps can continue.
+        let mut seen: Vec<FlowDirection> = Vec::new();
         for step in steps {
-            let (way, packet) = match step {
-                Step::Change(world) => {
+            let (path, packet) = match step {
+                Step::Change(setup) => {
                     generation += 1;
-                    nodes.iter_mut().for_each(|node| node.change(&world, generation));
+                    nodes.iter_mut().for_each(|node| node.change(&setup, generation));
                     continue;
                 }
                 Step::Wait(secs) => {
@@ -436,32 +438,32 @@ proptest! {
                 }
                 Step::Send(packet) => {
                     let [source, destination] =
-                        [packet.from, packet.to].map(|place| PLACES[place][packet.family]);
-                    let is_foreign = packet.oddity == Oddity::ForeignPort;
+                        [packet.from, packet.to].map(|place| ADDRESSES[place][packet.family]);
+                    let is_foreign = packet.anomaly == Anomaly::ForeignPort;
                     let ingress =
                         if is_foreign { Ingress::Port(POD_A) } else { ingress_of(source) };
                     let (source, destination) = ((ip(source), packet.port), (ip(destination), 80));
-                    (Way { ingress, source, destination, is_tcp: packet.flags.is_some() }, packet)
+                    (FlowDirection { ingress, source, destination, is_tcp: packet.flags.is_some() }, packet)
                 }
-                Step::GoOn { which, packet } => {
+                Step::Continue { which, packet } => {
                     if seen.is_empty() {
                         continue;
                     }
-                    let way = seen[which.index(seen.len())];
-                    (way, Packet { flags: way.is_tcp.then(|| packet.flags.unwrap_or(ACK)), ..packet })
+                    let path = seen[which.index(seen.len())];
+                    (path, Packet { flags: path.is_tcp.then(|| packet.flags.unwrap_or(ACK)), ..packet })
                 }
             };
-            let (ingress, (bytes, meta)) = (way.ingress, frame_of(&packet, &way));
+            let (ingress, (bytes, meta)) = (path.ingress, frame_of(&packet, &path));
             let [short, long] = nodes.each_mut().map(|node| node.send(ingress, &bytes, meta));
             prop_assert_eq!(&short, &long);
             let [short_state, long_state] = nodes.each_ref().map(Node::state);
             prop_assert_eq!(short_state, long_state);
             if !short.is_empty() {
-                seen.push(way);
+                seen.push(path);
             }
-            // Of super-frames the checksum is open.
+            // Skip GSO frames: their checksums are partial.
             let whole = short.iter().filter(|_| meta.is_none());
-            seen.extend(whole.filter_map(|(egress, bytes)| Way::back(*egress, bytes)));
+            seen.extend(whole.filter_map(|(egress, bytes)| FlowDirection::back(*egress, bytes)));
         }
     }
 }

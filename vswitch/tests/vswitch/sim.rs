@@ -1,6 +1,6 @@
-//! Real TCP/IP stacks talk through the switch, on one node and over a bad network between two.
+//! End-to-end tests with real TCP/IP stacks, on one switch and across a lossy two-node network.
 
-#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use vswitch::tables::{Node, Peer, PortEntry, PortKind, TablesBuilder};
 
 const STEP: Duration = Duration::from_millis(10);
 
-/// Pod `pod` of node `node`, with both families.
+/// Returns the dual-stack configuration of pod `pod` on node `node`.
 fn pod(node: u8, pod: u8, offload: bool) -> HostConfig {
     HostConfig {
         mac: Mac([0x0a, 0x58, 10, 244, node, pod]),
@@ -85,7 +85,7 @@ fn pods_on_one_node_ping_each_other_and_the_router() {
     let targets = [v4(1, 3), v6(1, 3), ip("169.254.1.1"), ip("fe80::1")];
     for (sequence, target) in (0..).zip(targets) {
         sim.host(A).ping(target, sequence);
-        // smoltcp asks for one neighbor a second.
+        // smoltcp sends at most one neighbor request per second.
         for _ in 0..300 {
             sim.run(clock.now());
             clock.advance(STEP);
@@ -125,7 +125,7 @@ fn the_node_and_its_pods_reach_each_other() {
         }
         assert_eq!(sim.host(from).take_echo_replies(), [(target, 1)], "{target}");
     }
-    // And outside of the cluster there is nobody to answer, but the host gets the packet.
+    // Nothing replies from outside the cluster, but the host port receives the packet.
     let before = sim.port_totals(PortIx::HOST).delivered;
     sim.host(A).ping(ip("198.51.100.7"), 2);
     sim.run(clock.now());
@@ -134,7 +134,7 @@ fn the_node_and_its_pods_reach_each_other() {
 }
 
 #[test]
-fn nobody_answers_for_an_address_that_nobody_has() {
+fn unassigned_address_is_unreachable() {
     let mut clock = Clock::new();
     let mut sim = node_sim(1, false, &clock);
     sim.host(A).ping(v6(1, 99), 1);
@@ -217,7 +217,7 @@ impl Transfer {
 }
 
 #[test]
-fn tcp_runs_through_one_switch_with_and_without_super_frames() {
+fn tcp_works_with_and_without_gso() {
     for (offload, target) in
         [(false, v4(1, 3)), (false, v6(1, 3)), (true, v4(1, 3)), (true, v6(1, 3))]
     {
@@ -240,7 +240,7 @@ fn tcp_runs_through_one_switch_with_and_without_super_frames() {
         let totals = sim.totals();
         assert_eq!(totals.queued(), 0);
         assert_eq!(totals.dropped_total(), 0);
-        assert!(totals.delivered > 700, "counted in packets, also super-frames: {totals:?}");
+        assert!(totals.delivered > 700, "GSO frames count as multiple packets: {totals:?}");
         assert_eq!(
             sim.port_totals(A).received_bytes + sim.port_totals(B).received_bytes,
             totals.received_bytes
@@ -248,7 +248,7 @@ fn tcp_runs_through_one_switch_with_and_without_super_frames() {
     }
 }
 
-/// Two nodes with a network between them that carries inner frames as they are.
+/// Two nodes joined by a network that carries inner frames without encapsulation.
 struct Pair {
     clock: Clock,
     nodes: [SwitchSim; 2],
@@ -265,7 +265,7 @@ impl Pair {
         Self { clock, nodes, net, trace: Vec::new() }
     }
 
-    /// Lets everything happen until `time` has passed.
+    /// Advances the simulation by `time`.
     fn run_for(&mut self, time: Duration) {
         let end = self.clock.elapsed() + time;
         while self.clock.elapsed() < end {
@@ -332,7 +332,7 @@ fn tcp_survives_loss_reorder_and_duplication() {
 }
 
 #[test]
-fn one_seed_gives_one_trace() {
+fn same_seed_gives_same_trace() {
     let trace = |seed| transfer_over(seed, v4(2, 2), false).trace;
     let first = trace(5);
     assert!(first.len() > 100);
@@ -341,7 +341,7 @@ fn one_seed_gives_one_trace() {
 }
 
 #[test]
-fn a_partition_stops_pods_and_healing_brings_them_back() {
+fn traffic_resumes_after_partition_heals() {
     let mut pair = Pair::new(1, Faults::NONE, false);
     let ping = |pair: &mut Pair, sequence| {
         pair.nodes[0].host(A).ping(v4(2, 3), sequence);
@@ -357,7 +357,7 @@ fn a_partition_stops_pods_and_healing_brings_them_back() {
 }
 
 #[test]
-fn a_smaller_path_is_told_to_the_sender() {
+fn smaller_mtu_is_reported_to_sender() {
     let clock = Clock::new();
     let mut sim = node_sim(1, false, &clock);
     let mut tables =
