@@ -1,7 +1,7 @@
-//! The tunnel allocates nothing once it is warm.
+//! Test that the tunnel does not allocate after warm-up.
 
-#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
-#![allow(unsafe_code, reason = "a global allocator is an unsafe trait, and only one can count")]
+#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
+#![allow(unsafe_code, reason = "counting allocations needs an unsafe `GlobalAlloc` impl")]
 
 mod common;
 
@@ -26,22 +26,22 @@ fn count() {
     ALLOCATIONS.with(|allocations| allocations.set(allocations.get() + 1));
 }
 
-// SAFETY: every call is passed on to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: the caller's promises are the same as ours.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are the same as ours.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count();
-        // SAFETY: the caller's promises are the same as ours.
+        // SAFETY: the caller upholds the same contract that `System` requires.
         unsafe { System.realloc(pointer, layout, size) }
     }
 }
@@ -72,12 +72,12 @@ fn ten_thousand_frames_allocate_nothing() {
         .into_iter()
         .map(|(flow, payload, size)| (flow.node, frame_of(flow, 1, payload, size)))
         .collect();
-    // As many as a pool that serves the largest of these rounds.
+    // Sized like the pool, which covers the largest round.
     let mut batch = Batch::with_capacity(4096);
     let mut sent = 0;
     let mut before = 0;
     while sent < 10_000 + frames.len() {
-        // The first round makes the pool's buffers.
+        // The first round allocates the pool's buffers.
         if sent == frames.len() {
             before = allocations();
         }
@@ -91,7 +91,7 @@ fn ten_thousand_frames_allocate_nothing() {
     assert_eq!(totals.received, packets * (sent / frames.len()) as u64);
 }
 
-/// Sends all frames, receives what comes of them, and returns how many they were.
+/// Encapsulates and decapsulates all frames, and returns how many were sent.
 fn carry(bench: &mut Bench, frames: &[(u16, Frame)], batch: &mut Batch) -> usize {
     let Bench { tables, pool, counters, encapsulator, decapsulator, .. } = bench;
     let counters = counters.worker(0);

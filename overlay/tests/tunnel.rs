@@ -1,11 +1,11 @@
-//! Two nodes, each a switch with a tunnel, joined by a veth pair: the real kernel's TCP between their pods,
-//! and what the underlay may do to the tunnel.
+//! Kernel tests of the tunnel between two nodes joined by a veth pair: pod traffic and underlay
+//! failures.
 #![allow(
     unreachable_pub,
     dead_code,
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "a test that speaks to the kernel, and shares its means with others"
+    reason = "kernel tests with shared helpers"
 )]
 
 #[macro_use]
@@ -57,7 +57,7 @@ impl TestNode {
     fn start(net: Net, number: u8, is_v4: bool, capabilities: Option<Capabilities>) -> Self {
         let underlay = underlay(number, is_v4);
         let pod = Pod::new(number, 2, pod_mtu(is_v4));
-        // The fewest buffers that can be configured must do.
+        // The minimum configurable buffer count must be enough.
         let config = Config { buffers: 128, ..Config::default() };
         let other = 3 - number;
         let peers = [(other, self::underlay(other, is_v4), pod_mtu(is_v4))];
@@ -89,7 +89,7 @@ impl TestNode {
         self.status.fallbacks().iter().map(|worker| worker.count()).sum()
     }
 
-    /// Sends a datagram of the pod to the other node's pod.
+    /// Sends a datagram from this node's pod to the other node's pod.
     fn send_datagram(&self, other: &Self, len: usize) {
         let socket = self.pod.net.run(|| UdpSocket::bind((self.pod.v4(), 0))).unwrap();
         socket.send_to(&vec![1; len], (other.pod.v4(), 9)).unwrap();
@@ -110,7 +110,7 @@ fn underlay(number: u8, is_v4: bool) -> IpAddr {
     ip(&if is_v4 { format!("192.0.2.{number}") } else { format!("fd00:77::{number}") })
 }
 
-/// Two namespaces that reach each other over both protocols.
+/// Creates two namespaces connected over IPv4 and IPv6.
 fn underlays() -> [Net; 2] {
     let nets = [Net::new(), Net::new()];
     nets[0].join("eth0", &nets[1], "eth0", UNDERLAY_MTU);
@@ -137,7 +137,7 @@ fn carry_tcp_and_udp(nodes: [TestNode; 2]) {
     }
     for node in &nodes {
         let totals = assert_clean(&node.engine);
-        // Four streams' data, or their acknowledgments, and each packet counted as on a wire.
+        // Each node receives four bulk streams, and segments are counted individually.
         assert!(totals.received_bytes > 4 * BULK as u64, "{totals:?}");
         assert!(totals.received > 4 * BULK as u64 / 1450, "{totals:?}");
         assert_eq!(node.status.take_offence(), None);
@@ -169,7 +169,7 @@ fn two_nodes_carry_tcp_and_udp_over_ipv6() {
 }
 
 #[test]
-fn without_offloads_it_is_the_same() {
+fn two_nodes_carry_tcp_and_udp_without_offloads() {
     require_kernel();
     let capabilities = Net::new().run(|| udp::probe(ip("127.0.0.1"))).unwrap();
     let without = Capabilities { send_offload: Err("switched off".into()), ..capabilities };
@@ -184,7 +184,7 @@ fn open(net: &Net, underlay: IpAddr) -> Result<Tunnel, TunnelError> {
 }
 
 #[test]
-fn a_port_that_is_taken_is_explained() {
+fn port_in_use_is_a_bind_error() {
     require_kernel();
     let [net, _other] = underlays();
     let address = underlay(1, true);
@@ -196,7 +196,7 @@ fn a_port_that_is_taken_is_explained() {
 }
 
 #[test]
-fn a_port_that_a_vxlan_device_has_is_explained() {
+fn port_conflict_error_mentions_vxlan_devices() {
     require_kernel();
     let [net, _other] = underlays();
     let address = underlay(1, true);
@@ -214,7 +214,7 @@ fn a_port_that_a_vxlan_device_has_is_explained() {
 }
 
 #[test]
-fn an_address_that_is_not_there_is_explained() {
+fn missing_underlay_address_is_reported() {
     require_kernel();
     for address in ["192.0.2.77", "fd00:77::77"] {
         let refused = open(&Net::new(), ip(address)).unwrap_err();
@@ -224,7 +224,7 @@ fn an_address_that_is_not_there_is_explained() {
 }
 
 #[test]
-fn what_the_underlay_refuses_is_counted() {
+fn underlay_send_errors_are_counted() {
     require_kernel();
     let [first, second] = nodes(true, None);
     transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 100_000);
@@ -234,7 +234,7 @@ fn what_the_underlay_refuses_is_counted() {
     eventually("the packet is counted", || first.dropped(Reason::UnderlayError) == 1);
     first.net.set_up("eth0", true);
     transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 100_000);
-    // A shorter underlay than was declared: EMSGSIZE.
+    // An underlay MTU below the configured one: EMSGSIZE.
     let index = first.net.index("eth0");
     first.net.netlink().set_mtu(index, 1400).unwrap();
     let before = first.dropped(Reason::UnderlayError);
@@ -257,7 +257,7 @@ fn what_the_underlay_refuses_is_counted() {
 }
 
 #[test]
-fn what_a_firewall_drops_is_counted() {
+fn firewall_drops_are_counted() {
     require_kernel();
     require_programs(&[("nft", "nftables")]);
     let [first, second] = nodes(true, None);
@@ -282,7 +282,7 @@ fn nft(net: &Net, rules: &str) {
 }
 
 #[test]
-fn a_node_that_does_not_listen_ends_nothing() {
+fn closed_peer_port_does_not_break_the_tunnel() {
     require_kernel();
     let [first, second] = nodes(true, None);
     second.engine.set_tunnel(None).unwrap();
@@ -301,7 +301,7 @@ fn a_node_that_does_not_listen_ends_nothing() {
 }
 
 #[test]
-fn only_what_is_too_long_is_refused() {
+fn only_oversized_datagrams_are_rejected() {
     require_kernel();
     let nets = underlays();
     for is_v4 in [true, false] {
@@ -327,18 +327,18 @@ fn only_what_is_too_long_is_refused() {
             assert_eq!(sent, Sent { taken: 41, bytes, ..Sent::default() });
             assert_eq!(receive(&mut receiver, 41), [&[fits; 40][..], &[9]].concat());
 
-            // Nothing is fragmented, and the short one is none of those that are too long.
+            // Oversized segments are not fragmented, and the short last segment is still sent.
             let sent = send(fits + 1, 40 * (fits + 1) + 9);
             assert_eq!(sent, Sent { taken: 1, bytes: 9, too_long: 40, ..Sent::default() });
             assert_eq!(receive(&mut receiver, 1), [9]);
             let sent = send(fits + 1, fits + 1);
             assert_eq!(sent, Sent { too_long: 1, ..Sent::default() });
-            assert_eq!(offload.fallbacks().count(), 0, "this says nothing about offloads");
+            assert_eq!(offload.fallbacks().count(), 0, "EMSGSIZE must not disable offloads");
         }
     }
 }
 
-/// The lengths of the next datagrams.
+/// Receives `datagrams` datagrams and returns their lengths.
 fn receive(socket: &mut ReceiveSocket, datagrams: usize) -> Vec<usize> {
     let mut lens = Vec::new();
     eventually("the datagrams come", || {
@@ -354,7 +354,7 @@ fn receive(socket: &mut ReceiveSocket, datagrams: usize) -> Vec<usize> {
 fn many_small_datagrams_at_once_are_accounted_for() {
     require_kernel();
     let [first, second] = nodes(true, None);
-    // As a member: every datagram is of another flow, to a port where nobody listens, or it is garbage.
+    // Send from a member's address. Each datagram is garbage or a separate flow to a closed port.
     let to = SocketAddr::new(second.underlay, vxlan::PORT);
     let capabilities = first.status.capabilities().clone();
     let segments_max = capabilities.segments_max;
@@ -369,16 +369,16 @@ fn many_small_datagrams_at_once_are_accounted_for() {
     let garbage = vec![0xff; 3 * segments_max];
     for _ in 0..50 {
         for _ in 0..4 {
-            // One after which a batch takes another, which is as long as can be.
+            // A send that leaves room in the batch, followed by one of maximum size.
             expected += send(len, &some);
             expected += send(len, &many);
             expected += send(3, &garbage);
         }
-        // They are fewer than would fit into the smallest receive buffer.
-        eventually("all came", || second.engine.counters().sum().received >= expected);
+        // One round fits in the smallest receive buffer.
+        eventually("all datagrams arrive", || second.engine.counters().sum().received >= expected);
     }
     eventually("all is accounted for", || second.engine.counters().sum().queued() == 0);
-    // Each datagram was a frame of its own, and the buffers were enough.
+    // The pool was large enough even though no datagrams were coalesced.
     assert_eq!(second.dropped(Reason::PoolEmpty), 0);
     assert!(second.dropped(Reason::VxlanTruncated) >= 200 * segments_max as u64);
     transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 1_000_000);

@@ -1,6 +1,6 @@
-//! A node that sends to others, and one that hears from them; and flows between their pods.
+//! Shared fixture: an encapsulator, a decapsulator, and flows between pods.
 
-#![allow(dead_code, unreachable_pub, reason = "each test uses a part")]
+#![allow(dead_code, unreachable_pub, reason = "each test uses a subset")]
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use vswitch::port::{Context, NodeIx};
 use vswitch::tables::{Node, Peer, Tables, TablesBuilder};
 use vswitch::wire::{self, Fragment, Network, Transport, checksum};
 
-/// Other nodes.
+/// Number of peers.
 pub const NODES: u16 = 3;
 
-/// Source sockets.
+/// Number of source sockets.
 const SOCKETS: usize = 4;
 
-/// Longest packet between pods.
+/// Pod MTU.
 const MTU: u16 = 1450;
 
 pub fn underlay(node: u16) -> SocketAddr {
@@ -32,7 +32,7 @@ pub fn underlay(node: u16) -> SocketAddr {
     SocketAddr::from(([192, 0, 2, last], vxlan::PORT))
 }
 
-/// What pods of two nodes have between them.
+/// A flow between pods on two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Flow {
     /// The other node.
@@ -48,7 +48,7 @@ pub enum Kind {
     Tcp,
     Udp,
     Icmp,
-    /// UDP in fragments, of which one is the flow's only packet.
+    /// A non-first UDP fragment.
     Fragment,
 }
 
@@ -65,7 +65,7 @@ impl Flow {
                 let at = ip.transport_offset + 4;
                 (Kind::Icmp, u16::from_be_bytes([packet[at], packet[at + 1]]))
             }
-            Transport::Sctp { .. } | Transport::Other => panic!("no flow of ours"),
+            Transport::Sctp { .. } | Transport::Other => panic!("unexpected transport protocol"),
         };
         Self { node, is_v4, kind, number }
     }
@@ -78,9 +78,9 @@ fn last_of(address: IpAddr) -> u16 {
     }
 }
 
-/// A frame of `flow`; with `size`, a super-frame of packets that carry so much each.
+/// Builds a frame of `flow`. With `size`, it is a GSO frame with that segment size.
 pub fn frame_of(flow: Flow, sequence: u32, payload: usize, size: Option<u16>) -> Frame {
-    // Fragments have no ports, so what tells their flows apart are addresses.
+    // Fragments have no ports, so their flows differ by address.
     let [high, low] = if flow.kind == Kind::Fragment { flow.number.to_be_bytes() } else { [1, 2] };
     let link = PacketBuilder::ethernet2([2, 0, 0, 0, 0, 2], [2, 0, 0, 0, 0, 1]);
     let builder = if flow.is_v4 {
@@ -111,7 +111,7 @@ pub fn frame_of(flow: Flow, sequence: u32, payload: usize, size: Option<u16>) ->
         }
         Kind::Fragment if flow.is_v4 => {
             builder.write(&mut packet, IpNumber::UDP, &bytes).unwrap();
-            // Not the first: 8 bytes are before it.
+            // A non-first fragment at offset 8.
             packet[20..22].copy_from_slice(&[0, 1]);
             checksum::set_ipv4_header(&mut packet[14..34]);
         }
@@ -123,19 +123,19 @@ pub fn frame_of(flow: Flow, sequence: u32, payload: usize, size: Option<u16>) ->
     let mut frame = Frame::new();
     assert!(frame.append(&packet));
     if let Some(size) = size.filter(|size| usize::from(*size) < payload) {
-        make_super_frame(&mut frame, flow, payload, size);
+        make_gso_frame(&mut frame, flow, payload, size);
     }
     frame
 }
 
-fn make_super_frame(frame: &mut Frame, flow: Flow, payload: usize, size: u16) {
+fn make_gso_frame(frame: &mut Frame, flow: Flow, payload: usize, size: u16) {
     let Network::Ip(ip) = wire::parse(frame.data()).unwrap().network else { panic!("not IP") };
     let segments = u16::try_from(payload.div_ceil(size.into())).unwrap();
     let kind = match (flow.kind, flow.is_v4) {
         (Kind::Tcp, true) => GsoKind::Tcp4,
         (Kind::Tcp, false) => GsoKind::Tcp6,
         (Kind::Udp, _) => GsoKind::Udp,
-        (Kind::Icmp | Kind::Fragment, _) => panic!("cannot be cut"),
+        (Kind::Icmp | Kind::Fragment, _) => panic!("cannot be segmented"),
     };
     let offset = checksum::checksum_offset(ip.transport).unwrap();
     let len = frame.len() - ip.transport_offset;
@@ -156,8 +156,8 @@ pub struct Sent {
     pub bytes: Vec<u8>,
 }
 
-/// One node's encapsulator, and the decapsulator of a node that hears the others. What the first sends to
-/// a node, the second hears from it.
+/// An encapsulator looped back to a decapsulator: datagrams sent to a peer are received as if from
+/// that peer.
 pub struct Bench {
     pub tables: Tables,
     pub pool: Pool,
@@ -214,8 +214,8 @@ impl Bench {
         self.encapsulator.flush(&mut |transmit| keep(sent, transmit));
     }
 
-    /// Hands over what was sent, as a kernel does that merges up to `merged_max` datagrams of one send, and
-    /// returns the frames.
+    /// Decapsulates everything sent so far, coalescing up to `merged_max` datagrams of each send as
+    /// kernel GRO would, and returns the frames.
     pub fn receive(&mut self, merged_max: usize) -> Batch {
         let counters = self.counters.worker(0);
         let mut context =

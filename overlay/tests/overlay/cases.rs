@@ -1,8 +1,8 @@
-//! Everything that can happen to a cluster, each with some seeds.
+//! Every simulated failure scenario, each run with a few seeds.
 //!
-//! `cargo run --release --example gossip_sweep` runs the same with many more, and replays what fails here.
+//! `cargo run --release --example gossip_sweep` runs many more seeds and replays failures.
 
-#![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::thread;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use overlay::gossip::sim::cases::{self, CASES};
 use overlay::gossip::sim::sweep::sweep;
 use overlay::gossip::sim::trial;
 
-/// How many seeds each case is run with; `WEFT_SIM_FACTOR` times as many if that is set.
+/// Number of seeds per case, multiplied by `WEFT_SIM_FACTOR` if set.
 const SEEDS: u64 = 12;
 
 #[test]
-fn all_promises_are_kept_in_every_case() {
+fn invariants_hold_in_every_case() {
     let factor = std::env::var("WEFT_SIM_FACTOR")
         .map_or(1, |factor| factor.parse().expect("WEFT_SIM_FACTOR is a number"));
     let only = std::env::var("WEFT_SIM_CASE").unwrap_or_default();
     let jobs = thread::available_parallelism().map_or(1, Into::into);
     let mut broken = Vec::new();
     for case in CASES.iter().filter(|case| case.name.contains(&only)) {
-        // The longest are for the sweep.
+        // Leave the most expensive cases to the sweep.
         if case.costs > 100 && only.is_empty() {
             continue;
         }
@@ -52,30 +52,31 @@ fn all_promises_are_kept_in_every_case() {
     );
 }
 
-/// Seeds that found something in a long run.
+/// Seeds that exposed bugs in long sweeps.
 #[test]
-fn what_was_broken_once_stays_mended() {
+fn regression_seeds_pass() {
     for (name, seed) in [
-        // A node that had lost its disk had counted as far as its record in the cluster, and did not take its lease back.
+        // After disk loss, a node's counter matched its record in the cluster, and it did not
+        // recover its lease.
         ("lost_disk", 1246),
         ("lost_disk", 7250),
         ("lost_disk", 7282),
-        // Its record was not asked for, as it had counted as far, and was overwritten.
+        // The counters matched, so the record was never fetched and was overwritten.
         ("lost_disk", 8655),
-        // A new life made it count beyond that record before it had read it.
+        // A new incarnation advanced the counter past the record before reading it.
         ("lost_disk", 3736),
-        // Only three dials in the first five seconds, and all were lost: it went on alone.
+        // All three dials in the first five seconds were lost, so the node started alone.
         ("garbage", 92),
         ("garbage", 1695),
-        // Nobody can hear of nodes that share an underlay address, as long as they do.
+        // Nodes are unreachable while they share an underlay address.
         ("one_address_everywhere", 4661),
         ("one_address_everywhere", 5121),
-        // All were just started, and took each other's ignorance for knowledge.
+        // All nodes had just started and treated each other's empty state as authoritative.
         ("anything", 32),
         ("anything", 450),
-        // A node whose disk takes nothing waited for ever until it could say goodbye.
+        // A node with an unwritable disk waited forever to send its leave message.
         ("anything", 480),
-        // A better claim has the route, also before its owner uses it.
+        // The better claim gets the route even before its owner uses it.
         ("anything", 7947),
     ] {
         let outcome = trial::run(cases::find(name).unwrap(), seed);
@@ -90,7 +91,7 @@ fn a_seed_replays_byte_for_byte() {
         let (outcome, history) = trial::replay(case, 7);
         let (again, same_history) = trial::replay(case, 7);
         assert_eq!((&outcome, history.to_string()), (&again, same_history.to_string()));
-        assert_eq!(trial::run(case, 7), outcome, "watching does not change what happens");
+        assert_eq!(trial::run(case, 7), outcome, "tracing does not change the outcome");
         let (_, other) = trial::replay(case, 8);
         assert_ne!(history.to_string(), other.to_string());
         assert!(history.to_string().len() > 10 * history.render(Duration::ZERO).len());

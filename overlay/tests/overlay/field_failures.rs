@@ -1,9 +1,9 @@
-//! Failures of other overlays, as their users reported them, replayed step by step.
+//! Reproductions of failures that users reported in other overlay networks.
 //!
-//! Each test tells what happened there, and what happens here instead. It runs with many seeds; a failing
-//! one is named in the message.
+//! Each test describes the report and Weft's behaviour. It runs with many seeds, and a failure
+//! message names its seed.
 
-#![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use overlay::gossip::Event;
 use overlay::gossip::sim::cases::Case;
@@ -11,8 +11,8 @@ use overlay::gossip::sim::sweep::sweep;
 use overlay::gossip::sim::trial::Trial;
 use overlay::subnet::{Conflict, MemberState};
 
-/// Runs a script with many seeds, `WEFT_SIM_FACTOR` times as many as usual. The promises I1 to I6 are
-/// looked at after every step, and in the end all must agree.
+/// Runs a script with 40 seeds, multiplied by `WEFT_SIM_FACTOR` if set. Invariants I1 to I6 are
+/// checked after every step, and the cluster must converge at the end.
 fn replay(name: &'static str, script: fn(&mut Trial)) {
     let factor: u64 = std::env::var("WEFT_SIM_FACTOR")
         .map_or(1, |factor| factor.parse().expect("WEFT_SIM_FACTOR is a number"));
@@ -35,15 +35,14 @@ fn state(t: &Trial, of: usize, at: usize) -> Option<MemberState> {
 
 /// <https://github.com/flannel-io/flannel/issues/1289>
 ///
-/// There: (1) node A is suspended for longer than its lease lives. (2) The lease expires in etcd. (3) Node B
-/// starts and is given A's subnet. (4) A wakes up, finds its `subnet.env`, and takes the subnet back,
-/// because it only looks at what it wrote itself. (5) Both have the subnet. (6) Pods of both have the same
-/// addresses, until somebody restarts things by hand.
+/// Reported: node A is suspended until its lease expires in etcd, and a new node B gets its subnet.
+/// A resumes and reuses the subnet from its local `subnet.env` without checking. Pods on both nodes
+/// have the same addresses until an operator restarts them.
 ///
-/// Here: A asks before it uses what it had, learns that B's claim has a higher epoch, gives the subnet up,
-/// says so (`lease-lost`), and takes another one.
+/// Weft: A checks with peers before reusing its lease. B's claim has a higher epoch, so A releases
+/// the subnet, emits `lease-lost` and claims another.
 #[test]
-fn flannel_1289_a_node_that_slept_over_its_lease_does_not_take_it_back() {
+fn flannel_1289_resumed_node_does_not_reclaim_its_lease() {
     replay("flannel_1289", |t| {
         t.range_of(4);
         t.start(4);
@@ -61,20 +60,21 @@ fn flannel_1289_a_node_that_slept_over_its_lease_does_not_take_it_back() {
         t.agree();
         t.expect(t.held(b) == subnet, "B keeps it");
         t.expect(t.held(a) != subnet && t.held(a).len() == 1, "A has another one");
-        let told = has_event(t, a, |event| matches!(event, Event::LeaseLost { held: true, .. }));
-        t.expect(told, "A says that it lost it");
+        let reported =
+            has_event(t, a, |event| matches!(event, Event::LeaseLost { held: true, .. }));
+        t.expect(reported, "A reports the lost lease");
     });
 }
 
 /// <https://github.com/flannel-io/flannel/issues/1343>
 ///
-/// There: a node's `subnet.env` outlives its lease (the machine was off, or came from an image); at its next
-/// start the node insists on the subnet in the file, though another node has it now.
+/// Reported: a node's `subnet.env` outlives its lease (the machine was off, or was created from an
+/// image). On its next start, the node uses that subnet although another node holds it.
 ///
-/// Here: what the disk remembers carries the epoch of the claim that won it. It is not used before somebody
-/// was asked, and it loses against every later claim.
+/// Weft: a lease cached on disk carries the epoch of its claim. The node checks with peers before
+/// using it, and any later claim wins.
 #[test]
-fn flannel_1343_a_remembered_subnet_loses_against_a_later_claim() {
+fn flannel_1343_cached_subnet_loses_to_a_later_claim() {
     replay("flannel_1343", |t| {
         t.range_of(4);
         t.start(3);
@@ -87,24 +87,23 @@ fn flannel_1343_a_remembered_subnet_loses_against_a_later_claim() {
         let heirs = [t.join_by(&order[1..2]), t.join_by(&order[1..2])];
         t.agree();
         let heir = heirs.into_iter().find(|heir| t.held(*heir) == subnet);
-        t.expect(heir.is_some(), "somebody is given A's subnet");
+        t.expect(heir.is_some(), "a new node gets A's subnet");
         t.restore(a, old);
         t.agree();
-        t.expect(heir.is_some_and(|heir| t.held(heir) == subnet), "who has it keeps it");
+        t.expect(heir.is_some_and(|heir| t.held(heir) == subnet), "the new holder keeps it");
         t.expect(t.held(a) != subnet, "A has another one, or none");
     });
 }
 
 /// <https://github.com/flannel-io/flannel/issues/805>
 ///
-/// There: the daemon could not renew its lease in time (etcd was slow); the lease expired and went to
-/// another node while the first one went on using it, without a word in its log.
+/// Reported: etcd was slow, so the daemon failed to renew its lease. The lease went to another node
+/// while the first kept using it and logged nothing.
 ///
-/// Here: nothing needs renewing. A node that the others cannot reach keeps its subnet as long as there is
-/// another one to give away; if there is none and it does lose it, it is told as soon as it can be, and says
-/// so.
+/// Weft: leases need no renewal. An unreachable node keeps its subnet while others are free. If it
+/// does lose the subnet, it finds out on reconnecting and reports the loss.
 #[test]
-fn flannel_805_a_node_that_cannot_be_heard_keeps_its_subnet_while_others_are_free() {
+fn flannel_805_unreachable_node_keeps_its_subnet_while_others_are_free() {
     replay("flannel_805", |t| {
         t.start(4);
         t.agree();
@@ -115,10 +114,10 @@ fn flannel_805_a_node_that_cannot_be_heard_keeps_its_subnet_while_others_are_fre
         let b = t.join_by(&order[1..2]);
         t.wait(5);
         t.expect(t.held(b) != subnet, "the newcomer has another one");
-        t.expect(t.held(a) == subnet, "A goes on with its own");
+        t.expect(t.held(a) == subnet, "A keeps its subnet");
         t.heal();
         t.agree();
-        t.expect(t.held(a) == subnet, "and afterwards, too");
+        t.expect(t.held(a) == subnet, "A keeps its subnet after healing");
         let lost = has_event(t, a, |event| matches!(event, Event::LeaseLost { .. }));
         t.expect(!lost, "nothing was lost");
     });
@@ -126,13 +125,14 @@ fn flannel_805_a_node_that_cannot_be_heard_keeps_its_subnet_while_others_are_fre
 
 /// <https://github.com/weaveworks/weave/issues/3310>
 ///
-/// There: after a peer's disk was restored or its address reused, the others received an "update for IP range
-/// I own", refused the connection, and did so for ever: a dispute about one range ended gossip about all.
+/// Reported: after a peer's disk was restored or its address reused, other peers received an
+/// "update for IP range I own" and refused its connections permanently. A conflict over one range
+/// stopped all gossip.
 ///
-/// Here: a dispute is decided by the two claims themselves, alike on every node. Gossip goes on in it, routes
-/// between the others do not change (I5), and it is over as soon as both have heard of each other.
+/// Weft: every node resolves a conflict identically from the two claims. Gossip continues, other
+/// routes do not change (I5), and the conflict ends once both nodes see each other's claim.
 #[test]
-fn weave_3310_a_dispute_about_one_subnet_ends_nothing_else() {
+fn weave_3310_subnet_conflict_affects_nothing_else() {
     replay("weave_3310", |t| {
         t.start(5);
         t.agree();
@@ -147,7 +147,10 @@ fn weave_3310_a_dispute_about_one_subnet_ends_nothing_else() {
         t.expect(t.held(a).len() == 1 && t.held(b).len() == 1, "the other one has another");
         for node in &order[2..] {
             for other in &order {
-                t.expect(state(t, *other, *node) == Some(MemberState::Alive), "nobody is cut off");
+                t.expect(
+                    state(t, *other, *node) == Some(MemberState::Alive),
+                    "all nodes stay connected",
+                );
             }
         }
     });
@@ -155,13 +158,13 @@ fn weave_3310_a_dispute_about_one_subnet_ends_nothing_else() {
 
 /// <https://github.com/weaveworks/weave/issues/2084>
 ///
-/// There: a machine was set back to an old snapshot. Its ring of addresses was older than what its peers
-/// knew of it; they rejected its updates, and it could not join again until all state was removed.
+/// Reported: a machine was rolled back to a snapshot. Peers rejected updates from its outdated
+/// address ring, and it could not rejoin until all state was removed.
 ///
-/// Here: its peers tell it how far its own record had come, it goes above that (`memory-recovered`), and
-/// takes back what they remember of it.
+/// Weft: peers send the node its latest record. It moves past that version (`memory-recovered`) and
+/// recovers its state from the record.
 #[test]
-fn weave_2084_a_node_whose_disk_was_set_back_joins_again() {
+fn weave_2084_node_rejoins_after_disk_rollback() {
     replay("weave_2084", |t| {
         t.start(4);
         t.agree();
@@ -176,20 +179,21 @@ fn weave_2084_a_node_whose_disk_was_set_back_joins_again() {
         t.restore(node, old);
         t.agree();
         t.expect(t.held(node) == subnet, "it has its subnet");
-        let told = has_event(t, node, |event| matches!(event, Event::MemoryRecovered { .. }));
-        t.expect(told, "it says that the others knew more");
+        let reported = has_event(t, node, |event| matches!(event, Event::MemoryRecovered { .. }));
+        t.expect(reported, "it reports the recovery");
     });
 }
 
 /// <https://github.com/projectcalico/libcalico-go/issues/778>
 ///
-/// There: two processes claimed one block of addresses at the same time, each in two steps of which only the
-/// first was guarded. Both believed to own it, and gave the same addresses to different pods.
+/// Reported: two processes claimed the same address block concurrently, in two steps of which only
+/// the first was guarded. Both then assigned the same addresses to different pods.
 ///
-/// Here: a claim is announced first, and held after nobody has objected and it is on disk; of claims at the
-/// same time one wins everywhere. No address is ever used twice (I1), however narrow the range.
+/// Weft: a claim is announced first, and held only once it is uncontested and saved to disk. The
+/// same concurrent claim wins on every node, so no address is used twice (I1), however small the
+/// range.
 #[test]
-fn calico_778_of_two_claims_at_once_one_is_granted() {
+fn calico_778_one_concurrent_claim_wins() {
     replay("calico_778", |t| {
         t.range_of(4);
         t.start(4);
@@ -198,7 +202,7 @@ fn calico_778_of_two_claims_at_once_one_is_granted() {
         subnets.sort_unstable();
         subnets.dedup();
         t.expect(subnets.len() == 4, "four nodes have four subnets");
-        t.expect(!has_event(t, 0, is_lease_conflict), "nobody has ever seen two holders");
+        t.expect(!has_event(t, 0, is_lease_conflict), "no lease conflict was seen");
     });
 }
 
@@ -208,12 +212,12 @@ fn is_lease_conflict(event: &Event) -> bool {
 
 /// <https://github.com/hashicorp/serf/issues/605>
 ///
-/// There: after a partition in which both sides had declared each other dead, and had forgotten each other,
-/// nothing ever tried the other side again: two clusters stayed, until somebody ran `join`.
+/// Reported: during a partition, each side declared the other dead and eventually dropped it.
+/// Neither retried, so the cluster stayed split until an operator ran `join`.
 ///
-/// Here: the dead are dialled for ever, and so are seeds. Any partition of any length heals by itself.
+/// Weft: dead members and seeds are retried indefinitely, so a partition of any length heals.
 #[test]
-fn serf_605_a_partition_heals_by_itself_however_long_it_was() {
+fn serf_605_partition_of_any_length_heals() {
     replay("serf_605", |t| {
         t.slow_motion(10);
         t.network.config.lease.hold_s = 0;
@@ -222,7 +226,7 @@ fn serf_605_a_partition_heals_by_itself_however_long_it_was() {
         t.agree();
         let order = t.shuffled(5);
         t.split(&order[..2]);
-        // Longer than the dead are remembered, in some of the runs.
+        // In some runs, this exceeds the retention time of dead members.
         t.wait_about(60..5000);
         let apart = state(t, order[0], order[4]).is_none_or(|state| !state.is_active());
         t.expect(apart, "the sides are dead to each other");

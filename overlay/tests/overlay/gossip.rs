@@ -1,8 +1,8 @@
-//! What the gossip promises, in a simulated network with virtual time.
+//! Simulation tests of gossip membership and leases, in virtual time.
 //!
-//! Every scenario runs with many seeds; a failing one is named in the message, and replays exactly.
+//! Most scenarios run with many seeds. A failure message names its seed, which replays exactly.
 
-#![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The seeds to run, `WEFT_SIM_FACTOR` times as many as usual.
+/// Returns `count` seeds, multiplied by `WEFT_SIM_FACTOR` if set.
 fn seeds(count: u64) -> std::ops::Range<u64> {
     let factor = std::env::var("WEFT_SIM_FACTOR")
         .map_or(1, |factor| factor.parse().expect("WEFT_SIM_FACTOR is a number"));
@@ -31,15 +31,15 @@ fn cluster(seed: u64, nodes: usize) -> Network {
     network
 }
 
-/// A cluster whose nodes agree already.
-fn agreed(seed: u64, nodes: usize) -> Network {
+/// Builds a converged cluster.
+fn converged(seed: u64, nodes: usize) -> Network {
     let mut network = cluster(seed, nodes);
-    reach(&mut network, seed, 15, |network| network.agrees_on(nodes));
+    run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(nodes));
     network
 }
 
-/// Runs until `goal`, and fails with the seed and a picture of all nodes if that takes too long.
-fn reach(
+/// Runs until `goal` holds. On timeout, panics with the seed and a dump of all nodes.
+fn run_until_or_fail(
     network: &mut Network,
     seed: u64,
     seconds: u64,
@@ -47,12 +47,12 @@ fn reach(
 ) -> Duration {
     let before = network.elapsed();
     if !network.run_until(secs(seconds), goal) {
-        panic!("seed {seed}: not reached within {seconds} s\n{}", picture(network));
+        panic!("seed {seed}: not reached within {seconds} s\n{}", dump(network));
     }
     network.elapsed() - before
 }
 
-fn picture(network: &Network) -> String {
+fn dump(network: &Network) -> String {
     let nodes = network.running().map(|ix| {
         let map = network.map(ix).unwrap();
         let state = network.gossip(ix).unwrap().lease_state();
@@ -94,7 +94,7 @@ fn three_nodes_agree() {
     let mut longest = Duration::ZERO;
     for seed in seeds(200) {
         let mut network = cluster(seed, 3);
-        let time = reach(&mut network, seed, 5, |network| network.agrees_on(3));
+        let time = run_until_or_fail(&mut network, seed, 5, |network| network.agrees_on(3));
         longest = longest.max(time);
     }
     println!("three nodes agree after at most {longest:?}");
@@ -104,37 +104,38 @@ fn three_nodes_agree() {
 fn fifty_nodes_agree() {
     for seed in seeds(2) {
         let mut network = cluster(seed, 50);
-        let time = reach(&mut network, seed, 4, |network| network.agrees_on(50));
+        let time = run_until_or_fail(&mut network, seed, 4, |network| network.agrees_on(50));
         println!("fifty nodes agree after {time:?}");
     }
 }
 
 #[test]
-fn a_killed_node_is_gone_within_ten_seconds_and_returns_with_its_lease() {
+fn killed_node_is_removed_in_ten_seconds_and_regains_its_lease() {
     let (mut gone, mut back) = (Duration::ZERO, Duration::ZERO);
     for seed in seeds(200) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         network.faults.loss = if seed % 2 == 0 { 0.0 } else { 0.1 };
         let ix = usize::try_from(seed % 3).unwrap();
         let lease = network.held(ix);
         network.kill(ix);
-        gone = gone.max(reach(&mut network, seed, 10, |network| is_gone(network, ix)));
+        gone = gone.max(run_until_or_fail(&mut network, seed, 10, |network| is_gone(network, ix)));
         network.start(ix);
-        back = back.max(reach(&mut network, seed, 3, |network| network.agrees_on(3)));
+        back = back.max(run_until_or_fail(&mut network, seed, 3, |network| network.agrees_on(3)));
         assert_eq!(network.held(ix), lease, "seed {seed}");
     }
     println!("killed: gone after at most {gone:?}, back after at most {back:?}");
 }
 
 #[test]
-fn no_suspicion_outlives_the_cut_that_caused_it() {
+fn suspicion_clears_after_partition_heals() {
     for seed in seeds(100) {
-        let mut network = agreed(seed, 2);
-        // About as long as it takes to be declared dead: one side may be quicker than the other.
+        let mut network = converged(seed, 2);
+        // Partition for about the failure timeout, so that only one side may declare the other
+        // dead.
         network.isolate(&[1]);
         network.run_for(Duration::from_millis(3000 + 25 * seed % 2500));
         network.heal();
-        reach(&mut network, seed, 30, |network| {
+        run_until_or_fail(&mut network, seed, 30, |network| {
             sees(network, 0, 1) == Some(MemberState::Alive)
                 && sees(network, 1, 0) == Some(MemberState::Alive)
         });
@@ -142,18 +143,18 @@ fn no_suspicion_outlives_the_cut_that_caused_it() {
 }
 
 #[test]
-fn a_node_whose_disk_is_full_lives_on_and_gets_no_new_lease() {
+fn node_with_full_disk_stays_alive_but_takes_no_new_lease() {
     for seed in seeds(50) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         let lease = network.held(1);
         for ix in 0..3 {
             network.refuse_writes(ix, true);
         }
-        // New neighbours are worth remembering, and cannot be.
+        // New peers trigger state writes, which fail.
         for _ in 3..6 {
             network.add_node();
         }
-        reach(&mut network, seed, 10, |network| network.agrees_on(6));
+        run_until_or_fail(&mut network, seed, 10, |network| network.agrees_on(6));
         network.kill(5);
         network.faults.loss = 0.05;
         for _ in 0..60 {
@@ -161,45 +162,45 @@ fn a_node_whose_disk_is_full_lives_on_and_gets_no_new_lease() {
             for ix in 0..3 {
                 for other in (0..5).filter(|other| *other != ix) {
                     let alive = sees(&network, other, ix).is_some_and(MemberState::is_active);
-                    assert!(alive, "seed {seed}\n{}", picture(&network));
+                    assert!(alive, "seed {seed}\n{}", dump(&network));
                 }
             }
         }
         network.faults.loss = 0.0;
         assert_eq!(network.held(1), lease, "seed {seed}");
 
-        // Somebody else wins the subnet: it is given up, and no other one is taken.
+        // Another node wins the subnet. This node releases it and cannot claim a new one.
         let mut thief = network.next_local();
         thief.memory.clock = 1000;
         thief.memory.leases = vec![RememberedLease { prefix: lease[0], epoch: 1000 }];
         let seed_address = network.address(0);
         network.add(thief, vec![seed_address]);
-        reach(&mut network, seed, 10, |network| network.held(1).is_empty());
+        run_until_or_fail(&mut network, seed, 10, |network| network.held(1).is_empty());
         network.run_for(secs(30));
         assert_eq!(network.held(1), [], "seed {seed}");
         for other in [0, 2, 3, 4, 6] {
             let member = &network.map(other).unwrap().members[&network.id(1)];
             assert!(member.state.is_active(), "seed {seed}");
-            assert!(member.routes().next().is_none(), "seed {seed}\n{}", picture(&network));
+            assert!(member.routes().next().is_none(), "seed {seed}\n{}", dump(&network));
         }
 
         for ix in 0..3 {
             network.refuse_writes(ix, false);
         }
-        reach(&mut network, seed, 20, |network| network.agrees_on(6));
+        run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(6));
         assert_eq!(network.disk(1).leases.len(), 1, "seed {seed}");
     }
 }
 
 #[test]
-fn nothing_is_said_that_is_not_reserved_on_disk() {
+fn nothing_is_sent_before_it_is_reserved_on_disk() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 3);
-        // The cluster knows a later life of this node than its disk, and the disk is full.
+        let mut network = converged(seed, 3);
+        // The cluster knows a newer incarnation than the node's disk does, and the disk is full.
         network.kill(2);
         network.disk(2).counter += 100_000;
         network.start(2);
-        reach(&mut network, seed, 5, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 5, |network| network.agrees_on(3));
         network.kill(2);
         network.wipe_disk(2);
         network.refuse_writes(2, true);
@@ -208,59 +209,59 @@ fn nothing_is_said_that_is_not_reserved_on_disk() {
         network.run_for(secs(20));
         let from = network.address(2);
         let said = network.capture().into_iter().filter(|(sender, _, _)| *sender == from).count();
-        assert_eq!(said, 0, "seed {seed}: a first life that was never saved");
-        // It cannot say goodbye either, and does not wait until it can.
+        assert_eq!(said, 0, "seed {seed}: sent with an unsaved incarnation");
+        // It cannot send a leave message either, and exits without waiting.
         network.leave(2);
         let has_ended = |network: &Network| network.gossip(2).is_none();
         assert!(network.run_until(secs(2), has_ended), "seed {seed}");
         network.refuse_writes(2, false);
         network.start(2);
-        reach(&mut network, seed, 30, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 30, |network| network.agrees_on(3));
     }
 }
 
 #[test]
-fn who_was_dead_when_a_newcomer_came_is_not_made_alive_by_a_sleeper() {
+fn stale_node_does_not_revive_a_dead_one_for_a_newcomer() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         network.freeze(2);
         network.kill(1);
-        reach(&mut network, seed, 20, |network| {
+        run_until_or_fail(&mut network, seed, 20, |network| {
             [0, 3].into_iter().all(|ix| sees(network, ix, 1) == Some(MemberState::Dead))
         });
         let newcomer = network.add_node();
-        reach(&mut network, seed, 10, |network| {
+        run_until_or_fail(&mut network, seed, 10, |network| {
             sees(network, newcomer, 1).is_some() && !network.held(newcomer).is_empty()
         });
-        // It has not noticed, and says so.
+        // The thawed node missed the failure and still advertises the dead node as alive.
         network.thaw(2);
         network.run_for(secs(10));
         let dead = network.id(1);
         let is_up = |event: &Event| matches!(event, Event::MemberUp { id, .. } if *id == dead);
-        assert!(!has_event(&network, newcomer, is_up), "seed {seed}: {}", picture(&network));
+        assert!(!has_event(&network, newcomer, is_up), "seed {seed}: {}", dump(&network));
         assert!(sees(&network, newcomer, 2).unwrap().is_active(), "seed {seed}");
     }
 }
 
 #[test]
-fn a_node_that_restarts_at_once_is_taken_back_at_once_as_often_as_it_likes() {
+fn repeated_quick_restarts_rejoin_immediately() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         for round in 0..10 {
             let ix = round % 3;
             let lease = network.held(ix);
             network.kill(ix);
             network.start(ix);
-            reach(&mut network, seed, 2, |network| network.agrees_on(3));
+            run_until_or_fail(&mut network, seed, 2, |network| network.agrees_on(3));
             assert_eq!(network.held(ix), lease, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_node_whose_disk_was_lost_gets_its_lease_back_from_the_cluster() {
+fn lease_is_recovered_from_peers_after_disk_loss() {
     for seed in seeds(100) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         let ix = usize::try_from(seed % 3).unwrap();
         let lease = network.held(ix);
         network.kill(ix);
@@ -269,16 +270,16 @@ fn a_node_whose_disk_was_lost_gets_its_lease_back_from_the_cluster() {
         }
         network.wipe_disk(ix);
         network.start(ix);
-        reach(&mut network, seed, 8, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 8, |network| network.agrees_on(3));
         assert_eq!(network.held(ix), lease, "seed {seed}");
     }
 }
 
 #[test]
-fn a_newcomer_that_answers_first_does_not_keep_a_node_from_asking_who_knows_more() {
+fn node_syncs_before_claiming_even_if_a_newcomer_answers_first() {
     for seed in seeds(100) {
-        let mut network = agreed(seed, 2);
-        // The newcomer hears nobody but the last node.
+        let mut network = converged(seed, 2);
+        // The newcomer can reach only the last node.
         for old in 0..2 {
             network.cut(old, 2);
             network.cut(2, old);
@@ -292,7 +293,7 @@ fn a_newcomer_that_answers_first_does_not_keep_a_node_from_asking_who_knows_more
         let last = network.add(local, vec![newcomer, old]);
         network.run_for(Duration::from_millis(1500 + 20 * seed));
         network.heal();
-        reach(&mut network, seed, 15, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(4));
 
         let events = network.events(last).iter().map(|(_, event)| event);
         let mut decisions = events
@@ -304,16 +305,16 @@ fn a_newcomer_that_answers_first_does_not_keep_a_node_from_asking_who_knows_more
 
 #[test]
 fn a_hundred_nodes_notice_a_death_in_time() {
-    let mut network = agreed(7, 100);
+    let mut network = converged(7, 100);
     for round in 0..2 {
         network.kill(50 + round);
-        let time = reach(&mut network, 7, 10, |network| is_gone(network, 50 + round));
+        let time = run_until_or_fail(&mut network, 7, 10, |network| is_gone(network, 50 + round));
         println!("hundred nodes noticed a death after {time:?}");
     }
 }
 
-/// A cluster that has stood for long, with the clockwork of hundreds of nodes.
-fn crowd(nodes: usize) -> Network {
+/// Builds a long-established cluster with the timing preset for hundreds of nodes.
+fn large_cluster(nodes: usize) -> Network {
     let mut network = Network::new(7);
     network.config.preset = Preset::Medium;
     network.faults.loss = 0.01;
@@ -323,8 +324,8 @@ fn crowd(nodes: usize) -> Network {
 }
 
 #[test]
-fn a_crowd_knows_of_a_death_within_five_seconds_and_waits_for_who_stands_still_for_three() {
-    let mut network = crowd(100);
+fn large_cluster_tolerates_3_s_pause_and_detects_failure_in_5_s() {
+    let mut network = large_cluster(100);
     network.freeze(0);
     network.run_for(secs(3));
     network.thaw(0);
@@ -333,25 +334,25 @@ fn a_crowd_knows_of_a_death_within_five_seconds_and_waits_for_who_stands_still_f
     assert!(network.running().all(|ix| !has_event(&network, ix, is_death)));
     for ix in 0..3 {
         network.kill(ix);
-        reach(&mut network, 7, 5, |network| is_gone(network, ix));
+        run_until_or_fail(&mut network, 7, 5, |network| is_gone(network, ix));
     }
 }
 
 #[test]
-fn a_crowd_that_was_split_leaves_nobody_behind_once_two_have_met() {
-    let mut network = crowd(100);
+fn large_cluster_merges_quickly_after_first_contact() {
+    let mut network = large_cluster(100);
     network.isolate(&(0..40).collect::<Vec<_>>());
     network.run_for(secs(15));
     network.heal();
-    reach(&mut network, 7, 6, |network| {
+    run_until_or_fail(&mut network, 7, 6, |network| {
         network.map(0).unwrap().reachable(network.id(0)).count() >= 40
     });
-    reach(&mut network, 7, 3, |network| network.agrees_on(100));
+    run_until_or_fail(&mut network, 7, 3, |network| network.agrees_on(100));
 }
 
 #[test]
-fn a_suspicion_that_was_contradicted_changes_no_record() {
-    let mut network = crowd(40);
+fn refuted_suspicion_changes_no_record() {
+    let mut network = large_cluster(40);
     let versions = |network: &Network| -> Vec<u64> {
         network.map(0).unwrap().members.values().map(|member| member.version).collect()
     };
@@ -363,9 +364,9 @@ fn a_suspicion_that_was_contradicted_changes_no_record() {
 }
 
 #[test]
-fn losses_kill_nobody() {
+fn packet_loss_causes_no_false_failures() {
     for seed in seeds(8) {
-        let mut network = agreed(seed, if seed % 2 == 0 { 3 } else { 10 });
+        let mut network = converged(seed, if seed % 2 == 0 { 3 } else { 10 });
         network.faults = Faults {
             loss: 0.1,
             duplication: 0.1,
@@ -375,30 +376,30 @@ fn losses_kill_nobody() {
         network.run_for(secs(200));
         for ix in network.running() {
             let died = has_event(&network, ix, |event| matches!(event, Event::MemberDown { .. }));
-            assert!(!died, "seed {seed}: {}", picture(&network));
+            assert!(!died, "seed {seed}: {}", dump(&network));
         }
     }
 }
 
 #[test]
-fn a_goodbye_is_heard_within_a_second() {
+fn leave_propagates_within_a_second() {
     for seed in seeds(200) {
-        let mut network = agreed(seed, 5);
+        let mut network = converged(seed, 5);
         network.faults.loss = if seed % 2 == 0 { 0.0 } else { 0.1 };
         let lease = network.held(1);
         network.leave(1);
-        reach(&mut network, seed, 1, |network| {
+        run_until_or_fail(&mut network, seed, 1, |network| {
             network.running().all(|ix| sees(network, ix, 1) == Some(MemberState::Left))
         });
         network.run_for(secs(2));
         assert_eq!(network.running().count(), 4, "the node has ended");
         network.start(1);
-        reach(&mut network, seed, 4, |network| network.agrees_on(5));
+        run_until_or_fail(&mut network, seed, 4, |network| network.agrees_on(5));
         assert_eq!(network.held(1), lease, "seed {seed}");
     }
 }
 
-/// Two nodes whose ids hash alike are rare, so the range has a single free subnet.
+/// Returns a configuration with a small range, which forces otherwise rare claim collisions.
 fn narrow(prefix: &str) -> GossipConfig {
     let ranges = vec![prefix.parse().unwrap()];
     GossipConfig::new("sim", LeaseConfig { ranges, ..LeaseConfig::default() })
@@ -413,16 +414,16 @@ fn of_simultaneous_claims_one_wins_everywhere() {
         for _ in 0..4 {
             network.add_node();
         }
-        reach(&mut network, seed, 20, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(4));
     }
 }
 
 #[test]
-fn a_subnet_that_two_nodes_remember_stays_with_the_better_claim() {
+fn subnet_cached_by_two_nodes_goes_to_the_better_claim() {
     for seed in seeds(200) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         let prefix = network.held(2)[0];
-        // Above what the others remember of them.
+        // Use epochs above the ones that peers have recorded.
         let base = network.disk(2).leases[0].epoch;
         network.kill(2);
         network.kill(3);
@@ -431,7 +432,7 @@ fn a_subnet_that_two_nodes_remember_stays_with_the_better_claim() {
         network.disk(3).leases = vec![RememberedLease { prefix, epoch: base + other_epoch }];
         network.start(2);
         network.start(3);
-        reach(&mut network, seed, 20, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(4));
         let (low, high) = if network.id(2) < network.id(3) { (2, 3) } else { (3, 2) };
         let winner = match other_epoch.cmp(&3) {
             std::cmp::Ordering::Less => 2,
@@ -450,32 +451,32 @@ fn a_subnet_that_two_nodes_remember_stays_with_the_better_claim() {
 }
 
 #[test]
-fn a_node_that_slept_over_its_lease_does_not_steal_it_back() {
+fn returning_node_does_not_reclaim_a_reassigned_lease() {
     for seed in seeds(100) {
         let mut network = Network::new(seed);
         network.config = narrow("10.244.0.0/23");
         for _ in 0..2 {
             network.add_node();
         }
-        reach(&mut network, seed, 20, |network| network.agrees_on(2));
+        run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(2));
         let prefix = network.held(1)[0];
         network.kill(1);
-        reach(&mut network, seed, 12, |network| is_gone(network, 1));
+        run_until_or_fail(&mut network, seed, 12, |network| is_gone(network, 1));
         // Nothing else is free: the newcomer is given the dead node's subnet.
         let newcomer = network.add_node();
-        reach(&mut network, seed, 12, |network| network.agrees_on(2));
+        run_until_or_fail(&mut network, seed, 12, |network| network.agrees_on(2));
         assert_eq!(network.held(newcomer), [prefix], "seed {seed}");
         network.start(1);
         network.run_for(secs(5));
         assert_eq!(network.held(newcomer), [prefix], "seed {seed}");
-        assert!(network.held(1).is_empty(), "seed {seed}: {}", picture(&network));
+        assert!(network.held(1).is_empty(), "seed {seed}: {}", dump(&network));
         let state = network.gossip(1).unwrap().lease_state();
         assert!(matches!(state, LeaseState::Exhausted { .. }), "seed {seed}: {state:?}");
     }
 }
 
 #[test]
-fn an_exhausted_range_is_told_and_used_as_soon_as_there_is_room() {
+fn exhausted_range_is_reported_and_retried() {
     for seed in seeds(100) {
         let mut network = Network::new(seed);
         network.config = narrow("10.244.0.0/23");
@@ -492,12 +493,12 @@ fn an_exhausted_range_is_told_and_used_as_soon_as_there_is_room() {
                 network.running().filter(|ix| !network.held(*ix).is_empty()).count() == 2
             })
         };
-        reach(&mut network, seed, 15, |network| without(network).is_some());
+        run_until_or_fail(&mut network, seed, 15, |network| without(network).is_some());
         let waiting = without(&network).unwrap();
-        let told = |event: &Event| matches!(event, Event::LeaseExhausted { v6: false });
-        assert!(has_event(&network, waiting, told), "seed {seed}");
+        let is_exhausted = |event: &Event| matches!(event, Event::LeaseExhausted { v6: false });
+        assert!(has_event(&network, waiting, is_exhausted), "seed {seed}");
         network.leave((waiting + 1) % 3);
-        reach(&mut network, seed, 15, |network| network.agrees_on(2));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(2));
     }
 }
 
@@ -509,7 +510,7 @@ fn both_families_are_leased_together() {
         for _ in 0..4 {
             network.add_node();
         }
-        reach(&mut network, seed, 15, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(4));
         for ix in 0..4 {
             let held = network.held(ix);
             assert_eq!(held.len(), 2, "seed {seed}");
@@ -522,10 +523,10 @@ fn both_families_are_leased_together() {
 }
 
 #[test]
-fn a_partition_heals_however_long_it_was() {
+fn partition_of_any_length_heals() {
     let mut longest = Duration::ZERO;
     for seed in seeds(60) {
-        let mut network = agreed(seed, 5);
+        let mut network = converged(seed, 5);
         let leases: Vec<_> = (0..5).map(|ix| network.held(ix)).collect();
         network.isolate(&[3, 4]);
         let split = if seed % 4 == 0 { 120 } else { 3 + seed % 15 };
@@ -536,7 +537,8 @@ fn a_partition_heals_however_long_it_was() {
             assert!(sees(&network, 4, 3).unwrap().is_active(), "seed {seed}");
         }
         network.heal();
-        longest = longest.max(reach(&mut network, seed, 20, |network| network.agrees_on(5)));
+        longest =
+            longest.max(run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(5)));
         for (ix, lease) in leases.iter().enumerate() {
             assert_eq!(&network.held(ix), lease, "seed {seed}");
         }
@@ -545,9 +547,9 @@ fn a_partition_heals_however_long_it_was() {
 }
 
 #[test]
-fn a_partition_heals_though_everybody_restarted_in_it() {
+fn partition_heals_after_all_nodes_restart() {
     for seed in seeds(30) {
-        let mut network = agreed(seed, 5);
+        let mut network = converged(seed, 5);
         network.isolate(&[3, 4]);
         network.run_for(secs(15));
         for ix in 0..5 {
@@ -559,19 +561,19 @@ fn a_partition_heals_though_everybody_restarted_in_it() {
         network.run_for(secs(30));
         network.heal();
         // Only the seed is known now, and it is dialled every 30 seconds.
-        reach(&mut network, seed, 45, |network| network.agrees_on(5));
+        run_until_or_fail(&mut network, seed, 45, |network| network.agrees_on(5));
     }
 }
 
 #[test]
-fn what_was_claimed_on_both_sides_of_a_partition_is_settled() {
+fn conflicting_claims_are_resolved_after_a_partition() {
     for seed in seeds(100) {
         let mut network = Network::new(seed);
         network.config = narrow("10.244.0.0/21");
         for _ in 0..4 {
             network.add_node();
         }
-        reach(&mut network, seed, 20, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(4));
         network.isolate(&[2, 3]);
         let seeds = vec![network.address(2)];
         let local = network.next_local();
@@ -580,12 +582,12 @@ fn what_was_claimed_on_both_sides_of_a_partition_is_settled() {
         network.add_node();
         network.run_for(secs(12));
         network.heal();
-        reach(&mut network, seed, 30, |network| network.agrees_on(6));
+        run_until_or_fail(&mut network, seed, 30, |network| network.agrees_on(6));
     }
 }
 
 #[test]
-fn a_lone_node_serves_itself_while_its_seeds_are_silent() {
+fn node_takes_a_lease_when_seeds_are_unreachable() {
     for seed in seeds(50) {
         let mut network = Network::new(seed);
         let mut locals = Vec::new();
@@ -602,14 +604,14 @@ fn a_lone_node_serves_itself_while_its_seeds_are_silent() {
         let mut local = network.next_local();
         local.underlay = "198.18.0.77".parse().unwrap();
         network.add(local, vec![]);
-        reach(&mut network, seed, 45, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 45, |network| network.agrees_on(4));
     }
 }
 
 #[test]
-fn a_cloned_node_is_named_and_the_lower_address_keeps_the_id() {
+fn cloned_node_is_reported_and_lower_address_keeps_the_id() {
     for seed in seeds(30) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         let mut clone = network.next_local();
         clone.id = network.id(2);
         clone.memory = network.disk(2).clone();
@@ -621,7 +623,7 @@ fn a_cloned_node_is_named_and_the_lower_address_keeps_the_id() {
         let (low, high) = if seed % 2 == 0 { (twin, 2) } else { (2, twin) };
         let addresses: [SocketAddr; 2] = [network.address(low), network.address(high)];
         let conflict = Conflict::Identity { id: network.id(2), addresses };
-        reach(&mut network, seed, 15, |network| {
+        run_until_or_fail(&mut network, seed, 15, |network| {
             [low, high].into_iter().all(|ix| {
                 has_event(network, ix, |event| *event == Event::Conflict(conflict.clone()))
             })
@@ -629,7 +631,7 @@ fn a_cloned_node_is_named_and_the_lower_address_keeps_the_id() {
         network.run_for(secs(10));
         let state = network.gossip(high).unwrap().lease_state();
         assert_eq!(state, LeaseState::Suspended { other: network.address(low) }, "seed {seed}");
-        assert_eq!(network.held(low).len(), 1, "seed {seed}: {}", picture(&network));
+        assert_eq!(network.held(low).len(), 1, "seed {seed}: {}", dump(&network));
         let versions = |network: &Network| -> Vec<u64> {
             network
                 .running()
@@ -638,7 +640,7 @@ fn a_cloned_node_is_named_and_the_lower_address_keeps_the_id() {
         };
         let before = versions(&network);
         network.run_for(secs(20));
-        assert_eq!(versions(&network), before, "seed {seed}: nobody fights over the record");
+        assert_eq!(versions(&network), before, "seed {seed}: the record is stable");
 
         network.kill(high);
         network.run_for(secs(90));
@@ -648,22 +650,22 @@ fn a_cloned_node_is_named_and_the_lower_address_keeps_the_id() {
 }
 
 #[test]
-fn two_nodes_with_one_address_are_named_everywhere() {
+fn duplicate_address_is_reported_everywhere() {
     for seed in seeds(40) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         let mut double = network.next_local();
         double.underlay = network.address(2).ip();
         let seeds = vec![network.address(0)];
         let double = network.add(double, seeds);
         let address = network.address(2).ip();
-        reach(&mut network, seed, 60, |network| {
+        run_until_or_fail(&mut network, seed, 60, |network| {
             [0, 1, 2, double].into_iter().all(|ix| {
                 has_event(network, ix, |event| {
                     matches!(event, Event::Conflict(Conflict::Address { address: a, .. }) if *a == address)
                 })
             })
         });
-        // Whom it does not concern goes on.
+        // The other nodes are unaffected.
         for ix in [0, 1, 3] {
             let undisturbed = sees(&network, 0, ix).unwrap().is_active();
             assert!(undisturbed && network.held(ix).len() == 1, "seed {seed}");
@@ -672,30 +674,30 @@ fn two_nodes_with_one_address_are_named_everywhere() {
 }
 
 #[test]
-fn a_seed_names_the_address_that_all_newcomers_have() {
+fn seed_reports_an_address_shared_by_all_newcomers() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 1);
+        let mut network = converged(seed, 1);
         for _ in 0..3 {
             let mut local = network.next_local();
             local.underlay = [10, 0, 2, 15].into();
             network.add(local, vec![network.address(0)]);
         }
         let is_named = |event: &Event| matches!(event, Event::Conflict(Conflict::Address { .. }));
-        reach(&mut network, seed, 60, |network| has_event(network, 0, is_named));
+        run_until_or_fail(&mut network, seed, 60, |network| has_event(network, 0, is_named));
     }
 }
 
 #[test]
 fn a_machine_replaced_at_its_address_is_no_conflict() {
     for seed in seeds(50) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         let mut successor = network.next_local();
         successor.underlay = network.address(2).ip();
         let seeds = vec![network.address(0)];
         network.kill(2);
         network.add(successor, seeds);
         network.run_for(secs(30));
-        assert!(network.agrees_on(4), "seed {seed}: {}", picture(&network));
+        assert!(network.agrees_on(4), "seed {seed}: {}", dump(&network));
         for ix in network.running() {
             let conflict = has_event(&network, ix, |event| {
                 matches!(
@@ -709,16 +711,16 @@ fn a_machine_replaced_at_its_address_is_no_conflict() {
 }
 
 #[test]
-fn a_node_that_moves_to_another_address_takes_its_lease_along() {
+fn node_keeps_its_lease_when_its_address_changes() {
     for seed in seeds(50) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         let lease = network.held(2);
         network.kill(2);
         network.local(2).underlay = "198.18.7.7".parse().unwrap();
         network.start(2);
-        reach(&mut network, seed, 5, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 5, |network| network.agrees_on(4));
         network.run_for(secs(30));
-        assert!(network.agrees_on(4), "seed {seed}: {}", picture(&network));
+        assert!(network.agrees_on(4), "seed {seed}: {}", dump(&network));
         assert_eq!(network.held(2), lease, "seed {seed}");
     }
 }
@@ -726,7 +728,7 @@ fn a_node_that_moves_to_another_address_takes_its_lease_along() {
 #[test]
 fn another_network_at_the_same_seed_is_ignored_and_counted() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         network.config = GossipConfig::new("other", LeaseConfig::default());
         let foreign = network.add_node();
         network.run_for(secs(20));
@@ -740,26 +742,26 @@ fn another_network_at_the_same_seed_is_ignored_and_counted() {
 }
 
 #[test]
-fn a_third_of_garbage_does_no_harm() {
+fn cluster_converges_with_30_percent_corruption() {
     for seed in seeds(50) {
         let mut network = cluster(seed, 3);
         network.faults.corruption = 0.3;
-        // A first contact takes five datagrams that all arrive unharmed, or another attempt.
-        reach(&mut network, seed, 60, |network| network.agrees_on(3));
+        // A first contact needs five intact datagrams in a row; otherwise it is retried.
+        run_until_or_fail(&mut network, seed, 60, |network| network.agrees_on(3));
         network.run_for(secs(30));
         let refused: u64 = (0..3)
             .map(|ix| network.gossip(ix).unwrap().counters().refused.values().sum::<u64>())
             .sum();
         assert!(refused > 10, "seed {seed}");
         network.faults.corruption = 0.0;
-        reach(&mut network, seed, 30, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 30, |network| network.agrees_on(3));
     }
 }
 
 #[test]
-fn a_quiet_cluster_costs_little_however_many_nodes_it_has() {
+fn idle_traffic_per_node_is_independent_of_cluster_size() {
     let rate = |nodes: usize| {
-        let mut network = agreed(1, nodes);
+        let mut network = converged(1, nodes);
         network.run_for(secs(20));
         let before = network.bytes_sent;
         network.run_for(secs(20));

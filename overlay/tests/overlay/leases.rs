@@ -1,6 +1,7 @@
-//! Leases of all kinds in a simulated network: sizes, fixed and reserved ones, returns, other configurations.
+//! Simulation tests of subnet leases: mixed sizes, fixed and reserved subnets, restarts and range
+//! changes.
 
-#![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::time::Duration;
 
@@ -23,7 +24,12 @@ fn ranges(ranges: &[&str]) -> LeaseConfig {
 }
 
 #[track_caller]
-fn reach(network: &mut Network, seed: u64, seconds: u64, goal: impl Fn(&Network) -> bool) {
+fn run_until_or_fail(
+    network: &mut Network,
+    seed: u64,
+    seconds: u64,
+    goal: impl Fn(&Network) -> bool,
+) {
     if network.run_until(secs(seconds), goal) {
         return;
     }
@@ -41,13 +47,13 @@ fn reach(network: &mut Network, seed: u64, seconds: u64, goal: impl Fn(&Network)
     panic!("seed {seed}: not reached within {seconds} s\n{picture}");
 }
 
-fn agreed(seed: u64, nodes: usize, lease: LeaseConfig) -> Network {
+fn converged(seed: u64, nodes: usize, lease: LeaseConfig) -> Network {
     let mut network = Network::new(seed);
     network.config.lease = lease;
     for _ in 0..nodes {
         network.add_node();
     }
-    reach(&mut network, seed, 20, |network| network.agrees_on(nodes));
+    run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(nodes));
     network
 }
 
@@ -75,7 +81,7 @@ fn nodes_of_different_sizes_share_a_range() {
             network.config.lease.prefix_len_v4 = length;
             network.add_node();
         }
-        reach(&mut network, seed, 30, |network| network.agrees_on(6));
+        run_until_or_fail(&mut network, seed, 30, |network| network.agrees_on(6));
         assert_disjoint(&network, seed);
         for (ix, length) in lengths.into_iter().enumerate() {
             assert_eq!(network.held(ix)[0].prefix(), length, "seed {seed}");
@@ -84,17 +90,17 @@ fn nodes_of_different_sizes_share_a_range() {
 }
 
 #[test]
-fn a_fixed_subnet_is_had_by_its_node_whoever_chose_it_before() {
+fn fixed_subnet_displaces_a_dynamic_lease() {
     for seed in 0..40 {
-        let mut network = agreed(seed, 4, ranges(&["10.244.0.0/21"]));
+        let mut network = converged(seed, 4, ranges(&["10.244.0.0/21"]));
         let chosen = network.held(2)[0];
         let other = network.held(3)[0];
         network.config.lease.fixed = vec![chosen];
         let fixed = network.add_node();
-        reach(&mut network, seed, 20, |network| {
+        run_until_or_fail(&mut network, seed, 20, |network| {
             network.held(fixed) == [chosen] && network.agrees_on(5)
         });
-        assert_eq!(network.held(3), [other], "seed {seed}: whom it does not concern stays");
+        assert_eq!(network.held(3), [other], "seed {seed}: other nodes keep their leases");
         assert_disjoint(&network, seed);
         let id = network.id(fixed);
         assert!(has_event(&network, 2, |event| matches!(
@@ -102,20 +108,20 @@ fn a_fixed_subnet_is_had_by_its_node_whoever_chose_it_before() {
             Event::LeaseLost { prefix, winner, held: true } if *prefix == chosen && *winner == id
         )));
 
-        // A second one finds it taken, says so, and has it as soon as it can.
+        // A second node with the same fixed subnet is blocked until the first one leaves.
         let second = network.add_node();
-        reach(&mut network, seed, 20, |network| {
+        run_until_or_fail(&mut network, seed, 20, |network| {
             let state = network.gossip(second).unwrap().lease_state();
             matches!(state, LeaseState::Blocked { prefix, by, .. } if prefix == chosen && by == id)
         });
         assert_eq!(network.held(fixed), [chosen], "seed {seed}");
         network.leave(fixed);
-        reach(&mut network, seed, 20, |network| network.held(second) == [chosen]);
+        run_until_or_fail(&mut network, seed, 20, |network| network.held(second) == [chosen]);
     }
 }
 
 #[test]
-fn what_one_node_reserves_nobody_chooses() {
+fn reserved_subnets_are_never_chosen() {
     for seed in 0..40 {
         let mut network = Network::new(seed);
         network.config.lease = ranges(&["10.244.0.0/21"]);
@@ -126,7 +132,7 @@ fn what_one_node_reserves_nobody_chooses() {
             network.add_node();
         }
         // One of the four must wait: only 10.244.5.0 to 10.244.7.0 are left.
-        reach(&mut network, seed, 20, |network| {
+        run_until_or_fail(&mut network, seed, 20, |network| {
             network.running().filter(|ix| network.held(*ix).len() == 1).count() == 3
         });
         network.run_for(secs(5));
@@ -135,24 +141,26 @@ fn what_one_node_reserves_nobody_chooses() {
                 assert!(held.network() >= net("10.244.5.0/24").network(), "seed {seed}: {held}");
             }
         }
-        // A fixed one may be inside.
+        // A fixed subnet may lie in a reserved range.
         network.config.lease.fixed = vec![net("10.244.1.0/24")];
         let fixed = network.add_node();
-        reach(&mut network, seed, 20, |network| network.held(fixed) == [net("10.244.1.0/24")]);
+        run_until_or_fail(&mut network, seed, 20, |network| {
+            network.held(fixed) == [net("10.244.1.0/24")]
+        });
     }
 }
 
-/// <https://github.com/flannel-io/flannel/issues/1289>: a node whose lease had run out came back with it while
-/// another node had it by then.
+/// <https://github.com/flannel-io/flannel/issues/1289>: a node resumed using an expired lease that
+/// another node had since acquired.
 #[test]
-fn flannel_1289_a_node_that_slept_past_its_lease_uses_it_at_no_moment() {
+fn flannel_1289_reassigned_lease_is_never_used() {
     for seed in 0..100 {
-        let mut network = agreed(seed, 3, ranges(&["10.244.0.0/22"]));
+        let mut network = converged(seed, 3, ranges(&["10.244.0.0/22"]));
         let subnet = network.held(2);
         network.kill(2);
         network.run_for(secs(12));
         let heirs = [network.add_node(), network.add_node()];
-        reach(&mut network, seed, 20, |network| network.agrees_on(4));
+        run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(4));
         network.faults.loss = if seed % 2 == 0 { 0.0 } else { 0.1 };
         let taken = heirs.iter().any(|heir| network.held(*heir) == subnet);
         assert!(taken, "seed {seed}: nothing else is left");
@@ -165,9 +173,9 @@ fn flannel_1289_a_node_that_slept_past_its_lease_uses_it_at_no_moment() {
 }
 
 #[test]
-fn a_remembered_lease_is_used_after_five_seconds_when_nobody_can_be_asked() {
+fn cached_lease_is_used_after_five_seconds_without_peers() {
     for seed in 0..50 {
-        let mut network = agreed(seed, 3, LeaseConfig::default());
+        let mut network = converged(seed, 3, LeaseConfig::default());
         let subnet = network.held(2);
         network.kill(2);
         network.isolate(&[2]);
@@ -178,13 +186,13 @@ fn a_remembered_lease_is_used_after_five_seconds_when_nobody_can_be_asked() {
         network.run_for(Duration::from_millis(200));
         assert_eq!(network.held(2), subnet, "seed {seed}");
 
-        // With somebody to ask it takes a moment.
+        // With a reachable peer, confirmation is quick.
         network.heal();
         network.kill(1);
         let subnet = network.held(1);
         network.start(1);
         assert!(network.held(1).is_empty());
-        reach(&mut network, seed, 1, |network| network.held(1) != subnet);
+        run_until_or_fail(&mut network, seed, 1, |network| network.held(1) != subnet);
     }
 }
 
@@ -192,30 +200,30 @@ fn a_remembered_lease_is_used_after_five_seconds_when_nobody_can_be_asked() {
 fn the_first_node_alone_need_not_wait() {
     let mut network = Network::new(1);
     network.add_node();
-    reach(&mut network, 1, 2, |network| network.held(0).len() == 1);
+    run_until_or_fail(&mut network, 1, 2, |network| network.held(0).len() == 1);
     network.kill(0);
     network.start(0);
-    assert_eq!(network.held(0).len(), 1, "there is nobody to ask");
+    assert_eq!(network.held(0).len(), 1, "there are no peers to wait for");
 }
 
 #[test]
-fn a_range_grows_while_nodes_run_that_were_not_told_yet() {
+fn range_can_grow_node_by_node() {
     for seed in 0..40 {
-        let mut network = agreed(seed, 4, ranges(&["10.244.0.0/22"]));
-        // The range is full; the newcomer is told a wider one and a further one.
+        let mut network = converged(seed, 4, ranges(&["10.244.0.0/22"]));
+        // The range is full. The new node is configured with a wider range and an additional one.
         let before: Vec<_> = (0..4).map(|ix| network.held(ix)).collect();
         network.config.lease = ranges(&["10.244.0.0/21", "10.9.0.0/16"]);
         let newcomer = network.add_node();
-        reach(&mut network, seed, 15, |network| network.agrees_on(5));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(5));
         let lease = network.held(newcomer)[0];
         let newcomer_id = network.id(newcomer);
         assert!(!before.contains(&vec![lease]), "seed {seed}");
         for ix in 0..5 {
             let map = network.map(ix).unwrap();
             let holder = map.holder(lease.network()).unwrap();
-            assert_eq!(holder.id, newcomer_id, "seed {seed}: routed, though not told of the range");
+            assert_eq!(holder.id, newcomer_id, "seed {seed}: routed without the new range");
         }
-        // The others are told one after the other; nobody has to move.
+        // Reconfigure the other nodes one at a time. No lease changes.
         for ix in 0..4 {
             network.configure(ix, network.config.lease.clone());
             network.run_for(secs(1));
@@ -228,16 +236,16 @@ fn a_range_grows_while_nodes_run_that_were_not_told_yet() {
 }
 
 #[test]
-fn a_range_that_shrinks_is_left_by_whoever_holds_something_outside() {
+fn leases_outside_a_shrunk_range_are_released() {
     for seed in 0..40 {
-        let mut network = agreed(seed, 3, ranges(&["10.244.0.0/22"]));
+        let mut network = converged(seed, 3, ranges(&["10.244.0.0/22"]));
         let inside = |lease: &[IpNetwork]| net("10.244.0.0/23").contains(lease[0].network());
         let before: Vec<_> = (0..3).map(|ix| network.held(ix)).collect();
         let smaller = ranges(&["10.244.0.0/23", "10.9.0.0/16"]);
         for ix in 0..3 {
             network.configure(ix, smaller.clone());
         }
-        reach(&mut network, seed, 20, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(3));
         for (ix, former) in before.iter().enumerate() {
             let held = network.held(ix);
             assert_eq!(held == *former, inside(former), "seed {seed}: {held:?} and {former:?}");

@@ -1,8 +1,8 @@
 //! Tests of gossip and the tunnel that need no privileges.
 //!
-//! They are one program because every test program is compiled and linked separately.
+//! They share one binary because each test binary is compiled and linked separately.
 
-#[allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests use it")]
+#[allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
 #[path = "../common/mod.rs"]
 mod common;
 

@@ -1,6 +1,6 @@
-//! What the gossip promises about pods, in a simulated network with virtual time.
+//! Simulation tests of pod advertisement over gossip.
 
-#![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The seeds to run, `WEFT_SIM_FACTOR` times as many as usual.
+/// Returns `count` seeds, multiplied by `WEFT_SIM_FACTOR` if set.
 fn seeds(count: u64) -> std::ops::Range<u64> {
     let factor = std::env::var("WEFT_SIM_FACTOR")
         .map_or(1, |factor| factor.parse().expect("WEFT_SIM_FACTOR is a number"));
@@ -23,7 +23,7 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
 }
 
 /// A cluster whose nodes hold their leases.
-fn agreed(seed: u64, nodes: usize) -> Network {
+fn converged(seed: u64, nodes: usize) -> Network {
     let mut network = Network::new(seed);
     for _ in 0..nodes {
         network.add_node();
@@ -60,8 +60,8 @@ fn fill(network: &mut Network, ix: usize, numbers: impl IntoIterator<Item = u8>)
     network.set_pods(ix, pods);
 }
 
-/// Runs until all nodes know the same pods, which are those that there are.
-fn reach(network: &mut Network, seed: u64, seconds: u64) -> Duration {
+/// Runs until every node has the correct set of pods.
+fn await_pods(network: &mut Network, seed: u64, seconds: u64) -> Duration {
     let before = network.elapsed();
     if !network.run_until(secs(seconds), Network::agrees_on_pods) {
         let known = network.running().map(|ix| {
@@ -84,43 +84,43 @@ fn bytes_per_node_and_s(network: &mut Network, seconds: u64) -> u64 {
 }
 
 #[test]
-fn pods_are_known_everywhere_within_a_second_and_gone_as_soon() {
+fn pod_changes_propagate_within_a_second() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 5);
+        let mut network = converged(seed, 5);
         fill(&mut network, 3, [2, 3]);
-        assert!(reach(&mut network, seed, 5) < secs(1), "seed {seed}");
+        assert!(await_pods(&mut network, seed, 5) < secs(1), "seed {seed}");
         let address = pod(&mut network, 3, 2, 10).pod.addresses[0];
         let map = network.pods(0).unwrap();
         assert_eq!(map.by_address(address).unwrap().node, network.id(3));
         assert_eq!(map.by_name("default", "web-3-3").count(), 1);
 
-        // New labels of a pod that stays.
+        // Relabel an existing pod.
         let mut changed = pod(&mut network, 3, 2, 10);
         changed.pod.labels.insert("tier".to_owned(), "front".to_owned());
         let other = pod(&mut network, 3, 3, 10);
         network.set_pods(3, vec![changed, other]);
-        assert!(reach(&mut network, seed, 5) < secs(1), "seed {seed}");
+        assert!(await_pods(&mut network, seed, 5) < secs(1), "seed {seed}");
 
         network.set_pods(3, Vec::new());
-        assert!(reach(&mut network, seed, 5) < secs(1), "seed {seed}");
+        assert!(await_pods(&mut network, seed, 5) < secs(1), "seed {seed}");
         let learned = &network.gossip(0).unwrap().counters().pods_learned;
         assert_eq!(learned.counts.iter().sum::<u64>(), 2, "{learned:?}");
     }
 }
 
 #[test]
-fn a_full_node_is_told_in_datagrams_that_fit() {
+fn full_node_is_advertised_within_the_datagram_limit() {
     for seed in seeds(3) {
-        let mut network = agreed(seed, 5);
+        let mut network = converged(seed, 5);
         for ix in 0..5 {
             let pods = (1..=250).map(|number| pod(&mut network, ix, number, 126)).collect();
             network.set_pods(ix, pods);
         }
-        let all_at_once = reach(&mut network, seed, 10);
+        let all_at_once = await_pods(&mut network, seed, 10);
         let newcomer = network.add_node();
         let before = network.elapsed();
         assert!(network.run_until(secs(20), |network| network.agrees_on(6)));
-        reach(&mut network, seed, 20);
+        await_pods(&mut network, seed, 20);
         println!(
             "1250 pods after {all_at_once:?}; newcomer after {:?}",
             network.elapsed() - before
@@ -131,14 +131,14 @@ fn a_full_node_is_told_in_datagrams_that_fit() {
 }
 
 #[test]
-fn what_did_not_change_costs_the_same_however_much_it_is() {
-    let mut network = agreed(1, 8);
+fn idle_traffic_is_independent_of_pod_count() {
+    let mut network = converged(1, 8);
     network.run_for(secs(30));
     let empty = bytes_per_node_and_s(&mut network, 20);
     for ix in 0..8 {
         fill(&mut network, ix, 1..=250);
     }
-    reach(&mut network, 1, 10);
+    await_pods(&mut network, 1, 10);
     network.run_for(secs(30));
     let full = bytes_per_node_and_s(&mut network, 20);
     println!("{empty} B/s without pods, {full} B/s with 2000");
@@ -146,37 +146,37 @@ fn what_did_not_change_costs_the_same_however_much_it_is() {
 }
 
 #[test]
-fn pods_that_went_while_their_node_was_down_do_not_come_back() {
+fn pods_removed_during_downtime_stay_removed() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         network.faults.loss = if seed % 2 == 0 { 0.0 } else { 0.1 };
         for ix in 0..4 {
             fill(&mut network, ix, 2..20);
         }
-        reach(&mut network, seed, 10);
+        await_pods(&mut network, seed, 10);
         network.kill(2);
-        // Quick: the others have not noticed. Slow: it was dead for them.
+        // A short outage goes unnoticed; after a long one, peers have declared the node dead.
         network.run_for(if seed % 3 == 0 { secs(12) } else { Duration::from_millis(300) });
         fill(&mut network, 2, [2, 50]);
         network.start(2);
-        reach(&mut network, seed, 15);
+        await_pods(&mut network, seed, 15);
         network.run_for(secs(5));
         assert!(network.agrees_on_pods(), "seed {seed}");
     }
 }
 
 #[test]
-fn pods_that_changed_on_both_sides_of_a_partition_are_the_same_afterwards() {
+fn pods_converge_after_a_partition() {
     for seed in seeds(30) {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut network = agreed(seed, 5);
+        let mut network = converged(seed, 5);
         network.faults = Faults { loss: 0.05, duplication: 0.05, ..Faults::default() };
         for ix in 0..5 {
             fill(&mut network, ix, 2..10);
         }
-        reach(&mut network, seed, 10);
+        await_pods(&mut network, seed, 10);
         network.isolate(&[3, 4]);
-        // Long enough for more ends of pods than there are tombstones, every second time.
+        // With odd seeds, remove more pods than there are tombstones.
         for _ in 0..if seed % 2 == 0 { 40 } else { 400 } {
             let (ix, from) = (random.random_range(0..5), random.random_range(2..200));
             let to = from + random.random_range(0..8);
@@ -188,42 +188,42 @@ fn pods_that_changed_on_both_sides_of_a_partition_are_the_same_afterwards() {
             network.start(4);
         }
         network.heal();
-        reach(&mut network, seed, 30);
+        await_pods(&mut network, seed, 30);
         network.run_for(secs(10));
         assert!(network.agrees_on_pods(), "seed {seed}");
     }
 }
 
 #[test]
-fn a_node_with_an_old_disk_says_the_last_word_about_its_own_pods() {
+fn node_with_stale_disk_is_authoritative_for_its_pods() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         let snapshot = network.disk(1).clone();
         for number in 2..20 {
             fill(&mut network, 1, [number, number + 1]);
             network.run_for(Duration::from_millis(50));
         }
-        reach(&mut network, seed, 5);
+        await_pods(&mut network, seed, 5);
         network.kill(1);
         *network.disk(1) = snapshot;
         fill(&mut network, 1, [100]);
         network.start(1);
-        reach(&mut network, seed, 15);
-        // And once more, with a disk that is empty.
+        await_pods(&mut network, seed, 15);
+        // Repeat with an empty disk.
         network.kill(1);
         fill(&mut network, 1, [101]);
         network.wipe_disk(1);
         network.start(1);
-        reach(&mut network, seed, 15);
+        await_pods(&mut network, seed, 15);
     }
 }
 
 #[test]
-fn pods_at_addresses_of_another_node_are_kept_out() {
-    let mut network = agreed(7, 3);
+fn pods_with_another_nodes_address_are_ignored() {
+    let mut network = converged(7, 3);
     fill(&mut network, 0, [2]);
     fill(&mut network, 1, [2]);
-    reach(&mut network, 7, 5);
+    await_pods(&mut network, 7, 5);
     let thief = pod(&mut network, 1, 2, 10).pod;
     let host = LocalPod {
         pod: Pod {
@@ -247,21 +247,21 @@ fn pods_at_addresses_of_another_node_are_kept_out() {
 }
 
 #[test]
-fn damaged_datagrams_do_no_harm_to_pods() {
+fn pods_converge_despite_corruption() {
     for seed in seeds(10) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         network.faults = Faults { corruption: 0.2, duplication: 0.2, ..Faults::default() };
         for round in 0..20 {
             fill(&mut network, round % 4, 2..u8::try_from(round + 3).unwrap());
             network.run_for(Duration::from_millis(200));
         }
         network.faults = Faults::default();
-        reach(&mut network, seed, 20);
+        await_pods(&mut network, seed, 20);
     }
 }
 
 #[test]
-fn too_many_pods_are_refused_and_counted_and_nothing_else_suffers() {
+fn pods_over_the_limit_are_rejected_and_counted() {
     let mut network = Network::new(3);
     network.config.pods_max = 10;
     for _ in 0..3 {
@@ -269,7 +269,7 @@ fn too_many_pods_are_refused_and_counted_and_nothing_else_suffers() {
     }
     assert!(network.run_until(secs(20), |network| network.agrees_on(3)));
     fill(&mut network, 0, 2..8);
-    reach(&mut network, 3, 5);
+    await_pods(&mut network, 3, 5);
     fill(&mut network, 1, 2..20);
     network.run_for(secs(10));
     let counters = network.gossip(2).unwrap().counters();
@@ -277,5 +277,5 @@ fn too_many_pods_are_refused_and_counted_and_nothing_else_suffers() {
     assert_eq!(network.pods(2).unwrap().of_node(network.id(0)).count(), 6);
     assert!(network.agrees_on(3));
     fill(&mut network, 1, [2]);
-    reach(&mut network, 3, 15);
+    await_pods(&mut network, 3, 15);
 }

@@ -1,7 +1,7 @@
-//! What the seal promises, in a simulated network with virtual time: strangers stay outside, nothing is
-//! believed twice, and keys are changed without one lost message.
+//! Simulation tests of gossip encryption: unauthenticated peers are excluded, replays are rejected,
+//! and key rotation loses no messages.
 
-#![allow(clippy::unwrap_used, reason = "the helpers of tests are tests")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -18,25 +18,30 @@ fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The seeds to run, `WEFT_SIM_FACTOR` times as many as usual.
+/// Returns `count` seeds, multiplied by `WEFT_SIM_FACTOR` if set.
 fn seeds(count: u64) -> std::ops::Range<u64> {
     let factor = std::env::var("WEFT_SIM_FACTOR")
         .map_or(1, |factor| factor.parse().expect("WEFT_SIM_FACTOR is a number"));
     0..count * factor
 }
 
-/// A cluster whose nodes agree.
-fn agreed(seed: u64, nodes: usize) -> Network {
+/// Builds a converged cluster.
+fn converged(seed: u64, nodes: usize) -> Network {
     let mut network = Network::new(seed);
     for _ in 0..nodes {
         network.add_node();
     }
-    reach(&mut network, seed, 15, |network| network.agrees_on(nodes));
+    run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(nodes));
     network
 }
 
 #[track_caller]
-fn reach(network: &mut Network, seed: u64, seconds: u64, goal: impl Fn(&Network) -> bool) {
+fn run_until_or_fail(
+    network: &mut Network,
+    seed: u64,
+    seconds: u64,
+    goal: impl Fn(&Network) -> bool,
+) {
     if network.run_until(secs(seconds), goal) {
         return;
     }
@@ -54,7 +59,7 @@ fn id(n: u8) -> KeyId {
     Network::key(n).id()
 }
 
-/// A ring of these keys, of which the first is in use.
+/// Builds a key ring whose first key is the active one.
 fn ring(keys: &[u8]) -> KeyRing {
     let mut ring = KeyRing::new(Network::key(keys[0]));
     for key in &keys[1..] {
@@ -71,7 +76,7 @@ fn state(network: &Network, ix: usize, other: usize) -> Option<MemberState> {
     network.map(ix)?.members.get(&network.id(other)).map(|member| member.state)
 }
 
-/// What the seal refuses.
+/// The rejection reasons of the encryption layer.
 const SEAL: [Refused; 8] = [
     Refused::Unsealed,
     Refused::Sealed,
@@ -88,13 +93,13 @@ fn contains(haystack: &[u8], needle: &[u8]) -> bool {
 }
 
 #[test]
-fn nothing_in_a_datagram_tells_who_is_there() {
+fn datagrams_leak_no_node_identity() {
     let mut network = Network::new(1);
     network.capture();
     for _ in 0..4 {
         network.add_node();
     }
-    reach(&mut network, 1, 15, |network| network.agrees_on(4));
+    run_until_or_fail(&mut network, 1, 15, |network| network.agrees_on(4));
     network.kill(2);
     network.start(2);
     network.leave(3);
@@ -118,9 +123,9 @@ fn nothing_in_a_datagram_tells_who_is_there() {
 }
 
 #[test]
-fn strangers_see_nothing_join_nothing_and_are_named() {
+fn unauthenticated_peers_are_excluded_and_reported() {
     for seed in seeds(10) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         network.keys = None;
         let unsealed = network.add_node();
         network.keys = Some(ring(&[1]));
@@ -145,8 +150,8 @@ fn strangers_see_nothing_join_nothing_and_are_named() {
 }
 
 #[test]
-fn a_network_with_the_same_key_and_another_name_is_another_network() {
-    let mut network = agreed(3, 3);
+fn network_name_separates_clusters_with_the_same_key() {
+    let mut network = converged(3, 3);
     network.config.network = "other".to_owned();
     let foreign = network.add_node();
     network.run_for(secs(20));
@@ -155,32 +160,32 @@ fn a_network_with_the_same_key_and_another_name_is_another_network() {
     assert!(refused(&network, 0, Refused::ForeignNetwork) > 0);
 }
 
-/// Recorded datagrams of a node that is dead by now, and of its earlier lives, do not bring it back: neither
-/// where they were received before, nor where the receiver was restarted and remembers nothing.
+/// Replaying a dead node's datagrams, from any incarnation, does not revive it. This holds both at
+/// the original receiver and at a restarted one with no replay state.
 #[test]
-fn what_was_recorded_is_not_believed_again() {
+fn replayed_datagrams_are_rejected() {
     for seed in seeds(20) {
         let mut network = Network::new(seed);
         network.capture();
         for _ in 0..3 {
             network.add_node();
         }
-        reach(&mut network, seed, 15, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(3));
         network.kill(2);
         network.run_for(secs(1));
         network.start(2);
-        reach(&mut network, seed, 15, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(3));
         network.run_for(secs(5));
         network.kill(2);
         let recorded = network.capture();
         let is_dead = |network: &Network| {
             [0, 1].into_iter().all(|ix| state(network, ix, 2) == Some(MemberState::Dead))
         };
-        reach(&mut network, seed, 15, is_dead);
+        run_until_or_fail(&mut network, seed, 15, is_dead);
         network.kill(0);
         network.run_for(secs(1));
         network.start(0);
-        reach(&mut network, seed, 15, |network| network.agrees_on(2));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(2));
         let before: Vec<_> =
             [0, 1].map(|ix| network.gossip(ix).unwrap().counters().clone()).to_vec();
         let from_dead = network.address(2);
@@ -198,8 +203,9 @@ fn what_was_recorded_is_not_believed_again() {
         network.run_for(secs(10));
         assert!(is_dead(&network), "seed {seed}");
         let grown = |ix: usize, reason| refused(&network, ix, reason) - before[ix].refused(reason);
-        // Node 1 remembers both sessions of node 2, and node 0 none: there nothing is proven. What asks node 1
-        // for a proof and says nothing, and came before the proof of its own session, is answered once more.
+        // Node 1 knows both sessions of node 2. Node 0 knows neither, so it counts them as
+        // unproven. Node 1 answers again an empty proof request that predates its own session's
+        // proof.
         let unproven =
             |ix: usize| network.gossip(ix).unwrap().counters().unproven - before[ix].unproven;
         let ignored = grown(1, Refused::Replayed) + grown(1, Refused::Late) + unproven(1);
@@ -209,16 +215,16 @@ fn what_was_recorded_is_not_believed_again() {
     }
 }
 
-/// The same with a sender that is alive, whose session the restarted receiver asks for a proof: the proof
-/// is about what comes after it, and not about what was recorded before.
+/// Replay with a live sender: the restarted receiver requests a session proof, which validates only
+/// later datagrams.
 #[test]
-fn a_proof_is_not_for_what_came_before_it() {
+fn session_proof_does_not_cover_earlier_datagrams() {
     for seed in seeds(20) {
         let mut network = Network::new(seed);
         network.capture();
         network.add_node();
         network.add_node();
-        reach(&mut network, seed, 15, |network| network.agrees_on(2));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(2));
         network.run_for(secs(5));
         let recorded = network.capture();
         network.kill(0);
@@ -242,18 +248,18 @@ fn a_proof_is_not_for_what_came_before_it() {
     }
 }
 
-/// Whoever sends recorded datagrams with a false sender does not make a node send more to that one.
+/// Replayed datagrams with a spoofed source cannot be used for amplification.
 #[test]
-fn no_datagram_is_answered_with_more_than_it_has() {
+fn response_is_never_larger_than_request() {
     let mut network = Network::new(7);
     network.capture();
     for _ in 0..3 {
         network.add_node();
     }
-    reach(&mut network, 7, 15, |network| network.agrees_on(3));
+    run_until_or_fail(&mut network, 7, 15, |network| network.agrees_on(3));
     network.run_for(secs(3));
     let recorded = network.capture();
-    // Nobody is at the victim's address; the other node is gone, so that nothing else is said.
+    // No node has the victim's address. The other nodes are stopped to avoid unrelated traffic.
     network.kill(0);
     network.kill(1);
     network.kill(2);
@@ -276,16 +282,16 @@ fn no_datagram_is_answered_with_more_than_it_has() {
     assert!(answered > 50, "{answered}");
 }
 
-/// No two datagrams are ever sealed under one key, session and counter: whatever disk a node starts from.
+/// No two datagrams share a key, session and counter, even after a disk rollback.
 #[test]
-fn no_nonce_is_used_twice_whatever_disk_a_node_starts_from() {
+fn nonces_are_unique_across_disk_rollbacks() {
     for seed in seeds(10) {
         let mut network = Network::new(seed);
         network.capture();
         for _ in 0..3 {
             network.add_node();
         }
-        reach(&mut network, seed, 15, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 15, |network| network.agrees_on(3));
         let snapshot = network.disk(1).clone();
         let mut captured = network.capture();
         for _ in 0..4 {
@@ -306,14 +312,13 @@ fn no_nonce_is_used_twice_whatever_disk_a_node_starts_from() {
     }
 }
 
-/// Nobody believes a changed datagram, whichever bit was changed.
 #[test]
-fn a_changed_bit_anywhere_is_refused() {
+fn any_flipped_bit_is_rejected() {
     let mut network = Network::new(5);
     network.capture();
     network.add_node();
     network.add_node();
-    reach(&mut network, 5, 15, |network| network.agrees_on(2));
+    run_until_or_fail(&mut network, 5, 15, |network| network.agrees_on(2));
     let (from, to) = (network.address(1), network.address(0));
     let recorded = network.capture();
     let (_, _, datagram) =
@@ -323,7 +328,7 @@ fn a_changed_bit_anywhere_is_refused() {
         let mut changed = datagram.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
         network.inject(from, to, changed);
-        // Half a round trip: nothing else is in between often enough to hide a missing refusal.
+        // Half a round trip is too short for other traffic to mask a missing rejection.
         network.run_for(Duration::from_millis(3));
         let after = network.gossip(0).unwrap().counters();
         let refused = |counters: &overlay::gossip::Counters| counters.refused.values().sum::<u64>();
@@ -332,16 +337,17 @@ fn a_changed_bit_anywhere_is_refused() {
     }
 }
 
-/// How long a daemon runs until `weft key` relies on its map.
+/// Minimum daemon uptime before `weft key` trusts its cluster map.
 const UPTIME_MIN: Duration = Duration::from_secs(10);
 
-/// Someone who changes the keys of one node after the other, as `weft key` permits it.
+/// Rotates keys node by node, under the same preconditions as `weft key`.
 struct Operator {
     rng: StdRng,
 }
 
 impl Operator {
-    /// Does the next step at a node, if `weft key` would; tells whether the node has ended its rotation.
+    /// Performs a node's next rotation step if `weft key` would allow it. Returns whether the
+    /// node's rotation is complete.
     fn step(network: &mut Network, ix: usize) -> bool {
         let keys = network.keys(ix).unwrap().ids();
         let Some(map) = network.map(ix) else { return keys == [id(1)] };
@@ -368,12 +374,12 @@ impl Operator {
     }
 }
 
-/// Nodes join, leave, sleep and are killed while the keys are changed over a bad wire, and not one message
-/// is refused for its seal.
+/// Nodes join, leave and crash during a key rotation on a lossy network, and the encryption layer
+/// rejects no message.
 #[test]
-fn keys_are_changed_without_one_refused_message() {
+fn key_rotation_rejects_no_message() {
     for seed in seeds(40) {
-        let mut network = agreed(seed, 6);
+        let mut network = converged(seed, 6);
         network.faults.loss = 0.1;
         network.faults.delay = Duration::from_micros(200)..Duration::from_millis(30);
         let mut operator = Operator { rng: StdRng::seed_from_u64(seed) };
@@ -384,7 +390,7 @@ fn keys_are_changed_without_one_refused_message() {
             operator.pause(&mut network);
             let nodes = 6 + usize::from(turn >= 12);
             match turn {
-                // Restarted at once, and killed and gone for a while.
+                // One node restarts immediately; another stays down for a while.
                 4 => {
                     network.kill(1);
                     network.start(1);
@@ -393,7 +399,7 @@ fn keys_are_changed_without_one_refused_message() {
                     network.kill(2);
                     away = Some(2);
                 }
-                // A new node gets the key file of one that is there.
+                // A new node copies an existing node's key file.
                 12 => {
                     network.keys = network.keys(0).cloned();
                     network.add_node();
@@ -407,11 +413,11 @@ fn keys_are_changed_without_one_refused_message() {
                     network.start(3);
                     away = None;
                     left = false;
-                    reach(&mut network, seed, 20, |network| network.agrees_on(7));
+                    run_until_or_fail(&mut network, seed, 20, |network| network.agrees_on(7));
                 }
                 _ => {}
             }
-            // The former key is removed when all are back: nobody is to be locked out here.
+            // Remove the old key only after all nodes are back, so that none is locked out.
             let ix = operator.rng.random_range(0..nodes);
             let is_away = away == Some(ix) || (left && ix == 3);
             let ends = network.keys(ix).unwrap().ids() == [id(1), id(0)];
@@ -425,7 +431,7 @@ fn keys_are_changed_without_one_refused_message() {
         assert_eq!(done.len(), 7, "seed {seed}: the rotation ends");
         network.run_for(secs(5));
         network.faults.loss = 0.0;
-        reach(&mut network, seed, 10, |network| network.agrees_on(7));
+        run_until_or_fail(&mut network, seed, 10, |network| network.agrees_on(7));
         for ix in 0..7 {
             for reason in SEAL {
                 assert_eq!(refused(&network, ix, reason), 0, "seed {seed}, node {ix}: {reason:?}");
@@ -436,12 +442,12 @@ fn keys_are_changed_without_one_refused_message() {
 }
 
 #[test]
-fn a_node_that_was_away_returns_with_its_old_key_and_is_locked_out_when_that_is_removed() {
+fn old_key_works_until_it_is_removed() {
     for seed in seeds(30) {
-        let mut network = agreed(seed, 5);
+        let mut network = converged(seed, 5);
         let lease = network.held(3);
         network.kill(3);
-        reach(&mut network, seed, 15, |network| {
+        run_until_or_fail(&mut network, seed, 15, |network| {
             (0..5).filter(|ix| *ix != 3).all(|ix| state(network, ix, 3) == Some(MemberState::Dead))
         });
         for keys in [ring(&[0, 1]), ring(&[1, 0])] {
@@ -450,12 +456,12 @@ fn a_node_that_was_away_returns_with_its_old_key_and_is_locked_out_when_that_is_
                 network.run_for(Duration::from_millis(300));
             }
         }
-        // One of those that stay has lost all sessions and what it knew of the keys of others.
+        // Restart one remaining node so that it loses its sessions and its view of peers' keys.
         network.kill(0);
         network.start(0);
         network.run_for(secs(2));
         network.start(3);
-        reach(&mut network, seed, 10, |network| network.agrees_on(5));
+        run_until_or_fail(&mut network, seed, 10, |network| network.agrees_on(5));
         assert_eq!(network.held(3), lease, "seed {seed}");
         network.run_for(secs(20));
         assert!(network.agrees_on(5), "seed {seed}: it stays a member");
@@ -464,11 +470,11 @@ fn a_node_that_was_away_returns_with_its_old_key_and_is_locked_out_when_that_is_
             network.set_keys(ix, ring(&[1]));
         }
         let removed = network.elapsed();
-        reach(&mut network, seed, 12, |network| {
+        run_until_or_fail(&mut network, seed, 12, |network| {
             [0, 1, 2, 4].into_iter().all(|ix| state(network, ix, 3) == Some(MemberState::Dead))
         });
         assert!(network.elapsed() - removed <= secs(10), "seed {seed}");
-        // Nor does it come back, or hear anything any more.
+        // The locked-out node can neither rejoin nor read gossip.
         network.run_for(secs(60));
         for ix in [0, 1, 2, 4] {
             assert_eq!(state(&network, ix, 3), Some(MemberState::Dead), "seed {seed}");
@@ -477,17 +483,17 @@ fn a_node_that_was_away_returns_with_its_old_key_and_is_locked_out_when_that_is_
         assert!(refused(&network, 3, Refused::UnknownKey) > 0, "seed {seed}");
 
         network.set_keys(3, ring(&[1]));
-        reach(&mut network, seed, 40, |network| network.agrees_on(5));
+        run_until_or_fail(&mut network, seed, 40, |network| network.agrees_on(5));
         assert_eq!(network.held(3), lease, "seed {seed}");
     }
 }
 
-/// Who was locked out returns as soon as it has a key of the others, also before that is the one that it uses,
-/// and though all that it knows of their keys is old.
+/// A locked-out node rejoins once its ring contains any current key, even if that key is not active
+/// and its view of peers' keys is stale.
 #[test]
-fn a_node_that_was_locked_out_returns_with_any_key_of_the_others() {
+fn locked_out_node_rejoins_with_any_shared_key() {
     for seed in seeds(30) {
-        let mut network = agreed(seed, 3);
+        let mut network = converged(seed, 3);
         for ix in [0, 1] {
             network.set_keys(ix, ring(&[1, 0]));
         }
@@ -495,23 +501,23 @@ fn a_node_that_was_locked_out_returns_with_any_key_of_the_others() {
         for ix in [0, 1] {
             network.set_keys(ix, ring(&[1]));
         }
-        reach(&mut network, seed, 12, |network| {
+        run_until_or_fail(&mut network, seed, 12, |network| {
             [0, 1].into_iter().all(|ix| state(network, ix, 2) == Some(MemberState::Dead))
         });
         network.run_for(secs(20));
         network.set_keys(2, ring(&[0, 1]));
-        reach(&mut network, seed, 40, |network| network.agrees_on(3));
+        run_until_or_fail(&mut network, seed, 40, |network| network.agrees_on(3));
         network.run_for(secs(20));
         assert!(network.agrees_on(3), "seed {seed}");
     }
 }
 
-/// A machine that is copied while it runs goes on with the same session; with the next one, others hear it
-/// again. Nothing is lost when a session is renewed.
+/// A machine cloned while running keeps its session, and peers accept it again once it starts a new
+/// one. Renewing a session loses no messages.
 #[test]
-fn a_renewed_session_is_believed_at_once() {
+fn renewed_session_is_accepted_immediately() {
     for seed in seeds(20) {
-        let mut network = agreed(seed, 4);
+        let mut network = converged(seed, 4);
         network.run_for(secs(3));
         let before: Vec<_> = (0..4).map(|ix| refused_by_seal(&network, ix)).collect();
         for round in 0..3 {

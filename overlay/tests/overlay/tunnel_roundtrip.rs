@@ -1,7 +1,6 @@
-//! What goes into one node's encapsulator comes out of the other's decapsulator: the same packets, in the
-//! order of each flow.
+//! Round-trip tests: decapsulation returns the encapsulated packets, in order within each flow.
 
-#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +13,7 @@ use vswitch::offload::Segmenter;
 use vswitch::port::NodeIx;
 use vswitch::wire::{self, Network};
 
-/// A frame to be sent: its flow, its payload's length, and with a super-frame, the packets' length.
+/// A frame to send: its flow, payload length and, for a GSO frame, segment size.
 #[derive(Debug, Clone)]
 struct Sending {
     flow: Flow,
@@ -46,7 +45,7 @@ proptest! {
     fn packets_survive_in_the_order_of_their_flows(
         sendings in prop::collection::vec(sending(), 1..40),
         segments_max in prop_oneof![Just(1_usize), Just(64), Just(128)],
-        // How many datagrams the receiving kernel merges at most.
+        // Maximum number of datagrams that the receiving kernel coalesces (GRO).
         merged_max in 1_usize..70,
     ) {
         let mut bench = Bench::new(segments_max);
@@ -70,7 +69,7 @@ proptest! {
             bench.recycle(frame);
         }
         for packets in expected.values_mut().chain(received.values_mut()) {
-            packets.iter_mut().for_each(|packet| forget_what_may_change(packet));
+            packets.iter_mut().for_each(|packet| clear_mutable_fields(packet));
         }
         prop_assert_eq!(received, expected);
     }
@@ -108,7 +107,7 @@ fn flows_spread_over_the_source_sockets() {
 }
 
 #[test]
-fn sends_go_to_the_node_that_they_are_for() {
+fn sends_are_addressed_to_the_right_node() {
     let mut bench = Bench::new(64);
     for node in 0..NODES {
         let flow = Flow { node, is_v4: true, kind: Kind::Udp, number: 1 };
@@ -120,7 +119,7 @@ fn sends_go_to_the_node_that_they_are_for() {
     assert_eq!(targets, nodes);
 }
 
-/// The packets that a frame stands for.
+/// Segments a frame into packets.
 fn packets_of(frame: &Frame) -> Vec<Vec<u8>> {
     let headers = wire::parse(frame.data()).unwrap();
     let cut = Segmenter::new(frame, &headers).unwrap();
@@ -133,9 +132,9 @@ fn packets_of(frame: &Frame) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// What merging may change is the same in all: PSH, and the identification of IPv4 packets that must not be
-/// fragmented; with them, their checksums, which have been checked before.
-fn forget_what_may_change(packet: &mut [u8]) {
+/// Clears the fields that coalescing may change: PSH, the IPv4 identification of DF packets, and
+/// the affected checksums, which were verified earlier.
+fn clear_mutable_fields(packet: &mut [u8]) {
     let Network::Ip(ip) = wire::parse(packet).unwrap().network else { return };
     if let (IpAddr::V4(_), true) = (ip.source, ip.dont_fragment) {
         packet[18..20].fill(0);
