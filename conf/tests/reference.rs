@@ -1,4 +1,4 @@
-//! The committed documents are what the table of fields says.
+//! Checks that the committed generated files match the configuration schema.
 
 use std::path::{Path, PathBuf};
 
@@ -12,14 +12,14 @@ fn assert_file_is(path: &str, expected: &str) {
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == expected,
-        "{} is not what conf/src/node/schema.rs says: run\n\
+        "{} does not match conf/src/node/schema.rs: run\n\
          WEFT_WRITE_DOCS=1 cargo test -p conf --test reference\nand commit the result",
         path.display()
     );
 }
 
 #[test]
-fn the_configuration_page_is_what_is_checked() {
+fn configuration_page_matches_schema() {
     assert_file_is("../docs/configuration.md", &conf::reference::markdown());
 }
 

@@ -1,8 +1,8 @@
-//! How large a cluster may be. For numbers:
+//! Time and memory of the cluster model at scale. To print the measurements:
 //!
 //! `cargo test --release -p conf --test scale -- --nocapture`
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write as _;
@@ -16,7 +16,7 @@ use conf::source::Directory;
 
 const ENDPOINTS: u32 = 5;
 
-/// All of them where it is fast enough.
+/// Number of Services. Debug builds use fewer to stay fast.
 const SERVICES: u32 = if cfg!(debug_assertions) { 2_000 } else { 50_000 };
 
 fn manifest(services: impl Iterator<Item = u32>, session_affinity: &str) -> String {
@@ -58,18 +58,18 @@ fn time(mut run: impl FnMut()) -> Duration {
     start.elapsed()
 }
 
-/// The 99th of 100, and the median.
+/// Returns the 99th percentile and the median.
 fn percentiles(mut times: Vec<Duration>) -> (Duration, Duration) {
     times.sort();
     (times[times.len() * 99 / 100], times[times.len() / 2])
 }
 
 #[test]
-fn one_change_costs_what_it_changes() {
+fn updates_are_incremental() {
     let before = resident_mb();
     let mut directory = Directory::new();
     let mut state = ClusterState::default();
-    // Fifty files, as somebody would write them who has so many.
+    // Spread the Services over fifty files, as a large deployment would.
     let per_file = SERVICES / 50;
     let text_of = |file: u32| manifest(file * per_file..(file + 1) * per_file, "None");
     let loading = time(|| {
@@ -89,7 +89,7 @@ fn one_change_costs_what_it_changes() {
     assert_eq!(state.services().count(), SERVICES as usize);
     assert!(state.services().all(|view| view.endpoints.endpoints.len() == ENDPOINTS as usize));
     println!("{SERVICES} Services x {ENDPOINTS} endpoints: {} MB", resident_mb() - before);
-    println!("manifests read and taken up in {loading:?}, pods in {pods:?}");
+    println!("manifests loaded in {loading:?}, pods in {pods:?}");
 
     let mut pod_changes = Vec::new();
     for service in (0..SERVICES).step_by(SERVICES as usize / 1000) {
@@ -100,7 +100,7 @@ fn one_change_costs_what_it_changes() {
         }));
     }
     let (p99, median) = percentiles(pod_changes);
-    println!("a pod with another address: {median:?}, p99 {p99:?}");
+    println!("pod address changed: {median:?}, p99 {p99:?}");
     assert!(p99 < Duration::from_millis(500), "{p99:?}");
 
     let mut service_changes = Vec::new();
@@ -113,7 +113,7 @@ fn one_change_costs_what_it_changes() {
         }));
     }
     let (p99, median) = percentiles(service_changes);
-    println!("a Service with another field: {median:?}, p99 {p99:?}");
+    println!("Service field changed: {median:?}, p99 {p99:?}");
     assert!(p99 < Duration::from_millis(500), "{p99:?}");
 
     let text = text_of(7) + &manifest(900_000..900_001, "None");

@@ -1,6 +1,7 @@
-//! Objects of an API server that fails in every way end as those of a directory with the same objects.
+//! Tests of the Kubernetes client against a faulty API server. The resulting state must equal that
+//! of a manifest directory with the same objects.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code)]
@@ -44,7 +45,7 @@ const TIMING: Timing = Timing {
 const ALL_FAULTS: Faults =
     Faults { refuse: 0.1, forget: 0.1, cut: 0.05, end: 0.05, again: 0.2, swap: 0.2, slow: 0.2 };
 
-/// An object as people write it, all of whose fields say what a server would fill in.
+/// Builds a manifest with all server-side defaults written out.
 fn written(plural: &str, number: u32, variant: u32) -> Value {
     let namespace = format!("ns{}", number % 2);
     let name = format!("{}{number}", &plural[..3]);
@@ -187,13 +188,13 @@ fn written(plural: &str, number: u32, variant: u32) -> Value {
     }
 }
 
-/// The same as a server that is newer than this version of Weft sends it.
+/// Adds unknown fields, as an API server newer than this version of Weft would.
 fn sent(written: &Value) -> Value {
     let mut object = written.clone();
     object["metadata"]["annotations"] =
         json!({"kubectl.kubernetes.io/last-applied-configuration": "{\"kind\":\"\u{e4}\"}\n"});
     object["metadata"]["somethingNew"] = json!([null, 1, -2.5e3, {"deep": [[]]}]);
-    // What is new in a policy may shut somebody: nothing is promised of that.
+    // Skip policies: an unknown field in their spec may deny traffic.
     if !written["kind"].as_str().is_some_and(|kind| kind.ends_with("NetworkPolicy")) {
         object["spec"]["newInNextRelease"] = json!({"mode": "Auto", "list": null});
     }
@@ -201,7 +202,7 @@ fn sent(written: &Value) -> Value {
     if let Some(ports) = object["spec"]["ports"].as_array_mut() {
         ports.iter_mut().for_each(|port| port["newField"] = "x".into());
     }
-    // As of Go: empty lists are null.
+    // Go serialises empty lists as null.
     if object["endpoints"].as_array().is_some_and(Vec::is_empty) {
         object["endpoints"] = Value::Null;
     }
@@ -217,7 +218,7 @@ fn config() -> ServiceConfig {
     ServiceConfig { authority: Authority::Kubernetes, ..ServiceConfig::default() }
 }
 
-/// What the same objects in a directory lead to.
+/// Returns the state that the same objects produce when read from a directory.
 fn of_directory(objects: impl Iterator<Item = Value>) -> ClusterState {
     let items: Vec<Value> = objects.collect();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
@@ -232,7 +233,7 @@ fn of_directory(objects: impl Iterator<Item = Value>) -> ClusterState {
 struct Reader {
     source: Source,
     state: ClusterState,
-    /// These are never deleted: whoever removes them has taken an incomplete list for all.
+    /// Objects that are never deleted. Removing one means a partial list was treated as complete.
     anchors: Vec<ObjectKey>,
 }
 
@@ -245,22 +246,22 @@ impl Reader {
         Self { source, state: ClusterState::new(config()), anchors: Vec::new() }
     }
 
-    /// Takes up one update, if there is one within a moment.
+    /// Applies one update, if it arrives within 20 ms.
     async fn step(&mut self) {
         let Ok(update) = timeout(Duration::from_millis(20), self.source.next()).await else {
             return;
         };
         for change in &update.changes {
             if let Change::Remove(key) = change {
-                assert!(!self.anchors.contains(key), "{key} was removed, and nobody did");
+                assert!(!self.anchors.contains(key), "{key} was removed but never deleted");
             }
         }
         self.state.apply(update.changes);
     }
 
-    async fn until(&mut self, what: &str, mut is_so: impl FnMut(&Self) -> bool) {
+    async fn until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
         let deadline = Instant::now() + SETTLE_MAX;
-        while !is_so(self) {
+        while !holds(self) {
             assert!(Instant::now() < deadline, "{what}: {:?}", self.source.objects().health());
             self.step().await;
         }
@@ -337,7 +338,7 @@ fn schedule(seed: u64) {
         store.set_faults(Faults::default());
         reader.until_equal(&of_directory(there.values().cloned())).await;
         reader
-            .until("all is known", |reader| {
+            .until("the initial sync completes", |reader| {
                 let health = reader.source.objects().health();
                 health.complete && health.stale_since.is_none()
             })
@@ -346,7 +347,7 @@ fn schedule(seed: u64) {
 }
 
 #[test]
-fn after_any_schedule_of_faults_the_state_is_that_of_a_directory() {
+fn state_converges_after_any_fault_schedule() {
     let seeds = std::env::var("WEFT_KUBERNETES_SEEDS").ok().and_then(|text| text.parse().ok());
     for seed in 0..seeds.unwrap_or(12) {
         println!("seed {seed}");
@@ -354,7 +355,7 @@ fn after_any_schedule_of_faults_the_state_is_that_of_a_directory() {
     }
 }
 
-/// A store with some objects, its server, and a reader that knows them all.
+/// Starts a populated server and a fully synced reader.
 async fn settled(timing: Timing) -> (Store, ApiServer, Reader, tempfile::TempDir) {
     let store = Store::new(1);
     for plural in WATCHED.iter().map(|resource| resource.plural) {
@@ -363,7 +364,9 @@ async fn settled(timing: Timing) -> (Store, ApiServer, Reader, tempfile::TempDir
     let folder = tempfile::tempdir().unwrap();
     let server = ApiServer::start(store.clone(), SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let mut reader = Reader::start(&server, folder.path(), timing).await;
-    reader.until("all is known", |reader| reader.source.objects().health().complete).await;
+    reader
+        .until("the initial sync completes", |reader| reader.source.objects().health().complete)
+        .await;
     (store, server, reader, folder)
 }
 
@@ -372,7 +375,7 @@ fn lists(store: &Store) -> usize {
 }
 
 #[test]
-fn a_server_that_is_away_leaves_all_in_force_and_is_not_asked_for_lists_again() {
+fn outage_keeps_state_and_causes_no_relist() {
     let runtime = runtime();
     runtime.block_on(async {
         let (store, server, mut reader, _folder) = settled(TIMING).await;
@@ -380,16 +383,18 @@ fn a_server_that_is_away_leaves_all_in_force_and_is_not_asked_for_lists_again() 
         let listed = lists(&store);
         drop(server);
         reader
-            .until("it is missed", |reader| reader.source.objects().health().stale_since.is_some())
+            .until("the state is marked stale", |reader| {
+                reader.source.objects().health().stale_since.is_some()
+            })
             .await;
         let health = reader.source.objects().health();
         assert!(health.complete, "{health:?}");
         assert!(format!("{:?}", reader.state) == before, "something has changed");
-        // What happens meanwhile is told by the watches, which go on from where they were.
+        // The watches resume where they stopped and deliver the missed changes.
         store.set("services", &sent(&written("services", 9, 0)));
         let _server = ApiServer::start(store.clone(), address).unwrap();
         reader
-            .until("what was missed is told", |reader| {
+            .until("the missed change arrives", |reader| {
                 reader.state.service("ns1", "ser9").is_some()
             })
             .await;
@@ -403,7 +408,7 @@ fn a_server_that_is_away_leaves_all_in_force_and_is_not_asked_for_lists_again() 
 }
 
 #[test]
-fn kinds_that_wait_for_an_answer_ask_when_one_of_them_gets_it() {
+fn one_successful_request_ends_backoff_for_all_kinds() {
     let hour = Duration::from_secs(3600);
     let timing = Timing { retry_min: hour, retry_max: hour, ..TIMING };
     let runtime = runtime();
@@ -411,7 +416,7 @@ fn kinds_that_wait_for_an_answer_ask_when_one_of_them_gets_it() {
         let (store, server, mut reader, _folder) = settled(timing).await;
         let address = server.address();
         drop(server);
-        // Each kind tells once that it has lost its watch.
+        // Each kind reports its lost watch once.
         for _ in WATCHED {
             let update = timeout(SETTLE_MAX, reader.source.next()).await.unwrap();
             assert!(update.changes.is_empty(), "{update:?}");
@@ -427,7 +432,7 @@ fn kinds_that_wait_for_an_answer_ask_when_one_of_them_gets_it() {
 }
 
 #[test]
-fn a_server_that_forgets_all_the_time_is_not_flooded_with_lists() {
+fn repeated_watch_expiry_does_not_flood_lists() {
     let timing = Timing { list_pause: Duration::from_secs(3600), ..TIMING };
     let runtime = runtime();
     runtime.block_on(async {
@@ -438,7 +443,7 @@ fn a_server_that_forgets_all_the_time_is_not_flooded_with_lists() {
             store.set(plural, &sent(&written(plural, 1, 3)));
         }
         reader
-            .until("the server has forgotten", |reader| {
+            .until("the watch expires", |reader| {
                 reader.source.objects().health().reason.is_some_and(|text| text.contains("expired"))
             })
             .await;
@@ -451,26 +456,28 @@ fn a_server_that_forgets_all_the_time_is_not_flooded_with_lists() {
 }
 
 #[test]
-fn what_the_server_forgets_at_once_is_known_all_the_same() {
+fn changes_survive_immediate_compaction() {
     runtime().block_on(async {
         let (store, _server, mut reader, _folder) = settled(TIMING).await;
         for number in 4..24 {
             let known = reader.state.services().count();
             store.set("services", &sent(&written("services", number, 0)));
             store.forget();
-            reader.until("it is told", |reader| reader.state.services().count() > known).await;
+            reader
+                .until("the Service arrives", |reader| reader.state.services().count() > known)
+                .await;
         }
     });
 }
 
 #[test]
-fn a_list_in_chunks_is_whole_before_anything_is_missed() {
+fn paginated_list_completes_before_removals() {
     let runtime = runtime();
     runtime.block_on(async {
         let (store, server, mut reader, _folder) = settled(TIMING).await;
         let address = server.address();
         drop(server);
-        // Deleted while nobody looks, and then forgotten: only a new list can tell.
+        // The deletion is compacted while the client is disconnected, so only a relist reveals it.
         store.delete("services", "ns0", "ser0");
         store.forget();
         store.set_chunk_len_max(1);
@@ -487,7 +494,7 @@ fn a_list_in_chunks_is_whole_before_anything_is_missed() {
 }
 
 #[test]
-fn what_cannot_be_honoured_is_named_by_kind_and_name() {
+fn rejected_object_is_reported_by_kind_and_name() {
     let runtime = runtime();
     runtime.block_on(async {
         let (store, _server, mut reader, _folder) = settled(TIMING).await;
@@ -506,14 +513,14 @@ fn what_cannot_be_honoured_is_named_by_kind_and_name() {
             ["EndpointSlice ns1/end7: addressType: Unsupported value: FQDN endpoints are not proxied (as in kube-proxy); use IPv4 or IPv6"]
         );
         store.set("endpointslices", &written("endpointslices", 7, 0));
-        reader.until("it is right now", |reader| refused(reader).is_empty()).await;
+        reader.until("the object is accepted", |reader| refused(reader).is_empty()).await;
         let listing = Objects::Kubernetes(reader.source.objects()).listing(&reader.state);
         assert!(listing.accepted.iter().any(|object| object.name == "end7"));
     });
 }
 
 #[test]
-fn a_kind_that_must_be_there_and_is_not_is_told() {
+fn missing_required_kind_is_reported() {
     let runtime = runtime();
     runtime.block_on(async {
         let store = Store::new(1);
@@ -523,7 +530,7 @@ fn a_kind_that_must_be_there_and_is_not_is_told() {
             ApiServer::start(store.clone(), SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let mut reader = Reader::start(&server, folder.path(), TIMING).await;
         reader
-            .until("it is told", |reader| {
+            .until("the error is reported", |reader| {
                 let reason = reader.source.objects().health().reason.unwrap_or_default();
                 reason.starts_with("endpointslices: status 404")
             })
@@ -535,7 +542,7 @@ fn a_kind_that_must_be_there_and_is_not_is_told() {
 }
 
 #[test]
-fn the_next_server_is_asked_when_one_does_not_answer() {
+fn client_fails_over_to_the_next_server() {
     let runtime = runtime();
     runtime.block_on(async {
         let store = Store::new(1);
@@ -544,7 +551,7 @@ fn the_next_server_is_asked_when_one_does_not_answer() {
         let folder = tempfile::tempdir().unwrap();
         let kubeconfig = folder.path().join("kubeconfig");
         std::fs::write(&kubeconfig, server.kubeconfig()).unwrap();
-        // Port 1 is nobody's.
+        // Nothing listens on port 1.
         let servers = vec!["http://127.0.0.1:1".to_owned(), format!("http://{}", server.address())];
         let access = Access { kubeconfig: Some(kubeconfig), servers, ..Access::default() };
         let api = Api::new(access).await.unwrap();
@@ -555,7 +562,7 @@ fn the_next_server_is_asked_when_one_does_not_answer() {
 }
 
 #[test]
-fn the_kubelet_s_server_is_asked_where_none_is_named() {
+fn kubelet_server_is_the_default() {
     runtime().block_on(async {
         let store = Store::new(1);
         let server =
@@ -566,16 +573,17 @@ fn the_kubelet_s_server_is_asked_where_none_is_named() {
             std::fs::write(&path, text).unwrap();
             path
         };
-        // As pods are told: a Service that nobody leads to yet.
-        let told = server.kubeconfig().replace(&server.address().to_string(), "127.0.0.1:1");
+        // Mimic the in-cluster address: a Service IP that is not routed yet.
+        let in_cluster = server.kubeconfig().replace(&server.address().to_string(), "127.0.0.1:1");
         let access = Access {
-            kubeconfig: Some(file("told", &told)),
+            kubeconfig: Some(file("told", &in_cluster)),
             kubelet: Some(file("kubelet.conf", &server.kubeconfig())),
             ..Access::default()
         };
         let api = Api::new(access.clone()).await.unwrap();
         api.get("/api/v1/nodes").await.unwrap();
-        // Who names servers means those, and without the file the one counts that pods are told.
+        // Configured servers take precedence. Without the kubelet's file, the in-cluster address is
+        // used.
         let named = Access { servers: vec!["http://127.0.0.1:2".into()], ..access.clone() };
         assert_eq!(Api::new(named).await.unwrap().server(), "http://127.0.0.1:2");
         let absent = Access { kubelet: Some(folder.path().join("absent")), ..access };
@@ -584,7 +592,7 @@ fn the_kubelet_s_server_is_asked_where_none_is_named() {
 }
 
 #[test]
-fn who_asks_and_whom_must_be_known() {
+fn missing_kubeconfig_is_an_error() {
     let runtime = runtime();
     runtime.block_on(async {
         let access = |file: &str| Access { kubeconfig: Some(file.into()), ..Access::default() };

@@ -1,6 +1,6 @@
 //! Tests of configuration files, manifests and the Kubernetes client.
 //!
-//! They are one program because every test program is compiled and linked separately.
+//! They share one binary because each test binary is compiled and linked separately.
 
 mod corpus;
 #[cfg(feature = "kube")]

@@ -1,4 +1,4 @@
-//! The sample files are right: users copy them.
+//! Validation of the sample files that users copy.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ fn every_example_is_accepted() {
 }
 
 #[test]
-fn the_full_example_says_nothing_that_the_minimal_one_does_not() {
+fn full_example_equals_minimal_example() {
     assert_eq!(load("full.toml"), load("minimal.toml"));
 }
 
@@ -36,7 +36,7 @@ fn the_dual_stack_example_has_both_families() {
 }
 
 #[test]
-fn the_network_list_is_what_the_plugin_reads() {
+fn plugin_accepts_the_conflist() {
     let text = std::fs::read_to_string(file("cni/10-weft.conflist")).expect("is readable");
     let list: serde_json::Value = serde_json::from_str(&text).expect("is JSON");
     let plugins = list["plugins"].as_array().expect("has plugins");
@@ -46,7 +46,7 @@ fn the_network_list_is_what_the_plugin_reads() {
         let mut plugin = plugin.clone();
         plugin["cniVersion"] = list["cniVersion"].clone();
         plugin["name"] = list["name"].clone();
-        let read = NetConf::read(&plugin, Strictness::Strict).expect("the plugin takes it");
+        let read = NetConf::read(&plugin, Strictness::Strict).expect("the plugin accepts it");
         assert_eq!(read.socket, load("minimal.toml").paths.socket());
     }
 }
@@ -73,9 +73,9 @@ fn the_unit_agrees_with_the_defaults() {
     assert_eq!(unit.one("Install", "WantedBy"), "multi-user.target");
 }
 
-/// As `systemctl start weftd@blue` has it, `%i` is `blue` (systemd.unit(5)).
+/// For `systemctl start weftd@blue`, `%i` expands to `blue` (systemd.unit(5)).
 #[test]
-fn the_unit_of_a_secondary_network_is_that_of_the_node_with_other_places() {
+fn template_unit_differs_only_in_description_and_paths() {
     let read = |name| std::fs::read_to_string(file("systemd").join(name)).expect("is readable");
     let (own, template) = (read("weftd.service"), read("weftd@.service"));
     let mut expected = own;
@@ -98,8 +98,8 @@ fn the_unit_of_a_secondary_network_is_that_of_the_node_with_other_places() {
     assert_eq!(Path::new("/run").join(unit.one("Service", "RuntimeDirectory")), paths.run);
 }
 
-/// A systemd unit as systemd.syntax(7) has it, as far as ours goes: no continued lines, and no repeated keys but
-/// for commands (systemd.service(5)).
+/// A minimal systemd.syntax(7) parser: no line continuations, and only command keys may repeat
+/// (systemd.service(5)).
 struct Unit<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a str>>);
 
 impl<'a> Unit<'a> {
@@ -112,7 +112,7 @@ impl<'a> Unit<'a> {
             } else {
                 let (key, value) = line.split_once('=').expect("a line is key=value");
                 let values = entries.entry((section, key)).or_default();
-                assert!(values.is_empty() || key.starts_with("Exec"), "{key} stands twice");
+                assert!(values.is_empty() || key.starts_with("Exec"), "duplicate key {key}");
                 values.push(value);
             }
         }

@@ -1,4 +1,4 @@
-//! A directory of manifests with real files, as people and kubelets change them.
+//! Tests of the manifest directory watcher, with file changes as users and kubelets make them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use conf::cluster::ClusterState;
 use conf::source::{Update, Watcher};
 
-/// Long enough for a machine that is busy with other tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous enough for a machine that is busy with other tests.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Watched {
     watcher: Watcher,
@@ -26,7 +26,7 @@ impl Watched {
             // The test may have ended.
             let _ = sender.send(update);
         };
-        let (watcher, first) = Watcher::start(root, deliver).expect("a thread can be made");
+        let (watcher, first) = Watcher::start(root, deliver).expect("the watcher thread starts");
         let mut state = ClusterState::default();
         state.apply(first.changes);
         Self { watcher, updates, state }
@@ -38,7 +38,7 @@ impl Watched {
         views.map(|view| (view.service.id.name.to_string(), view.service.ports[0].port)).collect()
     }
 
-    /// Takes up changes until the Services are these.
+    /// Applies updates until the Services match.
     #[track_caller]
     fn expect(&mut self, services: &[(&str, u16)]) {
         let expected: BTreeMap<String, u16> =
@@ -48,12 +48,12 @@ impl Watched {
 
     #[track_caller]
     fn wait(&mut self, is_there: impl Fn(&Self) -> bool, what: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !is_there(self) {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.updates.recv_timeout(left) {
                 Ok(update) => drop(self.state.apply(update.changes)),
-                Err(_) => panic!("there is {:?}, not {what}", self.services()),
+                Err(_) => panic!("found {:?}, expected {what}", self.services()),
             }
         }
     }
@@ -76,7 +76,7 @@ fn files_are_written_moved_broken_and_removed() {
     let root = folder.path();
     fs::write(root.join("a.yaml"), service("a", 1)).expect("a file");
     let mut watched = Watched::start(root);
-    assert_eq!(watched.services().len(), 1, "what is there at the start is there at once");
+    assert_eq!(watched.services().len(), 1, "existing files are loaded at start");
 
     fs::write(root.join("b.yaml"), service("b", 1)).expect("a file");
     watched.expect(&[("a", 1), ("b", 1)]);
@@ -111,7 +111,7 @@ fn files_are_written_moved_broken_and_removed() {
 }
 
 #[test]
-fn configuration_is_swapped_as_kubelets_do() {
+fn kubelet_symlink_swap_is_detected() {
     let folder = tempfile::tempdir().expect("a directory");
     let root = folder.path();
     for version in [1, 2] {
@@ -130,7 +130,7 @@ fn configuration_is_swapped_as_kubelets_do() {
 }
 
 #[test]
-fn the_directory_itself_comes_goes_and_is_exchanged() {
+fn directory_is_created_removed_and_replaced() {
     let folder = tempfile::tempdir().expect("a directory");
     let root = folder.path().join("manifests");
     let mut watched = Watched::start(&root);
@@ -148,7 +148,7 @@ fn the_directory_itself_comes_goes_and_is_exchanged() {
     watched.expect(&[("a", 1)]);
     assert_eq!(watched.watcher.directory().lock().problem(), None);
 
-    // Gone as a whole, as a file system that is not mounted: that is no order to remove everything.
+    // A missing directory (such as an unmounted file system) must not delete its objects.
     fs::rename(&root, folder.path().join("away")).expect("moved away");
     watched.wait(|watched| watched.watcher.directory().lock().problem().is_some(), "a problem");
     assert_eq!(watched.services().len(), 1);

@@ -1,4 +1,4 @@
-//! Who an API server is, and who asks it: certificates and tokens, and others in their place.
+//! API server authentication: certificates, tokens and their rotation.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -15,15 +15,15 @@ use super::runtime;
 
 const NODES: &str = "/api/v1/nodes";
 
-/// How long it may take until new credentials are taken up.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Time limit for new credentials to be loaded.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Setting {
+struct Fixture {
     store: Store,
     folder: TempDir,
 }
 
-impl Setting {
+impl Fixture {
     fn new() -> Self {
         let (store, folder) = (Store::new(1), tempfile::tempdir().unwrap());
         Self { store, folder }
@@ -31,13 +31,13 @@ impl Setting {
 
     fn file(&self, name: &str, content: &str) -> PathBuf {
         let path = self.folder.path().join(name);
-        // As kubelets replace what they project, in one step.
+        // Replace the file atomically, as the kubelet does for projected volumes.
         fs::write(path.with_extension("new"), content).unwrap();
         fs::rename(path.with_extension("new"), &path).unwrap();
         path
     }
 
-    /// A client of the server, who believes this CA and says this of itself.
+    /// Creates a client that trusts `ca` and uses the kubeconfig credentials in `user`.
     async fn client(&self, server: &ApiServer, ca: &Path, user: &str) -> Api {
         let cluster = format!("certificate-authority: '{}'", ca.display());
         let kubeconfig = self.file("kubeconfig", &server.kubeconfig_of(&cluster, user));
@@ -54,23 +54,23 @@ fn listener() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
-/// What the server answers, in words where it does not.
-async fn asked(api: &Api) -> Result<(), String> {
+/// Sends a request and returns any failure as text.
+async fn get_nodes(api: &Api) -> Result<(), String> {
     api.get(NODES).await.map(|_| ()).map_err(|failure| failure.to_string())
 }
 
 async fn until_answered(api: &Api) {
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(error) = asked(api).await {
+    let deadline = Instant::now() + TIMEOUT;
+    while let Err(error) = get_nodes(api).await {
         assert!(Instant::now() < deadline, "{error}");
         tokio::task::yield_now().await;
     }
 }
 
 #[test]
-fn a_server_is_believed_only_with_a_certificate_of_the_right_authority_for_its_name() {
+fn server_certificate_must_match_ca_and_name() {
     runtime().block_on(async {
-        let setting = Setting::new();
+        let setting = Fixture::new();
         let (right, wrong) = (Authority::new("right"), Authority::new("wrong"));
         let [right_file, wrong_file] = [("right.crt", &right), ("wrong.crt", &wrong)]
             .map(|(name, authority)| setting.file(name, &authority.pem()));
@@ -79,11 +79,11 @@ fn a_server_is_believed_only_with_a_certificate_of_the_right_authority_for_its_n
         let server = ApiServer::serve_tls(store.clone(), listener(), tls).unwrap();
         let user = "token: secret";
         let api = setting.client(&server, &right_file, user).await;
-        asked(&api).await.unwrap();
+        get_nodes(&api).await.unwrap();
 
         let known = store.requests().len();
         let api = setting.client(&server, &wrong_file, user).await;
-        let error = asked(&api).await.unwrap_err();
+        let error = get_nodes(&api).await.unwrap_err();
         assert!(error.contains("invalid peer certificate: UnknownIssuer"), "{error}");
         assert!(error.contains("is not signed by the configured CA"), "{error}");
         drop(server);
@@ -91,16 +91,16 @@ fn a_server_is_believed_only_with_a_certificate_of_the_right_authority_for_its_n
         let tls = right.server(&["other.example"]);
         let server = ApiServer::serve_tls(store.clone(), listener(), tls).unwrap();
         let api = setting.client(&server, &right_file, user).await;
-        let error = asked(&api).await.unwrap_err();
+        let error = get_nodes(&api).await.unwrap_err();
         assert!(error.contains("other.example") && error.contains("api_servers"), "{error}");
-        assert_eq!(store.requests().len(), known, "nobody was told a token");
+        assert_eq!(store.requests().len(), known, "no token was sent");
     });
 }
 
 #[test]
-fn a_token_is_sent_and_a_new_one_is_taken_up_from_its_file() {
+fn token_is_sent_and_reloaded() {
     runtime().block_on(async {
-        let setting = Setting::new();
+        let setting = Fixture::new();
         let authority = Authority::new("ca");
         let ca = setting.file("ca.crt", &authority.pem());
         let token = setting.file("token", "one");
@@ -109,7 +109,7 @@ fn a_token_is_sent_and_a_new_one_is_taken_up_from_its_file() {
         setting.store.set_tokens(&["one"]);
         let user = format!("tokenFile: '{}'", token.display());
         let api = setting.client(&server, &ca, &user).await;
-        asked(&api).await.unwrap();
+        get_nodes(&api).await.unwrap();
 
         setting.store.set_tokens(&["two"]);
         let refused = api.get(NODES).await.unwrap_err();
@@ -120,22 +120,22 @@ fn a_token_is_sent_and_a_new_one_is_taken_up_from_its_file() {
 }
 
 #[test]
-fn a_new_authority_is_taken_up_from_its_file() {
+fn ca_is_reloaded() {
     runtime().block_on(async {
-        let setting = Setting::new();
+        let setting = Fixture::new();
         let (old, new) = (Authority::new("old"), Authority::new("new"));
         let ca = setting.file("ca.crt", &old.pem());
         let tls = old.server(&["127.0.0.1"]);
         let server = ApiServer::serve_tls(setting.store.clone(), listener(), tls).unwrap();
         let address: SocketAddr = server.address();
         let api = setting.client(&server, &ca, "token: secret").await;
-        asked(&api).await.unwrap();
+        get_nodes(&api).await.unwrap();
 
         drop(server);
         let listener = TcpListener::bind(address).unwrap();
         let tls = new.server(&["127.0.0.1"]);
         let _server = ApiServer::serve_tls(setting.store.clone(), listener, tls).unwrap();
-        let error = asked(&api).await.unwrap_err();
+        let error = get_nodes(&api).await.unwrap_err();
         assert!(error.contains("invalid peer certificate"), "{error}");
         setting.file("ca.crt", &new.pem());
         until_answered(&api).await;
@@ -143,15 +143,15 @@ fn a_new_authority_is_taken_up_from_its_file() {
 }
 
 #[test]
-fn a_client_has_its_own_certificate_where_the_kubeconfig_names_one() {
+fn client_certificate_is_used_when_configured() {
     runtime().block_on(async {
-        let setting = Setting::new();
+        let setting = Fixture::new();
         let authority = Authority::new("ca");
         let ca = setting.file("ca.crt", &authority.pem());
         let tls = authority.server_for_clients(&["127.0.0.1"]);
         let server = ApiServer::serve_tls(setting.store.clone(), listener(), tls).unwrap();
         let api = setting.client(&server, &ca, "token: secret").await;
-        let error = asked(&api).await.unwrap_err();
+        let error = get_nodes(&api).await.unwrap_err();
         assert!(error.contains("CertificateRequired"), "{error}");
 
         let (certificate, key) = authority.client("system:node:n1");
@@ -161,6 +161,6 @@ fn a_client_has_its_own_certificate_where_the_kubeconfig_names_one() {
             setting.file("client.key", &key).display()
         );
         let api = setting.client(&server, &ca, &user).await;
-        asked(&api).await.unwrap();
+        get_nodes(&api).await.unwrap();
     });
 }
