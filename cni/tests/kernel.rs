@@ -1,4 +1,4 @@
-//! Namespaces, interfaces, addresses and routes against the real kernel.
+//! Kernel tests for namespaces, interfaces, addresses and routes.
 #![allow(clippy::unwrap_used)]
 
 #[macro_use]
@@ -29,7 +29,7 @@ fn net(text: &str) -> IpNetwork {
     text.parse().unwrap()
 }
 
-/// A namespace with a path, as a runtime makes one for a pod.
+/// A network namespace pinned to a path, as a runtime creates for a pod.
 struct Pod {
     netns: Netns,
     path: PathBuf,
@@ -46,7 +46,7 @@ impl Pod {
         Self { netns, path, _directory: directory }
     }
 
-    /// With an interface `ifname`, whose other end is in the namespace, too.
+    /// Creates a pod with a veth `ifname` whose peer is in the same namespace.
     fn with_interface(ifname: &str) -> Self {
         let pod = Self::new();
         let mut netlink = pod.netlink();
@@ -116,7 +116,7 @@ fn a_namespace_lives_while_pinned() {
     netns::unpin(&pod.path).unwrap();
     assert!(Netns::open(&pod.path).unwrap_err().is_missing());
 
-    // What a reboot leaves of /run/netns on some machines.
+    // On some machines, a reboot leaves plain files in /run/netns.
     std::fs::write(&pod.path, "").unwrap();
     let error = Netns::open(&pod.path).unwrap_err();
     assert!(matches!(error, NetnsError::NotANamespace { .. }), "{error}");
@@ -134,7 +134,7 @@ fn work_runs_in_the_namespace_and_nowhere_else() {
     assert_eq!(inside.unwrap(), pod.netns.identity().unwrap());
     assert_eq!(Netns::current().unwrap().identity().unwrap(), here);
 
-    // A socket that was opened inside sees the inside from everywhere, on any thread.
+    // A socket stays bound to the namespace it was opened in, on any thread.
     let mut inside = pod.netlink();
     let found = std::thread::spawn(move || inside.find_link("only-here").unwrap()).join().unwrap();
     assert_eq!(found.unwrap().kind, "veth");
@@ -158,7 +158,7 @@ fn a_pod_is_configured_and_checked() {
     let mut netlink = pod.netlink();
     assert!(netlink.link("lo").unwrap().is_up);
     let eth0 = netlink.link("eth0").unwrap();
-    // As a plugin behind this one may do.
+    // A later plugin in the chain may change the route's MTU.
     let default = Route::via(net("::/0"), ip("fd00:10:244:1::1"), eth0.index);
     netlink.set_route(&Route { mtu: Some(1300), ..default }).unwrap();
     assert_eq!(check_pod(&pod.path, "eth0", &dual_stack()).unwrap(), []);
@@ -181,7 +181,7 @@ fn a_pod_is_configured_and_checked() {
 }
 
 #[test]
-fn a_configured_pod_takes_packets_at_once() {
+fn pod_addresses_are_usable_immediately() {
     require_namespaces();
     for _ in 0..50 {
         let pod = Pod::with_interface("eth0");
@@ -195,7 +195,7 @@ fn a_configured_pod_takes_packets_at_once() {
 }
 
 #[test]
-fn each_change_of_a_pod_is_found() {
+fn check_detects_each_change() {
     require_namespaces();
     type Damage = fn(&mut Netlink, &Link);
     let damages: [(&str, Damage); 6] = [
@@ -235,7 +235,7 @@ fn each_change_of_a_pod_is_found() {
 }
 
 #[test]
-fn a_pod_with_ipv6_switched_off_gets_it() {
+fn ipv6_is_enabled_if_disabled() {
     require_namespaces();
     // Docker's default for a container's namespace.
     let pod = Pod::new();
@@ -252,7 +252,7 @@ fn a_pod_with_ipv6_switched_off_gets_it() {
 }
 
 #[test]
-fn a_pod_of_one_family() {
+fn single_stack_pod_is_configured() {
     require_namespaces();
     for family in [IpAddr::is_ipv4, IpAddr::is_ipv6] {
         let pod = Pod::with_interface("net1");
@@ -282,7 +282,7 @@ fn a_pod_has_several_interfaces() {
             vec![ip(&format!("10.244.1.{last}")), ip(&format!("fd00:10:244:1::{last}"))];
         all.push((ifname, interface));
     }
-    // A daemon that was restarted does it all again.
+    // A restarted daemon repeats the configuration.
     for _ in 0..2 {
         for (ifname, interface) in &all {
             configure_pod(&pod.path, ifname, interface).unwrap();
@@ -297,7 +297,8 @@ fn a_pod_has_several_interfaces() {
         assert_eq!(pod.source_towards("192.0.2.1"), ip("10.244.1.5"));
         assert_eq!(pod.source_towards("2001:db8::1"), ip("fd00:10:244:1::5"));
     }
-    // A default route that was stolen is still found, and so is a later interface's lost route.
+    // The check detects a default route moved to another interface, and a secondary interface's
+    // lost route.
     let (eth0, net1) = (netlink.link("eth0").unwrap(), netlink.link("net1").unwrap());
     let default = |index| Route::via(net("0.0.0.0/0"), ip("10.244.1.1"), index);
     netlink.delete_route(&default(eth0.index)).unwrap();
@@ -308,13 +309,13 @@ fn a_pod_has_several_interfaces() {
     netlink.set_down(net1.index).unwrap();
     assert!(!check_pod(&pod.path, "net1", &all[1].1).unwrap().is_empty());
 
-    // The first one goes; the others stay as they were promised.
+    // Deleting the first interface leaves the others intact.
     netlink.delete_link(eth0.index).unwrap();
     assert_eq!(check_pod(&pod.path, "net2", &all[2].1).unwrap(), []);
 }
 
 #[test]
-fn a_pod_with_many_routes_holds_up_nobody() {
+fn route_dump_is_bounded() {
     require_namespaces();
     let pod = Pod::with_interface("eth0");
     let mut netlink = pod.netlink();
@@ -331,7 +332,7 @@ fn a_pod_with_many_routes_holds_up_nobody() {
 }
 
 #[test]
-fn missing_things_are_named() {
+fn errors_name_the_missing_object() {
     require_namespaces();
     let pod = Pod::with_interface("eth0");
     let error = configure_pod(&pod.path, "eth9", &dual_stack()).unwrap_err();
@@ -389,7 +390,7 @@ fn the_host_is_configured_and_follows_its_lease() {
         assert_eq!(route.mtu.is_some_and(|mtu| mtu > 60_000), is_way, "{route:?}");
     }
 
-    // A range that is no longer ours, and one family less.
+    // Replace the range and drop IPv6.
     let third = HostInterface {
         ranges: vec![net("10.99.0.0/16")],
         ways: Vec::new(),
@@ -414,7 +415,7 @@ fn the_host_is_configured_and_follows_its_lease() {
 }
 
 #[test]
-fn a_range_that_another_interface_has_is_refused() {
+fn range_routed_by_another_interface_is_rejected() {
     require_namespaces();
     let node = Pod::with_interface("weft0");
     let mut netlink = node.netlink();
@@ -467,7 +468,7 @@ fn a_bridge_joins_namespaces() {
 }
 
 #[test]
-fn a_forgotten_neighbour_is_asked_for_at_once() {
+fn flushed_neighbour_is_resolved_immediately() {
     require_namespaces();
     // The kernel repeats a request after a second (RFC 4861 §10, RETRANS_TIMER).
     let soon = Duration::from_millis(700);
@@ -519,11 +520,11 @@ fn links_can_be_changed_and_deleted() {
     for _ in 0..2 {
         netlink.delete_link(eth0.index).unwrap();
     }
-    assert_eq!(netlink.find_link("other").unwrap(), None, "a pair goes together");
+    assert_eq!(netlink.find_link("other").unwrap(), None, "deleting one end deletes the pair");
 }
 
 #[test]
-fn settings_belong_to_the_namespace() {
+fn sysctls_are_per_namespace() {
     require_namespaces();
     let pod = Pod::new();
     let forwarding = || std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").unwrap();

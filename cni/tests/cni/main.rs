@@ -1,6 +1,6 @@
 //! Tests of the CNI plugin that need no privileges.
 //!
-//! They are one program because every test program is compiled and linked separately.
+//! They share one binary because each test binary is compiled and linked separately.
 
 mod corpus;
 mod plugin;

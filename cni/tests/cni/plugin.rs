@@ -1,4 +1,4 @@
-//! The plugin as a runtime sees it: a process with an environment, standard input and output.
+//! Black-box tests of the plugin process: environment, standard input and standard output.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +16,7 @@ fn plugin() -> Command {
 fn run(command: &mut Command, input: &str) -> Output {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
-    // The plugin may answer, and be gone, without having read.
+    // The plugin may respond and exit without reading its input.
     if let Err(error) = stdin.write_all(input.as_bytes()) {
         assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
     }
@@ -40,7 +40,7 @@ fn version_does_not_wait_for_input() {
 }
 
 #[test]
-fn a_call_by_a_person_is_explained() {
+fn manual_invocation_prints_help() {
     let output = run(&mut plugin(), "");
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(json_of(&output)["code"], 4);
@@ -49,7 +49,7 @@ fn a_call_by_a_person_is_explained() {
 }
 
 #[test]
-fn a_daemon_that_is_down_is_a_reason_to_try_again() {
+fn unreachable_daemon_is_a_retryable_error() {
     let directory = tempfile::tempdir().unwrap();
     let config = json!({
         "cniVersion": "1.0.0", "name": "weft", "type": "weft-cni",

@@ -1,5 +1,5 @@
-//! The specification's own examples (CNI specification 1.1, "Appendix: Examples", "Error"), and what each verb
-//! answers for each version and each missing variable.
+//! The examples from CNI specification 1.1 ("Appendix: Examples", "Error"), and each verb's result
+//! for every version and set of missing variables.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -13,7 +13,7 @@ use cni::result::{CniResult, Version};
 use cni::rpc::CniRequest;
 use serde_json::{Value, json};
 
-/// The answers of the example's plugins, each as the next one gets it.
+/// Returns the result of the example's `bridge` plugin.
 fn bridge_answer() -> Value {
     json!({
         "cniVersion": "1.1.0",
@@ -29,7 +29,7 @@ fn bridge_answer() -> Value {
 }
 
 #[test]
-fn the_answer_of_the_examples_bridge_is_kept_in_every_version_that_can_say_it() {
+fn bridge_example_converts_to_every_version() {
     let answer = bridge_answer();
     let result = CniResult::from_json(Version::V1_1_0, &answer).unwrap();
     assert_eq!(result.to_json(Version::V1_1_0), answer);
@@ -46,7 +46,7 @@ fn the_answer_of_the_examples_bridge_is_kept_in_every_version_that_can_say_it() 
 }
 
 #[test]
-fn the_answer_of_the_examples_ipam_plugin_is_kept() {
+fn ipam_example_round_trips() {
     let answer = json!({
         "cniVersion": "1.1.0",
         "ips": [{ "address": "10.1.0.5/16", "gateway": "10.1.0.1" }],
@@ -58,8 +58,8 @@ fn the_answer_of_the_examples_ipam_plugin_is_kept() {
 }
 
 #[test]
-fn the_examples_configurations_are_read_with_our_plugin_in_their_places() {
-    // What the runtime makes of the list `dbnet` for its first plugin, and for its second after the first answered.
+fn example_configurations_are_accepted() {
+    // The configurations that the runtime derives from `dbnet` for its first and second plugins.
     let first = json!({
         "cniVersion": "1.1.0", "name": "dbnet", "type": "weft-cni",
         "ipam": { "type": "host-local", "subnet": "10.1.0.0/16", "gateway": "10.1.0.1" },
@@ -78,7 +78,7 @@ fn the_examples_configurations_are_read_with_our_plugin_in_their_places() {
     assert_eq!(conf.mac, Some([0x00, 0x11, 0x22, 0x33, 0x44, 0x66]));
     assert_eq!(conf.previous.unwrap().interfaces.len(), 3);
 
-    // The IPAM part of the first one's work, done by ours.
+    // `bridge` delegating IPAM to weft-cni.
     let mut bridge = first;
     bridge["type"] = json!("bridge");
     bridge["bridge"] = json!("cni0");
@@ -88,7 +88,7 @@ fn the_examples_configurations_are_read_with_our_plugin_in_their_places() {
     assert!(conf.is_ipam);
 }
 
-/// What the example's list has come to after `tuning`: the interface has another MAC address.
+/// Returns the example's result after `tuning` has changed the MAC address.
 fn last_answer() -> Value {
     let mut answer = bridge_answer();
     answer["cniVersion"] = json!("1.0.0");
@@ -96,7 +96,7 @@ fn last_answer() -> Value {
     answer
 }
 
-/// The example's calls of `portmap`, and of `bridge`, with our plugin in their places.
+/// Interprets the example's `portmap` or `bridge` call with weft-cni as the plugin.
 fn call(command: Command, config: Value) -> Verb {
     let mut config = config;
     for (key, value) in [("cniVersion", "1.0.0"), ("name", "dbnet"), ("type", "weft-cni")] {
@@ -120,7 +120,7 @@ fn portmap() -> Value {
 }
 
 #[test]
-fn the_examples_portmap_is_told_of_one_port_and_passes_on_what_was_before() {
+fn portmap_example_keeps_mapping_and_prev_result() {
     let Verb::Add(attach) = call(Command::Add, portmap()) else { panic!("not ADD") };
     let [port] = attach.conf.port_mappings[..] else { panic!("{:?}", attach.conf.port_mappings) };
     assert_eq!((port.protocol.number(), port.host_port, port.container_port), (6, 8080, 80));
@@ -129,7 +129,7 @@ fn the_examples_portmap_is_told_of_one_port_and_passes_on_what_was_before() {
 }
 
 #[test]
-fn the_examples_check_compares_with_what_the_whole_list_promised() {
+fn check_example_compares_with_final_result() {
     let ipam = json!({ "type": "host-local", "subnet": "10.1.0.0/16", "gateway": "10.1.0.1" });
     let bridge = json!({ "ipam": ipam, "dns": { "nameservers": ["10.1.0.1"] } });
     for config in [bridge, portmap()] {
@@ -142,7 +142,7 @@ fn the_examples_check_compares_with_what_the_whole_list_promised() {
             host_end: None,
         };
         assert_eq!(handler::broken_promises(&check, &assigned), Vec::<String>::new());
-        // The one that `bridge` had told, before `tuning`.
+        // The MAC address that `bridge` returned, before `tuning` changed it.
         assigned.mac = [0x99, 0x88, 0x77, 0x66, 0x55, 0x44];
         assert_eq!(
             handler::broken_promises(&check, &assigned),
@@ -163,7 +163,7 @@ fn the_examples_del_names_the_attachment() {
 }
 
 #[test]
-fn a_result_in_every_version() {
+fn result_converts_to_every_version() {
     let newest = json!({
         "cniVersion": "1.1.0",
         "interfaces": [{
@@ -247,7 +247,7 @@ const VARIABLES: [(&str, &str); 5] = [
     ("CNI_PATH", "/opt/cni/bin"),
 ];
 
-/// What each verb cannot do without, and since when it exists.
+/// Each verb's required variables and the version that introduced it.
 const VERBS: [(&str, &[&str], Version); 6] = [
     ("ADD", &["CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME"], Version::V0_1_0),
     ("DEL", &["CNI_CONTAINERID", "CNI_IFNAME"], Version::V0_1_0),
@@ -305,7 +305,7 @@ fn check(
         "VERSION" => None,
         _ if !absent.is_empty() => Some(4),
         _ if is_too_old => Some(1),
-        // Nobody runs: a deletion is noted, the rest is to be tried again.
+        // No daemon is running: DEL is recorded, and the other verbs ask for a retry.
         "DEL" => None,
         "STATUS" => Some(50),
         _ => Some(11),
