@@ -1,11 +1,11 @@
-//! How soon a change is in force where there are many Services, from the changed object to the tables that the
-//! workers borrow, and what it all takes. For numbers:
+//! Latency and memory of Service updates at scale, from the changed object to the workers' tables.
+//! To print the measurements:
 //!
 //! `cargo test --release -p weft --test scale -- --nocapture`
 
-// Its figures are what it is for.
+// This test prints its measurements.
 #![allow(clippy::print_stdout)]
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
 #[path = "common/cpu_time.rs"]
@@ -33,13 +33,13 @@ use weft::dns::names;
 
 const ENDPOINTS: u32 = 5;
 
-/// All of them where it is fast enough.
+/// Number of Services. Debug builds use fewer to stay fast.
 const SERVICES: u32 = if cfg!(debug_assertions) { 2_000 } else { 50_000 };
 
-/// Changes of each kind that are measured.
+/// Number of measured changes of each kind.
 const CHANGES: u32 = 500;
 
-/// What a change may take, by the specification where the code is optimised.
+/// Time limit for one change. The specified limit applies to optimised builds.
 const CHANGE_MAX: Duration = Duration::from_millis(if cfg!(debug_assertions) { 500 } else { 10 });
 
 fn manifest(services: impl Iterator<Item = u32>, affinity: &str) -> String {
@@ -68,8 +68,8 @@ fn pod(service: u32, endpoint: u32, address: u32) -> PodFact {
     }
 }
 
-/// All that a node keeps of the objects, and what its workers see.
-struct World {
+/// A node's cluster state and the tables built from it.
+struct ControlPlane {
     state: ClusterState,
     names: Directory,
     services: ServiceTables,
@@ -77,7 +77,7 @@ struct World {
     tables: Arc<Tables>,
 }
 
-impl World {
+impl ControlPlane {
     fn new() -> Self {
         let place = NodeContext { node: "node0".into(), ..NodeContext::default() };
         let ranges = ["10.96.0.0/12".parse().unwrap()];
@@ -87,22 +87,22 @@ impl World {
             state: ClusterState::default(),
             names: Directory::default(),
             services: ServiceTables::new(place, &ranges, &pods, Vec::new()),
-            tables: Arc::new(made(&table)),
+            tables: Arc::new(compile_tables(&table)),
             table,
         }
     }
 
-    /// What the control side does with a change, up to the swap.
+    /// Applies changes as the control plane does, up to the table swap.
     fn change(&mut self, changes: impl IntoIterator<Item = Change>) -> Delta {
         let delta = self.state.apply(changes);
         names::update(&mut self.names, &self.state, &delta);
         self.table = self.services.update(&self.state, &delta.services, Vec::new());
-        self.tables = Arc::new(made(&self.table));
+        self.tables = Arc::new(compile_tables(&self.table));
         delta
     }
 }
 
-fn made(services: &Arc<ServiceTable>) -> Tables {
+fn compile_tables(services: &Arc<ServiceTable>) -> Tables {
     let inputs = Inputs {
         generation: 1,
         node: Node {
@@ -136,7 +136,7 @@ fn time(run: impl FnOnce()) -> Duration {
     start.elapsed()
 }
 
-fn tell(what: &str, mut times: Vec<Duration>) {
+fn report(what: &str, mut times: Vec<Duration>) {
     times.sort();
     let at = |percent: usize| times[times.len() * percent / 100];
     println!("{what}: median {:?}, p99 {:?}, most {:?}", at(50), at(99), times[times.len() - 1]);
@@ -144,24 +144,24 @@ fn tell(what: &str, mut times: Vec<Duration>) {
 }
 
 #[test]
-fn a_change_is_in_force_soon_however_many_services_there_are() {
+fn service_changes_apply_quickly_at_scale() {
     let before = resident_mb();
-    let mut world = World::new();
+    let mut control = ControlPlane::new();
     let loading = time(|| {
         let files = parse(&manifest(0..SERVICES, "None"));
         let services = files.accepted.into_iter().map(|found| Change::Set(found.object));
         let pods = (0..SERVICES).flat_map(|service| {
             (0..ENDPOINTS).map(move |ix| Change::SetPod(pod(service, ix, service * ENDPOINTS + ix)))
         });
-        world.change(services.chain(pods));
+        control.change(services.chain(pods));
     });
-    assert_eq!(world.table.services().count(), SERVICES as usize);
+    assert_eq!(control.table.services().count(), SERVICES as usize);
     println!(
-        "{SERVICES} Services x {ENDPOINTS} endpoints: taken up in {loading:?}; objects, names and the switch's table \
+        "{SERVICES} Services x {ENDPOINTS} endpoints: loaded in {loading:?}; objects, names and the switch's table \
          take {} MB",
         resident_mb() - before
     );
-    let of_switch: usize = world.table.services().map(vswitch::service::Service::size).sum();
+    let of_switch: usize = control.table.services().map(vswitch::service::Service::size).sum();
     println!("of these, Services in the switch's table: {} MB", of_switch / 1_000_000);
 
     let some =
@@ -170,29 +170,29 @@ fn a_change_is_in_force_soon_however_many_services_there_are() {
     for service in some(0) {
         let moved = pod(service, 0, 5_000_000 + service);
         let address = moved.addresses[0];
-        times.push(time(|| drop(world.change([Change::SetPod(moved)]))));
+        times.push(time(|| drop(control.change([Change::SetPod(moved)]))));
         let name = format!("n{}/s{service}:http", service % 100);
-        let found = world.tables.services().service(&name, Family::V4).unwrap();
+        let found = control.tables.services().service(&name, Family::V4).unwrap();
         assert!(found.endpoint(address, 8080).is_some());
     }
-    tell("a pod with another address", times);
+    report("pod address changed", times);
 
     let mut times = Vec::new();
     for service in some(1) {
         let object = parse(&manifest(service..=service, "ClientIP")).accepted.remove(0).object;
-        times.push(time(|| drop(world.change([Change::Set(object)]))));
+        times.push(time(|| drop(control.change([Change::Set(object)]))));
     }
-    tell("a Service with another field", times);
+    report("Service field changed", times);
 
     let mut times = Vec::new();
     for service in some(2) {
         let object = parse(&manifest(service..=service, "None")).accepted.remove(0).object;
         let key = object.key();
-        times.push(time(|| drop(world.change([Change::Remove(key)]))));
-        times.push(time(|| drop(world.change([Change::Set(object)]))));
+        times.push(time(|| drop(control.change([Change::Remove(key)]))));
+        times.push(time(|| drop(control.change([Change::Set(object)]))));
     }
-    tell("a Service removed, or added", times);
+    report("Service removed or added", times);
     let all: BTreeSet<_> =
-        world.table.services().map(|service| service.name().to_owned()).collect();
+        control.table.services().map(|service| service.name().to_owned()).collect();
     assert_eq!(all.len(), SERVICES as usize);
 }

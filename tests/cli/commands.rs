@@ -1,7 +1,6 @@
-//! The command line from outside: what it prints, how it exits, and that the demo works and leaves nothing
-//! behind, however it ends.
+//! Black-box tests of command output, exit codes, and the demo's cleanup on every kind of exit.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -16,14 +15,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// A place of its own for labs, so that tests see nobody else's.
-struct Place {
+/// A private lab directory that isolates a test from other labs.
+struct Sandbox {
     dir: TempDir,
 }
 
-impl Place {
+impl Sandbox {
     fn new() -> Self {
-        // Not in a long $TMPDIR: the path of a Unix socket has at most 107 bytes.
+        // Avoid $TMPDIR, which may be long: a Unix socket path is limited to 107 bytes.
         Self { dir: tempfile::Builder::new().prefix("weft-cli-").tempdir_in("/tmp").unwrap() }
     }
 
@@ -41,7 +40,7 @@ impl Place {
         self.dir.path().join("labs")
     }
 
-    /// Nothing of any lab is left: no process that was started from it, no mount, no file, no directory.
+    /// Asserts that no lab process, mount, file or directory remains.
     fn assert_clean(&self) {
         let labs = self.labs();
         let text = labs.to_string_lossy().into_owned();
@@ -71,7 +70,7 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Another process's state can only be looked at again and again.
+/// Sleeps between polls of another process's state.
 #[allow(clippy::disallowed_methods)]
 fn pause() {
     std::thread::sleep(Duration::from_millis(20));
@@ -96,8 +95,8 @@ fn skip_if_forbidden(output: &Output) {
 }
 
 #[test]
-fn exit_codes_tell_success_failure_and_wrong_usage() {
-    let place = Place::new();
+fn exit_codes_distinguish_success_failure_and_usage() {
+    let place = Sandbox::new();
     for (arguments, code) in [
         (&["--help"][..], 0),
         (&["version"], 0),
@@ -126,8 +125,8 @@ fn exit_codes_tell_success_failure_and_wrong_usage() {
 }
 
 #[test]
-fn errors_say_what_to_do() {
-    let place = Place::new();
+fn errors_suggest_a_fix() {
+    let place = Sandbox::new();
     let output = place.run(&["status", "--socket", "/nowhere/weftd.sock"]);
     let text = stderr(&output);
     assert!(text.contains("/nowhere/weftd.sock") && text.contains("systemctl start"), "{text}");
@@ -137,13 +136,13 @@ fn errors_say_what_to_do() {
 }
 
 #[test]
-fn json_is_for_programs() {
-    let place = Place::new();
+fn json_output_is_parseable() {
+    let place = Sandbox::new();
     let output = place.run(&["lab", "list", "-o", "json"]);
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap(), serde_json::json!([]));
 }
 
-/// Objects that need no cluster.
+/// Manifests for the offline commands.
 const SHOP: &str = "\
 apiVersion: v1
 kind: Node
@@ -175,8 +174,8 @@ spec: {type: ExternalName, externalName: docs.example.org}
 ";
 
 #[test]
-fn manifests_are_explained_with_nothing_running() {
-    let place = Place::new();
+fn explain_works_offline() {
+    let place = Sandbox::new();
     let manifests = place.dir.path().join("manifests");
     fs::create_dir(&manifests).unwrap();
     fs::write(manifests.join("shop.yaml"), SHOP).unwrap();
@@ -228,15 +227,15 @@ ENDPOINT         POD            NODE  STATE  MAY BE CHOSEN
 10.244.1.5:8080  default/web-0  n1    ready  yes
 "
     );
-    // An answer that is no is an answer.
+    // A drop verdict still exits with 0.
     let drop = ["--from", "default/client", "--to", "10.96.0.99", "--port", "80", "-o", "json"];
     let answer: Value = serde_json::from_slice(&ask(&drop).stdout).unwrap();
     assert_eq!((&answer["verdict"], &answer["service"]), (&"drop".into(), &Value::Null));
 }
 
 #[test]
-fn names_of_manifests_are_answered_with_nothing_running() {
-    let place = Place::new();
+fn dns_query_works_offline() {
+    let place = Sandbox::new();
     let manifests = place.dir.path().join("manifests");
     fs::create_dir(&manifests).unwrap();
     fs::write(manifests.join("shop.yaml"), SHOP).unwrap();
@@ -266,7 +265,7 @@ fn names_of_manifests_are_answered_with_nothing_running() {
         (&none["rcode"], &none["authority"][0]["type"]),
         (&"NXDOMAIN".into(), &"SOA".into())
     );
-    // A name of another namespace, found along the pod's search path.
+    // A name with a search domain appended resolves through the pod's search path.
     let walked = ask(&["web.default.default.svc.cluster.local", "--from", "default/client"]);
     assert_eq!(walked["answer"][1]["data"], "10.96.0.7");
     let nobody = ["dns", "query", "a", "--manifests", manifests, "--from", "default/nobody"];
@@ -275,7 +274,7 @@ fn names_of_manifests_are_answered_with_nothing_running() {
 }
 
 #[test]
-fn the_program_is_what_it_is_called() {
+fn program_name_selects_the_command() {
     let dir = tempfile::tempdir().unwrap();
     for (name, arguments, expected) in
         [("weft-cni", &[][..], "supportedVersions"), ("weftd", &["--help"], "--config")]
@@ -290,7 +289,7 @@ fn the_program_is_what_it_is_called() {
 
 #[test]
 fn the_demo_passes_and_cleans_up() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let output = place.run(&["demo", "--nodes", "2", "--pods", "2", "-o", "json"]);
     skip_if_forbidden(&output);
     assert!(output.status.success(), "{}{}", stderr(&output), stdout(&output));
@@ -330,8 +329,8 @@ fn the_demo_passes_and_cleans_up() {
     place.assert_clean();
 }
 
-/// Starts a demo and gives it back in the middle of its work: daemons run, pods are attached.
-fn demo_at_work(place: &Place) -> Child {
+/// Starts a demo and returns once its daemons are running and its pods are attached.
+fn demo_at_work(place: &Sandbox) -> Child {
     let mut child = place
         .weft()
         .args(["demo", "--nodes", "2", "--pods", "1"])
@@ -357,7 +356,7 @@ fn signal(child: &Child, signal: Signal) {
 #[test]
 fn an_interrupted_demo_cleans_up_and_fails() {
     for number in [Signal::INT, Signal::TERM] {
-        let place = Place::new();
+        let place = Sandbox::new();
         let child = demo_at_work(&place);
         assert!(!processes_of(&place.labs()).is_empty());
         signal(&child, number);
@@ -368,8 +367,8 @@ fn an_interrupted_demo_cleans_up_and_fails() {
 }
 
 #[test]
-fn a_demo_that_is_killed_takes_everything_but_files_with_it() {
-    let place = Place::new();
+fn killed_demo_leaves_only_files() {
+    let place = Sandbox::new();
     let mut child = demo_at_work(&place);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -381,8 +380,8 @@ fn a_demo_that_is_killed_takes_everything_but_files_with_it() {
 }
 
 #[test]
-fn a_lab_stays_is_changed_by_later_commands_and_goes() {
-    let place = Place::new();
+fn lab_lifecycle() {
+    let place = Sandbox::new();
     let output = place.run(&["lab", "up", "--nodes", "2", "--pods", "1"]);
     skip_if_forbidden(&output);
     let succeed = |arguments: &[&str]| {
@@ -391,9 +390,9 @@ fn a_lab_stays_is_changed_by_later_commands_and_goes() {
         stdout(&output)
     };
     assert!(output.status.success(), "{}", stderr(&output));
-    assert!(!place.run(&["lab", "up"]).status.success(), "there is one of that name");
+    assert!(!place.run(&["lab", "up"]).status.success(), "the lab already exists");
 
-    let shown = |place: &Place| -> Value {
+    let shown = |place: &Sandbox| -> Value {
         serde_json::from_slice(&place.run(&["lab", "show", "-o", "json"]).stdout).unwrap()
     };
     assert_eq!(shown(&place)["nodes"].as_array().unwrap().len(), 2);
@@ -423,12 +422,12 @@ fn a_lab_stays_is_changed_by_later_commands_and_goes() {
         assert!(names.lines().any(|line| line.split(' ').nth(1) == Some(name)), "{name}: {names}");
     }
     let outside = fs::read_to_string("/etc/hosts").unwrap_or_default();
-    assert!(!outside.contains("n3-p1"), "the machine's own names have changed: {outside}");
-    // 2 is for names that are not found; 1 for machines without the program.
+    assert!(!outside.contains("n3-p1"), "the host's /etc/hosts was modified: {outside}");
+    // Exit code 2 means the name was not found; 1 means `getent` is not installed.
     let resolved = place.run(&["lab", "exec", "n1-p1", "--", "getent", "hosts", "n3-p1"]);
     assert!(matches!(resolved.status.code(), Some(0 | 1)), "{}", stderr(&resolved));
 
-    let alive = |place: &Place| -> Vec<String> {
+    let alive = |place: &Sandbox| -> Vec<String> {
         let output = place.run(&["nodes", "--node", "n1", "-o", "json"]);
         let nodes: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let nodes = nodes.as_array().cloned().unwrap_or_default();
@@ -446,7 +445,8 @@ fn a_lab_stays_is_changed_by_later_commands_and_goes() {
     for _ in 0..4 {
         let pid = shown(&place)["nodes"][1]["daemon"]["pid"].as_u64().unwrap();
         succeed(&["lab", "kill", "n2"]);
-        // At most the first thread, which waits to be collected: a second would hold files and devices.
+        // Only the zombie main thread may remain. Any other thread would keep files and devices
+        // open.
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         assert!(tasks <= 1, "{tasks} threads of process {pid} are left");
         succeed(&["lab", "start", "n2"]);
@@ -458,7 +458,7 @@ fn a_lab_stays_is_changed_by_later_commands_and_goes() {
     assert_eq!(
         shown(&place)["nodes"][1]["pods"].as_array().unwrap().len(),
         1,
-        "half a pod is left"
+        "a partially added pod remains"
     );
     succeed(&["lab", "start", "n2"]);
     succeed(&["lab", "cut", "n3"]);
@@ -489,7 +489,7 @@ spec:
 
 #[test]
 fn manifests_are_checked_without_a_daemon() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let dir = place.dir.path().join("manifests");
     fs::create_dir(&dir).unwrap();
     let validate =
@@ -526,7 +526,7 @@ fn manifests_are_checked_without_a_daemon() {
          1 accepted, 1 refused, 1 ignored\n"
     );
 
-    // What is right by itself, and wrong beside others.
+    // A manifest that is valid alone but conflicts with another.
     fs::write(dir.join("other.yaml"), WEB.replace("name: web", "name: zoo")).unwrap();
     let output = validate(&["-o", "json"]);
     assert_eq!(output.status.code(), Some(1));

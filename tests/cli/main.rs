@@ -1,6 +1,6 @@
-//! The program as people call it.
+//! Black-box tests of the `weft` command line.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test code")]
 
 #[macro_use]
 extern crate harness;

@@ -1,6 +1,6 @@
-//! `weft policies` and `weft policy` from outside, on manifests alone.
+//! Black-box tests of `weft policies` and `weft policy` on offline manifests.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::fs;
 use std::path::PathBuf;
@@ -28,9 +28,9 @@ const POLICIES: &str = "
 {apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {name: probes}, spec: {tier: Admin, priority: 7, subject: {namespaces: {}}, ingress: [{action: Accept, from: [{namespaces: {matchLabels: {kubernetes.io/metadata.name: other}}}], protocols: [{tcp: {destinationPort: {number: 80}}}]}]}}
 ";
 
-struct Place(TempDir);
+struct Sandbox(TempDir);
 
-impl Place {
+impl Sandbox {
     fn new() -> Self {
         let place = Self(tempfile::tempdir().unwrap());
         place.write("manifests/pods.yaml", PODS);
@@ -62,7 +62,7 @@ impl Place {
 
 #[test]
 fn the_matrix_has_every_ordered_pair() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let matrix = |port: &[&str]| {
         place.json(&[&["policy", "matrix", "--manifests", "manifests"][..], port].concat())
     };
@@ -74,7 +74,7 @@ fn the_matrix_has_every_ordered_pair() {
             "shop/web": {"other/probe": true, "shop/db": false, "shop/web": true},
         })
     );
-    // A name is each receiver's own number, and who has none is not reached.
+    // A named port resolves per destination. Pods without it are unreachable.
     let by_name = matrix(&["--port", "sql"]);
     assert_eq!(
         by_name["shop/web"],
@@ -91,8 +91,8 @@ fn the_matrix_has_every_ordered_pair() {
 }
 
 #[test]
-fn expectations_hold_or_say_why_not() {
-    let place = Place::new();
+fn policy_test_reports_failed_checks() {
+    let place = Sandbox::new();
     place.write(
         "tests/good.yaml",
         "manifests: ../manifests
@@ -128,7 +128,7 @@ checks:
     assert!(lines[2].contains("\"shop/nobody\" is not an address and matches no pod"), "{text}");
     assert_eq!(lines[3], "0 passed, 3 failed");
 
-    // What holds with something refused is not enough.
+    // Passing checks still exit with 1 if a manifest was rejected.
     place.write("manifests/wrong.yaml", "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: x}, spec: {podSelektor: {}}}\n");
     let refused = place.weft(&["policy", "test", "tests/good.yaml"]);
     assert_eq!(refused.status.code(), Some(1));
@@ -138,8 +138,8 @@ checks:
 }
 
 #[test]
-fn a_policy_that_is_refused_shuts_what_it_is_about() {
-    let place = Place::new();
+fn invalid_policy_denies_traffic_for_selected_pods() {
+    let place = Sandbox::new();
     let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p, namespace: other}, spec: {podSelector: {}, ingress: [{form: []}]}}\n---\n";
     let cluster = "{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {name: c}, spec: {tier: Admin, priority: 1, subject: {pods: {namespaceSelector: {}, podSelector: {matchLabels: {app: db}}}}, egress: [{action: Accept, to: [{domainNames: [example.com]}, {namespaces: {matchLabels: {kubernetes.io/metadata.name: other}}}], protocols: [{tcp: {destinationPort: {number: 81}}}]}, {action: Deny, to: [{domainNames: [example.org]}]}]}}\n";
     place.write("shut/pods.yaml", PODS);
@@ -171,8 +171,8 @@ fn a_policy_that_is_refused_shuts_what_it_is_about() {
 }
 
 #[test]
-fn every_family_of_addresses_is_asked() {
-    let place = Place::new();
+fn both_address_families_are_evaluated() {
+    let place = Sandbox::new();
     let pod = |name: &str, last: u8| {
         format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}, namespace: shop}}, spec: {{containers: []}}, status: {{podIPs: [{{ip: 10.244.1.{last}}}, {{ip: 'fd00:10:244::{last}'}}]}}}}\n---\n"
@@ -199,7 +199,7 @@ fn every_family_of_addresses_is_asked() {
         place.json(&["policy", "matrix", "--manifests", manifests, "--port", "80"])["shop/db"]["shop/web"].clone()
     };
     assert_eq!((reached("old"), reached("new")), (json!(false), json!(true)));
-    // One that is let in by one family is neither let in nor kept out.
+    // A pair that is allowed in only one family fails both expectations.
     for reachable in [true, false] {
         place.write(
             "test.yaml",
@@ -213,8 +213,8 @@ fn every_family_of_addresses_is_asked() {
 }
 
 #[test]
-fn workloads_stand_for_their_pods() {
-    let place = Place::new();
+fn workloads_represent_their_pods() {
+    let place = Sandbox::new();
     let workload = |kind: &str, name: &str, spec: &str| {
         let version = if kind == "CronJob" || kind == "Job" { "batch/v1" } else { "apps/v1" };
         format!(
@@ -260,11 +260,11 @@ fn workloads_stand_for_their_pods() {
     assert!(
         place.weft(&["policy", "test", "test.yaml", "--manifests", "repository"]).status.success()
     );
-    // Nobody is there but in what is asked about who reaches whom.
+    // Workloads count as pods only in reachability queries.
     let list = place.json(&["policies", "--manifests", "repository"]);
     assert!(list.as_array().unwrap().iter().all(|policy| policy["pods"] == json!([])), "{list}");
 
-    // Without anybody there is nothing to be said.
+    // Without pods or workloads, the commands fail.
     place.write("empty/policies.yaml", POLICIES);
     for arguments in [
         &["policy", "matrix", "--port", "80", "--manifests", "empty"][..],
@@ -279,8 +279,8 @@ fn workloads_stand_for_their_pods() {
 }
 
 #[test]
-fn a_rule_that_passes_is_told() {
-    let place = Place::new();
+fn explain_reports_pass_rules() {
+    let place = Sandbox::new();
     place.write("manifests/pass.yaml", "{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {name: to-the-shop}, spec: {tier: Admin, priority: 1, subject: {namespaces: {}}, ingress: [{action: Pass, from: [{namespaces: {}}]}]}}\n");
     let explained = place.json(&[
         "explain",
@@ -302,8 +302,8 @@ fn a_rule_that_passes_is_told() {
 }
 
 #[test]
-fn a_change_is_told_by_its_pairs_and_ports() {
-    let place = Place::new();
+fn diff_lists_changed_pairs_and_ports() {
+    let place = Sandbox::new();
     place.write("new/pods.yaml", PODS);
     let new = POLICIES
         .replace("port: sql", "port: 5000, endPort: 5432")
@@ -330,8 +330,8 @@ fn a_change_is_told_by_its_pairs_and_ports() {
 }
 
 #[test]
-fn policies_are_listed_with_whom_they_are_for() {
-    let place = Place::new();
+fn policies_are_listed_with_selected_pods() {
+    let place = Sandbox::new();
     let list = place.json(&["policies", "--manifests", "manifests"]);
     let of = |name: &str| {
         let all = list.as_array().unwrap();

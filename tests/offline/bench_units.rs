@@ -1,5 +1,4 @@
-//! Unit tests of the pure parts of the benchmark `overlay`, which as a program without a test harness cannot
-//! hold its own.
+//! Unit tests for the `overlay` benchmark, which has no test harness of its own.
 
 #[path = "../bench/overlay/statistics.rs"]
 mod statistics;
@@ -17,7 +16,7 @@ fn the_median_is_in_the_middle() {
 }
 
 #[test]
-fn ratios_are_of_the_same_round() {
+fn ratios_pair_results_by_round() {
     let subject = [Some(2.0), None, Some(9.0), Some(1.0)];
     let baseline = [Some(1.0), Some(5.0), Some(3.0), Some(0.0)];
     assert_eq!(ratios(&subject, &baseline), [2.0, 3.0]);

@@ -1,6 +1,6 @@
-//! What is shipped for Kubernetes clusters: every name that it refers to is there, and its parts agree.
+//! Consistency checks for the shipped Kubernetes manifests.
 
-// Clippy takes only functions marked `#[test]` for tests, not what they call.
+// Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../common/group.rs"]
@@ -26,13 +26,13 @@ use serde_json::Value;
 
 const FILE: &str = "conf/kubernetes/weft.yaml";
 
-/// What takes the daemon's place to clean up after it.
+/// The cleanup DaemonSet, which replaces the daemon on uninstall.
 const REMOVE: &str = "conf/kubernetes/remove.yaml";
 
-fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
-    while !is_so() {
-        assert!(Instant::now() < deadline, "not so: {what}");
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::yield_now();
     }
 }
@@ -72,7 +72,7 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers"].into_iter().filter_map(|of| pod[of].as_array()).flatten()
 }
 
-/// What `object` has and `known` has not, which is the same as the API server understands it.
+/// Returns the fields of `object` that are missing from `known`, its typed round trip.
 fn unknown_fields(object: &Value, known: &Value, place: &str) -> Vec<String> {
     match (object, known) {
         (Value::Object(fields), Value::Object(_)) => {
@@ -89,7 +89,7 @@ fn unknown_fields(object: &Value, known: &Value, place: &str) -> Vec<String> {
     }
 }
 
-fn as_understood<T: DeserializeOwned + Serialize>(object: &Value) -> Value {
+fn round_trip<T: DeserializeOwned + Serialize>(object: &Value) -> Value {
     let understood: T =
         serde_json::from_value(object.clone()).unwrap_or_else(|e| panic!("{e}: {object}"));
     serde_json::to_value(understood).unwrap()
@@ -101,16 +101,16 @@ fn no_field_is_misspelt() {
     for object in [FILE, REMOVE].into_iter().flat_map(read) {
         let kind = object["kind"].as_str().unwrap();
         let known = match kind {
-            "ClusterRole" => as_understood::<ClusterRole>(&object),
-            "ClusterRoleBinding" => as_understood::<ClusterRoleBinding>(&object),
-            "ConfigMap" => as_understood::<ConfigMap>(&object),
-            "DaemonSet" => as_understood::<DaemonSet>(&object),
-            "Role" => as_understood::<Role>(&object),
-            "RoleBinding" => as_understood::<RoleBinding>(&object),
-            "Secret" => as_understood::<Secret>(&object),
-            "Service" => as_understood::<Service>(&object),
-            "ServiceAccount" => as_understood::<ServiceAccount>(&object),
-            kind => panic!("{kind}: name its type here"),
+            "ClusterRole" => round_trip::<ClusterRole>(&object),
+            "ClusterRoleBinding" => round_trip::<ClusterRoleBinding>(&object),
+            "ConfigMap" => round_trip::<ConfigMap>(&object),
+            "DaemonSet" => round_trip::<DaemonSet>(&object),
+            "Role" => round_trip::<Role>(&object),
+            "RoleBinding" => round_trip::<RoleBinding>(&object),
+            "Secret" => round_trip::<Secret>(&object),
+            "Service" => round_trip::<Service>(&object),
+            "ServiceAccount" => round_trip::<ServiceAccount>(&object),
+            kind => panic!("{kind}: add its type to this match"),
         };
         assert_eq!(unknown_fields(&object, &known, kind), Vec::<String>::new());
     }
@@ -118,16 +118,16 @@ fn no_field_is_misspelt() {
     let mut wrong = shipped.one("DaemonSet").clone();
     wrong["spec"]["template"]["spec"]["containers"][0]["readynessProbe"] =
         Value::Object(serde_json::Map::default());
-    let known = as_understood::<DaemonSet>(&wrong);
+    let known = round_trip::<DaemonSet>(&wrong);
     assert_eq!(
         unknown_fields(&wrong, &known, "DaemonSet"),
         ["DaemonSet.spec.template.spec.containers[0].readynessProbe"]
     );
 }
 
-/// It runs wherever the daemon does, under its name.
+/// The cleanup DaemonSet has the daemon's name and runs on the same nodes.
 #[test]
-fn what_cleans_up_takes_the_place_of_the_daemon() {
+fn cleanup_daemon_set_replaces_the_daemon() {
     let shipped = Shipped::read();
     let set = shipped.one("DaemonSet");
     let image = &shipped.pod()["containers"][0]["image"];
@@ -145,7 +145,7 @@ fn what_cleans_up_takes_the_place_of_the_daemon() {
 }
 
 #[test]
-fn every_object_says_what_it_is_and_where() {
+fn every_object_has_kind_label_and_namespace() {
     for object in Shipped::read().0 {
         let title = format!("{} {}", object["kind"], object["metadata"]["name"]);
         assert!(object["apiVersion"].is_string() && object["kind"].is_string(), "{title}");
@@ -172,13 +172,17 @@ fn the_roles_are_bound_to_the_daemons_account() {
             (Some(account), &"ServiceAccount".into())
         );
         assert_eq!(subject["namespace"], found["metadata"]["namespace"]);
-        assert_eq!(binding["subjects"].as_array().unwrap().len(), 1, "nobody else may do anything");
+        assert_eq!(
+            binding["subjects"].as_array().unwrap().len(),
+            1,
+            "only the daemon's account is bound"
+        );
     }
 }
 
-/// The controller manager fills the Secret, if its account is there before it.
+/// The controller manager populates the Secret only if its ServiceAccount already exists.
 #[test]
-fn the_cluster_makes_the_key() {
+fn key_comes_from_a_service_account_token() {
     let shipped = Shipped::read();
     let secret = shipped.one("Secret");
     assert_eq!(secret["type"], "kubernetes.io/service-account-token");
@@ -197,9 +201,9 @@ fn the_cluster_makes_the_key() {
     assert_eq!(waited_for, [&serde_json::json!({ "secret": token })]);
 }
 
-/// The same as `netns/kubernetes.rs` shows of the requests, for whoever cannot run that.
+/// An unprivileged counterpart of the request check in `netns/kubernetes.rs`.
 #[test]
-fn what_is_watched_is_granted_and_nothing_else_is() {
+fn rbac_grants_only_watched_resources() {
     let granted = role::granted(&fs::read_to_string(FILE).unwrap());
     let read = |verb: &str| -> BTreeSet<(String, String)> {
         let rules = granted.iter().filter(|rule| rule.verb == verb);
@@ -226,7 +230,7 @@ fn every_volume_is_there_and_used() {
 }
 
 #[test]
-fn the_daemon_set_finds_its_pods_and_disturbs_little() {
+fn daemon_set_selects_its_pods_and_uses_surge_updates() {
     let shipped = Shipped::read();
     let set = &shipped.one("DaemonSet")["spec"];
     assert_eq!(set["selector"]["matchLabels"], set["template"]["metadata"]["labels"]);
@@ -237,7 +241,7 @@ fn the_daemon_set_finds_its_pods_and_disturbs_little() {
     let pod = shipped.pod();
     let daemon = &pod["containers"][0];
     assert!(daemon["args"].as_array().unwrap().contains(&"--take-over".into()));
-    // On the host's network, a port that is named is one that two pods cannot have.
+    // With hostNetwork, a declared port would keep the old and new pods from running together.
     assert!(containers(pod).all(|container| container["ports"].is_null()));
     assert_eq!(pod["hostNetwork"], true);
     assert_eq!(pod["priorityClassName"], "system-node-critical");
@@ -246,9 +250,9 @@ fn the_daemon_set_finds_its_pods_and_disturbs_little() {
     assert!(containers(pod).all(|container| container["image"] == version.as_str()), "{version}");
 }
 
-/// What waits for the daemon to be ready, run as it is shipped: by the shell of this machine, in a directory.
+/// Runs the shipped CNI installer script with the local shell in a temporary directory.
 #[test]
-fn the_runtime_gets_its_configuration_when_the_node_is_ready_and_the_end_is_at_once() {
+fn cni_installer_waits_for_readiness_and_stops_promptly() {
     let shipped = Shipped::read();
     let container = &shipped.pod()["containers"][1];
     let place = tempfile::tempdir().unwrap();
@@ -285,29 +289,29 @@ fn the_runtime_gets_its_configuration_when_the_node_is_ready_and_the_end_is_at_o
     assert!(text.contains("weft-cni"), "{text}");
     let plugins = fs::read_dir(path("plugins")).unwrap();
     let plugins: Vec<_> = plugins.map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(plugins, ["weft-cni"], "and nothing else is left");
+    assert_eq!(plugins, ["weft-cni"], "no other files remain");
 
-    // The next version takes over, leaves its plugin, and fails.
+    // Simulate a newer version that takes over, installs its plugin and then fails.
     health("standby");
-    assert!(probe(&shipped.pod()["containers"][0]), "who stands by is not to be deleted");
+    assert!(probe(&shipped.pod()["containers"][0]), "a standby daemon must stay ready");
     fs::write(path("plugins/weft-cni"), "the next version").unwrap();
     health("ready");
     eventually("the node has the plugin of its daemon", || plugin() == "this version");
 
-    // A daemon that is frozen shows no life, and is started again.
+    // A frozen daemon fails its liveness probe and is restarted.
     let alive = fs::File::create(path("pod/alive")).unwrap();
     assert!(passes(&shipped.pod()["containers"][0], "livenessProbe"));
     alive.set_modified(SystemTime::now() - Duration::from_secs(120)).unwrap();
     assert!(!passes(&shipped.pod()["containers"][0], "livenessProbe"));
 
-    // As the runtime stops a container.
+    // Stop it as a container runtime would.
     let stopped = Instant::now();
     assert!(shell.stop().success());
     assert!(stopped.elapsed() < Duration::from_secs(5), "{:?}", stopped.elapsed());
 }
 
 #[test]
-fn the_configuration_is_right_and_the_manifest_follows_it() {
+fn daemon_set_matches_the_configuration() {
     let shipped = Shipped::read();
     let config = shipped.config();
     assert_eq!(config.objects.source, ObjectSource::Kubernetes);
@@ -329,22 +333,22 @@ fn the_configuration_is_right_and_the_manifest_follows_it() {
     assert!(arguments.contains(
         &format!("--node-name=$({})", daemon["env"][0]["name"].as_str().unwrap()).into()
     ));
-    // The DNS answers where its Service is.
+    // The DNS server listens on its Service's cluster IP.
     let dns = shipped.one("Service");
     assert_eq!(dns["spec"]["clusterIP"], config.dns.addresses[0].to_string());
-    assert!(dns["spec"]["selector"].is_null(), "no pod stands behind it");
+    assert!(dns["spec"]["selector"].is_null(), "the Service has no backing pods");
     assert_eq!(pod["dnsPolicy"], "Default");
 }
 
 #[test]
-fn what_concerns_the_network_is_read_by_weft_itself() {
+fn weft_accepts_its_own_manifest() {
     let manifests = conf::cluster::parse::parse(&fs::read_to_string(FILE).unwrap());
     assert!(manifests.refused.is_empty(), "{:?}", manifests.refused);
     assert_eq!(manifests.accepted.len(), 2, "the Service and the Secret");
 }
 
 #[test]
-fn the_kustomization_names_what_is_there() {
+fn kustomization_resources_exist() {
     let text = fs::read_to_string("conf/kubernetes/kustomization.yaml").unwrap();
     let kustomization: Value = role::documents(&text).remove(0);
     for resource in kustomization["resources"].as_array().unwrap() {

@@ -1,6 +1,6 @@
 //! Tests that need no daemon and no privileges: simulated clusters, policies and manifests.
 //!
-//! They are one program because every test program is compiled and linked separately.
+//! They share one binary because each test binary is compiled and linked separately.
 
 mod bench_units;
 mod corpus;

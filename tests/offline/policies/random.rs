@@ -1,4 +1,5 @@
-//! Random clusters: few names, labels, ports and addresses, so that they meet.
+//! Random cluster generator. It draws from few names, labels, ports and addresses so that selectors
+//! often match.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
@@ -13,7 +14,7 @@ const NAMES: [&str; 3] = ["http", "dns", "alt"];
 pub(crate) const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 pub(crate) const PORTS: [u16; 6] = [1, 53, 80, 81, 8080, 65_535];
 
-/// Makes clusters and changes of them, the same ones for the same seed.
+/// Generates clusters and changes deterministically from a seed.
 #[derive(Debug)]
 pub(crate) struct Maker {
     random: StdRng,
@@ -36,11 +37,11 @@ impl Maker {
         from[self.below(from.len())]
     }
 
-    /// A cluster of a few objects of every kind.
+    /// Generates a cluster with a few objects of every kind.
     pub(crate) fn world(&mut self) -> World {
         let mut objects = Vec::new();
         for name in NAMESPACES {
-            // One that is not declared exists all the same.
+            // A namespace exists even if it is not declared.
             if !self.one_in(4) {
                 objects.push(self.namespace(name));
             }
@@ -62,7 +63,7 @@ impl Maker {
         World { objects }
     }
 
-    /// Changes one object, or adds or removes one. Returns its place, and what it was.
+    /// Changes, adds or removes one object.
     pub(crate) fn change(&mut self, world: &mut World) {
         let number = self.below(9);
         let new = match self.below(10) {

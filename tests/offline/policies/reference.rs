@@ -1,10 +1,11 @@
-//! Who may reach whom, straight from the words of the Kubernetes API, slowly.
+//! A slow reference evaluator for network policies, written directly from the Kubernetes API
+//! documentation.
 //!
-//! It works on the manifests as JSON and shares no code with what it is compared to: no parser, no types, no matching
-//! of labels, no compiled rules. Sentences in quotes are those of `k8s.io/api/networking/v1` and
+//! It reads the manifests as JSON and shares no parser, types, label matching or compiled rules
+//! with the code under test. Quotations are from `k8s.io/api/networking/v1` and
 //! `sigs.k8s.io/network-policy-api`.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::IpAddr;
 
@@ -16,7 +17,7 @@ pub(crate) struct World {
     pub(crate) objects: Vec<Value>,
 }
 
-/// What is sent: a protocol and port, or something without ports.
+/// A protocol and port, or `None` for traffic without ports.
 pub(crate) type Sent = Option<(&'static str, u16)>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +38,7 @@ impl World {
         self.objects.iter().filter(move |object| object["kind"] == kind)
     }
 
-    /// The pod with an address, if it has one of its own and has not ended.
+    /// Returns the pod that owns `address`, ignoring host-network and terminated pods.
     fn pod_at(&self, address: IpAddr) -> Option<&Value> {
         self.of_kind("Pod").find(|pod| {
             pod["spec"]["hostNetwork"] != true
@@ -46,14 +47,14 @@ impl World {
         })
     }
 
-    /// Whether `address` is of the node that the pod is on.
+    /// Whether `address` belongs to the pod's node.
     fn is_node_of(&self, pod: &Value, address: IpAddr) -> bool {
         let node =
             self.of_kind("Node").find(|node| node["metadata"]["name"] == pod["spec"]["nodeName"]);
         node.is_some_and(|node| node_addresses(node).contains(&address))
     }
 
-    /// The labels of a namespace; the API server gives each its name as one.
+    /// Returns a namespace's labels, including the name label that the API server adds.
     fn namespace_labels(&self, name: &Value) -> Value {
         let declared = self.of_kind("Namespace").find(|one| one["metadata"]["name"] == *name);
         let mut labels =
@@ -192,8 +193,8 @@ impl World {
                 _ => false,
             })
             .collect();
-        // "Policies with lower priority values have higher precedence". Ours of two with the same one: by name, and the
-        // newest kind first.
+        // "Policies with lower priority values have higher precedence". Weft breaks ties by name,
+        // then by kind, newest first.
         policies.sort_by_key(|policy| {
             let kind = ["ClusterNetworkPolicy", "AdminNetworkPolicy", "BaselineAdminNetworkPolicy"]
                 .iter()
@@ -236,7 +237,7 @@ impl World {
         Outcome::Undecided
     }
 
-    /// `namespaces` or `pods`, of a subject or a peer.
+    /// Whether the `namespaces` or `pods` selector of a subject or peer matches `pod`.
     fn namespaced_pod(&self, selection: &Value, pod: &Value) -> bool {
         let labels = self.namespace_labels(&pod["metadata"]["namespace"]);
         if !selection["namespaces"].is_null() {
@@ -331,7 +332,7 @@ fn in_range(only: &Value, range: &Value, number: u16) -> bool {
     (start..=end).contains(&u64::from(number))
 }
 
-/// Whether any of a pod's containers calls this port so.
+/// Whether any container of the pod declares this named port.
 fn has_port(pod: Option<&Value>, name: &str, protocol: &str, number: u16) -> bool {
     let Some(pod) = pod else { return false };
     list(&pod["spec"]["containers"]).iter().flat_map(|container| list(&container["ports"])).any(
@@ -355,7 +356,7 @@ fn selects(selector: &Value, labels: &Value) -> bool {
             let is_one_of = list(&expression["values"]).contains(found);
             match expression["operator"].as_str().unwrap() {
                 "In" => !found.is_null() && is_one_of,
-                // Also of what has no such label.
+                // Also matches objects without the label.
                 "NotIn" => found.is_null() || !is_one_of,
                 "Exists" => !found.is_null(),
                 "DoesNotExist" => found.is_null(),
@@ -364,7 +365,7 @@ fn selects(selector: &Value, labels: &Value) -> bool {
         })
 }
 
-/// Whether the first bits of both are the same, one by one.
+/// Whether `address` is in `cidr`, compared bit by bit.
 fn in_block(cidr: &Value, address: IpAddr) -> bool {
     let (start, len) = cidr.as_str().unwrap().split_once('/').unwrap();
     let bits = |address: IpAddr| -> Vec<bool> {

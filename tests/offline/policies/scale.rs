@@ -1,10 +1,11 @@
-//! What policies of a large cluster take to put in force, and one change of them. For numbers:
+//! Time to compile a large cluster's policies and to apply a single change. To print the
+//! measurements:
 //!
 //! `cargo test --release --test offline policies::scale -- --nocapture`
 
-// Its figures are what it is for.
+// This test prints its measurements.
 #![allow(clippy::print_stdout)]
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::time::Duration;
 
@@ -14,13 +15,13 @@ use conf::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName};
 use vswitch::policy::Enforcement;
 use weft::compile::policies::{Mode, PolicyTables, Scope};
 
-/// All of it where it is fast enough.
+/// Number of namespaces. Debug builds use fewer to stay fast.
 const NAMESPACES: usize = if cfg!(debug_assertions) { 50 } else { 1000 };
 const PODS_EACH: usize = 10;
 const POLICIES_EACH: usize = 10;
 const NODES: usize = 100;
 
-/// What a change may take, by the specification where the code is optimised.
+/// Time limit for one change. The specified limit applies to optimised builds.
 const CHANGE_MAX: Duration = Duration::from_millis(if cfg!(debug_assertions) { 500 } else { 10 });
 
 fn namespace(number: usize, team: usize) -> String {
@@ -43,7 +44,8 @@ fn pod(namespace: usize, number: usize, app: usize) -> String {
     )
 }
 
-/// What people write: deny all, and then what is needed, from the own namespace, from another one, from addresses.
+/// Builds typical policies: default deny, then allow rules for the same namespace, another
+/// namespace and CIDRs.
 fn policy(namespace: usize, number: usize, port: usize) -> String {
     let other = (namespace * 7 + number) % NAMESPACES;
     let app = number % 5;
@@ -106,16 +108,16 @@ struct Node {
 }
 
 impl Node {
-    fn take_up(&mut self, changes: Vec<Change>) -> Duration {
+    fn apply_timed(&mut self, changes: Vec<Change>) -> Duration {
         let start = CpuTime::now();
         let delta = self.state.apply(changes);
         self.tables.update(&self.state, &delta);
         start.elapsed()
     }
 
-    /// The median and the 99th of 100 of how long each of these changes takes.
+    /// Applies each change, prints the median and p99 time, and returns the p99.
     fn measure(&mut self, what: &str, changes: impl Iterator<Item = Vec<Change>>) -> Duration {
-        let mut times: Vec<Duration> = changes.map(|changes| self.take_up(changes)).collect();
+        let mut times: Vec<Duration> = changes.map(|changes| self.apply_timed(changes)).collect();
         times.sort();
         let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
         println!("{what}: {median:?}, p99 {p99:?}, of {} changes", times.len());
@@ -124,7 +126,7 @@ impl Node {
 }
 
 #[test]
-fn one_change_costs_what_it_changes() {
+fn policy_updates_are_incremental() {
     let mut text = String::new();
     for number in 0..NAMESPACES {
         text += &namespace(number, number % 20);
@@ -152,15 +154,15 @@ fn one_change_costs_what_it_changes() {
     let step = NAMESPACES.div_ceil(500);
     let each = || (0..NAMESPACES).step_by(step);
     let pods = each().map(|number| objects(&pod(number, 0, 1)));
-    let mut worst = node.measure("a pod with other labels", pods);
+    let mut worst = node.measure("pod relabelled", pods);
     let key = |number: usize| ObjectKey {
         kind: ObjectKind::Pod,
         id: ObjectName::new(format!("ns{number}"), "p1"),
     };
     let gone = each().map(|number| vec![Change::Remove(key(number))]);
-    worst = worst.max(node.measure("a pod that goes", gone));
+    worst = worst.max(node.measure("pod removed", gone));
     let new = each().map(|number| objects(&pod(number, 1, 1)));
-    worst = worst.max(node.measure("a pod that comes", new));
+    worst = worst.max(node.measure("pod added", new));
     for (number, what) in
         [(0, "deny all"), (2, "the own namespace"), (4, "names of ports"), (5, "another namespace")]
     {
@@ -175,24 +177,24 @@ fn one_change_costs_what_it_changes() {
                 objects(&policy(namespace, number, 81))
             }
         });
-        worst = worst.max(node.measure(&format!("a policy about {what} that changes"), changed));
+        worst = worst.max(node.measure(&format!("policy changed ({what})"), changed));
     }
     let back = each().map(|number| objects(&policy(number, 0, 80)));
-    worst = worst.max(node.measure("a policy that comes", back));
+    worst = worst.max(node.measure("policy added", back));
     assert!(worst < CHANGE_MAX, "{worst:?}");
 
-    // These are for a twentieth of the cluster, and rare.
+    // These changes are rare and affect a twentieth of the cluster, so no limit applies.
     let namespaces = each().take(50).map(|number| objects(&namespace(number, 19 - number % 20)));
-    node.measure("a namespace with other labels", namespaces);
+    node.measure("namespace relabelled", namespaces);
     let cluster = (0..5).map(|priority| objects(&cluster_policy(priority, 23)));
-    node.measure("a policy of the cluster for a twentieth of all pods", cluster);
+    node.measure("cluster policy selecting 5% of pods", cluster);
     let all = (0..3).map(|number| {
         objects(&policy(number, 4, 80).replace(
             "namespaceSelector: {matchLabels: {team:",
             "namespaceSelector: {matchExpressions: [{key: none, operator: DoesNotExist}], matchLabels: {nobody:",
         ))
     });
-    node.measure("a policy about peers that nobody is", all);
+    node.measure("policy whose peer matches no pod", all);
     let all = (0..3).map(|number| {
         let everybody = format!("podSelector: {{matchExpressions: [{{key: none{number}, operator: DoesNotExist}}]}}");
         objects(&format!(
@@ -200,5 +202,5 @@ fn one_change_costs_what_it_changes() {
              {{podSelector: {{}}, ingress: [{{from: [{{namespaceSelector: {{}}, {everybody}}}]}}]}}}}"
         ))
     });
-    node.measure("a policy about a new peer that every pod of the cluster is", all);
+    node.measure("policy whose new peer matches every pod", all);
 }

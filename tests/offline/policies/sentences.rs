@@ -1,9 +1,9 @@
-//! Policies, from manifests to verdicts: every sentence of the API's documentation as a case, and random clusters
-//! against an evaluator that is nothing but these sentences.
+//! Policy tests from manifests to verdicts: one case for each statement in the API documentation,
+//! and random clusters compared with a reference evaluator.
 //!
 //! For 100 000 clusters: `WEFT_POLICY_SEEDS=100000 cargo test --release --test offline random_clusters -- --nocapture`
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::IpAddr;
 
@@ -18,16 +18,16 @@ use vswitch::service::Protocol;
 use weft::compile::policies::{Mode, PolicyTables, Scope};
 use weft::policy::is_own_node;
 
-/// How many random clusters, unless `WEFT_POLICY_SEEDS` says.
+/// Number of random clusters, unless `WEFT_POLICY_SEEDS` is set.
 const SEEDS: u64 = 150;
 
-/// How often each of them is changed.
+/// Number of changes applied to each cluster.
 const CHANGES: usize = 3;
 
-/// How many questions are asked of each state of it.
+/// Number of queries against each cluster state.
 const QUESTIONS: usize = 60;
 
-/// A cluster as the daemon has it.
+/// The daemon's view of a cluster.
 struct System {
     directory: Directory,
     state: ClusterState,
@@ -44,8 +44,8 @@ impl System {
         }
     }
 
-    /// Takes up the manifests of a world, and nothing but what is different in them.
-    fn take_up(&mut self, world: &World) {
+    /// Loads the manifests of `world` and applies only what changed.
+    fn load(&mut self, world: &World) {
         let text: Vec<String> = world.objects.iter().map(ToString::to_string).collect();
         let changes = self.directory.set_file("all.json", parse(&text.join("\n---\n")));
         let delta = self.state.apply(changes);
@@ -82,7 +82,7 @@ fn allows(
 }
 
 #[test]
-fn random_clusters_are_judged_as_the_documentation_says() {
+fn random_clusters_match_the_reference() {
     let seeds = std::env::var("WEFT_POLICY_SEEDS").ok().and_then(|text| text.parse().ok());
     let first: u64 =
         std::env::var("WEFT_POLICY_FIRST").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -93,7 +93,7 @@ fn random_clusters_are_judged_as_the_documentation_says() {
         let mut world = maker.world();
         let mut system = System::new();
         for change in 0..=CHANGES {
-            system.take_up(&world);
+            system.load(&world);
             let fresh = PolicyTables::of(&system.state, Scope::All);
             let ends = ends(&world);
             for _ in 0..QUESTIONS {
@@ -110,7 +110,7 @@ fn random_clusters_are_judged_as_the_documentation_says() {
                 assert_eq!(
                     allows(&fresh, &system.state, from, to, sent),
                     expected,
-                    "made at once: {}",
+                    "full rebuild: {}",
                     place()
                 );
                 allowed += u64::from(expected);
@@ -123,7 +123,7 @@ fn random_clusters_are_judged_as_the_documentation_says() {
         "{seeds} clusters in {} states each, {asked} questions, {allowed} allowed, 0 differences",
         CHANGES + 1
     );
-    // Neither answer is rare, or the comparison is worth little.
+    // The comparison is only meaningful if both verdicts are common.
     assert!(allowed > asked / 10 && asked - allowed > asked / 10, "{allowed} of {asked}");
 }
 
@@ -138,7 +138,7 @@ fn ends(world: &World) -> Vec<IpAddr> {
     world.objects.iter().flat_map(of).chain(outside).collect()
 }
 
-/// The cluster of the cases: two nodes, two namespaces, and in each a few pods.
+/// The cluster used by the cases: two nodes and two namespaces with a few pods each.
 const CLUSTER: &str = "
 {apiVersion: v1, kind: Namespace, metadata: {name: a, labels: {team: blue}}}
 ---
@@ -174,15 +174,16 @@ fn cluster(name: &str, spec: &str) -> String {
     )
 }
 
-/// Asks both evaluators what is on the lines, which read `FROM TO WHAT yes|no`. Ends are pods as `namespace/name`, with
-/// `/6` behind that over IPv6, or addresses; WHAT is `TCP80` or `ICMP`.
+/// Checks both evaluators against lines of the form `FROM TO WHAT yes|no`. `FROM` and `TO` are
+/// addresses or `namespace/name` pods, with a `/6` suffix for IPv6. `WHAT` is, for example, `TCP80`
+/// or `ICMP`.
 fn expect(policies: &str, lines: &str) {
     let text = format!("{CLUSTER}---\n{policies}");
     let documents = text.split("---\n").filter(|document| !document.trim().is_empty());
     let objects = documents.map(|document| serde_saphyr::from_str::<Value>(document).unwrap());
     let world = World { objects: objects.collect() };
     let mut system = System::new();
-    system.take_up(&world);
+    system.load(&world);
     for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let [from, to, what, answer] = line.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{line}")
@@ -272,7 +273,8 @@ fn an_empty_rule_allows_everything_and_no_rule_nothing() {
 
 #[test]
 fn an_empty_peer_selector_is_not_an_empty_list() {
-    // podSelector {}: all pods of the own namespace. namespaceSelector {}: all pods of all. Neither is the world.
+    // An empty podSelector matches all pods in the policy's namespace, and an empty
+    // namespaceSelector matches all pods. Neither matches external addresses.
     expect(
         &policy("own", "podSelector: {}, ingress: [{from: [{podSelector: {}}]}]"),
         "a/db a/web TCP80 yes\nb/web a/web TCP80 no\n203.0.113.9 a/web TCP80 no",
@@ -317,7 +319,7 @@ fn every_operator_of_match_expressions() {
         &with("key: app, operator: NotIn, values: [web]"),
         "b/web a/db TCP80 no\nb/api a/db TCP80 yes\na/db a/web TCP80 yes",
     );
-    // NotIn also selects what has no such label.
+    // NotIn also matches objects without the label.
     expect(&with("key: none, operator: NotIn, values: [web]"), "b/web a/db TCP80 yes");
     expect(&with("key: app, operator: Exists"), "b/web a/db TCP80 yes");
     expect(&with("key: none, operator: Exists"), "b/web a/db TCP80 no");
@@ -388,7 +390,7 @@ fn the_pods_own_node_is_always_allowed_and_other_nodes_are_not() {
 }
 
 #[test]
-fn pods_on_their_nodes_network_are_their_nodes() {
+fn host_network_pods_are_treated_as_their_node() {
     // No policy selects them, and as peers they are their node's addresses.
     let in_b = policy("deny", "podSelector: {}, policyTypes: [Ingress, Egress]")
         .replace("namespace: a", "namespace: b");
@@ -405,7 +407,7 @@ fn pods_on_their_nodes_network_are_their_nodes() {
 }
 
 #[test]
-fn a_block_is_about_addresses_whosesoever() {
+fn ip_block_matches_any_address_including_pods() {
     let block = |block: &str| {
         policy("p", &format!("podSelector: {{}}, ingress: [{{from: [{{ipBlock: {{{block}}}}}]}}]"))
     };
@@ -428,7 +430,7 @@ fn a_block_is_about_addresses_whosesoever() {
 }
 
 #[test]
-fn what_one_rule_excepts_another_may_allow() {
+fn except_in_one_rule_does_not_override_another() {
     let except = "{from: [{ipBlock: {cidr: 10.0.0.0/24, except: [10.0.0.3/32]}}]}";
     let again = "{from: [{ipBlock: {cidr: 10.0.0.3/32}}]}";
     let of = |rules: &str| format!("podSelector: {{}}, ingress: [{rules}]");
@@ -463,20 +465,20 @@ fn ports_by_number_and_range_and_protocol() {
         &ports("{protocol: SCTP, port: 80}"),
         "b/web a/web SCTP80 yes\nb/web a/web SCTP81 no\nb/web a/web TCP80 no",
     );
-    // Ports are asked of what has ports alone.
+    // Port rules never match protocols without ports.
     expect(&ports("{port: 80}"), "b/web a/web ICMP no");
     expect(&policy("p", "podSelector: {}, ingress: [{}]"), "b/web a/web ICMP yes");
 }
 
 #[test]
-fn names_of_ports_are_those_of_the_pod_that_is_sent_to() {
+fn named_ports_resolve_on_the_destination_pod() {
     let inwards =
         |spec: &str| policy("p", &format!("podSelector: {{}}, ingress: [{{ports: [{spec}]}}]"));
     expect(
         &inwards("{port: http}"),
         "b/web a/web TCP80 yes\nb/web a/web TCP8080 no\nb/web a/db TCP80 no\nb/web a/web ICMP no",
     );
-    // A name that a pod does not have, or has for another protocol, is no port of it; least of all every port.
+    // A name that the pod lacks, or defines for another protocol, matches no port.
     expect(&inwards("{port: sql}"), "b/web a/web TCP5432 no\nb/web a/db TCP5432 yes");
     expect(&inwards("{port: http, protocol: UDP}"), "b/web a/web UDP80 no\nb/web a/web TCP80 no");
     let outwards = |peers: &str, port: &str| {
@@ -487,7 +489,7 @@ fn names_of_ports_are_those_of_the_pod_that_is_sent_to() {
             ),
         )
     };
-    // Each receiver has its own number for it.
+    // Each destination resolves the name to its own port number.
     let all = "{namespaceSelector: {}}";
     expect(
         &outwards(all, "{port: http}"),
@@ -506,7 +508,7 @@ fn names_of_ports_are_those_of_the_pod_that_is_sent_to() {
         &outwards("", "{port: http}, {port: 443}"),
         "a/db b/web TCP8080 yes\na/db b/web TCP443 yes\na/db 203.0.113.9 TCP8080 no\na/db 203.0.113.9 TCP443 yes",
     );
-    // A block is about addresses, and so about the pods that have them.
+    // An ipBlock selects pods by address, so named ports resolve on those pods.
     expect(
         &outwards("{ipBlock: {cidr: 10.0.0.0/24, except: [10.0.0.1/32]}}", "{port: http}"),
         "a/db b/web TCP8080 yes\na/db a/web TCP80 no\na/db b/web/6 TCP8080 no",
@@ -514,7 +516,7 @@ fn names_of_ports_are_those_of_the_pod_that_is_sent_to() {
 }
 
 #[test]
-fn tiers_in_their_order() {
+fn tiers_are_evaluated_in_order() {
     let subject = "subject: {namespaces: {}}";
     let from_b = "from: [{namespaces: {matchLabels: {team: green}}}]";
     let admin = |action: &str, priority: u16| {
@@ -535,20 +537,20 @@ fn tiers_in_their_order() {
     };
     let deny = policy("deny", "podSelector: {}");
     let allow = policy("allow", "podSelector: {}, ingress: [{}]");
-    // Admin rules come before those of namespaces, whichever way.
+    // Admin rules take precedence over NetworkPolicies, for both Accept and Deny.
     expect(&(admin("Accept", 1) + &deny), "b/web a/web TCP80 yes\na/db a/web TCP80 no");
     expect(&(admin("Deny", 1) + &allow), "b/web a/web TCP80 no\na/db a/web TCP80 yes");
-    // Pass leaves it to the namespace, and without a policy there to the baseline.
+    // Pass defers to NetworkPolicies, or to the baseline tier if none selects the pod.
     expect(&(admin("Pass", 1) + &deny), "b/web a/web TCP80 no");
     expect(&(admin("Pass", 1) + &allow + &baseline("Deny")), "b/web a/web TCP80 yes");
     expect(&(admin("Pass", 1) + &baseline("Deny")), "b/web a/web TCP80 no\na/db a/web TCP80 yes");
-    // A pass skips what comes later in its tier.
+    // Pass skips the remaining rules of its tier.
     expect(&(admin("Pass", 1) + &admin("Deny", 2)), "b/web a/web TCP80 yes");
     expect(&(admin("Deny", 1) + &admin("Accept", 2)), "b/web a/web TCP80 no");
     // "Further evaluation only happens for Pods not selected by a v1.NetworkPolicy."
     expect(&(baseline("Accept") + &deny), "b/web a/web TCP80 no");
     expect(&baseline("Deny"), "b/web a/web TCP80 no\nb/web b/api TCP80 no\na/web a/db TCP80 yes");
-    // Nodes and the world are no pods.
+    // Pod selectors match neither nodes nor external addresses.
     expect(
         &admin("Deny", 1),
         "192.0.2.2 a/web TCP80 yes\nb/host a/web TCP80 yes\n203.0.113.9 a/web TCP80 yes",
@@ -556,7 +558,7 @@ fn tiers_in_their_order() {
 }
 
 #[test]
-fn rules_of_the_cluster_in_their_order_with_every_peer() {
+fn cluster_rules_apply_in_order_for_every_peer_type() {
     let egress = |rules: &str| {
         cluster(
             "c",
@@ -596,7 +598,7 @@ fn rules_of_the_cluster_in_their_order_with_every_peer() {
 }
 
 #[test]
-fn the_older_kinds_say_the_same_in_other_words() {
+fn v1alpha1_kinds_are_equivalent() {
     let old = |kind: &str, name: &str, spec: &str| {
         format!(
             "{{apiVersion: policy.networking.k8s.io/v1alpha1, kind: {kind}, metadata: {{name: {name}}}, spec: \

@@ -1,6 +1,6 @@
-//! What pods on different nodes see of each other, and what is on the wire meanwhile.
+//! Cross-node forwarding, as seen by pods and on the underlay.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -61,7 +61,7 @@ fn pods_reach_machines_and_machines_reach_pods_without_translation() {
 }
 
 #[test]
-fn an_underlay_address_comes_out_of_that_nodes_own_interface() {
+fn underlay_address_is_delivered_to_its_nodes_host_port() {
     let (mut cluster, pod, _) = pair(3);
     let other = cluster.nodes()[1];
     let underlay = cluster.underlay_address(other);
@@ -78,7 +78,7 @@ fn an_underlay_address_comes_out_of_that_nodes_own_interface() {
 }
 
 #[test]
-fn tcp_arrives_whole_over_a_bad_wire() {
+fn tcp_survives_a_lossy_underlay() {
     let faults = Faults {
         loss: 0.01,
         duplication: 0.01,
@@ -125,7 +125,7 @@ fn datagrams_up_to_8_kb_arrive_with_the_senders_own_address() {
 }
 
 #[test]
-fn fragments_of_ipv6_datagrams_pass_as_they_are() {
+fn ipv6_fragments_pass_unchanged() {
     let (mut cluster, a, b) = pair(6);
     cluster.host(b).watch_arrivals(16);
     let whole = udp_from(&cluster, a, v6(&cluster, b), 9, &pattern(2000));
@@ -143,7 +143,7 @@ fn fragments_of_ipv6_datagrams_pass_as_they_are() {
 }
 
 #[test]
-fn each_node_takes_one_hop() {
+fn each_node_decrements_ttl_once() {
     let mut cluster = Cluster::builder().nodes(2).pods_per_node(2).seed(7).build();
     let pods = cluster.pods();
     let (a, neighbor, far) = (pods[0], pods[1], pods[2]);
@@ -172,7 +172,7 @@ fn each_node_takes_one_hop() {
 }
 
 #[test]
-fn the_router_where_the_hops_ran_out_says_so() {
+fn expired_ttl_is_reported_by_the_right_node() {
     let (mut cluster, a, b) = pair(8);
     let nodes = cluster.nodes();
     for family in Family::ALL {
@@ -204,7 +204,7 @@ fn narrow(seed: u64, mtu: u16) -> (Cluster, Pod, Pod) {
 }
 
 #[test]
-fn too_long_packets_are_told_the_right_mtu() {
+fn oversized_packets_get_the_path_mtu() {
     let (mut cluster, a, b) = narrow(9, 1400);
     cluster.host(b).watch_arrivals(16);
     cluster.host(b).udp_bind(9);
@@ -258,14 +258,14 @@ fn the_error_quotes_the_packet_that_was_too_long() {
             | TransportHeader::Udp(_)
             | TransportHeader::Igmp(_)) => panic!("{other:?}"),
         }
-        // From the IP header on, as it was sent: no hop was taken yet.
+        // The quote starts at the IP header and has the original TTL.
         assert_eq!(seen.payload, frame[14..14 + seen.payload.len()]);
         assert!(seen.payload.len() >= 28);
     }
 }
 
 #[test]
-fn packets_that_may_be_fragmented_are() {
+fn oversized_packets_without_df_are_fragmented() {
     let (mut cluster, a, b) = narrow(11, 1400);
     cluster.host(b).watch_arrivals(16);
     let mut frame = udp_from(&cluster, a, v4(&cluster, b), 9, &pattern(1400));
@@ -278,13 +278,13 @@ fn packets_that_may_be_fragmented_are() {
     assert!(seen.iter().all(|seen| seen.len <= 1350 && seen.ttl == 62));
     let payload: Vec<_> = packets.iter().flat_map(|packet| packet[14 + 20..].to_vec()).collect();
     assert_eq!(payload, frame[14 + 20..]);
-    // Fragments are fragmented once more, and a stack puts all together again.
+    // Fragments are fragmented again, and the receiver reassembles them.
     let heard = cluster.udp(a, b, Family::V4, &pattern(4000)).unwrap();
     assert_eq!(heard.payload, pattern(4000));
 }
 
 #[test]
-fn a_path_that_is_narrower_than_both_ends_know_loses_long_packets_only() {
+fn undetected_path_mtu_drops_only_large_packets() {
     let (mut cluster, a, b) = pair(12);
     let nodes = cluster.nodes();
     cluster.set_link_mtu(nodes[0], nodes[1], 1400);
@@ -295,10 +295,10 @@ fn a_path_that_is_narrower_than_both_ends_know_loses_long_packets_only() {
 }
 
 #[test]
-fn nobody_at_an_address_is_told_by_the_router_that_knows() {
+fn unassigned_address_is_reported_by_the_right_node() {
     let (mut cluster, a, b) = pair(13);
     let nodes = cluster.nodes();
-    // In the own lease, in that of the other node, and in nobody's.
+    // Addresses in the local lease, in the peer's lease, and in no lease.
     let v4_of = |pod: Pod, last: u8| match v4(&cluster, pod) {
         IpAddr::V4(v4) => IpAddr::from([v4.octets()[0], v4.octets()[1], v4.octets()[2], last]),
         IpAddr::V6(_) => panic!("not IPv4"),
@@ -336,7 +336,7 @@ fn nobody_at_an_address_is_told_by_the_router_that_knows() {
 }
 
 #[test]
-fn a_pod_sends_only_as_itself() {
+fn spoofed_sources_are_dropped() {
     let mut cluster = Cluster::builder().nodes(2).pods_per_node(2).seed(14).build();
     let pods = cluster.pods();
     let (a, neighbor, far) = (pods[0], pods[1], pods[2]);
@@ -381,7 +381,7 @@ fn pods_do_not_reach_the_tunnel_and_gossip_ports_of_nodes() {
             sent += 1;
         }
     }
-    // Neither those of a node that is not known yet.
+    // The same applies to a node that has not joined yet.
     let frame = udp_from(&cluster, a, [198, 18, 0, 77].into(), 4789, b"believe me");
     cluster.inject_frame(a, &frame);
     sent += 1;
@@ -393,13 +393,13 @@ fn pods_do_not_reach_the_tunnel_and_gossip_ports_of_nodes() {
     }
 }
 
-/// The inner frames of what was captured, and whether outer checksums are right as pcap writes them.
+/// Returns the inner frames of a capture, after verifying the outer checksums written to pcap.
 fn inner_frames(captured: &[Captured]) -> Vec<(SocketAddr, Vec<u8>)> {
     let tunnel = captured.iter().filter(|captured| captured.to.port() == vxlan::PORT);
     let frames = tunnel.map(|captured| {
         let packet = captured.to_packet();
         assert!(packet.len() <= 1500, "{} bytes on a wire of 1500", packet.len());
-        // An Ethernet header in front, and the outer packet is one to look at like any other.
+        // Prepend an Ethernet header so that `look` can parse the outer packet.
         let outer_frame = [&[2; 12][..], &[0x08, 0x00], &packet].concat();
         let outer = look(&outer_frame);
         assert_eq!(outer.source, captured.from.ip());
@@ -410,14 +410,8 @@ fn inner_frames(captured: &[Captured]) -> Vec<(SocketAddr, Vec<u8>)> {
     frames.collect()
 }
 
-/// A TCP super-frame from `a` to `b` with a partial checksum, as a kernel hands it to a TAP.
-fn super_frame(
-    cluster: &Cluster,
-    a: Pod,
-    b: Pod,
-    family: Family,
-    len: usize,
-) -> (Vec<u8>, Checksum) {
+/// Builds a TCP GSO frame from `a` to `b` with a partial checksum, as the kernel writes to a TAP.
+fn gso_frame(cluster: &Cluster, a: Pod, b: Pod, family: Family, len: usize) -> (Vec<u8>, Checksum) {
     let macs = (cluster.mac(a), Mac::ROUTER);
     let (source, destination) = (of(cluster, a, family), of(cluster, b, family));
     let mut frame = Vec::new();
@@ -429,12 +423,12 @@ fn super_frame(
         (IpAddr::V6(source), IpAddr::V6(destination)) => {
             builder.ipv6(source.octets(), destination.octets(), 64)
         }
-        _ => panic!("two families"),
+        _ => panic!("mixed address families"),
     };
     let builder = builder.tcp(4000, 80, 1000, 5000).ack(1).psh();
     builder.write(&mut frame, &pattern(len)).unwrap();
     let start = if family == Family::V4 { 34 } else { 54 };
-    // Only the pseudo-header is in the sum.
+    // A partial checksum covers only the pseudo-header.
     let tcp_len = frame.len() - start;
     let sum = vswitch::wire::checksum::pseudo_header(source, destination, 6, tcp_len).fold();
     frame[start + 16..start + 18].copy_from_slice(&sum.to_be_bytes());
@@ -442,14 +436,14 @@ fn super_frame(
 }
 
 #[test]
-fn super_frames_are_cut_on_the_wire_and_whole_again_behind_it() {
+fn gso_frames_are_segmented_and_coalesced() {
     for (family, kind, size) in
         [(Family::V4, GsoKind::Tcp4, 1410), (Family::V6, GsoKind::Tcp6, 1390)]
     {
         let (mut cluster, a, b) = pair(16);
         let len = 40_000;
         let segments = len / size + 1;
-        let (frame, checksum) = super_frame(&cluster, a, b, family, len);
+        let (frame, checksum) = gso_frame(&cluster, a, b, family, len);
         cluster.start_capture(1000);
         cluster.host(b).watch_arrivals(16);
         let gso = Gso {
@@ -468,7 +462,7 @@ fn super_frames_are_cut_on_the_wire_and_whole_again_behind_it() {
         let mut data: Vec<u8> = Vec::new();
         for (ix, (from, packet)) in wire.iter().enumerate() {
             let seen = look(packet);
-            assert_eq!(from.port(), wire[0].0.port(), "one flow, one way");
+            assert_eq!(from.port(), wire[0].0.port(), "one source port per flow");
             assert_eq!(seen.ttl, 63);
             let Some(TransportHeader::Tcp(tcp)) = seen.transport else { panic!("{seen:?}") };
             assert_eq!(tcp.sequence_number, 1000 + u32::try_from(ix * size).unwrap());
@@ -481,10 +475,10 @@ fn super_frames_are_cut_on_the_wire_and_whole_again_behind_it() {
         }
         assert!(data == pattern(len));
 
-        // The far switch got one frame, and so did the pod behind it, but for the checksums it checks.
+        // The receiving switch coalesces the segments and delivers one frame to the pod.
         let arrivals = cluster.host(b).take_arrivals();
         let data_arrivals: Vec<_> =
-            arrivals.iter().filter(|arrival| look_quietly(&arrival.packets[0], source)).collect();
+            arrivals.iter().filter(|arrival| is_ip_from(&arrival.packets[0], source)).collect();
         assert_eq!(data_arrivals.len(), 1, "coalesced");
         assert_eq!(data_arrivals[0].packets.len(), segments);
         let data: Vec<_> =
@@ -493,7 +487,7 @@ fn super_frames_are_cut_on_the_wire_and_whole_again_behind_it() {
     }
 }
 
-fn look_quietly(packet: &[u8], source: IpAddr) -> bool {
+fn is_ip_from(packet: &[u8], source: IpAddr) -> bool {
     packet[12..14] != [0x08, 0x06] && look(packet).source == source
 }
 
@@ -521,8 +515,8 @@ fn every_packet_on_the_wire_has_right_checksums_and_fits_it() {
 }
 
 #[test]
-fn errors_about_a_flow_name_the_switchs_address_of_the_family() {
-    // Also where ICMPv6 is needed over an IPv4 underlay and the other way round.
+fn icmp_errors_come_from_the_gateway_of_the_same_family() {
+    // The inner address family is independent of the underlay's.
     let builder = Cluster::builder().nodes(2).pods_per_node(1).seed(18).ipv6_underlay(true);
     let mut cluster = builder.build();
     let pods = cluster.pods();
@@ -530,7 +524,8 @@ fn errors_about_a_flow_name_the_switchs_address_of_the_family() {
     cluster.host(pods[0]).watch_arrivals(16);
     for family in Family::ALL {
         let gateway = cluster.address(nodes[1], family).unwrap();
-        // No service: a stack on the far machine answers, with the address that was asked.
+        // The port is closed, so the remote host's stack replies from the address that was
+        // targeted.
         let frame = udp_from(&cluster, pods[0], gateway, 9, b"closed port");
         cluster.inject_frame(pods[0], &frame);
         cluster.run_for(2 * SECOND);

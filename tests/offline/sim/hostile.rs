@@ -1,6 +1,7 @@
-//! What strangers, members gone bad and hostile pods can do: be counted, and nothing else.
+//! Invalid traffic from non-members, misbehaving members and pods: it must be counted and have no
+//! other effect.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -22,7 +23,7 @@ struct Scene {
     far: Pod,
 }
 
-const STRANGER: ([u8; 4], u16) = ([203, 0, 113, 9], 50_000);
+const NON_MEMBER: ([u8; 4], u16) = ([203, 0, 113, 9], 50_000);
 
 impl Scene {
     fn new(seed: u64) -> Self {
@@ -49,7 +50,7 @@ impl Scene {
         SocketAddr::new(self.cluster.underlay_address(self.member), 50_000)
     }
 
-    /// Sends a datagram to the victim's VXLAN port; returns for what it was refused, if it was.
+    /// Sends a datagram to the victim's VXLAN port and returns its drop reason, if any.
     fn send(&mut self, from: SocketAddr, datagram: &[u8]) -> Option<Reason> {
         let before = self.cluster.totals(self.victim).unwrap();
         let to = self.cluster.vxlan_address(self.victim);
@@ -63,33 +64,33 @@ impl Scene {
         reason
     }
 
-    /// How many datagrams the victim's pod got since this was asked last.
+    /// Returns how many packets the victim's pod received since the last call.
     fn arrived(&mut self) -> usize {
         packets_at(&mut self.cluster, self.far).len()
     }
 
-    fn offences(&mut self) -> Vec<RejectedDatagram> {
+    fn rejections(&mut self) -> Vec<RejectedDatagram> {
         self.cluster.take_offences(self.victim)
     }
 }
 
 #[test]
-fn who_is_no_member_is_refused_and_told_of() {
+fn non_member_is_rejected_and_reported() {
     let mut scene = Scene::new(1);
-    let stranger = SocketAddr::from(STRANGER);
+    let stranger = SocketAddr::from(NON_MEMBER);
     let datagram = vxlan(&scene.frame());
     assert_eq!(scene.send(stranger, &datagram), Some(Reason::VxlanNotMember));
-    let offence = RejectedDatagram { from: stranger, reason: Reason::VxlanNotMember };
-    assert_eq!(scene.offences(), [offence]);
+    let rejection = RejectedDatagram { from: stranger, reason: Reason::VxlanNotMember };
+    assert_eq!(scene.rejections(), [rejection]);
     assert_eq!(scene.arrived(), 0);
     // The same from a member arrives.
     assert_eq!(scene.send(scene.member_address(), &datagram), None);
     assert_eq!(scene.arrived(), 1);
-    assert_eq!(scene.offences(), []);
+    assert_eq!(scene.rejections(), []);
 }
 
 #[test]
-fn who_is_a_member_no_more_is_refused() {
+fn former_member_is_rejected() {
     let mut scene = Scene::new(2);
     let datagram = vxlan(&scene.frame());
     scene.cluster.kill(scene.member);
@@ -99,14 +100,14 @@ fn who_is_a_member_no_more_is_refused() {
 }
 
 #[test]
-fn a_member_sends_only_what_its_lease_and_its_own_address_cover() {
+fn inner_source_must_belong_to_the_sending_member() {
     let mut scene = Scene::new(3);
     let member = scene.member_address();
     let third = scene.cluster.add_node();
     scene.cluster.settle(10 * SECOND);
     let cluster = &scene.cluster;
     let foreign = [
-        // Another member's lease and address, the victim's own, and the world.
+        // Addresses of a third member, of the victim, and outside the cluster.
         cluster.address(third, Family::V4).unwrap(),
         cluster.underlay_address(third),
         v4(cluster, scene.far),
@@ -121,9 +122,9 @@ fn a_member_sends_only_what_its_lease_and_its_own_address_cover() {
     for source in foreign {
         let datagram = vxlan(&scene.frame_between(source, target));
         assert_eq!(scene.send(member, &datagram), Some(Reason::VxlanSource), "{source}");
-        // The operator is told who it was.
+        // The report identifies the sender.
         let from = scene.cluster.vxlan_address(scene.member);
-        assert_eq!(scene.offences(), [RejectedDatagram { from, reason: Reason::VxlanSource }]);
+        assert_eq!(scene.rejections(), [RejectedDatagram { from, reason: Reason::VxlanSource }]);
     }
     assert_eq!(scene.arrived(), 0);
     for source in own {
@@ -134,7 +135,7 @@ fn a_member_sends_only_what_its_lease_and_its_own_address_cover() {
 }
 
 #[test]
-fn the_tunnel_leads_to_the_node_and_not_through_it() {
+fn tunnel_traffic_is_not_transited() {
     let mut scene = Scene::new(4);
     let member = scene.member_address();
     let source = v4(&scene.cluster, scene.near);
@@ -145,7 +146,7 @@ fn the_tunnel_leads_to_the_node_and_not_through_it() {
 }
 
 #[test]
-fn headers_that_are_not_ours_are_refused_each_for_its_reason() {
+fn invalid_headers_have_distinct_drop_reasons() {
     let mut scene = Scene::new(5);
     let member = scene.member_address();
     let good = vxlan(&scene.frame());
@@ -172,7 +173,7 @@ fn headers_that_are_not_ours_are_refused_each_for_its_reason() {
 }
 
 #[test]
-fn datagrams_cut_short_at_any_length_are_refused() {
+fn truncated_datagrams_are_rejected() {
     let mut scene = Scene::new(6);
     let member = scene.member_address();
     for frame in [scene.frame(), {
@@ -192,13 +193,13 @@ fn datagrams_cut_short_at_any_length_are_refused() {
 }
 
 #[test]
-fn longer_frames_than_the_way_allows_are_no_danger() {
+fn oversized_frames_are_handled() {
     let mut scene = Scene::new(7);
     let (near, far) = (v4(&scene.cluster, scene.near), v4(&scene.cluster, scene.far));
     let macs = (scene.cluster.vtep_mac(scene.member), scene.cluster.vtep_mac(scene.victim));
     let member = scene.member_address();
     let to = scene.cluster.vxlan_address(scene.victim);
-    // The underlay carries 1500 bytes; but the kernel puts fragments of longer ones together.
+    // The underlay MTU is 1500, but kernel reassembly can deliver longer datagrams.
     scene.cluster.inject_datagram(member, to, &vxlan(&udp(macs, near, far, 9, &[1; 9000])));
     scene.cluster.run_for(SECOND);
     assert_eq!(scene.cluster.underlay_totals().too_long, 1);
@@ -231,7 +232,7 @@ fn random_datagrams_are_all_accounted_for() {
         let from = if random.random_bool(0.8) {
             scene.member_address()
         } else {
-            SocketAddr::from(STRANGER)
+            SocketAddr::from(NON_MEMBER)
         };
         let datagram = match round % 3 {
             0 => random_bytes(&mut random, 1400),
@@ -245,19 +246,19 @@ fn random_datagrams_are_all_accounted_for() {
     let after = scene.cluster.totals(scene.victim).unwrap();
     assert!(after.received - before.received >= SENT);
     assert!(after.dropped_total() > before.dropped_total() + SENT / 2);
-    assert_eq!(scene.offences().len(), 4096.min(scene.offences_told(&before, &after)));
+    assert_eq!(scene.rejections().len(), 4096.min(scene.reported_drops(&before, &after)));
     scene.cluster.check();
     assert_reaches(&mut scene.cluster, scene.near, scene.far);
 }
 
 impl Scene {
-    /// How many of the drops between two moments are told of with their sender.
-    fn offences_told(
+    /// Counts the drops between two snapshots whose sender is reported.
+    fn reported_drops(
         &self,
         before: &vswitch::counters::Totals,
         after: &vswitch::counters::Totals,
     ) -> usize {
-        let told = [
+        let reported = [
             Reason::VxlanTruncated,
             Reason::VxlanFlag,
             Reason::VxlanVni,
@@ -265,13 +266,13 @@ impl Scene {
             Reason::VxlanSource,
             Reason::VxlanVtep,
         ];
-        let drops = told.iter().map(|reason| after.dropped(*reason) - before.dropped(*reason));
+        let drops = reported.iter().map(|reason| after.dropped(*reason) - before.dropped(*reason));
         usize::try_from(drops.sum::<u64>()).unwrap()
     }
 }
 
 #[test]
-fn what_a_node_sent_does_not_come_back_to_it() {
+fn reflected_datagrams_are_rejected() {
     let mut scene = Scene::new(9);
     scene.cluster.start_capture(1000);
     let payload = b"around and around";
@@ -281,13 +282,13 @@ fn what_a_node_sent_does_not_come_back_to_it() {
     let sent = captured.iter().find(|captured| captured.to.port() == 4789).unwrap().clone();
     scene.cluster.run_for(SECOND);
 
-    // Back to its sender, from itself, from the other node and from a stranger.
+    // Reflect it to its sender from that node's own address, from the peer and from a non-member.
     let to = scene.cluster.vxlan_address(scene.member);
     let other = SocketAddr::new(scene.cluster.underlay_address(scene.victim), 50_000);
     let cases = [
         (sent.from, Reason::VxlanNotMember),
         (other, Reason::VxlanVtep),
-        (SocketAddr::from(STRANGER), Reason::VxlanNotMember),
+        (SocketAddr::from(NON_MEMBER), Reason::VxlanNotMember),
     ];
     for (from, reason) in cases {
         let before = scene.cluster.dropped(scene.member, reason);
@@ -295,7 +296,7 @@ fn what_a_node_sent_does_not_come_back_to_it() {
         scene.cluster.run_for(SECOND);
         assert_eq!(scene.cluster.dropped(scene.member, reason), before + 1, "{from}");
     }
-    // Also with the address that would let it in.
+    // It is also rejected with the correct destination VTEP address.
     let mut looped = sent.bytes.clone();
     looped[8..14].copy_from_slice(&scene.cluster.vtep_mac(scene.member).0);
     let before = scene.cluster.dropped(scene.member, Reason::VxlanSource);
@@ -305,8 +306,8 @@ fn what_a_node_sent_does_not_come_back_to_it() {
 }
 
 #[test]
-fn a_packet_between_two_nodes_that_blame_each_other_ends() {
-    // Whatever both believe, a frame out of the tunnel never goes back into it, so there is no loop.
+fn inconsistent_routes_cannot_cause_a_loop() {
+    // A decapsulated frame never re-enters the tunnel, whatever the routes are.
     let mut scene = Scene::new(10);
     scene.cluster.start_capture(1000);
     let member = scene.member_address();
@@ -319,11 +320,11 @@ fn a_packet_between_two_nodes_that_blame_each_other_ends() {
     assert_eq!(scene.send(member, &datagram), Some(Reason::NotForUs));
     let captured = scene.cluster.take_capture();
     let tunnel = captured.iter().filter(|captured| captured.to.port() == 4789);
-    assert_eq!(tunnel.count(), 1, "only the one that was put there");
+    assert_eq!(tunnel.count(), 1, "only the injected datagram");
 }
 
 #[test]
-fn gossip_survives_a_third_of_garbage() {
+fn gossip_survives_one_third_garbage() {
     for seed in 20..23 {
         let mut cluster = Cluster::builder().nodes(3).pods_per_node(1).seed(seed).build();
         let (nodes, pods) = (cluster.nodes(), cluster.pods());
@@ -341,11 +342,11 @@ fn gossip_survives_a_third_of_garbage() {
                 .sum()
         };
         let before = refused(&cluster);
-        // As much as half of what is real, which makes a third of all.
+        // Inject at half the real rate, so that a third of all datagrams are garbage.
         for round in 0..real.len() {
             let model = &real[random.random_range(0..real.len())];
             let from = match round % 3 {
-                0 => SocketAddr::from(STRANGER),
+                0 => SocketAddr::from(NON_MEMBER),
                 _ => model.from,
             };
             let datagram = match round % 2 {
@@ -365,7 +366,7 @@ fn gossip_survives_a_third_of_garbage() {
 }
 
 #[test]
-fn random_frames_from_pods_harm_nobody_else() {
+fn random_frames_from_a_pod_do_not_affect_others() {
     const FRAMES: usize = 20_000;
     let mut cluster = Cluster::builder().nodes(2).pods_per_node(2).seed(30).build();
     let pods = cluster.pods();
@@ -431,7 +432,7 @@ fn a_flood_of_errors_is_limited_and_the_drops_are_counted() {
 }
 
 #[test]
-fn a_bad_wire_and_garbage_at_once_change_nothing_of_it() {
+fn tcp_survives_loss_and_garbage_together() {
     let mut scene = Scene::new(32);
     let mut random = StdRng::seed_from_u64(32);
     scene.cluster.set_faults(Faults {
@@ -453,7 +454,7 @@ fn a_bad_wire_and_garbage_at_once_change_nothing_of_it() {
     assert_eq!(transfer.received.len(), 50_000);
 }
 
-/// Frames of each kind from `pod` to each of the others, and to nobody in particular.
+/// Builds seed frames of each kind from `pod` to the other pods and to an external address.
 fn models(cluster: &Cluster, pod: Pod, others: &[Pod]) -> Vec<Vec<u8>> {
     let own = (cluster.mac(pod), Mac::ROUTER);
     let mut models = Vec::new();
@@ -476,7 +477,7 @@ fn models(cluster: &Cluster, pod: Pod, others: &[Pod]) -> Vec<Vec<u8>> {
             models.push(long);
         }
     }
-    // A question for a neighbor: ARP (RFC 826).
+    // An ARP request (RFC 826).
     let mut arp =
         [&[0xff; 6][..], &cluster.mac(pod).0, &[0x08, 0x06, 0, 1, 0x08, 0, 6, 4, 0, 1]].concat();
     arp.extend(cluster.mac(pod).0);
@@ -491,7 +492,7 @@ fn random_bytes(random: &mut StdRng, len_max: usize) -> Vec<u8> {
     bytes
 }
 
-/// Changes some bytes, cuts, or lengthens.
+/// Randomly modifies, truncates or extends a packet.
 fn mutate(random: &mut StdRng, model: &[u8]) -> Vec<u8> {
     let mut bytes = model.to_vec();
     for _ in 0..random.random_range(1..6) {

@@ -1,6 +1,6 @@
-//! What pods notice when their node's lease is lost, and that no address is ever two pods'.
+//! Pod connectivity and address uniqueness when a node loses its lease.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use overlay::subnet::Conflict;
 use vswitch::tables::Route;
 use weft::sim::{Cluster, Family, Node, Pod};
 
-/// Three nodes, of which the last two hold one subnet and do not hear of each other, with pods on both.
+/// Builds three nodes. The last two are partitioned, hold the same subnet, and both run pods.
 fn both_hold(seed: u64) -> (Cluster, [Vec<Pod>; 2]) {
     let mut cluster = Cluster::builder().nodes(3).pods_per_node(0).seed(seed).build();
     let nodes = cluster.nodes();
@@ -24,14 +24,14 @@ fn both_hold(seed: u64) -> (Cluster, [Vec<Pod>; 2]) {
     cluster.partition(&nodes[..2], &nodes[2..]);
     cluster.start(nodes[2]);
     assert!(cluster.run_until(10 * SECOND, |c| c.leases(nodes[2]) == stolen));
-    // .2 and .3 here; .2 to .5 there, of which .3 goes again.
+    // The second node gets .2 and .3. The third gets .2 to .5 and then releases .3.
     let near = (0..2).map(|_| cluster.add_pod(nodes[1])).collect();
     let mut far: Vec<_> = (0..4).map(|_| cluster.add_pod(nodes[2])).collect();
     cluster.remove_pod(far.remove(1));
     (cluster, [near, far])
 }
 
-/// Whether every running node leads each pod's addresses to that pod, and nobody else's.
+/// Checks that every running node routes each pod's addresses to that pod's node.
 fn is_unique(cluster: &mut Cluster, pods: &[(Pod, Node)]) -> Result<(), String> {
     for (pod, home) in pods {
         for address in cluster.addresses((*pod).into()) {
@@ -46,7 +46,7 @@ fn is_unique(cluster: &mut Cluster, pods: &[(Pod, Node)]) -> Result<(), String> 
                 if !right {
                     let route = tables.route(address);
                     return Err(format!(
-                        "{node:?} leads {address} of {pod:?} on {home:?} to {route:?}"
+                        "{node:?} routes {address} of {pod:?} on {home:?} to {route:?}"
                     ));
                 }
             }
@@ -56,7 +56,7 @@ fn is_unique(cluster: &mut Cluster, pods: &[(Pod, Node)]) -> Result<(), String> 
 }
 
 #[test]
-fn pods_of_a_lost_lease_keep_their_addresses_unless_the_winner_has_given_them_away() {
+fn pods_of_a_lost_lease_keep_non_conflicting_addresses() {
     for seed in 40..48 {
         let (mut cluster, [near, far]) = both_hold(seed);
         let nodes = cluster.nodes();
@@ -70,7 +70,7 @@ fn pods_of_a_lost_lease_keep_their_addresses_unless_the_winner_has_given_them_aw
         } else {
             (nodes[2], far, nodes[1], near)
         };
-        // Contradictions are believed after ten seconds.
+        // Conflicts are confirmed after ten seconds.
         cluster.run_for(15 * SECOND);
         let used: Vec<_> = won.iter().flat_map(|pod| cluster.addresses((*pod).into())).collect();
         let collides = |cluster: &Cluster, pod: Pod| used.contains(&v4(cluster, pod));
@@ -99,7 +99,8 @@ fn pods_of_a_lost_lease_keep_their_addresses_unless_the_winner_has_given_them_aw
                 }
             }
         }
-        // The winner gives none of them away, however many pods it gets, and the loser's are out of its new lease.
+        // The winner never allocates the retained addresses, and the loser allocates from its new
+        // lease.
         let mut seen: BTreeMap<IpAddr, Pod> = BTreeMap::new();
         for (pod, _) in &live {
             for address in cluster.addresses((*pod).into()) {
@@ -114,7 +115,7 @@ fn pods_of_a_lost_lease_keep_their_addresses_unless_the_winner_has_given_them_aw
                 }
             }
         }
-        // Once the pods are gone, the addresses are the winner's alone, after a restart, too.
+        // Once the pods are removed, their addresses route to the winner.
         let addresses: Vec<_> = kept.iter().map(|pod| v4(&cluster, *pod)).collect();
         for pod in kept.iter().chain(&cut_off) {
             cluster.remove_pod(*pod);
@@ -137,7 +138,7 @@ fn pods_of_a_lost_lease_keep_their_addresses_unless_the_winner_has_given_them_aw
 }
 
 #[test]
-fn an_exception_outlives_restarts_of_both_sides() {
+fn retained_address_survives_restarts_of_both_nodes() {
     for seed in 50..54 {
         let (mut cluster, [near, far]) = both_hold(seed);
         let nodes = cluster.nodes();
@@ -171,7 +172,7 @@ fn an_exception_outlives_restarts_of_both_sides() {
 }
 
 #[test]
-fn a_node_that_comes_back_sends_nothing_before_its_lease_is_proven() {
+fn restarted_node_sends_nothing_until_its_lease_is_confirmed() {
     for seed in 60..66 {
         let lease = LeaseConfig {
             ranges: vec!["10.244.0.0/23".parse().unwrap()],
@@ -185,7 +186,7 @@ fn a_node_that_comes_back_sends_nothing_before_its_lease_is_proven() {
         let frame = udp_from(&cluster, pods[1], target, 9, b"here I am");
         let tunnel = cluster.vxlan_address(nodes[1]);
         cluster.kill(nodes[1]);
-        // In half of the runs somebody else is given its subnet meanwhile.
+        // In half of the runs, a new node takes over the subnet in the meantime.
         let heir = (seed % 2 == 0).then(|| {
             cluster.run_for(12 * SECOND);
             let heir = cluster.add_node();

@@ -1,6 +1,6 @@
-//! Nodes come, crash, return, leave and are cut off; what pods notice of it.
+//! Pod connectivity as nodes join, crash, restart, leave and are partitioned.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn cluster(nodes: usize, seed: u64) -> Cluster {
     Cluster::builder().nodes(nodes).pods_per_node(1).seed(seed).build()
 }
 
-/// Whether no running node but `gone` itself routes to it any more.
+/// Whether every other running node has removed its routes to `gone`.
 fn is_gone(cluster: &Cluster, gone: Node) -> bool {
     let others = cluster.running().into_iter().filter(|node| *node != gone);
     others.into_iter().all(|node| {
@@ -24,7 +24,7 @@ fn is_gone(cluster: &Cluster, gone: Node) -> bool {
     })
 }
 
-/// Asserts that `from` does not reach `to`, and is told so by its own node.
+/// Asserts that `from` cannot reach `to` and gets an ICMP error from its own node.
 fn assert_unreachable(cluster: &mut Cluster, from: Pod, to: Pod) {
     for family in Family::ALL {
         let target = of(cluster, to, family);
@@ -42,7 +42,7 @@ fn assert_unreachable(cluster: &mut Cluster, from: Pod, to: Pod) {
 }
 
 #[test]
-fn a_killed_node_is_gone_within_ten_seconds_and_returns_with_lease_and_pods() {
+fn killed_node_is_removed_in_ten_seconds_and_can_rejoin() {
     for (seed, loss) in [(1, 0.0), (2, 0.0), (3, 0.05)] {
         let mut cluster = cluster(3, seed);
         cluster.set_faults(Faults { loss, delay: Duration::from_millis(1), ..Faults::NONE });
@@ -70,7 +70,7 @@ fn a_killed_node_is_gone_within_ten_seconds_and_returns_with_lease_and_pods() {
 }
 
 #[test]
-fn a_restart_that_nobody_noticed_keeps_connections() {
+fn quick_restart_keeps_connections() {
     let mut cluster = cluster(2, 4);
     let (nodes, pods) = (cluster.nodes(), cluster.pods());
     let target = std::net::SocketAddr::new(v4(&cluster, pods[1]), 80);
@@ -90,7 +90,7 @@ fn a_restart_that_nobody_noticed_keeps_connections() {
         received.extend(heard(&mut cluster));
     }
     assert_eq!(received, b"are you there?");
-    // And the map never lost it.
+    // The node is still a live member.
     assert_eq!(cluster.state(nodes[0], nodes[1]), Some(MemberState::Alive));
 }
 
@@ -113,7 +113,7 @@ fn a_node_that_leaves_is_gone_within_a_second() {
 }
 
 #[test]
-fn two_sides_of_a_partition_live_on_and_find_together() {
+fn partitioned_sides_keep_working_and_merge() {
     let mut cluster = cluster(5, 8);
     let (nodes, pods) = (cluster.nodes(), cluster.pods());
     let (left, right) = nodes.split_at(3);
@@ -136,16 +136,16 @@ fn two_sides_of_a_partition_live_on_and_find_together() {
     cluster.heal();
     cluster.settle(30 * SECOND);
     let after: Vec<_> = nodes.iter().map(|node| cluster.leases(*node)).collect();
-    assert_eq!(after, leases, "nobody has to move");
+    assert_eq!(after, leases, "no lease changes");
     for (from, to) in pairs(&cluster) {
         assert_reaches(&mut cluster, from, to);
     }
 }
 
 #[test]
-fn of_two_holders_of_one_lease_one_takes_another() {
+fn duplicate_lease_is_resolved() {
     for seed in 10..15 {
-        // Three nodes, of which the last two never met before they are cut off from each other.
+        // Give the third node the second node's lease while they are partitioned.
         let mut cluster = Cluster::builder().nodes(3).seed(seed).build();
         let nodes = cluster.nodes();
         let stolen = cluster.leases(nodes[1]);
@@ -154,7 +154,7 @@ fn of_two_holders_of_one_lease_one_takes_another() {
         cluster.memory(nodes[2]).leases = memory.leases;
         cluster.partition(&nodes[..2], &nodes[2..]);
         cluster.start(nodes[2]);
-        // The disk says so, and nobody can be asked.
+        // With no reachable peer, the node trusts the lease on its disk.
         let alone = cluster.run_until(10 * SECOND, |c| c.leases(nodes[2]) == stolen);
         assert!(alone, "seed {seed}");
         assert_eq!(cluster.leases(nodes[1]), stolen);
@@ -165,7 +165,7 @@ fn of_two_holders_of_one_lease_one_takes_another() {
         assert!(one.iter().all(|lease| !other.contains(lease)), "{}", cluster.picture());
         assert!(one == stolen || other == stolen, "one keeps it");
         assert_equal_maps(&cluster);
-        // Whoever had to move tells so, and its new pods are reached.
+        // The loser reports the lost lease, and its new pods are reachable.
         let lost = cluster.trace().events().any(|(_, event)| {
             matches!(event, TraceEvent::Gossip(_, Event::LeaseLost { held: true, .. }))
         });
@@ -178,7 +178,7 @@ fn of_two_holders_of_one_lease_one_takes_another() {
 }
 
 #[test]
-fn when_the_range_is_exhausted_adding_a_pod_fails_and_others_go_on() {
+fn exhausted_range_affects_only_the_new_node() {
     let lease =
         LeaseConfig { ranges: vec!["10.244.0.0/23".parse().unwrap()], ..LeaseConfig::default() };
     let mut cluster = Cluster::builder().nodes(2).lease(lease).seed(20).build();
@@ -193,7 +193,7 @@ fn when_the_range_is_exhausted_adding_a_pod_fails_and_others_go_on() {
 }
 
 #[test]
-fn a_full_lease_has_no_address_left_until_a_pod_goes() {
+fn full_lease_recovers_when_a_pod_is_removed() {
     let lease = LeaseConfig {
         ranges: vec!["10.244.0.0/24".parse().unwrap()],
         prefix_len_v4: 29,
@@ -228,7 +228,7 @@ fn a_frame_to_a_pod_that_is_gone_is_refused_and_counted() {
 }
 
 #[test]
-fn a_node_with_another_mtu_is_told_in_every_map() {
+fn peer_mtu_is_the_minimum_of_both_nodes() {
     let mut cluster = cluster(2, 23);
     let small = cluster.add_node_with(NodeOptions { underlay_mtu: 1300, ..NodeOptions::default() });
     cluster.settle(10 * SECOND);
@@ -244,7 +244,7 @@ fn a_node_with_another_mtu_is_told_in_every_map() {
     assert_eq!(mtu_to(&mut cluster, small, nodes[0]), 1250);
 }
 
-/// A history with about everything in it.
+/// Runs a scenario with traffic, a crash and a partition, and returns its fingerprint.
 fn history(seed: u64) -> (u64, u64, Vec<Option<vswitch::counters::Totals>>) {
     let faults = Faults {
         loss: 0.02,
@@ -270,7 +270,7 @@ fn history(seed: u64) -> (u64, u64, Vec<Option<vswitch::counters::Totals>>) {
 }
 
 #[test]
-fn one_seed_gives_one_history() {
+fn same_seed_gives_same_history() {
     assert_eq!(history(30), history(30));
     assert_ne!(history(30), history(31));
 }

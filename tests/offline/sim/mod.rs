@@ -1,4 +1,4 @@
-//! Whole clusters in one process: the shipped code, virtual time, and seeds.
+//! Deterministic cluster simulations that run production code in one process with virtual time.
 
 mod forwarding;
 mod hostile;

@@ -1,7 +1,8 @@
-//! Packets for tests of simulated clusters: made and taken apart by etherparse, not by the code under test.
+//! Packet helpers for simulated clusters. They use etherparse, so they are independent of the code
+//! under test.
 
-#![allow(dead_code, unreachable_pub, reason = "each test uses a part")]
-#![allow(clippy::unwrap_used, reason = "only tests use it")]
+#![allow(dead_code, unreachable_pub, reason = "each test uses a subset")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -58,7 +59,7 @@ pub fn ip(
         (IpAddr::V6(source), IpAddr::V6(destination)) => {
             link.ipv6(source.octets(), destination.octets(), ttl)
         }
-        _ => panic!("two families"),
+        _ => panic!("mixed address families"),
     }
 }
 
@@ -86,7 +87,7 @@ pub fn udp(
     bytes
 }
 
-/// The same with another Don't Fragment bit. etherparse sets it.
+/// Sets or clears the Don't Fragment bit, which etherparse sets by default.
 pub fn set_dont_fragment(frame: &mut [u8], dont_fragment: bool) {
     const ETHERNET: usize = 14;
     let (mut header, rest) = Ipv4Header::from_slice(&frame[ETHERNET..]).unwrap();
@@ -98,7 +99,7 @@ pub fn set_dont_fragment(frame: &mut [u8], dont_fragment: bool) {
     frame[ETHERNET..ETHERNET + len].copy_from_slice(&bytes);
 }
 
-/// Cuts an IPv6 packet that is too long into two fragments, as its sender has to (RFC 8200 §4.5).
+/// Splits an IPv6 packet into two fragments, as a sender would (RFC 8200 §4.5).
 pub fn fragment_v6(frame: &[u8], at: usize) -> [Vec<u8>; 2] {
     const HEADERS: usize = 14 + 40;
     let (headers, payload) = frame.split_at(HEADERS);
@@ -118,7 +119,7 @@ pub fn fragment_v6(frame: &[u8], at: usize) -> [Vec<u8>; 2] {
     [piece(0, true, &payload[..at]), piece(at, false, &payload[at..])]
 }
 
-/// What etherparse says of a packet, all of whose checksums were found right.
+/// A packet as parsed by etherparse, with all checksums verified.
 #[derive(Debug)]
 pub struct Seen {
     pub macs: (Mac, Mac),
@@ -127,13 +128,13 @@ pub struct Seen {
     pub ttl: u8,
     /// Length of the IP packet.
     pub len: usize,
-    /// Whether, and where, it is a fragment: offset in bytes, and whether more follow.
+    /// For a fragment, its offset in bytes and the More Fragments flag.
     pub fragment: Option<(usize, bool)>,
     pub transport: Option<TransportHeader>,
     pub payload: Vec<u8>,
 }
 
-/// Takes a frame apart; panics if any of its checksums is wrong.
+/// Parses a frame; panics if a checksum is wrong.
 pub fn look(frame: &[u8]) -> Seen {
     let packet = PacketHeaders::from_ethernet_slice(frame).unwrap();
     let link = packet.link.unwrap().ethernet2().unwrap();
@@ -179,8 +180,7 @@ pub fn look(frame: &[u8]) -> Seen {
     }
 }
 
-/// Frames, as single packets, that `pod` was handed since this was asked last. Neighbor messages are
-/// left out.
+/// Returns the packets delivered to `pod` since the last call, excluding ARP and NDP.
 pub fn packets_at(cluster: &mut Cluster, pod: Pod) -> Vec<Vec<u8>> {
     let arrivals = cluster.host(pod).take_arrivals();
     let packets = arrivals.into_iter().flat_map(|arrival| arrival.packets);
@@ -194,7 +194,7 @@ fn is_neighbor_message(frame: &[u8]) -> bool {
     is_arp || is_discovery
 }
 
-/// A VXLAN header with VNI 1 (RFC 7348 §5), and a frame behind it.
+/// Prepends a VXLAN header with VNI 1 (RFC 7348 §5) to a frame.
 pub fn vxlan(frame: &[u8]) -> Vec<u8> {
     [&[0x08, 0, 0, 0, 0, 0, 1, 0], frame].concat()
 }

@@ -1,7 +1,7 @@
-//! Random histories: whatever happened, in the end all is accounted for, all maps are equal, and every pod
-//! reaches every other.
+//! Randomised cluster histories. After any sequence of faults, every packet is accounted for, all
+//! cluster maps converge, and every pod reaches every other.
 
-#![allow(clippy::unwrap_used, reason = "only tests are in here")]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt, SeedableRng};
 use weft::sim::{Cluster, Faults, Node, Pod};
 
-/// How many seeds; `WEFT_SIM_FACTOR` times as many if that is set.
+/// Number of seeds, multiplied by `WEFT_SIM_FACTOR` if set.
 const SEEDS: u64 = 50;
 
 const OPERATIONS: usize = 30;
@@ -44,7 +44,7 @@ impl History {
         let (nodes, running, pods) = (cluster.nodes(), cluster.running(), cluster.pods());
         let node = nodes[random.random_range(0..nodes.len())];
         match random.random_range(0..100) {
-            // Never the last one: those that come back would have nobody to ask.
+            // Keep one node running so that restarted nodes have a peer to sync from.
             0..12 if running.len() > 1 => cluster.kill(node),
             12..17 if running.len() > 1 => cluster.leave(node),
             17..35 => cluster.start(node),
@@ -59,7 +59,8 @@ impl History {
                 cluster.add_node();
             }
             58..68 if pods.len() < PODS_MAX => {
-                // A node that is cut off may hold no lease; one that is down takes no pods.
+                // This may fail: a partitioned node may have no lease, and a stopped node accepts
+                // no pods.
                 let _refused = cluster.try_add_pod(node);
             }
             68..73 if pods.len() > 2 => {
@@ -80,7 +81,7 @@ impl History {
         self.cluster.run_for(pause);
     }
 
-    /// Packets between pods, whether they can arrive or not.
+    /// Sends random packets between pods, reachable or not.
     fn traffic(&mut self) {
         let pods = self.cluster.pods();
         for _ in 0..20 {
@@ -96,7 +97,7 @@ impl History {
         }
     }
 
-    /// Whether a pod has an address out of a lease that its node holds now.
+    /// Whether the pod's addresses are within its node's current leases.
     fn may_reach_peers(&self, pod: Pod) -> bool {
         let leases = self.cluster.leases(self.cluster.node_of(pod));
         let addresses = self.cluster.addresses(pod.into());
@@ -107,7 +108,7 @@ impl History {
         self.cluster.heal();
         let delay = Duration::from_millis(1);
         self.cluster.set_faults(Faults { delay, ..Faults::NONE });
-        // A goodbye takes its time, and only then can a node be started again.
+        // A node cannot restart until it has finished leaving.
         self.cluster.run_for(SECOND);
         for node in self.cluster.nodes() {
             self.cluster.start(node);
@@ -133,7 +134,7 @@ impl History {
 }
 
 #[test]
-fn whatever_happens_all_is_well_in_the_end() {
+fn cluster_converges_after_random_faults() {
     let factor = std::env::var("WEFT_SIM_FACTOR")
         .map_or(1, |factor| factor.parse().expect("WEFT_SIM_FACTOR is a number"));
     for seed in 0..SEEDS * factor {
