@@ -1,4 +1,4 @@
-//! What the map of the cluster says of pods and nodes, as changes of the cluster's state. Pure.
+//! Conversion of gossip's pod and node maps into cluster state changes. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use overlay::subnet::SubnetMap;
 /// Turns snapshots of the map into changes.
 #[derive(Debug)]
 pub struct Facts {
-    /// This node's name. What its own pods are it knows better than the map.
+    /// This node's name. Local pods come from `own`, which is more current than the map.
     node: Arc<str>,
     own: BTreeMap<ObjectName, PodFact>,
     pods: Arc<PodMap>,
     nodes: BTreeMap<NodeId, NodeFact>,
-    /// What times are counted from.
+    /// The reference point for timestamps.
     epoch: Instant,
 }
 
 impl Facts {
-    /// Nothing is known yet.
+    /// Creates an empty set of facts for the node named `node`.
     pub fn new(node: &str, epoch: Instant) -> Self {
         let (own, pods, nodes) = (BTreeMap::new(), Arc::default(), BTreeMap::new());
         Self { node: node.into(), own, pods, nodes, epoch }
     }
 
-    /// Takes up this node's own pods, as they are at `now`.
+    /// Replaces the local pods, whose ages are relative to `now`, and returns the changes.
     pub fn set_own<'a>(
         &mut self,
         pods: impl Iterator<Item = &'a LocalPod>,
@@ -38,7 +38,7 @@ impl Facts {
             let since = now.checked_sub(local.age).unwrap_or(now);
             let fact = self.fact(&local.pod, since, &self.node);
             match self.own.get(&fact.id) {
-                // An age that is computed again differs a little.
+                // Ignore the jitter from recomputing the age.
                 Some(known) => {
                     let same = PodFact { since_ms: known.since_ms, ..fact.clone() };
                     if same == *known { same } else { fact }
@@ -55,7 +55,7 @@ impl Facts {
         gone.chain(changed.map(|(_, fact)| Change::SetPod(fact.clone()))).collect()
     }
 
-    /// Takes up a new map of the nodes.
+    /// Replaces the node map and returns the changes.
     pub fn set_nodes(&mut self, map: &SubnetMap) -> Vec<Change> {
         let active = map.members.values().filter(|member| member.state.is_active());
         let fact = |member: &overlay::subnet::Member| NodeFact {
@@ -73,19 +73,19 @@ impl Facts {
             changes.push(Change::RemoveNode(Arc::clone(&gone.name)));
         }
         changes.extend(self.nodes.values().cloned().map(Change::SetNode));
-        // Names may be others now, so that pods are elsewhere.
+        // A node may have been renamed, which changes the node of its pods.
         let pods = Arc::clone(&self.pods);
         let all = pods.iter().map(|entry| entry.as_ref()).map(name_of).collect();
         self.compare(&pods, &pods, &before, all, &mut changes);
         changes
     }
 
-    /// Takes up a new map of the pods.
+    /// Replaces the pod map and returns the changes.
     pub fn set_pods(&mut self, pods: Arc<PodMap>) -> Vec<Change> {
         let before = std::mem::replace(&mut self.pods, Arc::clone(&pods));
         let mut names = BTreeSet::new();
         let (mut old, mut new) = (before.iter().peekable(), pods.iter().peekable());
-        // Both in the order of names, nodes and numbers; what did not change is shared.
+        // Both maps are sorted by name, node and key. Unchanged entries share one `Arc`.
         loop {
             let order = match (old.peek(), new.peek()) {
                 (None, None) => break,
@@ -108,7 +108,7 @@ impl Facts {
         changes
     }
 
-    /// Tells what is different of the pods with these names.
+    /// Appends the changes of the pods in `names` to `changes`.
     fn compare(
         &self,
         before: &PodMap,
@@ -118,7 +118,7 @@ impl Facts {
         changes: &mut Vec<Change>,
     ) {
         for (namespace, name) in names {
-            // Without a namespace it is no pod of Kubernetes, and nothing selects it.
+            // A pod without a namespace is not a Kubernetes pod, and no selector matches it.
             if namespace.is_empty() {
                 continue;
             }
@@ -133,7 +133,7 @@ impl Facts {
         }
     }
 
-    /// What each node says of a pod; of several by the same name the latest.
+    /// Returns the newest pod with this name on each remote node.
     fn facts_of(
         &self,
         pods: &PodMap,
@@ -157,7 +157,7 @@ impl Facts {
     }
 
     fn fact(&self, pod: &Pod, since: Instant, node: &Arc<str>) -> PodFact {
-        // Counted from far enough back that what was there before this process has a time, too.
+        // The offset keeps the timestamps of pods that are older than this process positive.
         const BACK_MS: u64 = 1 << 50;
         let millis =
             |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(0);

@@ -24,18 +24,18 @@ use crate::events::Code;
 const DEVICE_CONTAINER: &str = "host-device";
 
 impl Control {
-    /// Attaches a pod, or says how it is attached already: repeating it gives the same answer. Also tells where the
-    /// interface leads, and through which gateways: see [`link::configure_pod`].
+    /// Attaches a pod. Idempotent. Returns the allocation and the interface's routes with their
+    /// gateways: see [`link::configure_pod`].
     pub(super) fn attach(
         &mut self,
         attachment: &Attachment,
         (netns_path, kind): (&Path, DeviceKind),
         network: &str,
         (pod, labels): (Option<ipam::Pod>, BTreeMap<String, String>),
-        (wish, extras): (&AddressRequest, Extras),
+        (request, extras): (&AddressRequest, Extras),
     ) -> Result<(Allocation, Vec<(IpNetwork, IpAddr)>), AttachError> {
         self.check_ready()?;
-        if let Some(mac) = wish.mac {
+        if let Some(mac) = request.mac {
             check_mac(Mac(mac.0))?;
         }
         let netns = device::identify(netns_path)?;
@@ -66,7 +66,7 @@ impl Control {
         checked?;
         let known = self.pods.ipam().get(attachment).cloned();
         if let Some(moved) = known.as_ref().filter(|known| known.record.port != record.port) {
-            // The runtime made a new sandbox under the old id: the old device is of no use.
+            // The runtime created a new sandbox with the same ID, so the old device is obsolete.
             self.drop_port(attachment)?;
             device::remove_leftover(moved)?;
             if moved.outside_lease {
@@ -78,8 +78,8 @@ impl Control {
             None => link::addresses_beside(netns_path, &attachment.ifname)?,
             Some(_) => Vec::new(),
         };
-        let wish = AddressRequest { avoid, ..wish.clone() };
-        let allocation = self.allocate(attachment, record, &wish)?;
+        let request = AddressRequest { avoid, ..request.clone() };
+        let allocation = self.allocate(attachment, record, &request)?;
         if let Err(error) = host_ports::apply(&mut self.cx, &mut self.cluster, &allocation) {
             match known {
                 None => self.detach(attachment)?,
@@ -96,7 +96,8 @@ impl Control {
         if known.is_some() && self.host.missing_host_ports(&self.cluster, attachment).is_some() {
             self.check_host();
         }
-        // Before the port is there: from its first frame on it has its policies, or is shut.
+        // Do this before the port opens, so that its first frame is subject to the pod's policies
+        // or denied.
         if known.is_none()
             && let Some(pod) = &allocation.record.pod
         {
@@ -113,14 +114,14 @@ impl Control {
         Ok((allocation, routes))
     }
 
-    /// Gives addresses to an interface that another plugin makes.
+    /// Allocates addresses for an interface that another plugin creates.
     pub(super) fn allocate_only(
         &mut self,
         attachment: &Attachment,
         netns_path: &Path,
         network: &str,
         pod: Option<ipam::Pod>,
-        wish: &AddressRequest,
+        request: &AddressRequest,
     ) -> Result<Allocation, AttachError> {
         self.check_ready()?;
         let record = Record {
@@ -135,23 +136,23 @@ impl Control {
         if self.pods.attached().contains_key(attachment) {
             return Err(AttachError::IsPod(attachment.clone()));
         }
-        let allocation = self.allocate(attachment, record, wish)?;
+        let allocation = self.allocate(attachment, record, request)?;
         self.pods.report_free_addresses(&mut self.cx);
         Ok(allocation)
     }
 
-    /// Addresses for an attachment. Before there are none left, those of pods that are gone are taken back.
+    /// Allocates addresses. If none is free, releases those of vanished pods and retries.
     fn allocate(
         &mut self,
         attachment: &Attachment,
         record: Record,
-        wish: &AddressRequest,
+        request: &AddressRequest,
     ) -> Result<Allocation, AttachError> {
-        match self.pods.ipam_mut().allocate(attachment, record.clone(), wish) {
+        match self.pods.ipam_mut().allocate(attachment, record.clone(), request) {
             Err(ipam::Error::Exhausted { .. } | ipam::Error::TooMany)
                 if self.release_gone() > 0 =>
             {
-                Ok(self.pods.ipam_mut().allocate(attachment, record, wish)?)
+                Ok(self.pods.ipam_mut().allocate(attachment, record, request)?)
             }
             allocated => Ok(allocated?),
         }
@@ -165,7 +166,8 @@ impl Control {
         }
     }
 
-    /// Detaches pods whose namespace is gone: not every runtime calls DEL for each. Returns how many.
+    /// Detaches pods whose namespace is gone, because runtimes sometimes skip DEL. Returns how
+    /// many.
     fn release_gone(&mut self) -> usize {
         let mut released = 0;
         for attachment in self.pods.gone() {
@@ -174,9 +176,9 @@ impl Control {
                     released += 1;
                     self.log_gone(&attachment);
                 }
-                // It is gone all the same, and has its turn again.
+                // The next scan retries.
                 Err(error) => {
-                    tracing::warn!(%attachment, "what a gone pod held is not released: {error}");
+                    tracing::warn!(%attachment, "cannot release the resources of a vanished pod: {error}");
                 }
             }
         }
@@ -184,13 +186,14 @@ impl Control {
     }
 
     fn log_gone(&self, attachment: &Attachment) {
-        let text = "pod is gone, its addresses are free again";
+        let text = "pod is gone; its addresses were released";
         self.cx.diagnostics.events.emit(Code::PodGone, text, &[("attachment", attachment)]);
     }
 
-    /// Detaches a pod. That it is not attached, or that its namespace is gone, is no error.
+    /// Detaches a pod. Succeeds if it is not attached or its namespace is gone.
     pub(super) fn detach(&mut self, attachment: &Attachment) -> Result<(), AttachError> {
-        let dropped = self.unplug(attachment).map(|device| device.map(Device::remove_aside));
+        let dropped =
+            self.unplug(attachment).map(|device| device.map(Device::remove_in_background));
         if let Some(allocation) = self.pods.ipam().get(attachment) {
             device::remove_leftover(allocation)?;
         }
@@ -204,7 +207,7 @@ impl Control {
         Ok(())
     }
 
-    /// Carries out the deletions that were noted. What does not work is a problem, and is tried again.
+    /// Applies the DELs in the plugin's journal. Failures are reported as a problem and retried.
     pub(super) fn apply_deletions(&mut self) {
         let journal = Journal::beside(&self.cx.config.paths.socket());
         let (deletions, faults) = match journal.read() {
@@ -218,14 +221,15 @@ impl Control {
                 ifname: deletion.ifname.clone(),
             };
             let known = self.pods.is_container(&attachment);
-            // Only what is removed is forgotten: a kill in between has it removed again, which is no error.
-            let carried_out = match known {
+            // Remove the journal entry last. After a crash in between, the DEL is repeated, which
+            // is harmless.
+            let applied = match known {
                 true => self.detach(&attachment).map_err(|error| error.to_string()),
                 false => Ok(()),
             };
-            match carried_out.and_then(|()| journal.done(&deletion).map_err(|e| e.to_string())) {
+            match applied.and_then(|()| journal.done(&deletion).map_err(|e| e.to_string())) {
                 Ok(()) if known => {
-                    let text = "pod detached: it was deleted while weftd did not run";
+                    let text = "pod detached: it was deleted while weftd was not running";
                     self.cx.diagnostics.events.emit(
                         Code::PodDetached,
                         text,
@@ -233,7 +237,7 @@ impl Control {
                     );
                 }
                 Ok(()) => {}
-                Err(why) => texts.push(format!("pod {attachment} cannot be removed: {why}")),
+                Err(why) => texts.push(format!("cannot remove pod {attachment}: {why}")),
             }
         }
         if texts.is_empty() {
@@ -243,11 +247,11 @@ impl Control {
         }
     }
 
-    /// Takes an address back whose container is gone, or ends its rest. With `force` also from a container that is
-    /// there, which loses its network.
+    /// Releases an address whose container is gone, or ends its reuse delay. With `force`, also
+    /// releases the address of a running container, which loses its network.
     ///
     /// # Errors
-    /// When there is nothing to release, or it must not be.
+    /// Fails if the address is already free or still in use.
     pub fn release_address(
         &mut self,
         address: IpAddr,
@@ -308,8 +312,8 @@ impl Control {
                 Ok(()) => self.pods.schedule(&attachment),
                 Err(error) => {
                     let problem = format!(
-                        "pod {attachment} has no network: {error}. It is tried again; if its container is gone, let \
-                             the runtime call DEL"
+                        "pod {attachment} has no network: {error}. Retrying; if its container \
+                         is gone, have the runtime call DEL"
                     );
                     self.raise(Topic::Pod(attachment), problem);
                 }
@@ -332,10 +336,10 @@ impl Control {
         }
     }
 
-    /// Makes a device of the host a port, with an address of its own out of the lease.
+    /// Attaches a host device as a port and allocates an address for it.
     ///
     /// # Errors
-    /// When the device does not exist, is in use, or no address or port is free.
+    /// Fails if the device does not exist or is in use, or if no address or port is free.
     pub fn attach_device(&mut self, device: &str, mac: Mac) -> Result<PodStatus, AttachError> {
         self.check_ready()?;
         check_mac(mac)?;
@@ -369,10 +373,10 @@ impl Control {
         Ok(self.view().pod(&allocation))
     }
 
-    /// Takes a device of the host out of the switch.
+    /// Detaches a host device from the switch.
     ///
     /// # Errors
-    /// When it is no port.
+    /// Fails if the device is not a port.
     pub fn detach_device(&mut self, device: &str) -> Result<(), AttachError> {
         let attachment = device_attachment(device);
         if self.pods.ipam().get(&attachment).is_none() {
@@ -381,7 +385,7 @@ impl Control {
         self.detach(&attachment)
     }
 
-    /// Whether addresses can be handed out: a lease that was lost must not be used for new pods.
+    /// Checks that addresses can be allocated. A lost lease must not be used for new pods.
     fn check_ready(&self) -> Result<(), AttachError> {
         if self.node.underlay().is_none() {
             return Err(AttachError::NoUnderlay);
@@ -422,7 +426,7 @@ impl Control {
         Ok(())
     }
 
-    /// Plugs and configures, and takes back what was allocated if that fails.
+    /// Opens the port and configures the interface. Releases a new allocation on failure.
     fn plug_or_release(
         &mut self,
         is_new: bool,
@@ -437,7 +441,7 @@ impl Control {
         done
     }
 
-    /// Takes a port out of the switch and removes its device.
+    /// Removes a port from the switch and deletes its device.
     fn drop_port(&mut self, attachment: &Attachment) -> Result<(), AttachError> {
         if let Some(device) = self.unplug(attachment)? {
             device.remove();
@@ -457,7 +461,7 @@ impl Control {
     }
 }
 
-/// Whether an interface behind a port can have this address: its next hop must be somebody else.
+/// Checks that `mac` is unicast and differs from the addresses of the interface's next hops.
 fn check_mac(mac: Mac) -> Result<(), AttachError> {
     match mac {
         Mac::ROUTER | Mac::HOST => Err(AttachError::OwnMac(mac)),

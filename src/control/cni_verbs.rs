@@ -1,4 +1,4 @@
-//! The CNI verbs, carried out.
+//! The implementation of the CNI verbs.
 
 use std::collections::BTreeSet;
 
@@ -16,14 +16,14 @@ use super::pods::{self, AttachError, device, gateways_of};
 use crate::compile::host_ports::HostPortError;
 use crate::events::Code as EventCode;
 
-/// Why there are no pods before the first lists are complete.
+/// The reason for rejecting ADD before the initial sync.
 const UNKNOWN_OBJECTS: &str =
-    "the cluster's Services and policies are not known yet: see the API server in `weft status`";
+    "the cluster's Services and policies are not loaded yet: see the API server in `weft status`";
 
 impl Control {
-    /// Carries out a CNI request.
+    /// Executes a CNI request.
     pub fn cni(&mut self, request: &CniRequest) -> CniResponse {
-        // What was deleted before this must not be taken for what is asked for now.
+        // Apply journaled DELs first, so that they cannot remove what this request creates.
         self.apply_deletions();
         let done = handler::interpret(request).and_then(|verb| match verb {
             Verb::Add(attach) => self.add(&attach).map(Some),
@@ -36,7 +36,8 @@ impl Control {
             Ok(result) => CniResponse::Result(result),
             Err(error) => {
                 let environment = &request.environment;
-                // Runtimes ask for the status every few seconds; `weft status` shows the same.
+                // Runtimes poll STATUS every few seconds, so do not log it. `weft status` shows the
+                // same.
                 if environment.command == Command::Status {
                     return CniResponse::Error(error);
                 }
@@ -62,7 +63,7 @@ impl Control {
             name: pod.name.clone(),
             uid: pod.uid.clone(),
         });
-        let wish = AddressRequest {
+        let request = AddressRequest {
             addresses: attach.ips.clone(),
             is_delegated: attach.is_delegated,
             mac: attach.mac.map(ipam::Mac),
@@ -78,10 +79,10 @@ impl Control {
             host_ports: host_ports(attach),
         };
         if attach.conf.is_ipam {
-            return self.add_addresses(attach, &attachment, pod, &wish);
+            return self.add_addresses(attach, &attachment, pod, &request);
         }
         attach.conf.check_network(&self.cx.config.network)?;
-        // Its first connections would lead nowhere.
+        // The pod's first connections to Services would fail.
         if !self.cluster().is_synced() {
             return Err(CniError::new(Code::TRY_AGAIN_LATER, UNKNOWN_OBJECTS));
         }
@@ -91,7 +92,7 @@ impl Control {
                 (&attach.netns, attach.conf.device),
                 &attach.conf.name,
                 (pod, attach.conf.labels.clone()),
-                (&wish, extras),
+                (&request, extras),
             )
             .map_err(|error| attach_error(&error))?;
         let addresses: Vec<_> = allocation.addresses().map(|ip| ip.to_string()).collect();
@@ -105,16 +106,16 @@ impl Control {
         Ok(result.to_json(attach.conf.version))
     }
 
-    /// Only gives addresses, for the interface that another plugin makes.
+    /// Handles an IPAM-only ADD, for an interface that another plugin creates.
     fn add_addresses(
         &mut self,
         attach: &Attach,
         attachment: &Attachment,
         pod: Option<ipam::Pod>,
-        wish: &AddressRequest,
+        request: &AddressRequest,
     ) -> Result<serde_json::Value, CniError> {
         let allocation = self
-            .allocate_only(attachment, &attach.netns, &attach.conf.name, pod, wish)
+            .allocate_only(attachment, &attach.netns, &attach.conf.name, pod, request)
             .map_err(|error| attach_error(&error))?;
         let assigned = self.assigned(&allocation);
         Ok(handler::ipam_result(attach, &assigned, &self.node.leases())
@@ -124,7 +125,7 @@ impl Control {
     fn del(&mut self, detach: &Detach) -> Result<(), CniError> {
         let attachment =
             Attachment { container_id: detach.container_id.clone(), ifname: detach.ifname.clone() };
-        // What is not there is removed, and a device of the host is no runtime's.
+        // DEL of an unknown attachment succeeds. Host devices are not managed by the runtime.
         if self.pods.is_container(&attachment) {
             self.detach(&attachment).map_err(|error| attach_error(&error))?;
             let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
@@ -133,8 +134,8 @@ impl Control {
         Ok(())
     }
 
-    /// Releases every attachment of the network that is not listed. Goes on past what cannot be released, and
-    /// names it.
+    /// Releases every attachment of the network that is not listed as valid. Continues after
+    /// failures and reports them all.
     fn collect(&mut self, collect: &Collect) -> Result<(), CniError> {
         let valid: BTreeSet<Attachment> = (collect.valid.iter().cloned())
             .map(|(container_id, ifname)| Attachment { container_id, ifname })
@@ -149,7 +150,7 @@ impl Control {
         for attachment in gone {
             match self.detach(&attachment) {
                 Ok(()) => {
-                    let text = "pod detached: the runtime does not know it any more";
+                    let text = "pod detached: the runtime no longer lists it";
                     let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
                     self.cx.diagnostics.events.emit(EventCode::PodDetached, text, &about);
                 }
@@ -159,7 +160,7 @@ impl Control {
         if faults.is_empty() {
             return Ok(());
         }
-        Err(CniError::new(Code::IO_FAILURE, "not everything could be released")
+        Err(CniError::new(Code::IO_FAILURE, "cannot release all stale attachments")
             .with_details(faults.join("; ")))
     }
 
@@ -171,7 +172,7 @@ impl Control {
         };
         let assigned = self.assigned(&allocation);
         if matches!(allocation.record.port, PortKind::Foreign { .. }) {
-            return as_promised(&handler::missing_addresses(check, &assigned));
+            return check_result(&handler::missing_addresses(check, &assigned));
         }
         let mut broken = handler::broken_promises(check, &assigned);
         let interface = PodInterface {
@@ -188,15 +189,16 @@ impl Control {
         if let Some(pair) = device::pair_of(&allocation) {
             found.extend(pair.check().map_err(failed)?);
         }
-        // A plugin behind us may have given it another MTU, which it promised; and the underlay's may have changed.
-        // Before 1.1.0 results have no MTU: then a lower one, which does no harm, may be such a plugin's.
+        // A later plugin in the chain may have set and reported another MTU, and the underlay's may
+        // have changed. Results before 1.1.0 have no MTU, so accept any lower one, which is
+        // harmless.
         let promised_mtu = handler::promised_mtu(check);
-        let is_promised = |difference: &Difference| {
+        let is_expected = |difference: &Difference| {
             let found = difference.found.parse::<u32>().ok();
             difference.what == "MTU"
                 && found.is_some_and(|mtu| promised_mtu.map_or(mtu < assigned.mtu, |it| it == mtu))
         };
-        broken.extend(found.iter().filter(|one| !is_promised(one)).map(ToString::to_string));
+        broken.extend(found.iter().filter(|one| !is_expected(one)).map(ToString::to_string));
         broken.extend(pods::host_ports::differences(
             &self.cluster,
             &allocation,
@@ -206,20 +208,20 @@ impl Control {
         if !self.pods.attached().contains_key(&attachment) {
             broken.push("port: expected in the switch, found none".to_owned());
         }
-        as_promised(&broken)
+        check_result(&broken)
     }
 
-    /// Whether pods can be attached with this configuration.
+    /// Handles STATUS: checks that pods can be attached with this configuration.
     fn available(&self, conf: &NetConf) -> Result<(), CniError> {
         if !conf.is_ipam {
             conf.check_network(&self.cx.config.network)?;
         }
         let status = self.status();
         let is_full = conf.delegate.is_none() && self.pods.is_full();
-        // A kubelet takes an error here for one of the whole node, whose pods then are taken out of Services, and evicted
-        // at last.
-        let asks_api_server = self.cx.config.objects.source == ObjectSource::Kubernetes;
-        if status.ready && (!is_full || asks_api_server) {
+        // The kubelet treats an error as a failure of the whole node, whose pods are then removed
+        // from Services and eventually evicted. So a full subnet is not an error in Kubernetes.
+        let is_kubernetes = self.cx.config.objects.source == ObjectSource::Kubernetes;
+        if status.ready && (!is_full || is_kubernetes) {
             return Ok(());
         }
         let is_cut_off = !status.ready && status.pods > 0;
@@ -245,11 +247,11 @@ impl Control {
     }
 }
 
-fn as_promised(broken: &[String]) -> Result<(), CniError> {
+fn check_result(broken: &[String]) -> Result<(), CniError> {
     if broken.is_empty() {
         return Ok(());
     }
-    Err(CniError::new(Code::CHECK_FAILED, "the attachment is not as promised")
+    Err(CniError::new(Code::CHECK_FAILED, "the attachment differs from its expected state")
         .with_details(broken.join("; ")))
 }
 

@@ -1,4 +1,4 @@
-//! The host's side of the pod network: what it should be, and what is wrong with it.
+//! The desired state of the host's network, and the reporting of its problems.
 
 use std::fmt::Display;
 use std::mem;

@@ -179,43 +179,45 @@ impl Control {
         self.node.take_paths()
     }
 
-    /// The copy of all flows, for who keeps it up to date.
+    /// Returns a handle that saves the flow table to a file.
     pub fn saved_flows(&self) -> SavedFlows {
         let flows = Arc::clone(self.engine.flows());
         SavedFlows::new(flows, &self.cx.config.paths.run, &self.cx.identity.boot_id)
     }
 
-    /// Goes on with the flows of the last process. To be called before pods have their ports, once the Services are known.
+    /// Restores the previous daemon's flows. Call this after the Services are loaded and before the
+    /// pods are reattached.
     pub fn resume_flows(&self) {
         match self.saved_flows().resume() {
             Ok(0) => {}
-            Ok(flows) => tracing::info!(flows, "flows go on"),
-            Err(error) => tracing::info!("the flows of the last process are forgotten: {error}"),
+            Ok(flows) => tracing::info!(flows, "flows restored"),
+            Err(error) => tracing::info!("cannot restore the previous daemon's flows: {error}"),
         }
     }
 
-    /// Gives back what flows that are over take. To be called about once a second.
+    /// Frees expired flows. Call this about once a second.
     pub fn tidy_flows(&self) {
         self.engine.flows().tidy(Instant::now());
     }
 
-    /// Whether the data path is alive.
+    /// Checks that the workers are running.
     ///
     /// # Errors
-    /// What is wrong, in words.
+    /// Describes the first worker that has exited or hung.
     pub fn health(&mut self) -> Result<(), String> {
         for (ix, worker) in self.engine.health().into_iter().enumerate() {
             if let Some(why) = worker.ended {
-                return Err(format!("worker {ix} has ended: {why}"));
+                return Err(format!("worker {ix} has exited: {why}"));
             }
             if worker.last_breath > HEARTBEAT_TIMEOUT {
                 return Err(format!("worker {ix} has hung for {:?}", worker.last_breath));
             }
             if let Some(why) = worker.slice_refused {
                 let problem = format!(
-                    "the workers cannot have short time slices and priority: {why}; packets wait longer \
-                     while the CPUs are busy. Allow weftd a nice value of {} (`LimitNICE=` of systemd, or the \
-                     capability CAP_SYS_NICE), and `sched_setattr` where a seccomp filter forbids it",
+                    "cannot set the workers' time slice and priority: {why}; latency rises \
+                     while the CPUs are busy. Allow weftd a nice value of {} (systemd's \
+                     `LimitNICE=`, or the capability CAP_SYS_NICE), and allow `sched_setattr` \
+                     in any seccomp filter",
                     vswitch::runtime::slice::URGENT_NICE
                 );
                 self.raise(Topic::Priority, problem);
@@ -224,11 +226,11 @@ impl Control {
         Ok(())
     }
 
-    /// Takes the data path down. Pods keep their interfaces and addresses. Returns what holds the lock that the next daemon
-    /// waits for.
+    /// Stops the data path. Pods keep their interfaces and addresses. Returns the IPAM store, which
+    /// holds the lock that the next daemon waits for.
     ///
     /// # Errors
-    /// When a worker does not stop.
+    /// Fails if a worker does not stop.
     pub fn stop(self) -> anyhow::Result<Ipam> {
         self.engine.stop()?;
         Ok(self.pods.into_ipam())
@@ -299,8 +301,8 @@ impl Control {
     }
 
     /// Applies an event of the path monitor.
-    pub fn apply_path_event(&mut self, id: NodeId, finding: PathEvent) {
-        self.node.apply_path_event(&mut self.cx, id, finding);
+    pub fn apply_path_event(&mut self, id: NodeId, event: PathEvent) {
+        self.node.apply_path_event(&mut self.cx, id, event);
         self.reconcile();
     }
 
@@ -382,10 +384,10 @@ impl Control {
     pub fn set_gossip_refused(
         &mut self,
         refused: BTreeMap<String, u64>,
-        strangers: Vec<UnauthenticatedPeer>,
+        unauthenticated: Vec<UnauthenticatedPeer>,
     ) {
         self.cx.diagnostics.refused.gossip = refused;
-        self.cx.diagnostics.refused.strangers = strangers;
+        self.cx.diagnostics.refused.unauthenticated = unauthenticated;
     }
 
     /// Records which node announces each LoadBalancer IP.

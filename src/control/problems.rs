@@ -1,4 +1,4 @@
-//! What is wrong with the node, told once when it begins and once when it is over.
+//! The node's problems. Each is logged once when it is raised and once when it is cleared.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,39 +11,39 @@ use super::repairs::{Repairs, Subject};
 use crate::api::ProblemTopic;
 use crate::events::{Code, EventLog, ExtraCode};
 
-/// What may be wrong with the node, one problem at a time for each.
+/// The subject of a problem. Each topic has at most one open problem.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
-    /// Something of the node as a whole.
+    /// A node-wide problem.
     Node(ProblemTopic),
-    /// A kernel setting could not be made.
+    /// A sysctl could not be set.
     Sysctl(&'static str),
-    /// The workers cannot have the priority that they ask for.
+    /// The workers' scheduling priority could not be set.
     Priority,
     /// A pod has no network, or an old configuration.
     Pod(Attachment),
-    /// Addresses cannot be left to other nodes' pods.
+    /// Addresses cannot be granted to pods on other nodes.
     Lending,
-    /// The address of a pod is another node's pod's, too, and that one keeps it.
+    /// A local pod's address belongs to a pod on another node.
     CutOff(IpAddr),
-    /// A pod cannot be told to other nodes.
+    /// A pod cannot be advertised to other nodes.
     Told(Attachment),
-    /// A part of Services that is not the switch's.
+    /// A part of Service handling outside the switch has failed.
     Services(&'static str),
-    /// The control plane of Kubernetes gives this node no subnet, or another one than it has.
+    /// The Node object has no podCIDRs, or they differ from the subnets in use.
     PodCidrs,
-    /// What is known of a Kubernetes cluster cannot be kept on disk.
+    /// The snapshot of the Kubernetes objects cannot be saved.
     Snapshot,
-    /// What the plugin noted while no daemon ran cannot be carried out.
+    /// The DELs that the plugin journaled while the daemon was down cannot be applied.
     Deletions,
-    /// The path to the node at this underlay address carries less than both ends.
+    /// The path MTU to the node at this underlay address is below the MTU at both ends.
     Path(IpAddr),
-    /// No data passes to the node at this underlay address.
+    /// The data path to the node at this underlay address is down.
     Data(IpAddr),
 }
 
 impl Topic {
-    /// The code of the event that there is such a problem, and of the one that it is solved.
+    /// Returns the event codes for raising and for clearing the problem.
     fn codes(&self) -> (Code, Code) {
         let raised = match self {
             Self::Path(_) => return (Code::PathNarrow, Code::PathWide),
@@ -78,7 +78,7 @@ impl Topic {
         (raised, Code::ProblemSolved)
     }
 
-    /// The topic as the admin socket names it.
+    /// Returns the topic as reported by the admin API.
     pub(super) fn kind(&self) -> ProblemTopic {
         match self {
             Self::Node(topic) => *topic,

@@ -67,7 +67,7 @@ impl Control {
         self.pods.adopt_connections(&tables, self.engine.flows());
         self.engine.publish(Arc::new(tables));
         let problem =
-            (left_out > 0).then(|| format!("{left_out} nodes do not fit the tables (65536 do)"));
+            (left_out > 0).then(|| format!("{left_out} nodes exceed the tables' limit of 65536"));
         self.set_problem(Topic::Node(ProblemTopic::Tables), problem);
     }
 
@@ -84,7 +84,7 @@ impl Control {
         self.apply_deletions();
         self.scan_for_gone_pods();
         self.plug_missing();
-        self.cluster.look_for_refused(&mut self.cx);
+        self.cluster.scan_rejected(&mut self.cx);
     }
 
     /// Compares the host with its desired state and repairs the differences.
@@ -143,7 +143,7 @@ impl Control {
         match port {
             None => {
                 self.node.forget_tunnel();
-                let problem = format!("the tunnel's socket broke: {why}. It is opened again");
+                let problem = format!("the tunnel's socket failed: {why}. Reopening it");
                 self.raise(Topic::Node(ProblemTopic::Tunnel), problem);
             }
             Some(PortIx::HOST) => self.recreate_host_interface(),

@@ -1,4 +1,4 @@
-//! Who was refused by the tunnel and by gossip: strangers, mostly, and nodes with another key.
+//! Senders that the tunnel or gossip rejected, such as unknown hosts and nodes with another key.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,36 +8,36 @@ use overlay::gossip::UnauthenticatedPeer;
 use crate::api::RejectedSender;
 use crate::events::{Code, EventLog};
 
-/// Senders of refused tunnel packets that are remembered.
-const OFFENDERS_MAX: usize = 64;
+/// Maximum number of tracked senders of rejected tunnel packets.
+const SENDERS_MAX: usize = 64;
 
-/// What is known of them.
+/// The record of rejected traffic.
 #[derive(Debug, Default)]
 pub(super) struct Refused {
-    /// Senders of refused tunnel packets, the latest first.
-    pub(super) offenders: VecDeque<RejectedSender>,
-    /// How many messages of gossip were refused, by reason.
+    /// Senders of rejected tunnel packets, most recent first.
+    pub(super) senders: VecDeque<RejectedSender>,
+    /// Rejected gossip messages, by reason.
     pub(super) gossip: BTreeMap<String, u64>,
-    /// Who speaks with a wrong seal or none.
-    pub(super) strangers: Vec<UnauthenticatedPeer>,
+    /// Gossip senders that use a wrong key or none.
+    pub(super) unauthenticated: Vec<UnauthenticatedPeer>,
 }
 
 impl Refused {
-    /// Takes up a report of the tunnel. A new sender is logged, as long as there are `lines` left for that: whoever
-    /// invents senders must not fill the log.
-    pub(super) fn note(&mut self, offence: &RejectedDatagram, lines: &mut u32, events: &EventLog) {
-        let address = offence.from.ip();
-        let reason = offence.reason.to_string();
-        let known = self.offenders.iter().position(|o| o.address == address && o.reason == reason);
-        let known = known.and_then(|ix| self.offenders.remove(ix));
+    /// Records a rejected datagram. Logs a new sender only while the `lines` budget lasts, so that
+    /// spoofed sources cannot flood the log.
+    pub(super) fn note(&mut self, datagram: &RejectedDatagram, lines: &mut u32, events: &EventLog) {
+        let address = datagram.from.ip();
+        let reason = datagram.reason.to_string();
+        let known = self.senders.iter().position(|o| o.address == address && o.reason == reason);
+        let known = known.and_then(|ix| self.senders.remove(ix));
         if known.is_none() && *lines > 0 {
             *lines -= 1;
-            let text = format!("tunnel packets refused: {}", offence.reason.describe());
+            let text = format!("tunnel packets rejected: {}", datagram.reason.describe());
             let about: [(&str, &dyn ToString); 2] = [("address", &address), ("reason", &reason)];
             events.emit(Code::TunnelRefused, text, &about);
         }
-        let reports = known.map_or(1, |offender| offender.reports.saturating_add(1));
-        self.offenders.push_front(RejectedSender { address, reason, reports });
-        self.offenders.truncate(OFFENDERS_MAX);
+        let reports = known.map_or(1, |sender| sender.reports.saturating_add(1));
+        self.senders.push_front(RejectedSender { address, reason, reports });
+        self.senders.truncate(SENDERS_MAX);
     }
 }

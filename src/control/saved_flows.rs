@@ -1,7 +1,8 @@
-//! The flow table's copy in a file: the next daemon goes on with the flows of this one, whether it was stopped or killed.
+//! Persistence of the flow table, so that flows survive a daemon restart or crash.
 //!
-//! Without it, replies of flows that the endpoint speaks first in would be judged as requests, and datagrams would find
-//! another endpoint of their Service. What began after the last copy is taken up as far as the pods' kernels know of it.
+//! Without it, a reply that is the first packet after a restart would be evaluated as a request,
+//! and UDP flows would move to another endpoint. Connections opened after the last save are
+//! recovered from the pods' socket tables where possible.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -13,70 +14,71 @@ use std::time::{Duration, Instant};
 use vswitch::flows::{FlowTable, SavedFlow};
 use zerocopy::{FromBytes as _, IntoBytes as _};
 
-/// Least time between two copies.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Minimum interval between saves.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// A copy takes at most one part in so many of a CPU.
+/// Ratio of idle time to saving time, which limits saving to 1% of a CPU.
 const SHARE: u32 = 100;
 
-/// The file, and the table that it is a copy of.
+/// A flow table and the file to which it is saved.
 #[derive(Debug, Clone)]
 pub struct SavedFlows {
     flows: Arc<FlowTable>,
     path: PathBuf,
-    /// What the file begins with. Flows do not outlive the pods, which do not outlive a boot.
+    /// The file's first line. It includes the boot ID, because pods and flows do not survive a
+    /// reboot.
     header: String,
 }
 
 impl SavedFlows {
-    /// Names the file in `run`, the directory for what need not outlive a boot.
+    /// Places the file in the runtime directory `run`.
     pub(super) fn new(flows: Arc<FlowTable>, run: &Path, boot_id: &str) -> Self {
         let header = format!("weft flows 1 of {} bytes, boot {boot_id}\n", size_of::<SavedFlow>());
         Self { flows, path: run.join("flows"), header }
     }
 
-    /// Writes all flows down, now and then, for ever.
+    /// Saves the flows periodically. Never returns.
     pub async fn run(self) {
-        let mut told = None;
+        let mut logged = None;
         loop {
             let (saved, start) = (self.clone(), Instant::now());
             let written = tokio::task::spawn_blocking(move || saved.write()).await;
             let problem = written.ok().and_then(Result::err).map(|error| error.to_string());
-            if problem != told {
-                self.tell(problem.as_deref());
-                told = problem;
+            if problem != logged {
+                self.log(problem.as_deref());
+                logged = problem;
             }
-            tokio::time::sleep(PAUSE_MIN.max(start.elapsed() * SHARE)).await;
+            tokio::time::sleep(INTERVAL_MIN.max(start.elapsed() * SHARE)).await;
         }
     }
 
-    /// Writes all flows down for the last time.
+    /// Saves the flows a final time.
     pub fn finish(&self) {
         if let Err(error) = self.write() {
-            self.tell(Some(&error.to_string()));
+            self.log(Some(&error.to_string()));
         }
     }
 
-    fn tell(&self, problem: Option<&str>) {
+    fn log(&self, problem: Option<&str>) {
         let path = self.path.display();
         match problem {
             Some(problem) => tracing::warn!(
                 "connections may break when weftd is restarted: cannot write {path}: {problem}"
             ),
-            None => tracing::info!("{path} is written again"),
+            None => tracing::info!("{path} is writable again"),
         }
     }
 
-    /// Writes all flows down.
+    /// Saves all flows.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// Fails if the file cannot be written.
     fn write(&self) -> io::Result<()> {
         let flows = self.flows.save(Instant::now());
         if flows.is_empty() && !self.path.exists() {
             return Ok(());
         }
-        // A copy that is half written is none. It need not outlive the machine, so nothing waits for the disk.
+        // Replace the file atomically. It need not survive a reboot, so there is no fsync.
         let new = self.path.with_extension("new");
         let mut options = fs::OpenOptions::new();
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
@@ -85,10 +87,10 @@ impl SavedFlows {
         fs::rename(&new, &self.path)
     }
 
-    /// Goes on with the flows of the last process. Returns how many.
+    /// Restores the previous daemon's flows. Returns how many.
     ///
     /// # Errors
-    /// When there is a file that cannot be read, or is none of these.
+    /// Fails if the file is unreadable or has a different header.
     pub(super) fn resume(&self) -> io::Result<usize> {
         let bytes = match fs::read(&self.path) {
             Ok(bytes) => bytes,
@@ -96,7 +98,7 @@ impl SavedFlows {
             Err(error) => return Err(error),
         };
         let Some(flows) = bytes.strip_prefix(self.header.as_bytes()) else {
-            return Err(io::Error::other("it is of another version, or of another boot"));
+            return Err(io::Error::other("the file is from another version or boot"));
         };
         let flows = flows.chunks_exact(size_of::<SavedFlow>());
         let flows: Vec<_> =
@@ -112,16 +114,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_process_goes_on_with_the_flows_of_the_last() {
+    fn flows_survive_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let table = || Arc::new(FlowTable::new(100, 1, Instant::now()));
         let saved = |table: &Arc<FlowTable>, boot| {
             SavedFlows::new(Arc::clone(table), directory.path(), boot)
         };
         let (last, next) = (table(), table());
-        assert_eq!(saved(&next, "1").resume().unwrap(), 0, "nothing is written");
+        assert_eq!(saved(&next, "1").resume().unwrap(), 0, "no file yet");
         saved(&last, "1").write().unwrap();
-        assert!(!directory.path().join("flows").exists(), "there is nothing to write");
+        assert!(!directory.path().join("flows").exists(), "an empty table is not saved");
 
         let connection = Tuple {
             source: ([10, 244, 1, 2].into(), 4000),
@@ -136,6 +138,6 @@ mod tests {
         assert!(hit.is_established() && hit.is_plain() && !hit.was_admitted());
 
         let error = saved(&table(), "2").resume().unwrap_err();
-        assert_eq!(error.to_string(), "it is of another version, or of another boot");
+        assert_eq!(error.to_string(), "the file is from another version or boot");
     }
 }

@@ -1,4 +1,4 @@
-//! One control side, many callers.
+//! Shared access to the control plane.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -6,7 +6,7 @@ use anyhow::Context as _;
 
 use super::Control;
 
-/// A handle on the control side.
+/// A cloneable handle to the control plane.
 #[derive(Debug, Clone)]
 pub struct SharedControl(Arc<Mutex<Control>>);
 
@@ -16,18 +16,17 @@ impl SharedControl {
         Self(Arc::new(Mutex::new(control)))
     }
 
-    /// Waits for one's turn. Only for threads that may block.
+    /// Locks the control plane. Call this only on threads that may block.
     ///
-    /// After a panic elsewhere the state is still used: every change ends in `publish`, which makes the
-    /// tables from scratch.
+    /// Ignores poisoning: every change ends in `publish`, which rebuilds the tables from scratch.
     pub fn lock(&self) -> MutexGuard<'_, Control> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does work that may block beside the runtime's threads.
+    /// Runs `work` with the lock held, on a blocking thread.
     ///
     /// # Errors
-    /// When it panicked.
+    /// Fails if `work` panics.
     pub async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Control) -> T + Send + 'static,
@@ -35,10 +34,10 @@ impl SharedControl {
         let control = self.clone();
         tokio::task::spawn_blocking(move || work(&mut control.lock()))
             .await
-            .context("the control side panicked")
+            .context("the control plane panicked")
     }
 
-    /// Takes the control side back, if this is the last handle.
+    /// Returns the control plane if this is the last handle.
     pub fn into_inner(self) -> Option<Control> {
         Some(Arc::into_inner(self.0)?.into_inner().unwrap_or_else(PoisonError::into_inner))
     }

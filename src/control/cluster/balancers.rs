@@ -1,5 +1,5 @@
-//! Services with addresses for the world: who may announce them, and what load balancers in front are told. Pure but
-//! for where it is handed on.
+//! The inputs for LoadBalancer IP announcements and for the health checks of external load
+//! balancers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,22 +20,23 @@ use crate::control::node::NodeState;
 use crate::control::problems::Topic;
 use crate::health_check::{HealthCheck, HealthChecks, NodeHealth};
 
-/// Label of a node that is to announce nothing, whatever its value (Kubernetes, "Well-Known Labels").
+/// Node label that disables announcements, whatever its value (Kubernetes, "Well-Known Labels").
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// What a Service has for the world.
+/// The external addresses and health check of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Balancer {
-    /// Its addresses out of the pool.
+    /// The LoadBalancer IPs from Weft's pool.
     addresses: Vec<IpAddr>,
-    /// The nodes with endpoints, under traffic policy `Local`; `None` when any node will do.
+    /// The nodes with endpoints under traffic policy `Local`; `None` if every node is eligible.
     nodes: Option<BTreeSet<Arc<str>>>,
-    /// Where it is asked for this node's endpoints, and how many are ready.
+    /// The health check node port and the number of ready local endpoints.
     health: Option<(u16, usize)>,
 }
 
 impl Balancer {
-    /// What `view` has on the node `node`. `None` when it has nothing for the world that is Weft's.
+    /// Evaluates `view` for `node`. Returns `None` if it has neither a pool address nor a health
+    /// check.
     pub(super) fn of(view: &ServiceView, pool: &[IpNetwork], node: &str) -> Option<Self> {
         let service = &view.service;
         if view.refused.is_some() || !service.proxied {
@@ -70,14 +71,14 @@ impl Balancer {
     }
 }
 
-/// All of them, and what is told of them.
+/// The externally exposed Services, and the channels to the announcer and health check server.
 #[derive(Debug, Default)]
 pub(in crate::control) struct Balancers {
-    /// The Services that have something for the world.
+    /// The Services that have a pool address or a health check.
     services: BTreeMap<ObjectName, Balancer>,
     plans: watch::Sender<Arc<Plan>>,
     health_checks: watch::Sender<HealthChecks>,
-    /// Who announces which address.
+    /// The node that announces each address.
     announced: Report,
 }
 
@@ -132,10 +133,10 @@ impl Balancers {
         }
     }
 
-    /// Tells who announces, and who answers for health, what has changed.
+    /// Sends changed inputs to the announcer and the health check server.
     fn plan(&self, cx: &Context, node: &NodeState, state: &ClusterState, has_host: bool) {
         if cx.config.secondary {
-            // Nobody outside reaches it.
+            // A secondary network is not reachable externally.
             return;
         }
         let plan = Arc::new(self.make_plan(cx, node, state));
@@ -153,7 +154,7 @@ impl Balancers {
         let checks = HealthChecks {
             ports: checks.collect(),
             is_healthy: has_host && node.phase() == LeasePhase::Held,
-            // Where there is no Kubernetes, nobody asks for kube-proxy.
+            // Only Kubernetes clusters probe kube-proxy's health endpoint.
             node: (cx.config.objects.source == ObjectSource::Kubernetes).then(|| {
                 let node = state.node(&cx.identity.name);
                 NodeHealth { is_eligible: node.is_none_or(|node| !node.leaving) }
@@ -174,12 +175,12 @@ impl Balancers {
             |name: &str| state.node(name).is_some_and(|node| node.labels.get(EXCLUDED).is_some());
         let mut nodes = BTreeMap::new();
         let mut by_name: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
-        // Where no Weft daemon runs, nobody announces.
+        // Nodes without a Weft daemon cannot announce.
         let others = node.map().reachable(cx.identity.id);
         let others = others.filter(|member| !member.software.is_empty());
         let others = others.map(|member| (member.id, member.name.as_str(), member.underlay));
         let own = (cx.identity.id, cx.identity.name.as_str(), underlay.address);
-        // A node without a subnet has no part in anything; it may not be in the cluster at all.
+        // A node without a subnet is not a candidate: it may not have joined the cluster.
         let own = (node.phase() == LeasePhase::Held).then_some(own);
         for (id, name, address) in others.chain(own).filter(|(_, name, _)| !is_excluded(name)) {
             nodes.insert(id, address);
@@ -200,39 +201,40 @@ impl Balancers {
         Plan { interface: Some(underlay.interface.clone()), wanted: Wanted { nodes, addresses } }
     }
 
-    /// Takes up how announcing goes.
+    /// Records the announcer's report and logs changes.
     fn set_announced(&mut self, cx: &mut Context, map: &SubnetMap, report: Report) {
         cx.diagnostics.set_problem(Topic::Services("announcing"), report.problem.clone());
         for (address, holder) in &report.holders {
             if self.announced.holders.get(address) != Some(holder) {
                 let holder = holder_name(cx, map, *holder);
-                tracing::info!(%address, holder, "who announces an address for the world has changed");
+                tracing::info!(%address, holder, "LoadBalancer IP announcer changed");
             }
         }
         self.announced = report;
     }
 
-    /// What is to be said of a Service's addresses for the world.
+    /// Describes which node announces each LoadBalancer IP of a Service.
     pub(super) fn describe(&self, cx: &Context, map: &SubnetMap, id: &ObjectName) -> Vec<String> {
         let addresses = self.services.get(id).map(|balancer| balancer.addresses.as_slice());
-        let told = addresses.unwrap_or_default().iter().map(|address| {
+        let notes = addresses.unwrap_or_default().iter().map(|address| {
             match self.announced.holders.get(address) {
                 Some(Some(holder)) => {
                     format!("{address} is announced by {}", holder_name(cx, map, Some(*holder)))
                 }
                 Some(None) => format!(
-                    "{address} is announced by no node: with externalTrafficPolicy Local, none has a ready endpoint"
+                    "{address} is not announced: externalTrafficPolicy is Local and no node has \
+                     a ready endpoint"
                 ),
                 None => format!("{address} is not announced yet"),
             }
         });
-        told.collect()
+        notes.collect()
     }
 }
 
 fn holder_name(cx: &Context, map: &SubnetMap, holder: Option<NodeId>) -> String {
     match holder {
-        None => "nobody".to_owned(),
+        None => "none".to_owned(),
         Some(id) if id == cx.identity.id => cx.identity.name.clone(),
         Some(id) => {
             let member = map.members.get(&id);
@@ -290,11 +292,11 @@ endpoints:
     }
 
     #[test]
-    fn under_local_only_nodes_with_endpoints_announce() {
+    fn local_policy_announces_only_from_nodes_with_endpoints() {
         let of = |n1, n2| balancer("Local", n1, n2).unwrap();
         assert_eq!(of(true, true).nodes, names(&["n1", "n2"]));
         assert_eq!(of(true, false).nodes, names(&["n1"]));
-        assert_eq!(of(false, false).nodes, names(&["n2"]), "it terminates and still serves");
+        assert_eq!(of(false, false).nodes, names(&["n2"]), "terminating but still serving");
         assert_eq!(balancer("Cluster", false, false).unwrap().nodes, None);
         assert_eq!(of(true, true).addresses.len(), 1);
     }

@@ -10,32 +10,32 @@ use vswitch::policy::{Direction, RuleName};
 use crate::control::problems::Diagnostics;
 use crate::events::{Code, EventLog};
 
-/// Denials that are told one by one, each time that reports are collected.
-const DENIALS_TOLD: usize = 10;
+/// Maximum number of denials logged individually per collection.
+const DENIALS_LOGGED: usize = 10;
 
-/// Policies that a line names of those that isolate a pod.
+/// Maximum number of isolating policies named in one log line.
 const POLICIES_NAMED: usize = 8;
 
-/// Tells what policies denied since this was last called. What is alike is told as one.
+/// Logs the denials since the last call. Similar denials are aggregated.
 pub(in crate::control) fn log_denials(diagnostics: &mut Diagnostics, flows: &FlowTable) {
-    let mut alike: BTreeMap<DenialKey, (Denial, u64)> = BTreeMap::new();
+    let mut grouped: BTreeMap<DenialKey, (Denial, u64)> = BTreeMap::new();
     for denial in iter::from_fn(|| flows.denials().take()) {
         let packets = denial.packets;
-        let (_, sum) = alike.entry(key(&denial)).or_insert((denial, 0));
+        let (_, sum) = grouped.entry(key(&denial)).or_insert((denial, 0));
         *sum += packets;
     }
-    let mut untold = flows.denials().take_lost();
-    for (turn, (denial, packets)) in alike.into_values().enumerate() {
-        if turn < DENIALS_TOLD {
+    let mut suppressed = flows.denials().take_lost();
+    for (ix, (denial, packets)) in grouped.into_values().enumerate() {
+        if ix < DENIALS_LOGGED {
             log_denial(&diagnostics.events, &denial, packets);
         } else {
-            untold += packets;
+            suppressed += packets;
         }
     }
-    diagnostics.denials_suppressed += untold;
-    if untold > 0 {
-        let text = format!("{untold} more packets were denied or audited");
-        diagnostics.events.emit(Code::PolicyDenialsUntold, text, &[("packets", &untold)]);
+    diagnostics.denials_suppressed += suppressed;
+    if suppressed > 0 {
+        let text = format!("{suppressed} more packets were denied or audited");
+        diagnostics.events.emit(Code::PolicyDenialsUntold, text, &[("packets", &suppressed)]);
     }
 }
 
@@ -96,7 +96,7 @@ fn title(rule: &RuleName) -> String {
 
 type DenialKey = (bool, Direction, String, String, String, u16, String);
 
-/// What denials have in common that are told as one.
+/// Returns the key by which denials are aggregated.
 fn key(denial: &Denial) -> DenialKey {
     let peer = match (&denial.peer, denial.direction) {
         (Some(peer), _) => peer.name.to_string(),

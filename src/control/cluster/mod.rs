@@ -261,7 +261,7 @@ fn reserved_ports(config: &NodeConfig) -> Vec<Reserved> {
         (Protocol::Udp, config.overlay.vxlan_port, "tunnel"),
         (Protocol::Udp, config.overlay.gossip_port, "gossip"),
     ];
-    // A host port is at the loopback addresses, too.
+    // A host port also covers the loopback addresses.
     if let MetricsListen::At(at) = config.metrics.listen {
         reserved.push((Protocol::Tcp, at.port(), "metrics"));
     }

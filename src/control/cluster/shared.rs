@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use conf::cluster::ClusterState;
 
-/// The state of the cluster, which one writes and many read.
+/// The cluster state, with one writer and many readers.
 #[derive(Debug, Clone)]
 pub struct SharedCluster {
     state: Arc<RwLock<ClusterState>>,
@@ -13,14 +13,14 @@ pub struct SharedCluster {
 }
 
 impl SharedCluster {
-    /// Shares `state`, of which nothing is known to be complete.
+    /// Wraps `state`, initially marked as not synced.
     pub fn new(state: ClusterState) -> Self {
         Self { state: Arc::new(RwLock::new(state)), synced: Arc::default() }
     }
 
-    /// Looks at the state. Whoever holds this keeps changes waiting: look, and let go.
+    /// Locks the state for reading. The guard blocks updates, so hold it briefly.
     pub fn read(&self) -> RwLockReadGuard<'_, ClusterState> {
-        // A panic while it was written is the end of one change, not of the state.
+        // A panic during a write loses one change but leaves the state usable.
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -28,7 +28,7 @@ impl SharedCluster {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the objects have been read once. Before, that something is not there means nothing.
+    /// Returns whether the initial sync is complete. Until then, a missing object may still exist.
     pub fn is_synced(&self) -> bool {
         self.synced.load(Ordering::Acquire)
     }

@@ -15,30 +15,32 @@ use crate::api::ProblemTopic;
 use crate::control::context::{Context, now_unix_s};
 use crate::control::problems::Topic;
 
-/// Most refused objects that one change writes to the log.
+/// Maximum number of rejected objects logged per change.
 const LINES_MAX: usize = 20;
 
-/// How often what is refused in a cluster is looked for: there, something changes all the time.
-const LOOK_PAUSE: Duration = Duration::from_secs(5);
+/// Minimum interval between scans for rejected objects. Kubernetes objects change constantly.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The source, and what has been reported about it.
 #[derive(Debug, Default)]
 pub(super) struct SourceState {
     pub(super) objects: Option<source::Objects>,
-    /// Refused objects that the log has named.
-    told: Vec<String>,
-    /// When the log named them last, and whether there may be others since.
-    told_at: Option<Instant>,
-    untold: bool,
-    /// Since when the API server does not answer, and whether all that is known is remembered, as far as the
-    /// problem tells it.
-    trouble_told: Option<(Option<Instant>, bool)>,
-    /// When the objects were as they are remembered, in seconds since 1970, until the API server has told them all.
-    remembered_unix_s: Option<u64>,
+    /// The rejected objects that have been logged.
+    logged: Vec<String>,
+    /// When rejected objects were last scanned for.
+    scanned_at: Option<Instant>,
+    /// Whether objects have changed since that scan.
+    needs_scan: bool,
+    /// The reported API server problem: since when the objects are stale, and whether they come
+    /// from the snapshot.
+    reported_problem: Option<(Option<Instant>, bool)>,
+    /// The Unix time of the restored snapshot, until the initial sync with the API server
+    /// completes.
+    snapshot_unix_s: Option<u64>,
 }
 
 impl ClusterView {
-    /// Takes up the directory of manifests, and what is in it at first.
+    /// Sets a manifest directory as the source and applies its initial contents.
     pub(in crate::control) fn set_directory(
         &mut self,
         cx: &mut Context,
@@ -50,31 +52,31 @@ impl ClusterView {
         self.set_synced(cx);
     }
 
-    /// Takes up where objects come from in a Kubernetes cluster. None of them is known yet.
+    /// Sets the Kubernetes API server as the source. No objects are loaded yet.
     pub(in crate::control) fn set_kubernetes(&mut self, objects: SharedObjects) {
         self.source.objects = Some(source::Objects::Kubernetes(objects));
     }
 
-    /// Takes up what has changed in a Kubernetes cluster, or how its API server is doing.
+    /// Applies changes in the Kubernetes objects or in the API server's health.
     pub(in crate::control) fn update_kubernetes(&mut self, cx: &mut Context, update: Update) {
-        self.source.untold |= !update.changes.is_empty();
+        self.source.needs_scan |= !update.changes.is_empty();
         self.apply(cx, update.changes);
         let Some(health) = self.api_health() else { return };
-        let was_remembered = health.complete && self.source.remembered_unix_s.take().is_some();
+        let was_remembered = health.complete && self.source.snapshot_unix_s.take().is_some();
         if health.complete && !self.shared.is_synced() {
             self.set_synced(cx);
         } else if !was_remembered {
-            return self.tell_trouble(cx, &health);
+            return self.report_api_health(cx, &health);
         }
-        tracing::info!(server = health.server, "the objects of the cluster are known");
-        self.tell_trouble(cx, &health);
+        tracing::info!(server = health.server, "cluster objects synced");
+        self.report_api_health(cx, &health);
     }
 
-    /// Takes up what was known of a Kubernetes cluster before this start: it is in force until the API server tells
-    /// what there is.
+    /// Applies the previous run's snapshot, which stays active until the API server lists the
+    /// objects.
     ///
-    /// Not what is said of pods that were attached here later: a pod of the same name may have other labels, and its
-    /// port stays shut until they are known.
+    /// Skips pods that were attached after the snapshot. A new pod with the same name may have
+    /// different labels, so its traffic is denied until they are known.
     pub(in crate::control) fn restore_kubernetes(
         &mut self,
         cx: &mut Context,
@@ -103,21 +105,17 @@ impl ClusterView {
         });
         let count = remembered.len();
         let changes = objects.restore(remembered);
-        self.source.remembered_unix_s = Some(taken_unix_s);
+        self.source.snapshot_unix_s = Some(taken_unix_s);
         self.apply(cx, changes);
         self.set_synced(cx);
-        tracing::info!(
-            objects = count,
-            taken_unix_s,
-            "the cluster is taken up as it was known before"
-        );
-        self.tell_trouble(cx, &objects.health());
+        tracing::info!(objects = count, taken_unix_s, "restored cluster objects from the snapshot");
+        self.report_api_health(cx, &objects.health());
     }
 
-    /// Forgets what is only remembered of a pod that comes now: one of the same name may have had other labels, and
-    /// its port stays shut until they are known.
+    /// Drops the snapshot's entry for a newly attached pod. It may have different labels than its
+    /// predecessor of the same name, so its traffic is denied until they are known.
     pub(in crate::control) fn forget_remembered_pod(&mut self, cx: &mut Context, pod: &ipam::Pod) {
-        if self.source.remembered_unix_s.is_none() {
+        if self.source.snapshot_unix_s.is_none() {
             return;
         }
         if let Some(source::Objects::Kubernetes(objects)) = &self.source.objects {
@@ -127,23 +125,23 @@ impl ClusterView {
         }
     }
 
-    /// How old the objects are that are remembered, in seconds; `None` once the API server has told them all.
-    pub(in crate::control) fn remembered_s(&self) -> Option<u64> {
-        let taken_unix_s = self.source.remembered_unix_s?;
+    /// Returns the age of the restored snapshot in seconds; `None` after the initial sync.
+    pub(in crate::control) fn snapshot_age_s(&self) -> Option<u64> {
+        let taken_unix_s = self.source.snapshot_unix_s?;
         Some(now_unix_s().saturating_sub(taken_unix_s))
     }
 
-    /// Looks for what is refused, now and then. Called about once a second.
-    pub(in crate::control) fn look_for_refused(&mut self, cx: &mut Context) {
-        let is_due = self.source.told_at.is_none_or(|at| at.elapsed() >= LOOK_PAUSE);
-        if self.source.untold && is_due {
-            self.source.untold = false;
-            self.source.told_at = Some(Instant::now());
-            self.tell_refused(cx);
+    /// Reports rejected objects if a scan is due. Called about once a second.
+    pub(in crate::control) fn scan_rejected(&mut self, cx: &mut Context) {
+        let is_due = self.source.scanned_at.is_none_or(|at| at.elapsed() >= SCAN_INTERVAL);
+        if self.source.needs_scan && is_due {
+            self.source.needs_scan = false;
+            self.source.scanned_at = Some(Instant::now());
+            self.report_rejected(cx);
         }
     }
 
-    /// How the API server is doing; `None` where objects come from files.
+    /// Returns the API server's health; `None` if objects come from manifests.
     pub(in crate::control) fn api_health(&self) -> Option<Health> {
         match &self.source.objects {
             Some(source::Objects::Kubernetes(objects)) => Some(objects.health()),
@@ -151,42 +149,45 @@ impl ClusterView {
         }
     }
 
-    fn tell_trouble(&mut self, cx: &mut Context, health: &Health) {
+    fn report_api_health(&mut self, cx: &mut Context, health: &Health) {
         let topic = Topic::Node(ProblemTopic::Kubernetes);
-        let remembered = self.source.remembered_unix_s.is_some();
-        // At a start nothing is new yet, which is no trouble until the server was asked in vain.
+        let remembered = self.source.snapshot_unix_s.is_some();
+        // Stale objects at startup are not a problem until a request has failed.
         let trouble = health.reason.as_ref().map(|_| (health.stale_since, remembered));
-        if self.source.trouble_told == trouble {
+        if self.source.reported_problem == trouble {
             return;
         }
-        self.source.trouble_told = trouble;
+        self.source.reported_problem = trouble;
         let Some(reason) = &health.reason else {
             return cx.diagnostics.clear(&topic);
         };
         let known = match (health.complete, remembered) {
             (true, _) => {
-                "What is known stays in force, and new pods get addresses; what has changed since is not known"
+                "The last known objects stay active and new pods get addresses, but changes are \
+                 not seen"
             }
             (false, true) => {
-                "What was known before this start is in force (`weft status` says how old it is); what has changed \
-                 since is not known"
+                "The objects cached before this start are active (`weft status` shows their \
+                 age), but changes are not seen"
             }
             (false, false) => {
-                "The cluster's objects are not known yet, so its Services and names are not served"
+                "The cluster's objects are not loaded yet, so Services and cluster DNS are \
+                 unavailable"
             }
         };
         let objects = &cx.config.objects;
-        let is_led_there = objects.kubeconfig.is_some()
+        let has_direct_address = objects.kubeconfig.is_some()
             || !objects.api_servers.is_empty()
             || objects.kubelet_kubeconfig.as_ref().is_some_and(|file| file.exists());
-        let hint = match health.complete || is_led_there {
+        let hint = match health.complete || has_direct_address {
             true => "",
             false => {
-                ". Without kube-proxy nobody leads to the Service `kubernetes` yet: set api_servers under [objects]"
+                ". Without kube-proxy, the Service `kubernetes` is not reachable yet: set \
+                 api_servers under [objects]"
             }
         };
         let text = format!(
-            "the API server {} does not tell of the cluster: {reason}. {known}. It is asked again all the time{hint}",
+            "cannot list or watch API server {}: {reason}. {known}. Retrying{hint}",
             health.server
         );
         cx.diagnostics.raise(topic, text);
@@ -199,18 +200,18 @@ impl ClusterView {
         cx.dirty.host = true;
     }
 
-    /// Takes up what has changed in the directory of manifests.
+    /// Applies changes in the manifest directory.
     pub(in crate::control) fn update_objects(&mut self, cx: &mut Context, update: Update) {
         let changes = update.changes.len();
         self.apply(cx, update.changes);
-        self.tell_refused(cx);
+        self.report_rejected(cx);
         if changes > 0 {
-            tracing::info!(changes, files = update.files, "objects taken up");
+            tracing::info!(changes, files = update.files, "objects applied");
         }
     }
 
-    /// Writes to the log what is refused now and was not before, and raises how much that is.
-    fn tell_refused(&mut self, cx: &mut Context) {
+    /// Logs newly rejected objects and reports their total as a problem.
+    fn report_rejected(&mut self, cx: &mut Context) {
         let Some(source) = self.source.objects.clone() else { return };
         let (counts, refused, closed) = {
             let state = self.shared.read();
@@ -226,35 +227,37 @@ impl ClusterView {
             }
             source::Objects::Kubernetes(_) => (None, String::new()),
         };
-        let new = refused.iter().filter(|line| !self.source.told.contains(line));
+        let new = refused.iter().filter(|line| !self.source.logged.contains(line));
         for line in new.take(LINES_MAX) {
-            tracing::warn!("refused: {dir}{line}");
+            tracing::warn!("rejected: {dir}{line}");
         }
-        self.source.told = refused;
-        self.source.told.truncate(LINES_MAX * 50);
+        self.source.logged = refused;
+        self.source.logged.truncate(LINES_MAX * 50);
         let topic = Topic::Node(ProblemTopic::Objects);
-        // A directory that was never made is the way to say that there are no objects.
+        // A directory that never existed means that there are no objects.
         let is_missing = problem.as_ref().is_some_and(|text| text.contains("No such file"));
         match (problem, counts.refused) {
             (Some(problem), _) if !is_missing || counts.files > 0 => {
                 cx.diagnostics
-                    .raise(topic, format!("{problem}. What was read before stays in force"));
+                    .raise(topic, format!("{problem}. The previously loaded objects stay active"));
             }
             (_, 0) => cx.diagnostics.clear(&topic),
             (_, count) => {
-                let shut = match closed {
+                let denying = match closed {
                     0 => String::new(),
-                    _ => format!(", {closed} of them policies that shut their pods until then"),
+                    _ => format!(
+                        ", including {closed} policies that deny traffic for their pods until fixed"
+                    ),
                 };
                 let text = format!(
-                    "objects are refused: {count}{shut}; `weft objects` says which, and why"
+                    "objects are rejected: {count}{denying}; see `weft objects` for the reasons"
                 );
                 cx.diagnostics.raise(topic, text);
             }
         }
     }
 
-    /// All objects, and what became of them.
+    /// Returns all objects, and whether each was accepted.
     pub(in crate::control) fn listing(&self, cx: &Context, map: &SubnetMap) -> Listing {
         let Some(source) = &self.source.objects else { return Listing::default() };
         let mut listing = source.listing(&self.shared.read());
@@ -271,7 +274,7 @@ impl ClusterView {
         listing
     }
 
-    /// How many objects there are.
+    /// Returns the object counts.
     pub(in crate::control) fn object_counts(&self) -> Counts {
         let Some(source) = &self.source.objects else { return Counts::default() };
         source.counts(&self.shared.read())

@@ -1,4 +1,4 @@
-//! What a node of a Kubernetes cluster has to tell its API server.
+//! The statuses and Events that a node writes to the API server.
 
 use conf::cluster::{ObjectKind, ObjectName};
 use conf::source;
@@ -10,25 +10,25 @@ use crate::control::problems::Topic;
 use crate::kubernetes::election::CANDIDATES;
 use crate::kubernetes::writes::{Notice, Write, ingress};
 
-/// What is to be written, if it is not written yet.
+/// The desired writes to the API server.
 #[derive(Debug, Clone, Default)]
 pub struct WriteBack {
-    /// Pods here have a network.
+    /// Whether this node's pod network is ready.
     pub ready: bool,
-    /// Its Node object says so already.
+    /// Whether the Node object already reports that.
     pub is_known: bool,
-    /// This node is one of those that may act for all.
+    /// Whether this node takes part in leader election.
     pub is_candidate: bool,
-    /// What this node knows best.
+    /// The Events about this node's own pods.
     pub own: Vec<Notice>,
-    /// Addresses of load balancers, if this node acts for all.
+    /// The LoadBalancer status updates, which only the leader writes.
     pub ingress: Vec<Write>,
-    /// What all nodes know alike.
+    /// The cluster-wide Events, which only the leader writes.
     pub of_all: Vec<Notice>,
 }
 
 impl ClusterView {
-    /// What the API server is to be told.
+    /// Collects the desired writes.
     pub(in crate::control) fn write_back(
         &self,
         cx: &Context,
@@ -36,9 +36,9 @@ impl ClusterView {
         ready: bool,
     ) -> WriteBack {
         let cluster = &self.shared;
-        // Not by what is remembered.
-        let is_told = self.api_health().is_some_and(|health| health.complete);
-        let is_candidate = is_told && cluster.is_synced() && is_candidate(cx, map);
+        // Never write on the basis of a restored snapshot.
+        let is_listed = self.api_health().is_some_and(|health| health.complete);
+        let is_candidate = is_listed && cluster.is_synced() && is_candidate(cx, map);
         let state = cluster.read();
         let node = state.node(&cx.identity.name);
         let mut all = WriteBack {
@@ -86,7 +86,7 @@ impl ClusterView {
         all
     }
 
-    /// What the API server tells an object from others by; empty where that is not known.
+    /// Returns an object's UID, or an empty string if it is unknown.
     fn uid_of(&self, kind: ObjectKind, id: &ObjectName) -> String {
         match self.source.objects.as_ref() {
             Some(source::Objects::Kubernetes(objects)) => objects.uid(kind, id).unwrap_or_default(),
@@ -95,7 +95,7 @@ impl ClusterView {
     }
 }
 
-/// Whether this node is one of the first living ones by name.
+/// Returns whether this node is among the first live nodes by name.
 fn is_candidate(cx: &Context, map: &SubnetMap) -> bool {
     let active = map.members.values().filter(|member| member.state.is_active());
     let before = active.filter(|member| member.name < cx.identity.name);

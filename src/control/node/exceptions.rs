@@ -1,7 +1,8 @@
-//! Addresses of pods that outlive their node's lease, and those of other nodes' pods in this node's.
+//! Pod addresses outside their node's subnet, both of local pods and of other nodes' pods.
 //!
-//! When a node loses a lease its pods keep their addresses. They lead to it as long as the subnet's new holder
-//! leaves them to it, and that one does unless it has given them to pods of its own; see `docs/gossip.md`.
+//! When a node loses its lease, its pods keep their addresses. These stay routed to the node while
+//! the subnet's new holder grants them, which it does unless its own pods use them. See
+//! `docs/gossip.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,12 +17,12 @@ use crate::api::LeasePhase;
 use crate::control::context::Context;
 use crate::control::problems::Topic;
 
-/// What is known of them.
+/// The state of conflicting and granted addresses.
 #[derive(Debug, Default)]
 pub(super) struct Exceptions {
-    /// Addresses of pods here that other nodes' pods have, and keep.
+    /// Local pod addresses that pods on other nodes own.
     cut_off: BTreeSet<IpAddr>,
-    /// Since when nobody knows the nodes any more that addresses were left to.
+    /// Since when each node with granted addresses has been missing from the map.
     absent: BTreeMap<NodeId, Instant>,
 }
 
@@ -31,8 +32,8 @@ impl NodeState {
         &self.exceptions.cut_off
     }
 
-    /// What gossip is to tell of pods and their addresses. Call it whenever the map or the lease has changed, and
-    /// now and then: pods come and go.
+    /// Returns the pod addresses and grants for gossip to advertise. Call this after the map or the
+    /// lease changes, and periodically.
     pub(in crate::control) fn holdings(&mut self, cx: &mut Context, ipam: &mut Ipam) -> Holdings {
         if self.lease.phase == LeasePhase::Held {
             self.lend(cx, ipam);
@@ -43,7 +44,7 @@ impl NodeState {
         Holdings { pods, grants: grants.collect() }
     }
 
-    /// Leaves addresses of the lease to the nodes whose pods have them.
+    /// Grants addresses in this node's subnet to the nodes whose pods use them.
     fn lend(&mut self, cx: &mut Context, ipam: &mut Ipam) {
         let own = cx.identity.id;
         let mut wanted: BTreeMap<IpAddr, String> = BTreeMap::new();
@@ -55,7 +56,7 @@ impl NodeState {
                     self.exceptions.absent.remove(&to);
                     asks
                 }
-                // Perhaps it is only not heard of since this daemon was started.
+                // The node may just not have been heard from since this daemon started.
                 None => {
                     let since = *self.exceptions.absent.entry(to).or_insert(now);
                     now.duration_since(since) < Duration::from_secs(hold)
@@ -76,17 +77,18 @@ impl NodeState {
             Ok(_) => cx.diagnostics.clear(&Topic::Lending),
             Err(error) => {
                 let problem = format!(
-                    "addresses cannot be left to pods of other nodes, which are cut off until then: {error}"
+                    "cannot grant addresses to pods on other nodes, which stay unreachable: \
+                     {error}"
                 );
                 cx.diagnostics.raise(Topic::Lending, problem);
             }
         }
     }
 
-    /// Cuts off the pods whose addresses other nodes' pods keep, and names them.
+    /// Disconnects and reports the local pods whose addresses belong to pods on other nodes.
     pub(super) fn update_cut_off(&mut self, cx: &mut Context, ipam: &Ipam) {
         let is_suspended = self.lease.phase == LeasePhase::Suspended;
-        // Another node has this one's id, and with it perhaps pods with these very addresses.
+        // Another node has the same ID and may have pods with the same addresses.
         let cut_off: BTreeSet<IpAddr> = match is_suspended {
             true => ipam.iter().flat_map(Allocation::addresses).collect(),
             false => self.map.cut_off(cx.identity.id),
@@ -104,13 +106,15 @@ impl NodeState {
             );
             let problem = if is_suspended {
                 format!(
-                    "pod {pod} with the address {address} is cut off: this node stands down, because another one has its \
-                     identity, and may have a pod with this address. Give this node an id of its own, or delete the pod"
+                    "pod {pod} with the address {address} is cut off: this node is suspended \
+                     because another node has the same ID and may have a pod with this address. \
+                     Give this node a new ID, or delete the pod"
                 )
             } else {
                 format!(
-                    "pod {pod} is cut off: its address {address} is used by a pod on another node, which holds the \
-                     subnet since this node lost it. Delete the pod, so that it comes back with another address"
+                    "pod {pod} is cut off: its address {address} is used by a pod on the node \
+                     that now holds the subnet. Delete the pod so that it is recreated with \
+                     another address"
                 )
             };
             cx.diagnostics.raise(Topic::CutOff(address), problem);

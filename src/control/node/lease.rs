@@ -21,7 +21,7 @@ pub struct HeldLease {
 }
 
 impl HeldLease {
-    /// The lease made of these prefixes, of which there is at most one per family.
+    /// Creates a lease from at most one prefix per family.
     pub fn new(prefixes: &[IpNetwork]) -> Self {
         let mut lease = Self::default();
         for prefix in prefixes {
@@ -34,17 +34,17 @@ impl HeldLease {
     }
 }
 
-/// The node's lease, and how it stands.
+/// The node's lease and its phase.
 #[derive(Debug)]
 pub(super) struct OwnLease {
     pub(super) held: HeldLease,
     pub(super) phase: LeasePhase,
-    /// One that is this node's, but could not be written down yet.
+    /// A lease that this node holds but could not save yet.
     pub(super) unsaved: Option<HeldLease>,
 }
 
 impl OwnLease {
-    /// What the last run has left, if anything. Whether it is this node's still has to be found out.
+    /// Starts with the previous run's lease, if any, which gossip has yet to confirm.
     pub(super) fn of_last_run(held: HeldLease) -> Self {
         let is_none = held == HeldLease::default();
         let phase = if is_none { LeasePhase::Waiting } else { LeasePhase::Returning };
@@ -64,7 +64,7 @@ impl NodeState {
             // The old lease is lost, so no address may be allocated until the new one is saved.
             self.lease.phase = LeasePhase::Claiming;
             self.lease.unsaved = Some(lease);
-            let problem = format!("the lease cannot be taken up: {error}. It is tried again");
+            let problem = format!("cannot apply the lease: {error}. Retrying");
             cx.diagnostics.raise(Topic::Node(ProblemTopic::Lease), problem);
             return false;
         }
@@ -79,9 +79,9 @@ impl NodeState {
         let events = &cx.diagnostics.events;
         if changed {
             let leases: Vec<_> = self.leases().iter().map(ToString::to_string).collect();
-            events.emit(Code::LeaseTakenUp, "lease taken up", &[("leases", &leases.join(" "))]);
+            events.emit(Code::LeaseTakenUp, "lease applied", &[("leases", &leases.join(" "))]);
         } else if was_unproven {
-            events.emit(Code::LeaseTakenUp, "the lease is this node's still", &[]);
+            events.emit(Code::LeaseTakenUp, "lease confirmed", &[]);
         }
         changed
     }
@@ -109,7 +109,7 @@ impl NodeState {
         self.lease.unsaved
     }
 
-    /// The lease's first addresses: the node's own, and pods' default gateways.
+    /// Returns the first address of each subnet: the node's own, and the pods' default gateway.
     pub(in crate::control) fn gateways(&self) -> Vec<IpAddr> {
         let v4 = self.lease.held.v4.map(|lease| IpAddr::from(gateway_v4(lease)));
         let v6 = self.lease.held.v6.map(|lease| IpAddr::from(gateway_v6(lease)));
@@ -122,12 +122,12 @@ impl NodeState {
     }
 }
 
-/// The first address of an IPv4 lease behind its network address.
+/// Returns the first address after the network address.
 pub(super) fn gateway_v4(lease: Ipv4Network) -> Ipv4Addr {
     Ipv4Addr::from_bits(lease.network().to_bits().saturating_add(1))
 }
 
-/// The first address of an IPv6 lease behind the subnet-router anycast address (RFC 4291 §2.6.1).
+/// Returns the first address after the subnet-router anycast address (RFC 4291 §2.6.1).
 pub(super) fn gateway_v6(lease: Ipv6Network) -> Ipv6Addr {
     Ipv6Addr::from_bits(lease.network().to_bits().saturating_add(1))
 }

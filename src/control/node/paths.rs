@@ -1,7 +1,7 @@
-//! The paths to the other nodes: what probes and the kernel find out of them, for people and for the tables.
+//! The state and MTU of the paths to other nodes, for status reports and the switch's tables.
 //!
-//! [`overlay::path`] finds out; it is the one owner of the MTU of a path. Here pods are held to that, as if the other
-//! node's interface had it: the switch tells them, and cuts what may be cut.
+//! [`overlay::path`] discovers and owns each path MTU. This module applies it as the peer's MTU, so
+//! that the switch signals it to pods and splits packets where that is allowed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
@@ -19,24 +19,24 @@ use crate::control::problems::Topic;
 use crate::events::Code;
 
 impl NodeState {
-    /// Takes up what has been found out of the path to a node.
+    /// Applies an event of the path monitor.
     pub(in crate::control) fn apply_path_event(
         &self,
         cx: &mut Context,
         id: NodeId,
-        finding: PathEvent,
+        event: PathEvent,
     ) {
         let Some(member) = self.map.reachable(cx.identity.id).find(|member| member.id == id) else {
             return;
         };
         let (name, to) = (member.name.clone(), member.underlay);
-        match finding {
+        match event {
             PathEvent::Down => {
                 let problem = describe_down(member);
                 cx.diagnostics.raise(Topic::Data(to), problem);
             }
             PathEvent::Up { after: None } => {
-                let text = format!("data passes to node {name}");
+                let text = format!("data path to node {name} is up");
                 cx.diagnostics.events.emit(
                     Code::PathUp,
                     text,
@@ -45,7 +45,7 @@ impl NodeState {
             }
             PathEvent::Up { after: Some(after) } => {
                 cx.diagnostics.problems.remove(&Topic::Data(to));
-                let text = format!("data passes to node {name} again, after {after:.1?}");
+                let text = format!("data path to node {name} is up again after {after:.1?}");
                 cx.diagnostics.events.emit(
                     Code::PathUp,
                     text,
@@ -53,29 +53,29 @@ impl NodeState {
                 );
             }
             PathEvent::Mtu { from, to: mtu, .. } => {
-                tracing::debug!(from, mtu, "the path to node {name} ({to}) carries another length");
+                tracing::debug!(from, mtu, "path MTU to node {name} ({to}) changed");
                 self.report_path_mtu(cx, id);
                 cx.dirty.tables = true;
             }
         }
     }
 
-    /// Raises or clears the problem that the path to a node is narrow.
+    /// Raises or clears the problem of a reduced path MTU.
     fn report_path_mtu(&self, cx: &mut Context, id: NodeId) {
         let own_mtu = self.underlay.as_ref().map_or(0, |underlay| underlay.mtu);
         let member = self.map.reachable(cx.identity.id).find(|member| member.id == id);
         let (Some(member), Some(mtu)) = (member, self.paths.mtu(id)) else { return };
         let (to, both) = (member.underlay, own_mtu.min(member.underlay_mtu));
         if mtu < both {
-            let problem = describe_narrow(&member.name, to, mtu, both);
+            let problem = describe_reduced_mtu(&member.name, to, mtu, both);
             cx.diagnostics.raise(Topic::Path(to), problem);
         } else {
             cx.diagnostics.clear(&Topic::Path(to));
         }
     }
 
-    /// Tells who probes which nodes there are, and holds the pods to what the paths carry. Nothing is said any more
-    /// about paths that lead nowhere.
+    /// Updates the path monitor's targets and limits each peer's MTU to its path MTU. Drops the
+    /// path problems of nodes that are no longer peers.
     pub(super) fn apply_path_mtus(
         &self,
         cx: &mut Context,
@@ -99,7 +99,7 @@ impl NodeState {
     }
 }
 
-/// The path to a node, for people.
+/// Converts a path report for the admin API.
 pub(in crate::control) fn path_status(
     member: &Member,
     report: &PathReport,
@@ -123,7 +123,7 @@ fn target(member: &Member, own_mtu: u16) -> PathTarget {
         to: SocketAddr::new(member.underlay, member.vxlan_port),
         vtep_mac: member.vtep_mac,
         max: own_mtu.min(member.underlay_mtu),
-        // Where no Weft daemon is, a tunnel endpoint of another kind is, which does not know probes.
+        // A VXLAN endpoint that is not a Weft daemon does not answer probes.
         answers: !member.software.is_empty(),
     }
 }
@@ -131,20 +131,21 @@ fn target(member: &Member, own_mtu: u16) -> PathTarget {
 fn describe_down(member: &Member) -> String {
     let Profile { name, underlay, vxlan_port, .. } = &*member.profile;
     format!(
-        "no data passes to node {name} ({underlay}), though its gossip does: pods there cannot be reached. See that UDP \
-         port {vxlan_port} is open between the nodes, in both directions"
+        "data path to node {name} ({underlay}) is down although gossip works: its pods are \
+         unreachable. Check that UDP port {vxlan_port} is open between the nodes in both \
+         directions"
     )
 }
 
-fn describe_narrow(name: &str, to: IpAddr, mtu: u16, both: u16) -> String {
+fn describe_reduced_mtu(name: &str, to: IpAddr, mtu: u16, both: u16) -> String {
     format!(
-        "the path to node {name} ({to}) carries only {mtu} bytes, and the interfaces at both ends {both}: pods are \
-         held to what it carries. Find the link with the smaller MTU on the way, or set `mtu = {mtu}` under \
-         [underlay]"
+        "path MTU to node {name} ({to}) is {mtu} bytes, below the interface MTU of {both}: pod \
+         traffic is limited to it. Find the link with the smaller MTU, or set `mtu = {mtu}` \
+         under [underlay]"
     )
 }
 
-/// Whether data passes, for metrics: 1 or 0, and nothing as long as that is not known.
+/// Returns whether the path is up, or `None` if it is untested.
 pub(crate) fn is_up(state: PathState) -> Option<bool> {
     match state {
         PathState::Untested => None,

@@ -1,49 +1,50 @@
-//! Who is expected back: this node's pods after a restart of its daemon, and other nodes that were there a moment ago. Who sends
-//! to them meanwhile is not told that nobody has their address.
+//! The grace period for local pods after a daemon restart, and for nodes that just disappeared.
+//!
+//! During it, packets to those destinations do not cause ICMP unreachable errors.
 
 use std::time::{Duration, Instant};
 
 use vswitch::tables::Awaited;
 
-/// How long somebody is awaited.
-const RETURN: Duration = Duration::from_secs(5);
+/// Length of the grace period.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// What is known of that.
+/// The state of the grace period.
 #[derive(Debug)]
 pub(super) struct RestartGrace {
     /// When this daemon was started.
     started: Instant,
-    /// Until when somebody is awaited, if anybody is.
+    /// The end of the current grace period, if any.
     until: Option<Instant>,
-    /// How many other nodes the tables have.
+    /// The number of peers in the tables.
     peers: usize,
 }
 
 impl RestartGrace {
-    /// Begins with a start of the daemon; `has_been_here` says whether it is a restart.
-    pub(super) fn new(has_been_here: bool, now: Instant) -> Self {
-        Self { started: now, until: has_been_here.then(|| now + RETURN), peers: 0 }
+    /// Creates the state at daemon startup. A restart begins a grace period.
+    pub(super) fn new(is_restart: bool, now: Instant) -> Self {
+        Self { started: now, until: is_restart.then(|| now + GRACE_PERIOD), peers: 0 }
     }
 
-    /// Takes up how many other nodes there are now. Whoever is gone may come back.
+    /// Records the number of peers. A decrease begins a grace period.
     pub(super) fn set_peers(&mut self, peers: usize, now: Instant) {
         if peers < self.peers {
-            self.until = Some(now + RETURN);
+            self.until = Some(now + GRACE_PERIOD);
         }
         self.peers = peers;
     }
 
-    /// Whether the time is over in which somebody was awaited. True once.
+    /// Returns `true` once when the grace period has ended.
     pub(super) fn ends(&mut self, now: Instant) -> bool {
         self.until.take_if(|until| *until <= now).is_some()
     }
 
-    /// Who is awaited. Without a lease of its own, a node knows no others.
-    pub(super) fn awaited(&self, is_at_home: bool, now: Instant) -> Awaited {
+    /// Returns the destinations in their grace period. Without a lease, that includes all nodes.
+    pub(super) fn awaited(&self, may_reach_peers: bool, now: Instant) -> Awaited {
         let is_awaited = self.until.is_some();
-        if is_awaited && now.duration_since(self.started) < RETURN {
+        if is_awaited && now.duration_since(self.started) < GRACE_PERIOD {
             Awaited::All
-        } else if is_awaited || !is_at_home {
+        } else if is_awaited || !may_reach_peers {
             Awaited::Nodes
         } else {
             Awaited::Nobody
@@ -56,22 +57,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_are_awaited_after_a_restart_and_nodes_when_one_is_gone() {
+    fn grace_covers_pods_after_restart_and_nodes_after_loss() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(RestartGrace::new(false, start).awaited(true, start), Awaited::Nobody);
         assert_eq!(RestartGrace::new(false, start).awaited(false, start), Awaited::Nodes);
 
-        let mut returning = RestartGrace::new(true, start);
-        returning.set_peers(3, at(1));
-        assert_eq!(returning.awaited(true, at(4)), Awaited::All);
-        assert!(!returning.ends(at(4)) && returning.ends(at(5)) && !returning.ends(at(6)));
-        assert_eq!(returning.awaited(true, at(6)), Awaited::Nobody);
+        let mut grace = RestartGrace::new(true, start);
+        grace.set_peers(3, at(1));
+        assert_eq!(grace.awaited(true, at(4)), Awaited::All);
+        assert!(!grace.ends(at(4)) && grace.ends(at(5)) && !grace.ends(at(6)));
+        assert_eq!(grace.awaited(true, at(6)), Awaited::Nobody);
 
-        returning.set_peers(2, at(60));
-        assert_eq!(returning.awaited(true, at(61)), Awaited::Nodes);
-        assert!(returning.ends(at(65)));
-        returning.set_peers(3, at(66));
-        assert_eq!(returning.awaited(true, at(66)), Awaited::Nobody);
+        grace.set_peers(2, at(60));
+        assert_eq!(grace.awaited(true, at(61)), Awaited::Nodes);
+        assert!(grace.ends(at(65)));
+        grace.set_peers(3, at(66));
+        assert_eq!(grace.awaited(true, at(66)), Awaited::Nobody);
     }
 }

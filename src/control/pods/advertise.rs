@@ -1,4 +1,4 @@
-//! The pods of all nodes: what this node tells of its own, and what it knows of the others.
+//! Advertisement of the local pods, and the view of the pods on all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,88 +17,93 @@ use crate::control::context::{Context, now_unix_s};
 use crate::control::node::NodeState;
 use crate::control::problems::Topic;
 
-/// What is known of pods beyond this node's own.
+/// The pod state that is exchanged with gossip.
 #[derive(Debug, Default)]
 pub(super) struct KnownPods {
     map: Arc<PodMap>,
     learned: Ages,
-    /// This node's own, for gossip to pass on.
-    told: watch::Sender<Vec<LocalPod>>,
+    /// The local pods for gossip to advertise.
+    advertised: watch::Sender<Vec<LocalPod>>,
 }
 
-/// All pods at one moment, to be written out without holding anything up.
+/// A snapshot of all pods that can be listed without the control lock.
 #[derive(Debug, Clone)]
 pub struct MapPods {
     pods: Arc<PodMap>,
     nodes: Arc<SubnetMap>,
 }
 
-/// Numbers about the pods of all nodes.
+/// Statistics of the pods on all nodes.
 #[derive(Debug, Clone, Default)]
 pub struct PodNumbers {
-    /// Pods that are known, of all nodes.
+    /// The number of known pods.
     pub known: usize,
-    /// Pods that are kept out of the map, because their addresses are not their node's.
+    /// The number of pods ignored because their addresses do not belong to their node.
     pub kept_out: usize,
-    /// How long it took to learn of new ones.
+    /// The propagation delays of new pods.
     pub learned: Ages,
 }
 
 impl LocalPods {
-    /// This node's pods, as gossip is to tell them, whenever they change.
+    /// Subscribes to the local pods that gossip has to advertise.
     pub(in crate::control) fn advertised(&self) -> watch::Receiver<Vec<LocalPod>> {
-        self.known_pods.told.subscribe()
+        self.known_pods.advertised.subscribe()
     }
 
-    /// Takes up what is known of the pods of all nodes.
+    /// Stores the pods of all nodes.
     pub(in crate::control) fn set_pods(&mut self, pods: Arc<PodMap>) {
         self.known_pods.map = pods;
     }
 
-    /// Takes up how long it took to learn of pods.
+    /// Stores the propagation delays of new pods.
     pub(in crate::control) fn set_pods_learned(&mut self, learned: Ages) {
         self.known_pods.learned = learned;
     }
 
-    /// The pods of all nodes.
+    /// Returns a snapshot of the pods of all nodes.
     pub(in crate::control) fn map_pods(&self, nodes: &Arc<SubnetMap>) -> MapPods {
         MapPods { pods: Arc::clone(&self.known_pods.map), nodes: Arc::clone(nodes) }
     }
 
-    /// How many there are.
+    /// Returns statistics of the pods of all nodes.
     pub(in crate::control) fn pod_numbers(&self) -> PodNumbers {
         let KnownPods { map, learned, .. } = &self.known_pods;
         PodNumbers { known: map.len(), kept_out: map.kept_out, learned: learned.clone() }
     }
 
-    /// Takes up this node's own pods among the objects of the cluster, without the way around by the map: a pod has
-    /// its policies before its port is open. And tells them to the other nodes; one that cannot be told is a problem, and
-    /// the rest is told.
+    /// Adds the local pods to the cluster state and passes them to gossip.
+    ///
+    /// They are added directly, so that a pod's policies apply before its port opens. A pod that
+    /// cannot be advertised is reported as a problem and does not affect the others.
     pub(in crate::control) fn advertise(&self, cx: &mut Context, cluster: &mut ClusterView) {
         let pods = self.local_pods();
         let own = pods.iter().map(|(_, local)| local);
         cluster.set_own_pods(cx, own.filter(|own| !own.pod.namespace.is_empty()));
-        let (mut told, mut faults) = (Vec::new(), Vec::new());
+        let (mut advertised, mut faults) = (Vec::new(), Vec::new());
         for (attachment, local) in pods {
-            let room =
-                if told.len() < PODS_PER_NODE_MAX { Ok(()) } else { Err(crowded(&local.pod)) };
+            let room = if advertised.len() < PODS_PER_NODE_MAX {
+                Ok(())
+            } else {
+                Err(too_many_pods(&local.pod))
+            };
             match room.and_then(|()| local.pod.check()) {
                 Ok(()) => {
                     cx.diagnostics.clear(&Topic::Told(attachment));
-                    told.push(local);
+                    advertised.push(local);
                 }
                 Err(error) => faults.push((attachment, error)),
             }
         }
         for (attachment, error) in faults {
-            let problem = format!("{error}. It has its network; other nodes do not know its name");
+            let problem =
+                format!("{error}. Its network works, but other nodes do not know its name");
             cx.diagnostics.raise(Topic::Told(attachment), problem);
         }
-        self.known_pods.told.send_replace(told);
+        self.known_pods.advertised.send_replace(advertised);
         self.mark_pods(cx);
     }
 
-    /// Whether others could be told of a pod with this record.
+    /// Checks that a pod with this record can be advertised.
     pub(in crate::control) fn check_advertisable(
         &self,
         node: &NodeState,
@@ -117,13 +122,13 @@ impl LocalPods {
             }
         }
         if self.ipam.get(attachment).is_none() {
-            // As long as what it will be given.
+            // The gateways stand in for the future addresses, which have the same encoded size.
             pod.addresses.extend(node.gateways());
         }
-        if others.len() < PODS_PER_NODE_MAX { pod.check() } else { Err(crowded(&pod)) }
+        if others.len() < PODS_PER_NODE_MAX { pod.check() } else { Err(too_many_pods(&pod)) }
     }
 
-    /// The pods on this node. Several interfaces of one pod are one pod with all their addresses.
+    /// Returns the local pods. The interfaces of one pod are merged into one entry.
     fn local_pods(&self) -> Vec<(Attachment, LocalPod)> {
         let now = now_unix_s();
         let mut pods: BTreeMap<_, (Attachment, LocalPod)> = BTreeMap::new();
@@ -141,7 +146,7 @@ impl LocalPods {
 }
 
 impl MapPods {
-    /// The pods as they are shown, in the order of namespace and name.
+    /// Returns the pods, sorted by namespace and name.
     pub fn list(&self) -> Vec<MapPod> {
         let now = Instant::now();
         let pods = self.pods.iter().map(|entry| {
@@ -162,7 +167,7 @@ impl MapPods {
     }
 }
 
-/// A pod as others know it, without its addresses.
+/// Returns the advertised form of a pod, without its addresses.
 fn to_pod(attachment: &Attachment, record: &Record) -> Pod {
     let (namespace, name, uid) = identity(attachment, record);
     Pod {
@@ -175,8 +180,8 @@ fn to_pod(attachment: &Attachment, record: &Record) -> Pod {
     }
 }
 
-/// Namespace, name and UID. What the runtime did not name is called by the id of its container; a device of the host
-/// by its own name.
+/// Returns the namespace, name and UID. An unnamed pod uses its container ID, and a host device its
+/// device name.
 fn identity<'a>(
     attachment: &'a Attachment,
     record: &'a Record,
@@ -190,7 +195,8 @@ fn identity<'a>(
     }
 }
 
-fn crowded(pod: &Pod) -> PodError {
-    let why = format!("this node has {PODS_PER_NODE_MAX} pods already, the most that are told");
+fn too_many_pods(pod: &Pod) -> PodError {
+    let why =
+        format!("this node already has {PODS_PER_NODE_MAX} pods, the most that can be advertised");
     PodError { pod: pod.title(), why }
 }

@@ -1,7 +1,8 @@
-//! The TCP connections of a pod, as its own kernel lists them.
+//! The TCP connections of a pod, read from its network namespace.
 //!
-//! Policies judge a connection by who began it. The switch sees that of the pods that it judges; of a connection that is older
-//! than the first policy for its pod, or than this process, only the pod's kernel knows.
+//! Policy enforcement depends on which side opened a connection. The switch tracks that only for
+//! pods with policies. For a connection that predates the pod's first policy or this process, the
+//! pod's socket table is the only source.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -16,25 +17,25 @@ use vswitch::tables::Tables;
 
 use super::LocalPods;
 
-/// Sockets of a pod and family that are looked at.
+/// Maximum number of sockets read per pod and address family.
 const SOCKETS_MAX: usize = 65_536;
 
-/// How long all pods' sockets may be looked at in one go: meanwhile nothing else of the control side goes on, and the kernel
-/// lists some of those that a pod can make very slowly.
+/// Time limit for reading the sockets of all pods. It blocks the control plane, and a pod can
+/// create sockets that the kernel lists very slowly.
 const TIME_MAX: Duration = Duration::from_secs(1);
 
 /// States of a socket (`include/net/tcp_states.h`).
 const LISTEN: u8 = 10;
-/// Those of a connection that both ends know of, from ESTABLISHED to CLOSING.
+/// The synchronized states, from ESTABLISHED to CLOSING.
 const CONNECTED: [u8; 6] = [1, 4, 5, 8, 9, 11];
 
-/// The lists of one network namespace, open.
+/// The open socket tables of one network namespace.
 #[derive(Debug)]
 pub(in crate::control) struct Connections {
     lists: Vec<File>,
 }
 
-/// An end of a connection, or a listener, as the kernel lists it.
+/// A connected or listening socket.
 #[derive(Debug, PartialEq, Eq)]
 struct Socket {
     local: (IpAddr, u16),
@@ -43,10 +44,10 @@ struct Socket {
 }
 
 impl Connections {
-    /// Opens the lists of the network namespace of the calling thread.
+    /// Opens the socket tables of the calling thread's network namespace.
     ///
     /// # Errors
-    /// When /proc does not tell.
+    /// Fails if they cannot be opened in `/proc`.
     pub(super) fn open() -> io::Result<Self> {
         let mut lists = vec![File::open("/proc/thread-self/net/tcp")?];
         match File::open("/proc/thread-self/net/tcp6") {
@@ -58,7 +59,7 @@ impl Connections {
         Ok(Self { lists })
     }
 
-    /// All connections that are listed until `deadline`, each as its client's segments go.
+    /// Returns the connections as client-to-server tuples. Fails if `deadline` passes.
     pub(super) fn read(&self, deadline: Instant) -> io::Result<Vec<Tuple>> {
         let mut sockets = Vec::new();
         for mut list in &self.lists {
@@ -74,7 +75,7 @@ impl Connections {
     }
 }
 
-/// Who listens at a connection's port is its server.
+/// Orients the connections: the local end is the server if its port has a listener.
 fn clients(sockets: &[Socket]) -> Vec<Tuple> {
     let listeners = sockets.iter().filter(|socket| socket.state == LISTEN);
     let served: HashSet<u16> = listeners.map(|socket| socket.local.1).collect();
@@ -95,7 +96,7 @@ fn parse(line: &str) -> Option<Socket> {
     Some(Socket { local, remote, state })
 }
 
-/// Reads an address and port. Addresses are words as they lie in memory.
+/// Parses an address and port. Addresses consist of native-endian 32-bit words.
 fn end(text: &str) -> Option<(IpAddr, u16)> {
     let (address, port) = text.split_once(':')?;
     let word = |ix: usize| {
@@ -107,7 +108,7 @@ fn end(text: &str) -> Option<(IpAddr, u16)> {
         32 => {
             let words = [word(0)?, word(1)?, word(2)?, word(3)?];
             let bytes: [u8; 16] = words.concat().try_into().ok()?;
-            // One socket serves both families.
+            // Dual-stack sockets list IPv4 peers as mapped addresses.
             Ipv6Addr::from(bytes).to_canonical()
         }
         _ => return None,
@@ -116,18 +117,18 @@ fn end(text: &str) -> Option<(IpAddr, u16)> {
 }
 
 impl LocalPods {
-    /// Lets the switch know who began the connections of pods that `tables` judge and those before did not. To be called
-    /// before the tables are in force.
+    /// Adds the existing connections of pods that become subject to policies in `tables` to the
+    /// flow table. Call this before publishing the tables.
     pub(in crate::control) fn adopt_connections(&mut self, tables: &Tables, flows: &FlowTable) {
         let deadline = Instant::now() + TIME_MAX;
         for (attachment, pod) in &mut self.attached {
-            let judges = |address: &IpAddr| {
+            let has_policies = |address: &IpAddr| {
                 tables
                     .policies()
                     .subject(*address)
                     .is_some_and(|subject| Subject::is_judged(subject))
             };
-            let is_judged = pod.addresses.iter().any(judges);
+            let is_judged = pod.addresses.iter().any(has_policies);
             if is_judged
                 && !pod.is_judged
                 && let Some(connections) = pod.device.connections(deadline)
@@ -142,8 +143,8 @@ impl LocalPods {
                     }
                     Err(error) => tracing::warn!(
                         %attachment,
-                        "connections that are older than the policies for the pod may break: its kernel does not list \
-                         them: {error}"
+                        "cannot list the pod's connections, so those that predate its policies \
+                         may break: {error}"
                     ),
                 }
             }
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_tells_who_began() {
+    fn connections_are_oriented_from_client_to_server() {
         for address in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
             let listener = TcpListener::bind(address).unwrap();
             let mut server = listener.local_addr().unwrap();
@@ -177,12 +178,12 @@ mod tests {
             let found = Connections::open().unwrap().read(Instant::now() + TIME_MAX).unwrap();
             let of_this = |tuple: &&Tuple| **tuple == expected || **tuple == expected.inverse();
             let found: Vec<_> = found.iter().filter(of_this).collect();
-            assert_eq!(found, [&expected, &expected], "both ends say the same");
+            assert_eq!(found, [&expected, &expected], "both ends yield the same tuple");
         }
     }
 
     #[test]
-    fn lines_that_nobody_knows_are_left_out() {
+    fn malformed_lines_are_skipped() {
         for line in ["", "0:", "0: 0100007F:1F90 00000000:0000", "0: 01:1 02:2 0A", "0: é:1 é:2 0A"]
         {
             assert_eq!(parse(line), None, "{line:?}");

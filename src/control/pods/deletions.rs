@@ -45,8 +45,8 @@ impl LocalPods {
         self.last_scan = Instant::now();
     }
 
-    /// Leaves a file beside the socket while there are pods: STATUS of the plugin is another one then, when the
-    /// daemon does not run.
+    /// Keeps a marker file next to the socket while there are pods. The plugin uses it to choose
+    /// its STATUS error while the daemon is down.
     pub(super) fn mark_pods(&self, cx: &Context) {
         let marker = cx.config.paths.socket().with_file_name(PODS_MARKER);
         let has_pods = self
@@ -60,7 +60,7 @@ impl LocalPods {
         };
         match marked {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!("{} cannot be written or removed: {error}", marker.display());
+                tracing::warn!("cannot write or remove {}: {error}", marker.display());
             }
             Ok(()) | Err(_) => {}
         }

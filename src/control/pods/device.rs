@@ -1,4 +1,4 @@
-//! The devices at the other end of ports: how they are opened, and removed without a trace.
+//! Creation and removal of the devices behind switch ports.
 
 use std::fs;
 use std::io;
@@ -28,47 +28,47 @@ use crate::host::tx_drops::{self, TxDrops};
 /// The device at the other end of a port.
 #[derive(Debug)]
 pub(in crate::control) enum Device {
-    /// A pod's interface, or what its veth pair leads to.
+    /// A pod's interface, or the TAP device behind its veth pair.
     Tap {
         /// The open device.
         tap: Tap,
-        /// What the pod's kernel could not queue for it; absent where /proc does not tell.
+        /// The device's transmit drop counter, if `/proc` provides it.
         drops: Option<TxDrops>,
-        /// What the pod's kernel tells of its connections, or why it does not.
+        /// The pod's TCP socket tables, or the error from opening them.
         connections: io::Result<Connections>,
     },
     /// An interface of the host.
     Veth {
         /// The open device.
         veth: Veth,
-        /// Whether the host is to speak IPv6 on it afterwards.
+        /// Whether to re-enable IPv6 on the device when it is detached.
         had_ipv6: bool,
     },
 }
 
-/// Why a device could not be opened or removed.
+/// An error from opening or removing a device.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeviceError {
     /// The namespace could not be entered.
     #[error(transparent)]
     Netns(#[from] NetnsError),
-    /// The pod's interface could not be made.
+    /// The pod's interface could not be created.
     #[error("in network namespace {}: {cause}", netns.display())]
     Tap {
         /// The namespace.
         netns: PathBuf,
-        /// What failed.
+        /// The underlying error.
         cause: TapError,
     },
-    /// The TAP behind a veth pair could not be made.
+    /// The TAP device behind a veth pair could not be created.
     #[error(transparent)]
     HostTap(TapError),
     /// The pod shares the network of the node.
-    #[error("{} is the node's own network namespace: a pod there has the node's network", .0.display())]
+    #[error("{} is the node's own network namespace: a pod in it uses the host network", .0.display())]
     OwnNetns(PathBuf),
-    /// The interface is another plugin's, and has no port.
-    #[error("{0} only has addresses of this node: its interface is another plugin's")]
+    /// The interface belongs to another plugin and has no port.
+    #[error("{0} is an IPAM-only attachment: its interface belongs to another plugin")]
     Foreign(Attachment),
     /// The port's rate cannot be limited.
     #[error("cannot limit the rate of a port: {0}")]
@@ -78,15 +78,16 @@ pub enum DeviceError {
     Veth(#[from] VethError),
     /// The host itself needs the device.
     #[error(
-        "{device} cannot become a port: {why}. Give one end of a veth pair, or a tap, without addresses"
+        "{device} cannot become a port: {why}. Use one end of a veth pair, or a TAP device, \
+         without addresses"
     )]
     InUse {
         /// The device.
         device: String,
-        /// What the host needs it for.
+        /// How the host uses it.
         why: String,
     },
-    /// The kernel refused to tell of, or to change, a link.
+    /// A link could not be queried or changed.
     #[error(transparent)]
     Link(#[from] LinkError),
 }
@@ -123,8 +124,7 @@ impl Device {
         }
     }
 
-    /// The device as a port for an engine with `workers` workers. `long` is what the kernel takes of long
-    /// super-frames.
+    /// Returns the device as a port for `workers` workers. `long` is the kernel's BIG TCP support.
     pub(in crate::control) fn port(&self, port: PortIx, workers: usize, long: LongFrames) -> Port {
         match self {
             Self::Tap { tap, .. } => Port {
@@ -138,7 +138,7 @@ impl Device {
         }
     }
 
-    /// The halves of a port with limits around them, and what they can be changed with.
+    /// Wraps a port in rate limits. Also returns the shaper through which they can be changed.
     pub(in crate::control) fn shaped(
         &self,
         port: PortIx,
@@ -157,7 +157,7 @@ impl Device {
         Ok((port, Some(shaper)))
     }
 
-    /// Packets that the kernel dropped since the last call, before the switch saw them.
+    /// Returns the packets that the kernel dropped before the switch since the last call.
     pub(in crate::control) fn take_kernel_drops(&mut self) -> u64 {
         let (name, drops) = match self {
             Self::Tap { tap, drops, .. } => (tap.name(), drops.as_mut().map(TxDrops::take)),
@@ -166,7 +166,8 @@ impl Device {
         tx_drops::counted(name, drops)
     }
 
-    /// The TCP connections of the pod, if its kernel lists them until `deadline`; `None` for an interface of the host, behind which anything may be.
+    /// Returns the pod's TCP connections, read before `deadline`. Returns `None` for a host device,
+    /// whose peer is unknown.
     pub(in crate::control) fn connections(
         &self,
         deadline: Instant,
@@ -180,7 +181,7 @@ impl Device {
         }
     }
 
-    /// How many super-frames the device has refused to take whole.
+    /// Returns how many GSO frames the device rejected.
     pub(in crate::control) fn gso_refused(&self) -> u64 {
         match self {
             Self::Tap { tap, .. } => tap.gso_refused(),
@@ -198,7 +199,7 @@ impl Device {
         }
     }
 
-    /// Removes a pod's interface; gives one of the host back to it. One that went before is no matter.
+    /// Deletes a pod's interface, or returns a host device to the host. Ignores a missing device.
     pub(in crate::control) fn remove(self) {
         let removed = match self {
             Self::Tap { tap, .. } => tap.delete().map_err(|error| error.to_string()),
@@ -207,23 +208,23 @@ impl Device {
             }
         };
         if let Err(error) = removed {
-            tracing::debug!(error, "the interface went before its port");
+            tracing::debug!(error, "the interface was removed before its port");
         }
     }
 
-    /// As [`Device::remove`], for whoever calls [`remove_leftover`] next, which sees to it that the interface is gone.
-    /// The kernel has taken it away long before it has closed the TAP: a thread waits for that, some 15 ms, and nobody
-    /// else.
-    pub(in crate::control) fn remove_aside(self) {
+    /// Like [`Device::remove`], but closes a TAP device on a background thread. Closing takes about
+    /// 15 ms, although the interface disappears much earlier. The caller must then call
+    /// [`remove_leftover`], which ensures that the interface is gone.
+    pub(in crate::control) fn remove_in_background(self) {
         match self {
-            // Without a thread it is left over.
+            // If the thread cannot be spawned, `remove_leftover` deletes the device.
             Self::Tap { .. } => drop(thread::Builder::new().spawn(move || self.remove())),
             Self::Veth { .. } => self.remove(),
         }
     }
 }
 
-/// Removes the device of an allocation that has no port, as far as it is there.
+/// Removes the device of an allocation that has no port, if it exists.
 pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError> {
     if let Some(pair) = pair_of(allocation) {
         pair.remove()?;
@@ -235,8 +236,8 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
                 netlink.delete_link(existing.link().index)?;
             }
             if let Err(error) = netlink.tidy_rules() {
-                // They lead nowhere, and the pod may have made more than are looked through.
-                tracing::debug!("rules are left in {}: {error}", netns.path.display());
+                // Leftover rules are harmless, and the pod may have more rules than the scan limit.
+                tracing::debug!("cannot remove routing rules in {}: {error}", netns.path.display());
             }
             Ok(())
         }
@@ -262,22 +263,22 @@ pub(super) fn repair_host_side(allocation: &Allocation) -> Result<Option<String>
     }
 }
 
-/// The host's interfaces for an allocation, if it has a veth pair.
+/// Returns the host's interfaces for an allocation, if it has a veth pair.
 pub(in crate::control) fn pair_of(allocation: &Allocation) -> Option<Pair> {
     let PortKind::Pair { id, .. } = allocation.record.port else { return None };
     Some(Pair::new(id))
 }
 
-/// What a pair is named by: a hash, so that the daemons of several networks need not agree on it.
+/// Returns the ID in a pair's names. A hash needs no coordination between the networks' daemons.
 pub(in crate::control) fn pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
     let hash = digest(&SHA256, format!("{network}/{attachment}").as_bytes());
     *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
 }
 
-/// Which namespace is at `path` now.
+/// Identifies the network namespace at `path`.
 ///
 /// # Errors
-/// When there is none, or it is the node's own.
+/// Fails if there is none, or if it is the node's own.
 pub(in crate::control) fn identify(path: &Path) -> Result<Netns, DeviceError> {
     let netns::Identity { device, inode } = netns::identity(path)?;
     let own = netns::identity(Path::new("/proc/self/ns/net"))?;
@@ -287,20 +288,21 @@ pub(in crate::control) fn identify(path: &Path) -> Result<Netns, DeviceError> {
     Ok(Netns { path: path.to_owned(), device, inode })
 }
 
-/// Whether the namespace of an allocation may still be the one that it was made in: unless it is known to
-/// be gone, its pod keeps its addresses.
+/// Returns whether the allocation's namespace may still exist. A pod keeps its addresses unless the
+/// namespace is known to be gone.
 pub(in crate::control) fn may_be_alive(allocation: &Allocation) -> bool {
     let Some(netns) = allocation.record.port.netns() else {
         return true;
     };
     match netns::identity(&netns.path) {
         Ok(found) => (found.device, found.inode) == (netns.device, netns.inode),
-        // A process whose first thread has ended has no such file, and its other threads have a network all the same.
+        // The file disappears when a process's main thread exits, although other threads may still
+        // use the namespace.
         Err(error) => !error.is_missing() || process(&netns.path).is_some_and(|it| it.exists()),
     }
 }
 
-/// The directory of the process, where a path is `/proc/PID/ns/net`.
+/// Returns `/proc/PID` for a path of the form `/proc/PID/ns/net`.
 fn process(path: &Path) -> Option<PathBuf> {
     let proc = Path::new("/proc");
     let pid = path.strip_prefix(proc).ok()?.iter().next()?;
@@ -313,10 +315,10 @@ fn is_same(netns: &Netns) -> bool {
         .is_ok_and(|found| (found.device, found.inode) == (netns.device, netns.inode))
 }
 
-/// Checks that the host can do without `device`, and tells whether it speaks IPv6 there.
+/// Checks that the host does not use `device`. Returns whether IPv6 is enabled on it.
 ///
 /// # Errors
-/// [`DeviceError::InUse`] when it is one that the node itself lives on.
+/// Returns [`DeviceError::InUse`] if the host uses the device.
 pub(in crate::control) fn check_host_device(
     device: &str,
     own: &[&str],
@@ -338,7 +340,8 @@ pub(in crate::control) fn check_host_device(
     Ok(fs::read_to_string(path).is_ok_and(|value| value.trim() == "0"))
 }
 
-/// Whether an address goes when IPv6 is switched off, and comes back by itself. Any of IPv4 would let the host take packets.
+/// Returns whether the address is IPv6 link-local, which the kernel removes and restores with IPv6
+/// itself. Any IPv4 address would make the host accept packets.
 fn is_automatic(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }

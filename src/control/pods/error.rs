@@ -11,24 +11,24 @@ use vswitch::runtime::engine::EngineError;
 use super::device::DeviceError;
 use crate::compile::host_ports::HostPortError;
 
-/// Why a pod could not be attached or detached. Nothing of it is left behind then.
+/// An error from attaching or detaching a pod. A failed attach leaves nothing behind.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AttachError {
-    /// There is no address for it, or the allocation could not be stored.
+    /// No address is available, or the allocation could not be stored.
     #[error(transparent)]
     Ipam(#[from] ipam::Error),
-    /// The number of ports is limited.
-    #[error("this node has {0} ports, the most it may have: raise ports_max under [switch]")]
+    /// The port limit is reached.
+    #[error("this node has reached its limit of {0} ports: raise ports_max under [switch]")]
     TooManyPorts(u16),
     /// The node holds no subnet at present.
     #[error("this node has no subnet: {0}")]
     NoLease(String),
-    /// Every subnet of the cluster range is some other node's.
+    /// All subnets of the cluster range belong to other nodes.
     #[error("this node has no subnet: {0}")]
     RangeExhausted(String),
     /// The underlay is not known, so neither is the MTU.
-    #[error("the underlay address is not known yet, and so neither is the MTU; try again later")]
+    #[error("the underlay address and its MTU are not known yet; try again later")]
     NoUnderlay,
     /// The underlay's MTU is too small for the pods' address families.
     #[error("{0}")]
@@ -39,33 +39,36 @@ pub enum AttachError {
     /// Addresses, routes or MTU could not be set.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// Other nodes could not be told of it.
+    /// The pod cannot be advertised to other nodes.
     #[error(transparent)]
     Told(#[from] PodError),
-    /// A port of the node cannot lead to it.
+    /// A host port cannot be forwarded to the pod.
     #[error(transparent)]
     HostPort(#[from] HostPortError),
-    /// Which addresses the node has cannot be told.
+    /// The node's addresses could not be listed.
     #[error(transparent)]
     Addresses(#[from] overlay::error::Error),
-    /// The switch did not take the port.
-    #[error("the switch did not take the port: {0}")]
+    /// The port could not be added to the switch.
+    #[error("cannot add the port to the switch: {0}")]
     Engine(#[from] EngineError),
     /// There is no such port.
-    #[error("device {0} is not a port of this switch: `weft pods --local` lists those that are")]
+    #[error("device {0} is not a port of this switch: see `weft pods --local`")]
     UnknownDevice(String),
-    /// The interface is ours, and another plugin asks for its addresses.
-    #[error("{0} is an interface of this plugin already: remove it first (DEL)")]
+    /// Another plugin requested addresses for an interface that Weft manages.
+    #[error("{0} is already an interface of this plugin: remove it first (DEL)")]
     IsPod(Attachment),
-    /// The address cannot be an interface's.
-    #[error("{0} cannot be the address of an interface: give the MAC address behind the device")]
-    NotUnicast(Mac),
-    /// The address is the switch's, or the node's.
-    #[error("the MAC address {0} is Weft's own on this node: ask for another one")]
-    OwnMac(Mac),
-    /// The device already is the port of an interface with another address.
+    /// The MAC address is not unicast.
     #[error(
-        "device {device} already is a port for {mac}: remove that first (`weft port remove {device}`)"
+        "{0} is not a unicast address: pass the MAC address of the interface behind the device"
+    )]
+    NotUnicast(Mac),
+    /// The MAC address belongs to the switch or the host.
+    #[error("the MAC address {0} is reserved by Weft: request another one")]
+    OwnMac(Mac),
+    /// The device is already attached with another MAC address.
+    #[error(
+        "device {device} is already a port for {mac}: remove it first (`weft port remove \
+         {device}`)"
     )]
     OtherMac {
         /// The device.
@@ -75,21 +78,22 @@ pub enum AttachError {
     },
 }
 
-/// Why an address is not released.
+/// An error from releasing an address.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReleaseError {
-    /// Nobody has it.
-    #[error("{0} is held by nobody here and does not rest: `weft ipam` lists all that are")]
+    /// The address is already free.
+    #[error("{0} is neither allocated nor in its reuse delay on this node: see `weft ipam`")]
     Free(IpAddr),
-    /// Its container is still there.
+    /// The address belongs to a container that still exists.
     #[error(
-        "{address} is held by {holder}, which still has its namespace: let the runtime remove it, or cut it off with --force"
+        "{address} is held by {holder}, whose namespace still exists: remove it through the \
+         runtime, or disconnect it with --force"
     )]
     InUse {
         /// The address.
         address: IpAddr,
-        /// Who has it.
+        /// The attachment that holds it.
         holder: String,
     },
     /// It belongs to a device of the host.
@@ -100,7 +104,7 @@ pub enum ReleaseError {
         /// The device.
         device: String,
     },
-    /// It could not be taken back.
+    /// The holder could not be detached.
     #[error(transparent)]
     Detach(#[from] AttachError),
 }

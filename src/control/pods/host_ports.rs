@@ -15,8 +15,8 @@ use crate::control::context::Context;
 use crate::control::node::NodeState;
 
 impl LocalPods {
-    /// Whether an attachment may have the host ports that its record says, before anything is made for it. Those of a
-    /// pod that is gone without a word, or of this one's former sandbox, are taken back for it.
+    /// Checks that the host ports in `record` are available, before anything is created. Reclaims
+    /// them from vanished pods and from this pod's previous sandbox.
     pub(in crate::control) fn check_host_ports(
         &mut self,
         cx: &mut Context,
@@ -31,7 +31,7 @@ impl LocalPods {
         if cx.config.secondary {
             return Err(HostPortError::Secondary(cx.config.network.clone()).into());
         }
-        // Before it has addresses, only their families count.
+        // Before allocation only the address families matter, so use the gateways.
         let known = self.ipam.get(attachment);
         let addresses = known.map_or_else(|| node.gateways(), |known| known.addresses().collect());
         let ports = host_ports(record, &addresses)?;
@@ -63,7 +63,7 @@ impl LocalPods {
         let held = self.ipam.iter().filter(|held| holds(held) && is_superseded(held));
         for former in held.cloned().collect::<Vec<_>>() {
             let Allocation { attachment: theirs, mut record, .. } = former;
-            tracing::info!(from = %theirs, to = %attachment, "host ports are taken back: their pod is gone");
+            tracing::info!(from = %theirs, to = %attachment, "reclaiming host ports from a pod that is gone");
             record.extras.host_ports.clear();
             let former = self.ipam.allocate(&theirs, record, &AddressRequest::default())?;
             apply(cx, cluster, &former)?;
@@ -116,7 +116,7 @@ pub(in crate::control) fn remove(
     }
 }
 
-/// What is not as promised of an attachment's host ports; `asked` is what the runtime says that it asked for.
+/// Describes missing or unserved host ports. `asked` lists those that the runtime expects.
 pub(in crate::control) fn differences(
     cluster: &ClusterView,
     allocation: &Allocation,
@@ -132,7 +132,7 @@ pub(in crate::control) fn differences(
     broken
 }
 
-/// The host ports of an attachment, for people.
+/// Returns the host ports of an attachment for the admin API.
 pub(in crate::control) fn statuses(
     cluster: &ClusterView,
     allocation: &Allocation,
@@ -143,7 +143,7 @@ pub(in crate::control) fn statuses(
     let id = allocation.attachment.to_string();
     let unserved = cluster.service_tables().unserved_host_ports(&id);
     let status = |port: &ipam::HostPort| {
-        // One of another protocol is refused, and told, when it is taken up.
+        // Other protocols are rejected and reported when the port is applied.
         let protocol = Protocol::from_number(port.protocol)?;
         let is_it = |found: &HostPort| {
             (found.protocol, found.port, found.address) == (protocol, port.host_port, port.host_ip)
@@ -164,7 +164,8 @@ pub(in crate::control) fn statuses(
     allocation.record.extras.host_ports.iter().filter_map(status).collect()
 }
 
-/// Whether the addresses that are asked for are this node's: who sends to another host is not to find a pod there.
+/// Checks that the requested host IPs are local, so that a pod cannot capture traffic to other
+/// hosts.
 fn check_host_addresses(cx: &Context, ports: &[HostPort]) -> Result<(), AttachError> {
     let asked = ports.iter().filter_map(HostPort::only);
     let asked: Vec<IpAddr> = asked.filter(|address| !address.is_loopback()).collect();
@@ -172,7 +173,7 @@ fn check_host_addresses(cx: &Context, ports: &[HostPort]) -> Result<(), AttachEr
         return Ok(());
     }
     let all = interfaces()?;
-    // The address of the cluster's DNS is Weft's own.
+    // Exclude Weft's interface, which has the cluster DNS address.
     let own = all.iter().filter(|found| found.interface != cx.config.host.interface);
     let own: BTreeSet<IpAddr> = own.map(|found| found.address).collect();
     match asked.into_iter().find(|address| !own.contains(address)) {
@@ -181,7 +182,7 @@ fn check_host_addresses(cx: &Context, ports: &[HostPort]) -> Result<(), AttachEr
     }
 }
 
-/// An attachment as an owner of host ports: people know its pod.
+/// Returns an attachment as an owner of host ports, named after its pod if it has one.
 fn owner(attachment: &Attachment, record: &Record) -> Owner {
     let pod = record.pod.as_ref().map(|pod| format!("{}/{}", pod.namespace, pod.name));
     let id = attachment.to_string();
@@ -203,7 +204,7 @@ fn host_ports(record: &Record, addresses: &[IpAddr]) -> Result<Vec<HostPort>, Ho
     Ok(ports)
 }
 
-/// Such as `192.0.2.1:8080/TCP`.
+/// Formats a host port, as in `192.0.2.1:8080/TCP`.
 fn text(port: &ipam::HostPort) -> String {
     let protocol = Protocol::from_number(port.protocol)
         .map_or_else(|| format!("protocol {}", port.protocol), |protocol| protocol.to_string());

@@ -38,19 +38,19 @@ impl LocalPods {
         }
     }
 
-    /// Configures the interfaces for which it is time.
+    /// Configures the interfaces that are due.
     pub(in crate::control) fn configure_due(&mut self, cx: &mut Context, node: &NodeState) {
         let now = Instant::now();
         let due = self.attached.iter().filter_map(|(attachment, port)| {
             let at = port.configure_at.filter(|at| *at <= now)?;
             Some((at, attachment.clone()))
         });
-        // Who has waited longest comes first, so that those that fail again and again hold up nobody.
+        // Oldest first, so that repeated failures do not starve other pods.
         let mut due: Vec<(Instant, Attachment)> = due.collect();
         due.sort_unstable();
         let mut failures = 0;
         for (_, attachment) in due {
-            // Each may have waited for a pod's kernel for a second. The others have their turn next time.
+            // Each failure may have blocked for a second. Leave the rest for the next call.
             if failures == FAILURES_MAX {
                 break;
             }
@@ -62,7 +62,8 @@ impl LocalPods {
                 port.backoff = (port.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
                 port.configure_at = Some(Instant::now() + port.backoff);
                 let problem = format!(
-                    "pod {attachment} may lack addresses or routes, or have an old MTU: {error}. It is tried again"
+                    "pod {attachment} may lack addresses or routes, or have an old MTU: \
+                     {error}. Retrying"
                 );
                 cx.diagnostics.raise(Topic::Pod(attachment), problem);
             } else {
@@ -141,7 +142,7 @@ fn pod_interface(cx: &Context, node: &NodeState, allocation: &Allocation) -> Pod
     }
 }
 
-/// The gateways of the families that the pod has an address of.
+/// Returns the gateways for the pod's address families.
 pub(in crate::control) fn gateways_of(node: &NodeState, allocation: &Allocation) -> Vec<IpAddr> {
     let mut gateways = node.gateways();
     gateways.retain(|gateway| match gateway {

@@ -100,18 +100,18 @@ impl LocalPods {
         self.ipam.iter().filter(|held| !matches!(held.record.port, PortKind::Foreign { .. }))
     }
 
-    /// Whether the next pod would find no address.
+    /// Returns whether a subnet has no free address.
     pub(super) fn is_full(&self) -> bool {
         self.ipam.usage(now_unix_s()).iter().any(|usage| usage.free() == 0)
     }
 
-    /// Says so when few addresses are left, before there are none.
+    /// Raises a problem when few or no addresses are free.
     pub(super) fn report_free_addresses(&self, cx: &mut Context) {
         let topic = Topic::Node(ProblemTopic::Addresses);
         let usage = self.ipam.usage(now_unix_s());
         let texts = usage.iter().filter(|usage| usage.is_low()).map(|usage| match usage.free() {
-            0 => format!("no address of {} is free: further pods are refused", usage.prefix),
-            // No number, which would be another text with every pod.
+            0 => format!("no address of {} is free: new pods are rejected", usage.prefix),
+            // Omit the count, which would raise a new problem with every pod.
             _ => format!("few addresses of {} are free", usage.prefix),
         });
         let texts: Vec<_> = texts.collect();
@@ -119,7 +119,8 @@ impl LocalPods {
             cx.diagnostics.clear(&topic);
             return;
         }
-        let fix = "`weft ipam` shows who has which; a larger subnet (`prefix_len_v4` under [lease]) has more";
+        let fix = "See `weft ipam` for the allocations, or use a larger subnet (`prefix_len_v4` under \
+         [lease])";
         cx.diagnostics.raise(topic, format!("{}. {fix}", texts.join("; ")));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use vswitch::port::PortIx;
 
-/// Hands out port numbers from 1 up; 0 is the host's.
+/// An allocator of port numbers from 1 up. Port 0 is the host's.
 #[derive(Debug)]
 pub(super) struct PortNumbers {
     used: BTreeSet<u16>,
@@ -12,7 +12,7 @@ pub(super) struct PortNumbers {
 }
 
 impl PortNumbers {
-    /// Numbers below `ports_max`.
+    /// Creates an allocator for numbers below `ports_max`.
     pub(super) fn new(ports_max: u16) -> Self {
         Self { used: BTreeSet::from([PortIx::HOST.0]), ports_max }
     }
@@ -24,7 +24,7 @@ impl PortNumbers {
         Some(PortIx(free))
     }
 
-    /// Gives a number back.
+    /// Releases a number.
     pub(super) fn put(&mut self, port: PortIx) {
         self.used.remove(&port.0);
     }

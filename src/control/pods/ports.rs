@@ -28,28 +28,28 @@ pub(in crate::control) struct Attached {
     pub(in crate::control) mtu: u16,
     pub(in crate::control) device: Device,
     pub(in crate::control) opened: Instant,
-    /// What limits its rates, if anything does.
+    /// The rate limiter, if the pod has limits.
     shaper: Option<Shaper>,
     /// Packets of the pod that the kernel dropped before the switch saw them.
     pub(in crate::control) kernel_dropped: u64,
     mac: Mac,
     pub(in crate::control) addresses: Vec<IpAddr>,
     is_pod: bool,
-    /// Whether policies say anything about it.
+    /// Whether any policy applies to the pod.
     pub(in crate::control) is_judged: bool,
-    /// When its interface is to be configured, if it is not as it is to be.
+    /// When to configure the interface next, if it is out of date.
     pub(super) configure_at: Option<Instant>,
-    /// How long to wait after that has failed.
+    /// The current retry delay for configuring the interface.
     pub(super) backoff: Duration,
 }
 
 impl Attached {
-    /// The rate limits in force.
+    /// Returns the active rate limits.
     fn limits(&self) -> Limits {
         self.shaper.as_ref().map(Shaper::limits).unwrap_or_default()
     }
 
-    /// As it stands in the tables, without the addresses that other nodes' pods have.
+    /// Returns the pod's table entry, without the addresses in `cut_off`.
     fn to_table(&self, cut_off: &BTreeSet<IpAddr>) -> compile::Pod {
         let addresses = self.addresses.iter().copied();
         let addresses = addresses.filter(|address| !cut_off.contains(address)).collect();
@@ -89,7 +89,7 @@ impl LocalPods {
         workers: usize,
     ) -> Result<(PortIx, Port), AttachError> {
         let attachment = &allocation.attachment;
-        // Before the device is made, so that nothing is left when there is none.
+        // Reserve the number first, so that no device is left behind if none is free.
         let port = self.numbers.take();
         let port = port.ok_or(AttachError::TooManyPorts(cx.config.switch.ports_max))?;
         let device = match Device::open(allocation) {
@@ -101,7 +101,7 @@ impl LocalPods {
         };
         let limits = limits_of(allocation.record.extras.bandwidth);
         let long = match device::pair_of(allocation) {
-            // A veth would cut them into single packets.
+            // A veth would segment BIG TCP frames into single packets.
             Some(_) => LongFrames::NONE,
             None => self.big_tcp.allowed(),
         };
@@ -195,7 +195,7 @@ impl LocalPods {
                 && veth.receive_buffer().is_ok_and(|granted| granted < veth::RECEIVE_BUFFER)
                 && let Err(error) = veth.grow_receive_buffer()
             {
-                tracing::debug!(device = veth.name(), %error, "the receive buffer does not grow");
+                tracing::debug!(device = veth.name(), %error, "cannot enlarge the receive buffer");
             }
         }
     }
@@ -225,7 +225,7 @@ impl LocalPods {
         let lost = self.ipam.iter().filter_map(|held| {
             let port =
                 self.attached.get(&held.attachment).filter(|it| it.configure_at.is_none())?;
-            // Where the kernel does not say, it is asked again the next time.
+            // If the query fails, the next call retries.
             device::pair_of(held)?.is_gone().ok()?.then_some(port.port)
         });
         lost.collect()

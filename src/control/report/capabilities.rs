@@ -1,12 +1,12 @@
-//! What the kernel offers to the tunnel and the ports: in use or not, why, and when it is tried again.
+//! The status of kernel offloads for the tunnel and the ports, with reasons and retry times.
 //!
-//! | off because | comes back |
+//! | cause | recovery |
 //! | --- | --- |
-//! | the kernel does not have it, as asked when the tunnel or port was opened | with another kernel |
-//! | it granted less memory | asked again every minute |
-//! | a route refused merged datagrams | by a trial after 10 s to 10 min, see [`overlay::send_offload`] |
-//! | it dropped what it was given when the daemon was started, see [`crate::host::big_tcp`] | with another kernel |
-//! | an interface refused a super-frame, or several as one | by a trial after 100 ms |
+//! | unsupported when the tunnel or port was opened | a newer kernel |
+//! | socket buffer limited by the kernel | retried every minute |
+//! | UDP GSO rejected by a route | retried after 10 s to 10 min: [`overlay::send_offload`] |
+//! | BIG TCP probe dropped at startup | a newer kernel: [`crate::host::big_tcp`] |
+//! | GSO or BIG TCP frame rejected by an interface | retried after 100 ms |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -28,14 +28,14 @@ use crate::control::pods::device::Device;
 use crate::control::pods::{Attached, PortCounts};
 use crate::host::big_tcp::{NotTaken, Probed};
 
-/// Destinations that are named; there may be thousands.
+/// Maximum number of destinations named in a reason. There may be thousands.
 const NAMED_MAX: usize = 3;
 
-/// What may be written as one where the kernel takes long super-frames, and what that is called.
-const LONG_FRAMES: [(GsoKind, CapabilityName); 2] =
+/// The GSO kinds that support BIG TCP, and their capability names.
+const BIG_TCP: [(GsoKind, CapabilityName); 2] =
     [(GsoKind::Tcp4, CapabilityName::BigTcpV4), (GsoKind::Tcp6, CapabilityName::BigTcpV6)];
 
-/// Why something is off.
+/// The reason why a capability is off.
 struct Off {
     reason: String,
     remedy: String,
@@ -48,15 +48,14 @@ impl Off {
         Self { reason: reason.into(), remedy: remedy.into(), since: None, next_try: None }
     }
 
-    /// What the kernel has from this release on.
+    /// Describes a capability that requires Linux `release` or later.
     fn old_kernel(reason: impl Into<String>, release: &str) -> Self {
-        let remedy =
-            format!("nothing, until this node gets a newer kernel: Linux {release} has it");
+        let remedy = format!("upgrade to Linux {release} or later");
         Self::new(reason, remedy)
     }
 }
 
-/// The capabilities of one place, as they are found.
+/// A collector for the capabilities of one scope.
 struct List<'a> {
     list: &'a mut Vec<Capability>,
     at: CapabilityScope,
@@ -86,7 +85,7 @@ impl List<'_> {
 }
 
 impl View<'_> {
-    /// All capabilities, on and off: the tunnel's first, the ports' last.
+    /// Returns all capabilities: the tunnel's, the host's, then the ports'.
     pub(super) fn capabilities(&self, now: Instant) -> Vec<Capability> {
         let mut list = Vec::new();
         if let Some(tunnel) = self.node.tunnel() {
@@ -110,7 +109,7 @@ impl View<'_> {
             match device {
                 Device::Tap { tap, .. } => {
                     add_tap(tap, &mut list);
-                    add_long_frames(&tap.chain_fallbacks(), self.pods.big_tcp(), &mut list);
+                    add_big_tcp(&tap.chain_fallbacks(), self.pods.big_tcp(), &mut list);
                 }
                 Device::Veth { veth, .. } => {
                     add_veth(veth, self.next_growth, &mut list);
@@ -120,7 +119,7 @@ impl View<'_> {
         list
     }
 
-    /// How often capabilities were lost since the daemon was started.
+    /// Returns the number of offload fallbacks since startup.
     pub(super) fn fallbacks(&self) -> Vec<FallbackCount> {
         let PortCounts { gso_fallbacks, big_tcp_fallbacks: chains, .. } = self.pods.counts();
         let counts = [
@@ -129,7 +128,7 @@ impl View<'_> {
             (CapabilityName::GsoWrite, CapabilityScope::Port, gso_fallbacks),
         ];
         let chains =
-            LONG_FRAMES.iter().zip(chains).map(|((_, name), n)| (*name, CapabilityScope::Port, n));
+            BIG_TCP.iter().zip(chains).map(|((_, name), n)| (*name, CapabilityScope::Port, n));
         (counts.into_iter().chain(chains))
             .map(|(name, at, count)| FallbackCount { name, at, count })
             .collect()
@@ -139,8 +138,8 @@ impl View<'_> {
         let kernel = tunnel.capabilities();
         let off = kernel.receive_offload.as_ref().err().map(|why| {
             let reason = format!(
-                "the kernel refused UDP_GRO ({why}), so datagrams are received one by one; it was asked when the \
-                 tunnel was opened"
+                "the kernel rejected UDP_GRO ({why}) when the tunnel was opened, so datagrams \
+                 are received one by one"
             );
             Off::old_kernel(reason, "5.0")
         });
@@ -152,8 +151,8 @@ impl View<'_> {
             Ok(()) => self.lost_offload(tunnel),
             Err(why) => {
                 let reason = format!(
-                    "the kernel refused UDP_SEGMENT ({why}), so datagrams are sent one by one; it was asked when \
-                     the tunnel was opened"
+                    "the kernel rejected UDP_SEGMENT ({why}) when the tunnel was opened, so \
+                     datagrams are sent one by one"
                 );
                 Some(Off::old_kernel(reason, "4.18"))
             }
@@ -162,10 +161,7 @@ impl View<'_> {
         list.add(CapabilityName::UdpGso, value, off);
         let off = (kernel.segments_max < new).then(|| {
             let taken = if available { old } else { 1 };
-            Off::old_kernel(
-                format!("the kernel sends at most {taken} datagrams by one call"),
-                "6.9",
-            )
+            Off::old_kernel(format!("the kernel sends at most {taken} datagrams per call"), "6.9")
         });
         list.add(CapabilityName::UdpGso128, None, off);
 
@@ -179,7 +175,7 @@ impl View<'_> {
         }
     }
 
-    /// The destinations that datagrams go to one by one, if there are any that are nodes.
+    /// Describes the live nodes for which UDP GSO is off, if any.
     fn lost_offload(&self, tunnel: &TunnelStatus) -> Option<Off> {
         let names: BTreeMap<SocketAddr, &str> = (self.node.map().members.values())
             .filter(|member| member.state.is_active())
@@ -193,7 +189,7 @@ impl View<'_> {
     }
 }
 
-/// Why sends to some nodes are not merged. Two workers may both have found out.
+/// Describes the UDP GSO fallbacks. Several workers may report the same node.
 fn lost_offload(lost: &[Fallback], names: &BTreeMap<SocketAddr, &str>) -> Option<Off> {
     let lost = || lost.iter().filter(|fallback| names.contains_key(&fallback.to));
     let nodes: BTreeSet<(&str, IpAddr)> =
@@ -206,10 +202,10 @@ fn lost_offload(lost: &[Fallback], names: &BTreeMap<SocketAddr, &str>) -> Option
     }
     Some(Off {
         reason: format!(
-            "the route refused merged datagrams ({why}), so they are sent one by one to {named}"
+            "the route rejected UDP GSO ({why}), so datagrams are sent one by one to {named}"
         ),
-        remedy: "switch the interface's transmit checksum offload on (`ethtool -K INTERFACE tx on`), or use \
-                 Linux 6.11, which does without; a route with IPsec never takes them"
+        remedy: "enable transmit checksum offload (`ethtool -K INTERFACE tx on`), or use Linux \
+         6.11, which does not need it; IPsec routes never support UDP GSO"
             .to_owned(),
         since: lost().map(|fallback| fallback.since).min(),
         next_try: lost().map(|fallback| fallback.next_try).min(),
@@ -221,8 +217,8 @@ fn small_buffer(granted: usize, asked: usize, sysctl: &str, next_try: Instant) -
         next_try: Some(next_try),
         ..Off::new(
             format!(
-                "{} were asked for and {} granted: without CAP_NET_ADMIN in the first user namespace, {sysctl} is \
-                 the limit",
+                "{} requested but {} granted: without CAP_NET_ADMIN in the initial user \
+                 namespace, {sysctl} is the limit",
                 bytes(asked),
                 bytes(granted)
             ),
@@ -240,8 +236,8 @@ fn add_tap(tap: &Tap, list: &mut List<'_>) {
     ] {
         let off = (!on).then(|| {
             let reason = format!(
-                "TUNSETOFFLOAD refused {flags}, so the kernel behind the interface does that work; it was asked \
-                 when the port was opened"
+                "TUNSETOFFLOAD rejected {flags} when the port was opened, so the kernel does \
+                 that work in software"
             );
             Off::old_kernel(reason, release)
         });
@@ -250,39 +246,39 @@ fn add_tap(tap: &Tap, list: &mut List<'_>) {
     list.add(CapabilityName::GsoWrite, None, refused_gso(&tap.gso_fallbacks()));
 }
 
-/// Whether several super-frames are written as one; `refused` is what the port's interface refused of that.
-fn add_long_frames(refused: &[GsoFallback], probed: &Probed, list: &mut List<'_>) {
+/// Adds the BIG TCP capabilities. `refused` lists the writes that the port's interface rejected.
+fn add_big_tcp(refused: &[GsoFallback], probed: &Probed, list: &mut List<'_>) {
     let tried = [&probed.tcp4, &probed.tcp6];
-    for ((kind, name), tried) in LONG_FRAMES.into_iter().zip(tried) {
+    for ((kind, name), tried) in BIG_TCP.into_iter().zip(tried) {
         let off = match tried {
-            Err(why) => Some(not_taken(why)),
+            Err(why) => Some(probe_failure(why)),
             Ok(()) => refused.iter().find(|refused| refused.kind == kind).map(refused_chain),
         };
         list.add(name, None, off);
     }
 }
 
-fn not_taken(why: &NotTaken) -> Off {
-    let reason = format!("{why}; it was tried when the daemon was started");
+fn probe_failure(why: &NotTaken) -> Off {
+    let reason = format!("{why} (probed at daemon startup)");
     let remedy = match why {
         NotTaken::Dropped { .. } | NotTaken::CutShort { .. } => {
             return Off::old_kernel(reason, "6.6");
         }
         NotTaken::Refused { .. } => {
-            "before Linux 6.6, a newer kernel; from then on, free memory and restart weftd"
+            "before Linux 6.6, upgrade the kernel; otherwise free memory and restart weftd"
         }
-        NotTaken::Untried { .. } => "see to what failed and restart weftd",
+        NotTaken::Untried { .. } => "fix the error and restart weftd",
     };
     Off::new(reason, remedy)
 }
 
 fn refused_chain(refused: &GsoFallback) -> Off {
     Off {
-        reason: "the kernel refused several super-frames in one write (EINVAL, EMSGSIZE or ENOBUFS), so they are \
-                 written one by one"
+        reason: "the kernel rejected a BIG TCP write (EINVAL, EMSGSIZE or ENOBUFS), so GSO frames \
+         are written one by one"
             .to_owned(),
-        remedy: "nothing: the next ones after 100 ms are tried as one. If this stays, the node is short of \
-                 memory in large pieces"
+        remedy: "none: BIG TCP is retried after 100 ms. If this persists, the node is short of \
+         contiguous memory"
             .to_owned(),
         since: Some(refused.since),
         next_try: Some(refused.next_try),
@@ -291,7 +287,7 @@ fn refused_chain(refused: &GsoFallback) -> Off {
 
 fn add_veth(veth: &Veth, next_growth: Instant, list: &mut List<'_>) {
     list.add(CapabilityName::GsoWrite, None, refused_gso(&veth.gso_fallbacks()));
-    // An interface that vanishes has no buffer, and its port tells that.
+    // This fails if the interface has vanished, which its port reports.
     if let Ok(granted) = veth.receive_buffer() {
         let off = small_buffer(granted, veth::RECEIVE_BUFFER, "net.core.rmem_max", next_growth);
         list.add(CapabilityName::ReceiveBuffer, Some(bytes(granted)), off);
@@ -308,18 +304,20 @@ fn refused_gso(refused: &[GsoFallback]) -> Option<Off> {
         .collect();
     (!kinds.is_empty()).then(|| Off {
         reason: format!(
-            "the kernel refused a super-frame (EINVAL: {}), so they are cut before they are written",
+            "the kernel rejected a GSO frame (EINVAL: {}), so frames are segmented before they \
+             are written",
             kinds.join(", ")
         ),
-        remedy: "nothing: the next one after 100 ms is tried whole. If this stays, a pod sends what this \
-                 kernel does not take, or it takes none of this kind"
-            .to_owned(),
+        remedy:
+            "none: GSO is retried after 100 ms. If this persists, a pod sends frames that this \
+         kernel rejects, or the kernel does not support this GSO type"
+                .to_owned(),
         since: refused.iter().map(|fallback| fallback.since).min(),
         next_try: refused.iter().map(|fallback| fallback.next_try).min(),
     })
 }
 
-/// A number of bytes as people write it.
+/// Formats a byte count with a binary unit.
 fn bytes(count: usize) -> String {
     const KIB: usize = 1 << 10;
     const MIB: usize = 1 << 20;
@@ -342,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_sent_to_singly_are_named_once_and_not_all() {
+    fn gso_fallback_lists_a_bounded_set_of_nodes() {
         let start = Instant::now();
         let fallback = |number: u8, next_s| Fallback {
             to: to(number),
@@ -353,7 +351,7 @@ mod tests {
         let members: Vec<_> = (1..=5).map(|number| (to(number), format!("n{number}"))).collect();
         let names: BTreeMap<_, _> = members.iter().map(|(to, name)| (*to, name.as_str())).collect();
         assert!(lost_offload(&[], &names).is_none());
-        assert!(lost_offload(&[fallback(9, 1)], &names).is_none(), "it is no node any more");
+        assert!(lost_offload(&[fallback(9, 1)], &names).is_none(), "not a member");
 
         let off =
             lost_offload(&[fallback(2, 40), fallback(2, 30), fallback(9, 1)], &names).unwrap();
@@ -371,21 +369,17 @@ mod tests {
     }
 
     #[test]
-    fn a_small_buffer_says_which_setting_to_raise() {
+    fn small_buffer_names_the_sysctl() {
         let next = Instant::now();
         assert!(small_buffer(8 << 20, 8 << 20, "net.core.rmem_max", next).is_none());
         let off = small_buffer(212_992, 8 << 20, "net.core.rmem_max", next).unwrap();
-        assert!(
-            off.reason.starts_with("8 MiB were asked for and 208 KiB granted"),
-            "{}",
-            off.reason
-        );
+        assert!(off.reason.starts_with("8 MiB requested but 208 KiB granted"), "{}", off.reason);
         assert!(off.remedy.contains("sysctl -w net.core.rmem_max=8388608"), "{}", off.remedy);
         assert_eq!(off.next_try, Some(next));
     }
 
     #[test]
-    fn what_is_off_says_since_when_and_when_it_is_tried_again() {
+    fn disabled_capability_reports_age_and_retry_time() {
         let opened = Instant::now();
         let at = |secs| opened + Duration::from_secs(secs);
         let mut found = Vec::new();
@@ -395,23 +389,23 @@ mod tests {
         list.add(CapabilityName::TapUso, None, Some(Off::old_kernel("refused", "6.2")));
         let refused = GsoFallback { kind: GsoKind::Udp, since: at(90), next_try: at(99) };
         list.add(CapabilityName::GsoWrite, None, refused_gso(&[refused]));
-        let told = |ix: usize| {
+        let status = |ix: usize| {
             let Capability { on, since_s, next_try_s, .. } = found[ix];
             (on, since_s, next_try_s)
         };
-        assert_eq!(told(0), (true, 100, None));
+        assert_eq!(status(0), (true, 100, None));
         assert_eq!((&found[0].reason, &found[0].remedy), (&None, &None));
-        assert_eq!(told(1), (false, 100, None));
+        assert_eq!(status(1), (false, 100, None));
         assert!(found[1].remedy.as_ref().unwrap().contains("Linux 6.2"));
-        assert_eq!(told(2), (false, 10, Some(0)));
+        assert_eq!(status(2), (false, 10, Some(0)));
         assert!(found[2].reason.as_ref().unwrap().contains("EINVAL: UDP"));
     }
 
     #[test]
-    fn long_super_frames_are_told_per_protocol_with_what_was_tried_and_what_was_refused() {
+    fn big_tcp_is_reported_per_family() {
         let opened = Instant::now();
         let at = |secs| opened + Duration::from_secs(secs);
-        let told = |probed: &Probed, refused: &[GsoFallback]| {
+        let status = |probed: &Probed, refused: &[GsoFallback]| {
             let mut found = Vec::new();
             let mut list = List {
                 list: &mut found,
@@ -420,7 +414,7 @@ mod tests {
                 opened,
                 now: at(100),
             };
-            add_long_frames(refused, probed, &mut list);
+            add_big_tcp(refused, probed, &mut list);
             assert_eq!(
                 found.iter().map(|found| found.name).collect::<Vec<_>>(),
                 [CapabilityName::BigTcpV4, CapabilityName::BigTcpV6]
@@ -428,16 +422,16 @@ mod tests {
             found
         };
         let both = Probed { tcp4: Ok(()), tcp6: Ok(()) };
-        assert!(told(&both, &[]).iter().all(|found| found.on));
+        assert!(status(&both, &[]).iter().all(|found| found.on));
 
         let refused = GsoFallback { kind: GsoKind::Tcp6, since: at(90), next_try: at(101) };
-        let found = told(&both, &[refused]);
+        let found = status(&both, &[refused]);
         assert_eq!((found[0].on, found[1].on), (true, false));
         assert_eq!((found[1].since_s, found[1].next_try_s), (10, Some(1)));
 
         let old = NotTaken::Dropped { over: Family::V4, kilobytes: 260, release: "6.3" };
         let failed = NotTaken::Untried { over: Family::V6, why: "no such device".to_owned() };
-        let found = told(&Probed { tcp4: Err(old), tcp6: Err(failed) }, &[refused]);
+        let found = status(&Probed { tcp4: Err(old), tcp6: Err(failed) }, &[refused]);
         let text = |ix: usize| {
             let Capability { reason, remedy, next_try_s, .. } = &found[ix];
             assert_eq!(*next_try_s, None);
@@ -450,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_written_for_people() {
+    fn bytes_use_binary_units() {
         assert_eq!(bytes(8 << 20), "8 MiB");
         assert_eq!(bytes(212_992), "208 KiB");
         assert_eq!(bytes(3 << 19), "1536 KiB");

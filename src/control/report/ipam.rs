@@ -6,7 +6,7 @@ use crate::control::context::now_unix_s;
 use crate::control::pods::device;
 
 impl View<'_> {
-    /// All addresses that are not simply free.
+    /// Returns the addresses that are allocated, quarantined or reserved.
     pub(in crate::control) fn ipam(&self) -> IpamReport {
         let now = now_unix_s();
         let since = |at: u64| now.saturating_sub(at);

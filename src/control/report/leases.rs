@@ -1,4 +1,4 @@
-//! Who has which subnet, and what is being done where two have one: for people.
+//! The report of subnet leases and their conflicts.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use super::View;
 use crate::api::{ConflictStatus, ExceptionStatus, LeaseHolding, LeaseStatus, LeasesReport};
 
 impl View<'_> {
-    /// All leases of the map, in the order of their addresses, and what is wrong with them.
+    /// Returns all leases in address order, and their conflicts.
     pub(in crate::control) fn leases_report(&self) -> LeasesReport {
         let now = Instant::now();
         let leases = self.node.map().members.values().flat_map(|member| {
@@ -33,7 +33,7 @@ impl View<'_> {
         }
     }
 
-    /// Addresses of pods out of subnets that their nodes have lost.
+    /// Returns the pod addresses in subnets that their nodes have lost.
     fn exceptions(&self) -> Vec<ExceptionStatus> {
         let active = self.node.map().members.values().filter(|member| member.state.is_active());
         let exceptions = active.flat_map(|member| {
@@ -50,7 +50,7 @@ impl View<'_> {
         exceptions
     }
 
-    /// Who has the subnet of this address, whoever has the address.
+    /// Returns the node that holds the subnet of `address`, even if another node's pod uses it.
     fn lease_holder(&self, address: IpAddr) -> Option<&Member> {
         let mut members = self.node.map().members.values();
         members.find(|member| member.routes().any(|prefix| prefix.contains(address)))

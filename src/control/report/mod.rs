@@ -1,4 +1,4 @@
-//! What the node tells about itself.
+//! The node's status reports for the admin API and metrics.
 
 mod capabilities;
 mod ipam;
@@ -33,26 +33,26 @@ use crate::dns::report::DnsStatus;
 use crate::explain::world::Topology;
 use crate::explain::{self, Explained, Known, Query};
 
-/// Senders with a wrong seal that are listed as problems.
-const STRANGERS_SHOWN: usize = 8;
+/// Maximum number of unauthenticated senders listed as problems.
+const UNAUTHENTICATED_SHOWN: usize = 8;
 
-/// Datagrams with a broken seal, of one sender within a minute, that are no accident any more.
-const DAMAGED_MIN: u64 = 10;
+/// Authentication failures per sender and minute from which corruption is ruled out as the cause.
+const AUTH_FAILURES_MIN: u64 = 10;
 
-/// Everything that is told about a node, read at one moment.
+/// A snapshot of all of a node's reports.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// The node.
     pub status: Status,
-    /// The map.
+    /// The known nodes.
     pub nodes: Vec<NodeStatus>,
     /// The pods on this node.
     pub pods: Vec<PodStatus>,
     /// The counters.
     pub counters: CountersReport,
-    /// The pods of all nodes, in numbers.
+    /// Statistics of the pods on all nodes.
     pub pod_numbers: PodNumbers,
-    /// The name server, if there is one.
+    /// The DNS server, unless it is disabled.
     pub dns: Option<DnsStatus>,
     /// The policies.
     pub policies: PoliciesReport,
@@ -75,7 +75,7 @@ pub(super) struct View<'a> {
 }
 
 impl View<'_> {
-    /// The node and its health.
+    /// Returns the node's status and problems.
     pub(super) fn status(&self) -> Status {
         let held = self.node.phase() == LeasePhase::Held;
         let alive =
@@ -117,24 +117,24 @@ impl View<'_> {
             api_server: self.cluster.api_health().map(|health| ApiServerStatus {
                 server: health.server,
                 synced: health.complete,
-                // What is remembered is as old as it is, whatever the server does now.
+                // A restored snapshot's age takes precedence over the state of the connection.
                 stale_s: self
                     .cluster
-                    .remembered_s()
+                    .snapshot_age_s()
                     .or_else(|| health.stale_since.map(|since| since.elapsed().as_secs())),
-                remembered: self.cluster.remembered_s().is_some(),
+                remembered: self.cluster.snapshot_age_s().is_some(),
                 reason: health.reason,
             }),
             uptime_s: self.started.elapsed().as_secs(),
             ready: self.is_ready(),
-            problems: (own.chain(conflicts).chain(self.isolation()).chain(self.seal_problems()))
+            problems: (own.chain(conflicts).chain(self.isolation()).chain(self.key_problems()))
                 .map(|(topic, text)| Problem { topic, text })
                 .collect(),
             capabilities: self.capabilities(Instant::now()),
         }
     }
 
-    /// Whether pods can be attached.
+    /// Returns whether pods can be attached.
     pub(super) fn is_ready(&self) -> bool {
         self.node.phase() == LeasePhase::Held
             && self.node.tunnel().is_some()
@@ -144,20 +144,26 @@ impl View<'_> {
             && !self.cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay))
     }
 
-    /// What is wrong with the seal: there is none, or others have another.
-    fn seal_problems(&self) -> impl Iterator<Item = (ProblemTopic, String)> {
+    /// Reports that gossip is plaintext, or that other senders use a different key.
+    fn key_problems(&self) -> impl Iterator<Item = (ProblemTopic, String)> {
         let insecure = self.cx.config.overlay.insecure.then(|| INSECURE.to_owned());
-        // Damage happens; somebody who cannot do it right does not stop.
-        let lasting = |stranger: &&UnauthenticatedPeer| {
-            stranger.reason != Refused::Unauthentic || stranger.count >= DAMAGED_MIN
+        // Corruption causes occasional failures, whereas a misconfigured sender keeps failing.
+        let lasting = |peer: &&UnauthenticatedPeer| {
+            peer.reason != Refused::Unauthentic || peer.count >= AUTH_FAILURES_MIN
         };
-        let strangers =
-            self.cx.diagnostics.refused.strangers.iter().filter(lasting).take(STRANGERS_SHOWN);
-        let texts = insecure.into_iter().chain(strangers.map(ToString::to_string));
+        let unauthenticated = self
+            .cx
+            .diagnostics
+            .refused
+            .unauthenticated
+            .iter()
+            .filter(lasting)
+            .take(UNAUTHENTICATED_SHOWN);
+        let texts = insecure.into_iter().chain(unauthenticated.map(ToString::to_string));
         texts.map(|text| (ProblemTopic::Keys, text))
     }
 
-    /// A node that knows others and hears none of them.
+    /// Reports that other nodes are known but none is reachable.
     fn isolation(&self) -> Option<(ProblemTopic, String)> {
         let others =
             self.node.map().members.values().filter(|member| member.id != self.cx.identity.id);
@@ -166,7 +172,8 @@ impl View<'_> {
         let port = self.cx.config.overlay.gossip_port;
         (!others.any(|member| member.state.is_active())).then(|| {
             let text = format!(
-                "no other node answers: check the cable, and that UDP port {port} is open between the nodes"
+                "no other node answers: check the network link, and that UDP port {port} is \
+                 open between the nodes"
             );
             (ProblemTopic::Gossip, text)
         })
@@ -193,7 +200,7 @@ impl View<'_> {
         )
     }
 
-    /// The map.
+    /// Returns all known nodes, sorted by name.
     pub(super) fn nodes(&self) -> Vec<NodeStatus> {
         let (now, paths) = (Instant::now(), self.node.paths().reports());
         let members = self.node.map().members.values().map(|member| NodeStatus {
@@ -219,12 +226,12 @@ impl View<'_> {
         nodes
     }
 
-    /// The pods on this node.
+    /// Returns the local pods.
     pub(super) fn pods(&self) -> Vec<PodStatus> {
         self.pods.ipam().iter().map(|allocation| self.pod(allocation)).collect()
     }
 
-    /// All counters.
+    /// Returns the packet counters.
     pub(super) fn counters(&self) -> CountersReport {
         let totals = self.engine.counters().sum();
         let dropped =
@@ -238,7 +245,7 @@ impl View<'_> {
             received_bytes: totals.received_bytes,
             delivered_bytes: totals.delivered_bytes,
             dropped: dropped.filter(|(_, count)| *count > 0).collect(),
-            offenders: self.cx.diagnostics.refused.offenders.iter().cloned().collect(),
+            offenders: self.cx.diagnostics.refused.senders.iter().cloned().collect(),
             gossip_refused: self.cx.diagnostics.refused.gossip.clone(),
             kernel_dropped: KernelDropped {
                 tunnel: self.node.kernel_drops(),
@@ -253,7 +260,7 @@ impl View<'_> {
         }
     }
 
-    /// All of the above, for metrics.
+    /// Returns the inputs of the metrics.
     pub(super) fn report(&self) -> Report {
         Report {
             status: self.status(),

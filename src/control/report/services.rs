@@ -1,4 +1,4 @@
-//! Services, endpoints and flows at one moment, written out beside the control side: there may be very many.
+//! Listings of Services, endpoints and flows. They can be large, so they avoid the control lock.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,10 +18,10 @@ use crate::compile::endpoints::port_name;
 use crate::control::cluster::SharedCluster;
 use crate::explain::world::pod_at;
 
-/// Most flows that one answer tells: some ten megabytes.
+/// Maximum number of flows per response, about ten megabytes.
 const FLOWS_MAX: usize = 50_000;
 
-/// What answers are made of. It holds nothing up.
+/// A handle for listing Services, endpoints and flows without the control lock.
 #[derive(Debug, Clone)]
 pub struct ServiceViews {
     cluster: SharedCluster,
@@ -30,7 +30,7 @@ pub struct ServiceViews {
 }
 
 impl View<'_> {
-    /// Services, endpoints and flows, to be written out.
+    /// Returns a handle for the listings.
     pub(in crate::control) fn service_views(&self) -> ServiceViews {
         ServiceViews {
             cluster: self.cluster.shared().clone(),
@@ -41,12 +41,12 @@ impl View<'_> {
 }
 
 impl ServiceViews {
-    /// All Services, in the order of namespace and name.
+    /// Returns all Services, sorted by namespace and name.
     pub fn services(&self) -> Vec<ServiceStatus> {
         self.cluster.read().services().map(|view| service_status(view)).collect()
     }
 
-    /// All endpoints of all Services, in the order of the Services.
+    /// Returns the endpoints of all Services, in Service order.
     pub fn endpoints(&self) -> Vec<EndpointStatus> {
         let mut flows: HashMap<(service::Protocol, (IpAddr, u16)), u32> = HashMap::new();
         for flow in self.flows.view(Instant::now(), usize::MAX, is_translated) {
@@ -61,10 +61,10 @@ impl ServiceViews {
         state.services().flat_map(|view| endpoint_statuses(view, &count)).collect()
     }
 
-    /// Flows to Services, and those of pods to which policies apply.
+    /// Returns the flows to Services and those of pods to which policies apply.
     ///
     /// # Errors
-    /// When the client that is asked for is not known.
+    /// Fails if the requested client is unknown.
     pub fn flows(&self, query: &FlowsQuery) -> Result<FlowsReport, String> {
         let FlowsQuery { max, service, client } = query;
         let state = self.cluster.read();
@@ -111,12 +111,12 @@ impl ServiceViews {
     }
 }
 
-/// Whether a flow is translated, as all to Services are. The others are those of pods that policies are about.
+/// Returns whether a flow uses NAT, as all Service flows do. Other flows are tracked for policies.
 fn is_translated(flow: &FlowView) -> bool {
     !flow.is_plain()
 }
 
-/// Whether `namespace/name:port` is of the Service, or the port, that somebody asks for.
+/// Returns whether `namespace/name:port` matches the Service or Service port `wanted`.
 fn is_of(name: &str, wanted: &str) -> bool {
     name.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
 }
@@ -142,7 +142,7 @@ fn service_status(view: &ServiceView) -> ServiceStatus {
     };
     let balancers = view.load_balancer_ips.iter();
     let own = service.external_ips.iter().filter(|own| !view.load_balancer_ips.contains(own));
-    let told =
+    let describe =
         |problem: &conf::cluster::ServiceProblem| format!("{}: {}", problem.field, problem.reason);
     let endpoints = &view.endpoints.endpoints;
     ServiceStatus {
@@ -156,8 +156,8 @@ fn service_status(view: &ServiceView) -> ServiceStatus {
         ports: service.ports.iter().enumerate().map(port).collect(),
         ready: endpoints.iter().filter(|endpoint| endpoint.ready).count(),
         endpoints: endpoints.len(),
-        refused: view.refused.as_ref().map(told),
-        problems: view.problems.iter().map(told).collect(),
+        refused: view.refused.as_ref().map(describe),
+        problems: view.problems.iter().map(describe).collect(),
     }
 }
 
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_and_endpoints_tell_what_they_were_given() {
+    fn statuses_reflect_the_manifests() {
         let text = "\
 apiVersion: v1
 kind: Service
@@ -279,7 +279,7 @@ spec: {clusterIP: 10.96.0.7, ports: [{port: 80}]}
     }
 
     #[test]
-    fn a_service_is_asked_for_with_or_without_its_port() {
+    fn service_filter_matches_with_or_without_port() {
         for (name, wanted, is) in [
             ("default/web:http", "default/web", true),
             ("default/web:http", "default/web:http", true),
