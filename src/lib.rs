@@ -1,19 +1,27 @@
-//! Weft: a userspace virtual switch that carries the Kubernetes networking model.
+//! Weft: a userspace virtual switch that implements the Kubernetes networking model.
 //!
-//! This crate joins the parts into a node daemon and a command line:
+//! This crate contains the node daemon and the command-line tool.
 //!
-//! - [`daemon`] builds every part, supervises them and stops them in reverse order; [`reload`] is what a changed
-//!   file means while it runs;
-//! - [`control`] turns what is declared and known into the switch's tables, and attaches pods;
-//! - [`host`] is the node's own place in the network: `weft0`, routes, masquerading; [`networks`] keeps several networks
-//!   of one node apart;
-//! - [`events`] is what happens, with a code for each, in the log and for who watches;
-//! - [`admin`] answers the command line, the CNI plugin and Prometheus;
-//! - [`explain`] says who reaches whom and why, without a packet;
-//! - [`announce`] tells the link who has the addresses of load balancers; [`health_check`] tells those in front of us;
-//! - [`cli`] is the command line; [`lab`] makes clusters of namespaces on one machine;
-//! - [`policy`] answers who may reach whom, and why, of the objects alone;
-//! - [`sim`] is a cluster in one process, under virtual time, for packet-level tests.
+//! | module | purpose |
+//! | --- | --- |
+//! | [`daemon`] | startup, supervision and shutdown of `weftd` |
+//! | [`reload`], [`uninstall`] | configuration reload; removal from a node |
+//! | [`control`] | the node's control plane: attaches pods and publishes the switch's tables |
+//! | [`compile`] | compilation of cluster state into those tables |
+//! | [`host`] | host networking: `weft0`, routes, masquerading |
+//! | [`networks`] | conflict checks between several networks on one node |
+//! | [`dns`] | the cluster DNS server |
+//! | [`announce`] | LoadBalancer IP announcements on the local link |
+//! | [`health_check`] | health check endpoints for external load balancers |
+//! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
+//! | [`events`] | coded events for the log and `weft watch` |
+//! | [`admin`], [`api`] | the admin socket and metrics servers; the admin API's types |
+//! | [`cli`] | the `weft` command |
+//! | [`explain`] | connection tracing without sending packets |
+//! | [`policy`] | policy evaluation from the objects alone |
+//! | [`lab`] | test clusters of network namespaces on one machine |
+//! | [`mod@bench`] | benchmarks |
+//! | [`sim`] | an in-process cluster in virtual time, for packet-level tests |
 
 pub mod admin;
 pub mod announce;

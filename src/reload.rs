@@ -1,5 +1,4 @@
-//! The configuration file, read again while the daemon runs (SIGHUP): what it says of leases is put in force
-//! at once, all else waits for a restart.
+//! Configuration reload on SIGHUP. `[lease]` is applied immediately; all else needs a restart.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,20 +6,20 @@ use std::path::PathBuf;
 use conf::{NodeConfig, NodeName, Settings};
 use serde_json::{Map, Value};
 
-/// Where the configuration comes from, now and whenever it is read again.
+/// The source of the configuration, at startup and on reload.
 #[derive(Debug)]
 pub struct Origin {
     /// The configuration file.
     pub file: PathBuf,
-    /// The node's name, where the command line says it instead of the file.
+    /// The node name from the command line, which overrides the file.
     pub node_name: Option<NodeName>,
 }
 
 impl Origin {
-    /// Reads it.
+    /// Loads the configuration.
     ///
     /// # Errors
-    /// Everything that is wrong with the file, at once.
+    /// Returns all errors in the file.
     pub fn load(&self) -> Result<NodeConfig, conf::Errors> {
         self.load_settings().map(|settings| settings.node)
     }
@@ -35,19 +34,19 @@ impl Origin {
     }
 }
 
-/// What a changed file means.
+/// The effect of a reload.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reload {
-    /// What is in force from now on: as before, with the file's `[lease]`.
+    /// The new active configuration: the previous one with the file's `[lease]`.
     pub config: NodeConfig,
     /// Whether `[lease]` has changed.
     pub is_new: bool,
-    /// What has changed besides, and waits for a restart.
+    /// The other changed keys and sections, which need a restart.
     pub waiting: Vec<String>,
 }
 
 impl Reload {
-    /// Compares what is in force with what the file says.
+    /// Compares the active configuration with the file.
     pub fn new(current: &NodeConfig, file: NodeConfig) -> Self {
         Self::of_settings(&current.clone().into(), &file.into())
     }
@@ -66,23 +65,23 @@ impl Reload {
         Self { is_new: next.lease != current.lease, waiting: waiting.collect(), config: next.node }
     }
 
-    /// What was done about the file, in words.
+    /// Describes the result for the log.
     pub fn describe(&self) -> String {
         let lease = match self.is_new {
-            true => "[lease] is in force as the file has it now",
-            false => "nothing has changed in [lease]",
+            true => "changes in [lease] were applied",
+            false => "[lease] is unchanged",
         };
         match self.waiting.is_empty() {
-            true => format!("the configuration was read again: {lease}"),
+            true => format!("configuration reloaded: {lease}"),
             false => format!(
-                "the configuration was read again: {lease}; {} changed, too, and waits for a restart",
+                "configuration reloaded: {lease}; changes in {} need a restart",
                 self.waiting.join(", ")
             ),
         }
     }
 }
 
-/// The parts of a configuration, by their names in the file.
+/// Returns the top-level keys and sections of a configuration.
 fn parts(config: &Settings) -> Map<String, Value> {
     match serde_json::to_value(config) {
         Ok(Value::Object(parts)) => parts,
@@ -97,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_the_command_line_is_no_change_of_the_file() {
+    fn node_name_override_is_not_a_change() {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("weft.toml");
         fs::write(&file, "network = \"prod\"\nseeds = []\n").unwrap();
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_are_taken_up_and_the_rest_is_named() {
+    fn lease_is_applied_and_other_changes_are_listed() {
         let current = NodeConfig::new("prod", Vec::new());
         let mut file = current.clone();
         assert_eq!(Reload::new(&current, file.clone()).config, current);
@@ -125,9 +124,6 @@ mod tests {
         assert_eq!(partly.config.network, "prod");
         assert_eq!(partly.config.lease, file.lease);
         let text = partly.describe();
-        assert!(
-            text.ends_with("network, [overlay] changed, too, and waits for a restart"),
-            "{text}"
-        );
+        assert!(text.ends_with("changes in network, [overlay] need a restart"), "{text}");
     }
 }

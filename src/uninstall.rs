@@ -1,4 +1,4 @@
-//! Removes every trace of the daemon from a node.
+//! Removal of Weft's devices, rules and files from a node.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -17,17 +17,17 @@ pub const ALLOCATIONS: &str = "pods.json";
 /// Name of the file with the configuration of a daemon on standby, in the run directory.
 pub const FORMER_CONFIG: &str = "former.json";
 
-/// Removes the pods' interfaces, `weft0`, its routes and the nftables table, and with `files` the node's
-/// identity, lease and allocations. The daemon must not run. What belongs to the node's other networks stays, and so
-/// do directories that are mount points, empty.
+/// Removes the pods' interfaces, `weft0`, its routes and the nftables table. With `files`, also
+/// removes the node's identity, lease and allocations. The daemon must be stopped. Other networks
+/// on the node are not affected, and directories that are mount points are only emptied.
 ///
-/// Goes on past errors; the answer lists what could not be removed, and is empty when nothing is left.
+/// Continues after errors and returns a description of everything that could not be removed.
 pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
     let allocations = config.paths.state.join(ALLOCATIONS);
     let mut problems = Vec::new();
     match Ipam::open(&allocations) {
         Ok(ipam) => problems.extend(remove_devices(ipam)),
-        // The daemon still runs: then nothing may be touched.
+        // The daemon is still running, so change nothing.
         Err(error @ ipam::Error::Store(ipam::StoreError::Locked { .. })) => {
             return vec![format!("nothing was removed: {error}")];
         }
@@ -42,12 +42,12 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
             if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         note(&mut problems, &path, removed);
     }
-    // Kernel settings that others may rely on by now (forwarding) stay.
+    // Sysctls such as forwarding stay, because other software may rely on them by now.
     if files {
         let paths = &config.paths;
         note(&mut problems, &paths.state, remove_all(&paths.state));
         match fs::remove_dir(&paths.run) {
-            // Others have something there, too.
+            // The directory contains other programs' files.
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {}
             // It is a mount point.
             Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
@@ -70,8 +70,7 @@ fn remove_devices(mut ipam: Ipam) -> Vec<String> {
     problems
 }
 
-/// Removes a directory with all that is in it. One that is a mount point, such as that of a disk for the state, cannot be
-/// removed, and stays, empty.
+/// Removes a directory recursively. A mount point, such as a dedicated state disk, is only emptied.
 fn remove_all(directory: &Path) -> io::Result<()> {
     let is_empty = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
     match fs::remove_dir_all(directory) {

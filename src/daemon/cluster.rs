@@ -1,4 +1,4 @@
-//! The daemon's side of a Kubernetes cluster: where objects come from, and where this node is in it.
+//! The daemon's connection to Kubernetes: the object source and this node's placement.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,48 +15,48 @@ use crate::control::{Control, SharedControl, Topic, now_unix_s};
 use crate::kubernetes::memory::{self, SnapshotWriter};
 use crate::kubernetes::placement::{Decision, Placement, decide};
 
-/// A cluster whose objects are kept in step.
+/// A Kubernetes cluster whose objects are watched.
 #[derive(Debug)]
 pub struct Cluster {
     config: Arc<NodeConfig>,
     name: String,
-    /// Nothing is asked without it.
+    /// The running watches; `None` until [`Cluster::start`].
     source: Option<Source>,
     objects: SharedObjects,
     memory: SnapshotWriter,
     placement: Option<Placement>,
-    /// Since when the Node objects are known.
+    /// When the Node objects were first listed.
     known_since: Option<Instant>,
 }
 
-/// Takes up what this node remembers of the cluster, if anything.
-fn remember(config: &NodeConfig, control: &mut Control) {
+/// Restores the object snapshot from disk, if there is one.
+fn restore_snapshot(config: &NodeConfig, control: &mut Control) {
     match memory::load(&config.paths.state, &config.network, now_unix_s()) {
         Ok(Some(snapshot)) => control.restore_kubernetes(snapshot),
         Ok(None) => {}
         Err(error) => {
             let file = config.paths.state.join(memory::FILE);
-            tracing::warn!("{} is left aside: {error}", file.display());
+            tracing::warn!("ignoring {}: {error}", file.display());
         }
     }
 }
 
-/// What follows from where this node is.
+/// The result of checking this node's placement.
 #[derive(Debug)]
 pub enum Place {
-    /// Nothing new.
+    /// The placement is unchanged.
     Same,
-    /// It is known now: the node is to run with this configuration.
+    /// The placement has become known and yields this configuration.
     New(Arc<NodeConfig>),
-    /// It has other subnets, or another address: the configuration to run with is another.
+    /// The subnets or the address changed, and with them the effective configuration.
     Changed,
 }
 
 impl Cluster {
-    /// Finds out whom to ask, and where this node was before. Nobody is asked yet.
+    /// Sets up API server access and loads the saved placement. Sends no requests.
     ///
     /// # Errors
-    /// When it is not known how to reach the server, or what was decided before cannot be read.
+    /// Fails if access to the server is not configured or the saved placement is unreadable.
     pub async fn open(config: &Arc<NodeConfig>, control: &SharedControl) -> Result<Self> {
         let access = Access {
             kubeconfig: config.objects.kubeconfig.clone(),
@@ -65,7 +65,7 @@ impl Cluster {
             ..Access::default()
         };
         let api = Api::new(access).await.map_err(anyhow::Error::msg)?;
-        let seed = SysRng.try_next_u64().context("the kernel gives no random number")?;
+        let seed = SysRng.try_next_u64().context("cannot get a random number from the kernel")?;
         let objects = SharedObjects::new(api, Timing::default(), seed);
         let state = &config.paths.state;
         let placement = Placement::load(state).with_context(|| {
@@ -86,35 +86,34 @@ impl Cluster {
         Ok(Self { config, name, source: None, objects, memory, placement, known_since: None })
     }
 
-    /// Takes up what this node remembers of the cluster, and starts to read its objects, whether the API server can be
-    /// reached or not.
+    /// Restores the object snapshot and starts the watches. The API server need not be reachable.
     ///
     /// # Errors
-    /// When the control side has panicked.
+    /// Fails if the control plane panics.
     pub async fn start(&mut self, control: &SharedControl) -> Result<()> {
         let config = Arc::clone(&self.config);
-        control.with(move |control| remember(&config, control)).await?;
+        control.with(move |control| restore_snapshot(&config, control)).await?;
         self.source = Some(Source::resume(self.objects.clone()));
         Ok(())
     }
 
-    /// The configuration to run with, if it is known where this node is.
+    /// Returns the effective configuration, if the placement is known.
     pub fn config(&self) -> Option<Arc<NodeConfig>> {
         Some(Arc::new(self.placement.as_ref()?.apply(&self.config)))
     }
 
-    /// Takes up what the file says now, and returns what follows for the configuration to run with.
+    /// Replaces the file's configuration and returns the new effective one.
     pub fn set_config(&mut self, config: &Arc<NodeConfig>) -> Option<Arc<NodeConfig>> {
         self.config = Arc::clone(config);
         self.config()
     }
 
-    /// Who is asked.
+    /// Returns the API client.
     pub fn api(&self) -> &Api {
         self.objects.api()
     }
 
-    /// Waits for what changes. May be cancelled.
+    /// Waits for the next update. Cancel-safe.
     pub async fn next(&mut self) -> Update {
         let Some(source) = &mut self.source else { return std::future::pending().await };
         let update = source.next().await;
@@ -124,10 +123,10 @@ impl Cluster {
         update
     }
 
-    /// Writes down what is known for the next daemon: it serves that until it has its own lists. Blocks.
+    /// Saves the objects for the next daemon, which serves them until its initial sync. Blocks.
     ///
     /// # Errors
-    /// Why the file is not written.
+    /// Fails if the file cannot be written.
     pub fn finish(self) -> Result<(), String> {
         let health = self.objects.health();
         if !health.complete {
@@ -137,8 +136,8 @@ impl Cluster {
         self.memory.finish(&self.objects, now_unix_s().saturating_sub(age_s))
     }
 
-    /// Keeps what is known on disk, while that is what the server has.
-    fn keep_memory(&mut self, control: &SharedControl, now: Instant) {
+    /// Saves the snapshot when it is due, provided that the objects are in sync.
+    fn save_snapshot(&mut self, control: &SharedControl, now: Instant) {
         let health = self.objects.health();
         if !health.complete || health.stale_since.is_some() {
             return;
@@ -150,8 +149,8 @@ impl Cluster {
             Err(error) => {
                 let file = self.config.paths.state.join(memory::FILE);
                 let text = format!(
-                    "{} is not written: {error}. A start without the API server would not know what the cluster \
-                     declares now. It is tried again",
+                    "cannot write {}: {error}. A restart without the API server would lack the \
+                     current objects. Retrying",
                     file.display()
                 );
                 control.raise(Topic::Snapshot, text);
@@ -159,9 +158,9 @@ impl Cluster {
         }
     }
 
-    /// Looks where this node is, and keeps what it knows. Called about once a second, on a thread that may block.
+    /// Checks the placement and saves the snapshot. Call this once a second on a blocking thread.
     pub fn look(&mut self, control: &SharedControl, now: Instant) -> Place {
-        self.keep_memory(control, now);
+        self.save_snapshot(control, now);
         if !self.objects.is_known(ObjectKind::Node) {
             return Place::Same;
         }
@@ -176,12 +175,12 @@ impl Cluster {
                 control.raise(topic, why);
                 return Place::Same;
             }
-            // What was decided counts until something else is.
+            // The previous placement stays valid until there is a new one.
             (Decision::Waiting(_), Some(_)) => return Place::Same,
         };
         let Some(old) = &self.placement else {
             control.clear(&topic);
-            self.remember(new);
+            self.save_placement(new);
             return self.config().map_or(Place::Same, Place::New);
         };
         let old = old.clone();
@@ -193,22 +192,22 @@ impl Cluster {
             control.raise(
                 topic,
                 format!(
-                    "the Node object's podCIDRs are {now} now, and were {before} before: pods here have addresses \
-                     of these, which stay. Drain the node, also of the pods of DaemonSets (by a taint with NoExecute), and it \
-                     takes up the new ones"
+                    "the Node object's podCIDRs changed from {before} to {now}, but local pods \
+                     still use the old subnets. To apply the new ones, drain the node, \
+                     including DaemonSet pods (with a NoExecute taint)"
                 ),
             );
         }
         let is_changed = (&old.pod_cidrs, old.address) != (&next.pod_cidrs, next.address);
         if old != next {
-            self.remember(next);
+            self.save_placement(next);
         }
         if is_changed { Place::Changed } else { Place::Same }
     }
 
-    fn remember(&mut self, placement: Placement) {
+    fn save_placement(&mut self, placement: Placement) {
         if let Err(error) = placement.save(&self.config.paths.state) {
-            tracing::warn!(%error, "where this node is cannot be remembered: a start without the API server has to wait for it");
+            tracing::warn!(%error, "cannot save the node placement; the next start will have to wait for the API server");
         }
         self.placement = Some(placement);
     }

@@ -1,4 +1,4 @@
-//! The daemon's end of the gossip: what other nodes say goes to the control side, and what this node has to them.
+//! The link between the gossip agent and the control plane.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,40 +18,40 @@ use crate::api::{LeasePhase, ProblemTopic};
 use crate::control::{Control, HeldLease, SharedControl, Topic};
 use crate::events::log_gossip;
 
-/// How long the goodbye to the other nodes may take.
+/// Timeout for sending the leave message.
 const LEAVE_MAX: Duration = Duration::from_secs(3);
 
 /// How long a handover waits for the gossip state to be saved.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 
-/// The running gossip, and what has been taken up of it.
+/// The running gossip agent and its channels.
 pub(super) struct Gossip {
     agent: AgentHandle,
     map: watch::Receiver<Arc<SubnetMap>>,
     pods: watch::Receiver<Arc<PodMap>>,
-    /// This node's own.
+    /// The local pods to advertise.
     own_pods: watch::Receiver<Vec<LocalPod>>,
     lease: watch::Receiver<LeaseState>,
     keys: watch::Receiver<Option<String>>,
     events: mpsc::Receiver<Event>,
-    /// What was told last of pods and their addresses.
-    told: Holdings,
+    /// The most recently advertised addresses and grants.
+    advertised: Holdings,
 }
 
-/// Something new from the gossip.
-pub(super) enum News {
+/// An update from the gossip agent.
+pub(super) enum GossipUpdate {
     Map(Arc<SubnetMap>),
     Pods(Arc<PodMap>),
     Lease(LeaseState),
-    /// What is wrong with a file of its, or that nothing is any more.
-    Trouble(ProblemTopic, Option<String>),
+    /// A problem with one of the agent's files, or `None` once it is resolved.
+    Problem(ProblemTopic, Option<String>),
     Event(Event),
-    /// The gossip ended, which it never does by itself.
+    /// The agent exited unexpectedly.
     Ended,
 }
 
 impl Gossip {
-    /// Starts it at the underlay address.
+    /// Starts the agent on the underlay address.
     pub(super) async fn start(
         config: &NodeConfig,
         control: &SharedControl,
@@ -87,7 +87,7 @@ impl Gossip {
         let mut agent = Agent::spawn_bound(agent_config, &binding).await?;
         let mut own_pods = control
             .with(|control| {
-                // How old pods are counts from now.
+                // Refresh the pods' ages, which the agent counts from now.
                 control.advertise_pods();
                 control.advertised_pods()
             })
@@ -98,14 +98,14 @@ impl Gossip {
         map.mark_changed();
         lease.mark_changed();
         let keys = agent.key_trouble();
-        let events = agent.take_events().context("the events of a new agent are there")?;
-        let told = Holdings::default();
-        let mut gossip = Self { agent, map, pods, own_pods, lease, keys, events, told };
-        gossip.tell_holdings(control).await?;
+        let events = agent.take_events().context("the gossip agent's events were already taken")?;
+        let advertised = Holdings::default();
+        let mut gossip = Self { agent, map, pods, own_pods, lease, keys, events, advertised };
+        gossip.advertise_holdings(control).await?;
         Ok(gossip)
     }
 
-    /// Takes up another lease configuration.
+    /// Applies a new lease configuration.
     pub(super) async fn configure(&self, lease: LeaseConfig) {
         self.agent.configure(lease).await;
     }
@@ -133,66 +133,70 @@ impl Gossip {
         }
     }
 
-    /// Waits for news. Changes of this node's pods are passed on meanwhile.
-    async fn news(&mut self) -> News {
+    /// Waits for the next update. Meanwhile, advertises changes of the local pods.
+    async fn update(&mut self) -> GossipUpdate {
         loop {
             return tokio::select! {
                 changed = self.map.changed() => match changed {
-                    Ok(()) => News::Map(Arc::clone(&self.map.borrow_and_update())),
-                    Err(_) => News::Ended,
+                    Ok(()) => GossipUpdate::Map(Arc::clone(&self.map.borrow_and_update())),
+                    Err(_) => GossipUpdate::Ended,
                 },
                 changed = self.pods.changed() => match changed {
-                    Ok(()) => News::Pods(Arc::clone(&self.pods.borrow_and_update())),
-                    Err(_) => News::Ended,
+                    Ok(()) => GossipUpdate::Pods(Arc::clone(&self.pods.borrow_and_update())),
+                    Err(_) => GossipUpdate::Ended,
                 },
                 changed = self.own_pods.changed() => match changed {
                     Ok(()) => {
                         self.advertise_pods();
                         continue;
                     }
-                    Err(_) => News::Ended,
+                    Err(_) => GossipUpdate::Ended,
                 },
                 changed = self.lease.changed() => match changed {
-                    Ok(()) => News::Lease(self.lease.borrow_and_update().clone()),
-                    Err(_) => News::Ended,
+                    Ok(()) => GossipUpdate::Lease(self.lease.borrow_and_update().clone()),
+                    Err(_) => GossipUpdate::Ended,
                 },
                 changed = self.keys.changed(), if self.keys.has_changed().is_ok() => match changed {
                     Ok(()) => {
                         let problem = self.keys.borrow_and_update().clone();
-                        News::Trouble(ProblemTopic::Keys, problem)
+                        GossipUpdate::Problem(ProblemTopic::Keys, problem)
                     }
                     Err(_) => std::future::pending().await,
                 },
-                event = self.events.recv() => event.map_or(News::Ended, News::Event),
+                event = self.events.recv() => event.map_or(GossipUpdate::Ended, GossipUpdate::Event),
             };
         }
     }
 
-    /// Has the control side take up what is new.
-    pub(super) async fn take_up(&mut self, news: News, control: &SharedControl) -> Result<()> {
-        match news {
-            News::Map(map) => {
+    /// Applies an update to the control plane.
+    pub(super) async fn apply(
+        &mut self,
+        update: GossipUpdate,
+        control: &SharedControl,
+    ) -> Result<()> {
+        match update {
+            GossipUpdate::Map(map) => {
                 control.with(|control| control.set_map(map)).await?;
-                self.tell_holdings(control).await
+                self.advertise_holdings(control).await
             }
-            News::Pods(pods) => control.with(|control| control.set_pods(pods)).await,
-            News::Lease(lease) => {
+            GossipUpdate::Pods(pods) => control.with(|control| control.set_pods(pods)).await,
+            GossipUpdate::Lease(lease) => {
                 control.with(move |control| set_lease(control, &lease)).await?;
-                self.tell_holdings(control).await
+                self.advertise_holdings(control).await
             }
-            News::Trouble(topic, problem) => {
+            GossipUpdate::Problem(topic, problem) => {
                 control.with(move |control| control.set_problem(Topic::Node(topic), problem)).await
             }
-            News::Event(event) => {
+            GossipUpdate::Event(event) => {
                 control.with(move |control| log_gossip(control.events(), &event)).await
             }
-            News::Ended => bail!("the gossip ended by itself; the log above says why"),
+            GossipUpdate::Ended => bail!("the gossip agent exited unexpectedly; see the log above"),
         }
     }
 
-    /// Tells what has changed here without news, and has the control side take up what was counted.
+    /// Advertises changed holdings and passes the agent's counters to the control plane.
     pub(super) async fn exchange(&mut self, control: &SharedControl) -> Result<()> {
-        self.tell_holdings(control).await?;
+        self.advertise_holdings(control).await?;
         let (counters, strangers) = (self.agent.counters(), self.agent.strangers());
         let refused = counters.refused.iter().map(|(reason, n)| (reason.name().to_owned(), *n));
         let refused = refused.collect();
@@ -204,36 +208,36 @@ impl Gossip {
             .await
     }
 
-    /// Tells which addresses the pods here have, and which ones are left to others, if that has changed.
-    async fn tell_holdings(&mut self, control: &SharedControl) -> Result<()> {
+    /// Advertises the local pod addresses and grants if they have changed.
+    async fn advertise_holdings(&mut self, control: &SharedControl) -> Result<()> {
         let holdings = control.with(Control::holdings).await?;
-        if holdings != self.told {
+        if holdings != self.advertised {
             self.agent.set_holdings(holdings.clone()).await;
-            self.told = holdings;
+            self.advertised = holdings;
         }
         Ok(())
     }
 
-    /// Passes this node's pods on to the other nodes.
+    /// Advertises the local pods.
     fn advertise_pods(&mut self) {
         let pods = self.own_pods.borrow_and_update().clone();
         if let Err(error) = self.agent.set_pods(pods) {
-            tracing::error!("the control side tells what cannot be told: {error}");
+            tracing::error!("cannot advertise local pods: {error}");
         }
     }
 
-    /// Says goodbye, within bounds: a stop must not hang on the network.
+    /// Sends the leave message, with a timeout so that shutdown cannot hang on the network.
     pub(super) async fn leave(self) {
         if timeout(LEAVE_MAX, self.agent.leave()).await.is_err() {
-            tracing::warn!("the goodbye to the other nodes took too long");
+            tracing::warn!("timed out sending the leave message");
         }
     }
 }
 
-/// Waits for news; for ever while there is no gossip.
-pub(super) async fn next_news(gossip: &mut Option<Gossip>) -> News {
+/// Waits for the next update, or forever if gossip is not running.
+pub(super) async fn next_gossip_update(gossip: &mut Option<Gossip>) -> GossipUpdate {
     match gossip {
-        Some(gossip) => gossip.news().await,
+        Some(gossip) => gossip.update().await,
         None => std::future::pending().await,
     }
 }
@@ -255,15 +259,16 @@ fn set_lease(control: &mut Control, state: &LeaseState) {
         LeaseState::Returning { .. } => (LeasePhase::Returning, None),
         LeaseState::Blocked { prefix, by, .. } => {
             let problem = format!(
-                "the subnet {prefix} is fixed for this node and for node {by}, which has it: change `fixed` under \
-                 [lease] in the configuration of one of them (`weft nodes` shows who that is)"
+                "the subnet {prefix} is fixed for both this node and node {by}, which holds it: \
+                 change `fixed` under [lease] on one of them (see `weft nodes`)"
             );
             (LeasePhase::Blocked, Some(problem))
         }
         LeaseState::Suspended { other } => {
             let problem = format!(
-                "the node at {other} has this node's identity, as after cloning a disk: stop weftd here, remove \
-                 the file node-id in its state directory, and start it"
+                "the node at {other} has this node's identity, for example from a cloned disk: \
+                 stop weftd here, remove the file node-id from its state directory, and restart \
+                 it"
             );
             (LeasePhase::Suspended, Some(problem))
         }

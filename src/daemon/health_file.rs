@@ -1,5 +1,6 @@
-//! A file that says how this very daemon is. During an update a node has two, and who asks at the socket or over HTTP hears
-//! the one that carries the pods' traffic.
+//! The health file of this process.
+//!
+//! During an update a node has two daemons, and the socket and HTTP port reach only the active one.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,20 +14,21 @@ use overlay::state_file;
 
 use super::watchdog::pause;
 
-/// A file beside it, whose date is the last sign of life: whoever is frozen as a whole ([`super::watchdog`] included) cannot say so.
+/// Name of the heartbeat file next to the health file. Its modification time reveals a completely
+/// frozen process, in which even [`super::watchdog`] cannot run.
 const ALIVE: &str = "alive";
 
-/// How often there is one.
+/// Interval between heartbeats.
 const BEAT: Duration = Duration::from_secs(5);
 
-/// What the file says.
+/// The state in the health file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
-    /// No pod can be attached, or another daemon still has the node.
+    /// Pods cannot be attached, or another daemon is still active.
     NotReady,
     /// Pods can be attached.
     Ready,
-    /// Another daemon has taken over, and this one goes on should that one end.
+    /// Another daemon has taken over. This one resumes if that one exits.
     Standby,
 }
 
@@ -41,15 +43,15 @@ impl Health {
     }
 }
 
-/// The file of this process, if it is to have one.
+/// The health file, if one is configured.
 #[derive(Debug)]
 pub(super) struct HealthFile {
     path: Option<PathBuf>,
-    said: Mutex<Said>,
+    written: Mutex<Written>,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct Written {
     /// The content of the file; `None` after a failed write.
     health: Option<Health>,
     error: Option<String>,
@@ -62,8 +64,8 @@ impl HealthFile {
     /// # Errors
     /// Fails if the heartbeat thread cannot be started.
     pub(super) fn new(path: Option<PathBuf>, health: Health) -> anyhow::Result<Self> {
-        let file = Self { path, said: Mutex::default() };
-        file.say(health);
+        let file = Self { path, written: Mutex::default() };
+        file.set(health);
         if let Some(path) = &file.path {
             start_heartbeat(path.with_file_name(ALIVE)).context("cannot start the heartbeat")?;
         }
@@ -71,30 +73,30 @@ impl HealthFile {
     }
 
     /// Writes `health` if it has changed or the last write failed.
-    pub(super) fn say(&self, health: Health) {
+    pub(super) fn set(&self, health: Health) {
         let Some(path) = &self.path else { return };
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        if said.health == Some(health) {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        if written.health == Some(health) {
             return;
         }
         match state_file::write(path, health.line().as_bytes()) {
-            Ok(()) => *said = Said { health: Some(health), error: None },
+            Ok(()) => *written = Written { health: Some(health), error: None },
             Err(error) => {
                 // Probes must not read an outdated state. On a read-only file system this fails
                 // too, and the outdated heartbeat fails the probes instead.
                 let _read_only = fs::remove_file(path);
-                if said.error.is_none() {
+                if written.error.is_none() {
                     tracing::warn!("health probes will fail: {error}");
                 }
-                *said = Said { health: None, error: Some(error.to_string()) };
+                *written = Written { health: None, error: Some(error.to_string()) };
             }
         }
     }
 
     /// Why the file cannot be written, and the fix.
     pub(super) fn problem(&self) -> Option<String> {
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        let error = said.error.as_ref()?;
+        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let error = written.error.as_ref()?;
         Some(format!("{error}. Health probes fail until that directory is writable and has space"))
     }
 }

@@ -1,4 +1,4 @@
-//! The program `weftd`: its arguments, its log, how it ends. What it does while it runs is in [`run`].
+//! The `weftd` program: arguments, logging and exit codes. The main loop is in [`run`].
 
 pub mod cluster;
 mod gossip;
@@ -32,45 +32,44 @@ use crate::uninstall;
 #[doc(hidden)]
 pub use crate::{api::HAND_OVER_PATH, uninstall::FORMER_CONFIG};
 
-/// How long a stop may take for the servers to finish what they answer.
+/// How long shutdown waits for requests in progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The daemon of a Weft node.
+/// Run the Weft node daemon.
 ///
-/// It gives pods their network interfaces, carries their traffic between nodes in VXLAN, and learns from
-/// gossip which node owns which subnet.
+/// The daemon creates pod network interfaces, carries pod traffic between nodes over VXLAN,
+/// and learns each node's subnet through gossip.
 #[derive(Debug, Parser)]
 #[command(name = "weftd", version, verbatim_doc_comment, after_help = EXAMPLES)]
 struct Options {
-    /// The configuration file.
+    /// Read the configuration from FILE.
     #[arg(long, value_name = "FILE", default_value = "/etc/weft/weft.toml")]
     config: PathBuf,
 
-    /// The node's name, instead of `name` in the configuration file. In a Kubernetes cluster, that of its Node
-    /// object.
+    /// Override `name` in the configuration file. In Kubernetes, use the name of the Node object.
     #[arg(long, value_name = "NAME")]
     node_name: Option<NodeName>,
 
-    /// Where a daemon runs already, take its place: for an update, with the next one in a fraction of a second. The
-    /// former one stands by, and goes on should this one end.
+    /// Take over from a running daemon in a fraction of a second, for an update. The old daemon
+    /// stands by and resumes if this one exits.
     #[arg(long)]
     take_over: bool,
 
-    /// Where a daemon runs already, wait until it ends, and take its place then.
+    /// Wait for the running daemon to exit, then take its place.
     #[arg(long, conflicts_with = "take_over")]
     stand_by: bool,
 
-    /// With --stand-by: the configuration that this daemon had when it handed over.
+    /// With --stand-by: use the configuration that was saved in FILE at the handover.
     #[arg(long, value_name = "FILE", requires = "stand_by", hide = true)]
     in_force: Option<PathBuf>,
 
-    /// Keep in this file how this daemon is: `ready`, `not ready`, or `standby` after another one has taken over. For
-    /// probes: during an update a node has two daemons, and only one of them answers. While it runs, the file `alive` beside
-    /// it is never older than a few seconds.
+    /// Write this daemon's state to FILE for health probes: `ready`, `not ready`, or `standby`
+    /// after a handover. During an update a node has two daemons, and only one answers requests.
+    /// The file `alive` in the same directory is touched every few seconds.
     #[arg(long, value_name = "FILE")]
     health_file: Option<PathBuf>,
 
-    /// Only check the configuration file and the keys that it names, and say what is wrong with them.
+    /// Validate the configuration file and its key file, and exit.
     #[arg(long)]
     check: bool,
 
@@ -84,19 +83,19 @@ struct Options {
 }
 
 const EXAMPLES: &str = "\
-Two lines of configuration are enough:
+A minimal configuration has two lines:
   network = \"prod\"
   seeds = [\"192.168.10.11\"]
 
 Examples:
-  weftd --check --config weft.toml      says all that is wrong with the file
-  weftd --config /etc/weft/weft.toml    runs, with its log on standard error
-  weftd --uninstall                     removes every trace, once the daemon is stopped";
+  weftd --check --config weft.toml      validate the configuration
+  weftd --config /etc/weft/weft.toml    run, logging to standard error
+  weftd --uninstall                     clean up the node after stopping the daemon";
 
 /// Runs the daemon with these arguments, of which the first is the program's name.
 ///
-/// Exit codes: 0 after a clean stop, 1 when something failed, 2 when a person has to act first: the
-/// arguments or the configuration are wrong, or a state file is damaged.
+/// Exit codes: 0 after a clean stop, 1 on failure, and 2 if an operator must act first because the
+/// arguments or configuration are invalid or a state file is corrupt.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let options = match Options::try_parse_from(arguments) {
         Ok(options) => options,
@@ -130,17 +129,17 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error:#}");
-            if needs_a_person(&error) { ExitCode::from(2) } else { ExitCode::FAILURE }
+            if needs_operator(&error) { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
     }
 }
 
-/// Says what is to be said of a file without errors: the seal is not only a matter of it.
+/// Checks the key file of a valid configuration and prints the result.
 fn check(config: &NodeConfig, file: &Path) -> ExitCode {
     let warning = match KeyFile::load(&config.overlay.key_file) {
         _ if config.overlay.insecure => Some(api::INSECURE.to_owned()),
         Ok(_) => None,
-        // The keys may be of another machine, or of another user.
+        // The key file may exist only on another machine or be readable only by another user.
         Err(error) if error.is_out_of_sight() => Some(error.to_string()),
         Err(error) => {
             eprintln!("{error}");
@@ -154,8 +153,8 @@ fn check(config: &NodeConfig, file: &Path) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Whether starting again by itself would fail again.
-fn needs_a_person(error: &anyhow::Error) -> bool {
+/// Returns whether an automatic restart would fail in the same way.
+fn needs_operator(error: &anyhow::Error) -> bool {
     let damaged = |cause: &(dyn std::error::Error + 'static)| {
         let overlay = cause.downcast_ref::<overlay::error::Error>().is_some_and(|error| {
             use overlay::error::Error;
@@ -186,7 +185,7 @@ fn serve(
     succession: Handover,
     health_file: Option<PathBuf>,
 ) -> Result<()> {
-    // After a hand-over it would be `exe`, and `pidof weftd` would find nothing.
+    // After a handover the name would be `exe`, which `pidof weftd` does not find.
     rustix::thread::set_name(c"weftd").context("cannot name the process")?;
     raise_file_limit()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -195,12 +194,13 @@ fn serve(
         .build()
         .context("cannot start the control threads")?;
     let served = runtime.block_on(run::run(config, origin, succession, health_file));
-    // A write that hangs in the kernel must not hold up the end of the process.
+    // A write that hangs in the kernel must not block the exit.
     runtime.shutdown_timeout(STOP_TIMEOUT);
     served
 }
 
-/// A port takes a descriptor, and the usual soft limit of 1024 is there for programs that use select(2).
+/// Raises the soft limit of open files. Each port needs a descriptor, and the usual limit of 1024
+/// exists only for select(2).
 fn raise_file_limit() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };

@@ -20,12 +20,12 @@ use crate::host::local_sockets::DNS_PORT;
 const RETRY: Duration = Duration::from_secs(2);
 
 /// A DNS server that follows the addresses that the control plane assigns to it.
-pub(super) struct Names {
+pub(super) struct DnsServer {
     stop: watch::Sender<bool>,
-    following: JoinHandle<Result<Dns>>,
+    task: JoinHandle<Result<Dns>>,
 }
 
-impl Names {
+impl DnsServer {
     /// Starts the server, unless cluster DNS is disabled. A port in use is reported and retried.
     pub(super) async fn start(config: &DnsConfig, control: &SharedControl) -> Result<Option<Self>> {
         let (resolver, mut addresses, mut on_53) = control
@@ -38,7 +38,7 @@ impl Names {
         let mut dns = Dns::start(config, &resolver, DNS_PORT, &stopped);
         let mut is_listening = listen(&mut dns, &mut addresses, &mut on_53, control).await?;
         let control = control.clone();
-        let following = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             loop {
                 tokio::select! {
                     _ = stopped.wait_for(|stop| *stop) => return Ok(dns),
@@ -49,13 +49,13 @@ impl Names {
                 is_listening = listen(&mut dns, &mut addresses, &mut on_53, &control).await?;
             }
         });
-        Ok(Some(Self { stop, following }))
+        Ok(Some(Self { stop, task }))
     }
 
     /// Releases the control plane and returns the server, which keeps answering.
     pub(super) async fn detach(self) -> Result<Dns> {
         self.stop.send_replace(true);
-        self.following.await.context("the DNS listener task panicked")?
+        self.task.await.context("the DNS listener task panicked")?
     }
 }
 

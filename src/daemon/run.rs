@@ -1,8 +1,8 @@
-//! The life of a daemon: every part is started, kept going, and stopped in reverse order.
+//! The daemon's lifecycle: startup, main loop, and shutdown in reverse order.
 //!
-//! Start: state → switch → underlay → objects → pods of the last run → gossip, which brings the lease → admin socket.
-//! So pods that were there before talk to each other before any other node is asked for anything.
-//! The state is opened when it is this daemon's turn, see [`succession`].
+//! The startup order is state, switch, underlay, objects, existing pods, gossip (which provides the
+//! lease) and admin socket. Existing local pods can therefore communicate before any other node is
+//! contacted. The state is opened once this daemon holds its lock: see [`succession`].
 
 use std::fs;
 use std::future::Future;
@@ -24,9 +24,9 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
 use super::STOP_TIMEOUT;
-use super::gossip::{Gossip, next_news};
+use super::gossip::{Gossip, next_gossip_update};
 use super::health_file::{Health, HealthFile};
-use super::names::Names;
+use super::names::DnsServer;
 use super::servers::Servers;
 use super::services;
 use super::succession::{self, Handover};
@@ -40,16 +40,16 @@ use crate::events::{Code, EventLog};
 use crate::networks;
 use crate::reload::{Origin, Reload};
 
-/// How often the daemon looks at its own health, takes up reports, and tells the watchdog.
+/// Interval for checking health, collecting reports and feeding the watchdog.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How often the underlay is looked at, or looked for.
-const LOOK: Duration = Duration::from_secs(2);
+/// Interval for checking or selecting the underlay.
+const UNDERLAY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long pods of the last run wait for the underlay's MTU.
+/// How long reattaching existing pods waits for the underlay's MTU.
 const UNDERLAY_WAIT: Duration = Duration::from_millis(200);
 
-/// Runs a daemon until it is told to stop. `config` is what it begins with, and `origin` where that is read again.
+/// Runs the daemon until it is stopped. `origin` is the source for reloading `config`.
 pub(super) async fn run(
     config: Settings,
     origin: Origin,
@@ -60,36 +60,36 @@ pub(super) async fn run(
         Handover::StandBy => Health::Standby,
         Handover::TakeOver | Handover::Refuse => Health::NotReady,
     };
-    // Before anything else: a process that crashed may have left another.
-    let told = Arc::new(HealthFile::new(health_file.clone(), health)?);
-    check_seal(&config)?;
+    // Write this first, because a crashed process may have left a stale state.
+    let status = Arc::new(HealthFile::new(health_file.clone(), health)?);
+    check_keys(&config)?;
     networks::check(&config)
         .await
         .with_context(|| format!("{} cannot be used", origin.file.display()))?;
-    // Before anything that takes time, so that a stop is always a clean one.
+    // Install the handlers before any slow step, so that a stop is always clean.
     let mut signals = Signals::listen()?;
     let ipam = tokio::select! {
         ipam = succession.open(&config) => ipam?,
         () = signals.stop.recv() => return Ok(()),
     };
-    let watchdog = Watchdog::start(Arc::clone(&told)).context("cannot start the watchdog")?;
+    let watchdog = Watchdog::start(Arc::clone(&status)).context("cannot start the watchdog")?;
     let mut daemon = Daemon::start(config, origin, ipam).await?;
-    match daemon.keep_going(&mut signals, &watchdog, &told).await? {
+    match daemon.main_loop(&mut signals, &watchdog, &status).await? {
         End::Stop => daemon.stop().await,
         End::HandOver => daemon.hand_over(health_file.as_deref()).await,
     }
 }
 
-/// Why a daemon ends that is well.
+/// The reason for a clean exit from the main loop.
 enum End {
-    /// It was told to stop.
+    /// A stop signal arrived.
     Stop,
-    /// Another one is to take its place.
+    /// Another daemon requested a handover.
     HandOver,
 }
 
-/// Nothing is started without the keys that gossip needs, nor is it silent where none are wanted.
-fn check_seal(config: &NodeConfig) -> Result<()> {
+/// Checks that the gossip keys can be loaded, or warns if gossip is configured as plaintext.
+fn check_keys(config: &NodeConfig) -> Result<()> {
     if config.overlay.insecure {
         tracing::warn!("{}", api::INSECURE);
         return Ok(());
@@ -97,33 +97,33 @@ fn check_seal(config: &NodeConfig) -> Result<()> {
     let file = KeyFile::load(&config.overlay.key_file)
         .map_err(|error| overlay::error::Error::Keys(Box::new(error)))?;
     let keys = file.ring().map(|ring| ring.ids()).unwrap_or_default();
-    tracing::info!(?keys, "gossip is sealed; the first key is in use");
+    tracing::info!(?keys, "gossip is encrypted and authenticated with the first key");
     Ok(())
 }
 
-/// A daemon that runs.
+/// A running daemon.
 struct Daemon {
     origin: Arc<Origin>,
-    /// What it says, as far as it is in force.
+    /// The active configuration.
     settings: Settings,
     control: SharedControl,
     events: EventLog,
-    /// Who follows the manifests, where objects come from files.
+    /// The manifest watcher, if objects come from files.
     watcher: Option<Watcher>,
-    /// Who follows the API server, where they come from there.
+    /// The API server connection, if objects come from Kubernetes.
     cluster: Option<Cluster>,
-    /// What gossip and tunnel run with. In a Kubernetes cluster, the Node objects say where this node is; or what they
-    /// said before.
+    /// The effective configuration for gossip and the tunnel. In Kubernetes it includes the current
+    /// or saved placement, and is `None` until that is known.
     placed: Option<Arc<NodeConfig>>,
     underlay: UnderlayAddress,
-    /// Runs at the underlay address, once there is one.
+    /// The gossip agent, once the underlay address is known.
     gossip: Option<Gossip>,
-    /// What the paths' monitor finds out.
-    findings: mpsc::Receiver<(NodeId, PathEvent)>,
-    /// What runs beside all this, for as long as the daemon does.
-    parts: JoinSet<Result<()>>,
+    /// The path monitor's events.
+    path_events: mpsc::Receiver<(NodeId, PathEvent)>,
+    /// Background tasks that run for the daemon's lifetime.
+    tasks: JoinSet<Result<()>>,
     flows: SavedFlows,
-    names: Option<Names>,
+    dns: Option<DnsServer>,
     servers: Servers,
 }
 
@@ -143,13 +143,13 @@ impl Daemon {
         if let Some(placed) = &placed {
             underlay.choose(placed, &control);
         }
-        // Known at once, unless the name of a seed is to be resolved. Nothing waits for that: not the pods
-        // that are there, and not the service manager.
+        // Selection is immediate unless a seed's name must be resolved. Neither existing pods nor
+        // the service manager should wait for that.
         if let Ok(chosen) = timeout(UNDERLAY_WAIT, underlay.chosen()).await {
             chosen?;
         }
         control.with(Control::recover_allocations).await??;
-        // Pods that are there come to ports for which there are policies already, and their flows go on.
+        // Load policies and flows before existing pods get their ports.
         let watcher = match &mut cluster {
             None => Some(watch_objects(&config, &control).await?),
             Some(cluster) => {
@@ -158,37 +158,37 @@ impl Daemon {
             }
         };
         control.with(|control| control.resume_flows()).await?;
-        let names = Names::start(&config.dns, &control).await?;
+        let dns = DnsServer::start(&config.dns, &control).await?;
         control.with(Control::reattach).await?;
 
-        let mut parts = JoinSet::new();
-        let (monitor, findings) = control
+        let mut tasks = JoinSet::new();
+        let (monitor, path_events) = control
             .with(Control::take_paths)
             .await?
-            .context("the paths of a new control side are there")?;
-        parts.spawn(endless("looks after the paths to other nodes", monitor.run()));
-        // Before anybody is told that the daemon runs: what it remembers may be damaged.
+            .context("the path monitor was already taken")?;
+        tasks.spawn(endless("path monitor", monitor.run()));
+        // Start gossip before signalling readiness, because its state file may be corrupt.
         let gossip = match (underlay.known(), &placed) {
             (Some(underlay), Some(placed)) => {
                 Some(Gossip::start(placed, &control, underlay).await?)
             }
             (Some(_) | None, _) => None,
         };
-        services::start(&control, &mut parts).await?;
+        services::start(&control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;
-        parts.spawn(endless("writes the flows down", flows.clone().run()));
+        tasks.spawn(endless("flow saver", flows.clone().run()));
         let servers = Servers::start(&config, &control).await?;
         sd_notify::notify(&[NotifyState::Ready])
-            .context("cannot tell systemd that weftd is ready")?;
+            .context("cannot notify systemd that weftd is ready")?;
         let events = control.with(|control| control.events().clone()).await?;
         let version = env!("CARGO_PKG_VERSION");
         let about: [(&str, &dyn ToString); 2] =
             [("network", &config.network), ("version", &version)];
-        events.emit(Code::DaemonStarted, "weftd runs", &about);
+        events.emit(Code::DaemonStarted, "weftd started", &about);
         if let Some(cluster) = &cluster {
             let name = control.with(|control| control.identity().name.clone()).await?;
             let writer = writer::run(cluster.api().clone(), control.clone(), name);
-            parts.spawn(endless("writes to the API server", writer));
+            tasks.spawn(endless("API server writer", writer));
         }
         Ok(Self {
             origin: Arc::new(origin),
@@ -200,23 +200,23 @@ impl Daemon {
             placed,
             underlay,
             gossip,
-            findings,
-            parts,
+            path_events,
+            tasks,
             flows,
-            names,
+            dns,
             servers,
         })
     }
 
-    /// Takes up what happens, until somebody says that it is to end.
-    async fn keep_going(
+    /// Handles events until a stop signal or a handover request arrives.
+    async fn main_loop(
         &mut self,
         signals: &mut Signals,
         watchdog: &Watchdog,
-        told: &HealthFile,
+        health_file: &HealthFile,
     ) -> Result<End> {
         let mut tick = interval(TICK);
-        let mut look = interval(LOOK);
+        let mut look = interval(UNDERLAY_INTERVAL);
         loop {
             if let (None, Some(underlay), Some(placed)) =
                 (&self.gossip, self.underlay.known(), &self.placed)
@@ -228,9 +228,9 @@ impl Daemon {
                 () = self.servers.hand_over() => return Ok(End::HandOver),
                 _ = signals.hangup.recv() => self.reload().await?,
                 _ = tick.tick() => {
-                    told.say(self.look_after_itself().await?);
-                    self.report_problems(told).await?;
-                    self.look_for_place().await?;
+                    health_file.set(self.maintain().await?);
+                    self.report_problems(health_file).await?;
+                    self.check_placement().await?;
                     watchdog.feed();
                 }
                 update = next_update(&mut self.cluster) => {
@@ -244,23 +244,23 @@ impl Daemon {
                 is_new = self.underlay.chosen() => if is_new? {
                     self.leave().await;
                 },
-                news = next_news(&mut self.gossip) => if let Some(gossip) = &mut self.gossip {
-                    gossip.take_up(news, &self.control).await?;
+                update = next_gossip_update(&mut self.gossip) => if let Some(gossip) = &mut self.gossip {
+                    gossip.apply(update, &self.control).await?;
                     if !self.underlay.is_pinned() && gossip.has_peers() {
                         self.underlay.pin();
                     }
                 },
-                Some((id, finding)) = self.findings.recv() => {
-                    self.control.with(move |control| control.apply_path_event(id, finding)).await?;
+                Some((id, event)) = self.path_events.recv() => {
+                    self.control.with(move |control| control.apply_path_event(id, event)).await?;
                 }
-                Some(ended) = self.parts.join_next() => {
-                    ended.context("a part of the daemon panicked")??;
+                Some(ended) = self.tasks.join_next() => {
+                    ended.context("a daemon task panicked")??;
                 }
             }
         }
     }
 
-    /// Reads the file again, and takes up what it says of leases.
+    /// Reloads the configuration file and applies its `[lease]` section.
     async fn reload(&mut self) -> Result<()> {
         let (origin, current) = (Arc::clone(&self.origin), self.settings.clone());
         let changed = self.control.with(move |control| reload(control, &origin, &current)).await?;
@@ -276,8 +276,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Once a second: reports of the workers, totals of the gossip, repairs, health.
-    async fn look_after_itself(&mut self) -> Result<Health> {
+    /// Collects worker reports and gossip counters, runs repairs and returns the health.
+    async fn maintain(&mut self) -> Result<Health> {
         if let Some(gossip) = &mut self.gossip {
             gossip.exchange(&self.control).await?;
         }
@@ -293,7 +293,7 @@ impl Daemon {
         match health {
             Ok(true) => Ok(Health::Ready),
             Ok(false) => Ok(Health::NotReady),
-            // Whoever started the daemon starts it again.
+            // The supervisor restarts the daemon.
             Err(problem) => bail!("{problem}"),
         }
     }
@@ -319,15 +319,15 @@ impl Daemon {
         self.control.with(report).await
     }
 
-    /// Looks where this node is in the cluster, and follows when that is elsewhere.
-    async fn look_for_place(&mut self) -> Result<()> {
+    /// Checks this node's placement in Kubernetes and applies changes.
+    async fn check_placement(&mut self) -> Result<()> {
         let Some(mut cluster) = self.cluster.take() else { return Ok(()) };
         let control = self.control.clone();
-        let looked = tokio::task::spawn_blocking(move || {
+        let checked = tokio::task::spawn_blocking(move || {
             let place = cluster.look(&control, Instant::now());
             (cluster, place)
         });
-        let (cluster, place) = looked.await.context("the control side panicked")?;
+        let (cluster, place) = checked.await.context("the control plane panicked")?;
         match place {
             Place::Same => {}
             Place::New(config) => {
@@ -345,30 +345,30 @@ impl Daemon {
         Ok(())
     }
 
-    /// Ends the gossip, with a goodbye. It begins anew where the underlay address is now: the node keeps its id and its
-    /// lease, and tells the others by a new record.
+    /// Stops gossip with a leave message. The main loop restarts it on the current underlay
+    /// address, where the node keeps its ID and lease and advertises a new record.
     async fn leave(&mut self) {
         if let Some(gossip) = self.gossip.take() {
             gossip.leave().await;
         }
     }
 
-    /// Leaves the node to another daemon, and becomes one that stands by. Nobody is told goodbye: the other one goes on
-    /// as this node.
+    /// Hands the node over to another daemon and enters standby. Sends no leave message, because
+    /// the other daemon continues as the same node.
     async fn hand_over(mut self, health_file: Option<&Path>) -> Result<()> {
         self.events.emit(Code::DaemonHandsOver, "another daemon takes over", &[]);
-        // The one who asks gets its answer while pods still have a network.
+        // Answer the handover request while pods still have a network.
         self.servers.stop().await;
-        keep_objects(self.cluster).await;
+        save_objects(self.cluster).await;
         if let Some(gossip) = &self.gossip {
             gossip.flush().await;
         }
         self.underlay.flush().await;
-        self.parts.abort_all();
+        self.tasks.abort_all();
         let flows = self.flows;
         tokio::task::spawn_blocking(move || flows.finish())
             .await
-            .context("who writes the flows down panicked")?;
+            .context("the flow saver panicked")?;
         succession::stand_by(&self.settings, &self.origin, health_file)
             .context("cannot stand by for the next daemon")
     }
@@ -377,47 +377,47 @@ impl Daemon {
         let text = "stopping: pods keep their interfaces and addresses";
         self.events.emit(Code::DaemonStopping, text, &[]);
         sd_notify::notify(&[NotifyState::Stopping])
-            .context("cannot tell systemd that weftd stops")?;
-        keep_objects(self.cluster.take()).await;
-        self.parts.shutdown().await;
+            .context("cannot notify systemd that weftd is stopping")?;
+        save_objects(self.cluster.take()).await;
+        self.tasks.shutdown().await;
         self.leave().await;
         self.underlay.flush().await;
         self.servers.stop().await;
-        // Its thread may be handing over a change just now.
+        // Dropping joins the watcher's thread, which may be delivering a change.
         let watcher = self.watcher;
         tokio::task::spawn_blocking(move || drop(watcher)).await.context("the watcher panicked")?;
-        let dns = match self.names {
-            Some(names) => Some(names.detach().await?),
+        let dns = match self.dns {
+            Some(server) => Some(server.detach().await?),
             None => None,
         };
-        // If an answer is still being made, the end of the process stops the workers.
+        // If a request still holds a handle, the process exit stops the workers.
         let _lock = self.control.into_inner().map(Control::stop).transpose()?;
         if let Some(dns) = dns {
             dns.stopped().await;
         }
         let flows = self.flows;
-        tokio::task::spawn_blocking(move || flows.finish())
-            .await
-            .context("who writes the flows down panicked")
+        tokio::task::spawn_blocking(move || flows.finish()).await.context("the flow saver panicked")
     }
 }
 
-/// Writes down the cluster's objects for the next daemon, unless the disk hangs.
-async fn keep_objects(cluster: Option<Cluster>) {
+/// Saves the cluster's objects for the next daemon, with a timeout in case the disk hangs.
+async fn save_objects(cluster: Option<Cluster>) {
     let Some(cluster) = cluster else { return };
     let why = match timeout(STOP_TIMEOUT, tokio::task::spawn_blocking(|| cluster.finish())).await {
         Ok(Ok(Ok(()))) => return,
         Ok(Ok(Err(why))) => why,
         Ok(Err(panic)) => panic.to_string(),
-        Err(_late) => "the disk takes too long".to_owned(),
+        Err(_late) => "timed out".to_owned(),
     };
-    tracing::warn!("the next daemon begins with older objects, as these are not written: {why}");
+    tracing::warn!(
+        "cannot save the cluster objects, so the next daemon starts with older ones: {why}"
+    );
 }
 
-/// What the daemon is told from outside.
+/// The signals that the daemon handles.
 struct Signals {
     stop: StopSignals,
-    /// Read the file again.
+    /// Requests a configuration reload.
     hangup: Signal,
 }
 
@@ -445,23 +445,23 @@ impl StopSignals {
     }
 }
 
-/// What is to run for as long as the daemon does: it ends with an error.
-pub(super) async fn endless(does: &str, part: impl Future<Output = ()>) -> Result<()> {
-    part.await;
-    bail!("nobody {does} any more")
+/// Runs a task that must last as long as the daemon, and fails if it returns.
+pub(super) async fn endless(name: &str, task: impl Future<Output = ()>) -> Result<()> {
+    task.await;
+    bail!("the {name} exited unexpectedly")
 }
 
 /// Opens the rest of the last run's state and starts the switch.
 fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
     let paths = &config.paths;
     fs::create_dir_all(&paths.run)
-        .with_context(|| format!("cannot make the directory {}", paths.run.display()))?;
+        .with_context(|| format!("cannot create the directory {}", paths.run.display()))?;
     let identity = Identity {
         id: NodeId::load_or_create(&paths.state.join("node-id"))?,
         name: config.node_name().map_err(anyhow::Error::msg)?.to_string(),
         boot_id: boot_id()?,
     };
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), name = identity.name, id = %identity.id, "weftd starts");
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), name = identity.name, id = %identity.id, "weftd is starting");
     Control::with_settings(config.clone(), identity, ipam)
 }
 
@@ -471,7 +471,7 @@ fn boot_id() -> Result<String> {
     Ok(text.trim().to_owned())
 }
 
-/// Reads the manifests, and takes up what changes in them from now on.
+/// Loads the manifests and starts to watch them.
 async fn watch_objects(config: &NodeConfig, control: &SharedControl) -> Result<Watcher> {
     let (dir, shared) = (config.objects.dir.clone(), control.clone());
     tokio::task::spawn_blocking(move || {
@@ -486,7 +486,7 @@ async fn watch_objects(config: &NodeConfig, control: &SharedControl) -> Result<W
     .context("the watcher panicked")?
 }
 
-/// Waits for what changes in the cluster; for ever where objects come from files.
+/// Waits for the next Kubernetes update, or forever if objects come from files.
 async fn next_update(cluster: &mut Option<Cluster>) -> Update {
     match cluster {
         Some(cluster) => cluster.next().await,
@@ -494,13 +494,13 @@ async fn next_update(cluster: &mut Option<Cluster>) -> Update {
     }
 }
 
-/// Reads the file again. What it says of leases is taken up here, and returned if it is new.
+/// Reloads the file and applies `[lease]`. Returns the new configuration if that section changed.
 fn reload(control: &mut Control, origin: &Origin, current: &Settings) -> Option<Arc<NodeConfig>> {
     let read = match origin.load_settings() {
         Ok(read) => read,
         Err(errors) => {
             let text = format!(
-                "the file is not taken up, and what was read before stays in force: {errors}"
+                "cannot reload the configuration, so the previous one stays active: {errors}"
             );
             control.events().emit(Code::ConfigRefused, text, &[]);
             return None;

@@ -1,4 +1,4 @@
-//! What is answered to others: the admin socket, and metrics.
+//! The lifecycle of the admin socket and metrics servers.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,11 +15,11 @@ use crate::admin;
 use crate::control::SharedControl;
 use crate::networks::Footprint;
 
-/// The servers that run.
+/// The running servers.
 pub(super) struct Servers {
     socket: PathBuf,
     stop: watch::Sender<bool>,
-    /// Told when another daemon is to take over.
+    /// Notified when another daemon requests a handover.
     hand_over: Arc<Notify>,
     running: Vec<JoinHandle<std::io::Result<()>>>,
 }
@@ -47,14 +47,14 @@ impl Servers {
         Ok(Self { socket, stop, hand_over, running })
     }
 
-    /// Waits until another daemon asks for the node.
+    /// Waits until another daemon requests a handover.
     pub(super) async fn hand_over(&self) {
         self.hand_over.notified().await;
     }
 
-    /// Lets them finish what they answer, within bounds.
+    /// Stops the servers, waiting a limited time for requests in progress.
     pub(super) async fn stop(mut self) {
-        // The receivers may all be gone, when every server has ended already.
+        // Sending fails if all servers have already exited.
         let _ = self.stop.send(true);
         let deadline = Instant::now() + STOP_TIMEOUT;
         for server in &mut self.running {
@@ -67,7 +67,7 @@ impl Servers {
         for server in self.running {
             server.abort();
         }
-        // One that stays is replaced at the next start.
+        // The next start replaces a leftover socket.
         let _ = fs::remove_file(self.socket);
     }
 }

@@ -1,4 +1,4 @@
-//! What serves Services beside the switch: who announces their addresses, and who answers for their health.
+//! The tasks that support Services: the LoadBalancer IP announcer and the health check server.
 
 use anyhow::Result;
 use tokio::sync::watch;
@@ -9,15 +9,15 @@ use crate::announce::{self, Report};
 use crate::control::{SharedControl, Topic};
 use crate::health_check;
 
-/// Starts both. What they report is taken up by the control side.
-pub(super) async fn start(control: &SharedControl, parts: &mut JoinSet<Result<()>>) -> Result<()> {
+/// Starts both tasks and forwards their reports to the control plane.
+pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()>>) -> Result<()> {
     let (me, plans, checks) = control
         .with(|control| (control.identity().id, control.plans(), control.health_checks()))
         .await?;
     let (report, mut reports) = watch::channel(Report::default());
-    parts.spawn(endless("announces addresses", announce::run(me, plans, report)));
+    tasks.spawn(endless("LoadBalancer IP announcer", announce::run(me, plans, report)));
     let shared = control.clone();
-    parts.spawn(async move {
+    tasks.spawn(async move {
         while reports.changed().await.is_ok() {
             let report = reports.borrow_and_update().clone();
             shared.with(|control| control.set_announced(report)).await?;
@@ -25,9 +25,9 @@ pub(super) async fn start(control: &SharedControl, parts: &mut JoinSet<Result<()
         Ok(())
     });
     let (problem, mut problems) = watch::channel(None);
-    parts.spawn(endless("answers for Services' health", health_check::run(checks, problem)));
+    tasks.spawn(endless("health check server", health_check::run(checks, problem)));
     let shared = control.clone();
-    parts.spawn(async move {
+    tasks.spawn(async move {
         while problems.changed().await.is_ok() {
             let (topic, problem) =
                 (Topic::Services("health checks"), problems.borrow_and_update().clone());

@@ -1,17 +1,17 @@
-//! How one daemon follows another on its node: for an update, pods are without network for a fraction of a second, and never
-//! without a daemon.
+//! Handover between two daemons on one node. An update interrupts pod traffic for a fraction of a
+//! second, and the node always has a daemon.
 //!
 //! ```text
-//! former daemon                            newcomer, started with --take-over
-//! carries the pods' traffic                reads its configuration
-//! writes its flows down     ◄─ hand over ─ asks
-//! lets go of everything     ─── lock ────► carries the pods' traffic
-//! stands by, until it is told to stop
-//! carries the pods' traffic ◄── lock ───── ends, for whatever reason
+//! old daemon                               new daemon, started with --take-over
+//! carries pod traffic                      reads its configuration
+//! saves its flows           ◄─ hand over ─ sends the request
+//! releases all resources    ─── lock ────► carries pod traffic
+//! stands by until it is stopped
+//! carries pod traffic       ◄── lock ───── exits for any reason
 //! ```
 //!
-//! The lock on the state directory alone says who is the node's daemon. So nothing is lost if the asking fails: a
-//! newcomer that is not heard waits for the former daemon's end.
+//! The lock on the state directory alone determines the active daemon. A failed request is
+//! therefore harmless: the new daemon waits for the old one to exit.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -30,38 +30,38 @@ use crate::api::HAND_OVER_PATH;
 use crate::reload::Origin;
 use crate::uninstall::{ALLOCATIONS, FORMER_CONFIG};
 
-/// How often one who is to take over looks whether it is its turn: pods wait.
-const LOOK: Duration = Duration::from_millis(20);
+/// Interval for polling the lock during a takeover. Pod traffic is interrupted meanwhile.
+const TAKEOVER_POLL: Duration = Duration::from_millis(20);
 
-/// The same for one that stands by, which may be for days.
-const LOOK_BY: Duration = Duration::from_millis(200);
+/// Interval for polling the lock on standby, which may last for days.
+const STANDBY_POLL: Duration = Duration::from_millis(200);
 
-/// How often a daemon is asked to hand over: one that starts hears nobody before it carries traffic.
-const ASK: Duration = Duration::from_secs(1);
+/// Interval between handover requests. A starting daemon does not answer until it carries traffic.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a daemon that has handed over leaves to the newcomer before it looks for the first time.
+/// Delay before a standby daemon first polls the lock, so that the new daemon gets it.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-/// What a daemon does where another one runs with the same state.
+/// The behavior when another daemon is running with the same state directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Handover {
-    /// It does not start.
+    /// Fail to start.
     Refuse,
-    /// It asks the other one to hand over.
+    /// Request a handover.
     TakeOver,
-    /// It waits until the other one has ended.
+    /// Wait for the other daemon to exit.
     StandBy,
 }
 
 impl Handover {
-    /// Opens the pods' allocations, whose lock makes this the node's daemon.
+    /// Opens the IPAM store, whose lock makes this the active daemon.
     ///
     /// # Errors
-    /// When they cannot be read, or are another daemon's and that is to stay so.
+    /// Fails if the store is unreadable, or if it is locked and `self` is [`Handover::Refuse`].
     pub(super) async fn open(self, config: &NodeConfig) -> Result<Ipam> {
         let path = config.paths.state.join(ALLOCATIONS);
         if self == Self::StandBy {
-            tracing::info!("stands by for the daemon that runs here");
+            tracing::info!("standing by for the running daemon");
             sleep(HEAD_START).await;
         }
         let mut request = Request::default();
@@ -73,45 +73,46 @@ impl Handover {
             if self == Self::TakeOver {
                 request.repeat(config).await;
             }
-            sleep(if self == Self::TakeOver { LOOK } else { LOOK_BY }).await;
+            sleep(if self == Self::TakeOver { TAKEOVER_POLL } else { STANDBY_POLL }).await;
         }
     }
 }
 
-/// The question to the daemon that runs whether it hands over. It is repeated for as long as that one runs: what was heard may
-/// not have been done.
+/// The handover request. It is repeated while the other daemon runs, because an accepted request
+/// may not have been completed.
 #[derive(Debug, Default)]
 struct Request {
     asked: Option<Instant>,
 }
 
 impl Request {
-    /// Asks, if it is time.
+    /// Sends the request if it is due.
     async fn repeat(&mut self, config: &NodeConfig) {
-        if self.asked.is_some_and(|asked| asked.elapsed() < ASK) {
+        if self.asked.is_some_and(|asked| asked.elapsed() < REQUEST_INTERVAL) {
             return;
         }
         let client = Client::new(config.paths.socket());
         let answer = client.post::<()>(HAND_OVER_PATH, &()).await;
         if self.asked.replace(Instant::now()).is_none() {
             match answer {
-                Ok(()) => tracing::info!("takes over from the daemon that runs here"),
+                Ok(()) => tracing::info!("taking over from the running daemon"),
                 Err(error) => tracing::warn!(
-                    "the daemon that runs here is asked to hand over, again and again, until it does or ends: {error}"
+                    "handover request failed; retrying until the running daemon hands over or \
+                     exits: {error}"
                 ),
             }
         }
     }
 }
 
-/// Makes this process one that stands by, with the same program and configuration. With it ends all that the daemon holds:
-/// threads, sockets, pods' interfaces, the lock.
+/// Re-executes this program in standby mode, which releases the daemon's threads, sockets, pod
+/// devices and lock.
 ///
-/// It goes on with what is in force, `config`: the file of `origin` may be the newcomer's by now, and is read again only when
-/// somebody asks for that.
+/// The standby process keeps the active `config`. The file of `origin` may already be the new
+/// daemon's, so it is read only on an explicit reload.
 ///
 /// # Errors
-/// When that fails. Otherwise this does not return.
+/// Returns only if saving the configuration or the exec fails.
 pub(super) fn stand_by(
     config: &Settings,
     origin: &Origin,
@@ -119,7 +120,7 @@ pub(super) fn stand_by(
 ) -> Result<()> {
     let in_force = config.paths.run.join(FORMER_CONFIG);
     state_file::write_with_mode(&in_force, &serde_json::to_vec(config)?, 0o600)?;
-    // Also when an update has replaced the program's file.
+    // This works even if an update has replaced the executable.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("weftd").arg("--config").arg(&origin.file);
     command.arg("--stand-by").arg("--in-force").arg(in_force);
@@ -132,10 +133,10 @@ pub(super) fn stand_by(
     Err(command.exec().into())
 }
 
-/// Reads what was in force when this daemon handed over.
+/// Reads the configuration that was active at the handover.
 ///
 /// # Errors
-/// When the file is not as [`stand_by`] has written it.
+/// Fails if the file is unreadable or was not written by [`stand_by`].
 pub(super) fn in_force(file: &Path) -> Result<Settings> {
     let text = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     serde_json::from_slice(&text).with_context(|| format!("{} is damaged", file.display()))
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_daemon_goes_on_with_the_configuration_that_it_had() {
+    fn saved_configuration_round_trips() {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join(FORMER_CONFIG);
         for sample in ["conf/examples/minimal.toml", "conf/examples/full.toml"] {

@@ -23,7 +23,7 @@ use crate::events::Code;
 
 /// Consecutive checks that must miss the address before it is replaced: renewing a DHCP lease may
 /// remove it briefly.
-const GONE_LOOKS: u32 = 2;
+const GONE_CHECKS: u32 = 2;
 
 /// Timeout for resolving a seed's name.
 const RESOLVE_MAX: Duration = Duration::from_secs(5);
@@ -116,7 +116,7 @@ pub(super) struct UnderlayAddress {
     known: Option<Selected>,
     seeds: Vec<SocketAddr>,
     choosing: Option<JoinHandle<Result<Option<Choice>>>>,
-    looks_without_address: u32,
+    checks_without_address: u32,
     /// The interface through which the seeds are routed, if it is not the one in use.
     routed_through: Option<String>,
     is_pinned: bool,
@@ -131,7 +131,7 @@ impl UnderlayAddress {
             known: None,
             seeds: Vec::new(),
             choosing: None,
-            looks_without_address: 0,
+            checks_without_address: 0,
             routed_through: None,
             is_pinned: false,
             file: PinFile { path, saved: None, saving: None, error: None },
@@ -205,12 +205,12 @@ impl UnderlayAddress {
         };
         let chosen = choice.await;
         self.choosing = None;
-        let chosen = chosen.context("the choice of the underlay address panicked")??;
+        let chosen = chosen.context("the underlay selection task panicked")??;
         let Some(Choice { selected, seeds, loaded }) = chosen else { return Ok(false) };
         let own = [selected.underlay.address, selected.advertised];
         let is_seed = seeds.iter().any(|seed| own.contains(&seed.ip()));
         (self.known, self.seeds) = (Some(selected), seeds);
-        (self.looks_without_address, self.routed_through) = (0, None);
+        (self.checks_without_address, self.routed_through) = (0, None);
         if loaded.is_some() {
             (self.is_pinned, self.file.saved) = (true, loaded);
         }
@@ -247,19 +247,19 @@ impl UnderlayAddress {
         let look = control.with(check).await??;
         self.routed_through = None;
         let limit = match look {
-            Look::Changed(changed) => {
-                (self.known, self.looks_without_address) = (Some(changed), 0);
+            AddressState::Changed(changed) => {
+                (self.known, self.checks_without_address) = (Some(changed), 0);
                 return Ok(true);
             }
-            Look::Same { routed_through } => {
-                (self.routed_through, self.looks_without_address) = (routed_through, 0);
+            AddressState::Same { routed_through } => {
+                (self.routed_through, self.checks_without_address) = (routed_through, 0);
                 (self.routed_through.is_some() && !self.is_pinned).then_some(Limit::None)
             }
-            Look::Gone => {
-                self.looks_without_address = self.looks_without_address.saturating_add(1);
+            AddressState::Gone => {
+                self.checks_without_address = self.checks_without_address.saturating_add(1);
                 let is_fixed =
                     config.underlay.address == UnderlaySelector::Address(known.underlay.address);
-                (self.looks_without_address >= GONE_LOOKS && !is_fixed)
+                (self.checks_without_address >= GONE_CHECKS && !is_fixed)
                     .then(|| Limit::Pin(Pin::new(&known.underlay)))
             }
         };
@@ -380,8 +380,7 @@ fn pin_hint(interface: &str) -> String {
     )
 }
 
-/// Resolves all seeds at a time. Those that take too long are left out, and tried again with the next
-/// choice.
+/// Resolves all seeds concurrently. Those that time out are skipped until the next selection.
 async fn resolve_seeds(config: &NodeConfig) -> Vec<SocketAddr> {
     let mut lookups = JoinSet::new();
     for (host, port) in config.seed_endpoints() {
@@ -391,11 +390,11 @@ async fn resolve_seeds(config: &NodeConfig) -> Vec<SocketAddr> {
             match found {
                 Ok(Ok(addresses)) => addresses.collect(),
                 Ok(Err(error)) => {
-                    tracing::warn!(seed = host, %error, "the seed's name cannot be resolved");
+                    tracing::warn!(seed = host, %error, "cannot resolve the seed's name");
                     Vec::new()
                 }
                 Err(_elapsed) => {
-                    tracing::warn!(seed = host, "the seed's name is not resolved in time");
+                    tracing::warn!(seed = host, "timed out resolving the seed's name");
                     Vec::new()
                 }
             }
@@ -405,7 +404,7 @@ async fn resolve_seeds(config: &NodeConfig) -> Vec<SocketAddr> {
 }
 
 /// The state of the address in use.
-enum Look {
+enum AddressState {
     Same {
         routed_through: Option<String>,
     },
@@ -421,7 +420,7 @@ fn check(
     public: Option<IpAddr>,
     known: &Selected,
     seeds: &[SocketAddr],
-) -> Result<Look> {
+) -> Result<AddressState> {
     let Underlay { address, interface, mtu } = &known.underlay;
     let inspect = || -> Result<(Selected, Vec<InterfaceAddress>)> {
         let all = interfaces()?;
@@ -446,13 +445,13 @@ fn check(
         Ok(found) => found,
         Err(error) => {
             control.raise(UNDERLAY, error.to_string());
-            return Ok(Look::Gone);
+            return Ok(AddressState::Gone);
         }
     };
     control.clear(&UNDERLAY);
     if found == *known {
         let routed_through = routed_elsewhere(interface, seeds, &all, source_towards);
-        return Ok(Look::Same { routed_through });
+        return Ok(AddressState::Same { routed_through });
     }
     if found.underlay.mtu == *mtu {
         let about: [(&str, &dyn ToString); 1] = [("interface", &found.underlay.interface)];
@@ -463,5 +462,5 @@ fn check(
         control.events().emit(Code::UnderlayChanged, "the underlay's MTU has changed", &about);
     }
     found.apply(control)?;
-    Ok(Look::Changed(found))
+    Ok(AddressState::Changed(found))
 }

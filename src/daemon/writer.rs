@@ -1,7 +1,7 @@
-//! Writes to the API server what people look for there: that the node's network is up, addresses of load
-//! balancers, and events of objects that cannot be honoured.
+//! The task that writes to the API server: the node's network condition, LoadBalancer IPs, and
+//! Events for rejected objects.
 //!
-//! What each node knows best, it writes itself. What all nodes know alike, the one writes that holds the Lease.
+//! Each node writes its own state. The holder of the Lease writes the cluster-wide state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,35 +16,37 @@ use crate::control::{SharedControl, WriteBack};
 use crate::kubernetes::election::{Election, RENEW_PAUSE, Turn};
 use crate::kubernetes::writes::{self, LEASE, Notice, Write};
 
-/// How often the node says that its network is up: the condition's heartbeat.
-const HEARTBEAT_PAUSE: Duration = Duration::from_secs(300);
+/// Interval between heartbeats of the node's network condition.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The same while its Node object does not say so, as one that was made anew: in a cloud it gets no pods until then.
-const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
+/// The interval while the Node object lacks the condition, for example after it was recreated. In a
+/// cloud, no pods are scheduled to the node until it is set.
+const UNSET_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the same is said of the same object.
-const REPEAT_PAUSE: Duration = Duration::from_secs(3600);
+/// Minimum interval between identical Events.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Most events at a time, and most that are remembered as told.
+/// Maximum number of Events per round.
 const EVENTS_PER_TURN: usize = 5;
-const TOLD_MAX: usize = 2000;
+/// Maximum number of Events tracked for deduplication.
+const SENT_MAX: usize = 2000;
 
-/// Most addresses that are written at a time.
+/// Maximum number of LoadBalancer status updates per round.
 const INGRESS_PER_TURN: usize = 20;
 
-/// Writes for ever.
+/// Runs the writer until the control plane panics.
 pub async fn run(api: Api, control: SharedControl, node: String) {
     let mut writer = Writer {
         api,
         election: Election::new(&node, LEASE),
         node,
         heartbeat_at: None,
-        told: BTreeMap::new(),
+        sent: BTreeMap::new(),
     };
     loop {
         tokio::time::sleep(RENEW_PAUSE).await;
         let gathered = control.with(|control| control.write_back()).await;
-        // A panic there ends the daemon by another way.
+        // The main loop handles a panic of the control plane.
         let Ok(gathered) = gathered else { return };
         writer.turn(gathered).await;
     }
@@ -55,15 +57,15 @@ struct Writer {
     node: String,
     election: Election,
     heartbeat_at: Option<Instant>,
-    /// What was told of whom, and when.
-    told: BTreeMap<Notice, Instant>,
+    /// When each Event was last sent.
+    sent: BTreeMap<Notice, Instant>,
 }
 
 impl Writer {
     async fn turn(&mut self, gathered: WriteBack) {
         let now = Instant::now();
-        let pause = if gathered.is_known { HEARTBEAT_PAUSE } else { UNKNOWN_PAUSE };
-        if gathered.ready && self.heartbeat_at.is_none_or(|at| at.elapsed() >= pause) {
+        let interval = if gathered.is_known { HEARTBEAT_INTERVAL } else { UNSET_INTERVAL };
+        if gathered.ready && self.heartbeat_at.is_none_or(|at| at.elapsed() >= interval) {
             let write = writes::network_available(&self.node, Timestamp::now(), gathered.is_known);
             if self.write(&write).await {
                 self.heartbeat_at = Some(now);
@@ -79,7 +81,7 @@ impl Writer {
             }
             notices.extend(gathered.of_all);
         }
-        self.tell(notices).await;
+        self.send_events(notices).await;
     }
 
     async fn elect(&mut self) {
@@ -87,10 +89,10 @@ impl Writer {
         let lease = match self.api.get(&writes::lease_path(Some(LEASE))).await {
             Ok(body) => match serde_json::from_slice::<Value>(&body) {
                 Ok(lease) => Some(lease),
-                Err(error) => return tracing::debug!(%error, "the Lease cannot be read"),
+                Err(error) => return tracing::debug!(%error, "cannot parse the Lease"),
             },
             Err(Failure::NotServed) => None,
-            Err(failure) => return tracing::debug!(%failure, "the Lease cannot be had"),
+            Err(failure) => return tracing::debug!(%failure, "cannot get the Lease"),
         };
         let (method, path, body) = match self.election.turn(lease.as_ref(), now, Timestamp::now()) {
             Turn::Leave => return,
@@ -102,19 +104,19 @@ impl Writer {
         }
     }
 
-    async fn tell(&mut self, notices: Vec<Notice>) {
-        self.told.retain(|_, at| at.elapsed() < REPEAT_PAUSE);
-        for notice in untold(notices, &self.told).into_iter().take(EVENTS_PER_TURN) {
-            if self.told.len() >= TOLD_MAX {
+    async fn send_events(&mut self, notices: Vec<Notice>) {
+        self.sent.retain(|_, at| at.elapsed() < REPEAT_INTERVAL);
+        for notice in unsent(notices, &self.sent).into_iter().take(EVENTS_PER_TURN) {
+            if self.sent.len() >= SENT_MAX {
                 return;
             }
             if self.write(&writes::event(&notice, &self.node, Timestamp::now())).await {
-                self.told.insert(notice, Instant::now());
+                self.sent.insert(notice, Instant::now());
             }
         }
     }
 
-    /// Whether it was written. What was not is tried again with the next turn, as far as it still is so.
+    /// Returns whether the write succeeded. The next round retries it if it is still needed.
     async fn write(&self, write: &Write) -> bool {
         let Write { method, path, media_type, body } = write;
         let method = match *method {
@@ -124,20 +126,20 @@ impl Writer {
         };
         match self.api.send(method, path, media_type, body.to_string().into_bytes()).await {
             Ok(_) => true,
-            // Another node was faster.
+            // Another node wrote first.
             Err(Failure::Refused { status: 409, .. }) => false,
             Err(failure) => {
-                tracing::debug!(path, %failure, "the API server does not take what is written");
+                tracing::debug!(path, %failure, "cannot write to the API server");
                 false
             }
         }
     }
 }
 
-/// What is new, each once: several ports of a Service may have the same fault.
-fn untold(notices: Vec<Notice>, told: &BTreeMap<Notice, Instant>) -> Vec<Notice> {
+/// Returns the unsent notices without duplicates, which several ports of one Service can cause.
+fn unsent(notices: Vec<Notice>, sent: &BTreeMap<Notice, Instant>) -> Vec<Notice> {
     let mut new = BTreeSet::new();
-    let is_new = |notice: &Notice| !told.contains_key(notice) && new.insert(notice.clone());
+    let is_new = |notice: &Notice| !sent.contains_key(notice) && new.insert(notice.clone());
     notices.into_iter().filter(is_new).collect()
 }
 
@@ -146,17 +148,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_in_a_turn_and_not_again() {
+    fn notices_are_deduplicated() {
         let notice = |name: &str| Notice {
             kind: "Service".into(),
             namespace: "shop".into(),
             name: name.into(),
             uid: String::new(),
             reason: "AddressConflict",
-            note: "TCP port 80 is another's".into(),
+            note: "TCP port 80 is in use".into(),
         };
-        let told = BTreeMap::from([(notice("a"), Instant::now())]);
+        let sent = BTreeMap::from([(notice("a"), Instant::now())]);
         let notices = ["c", "a", "b", "c", "b"].map(notice).to_vec();
-        assert_eq!(untold(notices, &told), ["c", "b"].map(notice));
+        assert_eq!(unsent(notices, &sent), ["c", "b"].map(notice));
     }
 }
