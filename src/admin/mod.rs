@@ -1,4 +1,4 @@
-//! What the node tells and is told: the admin socket, and the metrics and health port.
+//! The HTTP servers for the admin socket and for the metrics and health port.
 
 pub mod client;
 pub mod metrics;
@@ -44,27 +44,26 @@ use crate::networks::Footprint;
 use crate::policy::Evaluator;
 use crate::policy::matrix::{Matrix, Probe, ProbePort};
 
-/// Opens the admin socket, readable and writable by its owner alone.
+/// Binds the admin socket with mode 0600.
 ///
-/// A socket file that a killed daemon left behind is replaced; that no other daemon is alive is known by
-/// the lock on the state directory.
+/// Replaces a stale socket file. The lock on the state directory guarantees that no other daemon is
+/// using it.
 ///
 /// # Errors
-/// When the socket cannot be made, or the path is taken by something that is not a socket.
+/// Fails if the socket cannot be bound, or if the path exists and is not a socket.
 pub fn bind(path: &Path) -> io::Result<UnixListener> {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.file_type().is_socket() => fs::remove_file(path)?,
         Ok(_) => {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                "the path is taken by something that is not a socket; move it away",
+                "the path exists and is not a socket; move it away",
             ));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    // Bound under a temporary name and only then moved into place, so that nobody can connect before
-    // the mode is set.
+    // Bind under a temporary name and rename, so that no client can connect before the mode is set.
     let temporary = path.with_extension("sock.new");
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -76,11 +75,11 @@ pub fn bind(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Serves the admin socket until `stop` says so. `footprint` is what the daemon has for itself; `hand_over` is told when
-/// another one is to take its place.
+/// Serves the admin socket until `stop` is set. `footprint` lists the host resources that this
+/// daemon uses. `hand_over` is notified when another daemon requests a handover.
 ///
 /// # Errors
-/// When the listener breaks.
+/// Fails if the listener fails.
 pub async fn serve(
     listener: UnixListener,
     control: SharedControl,
@@ -91,7 +90,7 @@ pub async fn serve(
     let (watched, logged) = (stop.clone(), stop.clone());
     let router = Router::new()
         .route("/v1/status", get(async |State(control)| read(control, Control::status).await))
-        // Without asking the control side, which may be busy: another daemon waits to start.
+        // Bypasses the control plane, which may be busy, because a starting daemon waits for this.
         .route("/v1/network", get(move || async move { Json(footprint) }))
         .route(
             HAND_OVER_PATH,
@@ -135,10 +134,10 @@ pub async fn serve(
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await
 }
 
-/// Serves `/metrics`, `/healthz` and `/readyz` until `stop` says so.
+/// Serves `/metrics`, `/healthz` and `/readyz` until `stop` is set.
 ///
 /// # Errors
-/// When the listener breaks.
+/// Fails if the listener fails.
 pub async fn serve_metrics(
     listener: TcpListener,
     control: SharedControl,
@@ -154,30 +153,30 @@ pub async fn serve_metrics(
 /// Opens the metrics port.
 ///
 /// # Errors
-/// When the address is taken or not ours.
+/// Fails if the address is in use or not local.
 pub async fn bind_metrics(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
-    // An error means that the sender is gone: the daemon is ending, too.
+    // An error means that the sender was dropped, which also indicates shutdown.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Runs `action` where it may block: control work writes files and talks to the kernel.
+/// Runs `action` on a blocking thread, because the control plane writes files and calls the kernel.
 async fn blocking<T: Send + 'static>(
     control: SharedControl,
     action: impl FnOnce(&mut Control) -> T + Send + 'static,
 ) -> Result<T, Response> {
-    beside(move || action(&mut control.lock())).await
+    run_blocking(move || action(&mut control.lock())).await
 }
 
-/// Runs `work` on a thread that may be busy for a while.
-async fn beside<T: Send + 'static>(
+/// Runs `work` on a blocking thread without the control lock.
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Response> {
     tokio::task::spawn_blocking(work).await.map_err(|panic| {
-        let error = format!("the daemon failed inside: {panic}; its log says where");
+        let error = format!("internal error in the daemon: {panic}; see its log");
         failure(StatusCode::INTERNAL_SERVER_ERROR, error)
     })
 }
@@ -193,13 +192,13 @@ async fn read<T: serde::Serialize + Send + 'static>(
     blocking(control, move |control| action(control)).await.map(Json)
 }
 
-/// All events from now on, one JSON object to a line, until the client or the daemon ends.
+/// Streams new events as JSON lines until the client disconnects or the daemon stops.
 async fn watch(control: SharedControl, stop: watch::Receiver<bool>) -> Result<Response, Response> {
     let events = blocking(control, |control| control.events().watch()).await?;
     let lines = stream::unfold((events, stop), async |(mut events, mut stop)| {
         let record = tokio::select! {
             record = events.next() => record?,
-            // An error means that the sender is gone: the daemon is ending, too.
+            // An error means that the sender was dropped, which also indicates shutdown.
             _ = stop.wait_for(|stop| *stop) => return None,
         };
         let line = serde_json::to_string(&*record).map(|line| line + "\n");
@@ -208,21 +207,21 @@ async fn watch(control: SharedControl, stop: watch::Receiver<bool>) -> Result<Re
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
 }
 
-/// Whose questions are wanted.
+/// The filter of the DNS query log.
 #[derive(Debug, Deserialize)]
 struct DnsLog {
-    /// Only those of this client: a pod as `namespace/name`, or an address.
+    /// The client to show: a pod as `namespace/name`, or an address.
     client: Option<String>,
 }
 
-/// All questions to the name server from now on, one JSON object to a line, until the client or the daemon ends.
+/// Streams DNS queries as JSON lines until the client disconnects or the daemon stops.
 async fn dns_log(
     control: SharedControl,
     Query(query): Query<DnsLog>,
     stop: watch::Receiver<bool>,
 ) -> Result<Response, Response> {
-    let resolver = name_server(control).await?;
-    // A pod may have been there, or come later, so that its name is compared and not its address.
+    let resolver = dns_resolver(control).await?;
+    // Match pods by name, because the pod may be created later or change its address.
     let wanted = query.client.map(|client| client.parse::<IpAddr>().map_err(|_name| client));
     let is_wanted = move |line: &QueryLine| match &wanted {
         None => true,
@@ -251,16 +250,16 @@ async fn dns_log(
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
 }
 
-/// Who answers pods' names, or what is told when nobody does.
-async fn name_server(control: SharedControl) -> Result<Arc<Resolver>, Response> {
+/// Returns the resolver, or an error response if cluster DNS is disabled.
+async fn dns_resolver(control: SharedControl) -> Result<Arc<Resolver>, Response> {
     let resolver = blocking(control, |control| control.dns().cloned()).await?;
     resolver.ok_or_else(|| {
-        let why = "this node has no name server: enabled = false under [dns]".to_owned();
+        let why = "cluster DNS is disabled on this node: enabled = false under [dns]".to_owned();
         failure(StatusCode::NOT_FOUND, why)
     })
 }
 
-/// Written out beside the control side: there may be some ten thousand.
+/// Serializes without the control lock, because there may be tens of thousands of pods.
 async fn map_pods(State(control): State<SharedControl>) -> Result<Response, Response> {
     let pods = blocking(control, |control| control.map_pods()).await?;
     Ok(Json(pods.list()).into_response())
@@ -306,13 +305,13 @@ async fn remove_port(
         .map_err(|error| failure(StatusCode::NOT_FOUND, error.to_string()))
 }
 
-/// A question to the name server.
+/// The parameters of a DNS query.
 #[derive(Debug, Deserialize)]
 struct DnsQuery {
     name: String,
     #[serde(rename = "type", default = "address")]
     kind: String,
-    /// The pod that asks, as `namespace/name`, or an address.
+    /// The client: a pod as `namespace/name`, or an address.
     from: Option<String>,
 }
 
@@ -324,24 +323,24 @@ async fn dns_query(
     State(control): State<SharedControl>,
     Query(query): Query<DnsQuery>,
 ) -> Result<Json<DnsAnswer>, Response> {
-    let resolver = name_server(control).await?;
-    let refuse = |why| failure(StatusCode::BAD_REQUEST, why);
-    let request = dns::question(&query.name, &query.kind).map_err(refuse)?;
+    let resolver = dns_resolver(control).await?;
+    let bad_request = |why| failure(StatusCode::BAD_REQUEST, why);
+    let request = dns::question(&query.name, &query.kind).map_err(bad_request)?;
     let client = match &query.from {
-        Some(from) => dns::client(&resolver, from).map_err(refuse)?,
+        Some(from) => dns::client(&resolver, from).map_err(bad_request)?,
         None => IpAddr::from([127, 0, 0, 1]),
     };
     let (answer, part) = resolver.answer(&request, client).await;
     Ok(Json(DnsAnswer::new(&answer, part)))
 }
 
-/// Written out beside the control side, which is only asked for what there is.
+/// Takes a snapshot under the control lock and builds the list without it.
 async fn list<T: serde::Serialize + Send + 'static>(
     control: SharedControl,
     action: fn(&ServiceViews) -> T,
 ) -> Result<Json<T>, Response> {
     let views = blocking(control, |control| control.service_views()).await?;
-    beside(move || action(&views)).await.map(Json)
+    run_blocking(move || action(&views)).await.map(Json)
 }
 
 async fn flows(
@@ -349,7 +348,7 @@ async fn flows(
     Query(query): Query<FlowsQuery>,
 ) -> Result<Json<FlowsReport>, Response> {
     let views = blocking(control, |control| control.service_views()).await?;
-    let report = beside(move || views.flows(&query)).await?;
+    let report = run_blocking(move || views.flows(&query)).await?;
     report.map(Json).map_err(|why| failure(StatusCode::BAD_REQUEST, why))
 }
 
@@ -367,26 +366,28 @@ async fn policy_list(
     blocking(control, |control| control.policy_list()).await.map(Json)
 }
 
-/// What pairs of pods are asked about.
+/// The protocol and port for which the policy matrix is computed.
 #[derive(Debug, Deserialize)]
 struct MatrixQuery {
     protocol: String,
     port: String,
 }
 
-/// Made beside the control side: it takes as long as there are pairs of pods.
+/// Runs without the control lock, because the cost is quadratic in the number of pods.
 async fn policy_matrix(
     State(control): State<SharedControl>,
     Query(query): Query<MatrixQuery>,
 ) -> Result<Json<Matrix>, Response> {
-    let refuse = |why| failure(StatusCode::BAD_REQUEST, why);
+    let bad_request = |why| failure(StatusCode::BAD_REQUEST, why);
     let protocol = match query.protocol.as_str() {
         "TCP" => Some(Protocol::Tcp),
         "UDP" => Some(Protocol::Udp),
         "SCTP" => Some(Protocol::Sctp),
         "ICMP" => None,
         other => {
-            return Err(refuse(format!("protocol: {other:?} is none of TCP, UDP, SCTP, ICMP")));
+            return Err(bad_request(format!(
+                "protocol: {other:?} is not one of TCP, UDP, SCTP, ICMP"
+            )));
         }
     };
     let probe = Probe { protocol, port: ProbePort::parse(&query.port) };
@@ -396,8 +397,8 @@ async fn policy_matrix(
         Evaluator::new(state, Scope::All).matrix(&probe)
     });
     let made = made.await.map_err(|panic| {
-        let error = format!("the daemon failed inside: {panic}; its log says where");
+        let error = format!("internal error in the daemon: {panic}; see its log");
         failure(StatusCode::INTERNAL_SERVER_ERROR, error)
     })?;
-    made.map(Json).map_err(refuse)
+    made.map(Json).map_err(bad_request)
 }

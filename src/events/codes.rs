@@ -1,24 +1,24 @@
-//! The one table of events: their codes, which do not change from release to release, how bad they are, what they mean
-//! and what to do. `docs/operations.md` has it, too.
+//! The table of event codes, with the level, meaning and remedy of each. Codes are stable across
+//! releases and documented in `docs/events.md`.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How bad an event is.
+/// The severity of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// All is as it should be.
+    /// Normal operation.
     Info,
-    /// Something is not as it should be; it may pass by itself.
+    /// An abnormal condition that may resolve itself.
     Warn,
-    /// Pods are without a network, or a person has to act.
+    /// Pods have no network, or an operator must act.
     Error,
 }
 
 impl Level {
-    /// The level as it stands in the log.
+    /// Returns the level's name in the log.
     pub fn name(self) -> &'static str {
         match self {
             Self::Info => "info",
@@ -43,28 +43,28 @@ macro_rules! codes {
             /// All codes.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// The code as it stands in the log and in JSON.
+            /// Returns the code's name in the log and in JSON.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$name => $code,)+
                 }
             }
 
-            /// How bad it is.
+            /// Returns the severity.
             pub fn level(self) -> Level {
                 match self {
                     $(Self::$name => Level::$level,)+
                 }
             }
 
-            /// What it means, in one sentence.
+            /// Returns a short description.
             pub fn meaning(self) -> &'static str {
                 match self {
                     $(Self::$name => $meaning,)+
                 }
             }
 
-            /// What to do; empty when there is nothing to do.
+            /// Returns the recommended action, or an empty string if none is needed.
             pub fn remedy(self) -> &'static str {
                 match self {
                     $(Self::$name => $remedy,)+
@@ -89,161 +89,192 @@ codes! {
     enum Code;
 
     DaemonStarted = "daemon-started", Info:
-        "`weftd` runs." => "";
+        "`weftd` has started." => "";
     DaemonStopping = "daemon-stopping", Info:
-        "`weftd` stops; pods keep their interfaces and addresses." => "";
+        "`weftd` is stopping; pods keep their interfaces and addresses." => "";
     DaemonHandsOver = "daemon-hands-over", Info:
         "Another `weftd` takes over, and this one stands by." => "";
     UnderlayChosen = "underlay-chosen", Info:
-        "The address towards the other nodes is known." => "";
+        "The underlay address was selected." => "";
     UnderlayChanged = "underlay-changed", Warn:
-        "The address or the MTU of the underlay has changed: the other nodes are told, and pods are given the new MTU." => "";
+        "The underlay address or MTU changed. The change is advertised to other nodes, and pods \
+         get the new MTU." => "";
     ConfigRead = "config-read", Info:
-        "The configuration file was read again (SIGHUP); the text says what is in force." => "";
+        "The configuration file was reloaded (SIGHUP). The message says what was applied." => "";
     ConfigRefused = "config-refused", Error:
-        "The configuration file was to be read again and has errors; what was read before stays in force." =>
-        "`weftd --check` says all that is wrong with it.";
+        "The configuration file has errors and was not reloaded. The previous configuration \
+         stays active." =>
+        "Run `weftd --check` to list the errors.";
 
     NodeUp = "node-up", Info:
-        "A node is in the cluster, for the first time or again." => "";
+        "A node joined or rejoined the cluster." => "";
     NodeUnreachable = "node-unreachable", Warn:
-        "A node does not answer gossip any more; its pods are not routed to." =>
-        "See whether the machine and its `weftd` run, and that UDP 7946 is open between the nodes.";
+        "A node stopped answering gossip. Traffic is no longer routed to its pods." =>
+        "Check that the machine and its `weftd` are running, and that UDP 7946 is open between \
+         the nodes.";
     NodeLeft = "node-left", Info:
-        "A node said goodbye." => "";
+        "A node left the cluster gracefully." => "";
     Synced = "synced", Info:
-        "All that another node knows is known here, too." => "";
+        "The gossip state was synchronized with another node." => "";
     SeedUnreachable = "seed-unreachable", Warn:
-        "A seed does not answer; it is dialled for ever." =>
-        "If it is gone for good, take it out of `seeds`.";
+        "A seed does not answer. Weft retries indefinitely." =>
+        "If it is gone permanently, remove it from `seeds`.";
     AddressTranslated = "address-translated", Error:
-        "A node's gossip comes from another address than it says: there is NAT between the nodes, or it chose the wrong interface." =>
+        "A node's gossip arrives from a different address than it advertises: there is NAT \
+         between the nodes, or it selected the wrong interface." =>
         "Set `address` under [underlay] on that node.";
     Stranger = "stranger", Warn:
-        "Somebody speaks without a seal, or with one that this node cannot open." =>
-        "If it is a node of this cluster, give it the keys that the others list: `weft key list`.";
+        "A sender's gossip is plaintext or cannot be authenticated with this node's keys." =>
+        "If it is a node of this cluster, give it the keys that `weft key list` shows on the \
+         other nodes.";
     ClusterJoined = "cluster-joined", Warn:
-        "Two clusters that were born apart have met, with one network name and a common key: this node's has become a part of the other one." =>
-        "Nothing, if they are to be one; `weft leases` shows what both had given away. Otherwise give the nodes of one of them another `network` or other keys (`weft key`).";
+        "This node's cluster merged into a separately bootstrapped cluster with the same \
+         network name and a common key." =>
+        "If the merge is intended, check `weft leases` for overlapping subnets. Otherwise give \
+         one cluster another `network` or other keys (`weft key`).";
     Slept = "slept", Warn:
-        "This process, or its machine, stood still." => "If it happens often, give the machine more CPU.";
+        "This process or its machine was stalled." =>
+        "If this happens often, give the machine more CPU.";
     MemoryRecovered = "memory-recovered", Warn:
-        "The cluster remembers more of this node than its own disk." =>
-        "See whether the disk was set back to an older snapshot.";
+        "The cluster has a newer record of this node than its own state directory." =>
+        "Check whether the disk was restored from an older snapshot.";
 
     PathUp = "path-up", Info:
-        "Data passes to a node, for the first time or again." => "";
+        "The data path to a node came up or recovered." => "";
     PathDown = "path-down", Error:
-        "No data passes to a node, though its gossip does." =>
-        "See that UDP 4789 is open between the nodes, in both directions.";
+        "The data path to a node is down although gossip works." =>
+        "Check that UDP 4789 is open between the nodes in both directions.";
     PathNarrow = "path-narrow", Warn:
-        "The path to a node carries less than the interfaces at both ends; pods are held to it." =>
+        "The path MTU to a node is below the interface MTU at both ends. Pod traffic is limited \
+         to it." =>
         "Find the link with the smaller MTU, or set `mtu` under [underlay].";
     PathWide = "path-wide", Info:
-        "The path to a node carries all that both ends do, again." => "";
+        "The path MTU to a node is back at the interface MTU." => "";
 
     LeaseClaimed = "lease-claimed", Info:
         "This node announced a claim to a subnet." => "";
     LeaseHeld = "lease-held", Info:
-        "A subnet is this node's from now on." => "";
+        "This node now holds a subnet." => "";
     LeaseTakenUp = "lease-taken-up", Info:
-        "New pods get addresses out of these subnets." => "";
+        "The lease was applied: new pods get addresses from these subnets." => "";
     LeaseLost = "lease-lost", Error:
         "Another node has a better claim to a subnet that was in use here." =>
-        "See `weft leases` for who has it, and what becomes of the pods.";
+        "See `weft leases` for the new holder and the affected pods.";
     LeaseYielded = "lease-yielded", Info:
-        "Another node has a better claim to a subnet that was only claimed here; another one is claimed." => "";
+        "Another node has a better claim to a subnet that was not yet in use here. This node \
+         claims another one." => "";
     LeaseUnproven = "lease-unproven", Info:
-        "A remembered subnet is not used before it is certain that nobody else uses it: another node is asked, and lets go first if it has a worse claim." => "";
+        "A saved lease is not used until another node confirms that it is free. A node with a \
+         weaker claim releases it first." => "";
     LeaseReleased = "lease-released", Warn:
-        "This node gave a subnet up by itself." => "The text says why.";
+        "This node released a subnet." =>
+        "See the message for the reason.";
     LeaseBlocked = "lease-blocked", Error:
-        "The subnet that is fixed for this node is fixed for another live node, too." =>
+        "This node's fixed subnet is also fixed for another live node." =>
         "Change `fixed` under [lease] on one of the two.";
     LeaseExhausted = "lease-exhausted", Error:
         "No subnet is free for this node; it keeps trying." =>
         "Add a range under [lease], or remove nodes that will not return (`weft nodes`).";
 
     ConflictIdentity = "conflict-identity", Error:
-        "Two nodes have one id: a disk was cloned." =>
-        "On the node that stands down, stop `weftd`, remove the file `node-id`, and start it.";
+        "Two nodes have the same ID, usually because a disk was cloned." =>
+        "On the suspended node, stop `weftd`, remove the file `node-id`, and restart it.";
     ConflictAddress = "conflict-address", Error:
-        "Two nodes have one underlay address." => "Set `address` under [underlay] on one of them.";
+        "Two nodes have the same underlay address." =>
+        "Set `address` under [underlay] on one of them.";
     ConflictLease = "conflict-lease", Error:
-        "Two nodes hold one subnet, or overlapping ones; one of them is about to give it up." => "";
+        "Two nodes hold the same or overlapping subnets. One of them is about to release its \
+         subnet." => "";
     ConflictException = "conflict-exception", Error:
         "A pod's address is used by another node that holds the subnet: the pod is cut off." =>
-        "Delete the pod that the text names, so that it comes back with another address.";
+        "Delete the pod named in the message so that it is recreated with another address.";
     ExceptionsLeftOut = "exceptions-left-out", Error:
-        "More addresses must be told around than one record holds: some pods are cut off." =>
+        "More pod addresses lie outside the node's subnet than one gossip record can advertise. \
+         Some pods are cut off." =>
         "Restart pods that have addresses of a lost lease.";
     ConflictResolved = "conflict-resolved", Info:
-        "Something is unique again that was not." => "";
+        "A conflict was resolved." => "";
 
     PodAttached = "pod-attached", Info:
         "A pod was given its interface and addresses." => "";
     PodDetached = "pod-detached", Info:
-        "A pod's interface and addresses were taken back." => "";
+        "A pod's interface was removed and its addresses were released." => "";
     PodGone = "pod-gone", Info:
-        "The namespace of a pod is gone without a DEL; its addresses are free again." => "";
+        "A pod's namespace disappeared without a DEL. Its addresses were released." => "";
     PodInterfaceLost = "pod-interface-lost", Warn:
-        "A pod's interface vanished; it is made again if its container is still there." => "";
+        "A pod's interface vanished. It is recreated if the container still exists." => "";
     CniFailed = "cni-failed", Warn:
-        "A call of the CNI plugin failed; the container runtime was told why." => "The text says what to do.";
+        "A CNI request failed, and the error was returned to the container runtime." =>
+        "See the message for the fix.";
     PolicyDenied = "policy-denied", Warn:
-        "A network policy denied what a pod sent, or was sent." =>
-        "If it should pass, the text says which policies to change: `weft policies` counts, `weft explain` explains.";
+        "A network policy denied traffic from or to a pod." =>
+        "To allow it, change the policies named in the message. See `weft policies` for \
+         counters and `weft explain` for a trace.";
     PolicyAudited = "policy-audited", Info:
-        "A network policy would have denied what a pod sent, or was sent; where policies are only audited it passed." => "";
+        "A network policy would have denied traffic from or to a pod, but audit mode allowed it." => "";
     PolicyDenialsUntold = "policy-denials-untold", Info:
-        "More was denied than is told one by one; the counters have all of it." => "";
+        "More packets were denied than are logged individually. The counters include all of them." => "";
     TunnelRefused = "tunnel-refused", Warn:
-        "Tunnel packets of a sender were refused." =>
-        "See `weft counters` for the sender; an address that is no node's has no business there.";
+        "Tunnel packets from a sender were rejected." =>
+        "See `weft counters` for the sender. Only cluster nodes should send to the tunnel port.";
 
     ProblemUnderlay = "problem-underlay", Warn:
-        "The underlay address is not known, or gone." => "Bring it back, or set `address` under [underlay].";
+        "The underlay address is unknown or has disappeared." =>
+        "Restore it, or set `address` under [underlay].";
     ProblemTunnel = "problem-tunnel", Error:
-        "The tunnel is not open: no pod of another node can be reached." => "The text says what is in its way.";
+        "The tunnel is not open, so pods on other nodes are unreachable." =>
+        "See the message for the cause.";
     ProblemGossip = "problem-gossip", Error:
-        "The gossip does not run." => "The text says what is in its way.";
+        "Gossip is not working." =>
+        "See the message for the cause.";
     ProblemStorage = "problem-storage", Error:
-        "What must survive a restart cannot be written." => "Make room on the disk, or its directory writable.";
+        "Persistent state cannot be written." =>
+        "Free disk space, or make the directory writable.";
     ProblemLease = "problem-lease", Error:
-        "There is no lease, so new pods get no addresses." => "The text says why; see `weft leases`.";
+        "The node has no lease, so new pods get no addresses." =>
+        "See the message and `weft leases`.";
     ProblemAddresses = "problem-addresses", Warn:
-        "Few addresses are left for further pods on this node, or none." =>
-        "Give the node a larger subnet (`prefix_len_v4` under [lease]), or run fewer pods on it; `weft ipam` shows who has which.";
+        "Few or no pod addresses are free on this node." =>
+        "Give the node a larger subnet (`prefix_len_v4` under [lease]), or run fewer pods on \
+         it. See `weft ipam` for the allocations.";
     ProblemHost = "problem-host", Error:
-        "`weft0` cannot be set up, so this node itself reaches no pod." => "The text says what is in its way.";
+        "`weft0` or other host networking cannot be configured, so the host may not reach pods." =>
+        "See the message for the cause.";
     ProblemMasquerade = "problem-masquerade", Warn:
-        "Pods do not reach the world outside." => "Install `nft`, or see the text.";
+        "Pods cannot reach external networks." =>
+        "Install `nft`, or see the message for the cause.";
     ProblemSysctl = "problem-sysctl", Warn:
-        "A kernel setting could not be made." => "Make it by hand, or give `weftd` the right to.";
+        "A kernel setting could not be applied." =>
+        "Set it manually, or give `weftd` the required privilege.";
     ProblemPod = "problem-pod", Error:
-        "A pod has no network, or an old configuration." => "It is tried again; the text says what is in its way.";
+        "A pod has no network or an outdated configuration." =>
+        "Weft retries. See the message for the cause.";
     ProblemCutOff = "problem-cut-off", Error:
-        "A pod's address is used by another node's pod, too, and this one is cut off." =>
-        "Delete the pod, so that it comes back with another address.";
+        "A local pod is cut off because a pod on another node uses its address." =>
+        "Delete the pod so that it is recreated with another address.";
     ProblemTables = "problem-tables", Error:
         "More nodes are known than the switch's tables hold." => "Use several clusters.";
     ProblemObjects = "problem-objects", Warn:
-        "Objects of the cluster are refused, or cannot be read." => "See `weft objects`.";
+        "Cluster objects were rejected or cannot be read." =>
+        "See `weft objects`.";
     ProblemKubernetes = "problem-kubernetes", Warn:
-        "The API server does not answer, or refuses: what is known of the cluster may be old." =>
-        "The text says what it says; see `weft status` for since when. What is known stays in force.";
+        "The API server is unreachable or rejects requests, so the cluster objects may be stale." =>
+        "See the message for the error and `weft status` for its duration. The last known \
+         objects stay active.";
     ProblemDns = "problem-dns", Error:
-        "Pods' names are not answered." => "The text says what is in the way of it.";
+        "Cluster DNS is unavailable." =>
+        "See the message for the cause.";
     ProblemKeys = "problem-keys", Error:
-        "The file with the cluster's keys cannot be used, or others use keys that this node has not." =>
+        "The key file is unusable, or other nodes use keys that this node lacks." =>
         "See `weft key list`.";
     ProblemOther = "problem-other", Warn:
-        "Something else is wrong with the node." => "The text says what, and what to do.";
+        "The node has another problem." =>
+        "See the message for the cause and the fix.";
     ProblemSolved = "problem-solved", Info:
-        "A problem is solved." => "";
+        "A problem was resolved." => "";
 
     EventsLost = "events-lost", Warn:
-        "`weft watch` read too slowly, and missed so many events; the log has them all." => "";
+        "`weft watch` read too slowly and missed events. The log has all of them." => "";
 }
 
 impl fmt::Display for Code {
@@ -259,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_unique_and_what_is_bad_has_a_remedy() {
+    fn codes_are_unique_and_errors_have_a_remedy() {
         let names: BTreeSet<_> = Code::ALL.iter().map(|code| code.as_str()).collect();
         assert_eq!(names.len(), Code::ALL.len());
         for code in Code::ALL {

@@ -1,11 +1,11 @@
-//! What gossip tells, as events.
+//! Conversion of gossip events into log events.
 
 use overlay::gossip::Event;
 use overlay::subnet::Conflict;
 
 use super::{Code, EventLog};
 
-/// Tells what gossip has to tell.
+/// Emits the log event for a gossip event.
 pub(crate) fn log_gossip(log: &EventLog, event: &Event) {
     match event {
         Event::MemberUp { id, name, underlay } => {
@@ -26,16 +26,16 @@ pub(crate) fn log_gossip(log: &EventLog, event: &Event) {
             log.emit(Code::LeaseClaimed, "lease claimed", &[("prefix", prefix)]);
         }
         Event::ClusterJoined { former, origin } => {
-            let text = "this node's cluster was born apart from another one, has met it, and becomes a part of it: what \
-                        both have given away is settled by the rule of `weft leases`";
+            let text = "this node's cluster is merging into a separately bootstrapped one: overlapping \
+             subnets are resolved by lease precedence (see `weft leases`)";
             log.emit(Code::ClusterJoined, text, &[("former", former), ("origin", origin)]);
         }
         Event::LeaseHeld { prefix } => {
             log.emit(Code::LeaseHeld, "lease held", &[("prefix", prefix)]);
         }
         Event::LeaseLost { prefix, winner, held: true } => {
-            let text = "lease lost to a better claim: its pods keep their addresses as far as the winner has not \
-                        given them to pods of its own; new pods get addresses of another lease";
+            let text = "lease lost to a better claim: existing pods keep their addresses unless the \
+             winner has allocated them; new pods get addresses from another lease";
             log.emit(Code::LeaseLost, text, &[("prefix", prefix), ("winner", winner)]);
         }
         Event::LeaseLost { prefix, winner, held: false } => {
@@ -43,8 +43,7 @@ pub(crate) fn log_gossip(log: &EventLog, event: &Event) {
             log.emit(Code::LeaseYielded, text, &[("prefix", prefix), ("winner", winner)]);
         }
         Event::LeaseUnproven { prefix } => {
-            let text =
-                "the remembered lease is not used before it is certain that nobody else uses it";
+            let text = "the saved lease is not used until it is confirmed to be free";
             log.emit(Code::LeaseUnproven, text, &[("prefix", prefix)]);
         }
         Event::LeaseReleased { prefix, why } => {
@@ -52,8 +51,8 @@ pub(crate) fn log_gossip(log: &EventLog, event: &Event) {
             log.emit(Code::LeaseReleased, text, &[("prefix", prefix)]);
         }
         Event::LeaseBlocked { prefix, by } => {
-            let text = "the subnet that is fixed for this node is fixed for another one, which has it: change one \
-                        of the two";
+            let text = "this node's fixed subnet is also fixed for another node, which holds it: \
+             change one of the two";
             log.emit(Code::LeaseBlocked, text, &[("prefix", prefix), ("by", by)]);
         }
         Event::LeaseExhausted { v6 } => {
@@ -63,7 +62,7 @@ pub(crate) fn log_gossip(log: &EventLog, event: &Event) {
         }
         Event::ExceptionsLeftOut { left_out } => {
             let text =
-                "more pods have addresses of a lost lease than can be told to others: restart them";
+                "more pods have addresses from a lost lease than can be advertised: restart them";
             log.emit(Code::ExceptionsLeftOut, text, &[("left_out", left_out)]);
         }
         Event::Conflict(conflict) => {
@@ -81,24 +80,25 @@ pub(crate) fn log_gossip(log: &EventLog, event: &Event) {
         Event::SeedUnreachable { address, unanswered } => {
             let about: [(&str, &dyn ToString); 2] =
                 [("address", address), ("unanswered", unanswered)];
-            log.emit(Code::SeedUnreachable, "a seed does not answer; trying again", &about);
+            log.emit(Code::SeedUnreachable, "a seed does not answer; retrying", &about);
         }
         Event::AddressTranslated { claimed, seen } => {
-            let text = "a node's gossip comes from another address than it says: there is NAT between the nodes, or \
-                        it chose the wrong interface; set address under [underlay] there";
+            let text = "a node's gossip arrives from a different address than it advertises: there is \
+             NAT between the nodes, or it selected the wrong interface; set address under \
+             [underlay] there";
             log.emit(Code::AddressTranslated, text, &[("claimed", claimed), ("seen", seen)]);
         }
-        Event::Stranger(stranger) => {
-            let reason = stranger.reason.name();
+        Event::Stranger(peer) => {
+            let reason = peer.reason.name();
             let about: [(&str, &dyn ToString); 2] =
-                [("address", &stranger.address), ("reason", &reason)];
-            log.emit(Code::Stranger, format!("gossip refused: {stranger}"), &about);
+                [("address", &peer.address), ("reason", &reason)];
+            log.emit(Code::Stranger, format!("gossip rejected: {peer}"), &about);
         }
         Event::Slept { gap } => {
-            log.emit(Code::Slept, format!("this process stood still for {gap:.1?}"), &[]);
+            log.emit(Code::Slept, format!("this process was stalled for {gap:.1?}"), &[]);
         }
         Event::MemoryRecovered { version } => {
-            let text = "the cluster remembers more of this node than its own disk";
+            let text = "the cluster has a newer record of this node than its own state directory";
             log.emit(Code::MemoryRecovered, text, &[("version", version)]);
         }
     }

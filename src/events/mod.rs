@@ -1,5 +1,4 @@
-//! What happens, for people and programs: each event is a line of the log, and goes to whoever watches
-//! (`weft watch`). Every event has a [`Code`] out of one table.
+//! The node's events. Each has a [`Code`], is written to the log and is sent to `weft watch`.
 
 mod codes;
 mod gossip;
@@ -15,30 +14,30 @@ use tokio::sync::broadcast;
 pub use self::codes::{Code, ExtraCode, Level};
 pub(crate) use self::gossip::log_gossip;
 
-/// Events that wait for a slow watcher; when there are more, it misses the oldest and is told how many.
+/// Events buffered per watcher. A slower watcher loses the oldest and receives their count.
 pub const WAITING_MAX: usize = 1024;
 
-/// Something that happened, as `weft watch -o json` prints it: one to a line.
+/// An event, as printed on one line by `weft watch -o json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRecord {
-    /// Counts the events of one run of the daemon, from 1. Who finds a gap has missed some.
+    /// The sequence number within one daemon run, from 1. A gap indicates missed events.
     pub seq: u64,
-    /// When, in UTC (RFC 3339).
+    /// The time in UTC (RFC 3339).
     pub time: Timestamp,
-    /// Name of the node that tells.
+    /// The name of the reporting node.
     pub node: String,
-    /// The code: see `docs/operations.md`.
+    /// The code: see `docs/events.md`.
     pub code: String,
-    /// How bad it is.
+    /// The severity.
     pub level: Level,
-    /// What happened, in words.
+    /// The human-readable message.
     pub text: String,
-    /// What it is about: `node`, `prefix`, `address`, …
+    /// Structured fields, such as `node`, `prefix` and `address`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub about: BTreeMap<String, String>,
 }
 
-/// Tells what happens to the log and to all who watch. Cheap to clone.
+/// A publisher of events to the log and to all watchers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct EventLog {
     node: Arc<str>,
@@ -47,13 +46,13 @@ pub struct EventLog {
 }
 
 impl EventLog {
-    /// Makes one for the node of this name.
+    /// Creates the event log of the node named `node`.
     pub fn new(node: &str) -> Self {
         let (watchers, _) = broadcast::channel(WAITING_MAX);
         Self { node: node.into(), seq: Arc::default(), watchers }
     }
 
-    /// Tells that something happened, and what it is about.
+    /// Emits an event with the structured fields `about`.
     pub fn emit(&self, code: Code, text: impl Into<String>, about: &[(&str, &dyn ToString)]) {
         self.record(code.as_str(), code.level(), text.into(), about);
     }
@@ -81,17 +80,17 @@ impl EventLog {
             text,
             about,
         };
-        // An error means that nobody watches.
-        let _nobody = self.watchers.send(Arc::new(record));
+        // Sending fails if there are no watchers.
+        let _no_watchers = self.watchers.send(Arc::new(record));
     }
 
-    /// Watches from now on.
+    /// Subscribes to future events.
     pub fn watch(&self) -> Watch {
         Watch { node: Arc::clone(&self.node), events: self.watchers.subscribe() }
     }
 }
 
-/// The events from one moment on.
+/// A subscription to events.
 #[derive(Debug)]
 pub struct Watch {
     node: Arc<str>,
@@ -99,7 +98,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits for the next event. After some were missed it says how many. `None` once there will be no more.
+    /// Waits for the next event. Missed events yield an `events-lost` record. Returns `None` once
+    /// the log is dropped.
     pub async fn next(&mut self) -> Option<Arc<EventRecord>> {
         match self.events.recv().await {
             Ok(record) => Some(record),
@@ -108,7 +108,7 @@ impl Watch {
         }
     }
 
-    /// A record that none of the daemon's own has the place of: its number is 0.
+    /// Returns the synthetic record for missed events, with sequence number 0.
     fn lost(&self, lost: u64) -> EventRecord {
         let code = Code::EventsLost;
         EventRecord {
@@ -117,13 +117,13 @@ impl Watch {
             node: self.node.to_string(),
             code: code.as_str().to_owned(),
             level: code.level(),
-            text: format!("{lost} events were missed: they came faster than they were read"),
+            text: format!("{lost} events were missed because they were read too slowly"),
             about: [("lost".to_owned(), lost.to_string())].into(),
         }
     }
 }
 
-/// To the millisecond; nobody reads more.
+/// Returns the current time, rounded to milliseconds.
 fn now() -> Timestamp {
     let now = Timestamp::now();
     now.round(Unit::Millisecond).unwrap_or(now)
@@ -134,9 +134,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_watches_sees_what_happens_from_then_on() {
+    async fn watcher_receives_only_later_events() {
         let log = EventLog::new("n1");
-        log.emit(Code::DaemonStarted, "weftd runs", &[]);
+        log.emit(Code::DaemonStarted, "weftd started", &[]);
         let mut watch = log.watch();
         log.emit(Code::NodeUp, "node n2 is up", &[("node", &"n2"), ("underlay", &"192.0.2.2")]);
         let record = watch.next().await.unwrap();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_reads_slowly_is_told_how_much_was_missed() {
+    async fn slow_watcher_receives_the_missed_count() {
         let log = EventLog::new("n1");
         let mut watch = log.watch();
         let all = WAITING_MAX as u64 + 10;
