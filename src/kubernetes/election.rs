@@ -1,34 +1,34 @@
-//! Who of several nodes acts for all: whoever holds a Lease object (coordination.k8s.io/v1). Pure.
+//! Leader election with a Lease object (coordination.k8s.io/v1). Performs no I/O.
 //!
-//! As in client-go: the clocks of nodes need not agree. A holder is gone when its Lease has not changed for as
-//! long as it says, by the clock of whoever looks.
+//! As in client-go, clocks need not be synchronized. A Lease expires when it has not changed for
+//! its duration, measured on the observer's clock.
 
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// For how long a holder counts after it was heard last.
-const LIFE: Duration = Duration::from_secs(15);
+/// How long a Lease stays valid after its last observed change.
+const LEASE_DURATION: Duration = Duration::from_secs(15);
 
-/// How long a holder that cannot renew its Lease still acts: it must have stopped before another one begins.
+/// How long a leader keeps acting without a renewal. It must stop before another node takes over.
 const ACT_MAX: Duration = Duration::from_secs(10);
 
-/// How often a holder renews.
+/// Interval between renewals.
 pub const RENEW_PAUSE: Duration = Duration::from_secs(4);
 
-/// Nodes that try to hold it: the first of the living by name. The Lease of a large cluster would be asked for
-/// by all otherwise.
+/// Number of candidates: the first live nodes by name. The limit keeps the nodes of a large cluster
+/// from all polling the Lease.
 pub const CANDIDATES: usize = 3;
 
-/// What to do with the Lease.
+/// The next action on the Lease.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Turn {
     /// Another node holds it.
     Leave,
-    /// Make it.
+    /// Create the Lease.
     Create(Value),
-    /// Write it, in place of the version that was read.
+    /// Replace the version that was read.
     Update(Value),
 }
 
@@ -37,19 +37,19 @@ pub enum Turn {
 pub struct Election {
     own: String,
     name: &'static str,
-    /// What the Lease said last, and since when.
+    /// The last observed resource version, and when it was first seen.
     seen: Option<(String, Instant)>,
-    /// When this node has last held it for sure.
+    /// When this node last acquired or renewed the Lease.
     held_at: Option<Instant>,
 }
 
 impl Election {
-    /// Nothing is known yet. `own` is this node's name.
+    /// Creates the election state of node `own` for the Lease `name`.
     pub fn new(own: &str, name: &'static str) -> Self {
         Self { own: own.to_owned(), name, seen: None, held_at: None }
     }
 
-    /// Decides by the Lease as it is now; `None` when there is none.
+    /// Decides the next action from the current Lease, which is `None` if it does not exist.
     pub fn turn(&mut self, lease: Option<&Value>, now: Instant, wall: Timestamp) -> Turn {
         let Some(lease) = lease else {
             return Turn::Create(self.lease(&json!({}), wall, 0));
@@ -59,29 +59,31 @@ impl Election {
             self.seen = Some((version.to_owned(), now));
         }
         let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
-        let life = lease["spec"]["leaseDurationSeconds"].as_u64().map_or(LIFE, Duration::from_secs);
-        let is_over = self.seen.as_ref().is_some_and(|(_, since)| now >= *since + life);
+        let duration = lease["spec"]["leaseDurationSeconds"]
+            .as_u64()
+            .map_or(LEASE_DURATION, Duration::from_secs);
+        let is_expired = self.seen.as_ref().is_some_and(|(_, since)| now >= *since + duration);
         if holder != self.own {
             self.held_at = None;
-            if !holder.is_empty() && !is_over {
+            if !holder.is_empty() && !is_expired {
                 return Turn::Leave;
             }
         }
-        let turns = lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
-        Turn::Update(self.lease(lease, wall, turns + u64::from(holder != self.own)))
+        let transitions = lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
+        Turn::Update(self.lease(lease, wall, transitions + u64::from(holder != self.own)))
     }
 
-    /// Takes up that the Lease was written, at the time that the decision was made.
+    /// Records a successful write. `at` is the time of the decision to write.
     pub fn won(&mut self, at: Instant) {
         self.held_at = Some(at);
     }
 
-    /// Whether this node acts.
+    /// Returns whether this node may act as the leader.
     pub fn acts(&self, now: Instant) -> bool {
         self.held_at.is_some_and(|at| now < at + ACT_MAX)
     }
 
-    fn lease(&self, old: &Value, wall: Timestamp, turns: u64) -> Value {
+    fn lease(&self, old: &Value, wall: Timestamp, transitions: u64) -> Value {
         let now = micros(wall);
         let is_own = old["spec"]["holderIdentity"].as_str() == Some(&self.own);
         let acquired = old["spec"]["acquireTime"].as_str().filter(|_| is_own).unwrap_or(&now);
@@ -89,14 +91,14 @@ impl Election {
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": self.name, "resourceVersion": old["metadata"]["resourceVersion"]},
             "spec": {
-                "holderIdentity": self.own, "leaseDurationSeconds": LIFE.as_secs(),
-                "acquireTime": acquired, "renewTime": now, "leaseTransitions": turns
+                "holderIdentity": self.own, "leaseDurationSeconds": LEASE_DURATION.as_secs(),
+                "acquireTime": acquired, "renewTime": now, "leaseTransitions": transitions
             }
         })
     }
 }
 
-/// A time as a `MicroTime` of the API.
+/// Formats a time as a Kubernetes `MicroTime`.
 pub fn micros(wall: Timestamp) -> String {
     format!("{wall:.6}")
 }
@@ -120,29 +122,29 @@ mod tests {
     }
 
     #[test]
-    fn the_first_makes_it_and_the_second_waits_until_it_is_over() {
+    fn second_candidate_waits_for_expiry() {
         let now = Instant::now();
         let (mut a, mut b) = (Election::new("a", "weft"), Election::new("b", "weft"));
-        let Turn::Create(lease) = a.turn(None, now, wall()) else { panic!("there is none") };
+        let Turn::Create(lease) = a.turn(None, now, wall()) else { panic!("expected Create") };
         a.won(now);
         assert!(a.acts(now) && !b.acts(now));
         let lease = versioned(lease, "1");
         assert_eq!(b.turn(Some(&lease), now, wall()), Turn::Leave);
-        // The holder renews: for the other, its life begins anew.
-        let later = now + LIFE - Duration::from_secs(1);
+        // A renewal restarts the expiry timer of the other candidate.
+        let later = now + LEASE_DURATION - Duration::from_secs(1);
         let Turn::Update(renewed) = a.turn(Some(&lease), later, wall()) else {
-            panic!("it is a's")
+            panic!("expected a renewal")
         };
         assert_eq!(renewed["spec"]["leaseTransitions"], 0);
         assert_eq!(renewed["metadata"]["resourceVersion"], "1");
         a.won(later);
         let renewed = versioned(renewed, "2");
-        assert_eq!(b.turn(Some(&renewed), now + LIFE, wall()), Turn::Leave);
-        // It is silent: it stops by itself before another begins.
-        let over = now + LIFE + LIFE;
+        assert_eq!(b.turn(Some(&renewed), now + LEASE_DURATION, wall()), Turn::Leave);
+        // A holder that cannot renew stops acting before another takes over.
+        let over = now + LEASE_DURATION + LEASE_DURATION;
         assert!(!a.acts(over));
         let Turn::Update(taken) = b.turn(Some(&renewed), over, wall()) else {
-            panic!("it is over")
+            panic!("expected a takeover")
         };
         assert_eq!(taken["spec"]["holderIdentity"], "b");
         assert_eq!(taken["spec"]["leaseTransitions"], 1);
@@ -153,8 +155,8 @@ mod tests {
 
     #[test]
     fn two_never_act_at_once() {
-        // Whatever the order and the pauses: who acts has written less than ACT_MAX ago, and nobody else
-        // writes before LIFE after that.
-        assert!(ACT_MAX + RENEW_PAUSE < LIFE);
+        // A leader acts for at most ACT_MAX after a write, and no other node writes until
+        // LEASE_DURATION after it.
+        assert!(ACT_MAX + RENEW_PAUSE < LEASE_DURATION);
     }
 }

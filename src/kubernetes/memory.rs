@@ -1,8 +1,7 @@
-//! What this node remembers of the cluster on its disk, so that it starts without the API server: the objects that
-//! were in force, in a [`Snapshot`].
+//! The on-disk [`Snapshot`] of the active objects, which lets a node start without the API server.
 //!
-//! The file is written anew when objects have changed, and not too often: by a thread of its own, since a disk may
-//! hang. It is replaced in one step, so a node that is killed at any moment finds a whole one or none.
+//! The file is rewritten after changes, at a limited rate and on a separate thread because the disk
+//! may hang. It is replaced atomically, so a crash never leaves a partial file.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -20,25 +19,25 @@ pub use self::SnapshotWriter as Memory;
 /// Name of the file in the state directory.
 pub const FILE: &str = "kubernetes-objects.json";
 
-/// Who may read it: nobody but root. Pods' labels and policies are nobody's business.
+/// File mode: owner only, because pod labels and policies may be sensitive.
 const MODE: u32 = 0o600;
 
-/// The shortest time from one file to the next.
-const PAUSE_MIN: Duration = Duration::from_secs(30);
+/// Minimum interval between writes.
+const INTERVAL_MIN: Duration = Duration::from_secs(30);
 
-/// Most bytes that are written in the long run, in a second: in a large cluster something changes all the time.
+/// Limit on the average write rate. A large cluster changes constantly.
 const BYTES_PER_S: u64 = 64 << 10;
 
-/// How old the file may become in a cluster in which nothing changes.
+/// Interval between writes when nothing changes.
 const RENEWAL: Duration = Duration::from_secs(3600);
 
-/// Most bytes of the file's first line.
+/// Maximum length of the file's first line in bytes.
 const FIRST_LINE_LEN_MAX: u64 = 4096;
 
-/// Reads what is remembered; `None` when nothing is.
+/// Loads the snapshot, or returns `None` if there is none.
 ///
 /// # Errors
-/// Why what is there cannot be used, in words.
+/// Describes why the file is unusable.
 pub fn load(state: &Path, network: &str, now_unix_s: u64) -> Result<Option<Snapshot>, String> {
     let file = match File::open(state.join(FILE)) {
         Ok(file) => file,
@@ -50,71 +49,71 @@ pub fn load(state: &Path, network: &str, now_unix_s: u64) -> Result<Option<Snaps
     let mut limited = file.take(len_max + 1);
     limited.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() as u64 > len_max {
-        return Err(format!("it has more than {} MB", len_max >> 20));
+        return Err(format!("the file is larger than {} MB", len_max >> 20));
     }
     let snapshot = Snapshot::decode(&bytes)?;
     snapshot.check(network, now_unix_s)?;
     Ok(Some(snapshot))
 }
 
-/// When the file is due. Pure.
+/// The schedule of writes.
 #[derive(Debug, Default)]
-struct Pace {
-    /// Something has changed since the objects were looked at.
+struct Schedule {
+    /// Whether objects have changed since the last write began.
     changed: bool,
-    looked_at: Option<Instant>,
-    pause: Duration,
+    started_at: Option<Instant>,
+    interval: Duration,
 }
 
-impl Pace {
+impl Schedule {
     fn is_due(&self, now: Instant) -> bool {
-        let Some(at) = self.looked_at else { return true };
+        let Some(at) = self.started_at else { return true };
         let passed = now.saturating_duration_since(at);
-        passed >= RENEWAL.max(self.pause) || (self.changed && passed >= self.pause)
+        passed >= RENEWAL.max(self.interval) || (self.changed && passed >= self.interval)
     }
 
-    /// The objects are looked at.
+    /// Records the start of a write.
     fn begin(&mut self, now: Instant) {
         self.changed = false;
-        self.looked_at = Some(now);
-        self.pause = PAUSE_MIN;
+        self.started_at = Some(now);
+        self.interval = INTERVAL_MIN;
     }
 
-    /// So many bytes were written.
+    /// Records a successful write of `len` bytes.
     fn end(&mut self, len: usize) {
         let seconds = (len as u64).div_ceil(BYTES_PER_S);
-        self.pause = PAUSE_MIN.max(Duration::from_secs(seconds));
+        self.interval = INTERVAL_MIN.max(Duration::from_secs(seconds));
     }
 
-    /// They could not be written.
+    /// Records a failed write.
     fn fail(&mut self) {
         self.changed = true;
     }
 }
 
-/// Keeps the file.
+/// The writer of the snapshot file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     path: PathBuf,
     network: String,
-    pace: Pace,
+    schedule: Schedule,
     writing: Option<JoinHandle<Result<usize, String>>>,
 }
 
 impl SnapshotWriter {
-    /// Keeps the file of a node in this network.
+    /// Creates a writer for `network` in the state directory `state`.
     pub fn new(state: &Path, network: &str) -> Self {
         let (path, network) = (state.join(FILE), network.to_owned());
-        Self { path, network, pace: Pace::default(), writing: None }
+        Self { path, network, schedule: Schedule::default(), writing: None }
     }
 
-    /// Takes up that objects have changed.
+    /// Records that objects have changed.
     pub fn note_change(&mut self) {
-        self.pace.changed = true;
+        self.schedule.changed = true;
     }
 
-    /// Takes up whether the last file could be written, and begins the next one if it is due. Called about once a
-    /// second while `objects` are all that the server has. Returns what became of a file: nothing for none.
+    /// Starts a write if one is due, and returns the result of a write that has finished, if any.
+    /// Call this about once a second while `objects` is in sync with the server.
     pub fn keep(
         &mut self,
         objects: &SharedObjects,
@@ -123,43 +122,44 @@ impl SnapshotWriter {
     ) -> Option<Result<(), String>> {
         let mut outcome = None;
         if let Some(writing) = self.writing.take_if(|writing| writing.is_finished()) {
-            outcome = Some(self.take_up(writing));
+            outcome = Some(self.join_write(writing));
         }
-        if self.writing.is_some() || !self.pace.is_due(now) {
+        if self.writing.is_some() || !self.schedule.is_due(now) {
             return outcome;
         }
-        self.pace.begin(now);
+        self.schedule.begin(now);
         let (objects, path, network) = (objects.clone(), self.path.clone(), self.network.clone());
         let write = move || write(&path, network, &objects, now_unix_s);
         match std::thread::Builder::new().name("objects".to_owned()).spawn(write) {
             Ok(writing) => self.writing = Some(writing),
             Err(error) => {
-                self.pace.fail();
-                outcome = Some(Err(format!("no thread can be started: {error}")));
+                self.schedule.fail();
+                outcome = Some(Err(format!("cannot spawn a thread: {error}")));
             }
         }
         outcome
     }
 
-    /// Writes the file a last time, due or not. Blocks.
+    /// Writes the file a final time, even if no write is due. Blocks.
     ///
     /// # Errors
-    /// Why it is not written.
+    /// Fails if the file cannot be written.
     pub fn finish(self, objects: &SharedObjects, taken_unix_s: u64) -> Result<(), String> {
-        // Whatever becomes of the one before, it must not come after this one.
+        // Wait for the previous write, so that it cannot overwrite this one.
         drop(self.writing.map(JoinHandle::join));
         write(&self.path, self.network, objects, taken_unix_s).map(drop)
     }
 
-    fn take_up(&mut self, writing: JoinHandle<Result<usize, String>>) -> Result<(), String> {
-        let written = writing.join().unwrap_or_else(|_| Err("who writes it panicked".to_owned()));
+    fn join_write(&mut self, writing: JoinHandle<Result<usize, String>>) -> Result<(), String> {
+        let written =
+            writing.join().unwrap_or_else(|_| Err("the writer thread panicked".to_owned()));
         match written {
             Ok(len) => {
-                self.pace.end(len);
+                self.schedule.end(len);
                 Ok(())
             }
             Err(error) => {
-                self.pace.fail();
+                self.schedule.fail();
                 Err(error)
             }
         }
@@ -188,36 +188,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_written_soon_and_many_of_them_not_often() {
-        let (mut pace, start) = (Pace::default(), Instant::now());
-        assert!(pace.is_due(start), "the first at once");
-        pace.begin(start);
-        pace.end(1000);
-        assert!(!pace.is_due(start + PAUSE_MIN), "nothing has changed");
-        pace.changed = true;
-        assert!(!pace.is_due(start + PAUSE_MIN - Duration::from_secs(1)));
-        assert!(pace.is_due(start + PAUSE_MIN));
-        // A large one is followed by a long pause.
-        pace.begin(start);
-        pace.end(30 << 20);
-        pace.changed = true;
-        assert!(!pace.is_due(start + Duration::from_secs(479)));
-        assert!(pace.is_due(start + Duration::from_secs(480)));
+    fn writes_are_rate_limited() {
+        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        assert!(schedule.is_due(start), "due immediately");
+        schedule.begin(start);
+        schedule.end(1000);
+        assert!(!schedule.is_due(start + INTERVAL_MIN), "nothing has changed");
+        schedule.changed = true;
+        assert!(!schedule.is_due(start + INTERVAL_MIN - Duration::from_secs(1)));
+        assert!(schedule.is_due(start + INTERVAL_MIN));
+        // A large file delays the next write for longer.
+        schedule.begin(start);
+        schedule.end(30 << 20);
+        schedule.changed = true;
+        assert!(!schedule.is_due(start + Duration::from_secs(479)));
+        assert!(schedule.is_due(start + Duration::from_secs(480)));
     }
 
     #[test]
-    fn what_does_not_change_stays_fresh_and_what_fails_is_tried_again() {
-        let (mut pace, start) = (Pace::default(), Instant::now());
-        pace.begin(start);
-        pace.end(1000);
-        assert!(pace.is_due(start + RENEWAL));
-        pace.begin(start);
-        pace.fail();
-        assert!(!pace.is_due(start + Duration::from_secs(1)) && pace.is_due(start + PAUSE_MIN));
+    fn unchanged_and_failed_snapshots_are_rewritten() {
+        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        schedule.begin(start);
+        schedule.end(1000);
+        assert!(schedule.is_due(start + RENEWAL));
+        schedule.begin(start);
+        schedule.fail();
+        assert!(
+            !schedule.is_due(start + Duration::from_secs(1))
+                && schedule.is_due(start + INTERVAL_MIN)
+        );
     }
 
     #[test]
-    fn a_file_is_read_back_and_anything_else_is_refused() {
+    fn snapshot_round_trips_and_invalid_files_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let now = 1_800_000_000;
         assert_eq!(load(dir.path(), "prod", now), Ok(None));

@@ -1,4 +1,4 @@
-//! What a node has to do with a Kubernetes cluster besides reading its objects.
+//! Kubernetes integration beyond reading objects: placement, snapshots, leader election and writes.
 
 pub mod election;
 pub mod memory;

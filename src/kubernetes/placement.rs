@@ -1,7 +1,6 @@
-//! This node's place in a Kubernetes cluster, as the Node objects say: its subnets, its address, and whom it
-//! asks for the cluster's map. Pure, but for the file that remembers it.
+//! This node's subnets, address and gossip seeds, derived from the Node objects.
 //!
-//! What was decided once is kept on disk, so that a node starts without the API server, too.
+//! The result is saved to disk, so that the node can start without the API server.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,36 +19,36 @@ use serde::{Deserialize, Serialize};
 /// Name of the file in the state directory.
 pub const FILE: &str = "kubernetes.json";
 
-/// How long the control plane may take to give a new node its subnets where no node has any yet.
+/// How long to wait for the controller manager to assign podCIDRs if no node has any yet.
 pub const ALLOCATION_WAIT: Duration = Duration::from_secs(10);
 
-/// Nodes that are asked for the map: the first by name, so that all ask some that others ask, too.
+/// Number of seeds taken from the start of the name order. All nodes share these.
 const FIRST_SEEDS: usize = 3;
 
-/// And the next after this one's own name, so that not all ask the same.
+/// Number of seeds that follow this node in name order. These spread the load.
 const NEXT_SEEDS: usize = 5;
 
-/// Where this node is in the cluster.
+/// This node's subnets, address and seeds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The subnets that the control plane has given it; none where nodes choose them.
+    /// The subnets that Kubernetes assigned; empty if nodes claim their own.
     pub pod_cidrs: Vec<IpNetwork>,
-    /// Its own address; `None` where the Node object has none.
+    /// The node's address, if its Node object has one.
     pub address: Option<IpAddr>,
     /// Addresses of other nodes.
     pub seeds: Vec<IpAddr>,
 }
 
-/// What is known of the placement.
+/// The result of [`decide`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// It is this.
+    /// The placement is known.
     Placed(Placement),
-    /// It is not known yet; why, in words.
+    /// The placement is not known yet, for this reason.
     Waiting(String),
 }
 
-/// Decides where this node is. `waited` is how long the Node objects are known.
+/// Determines this node's placement. `waited` is the time since the Node objects were listed.
 pub fn decide(config: &NodeConfig, name: &str, state: &ClusterState, waited: Duration) -> Decision {
     let own = state.node(name);
     let given = own.map(|node| &node.pod_cidrs[..]).unwrap_or_default();
@@ -60,8 +59,9 @@ pub fn decide(config: &NodeConfig, name: &str, state: &ClusterState, waited: Dur
     if let Some(foreign) = pod_cidrs.iter().find(|prefix| !config.lease.is_lease(**prefix)) {
         let ranges: Vec<_> = config.lease.ranges.iter().map(ToString::to_string).collect();
         return Decision::Waiting(format!(
-            "the Node object {name} has the subnet {foreign}, which is none of {}: set ranges under [lease] to the \
-             cluster's range (--cluster-cidr of the controller manager)",
+            "the Node object {name} has the subnet {foreign}, which is not a subnet of {}: set \
+             ranges under [lease] to the cluster's range (--cluster-cidr of the controller \
+             manager)",
             ranges.join(", ")
         ));
     }
@@ -73,10 +73,11 @@ pub fn decide(config: &NodeConfig, name: &str, state: &ClusterState, waited: Dur
             PodCidrs::Auto => others || waited < ALLOCATION_WAIT,
         };
         if waits {
-            let what = if own.is_some() { "has no podCIDRs yet" } else { "is not there yet" };
+            let what = if own.is_some() { "has no podCIDRs yet" } else { "does not exist yet" };
             return Decision::Waiting(format!(
-                "the Node object {name} {what}: the controller manager gives them (--allocate-node-cidrs). \
-                 Where nodes shall choose their subnets, set pod_cidrs = \"claim\" under [objects]"
+                "the Node object {name} {what}: the controller manager assigns podCIDRs \
+                 (--allocate-node-cidrs). To let nodes claim their own subnets, set pod_cidrs = \
+                 \"claim\" under [objects]"
             ));
         }
     }
@@ -92,7 +93,7 @@ fn address(node: &Node) -> Option<IpAddr> {
 }
 
 fn seeds(name: &str, state: &ClusterState) -> Vec<IpAddr> {
-    // In the order of names.
+    // The nodes are sorted by name.
     let others: Vec<&Arc<Node>> = state.nodes().filter(|node| node.name.as_ref() != name).collect();
     let after = others.partition_point(|node| node.name.as_ref() < name);
     let next = others[after..].iter().chain(&others[..after]).take(NEXT_SEEDS);
@@ -102,13 +103,14 @@ fn seeds(name: &str, state: &ClusterState) -> Vec<IpAddr> {
 }
 
 impl Placement {
-    /// Where a node goes that is here, when the Node objects say `new`: pods keep their addresses, and so does it the subnets.
+    /// Returns `new`, but with the current subnets if the node has pods, which keep their
+    /// addresses.
     pub fn follow(&self, new: &Self, has_pods: bool) -> Self {
         let pod_cidrs = if has_pods { &self.pod_cidrs } else { &new.pod_cidrs };
         Self { pod_cidrs: pod_cidrs.clone(), ..new.clone() }
     }
 
-    /// The configuration of a node that is there.
+    /// Returns `config` with this placement applied.
     pub fn apply(&self, config: &NodeConfig) -> NodeConfig {
         let mut config = config.clone();
         if !self.pod_cidrs.is_empty() {
@@ -124,10 +126,10 @@ impl Placement {
         config
     }
 
-    /// What was decided before; `None` when nothing was.
+    /// Loads the saved placement, or returns `None` if there is none.
     ///
     /// # Errors
-    /// When the file cannot be read.
+    /// Fails if the file cannot be read or parsed.
     pub fn load(state: &Path) -> io::Result<Option<Self>> {
         let text = match fs::read(state.join(FILE)) {
             Ok(text) => text,
@@ -137,10 +139,10 @@ impl Placement {
         serde_json::from_slice(&text).map(Some).map_err(io::Error::other)
     }
 
-    /// Remembers it.
+    /// Saves the placement.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn save(&self, state: &Path) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other)?;
         state_file::write(&state.join(FILE), &text).map_err(io::Error::other)
@@ -161,7 +163,7 @@ mod tests {
         config
     }
 
-    /// Nodes with an address, and a subnet if the number behind is not 0.
+    /// Builds nodes with an address and, unless their number is 0, a subnet.
     fn state(nodes: &[(&str, u8)]) -> ClusterState {
         let mut state = ClusterState::default();
         for (ix, (name, subnet)) in nodes.iter().enumerate() {
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_control_plane_gives_is_fixed() {
+    fn assigned_pod_cidrs_become_fixed_leases() {
         let state = state(&[("a", 1), ("b", 2)]);
         let placement = placed(decide(&config(), "b", &state, Duration::ZERO));
         assert_eq!(placement.pod_cidrs, ["10.244.2.0/24".parse().unwrap()]);
@@ -215,18 +217,18 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_outside_of_the_ranges_is_told() {
+    fn subnet_outside_the_ranges_is_reported() {
         let mut config = config();
         config.lease.ranges = vec!["10.42.0.0/16".parse().unwrap()];
         let Decision::Waiting(why) = decide(&config, "a", &state(&[("a", 1)]), Duration::ZERO)
         else {
-            panic!("it is in no range");
+            panic!("expected Waiting");
         };
-        assert!(why.contains("10.244.1.0/24, which is none of 10.42.0.0/16"), "{why}");
+        assert!(why.contains("10.244.1.0/24, which is not a subnet of 10.42.0.0/16"), "{why}");
     }
 
     #[test]
-    fn any_two_nodes_know_of_each_other_by_way_of_the_first() {
+    fn all_nodes_share_the_first_seed() {
         let names: Vec<String> = (0..40).map(|n| format!("n{n:02}")).collect();
         let nodes: Vec<(&str, u8)> = names.iter().map(|name| (name.as_str(), 1)).collect();
         let state = state(&nodes);
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_pods_follows_to_another_address_and_keeps_its_subnets() {
+    fn node_with_pods_changes_address_but_keeps_subnets() {
         let place = |number: u8| Placement {
             pod_cidrs: vec![format!("10.244.{number}.0/24").parse().unwrap()],
             address: Some([192, 0, 2, number].into()),
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_remembered() {
+    fn placement_round_trips() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Placement::load(folder.path()).unwrap(), None);
         let placement = placed(decide(&config(), "a", &state(&[("a", 1)]), Duration::ZERO));

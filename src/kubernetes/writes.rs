@@ -1,4 +1,4 @@
-//! What this node writes to the API server, as requests. Pure.
+//! Construction of the write requests to the API server. Performs no I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,48 +12,50 @@ use super::election::micros;
 /// Media type of a patch that replaces fields (RFC 7386).
 pub const MERGE: &str = "application/merge-patch+json";
 
-/// Media type of a patch that also knows lists with keys, such as conditions.
+/// Media type of a patch that merges keyed lists, such as conditions.
 pub const STRATEGIC: &str = "application/strategic-merge-patch+json";
 
 /// Media type of a whole object.
 pub const OBJECT: &str = "application/json";
 
-/// The namespace of what belongs to no namespace, and of the Lease.
+/// The namespace of the Lease.
 pub const NAMESPACE: &str = "kube-system";
 
-/// Name of the Lease of the node that acts for all.
+/// Name of the Lease for leader election.
 pub const LEASE: &str = "weft";
 
-/// Who reports events.
+/// The `reportingController` of Events.
 const CONTROLLER: &str = "weft.io/weftd";
 
-/// Most bytes of an event's note (`NoteLengthLimit` of kubernetes/pkg/apis/core/validation/events.go).
+/// Maximum length of an Event's note in bytes (`NoteLengthLimit` in
+/// kubernetes/pkg/apis/core/validation/events.go).
 const NOTE_LEN_MAX: usize = 1024;
 
-/// Most bytes of who reports it (`ReportingInstanceLengthLimit`, likewise): less than a node's name may have.
+/// Maximum length of `reportingInstance` in bytes (`ReportingInstanceLengthLimit` in the same
+/// file). A node name can be longer.
 const INSTANCE_LEN_MAX: usize = 128;
 
-/// A request that changes something.
+/// A write request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Write {
     /// `POST`, `PUT` or `PATCH`.
     pub method: &'static str,
-    /// Its path.
+    /// The URL path.
     pub path: String,
-    /// What the body is.
+    /// The content type of the body.
     pub media_type: &'static str,
     /// The body.
     pub body: Value,
 }
 
-/// The path of the Lease, or, without a name, of where it is made.
+/// Returns the path of the named Lease, or of the Lease collection.
 pub fn lease_path(name: Option<&str>) -> String {
     let root = format!("/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases");
     name.map_or_else(|| root.clone(), |name| format!("{root}/{name}"))
 }
 
-/// Says of a node that its network is there: a cloud's controller taints nodes until somebody does. If that `is_known`,
-/// nothing but the heartbeat changes.
+/// Sets the node's `NetworkUnavailable` condition to false. Cloud controllers taint a node until
+/// then. If `is_known`, only the heartbeat time changes.
 pub fn network_available(node: &str, wall: Timestamp, is_known: bool) -> Write {
     let now = format!("{wall:.0}");
     let mut condition = json!({
@@ -71,7 +73,7 @@ pub fn network_available(node: &str, wall: Timestamp, is_known: bool) -> Write {
     }
 }
 
-/// What an event is about.
+/// The content of an Event.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Notice {
     /// `kind` of the object.
@@ -80,21 +82,21 @@ pub struct Notice {
     pub namespace: String,
     /// Its name.
     pub name: String,
-    /// `metadata.uid`, by which `kubectl describe` finds the events of an object; empty where it is not known.
+    /// `metadata.uid`, by which `kubectl describe` finds an object's Events; empty if unknown.
     pub uid: String,
-    /// In one word.
+    /// The one-word reason.
     pub reason: &'static str,
-    /// In a sentence.
+    /// The human-readable description.
     pub note: String,
 }
 
-/// Tells of an object that not all is well with it.
+/// Builds a warning Event for an object.
 pub fn event(notice: &Notice, node: &str, wall: Timestamp) -> Write {
-    // Of cluster-wide objects as everybody does it.
+    // By convention, Events of cluster-scoped objects go to the default namespace.
     let namespace = if notice.namespace.is_empty() { "default" } else { &notice.namespace };
     let version = ObjectKind::ALL.into_iter().find(|kind| kind.as_str() == notice.kind);
     let version = version.map_or("v1", ObjectKind::api_version);
-    let note = cut(&notice.note, NOTE_LEN_MAX);
+    let note = truncate(&notice.note, NOTE_LEN_MAX);
     let mut regarding = json!({
         "apiVersion": version, "kind": notice.kind, "namespace": notice.namespace, "name": notice.name
     });
@@ -110,21 +112,22 @@ pub fn event(notice: &Notice, node: &str, wall: Timestamp) -> Write {
             "metadata": {"generateName": "weft-", "namespace": namespace},
             "eventTime": micros(wall), "type": "Warning", "reason": notice.reason, "action": "Serve",
             "note": note, "reportingController": CONTROLLER,
-            "reportingInstance": cut(node, INSTANCE_LEN_MAX), "regarding": regarding
+            "reportingInstance": truncate(node, INSTANCE_LEN_MAX), "regarding": regarding
         }),
     }
 }
 
-/// The beginning of a text, of so many bytes at most.
-fn cut(text: &str, len_max: usize) -> &str {
+/// Truncates `text` to at most `len_max` bytes at a character boundary.
+fn truncate(text: &str, len_max: usize) -> &str {
     &text[..text.floor_char_boundary(len_max)]
 }
 
-/// What gives Services of type LoadBalancer the addresses that they are to have and have not; and who gets none, with the reason.
+/// Returns the status updates for LoadBalancer Services whose addresses are out of date, and the
+/// Services whose address is pending, with the reason.
 pub fn ingress(state: &ClusterState) -> (Vec<Write>, Vec<(&ObjectName, String)>) {
     let (mut writes, mut pending) = (Vec::new(), Vec::new());
     let pool = &state.config().load_balancer_pool;
-    // They are somebody else's then.
+    // Without a pool, another controller assigns the addresses.
     if pool.is_empty() {
         return (writes, pending);
     }
@@ -138,8 +141,9 @@ pub fn ingress(state: &ClusterState) -> (Vec<Write>, Vec<(&ObjectName, String)>)
             let why = "spec.ipFamilies: [services] load_balancer_pool has no range of this family: add one";
             pending.push((&service.id, why.to_owned()));
         }
-        let whys = problems.iter().map(|problem| format!("{}: {}", problem.field, problem.reason));
-        pending.extend(whys.map(|why| (&service.id, why)));
+        let reasons =
+            problems.iter().map(|problem| format!("{}: {}", problem.field, problem.reason));
+        pending.extend(reasons.map(|why| (&service.id, why)));
     }
     (writes, pending)
 }
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_control_plane_has_given_need_not_be_in_the_ranges_of_the_file() {
+    fn assigned_values_may_be_outside_configured_ranges() {
         for (usual, other) in [
             ("10.96.0.20", "10.43.0.20"),
             ("30020", "8080"),
@@ -213,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gets_no_address_is_told_why_and_takes_nobody_s() {
+    fn pending_service_gets_a_reason_and_no_address() {
         let holder = service("b", 21, "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}\n");
         for (usual, other, why) in [
             (
@@ -227,8 +231,8 @@ mod tests {
             let state = state(&(service("a", 20, "").replace(usual, other) + &holder));
             let (writes, pending) = ingress(&state);
             assert_eq!(writes, [], "{other}");
-            let [(id, told)] = &pending[..] else { panic!("{pending:?}") };
-            assert!(&*id.name == "a" && told.contains(why), "{id}: {told}");
+            let [(id, reason)] = &pending[..] else { panic!("{pending:?}") };
+            assert!(&*id.name == "a" && reason.contains(why), "{id}: {reason}");
         }
         let nine: String = (20..29).map(|ip| service(&format!("s{ip}"), ip, "")).collect();
         let state = state(&nine);
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_moves_to_the_free_address_that_it_asks_for() {
+    fn service_moves_to_a_requested_free_address() {
         let has = service("a", 20, "status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}\n");
         let (writes, _) =
             ingress(&state(&has.replace("ports:", "loadBalancerIP: 192.0.2.5, ports:")));
@@ -248,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_anything_without_a_pool() {
+    fn no_addresses_without_a_pool() {
         let mut state = ClusterState::new(ServiceConfig {
             authority: Authority::Kubernetes,
             ..ServiceConfig::default()
@@ -259,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_of_the_objects_namespace() {
+    fn events_use_the_object_namespace() {
         let mut notice = Notice {
             kind: "EndpointSlice".into(),
             namespace: "shop".into(),
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_events_are_bytes() {
+    fn event_limits_count_bytes() {
         let notice = Notice {
             kind: "Service".into(),
             namespace: "shop".into(),
@@ -297,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_is_no_transition() {
+    fn heartbeat_keeps_the_transition_time() {
         let condition = |is_known| {
             network_available("n1", Timestamp::UNIX_EPOCH, is_known).body["status"]["conditions"][0]
                 .clone()
