@@ -1,7 +1,7 @@
-//! The subnet map: who is in the cluster, and which addresses are behind whom.
+//! The subnet map: cluster members and the addresses routed to each.
 //!
-//! It is an immutable snapshot made out of the replicated records and of who is alive. Whatever is
-//! derived from it (routes, peers, tables) is derived anew from the whole map, never patched.
+//! The map is an immutable snapshot built from the replicated records and member liveness. Derived
+//! state (routes, peers, tables) is always rebuilt from the whole map, never patched.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,64 +19,63 @@ use crate::node_id::NodeId;
 use crate::seal::KeyId;
 use crate::span::{self, Span};
 
-/// Everything that one node knows of all nodes, itself included.
+/// One node's view of all nodes, including itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SubnetMap {
-    /// Counts snapshots of this process; a later one has a larger number.
+    /// Snapshot number, increasing within this process.
     pub generation: u64,
-    /// Every node that is known, the dead and departed included until their leases are free again.
+    /// All known nodes, including dead and departed ones until their leases expire.
     pub members: BTreeMap<NodeId, Member>,
-    /// What contradicts itself at present, in a fixed order.
+    /// Current conflicts, sorted.
     pub conflicts: Vec<Conflict>,
-    /// Exceptions that do not stand: the address, who has it, who asks for it. Perhaps only not yet.
+    /// Exceptions that are not granted, or not yet, as (address, holder, requester).
     pub(crate) refused: Vec<(IpAddr, NodeId, NodeId)>,
 }
 
-/// A node, as its own record and the failure detector describe it. What the record says is read through it, as in
-/// `member.name`.
+/// A node's record combined with its failure detector state. Dereferences to [`Profile`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// What the node says about itself.
+    /// The node's advertised properties.
     pub profile: Arc<Profile>,
     /// The subnets that it holds or claims.
     pub leases: Arc<[Lease]>,
-    /// Those of [`Profile::asked`] that lead to it; see [`SubnetMap::requests`].
+    /// The addresses in [`Profile::asked`] that are routed to it; see [`SubnetMap::requests`].
     pub exceptions: Vec<IpAddr>,
-    /// Whether it is alive.
+    /// Liveness state.
     pub state: MemberState,
-    /// Since when, as this node saw it, it is in this state.
+    /// When the local node saw it enter this state.
     pub since: Instant,
-    /// Whether what is sent to its underlay address can only go to another node with the same address:
-    /// it is then no peer, see [`Conflict::Address`].
+    /// Whether another node with the same underlay address takes precedence. A shadowed node is not
+    /// a peer; see [`Conflict::Address`].
     pub shadowed: bool,
 }
 
-/// What a node says about itself. One version of it is shared by all maps in which it is.
+/// A node's advertised properties. Each version is shared by all maps that contain it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Profile {
-    /// Who it is.
+    /// Node ID.
     pub id: NodeId,
-    /// Its name for people; not necessarily unique.
+    /// Human-readable name, not necessarily unique.
     pub name: String,
-    /// Its address on the underlay.
+    /// Underlay address.
     pub underlay: IpAddr,
-    /// UDP port that it receives VXLAN on.
+    /// UDP port for VXLAN.
     pub vxlan_port: u16,
-    /// UDP port that it receives gossip on.
+    /// UDP port for gossip.
     pub gossip_port: u16,
-    /// Address of its tunnel endpoint.
+    /// MAC address of the tunnel endpoint.
     pub vtep_mac: Mac,
-    /// Longest IP packet that its underlay interface takes.
+    /// MTU of the underlay interface.
     pub underlay_mtu: u16,
-    /// Name and version of its daemon; empty where no Weft daemon speaks for it.
+    /// Daemon name and version. Empty if the node does not run a Weft daemon.
     pub software: String,
-    /// The node that founded the cluster that it belongs to; none while it does not know.
+    /// Founder of the node's cluster, if known.
     pub origin: Option<NodeId>,
-    /// The keys that it accepts, the one that it uses first; none if its gossip is in clear.
+    /// Accepted keys, active key first. Empty if the node gossips in plaintext.
     pub keys: Vec<KeyId>,
-    /// Addresses of its pods out of subnets that it does not hold any more, as it says, in order.
+    /// Requested exceptions, sorted: addresses of its pods in subnets that it no longer holds.
     pub asked: Vec<IpAddr>,
-    /// Addresses out of its own leases that it leaves to pods of other nodes.
+    /// Addresses in its leases that it grants to pods on other nodes.
     pub grants: BTreeMap<IpAddr, NodeId>,
     /// Version of its record.
     pub version: u64,
@@ -90,19 +89,19 @@ impl Deref for Member {
     }
 }
 
-/// Whether a node is alive, as far as this one knows.
+/// Liveness of a node, as seen locally.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It answers.
+    /// The node responds to probes.
     Alive,
-    /// It did not answer, and has not had the time to contradict yet; it still counts as alive.
+    /// The node missed a probe and can still refute the suspicion. It counts as alive.
     Suspect,
-    /// It is unreachable.
+    /// The node is unreachable.
     Dead,
-    /// It said goodbye.
+    /// The node left gracefully.
     Left,
 }
 
@@ -110,7 +109,7 @@ impl MemberState {
     /// All states.
     pub const ALL: [Self; 4] = [Self::Alive, Self::Suspect, Self::Dead, Self::Left];
 
-    /// Whether traffic is sent to it.
+    /// Returns whether traffic is sent to a node in this state.
     pub fn is_active(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -126,46 +125,49 @@ impl MemberState {
     }
 }
 
-/// A subnet that a node holds, or would like to.
+/// A subnet that a node holds or claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lease {
     /// The subnet.
     pub prefix: IpNetwork,
-    /// How far the claim has come.
+    /// State of the claim.
     pub claim: Claim,
-    /// Higher than that of every earlier holder whom the claimant knew of.
+    /// Higher than the epoch of every earlier holder known to the claimant.
     pub epoch: u64,
-    /// Whether the holder's configuration says that it must be this subnet.
+    /// Whether the holder's configuration pins this subnet.
     pub fixed: bool,
-    /// Whether somebody else's claim to some of its addresses wins; see [`judge`].
+    /// Whether an overlapping claim by another node wins; see [`judge`].
     pub contested: bool,
 }
 
-/// How far the claim of a lease has come.
+/// State of a lease claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// Announced, so that whoever knows better can object.
+    /// Announced, so that other nodes can contest it.
     Claiming,
     /// In use.
     Held,
 }
 
-/// How good a claim is.
+/// The properties that determine a claim's precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
-    /// Whether the claimant's configuration says that it must be this subnet.
+    /// Whether the claimant's configuration pins this subnet.
     pub fixed: bool,
-    /// How far the claim has come.
+    /// State of the claim.
     pub claim: Claim,
-    /// Its epoch.
+    /// Epoch of the claim.
     pub epoch: u64,
     /// The claimant.
     pub id: NodeId,
 }
 
-/// Compares two claims to the same addresses: the greater one wins, on every node, in whatever order
-/// the news arrived. Fixed beats chosen, because a person said so; held beats claiming; then the higher
-/// epoch wins, because its claimant knew of the other or of a later holder; then the lower node id.
+/// Compares two overlapping claims. The greater one wins on every node, regardless of the order in
+/// which updates arrive.
+///
+/// Pinned beats dynamic, because the operator chose it. Then held beats claiming. Then the higher
+/// epoch wins, because its claimant knew of the other claim or of a later holder. The lower node ID
+/// breaks ties.
 pub fn rank(one: Standing, other: Standing) -> Ordering {
     let fixed = one.fixed.cmp(&other.fixed);
     let claim = fixed.then(one.claim.cmp(&other.claim));
@@ -177,21 +179,21 @@ pub fn rank(one: Standing, other: Standing) -> Ordering {
 pub struct Bid {
     /// The subnet.
     pub prefix: IpNetwork,
-    /// How good the claim is.
+    /// Precedence of the claim.
     pub standing: Standing,
 }
 
-/// Decides between claims that overlap: each with who wins against it, if anybody does.
+/// Resolves overlapping claims, returning each with the node that beats it, if any.
 ///
-/// In the order of [`rank`], the best first, a claim wins unless it overlaps with one that has won. So a
-/// claim that loses itself takes nothing from others, and the outcome is the same on every node that knows
-/// the same claims. The winners do not overlap.
+/// Claims are processed in descending [`rank`], and each wins unless it overlaps an earlier winner.
+/// A losing claim therefore displaces no other, winners are disjoint, and all nodes that know the
+/// same claims reach the same result.
 pub fn judge(mut bids: Vec<Bid>) -> Vec<(Bid, Option<NodeId>)> {
     bids.sort_by(|one, other| rank(other.standing, one.standing));
     let mut won: BTreeMap<(bool, u128), (Span, NodeId)> = BTreeMap::new();
     let judged = bids.into_iter().map(|bid| {
         let (v6, span) = (bid.prefix.is_ipv6(), Span::of(bid.prefix));
-        // Winners are disjoint, so only the last one that begins before the end can reach in.
+        // Winners are disjoint, so only the last one starting at or before `span.last` can overlap.
         let nearest = won.range(..=(v6, span.last)).next_back();
         let winner = nearest
             .filter(|((family, _), (other, _))| *family == v6 && other.overlaps(span))
@@ -204,11 +206,11 @@ pub fn judge(mut bids: Vec<Bid>) -> Vec<(Bid, Option<NodeId>)> {
     judged.collect()
 }
 
-/// Those of `bids` that overlap with another one: mostly none.
+/// Returns the bids that overlap another bid, usually none.
 fn overlapping(bids: Vec<Bid>) -> Vec<Bid> {
     let spans = bids.iter().map(|bid| (bid.prefix.is_ipv6(), Span::of(bid.prefix), bid));
     let mut spans: Vec<_> = spans.collect();
-    // Subnets are disjoint, or one is inside the other: in this order each is followed by those inside it.
+    // Subnets are disjoint or nested, so this order puts each directly before those it contains.
     spans.sort_unstable_by_key(|(v6, span, _)| (*v6, span.first, Reverse(span.last)));
     let (mut rest, mut found) = (spans.as_slice(), Vec::new());
     while let Some((v6, outer, _)) = rest.first() {
@@ -222,11 +224,11 @@ fn overlapping(bids: Vec<Bid>) -> Vec<Bid> {
     found
 }
 
-/// Something that should be unique is not.
+/// A node ID, address or subnet that is used by more than one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Conflict {
-    /// One id is in use at two addresses: a disk was cloned. The node with the lower address keeps the
-    /// identity; the other one gives up its leases until it is given an id of its own.
+    /// One ID is in use at two addresses, because a disk was cloned. The node with the lower
+    /// address keeps the ID. The other gives up its leases until it gets a new ID.
     Identity {
         /// The id.
         id: NodeId,
@@ -242,35 +244,35 @@ pub enum Conflict {
         /// Their names, in the same order.
         names: [String; 2],
     },
-    /// A pod has an address out of a subnet that its node has lost, and the subnet's holder does not leave it
-    /// the address: it gave it to a pod of its own while the two did not hear of each other. The holder's pod
-    /// keeps it, the other one is cut off.
+    /// A pod has an address in a subnet that its node lost, and the new holder does not grant it
+    /// because it assigned the address to a local pod during the partition. The holder's pod keeps
+    /// the address; the other pod loses connectivity.
     Exception {
         /// The address.
         address: IpAddr,
-        /// Who holds the subnet.
+        /// The node that holds the subnet.
         holder: NodeId,
-        /// Whose pod has it, too.
+        /// The node that runs the other pod.
         claimant: NodeId,
     },
-    /// Two nodes hold one subnet, or overlapping ones. The traffic goes to the winner, and the other one
-    /// gives its subnet up as soon as it knows.
+    /// Two nodes hold overlapping subnets. Traffic goes to the winner, and the loser releases its
+    /// subnet as soon as it learns of the conflict.
     Lease {
         /// The loser's subnet.
         prefix: IpNetwork,
-        /// Who keeps it.
+        /// The node that keeps its subnet.
         winner: NodeId,
-        /// Who gives it up.
+        /// The node that releases its subnet.
         loser: NodeId,
     },
 }
 
 impl Conflict {
-    /// What is wrong and what is being done or has to be, with nodes as `name` calls them.
+    /// Describes the conflict and its resolution, using `name` to format node IDs.
     pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
         match self {
             Self::Identity { id, addresses: [low, high] } => format!(
-                "node id {id} is in use at {low} and at {high}: {high} stands down until its node id \
+                "node id {id} is in use at {low} and at {high}: {high} is suspended until its node id \
                  file is removed and its daemon restarted"
             ),
             Self::Address { address, nodes: [low, high], names: [low_name, high_name] } => format!(
@@ -280,9 +282,9 @@ impl Conflict {
             Self::Exception { address, holder, claimant } => {
                 let (holder, claimant) = (name(*holder), name(*claimant));
                 format!(
-                    "address {address} is used by a pod on {holder}, which holds its subnet, and by one on {claimant} \
-                     from before it lost it: the pod on {holder} keeps it; delete the one on {claimant}, so that it \
-                     comes back with another"
+                    "address {address} is used by a pod on {holder}, which holds the subnet, and by \
+                     a pod on {claimant}, which held it earlier: the pod on {holder} keeps it; \
+                     delete the one on {claimant} so that it is recreated with a new address"
                 )
             }
             Self::Lease { prefix, winner, loser } => {
@@ -303,7 +305,7 @@ impl std::fmt::Display for Conflict {
 }
 
 impl Lease {
-    /// How good the claim of `id` to this lease is.
+    /// Returns the precedence of this lease when claimed by `id`.
     pub fn standing(&self, id: NodeId) -> Standing {
         Standing { fixed: self.fixed, claim: self.claim, epoch: self.epoch, id }
     }
@@ -318,13 +320,13 @@ impl Member {
         held.filter(move |_| active).map(|lease| lease.prefix)
     }
 
-    /// The prefixes and the single addresses that lead to this node.
+    /// Returns the subnets and exception addresses routed to this node.
     pub fn prefixes(&self) -> impl Iterator<Item = IpNetwork> {
         self.routes().chain(self.exceptions.iter().map(|address| IpNetwork::from(*address)))
     }
 
-    /// Whether a pod of this node can have `address`: out of what is routed to the node, or, for a pod in
-    /// the node's own network, the node's own.
+    /// Returns whether a pod on this node may use `address`: it must be routed to the node or, for
+    /// a host-network pod, be the node's underlay address.
     pub fn owns(&self, address: IpAddr, host_network: bool) -> bool {
         (host_network && address == self.underlay)
             || self.prefixes().any(|prefix| prefix.contains(address))
@@ -332,7 +334,7 @@ impl Member {
 }
 
 impl SubnetMap {
-    /// Finds whose `address` is, as far as leases and exceptions tell.
+    /// Returns the member that `address` is routed to by a lease or an exception.
     pub fn holder(&self, address: IpAddr) -> Option<&Member> {
         let mut members = self.members.values();
         let exception = members.find(|member| member.exceptions.contains(&address));
@@ -342,10 +344,11 @@ impl SubnetMap {
         })
     }
 
-    /// The addresses out of the leases of `own` that pods of other nodes had before it held them, and on which
-    /// nodes. Those that no pod of its own has are to be left to them for as long as they are asked for.
+    /// Returns the addresses in the leases of `own` that pods on other nodes had first, each with
+    /// the requesting node. Those not used by a local pod should be granted for as long as they are
+    /// requested.
     ///
-    /// Of several nodes with one address, the one that it was granted to, or else the lowest id, is told.
+    /// If several nodes request one address, the current grantee wins, or else the lowest ID.
     pub fn requests(&self, own: NodeId) -> BTreeMap<IpAddr, NodeId> {
         let mut requests = BTreeMap::new();
         let Some(member) = self.members.get(&own) else { return requests };
@@ -366,7 +369,7 @@ impl SubnetMap {
         requests
     }
 
-    /// Addresses that pods on `own` have and must not use any more; see [`Conflict::Exception`].
+    /// Returns the addresses that pods on `own` must stop using; see [`Conflict::Exception`].
     pub fn cut_off(&self, own: NodeId) -> BTreeSet<IpAddr> {
         let conflicts = self.conflicts.iter().filter_map(|conflict| match conflict {
             Conflict::Exception { address, claimant, .. } if *claimant == own => Some(*address),
@@ -378,7 +381,7 @@ impl SubnetMap {
         conflicts.collect()
     }
 
-    /// What a conflict is about and what is done, with the nodes' names as far as they are known.
+    /// Describes a conflict and its resolution, using node names where known.
     pub fn describe(&self, conflict: &Conflict) -> String {
         conflict.describe(|id| match self.members.get(&id) {
             Some(member) => format!("{} ({id})", member.name),
@@ -386,21 +389,21 @@ impl SubnetMap {
         })
     }
 
-    /// Whether the node `id` still asks for `address`; `None` if nobody knows the node any more.
+    /// Returns whether node `id` still requests `address`, or `None` if the node is unknown.
     pub fn asks(&self, id: NodeId, address: IpAddr) -> Option<bool> {
         self.members.get(&id).map(|member| member.asked.contains(&address))
     }
 
-    /// All other nodes that can be sent to, in the order of their ids.
+    /// Returns all other reachable nodes, ordered by ID.
     pub fn reachable(&self, own: NodeId) -> impl Iterator<Item = &Member> {
         let others = self.members.values().filter(move |member| member.id != own);
         others.filter(|member| member.state.is_active() && !member.shadowed)
     }
 
-    /// The same, as the switch wants them.
+    /// Returns the reachable nodes as switch peers.
     ///
-    /// `own_mtu` is the longest IP packet of this node's own underlay interface. What fits the tunnel is
-    /// the lesser of both ends' less its headers.
+    /// `own_mtu` is the local underlay MTU. The tunnel MTU is the smaller of the two underlay MTUs
+    /// minus the encapsulation overhead.
     pub fn peers(&self, own: NodeId, own_mtu: u16) -> Vec<Peer> {
         self.reachable(own)
             .map(|member| Peer {
@@ -428,7 +431,7 @@ impl SubnetMap {
         })
     }
 
-    /// The members that `other` does not have, or not as they are here.
+    /// Returns the members that are missing from `other` or differ there.
     pub(crate) fn changed_since<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Member> {
         let mut others = other.members.iter().peekable();
         self.members.iter().filter_map(move |(id, member)| {
@@ -437,8 +440,7 @@ impl SubnetMap {
         })
     }
 
-    /// Marks the claims that lose and the nodes that cannot be told apart, and collects the leases that
-    /// two nodes hold.
+    /// Marks losing claims and shadowed nodes, and records lease conflicts.
     pub(crate) fn settle(&mut self) {
         let contested = self.contested();
         for (loser, prefix, _) in &contested {
@@ -466,10 +468,11 @@ impl SubnetMap {
         }
     }
 
-    /// Decides which exceptions stand, so that no address leads to two nodes.
+    /// Selects the active exceptions so that no address is routed to two nodes.
     ///
-    /// Where the subnet has a holder, those that the holder grants: it alone knows whether a pod of its own has
-    /// the address, and keeps it free afterwards. Where nobody alive holds it, the first that asks.
+    /// If the subnet has a holder, the holder must grant the address: only it knows whether a local
+    /// pod uses the address, and it keeps the address reserved afterwards. If no live node holds
+    /// the subnet, the first requester wins.
     fn settle_exceptions(&mut self) {
         let mut holders: BTreeMap<(bool, u128), (Span, NodeId)> = BTreeMap::new();
         for member in self.members.values() {
@@ -520,7 +523,7 @@ impl SubnetMap {
         self.refused = refused;
     }
 
-    /// (loser, its prefix, winner) of every claim of an active node that loses.
+    /// Returns (loser, prefix, winner) for every losing claim of an active node.
     fn contested(&self) -> Vec<(NodeId, IpNetwork, NodeId)> {
         let active = self.members.values().filter(|member| member.state.is_active());
         let bids = active.flat_map(|member| {
@@ -537,8 +540,10 @@ impl SubnetMap {
     }
 }
 
-/// The longest inner IP packet of a tunnel over `address` whose outer packets are at most `mtu` long:
-/// less 50 bytes over IPv4 (RFC 7348 §5: outer IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14), 70 over IPv6.
+/// Returns the inner MTU of a tunnel to `address` over an underlay with the given `mtu`.
+///
+/// The overhead is 50 bytes over IPv4 (RFC 7348 §5: outer IPv4 20, UDP 8, VXLAN 8, inner Ethernet
+/// 14) and 70 over IPv6.
 pub fn inner_mtu(mtu: u16, address: IpAddr) -> u16 {
     mtu.saturating_sub(if address.is_ipv6() { 70 } else { 50 })
 }
@@ -611,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rank_is_a_strict_order() {
+    fn rank_is_a_strict_order() {
         let standing = |number: u8| Standing {
             fixed: number & 8 != 0,
             claim: if number & 4 != 0 { Claim::Held } else { Claim::Claiming },
@@ -630,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn who_loses_takes_nothing_from_others() {
+    fn losing_claim_displaces_no_other() {
         let bid = |id: u8, prefix: &str, epoch| Bid {
             prefix: prefix.parse().unwrap(),
             standing: Standing { fixed: false, claim: Claim::Held, epoch, id: NodeId([id; 16]) },
@@ -687,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_holders_only_the_winner_has_the_route() {
+    fn only_winning_holder_is_routed() {
         let map = map(vec![
             member(1, MemberState::Alive, &[("10.244.1.0/24", Claim::Held, 1)]),
             member(2, MemberState::Alive, &[("10.244.1.0/24", Claim::Held, 2)]),
@@ -707,7 +712,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_names_both_parties_and_what_is_done() {
+    fn conflict_message_names_nodes_and_resolution() {
         let map = map(vec![
             member(1, MemberState::Alive, &[("10.244.1.0/24", Claim::Held, 1)]),
             member(2, MemberState::Alive, &[("10.244.1.0/24", Claim::Held, 2)]),
@@ -726,7 +731,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_stands_only_with_the_consent_of_the_subnets_holder() {
+    fn exception_requires_grant_from_holder() {
         let address = |text: &str| -> IpAddr { text.parse().unwrap() };
         let (kept, used) = (address("10.244.1.5"), address("10.244.1.6"));
         let mut winner = member(1, MemberState::Alive, &[("10.244.1.0/24", Claim::Held, 2)]);
@@ -735,7 +740,11 @@ mod tests {
         says(&mut loser).asked = vec![kept, used, address("10.244.2.7"), address("10.244.9.9")];
         says(&mut thief).asked = vec![kept, address("10.244.9.9")];
         let asked = map(vec![winner.clone(), loser.clone(), thief.clone()]);
-        assert_eq!(asked.members[&loser.id].exceptions, [address("10.244.9.9")], "nobody else's");
+        assert_eq!(
+            asked.members[&loser.id].exceptions,
+            [address("10.244.9.9")],
+            "subnet has no holder"
+        );
         assert_eq!(asked.holder(kept).unwrap().id, winner.id);
         let requests = asked.requests(winner.id);
         assert_eq!(requests, BTreeMap::from([(kept, loser.id), (used, loser.id)]));
@@ -753,7 +762,7 @@ mod tests {
         let peers = granted.peers(winner.id, 1500);
         assert_eq!(peers[0].leases.len(), 3, "the lease and two addresses");
 
-        // A grant of somebody who does not hold the subnet is worth nothing.
+        // A grant from a node that does not hold the subnet has no effect.
         winner.leases = Arc::default();
         thief.leases = member(3, MemberState::Alive, &[("10.244.1.0/24", Claim::Held, 9)]).leases;
         let moved = map(vec![winner, loser.clone(), thief]);
@@ -761,7 +770,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_nodes_with_one_address_the_lower_id_is_the_peer() {
+    fn lower_id_wins_shared_underlay_address() {
         let mut twin = member(3, MemberState::Alive, &[("10.244.3.0/24", Claim::Held, 1)]);
         says(&mut twin).underlay = IpAddr::from([192, 0, 2, 2]);
         let map = map(vec![
@@ -776,7 +785,7 @@ mod tests {
     }
 
     #[test]
-    fn the_inner_mtu_leaves_room_for_the_outer_headers() {
+    fn inner_mtu_subtracts_encapsulation() {
         assert_eq!(inner_mtu(1500, "192.0.2.1".parse().unwrap()), 1450);
         assert_eq!(inner_mtu(1500, "2001:db8::1".parse().unwrap()), 1430);
     }

@@ -1,14 +1,14 @@
-//! Sets of single addresses, short on the wire: neighbours cost two bytes together.
+//! Run-length encoded address sets. A run of adjacent addresses typically takes two bytes.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
-/// Most addresses in one set: twice as many as a node with the usual two leases can have pods.
+/// Maximum addresses per set: enough for both addresses of every pod on a dual-stack /24 node.
 pub(super) const ADDRESSES_MAX: usize = 512;
 
-/// A set of addresses, as runs: how many are left out, and how many follow each other then.
+/// A set of addresses, stored as (gap, run length) pairs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Addresses {
     v4: Vec<(u32, u16)>,
@@ -16,7 +16,7 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    /// The set of these addresses, in ascending order; at most [`ADDRESSES_MAX`].
+    /// Encodes the lowest [`ADDRESSES_MAX`] of `addresses`.
     pub(super) fn new(addresses: &BTreeSet<IpAddr>) -> Self {
         let mut set = Self::default();
         let (mut next_v4, mut next_v6) = (0_u32, 0_u128);
@@ -43,7 +43,7 @@ impl Addresses {
         set
     }
 
-    /// All of them in ascending order; `None` if this is no set, or too large a one.
+    /// Returns the addresses in ascending order, or `None` if the set is malformed or too large.
     pub(super) fn list(&self) -> Option<Vec<IpAddr>> {
         let runs = self.v4.iter().map(|(_, run)| run).chain(self.v6.iter().map(|(_, run)| run));
         let count: usize = runs.clone().map(|run| usize::from(*run)).sum();
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_are_one_run() {
+    fn adjacent_addresses_form_one_run() {
         let set: BTreeSet<IpAddr> =
             ["10.244.1.2", "10.244.1.3", "10.244.1.9", "fd00::2", "fd00::3"]
                 .map(|text| text.parse().unwrap())
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_set_is_refused() {
+    fn malformed_set_is_rejected() {
         let v4 = |runs: &[(u32, u16)]| Addresses { v4: runs.to_vec(), v6: Vec::new() };
         assert_eq!(v4(&[(5, 0)]).list(), None);
         assert_eq!(v4(&[(u32::MAX, 2)]).list(), None);
@@ -101,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_set_comes_back(
+        fn every_set_round_trips(
             v4 in prop::collection::btree_set(any::<u16>(), 0..200),
             v6 in prop::collection::btree_set(0_u128..300, 0..200),
         ) {

@@ -1,9 +1,10 @@
-//! Nodes that others declared dead, before that is believed.
+//! Confirmation probes for members that peers report dead.
 //!
-//! Whoever was cut off from everybody declares everybody dead, and says so to the first one that it meets
-//! again. To believe it at once would stop traffic between two nodes that were never apart. So a node whose
-//! death is hearsay is asked itself, and keeps its routes for the moment that an answer takes. Questions that it
-//! has left without one while it was [suspect](super::suspects) count, so a true death is mostly believed at once.
+//! An isolated node declares all others dead and reports this to the first peer it reaches again.
+//! Trusting that report would interrupt traffic between nodes that were never partitioned. A member
+//! that is reported dead is therefore probed directly and keeps its routes while the response is
+//! pending. Probes that it missed as a [suspect](super::suspects) count towards the limit, so a
+//! real failure is usually accepted immediately.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,61 +12,62 @@ use std::time::{Duration, Instant};
 
 use crate::node_id::NodeId;
 
-/// A member: who, and where.
-pub(super) type Accused = (NodeId, SocketAddr);
+/// ID and address of a member that was reported dead.
+pub(super) type ReportedDead = (NodeId, SocketAddr);
 
 #[derive(Debug, Default)]
-pub(super) struct Appeals {
-    pending: BTreeMap<Accused, Appeal>,
+pub(super) struct ConfirmationProbes {
+    pending: BTreeMap<ReportedDead, ConfirmationProbe>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Appeal {
+struct ConfirmationProbe {
     until: Instant,
     next: Instant,
 }
 
-/// How often one is asked.
+/// Number of confirmation probes per member.
 pub(super) const QUESTIONS: u32 = 4;
 
-impl Appeals {
-    /// Gives somebody `time` to show that it lives, less that of the questions which it was `asked` in vain; `false` if it has
-    /// been given all that already.
+impl ConfirmationProbes {
+    /// Gives a member `time` to respond, reduced in proportion to the `asked` probes it has already
+    /// missed. Returns `false` if no probes remain or a confirmation is already pending.
     pub(super) fn open(
         &mut self,
-        accused: Accused,
+        member: ReportedDead,
         time: Duration,
         asked: u32,
         now: Instant,
     ) -> bool {
-        if asked >= QUESTIONS || self.is_open(accused) {
+        if asked >= QUESTIONS || self.is_open(member) {
             return false;
         }
         let pause = time / QUESTIONS;
-        let appeal = Appeal { until: now + pause * (QUESTIONS - asked), next: now + pause };
-        self.pending.insert(accused, appeal);
+        let appeal =
+            ConfirmationProbe { until: now + pause * (QUESTIONS - asked), next: now + pause };
+        self.pending.insert(member, appeal);
         true
     }
 
-    /// Whether it is still to be heard.
-    pub(super) fn is_open(&self, accused: Accused) -> bool {
-        self.pending.contains_key(&accused)
+    /// Returns whether a confirmation is pending for the member.
+    pub(super) fn is_open(&self, member: ReportedDead) -> bool {
+        self.pending.contains_key(&member)
     }
 
-    /// Ends all that `is_over` says are, and all whose time has come; tells whom to ask once more, and
-    /// whether any has ended.
+    /// Removes confirmations that have timed out or satisfy `is_over`. Returns the members to probe
+    /// again and whether any confirmation ended.
     pub(super) fn tend(
         &mut self,
         time: Duration,
         now: Instant,
-        is_over: impl Fn(Accused) -> bool,
-    ) -> (Vec<Accused>, bool) {
+        is_over: impl Fn(ReportedDead) -> bool,
+    ) -> (Vec<ReportedDead>, bool) {
         let before = self.pending.len();
-        self.pending.retain(|accused, appeal| now < appeal.until && !is_over(*accused));
+        self.pending.retain(|member, appeal| now < appeal.until && !is_over(*member));
         let due = self.pending.iter_mut().filter(|(_, appeal)| appeal.next <= now);
-        let due = due.map(|(accused, appeal)| {
+        let due = due.map(|(member, appeal)| {
             appeal.next += time / QUESTIONS;
-            *accused
+            *member
         });
         let due = due.collect();
         (due, self.pending.len() < before)
@@ -81,27 +83,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_accused_is_asked_until_its_time_is_over() {
+    fn reported_member_is_probed_until_timeout() {
         let start = Instant::now();
         let second = Duration::from_secs(1);
-        let accused = (NodeId([1; 16]), "192.0.2.1:7946".parse().unwrap());
-        let mut appeals = Appeals::default();
-        assert!(appeals.open(accused, second, 0, start));
+        let member = (NodeId([1; 16]), "192.0.2.1:7946".parse().unwrap());
+        let mut appeals = ConfirmationProbes::default();
+        assert!(appeals.open(member, second, 0, start));
         assert!(
-            !appeals.open(accused, second, 0, start + second / 2),
-            "its time does not begin anew"
+            !appeals.open(member, second, 0, start + second / 2),
+            "the timeout must not restart"
         );
         let mut asked = Vec::new();
         while let Some(now) = appeals.poll_timeout() {
-            assert!(appeals.is_open(accused));
+            assert!(appeals.is_open(member));
             let (due, ended) = appeals.tend(second, now, |_| false);
             asked.extend(due.iter().map(|_| (now - start).as_millis()));
             assert_eq!(ended, now == start + second);
         }
         assert_eq!(asked, [250, 500, 750]);
 
-        appeals.open(accused, second, 0, start);
+        appeals.open(member, second, 0, start);
         assert_eq!(appeals.tend(second, start, |_| true), (Vec::new(), true));
-        assert!(!appeals.is_open(accused));
+        assert!(!appeals.is_open(member));
     }
 }

@@ -1,4 +1,4 @@
-//! How a node comes to its lease, and when it loses it. Pure: records in, decisions out.
+//! Lease acquisition and conflict resolution: a pure function from records to decisions.
 //!
 //! Per address family:
 //!
@@ -6,19 +6,21 @@
 //!           synced, or alone          quiet for claim_confirm       on disk
 //!  Idle ─────────────────────► Claiming ──────────────────► Saving ────────► Held ◄────┐
 //!   ▲                             │ ▲                         │               ▲ │      │
-//!   ├── somebody's claim is better┘ ├── nothing free:         │ somebody else │ │      │ synced, or alone,
-//!   │                               │   Exhausted             │ wants it, too │ │      │ and nobody else
+//!   ├── another claim is better ──┘ ├── nothing free:         │ another node  │ │      │ synced, or alone,
+//!   │                               │   Exhausted             │ wants it, too │ │      │ and no other node
 //!   │                               └── the fixed one is      ▼               │ ▼      │ wants it
 //!   │                                   fixed elsewhere:   Clearing ──────────┘ Returning
 //!   │                                   Blocked               │      slept: ──► │
-//!   └───────────────── somebody's claim is better, or released ─────────────────┘
+//!   └───────────────── another claim is better, or released ────────────────────┘
 //! ```
 //!
-//! A remembered lease starts at `Returning`: others see that it is held, but it is not used before somebody
-//! was asked; and where a dead node's record has an equal claim, only after a quiet time (`Proving`), as that one may be on its
-//! way back, too. Nor is one used, remembered or new, while somebody who lives is known to hold or to claim a part
-//! of it: a worse claim ends as soon as its owner hears of the better one, and only then is it certain that
-//! nobody else uses the subnet.
+//! A persisted lease starts in `Returning`: it is advertised as held, but not used before the
+//! initial sync. If a dead node's record has an equal claim, that node may be restarting too, so
+//! the lease also waits out a quiet period (`Proving`).
+//!
+//! No lease, persisted or new, is used while a live node is known to hold or claim an overlapping
+//! subnet. The losing node withdraws its claim as soon as it sees the better one, and only then is
+//! the subnet known to be unused.
 
 use std::cmp::Ordering;
 use std::time::{Duration, Instant};
@@ -33,7 +35,7 @@ use crate::config::{LeaseConfig, overlaps};
 use crate::node_id::NodeId;
 use crate::subnet::{Bid, Claim, Standing, judge, rank};
 
-/// A lease that a node had before it was restarted.
+/// A lease persisted across a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RememberedLease {
     /// The subnet.
@@ -42,58 +44,58 @@ pub struct RememberedLease {
     pub epoch: u64,
 }
 
-/// Why a node gives a lease up by itself.
+/// Reason for releasing a lease voluntarily.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
     /// It is outside of the configured ranges.
     OutsideRanges,
-    /// The configuration fixes another one.
+    /// The configuration pins a different subnet.
     FixedElsewhere,
-    /// The cluster remembers a later lease of this node than its disk does.
+    /// The cluster has a newer lease for this node than the local disk does.
     Outdated,
 }
 
 impl Release {
-    /// The reason in words.
+    /// Returns a human-readable reason.
     pub fn describe(self) -> &'static str {
         match self {
             Self::OutsideRanges => "it is outside of the configured ranges",
-            Self::FixedElsewhere => "the configuration fixes another subnet for this node",
-            Self::Outdated => "the cluster remembers a later lease of this node",
+            Self::FixedElsewhere => "the configuration pins a different subnet for this node",
+            Self::Outdated => "the cluster has a newer lease for this node",
         }
     }
 }
 
-/// What changed about the own leases.
+/// A change to the local leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     /// Announce this claim.
     Claimed(IpNetwork),
     /// Save all leases; then call [`Claims::saved`].
     Save,
-    /// It was this node's, and is not used until it is known that it still is.
+    /// A previously held subnet that must be revalidated before use.
     Unproven(IpNetwork),
-    /// The subnet is this node's.
+    /// This node now holds the subnet.
     Held(IpNetwork),
-    /// Somebody else has it.
+    /// Another node won the subnet.
     Lost { prefix: IpNetwork, winner: NodeId, held: bool },
-    /// This node gives it up.
+    /// This node released the subnet.
     Released { prefix: IpNetwork, why: Release },
-    /// Every subnet is somebody's.
+    /// No subnet is free.
     Exhausted { v6: bool },
-    /// The only one that it may have is fixed for another node, too.
+    /// The pinned subnet is also pinned on another node.
     Blocked { prefix: IpNetwork, by: NodeId },
 }
 
-/// The own leases, for whoever asks.
+/// The local leases, grouped by state.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     pub(super) held: Vec<IpNetwork>,
     pub(super) returning: Vec<IpNetwork>,
     pub(super) claiming: Vec<IpNetwork>,
-    /// The ranges in which nothing is free.
+    /// Ranges with no free subnet.
     pub(super) exhausted: Vec<IpNetwork>,
-    /// A fixed subnet that another node has, and who.
+    /// A pinned subnet that another node has, and that node's ID.
     pub(super) blocked: Option<(IpNetwork, NodeId)>,
 }
 
@@ -102,8 +104,8 @@ pub(super) struct Claims {
     own: NodeId,
     config: LeaseConfig,
     families: Vec<Family>,
-    /// The highest epoch that was ever seen anywhere: a new claim goes above it, so that a former holder
-    /// who slept through everything, or was forgotten, loses to whoever came after.
+    /// Highest epoch seen (a Lamport clock). New claims use a higher one, so a former holder that
+    /// was suspended or expired loses to its successor.
     clock: u64,
     attempts: u64,
 }
@@ -143,7 +145,7 @@ impl Step {
         }
     }
 
-    /// Whether it is, or was, in use.
+    /// Returns whether the lease is or was in use.
     fn is_had(self) -> bool {
         matches!(self, Self::Returning { .. } | Self::Proving { .. } | Self::Held { .. })
     }
@@ -165,7 +167,7 @@ impl Family {
         Some(Bid { prefix, standing: Standing { fixed, claim, epoch, id: own } })
     }
 
-    /// Why this lease cannot stay, as far as the configuration says.
+    /// Returns the reason why the configuration rules out this lease, if it does.
     fn misfit(&self, prefix: IpNetwork, config: &LeaseConfig) -> Option<Release> {
         if !config.is_lease(prefix) {
             return Some(Release::OutsideRanges);
@@ -180,8 +182,8 @@ impl Claims {
         Self { own, families: families.collect(), config, clock: 0, attempts: 0 }
     }
 
-    /// Takes up a lease of a former life, to be proven; what does not fit the configuration any more is
-    /// released.
+    /// Restores a persisted lease for revalidation, or releases it if it no longer fits the
+    /// configuration.
     pub(super) fn remember(&mut self, lease: RememberedLease) -> Change {
         self.witness(lease.epoch);
         let RememberedLease { prefix, epoch } = lease;
@@ -198,8 +200,8 @@ impl Claims {
         }
     }
 
-    /// Takes up another configuration. A lease stays whatever its length is; one that is outside of the
-    /// ranges, or not the fixed one, is given up.
+    /// Applies a new configuration. A lease is kept regardless of its prefix length, but released
+    /// if it is outside the ranges or differs from the pinned subnet.
     pub(super) fn configure(&mut self, config: LeaseConfig) -> Vec<Change> {
         self.config = config;
         let former = std::mem::take(&mut self.families);
@@ -226,7 +228,7 @@ impl Claims {
         changes
     }
 
-    /// After a sleep: what is held is not used until it is known that it still is this node's.
+    /// Marks held leases for revalidation after a suspend.
     pub(super) fn doubt(&mut self) -> Vec<Change> {
         let mut changes = Vec::new();
         for family in &mut self.families {
@@ -241,7 +243,7 @@ impl Claims {
         changes
     }
 
-    /// Takes note of an epoch that somebody has used.
+    /// Advances the clock to an observed epoch.
     pub(super) fn witness(&mut self, epoch: u64) {
         if epoch < COUNTER_MAX / 2 {
             self.clock = self.clock.max(epoch);
@@ -252,8 +254,8 @@ impl Claims {
         self.clock
     }
 
-    /// Takes back what this node's own former record in the cluster says that it held, as far as its own
-    /// disk does not know better: that was lost, or set back; the cluster remembers.
+    /// Recovers held leases from the cluster's copy of this node's earlier record, after the disk
+    /// was lost or rolled back. Newer local state takes precedence.
     pub(super) fn adopt(&mut self, leases: &[LeaseRecord], store: &Store) -> Vec<Change> {
         let mut changes = Vec::new();
         for lease in leases.iter().filter(|lease| lease.held) {
@@ -291,7 +293,7 @@ impl Claims {
         changes
     }
 
-    /// Gives up everything.
+    /// Drops all leases and claims.
     pub(super) fn drop_all(&mut self, winner: NodeId) -> Vec<Change> {
         let mut changes = Vec::new();
         for family in &mut self.families {
@@ -303,8 +305,10 @@ impl Claims {
         changes
     }
 
-    /// Looks at what everybody holds, and decides. `is_informed`: whether it is known what others hold, or
-    /// nobody can tell. `may_claim`: whether, besides, something new could be saved.
+    /// Evaluates the local leases against all records.
+    ///
+    /// `is_informed` is true once the initial sync has completed or timed out. `may_claim` also
+    /// requires that a new lease could be saved.
     pub(super) fn tick(
         &mut self,
         store: &Store,
@@ -330,7 +334,7 @@ impl Claims {
         changes
     }
 
-    /// Begins to use what nobody else wants.
+    /// Moves undisputed leases to `Held`.
     fn prove(&mut self, store: &Store, is_informed: bool, now: Instant, changes: &mut Vec<Change>) {
         for ix in 0..self.families.len() {
             let (prefix, epoch, waited) = match self.families[ix].step {
@@ -367,10 +371,10 @@ impl Claims {
         }
     }
 
-    /// The leases of [`Claims::to_save`] are on disk.
+    /// Reports that the leases from [`Claims::to_save`] are on disk.
     pub(super) fn saved(&mut self, store: &Store) -> Vec<Change> {
         let mut changes = Vec::new();
-        // Nobody has been told yet, so a last look costs nothing.
+        // The lease is not yet advertised as held, so losing it now is harmless.
         self.contest(store, &mut changes);
         for ix in 0..self.families.len() {
             let Step::Saving { prefix, epoch } = self.families[ix].step else { continue };
@@ -384,7 +388,7 @@ impl Claims {
         changes
     }
 
-    /// What has to survive a restart.
+    /// Returns the leases to persist.
     pub(super) fn to_save(&self) -> Vec<RememberedLease> {
         let leases = self.families.iter().filter_map(|family| match family.step {
             Step::Idle | Step::Exhausted | Step::Blocked { .. } | Step::Claiming { .. } => None,
@@ -397,19 +401,19 @@ impl Claims {
         leases.collect()
     }
 
-    /// What the own record says.
+    /// Returns the leases to advertise in the local record.
     pub(super) fn records(&self) -> impl Iterator<Item = LeaseRecord> {
         let bids = self.families.iter().filter_map(|family| family.bid(self.own));
         bids.map(|bid| LeaseRecord::new(bid.prefix, bid.standing))
     }
 
-    /// Whether a subnet is this node's, and in use.
+    /// Returns whether this node holds and uses `subnet`.
     pub(super) fn uses(&self, subnet: IpNetwork) -> bool {
         let mut steps = self.families.iter().map(|family| family.step);
         steps.any(|step| matches!(step, Step::Held { prefix, .. } if prefix == subnet))
     }
 
-    /// Whether another node's record has a part of what this one holds or wants.
+    /// Returns whether another node's record overlaps a subnet that this node holds or claims.
     pub(super) fn is_rival(&self, other: &Stored) -> bool {
         let mut own = self.families.iter().filter_map(|family| family.step.lease());
         own.any(|(own, _, _)| other.leases.iter().any(|lease| overlaps(lease.prefix, own)))
@@ -446,12 +450,12 @@ impl Claims {
         self.families.iter().all(|family| matches!(family.step, Step::Held { .. }))
     }
 
-    /// Whether a family would claim something if it could.
+    /// Returns whether any family still needs a subnet to claim.
     pub(super) fn is_seeking(&self) -> bool {
         self.families.iter().any(|family| family.step.is_seeking())
     }
 
-    /// Whether a lease waits for its proof.
+    /// Returns whether any lease is awaiting validation.
     pub(super) fn is_returning(&self) -> bool {
         let waits = |step| matches!(step, Step::Clearing { .. } | Step::Returning { .. });
         self.families.iter().any(|family| waits(family.step))
@@ -488,10 +492,10 @@ impl Claims {
         }
     }
 
-    /// Whose claim wins against the own one.
+    /// Returns the node whose claim beats `own`.
     ///
-    /// A dead node's does only if it is a later one: then it won the subnet while this node was away, and
-    /// may come back.
+    /// A dead node wins only with a later claim: it acquired the subnet while this node was away,
+    /// and may come back.
     fn winner(&self, own: Bid, store: &Store) -> Option<NodeId> {
         let others = || store.iter().filter(|stored| stored.record.id != self.own);
         let (mut is_challenged, mut dead) = (false, None::<Standing>);
@@ -513,7 +517,7 @@ impl Claims {
                 }
             }
         }
-        // Who challenges may itself lose to somebody else.
+        // A challenger may itself lose to a third node.
         let judged = is_challenged.then(|| {
             let live = others().filter(|stored| stored.dead_since.is_none());
             let bids = live.flat_map(|stored| {
@@ -529,9 +533,10 @@ impl Claims {
         judged.flatten().or_else(|| dead.map(|dead| dead.id))
     }
 
-    /// Whether somebody who lives is known to hold or to want a part of a subnet. Whoever it is loses to this
-    /// node, or this node would have lost already; but it may not know that yet, and be about to use the
-    /// subnet or use it now. It gives up as soon as it hears of this node's claim.
+    /// Returns whether a live node holds or claims a subnet that overlaps `prefix`.
+    ///
+    /// That node's claim must be the worse one, or the local claim would already be lost. It may
+    /// still use the subnet until it sees the local claim and withdraws.
     fn is_disputed(&self, prefix: IpNetwork, store: &Store) -> bool {
         let live = store.iter().filter(|stored| stored.dead_since.is_none());
         let mut others = live.filter(|stored| stored.record.id != self.own);
@@ -541,8 +546,9 @@ impl Claims {
         })
     }
 
-    /// Whether somebody who is dead held a part of a subnet with a claim that is as old: both got it while they did not hear
-    /// of each other. If that one is on its way back, too, whoever was asked may not have known yet.
+    /// Returns whether a dead node held an overlapping subnet with the same epoch, meaning that
+    /// both acquired it during a partition. If that node is restarting too, the sync peer may not
+    /// know yet.
     fn has_dead_equal(&self, prefix: IpNetwork, epoch: u64, store: &Store) -> bool {
         let dead = store.iter().filter(|stored| stored.dead_since.is_some());
         let mut leases = dead
@@ -588,13 +594,13 @@ impl Claims {
                     }
                 }
             }
-            // The second family's subnet has the same number as the first one's, when that is free.
+            // Prefer the same subnet index for the second family.
             hint = family.step.lease().and_then(|(prefix, _, _)| family.slots.number(prefix));
         }
     }
 }
 
-/// The live node for which a part of this subnet is fixed, too.
+/// Returns a live node whose pinned subnet overlaps `fixed`.
 fn fixed_elsewhere(fixed: IpNetwork, own: NodeId, store: &Store) -> Option<NodeId> {
     let live = store.iter().filter(|stored| stored.dead_since.is_none() && stored.record.id != own);
     let mut rivals = live.filter(|stored| {
@@ -639,7 +645,7 @@ mod tests {
         store
     }
 
-    /// Runs a claim to its end, and tells what is held.
+    /// Runs a claim to completion and returns the held subnets.
     fn settle(claims: &mut Claims, store: &Store, now: Instant) -> Vec<IpNetwork> {
         claims.tick(store, true, true, now);
         claims.tick(store, true, true, now + Duration::from_secs(2));
@@ -648,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_held_after_a_quiet_time_and_after_it_is_saved() {
+    fn claim_is_held_after_quiet_period_and_save() {
         let now = Instant::now();
         let store = store(&[]);
         let mut claims = Claims::new(NodeId([1; 16]), dual());
@@ -672,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn a_free_subnet_comes_before_a_reserved_one_and_the_longest_away_goes_first() {
+    fn prefers_free_subnet_then_longest_absent_holder() {
         let now = Instant::now();
         let config = LeaseConfig { ranges: vec![net("10.244.0.0/22")], ..LeaseConfig::default() };
         let later = now + Duration::from_secs(1);
@@ -702,13 +708,13 @@ mod tests {
     }
 
     #[test]
-    fn a_remembered_lease_is_held_unless_somebody_has_a_better_claim() {
+    fn persisted_lease_is_kept_unless_outranked() {
         let now = Instant::now();
         let prefix = net("10.244.1.0/24");
         let lease = RememberedLease { prefix, epoch: 5 };
         let lost = || vec![Change::Lost { prefix, winner: NodeId([4; 16]), held: true }];
         let kept = || vec![Change::Held(prefix)];
-        // Whoever loses has to hear of it first.
+        // A losing rival must withdraw before the lease is used.
         let cases = [
             (("10.244.1.0/24", true, 6, None), lost()),
             (("10.244.1.0/24", true, 4, None), vec![]),
@@ -728,7 +734,7 @@ mod tests {
                 }
             }
         }
-        // Who got it at the same time, while both were apart, may be on its way back, too.
+        // A dead node that acquired the subnet during a partition may be restarting too.
         let mut claims = Claims::new(NodeId([1; 16]), dual());
         claims.remember(lease);
         let others = store(&[(4, "10.244.1.0/24", true, 5, Some(now))]);
@@ -745,7 +751,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_cluster_remembers_is_taken_back() {
+    fn lease_is_recovered_from_cluster() {
         let now = Instant::now();
         let former = [lease("10.244.1.0/24", true, 5)];
         let mut claims = Claims::new(NodeId([1; 16]), dual());
@@ -760,7 +766,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remembered_lease_is_not_used_before_somebody_was_asked() {
+    fn persisted_lease_is_unused_before_sync() {
         let now = Instant::now();
         let prefix = net("10.244.1.0/24");
         let mut claims = Claims::new(NodeId([1; 16]), dual());
@@ -768,7 +774,7 @@ mod tests {
         assert_eq!(claims.tick(&store(&[]), false, false, now), []);
         assert!(claims.summary().held.is_empty());
         assert!(claims.records().next().unwrap().held, "others see that it is still claimed");
-        // Somebody else is about to take it, or has it: he gives up as soon as he hears of this node.
+        // A rival that claims or holds the subnet blocks it until the rival withdraws.
         for (held, epoch) in [(false, 6), (false, 5), (false, 4), (true, 4)] {
             let sought = store(&[(4, "10.244.1.0/25", held, epoch, None)]);
             assert_eq!(claims.tick(&sought, true, false, now), [], "{held} {epoch}");
@@ -782,7 +788,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_set_back_gives_way_to_what_the_cluster_remembers() {
+    fn cluster_lease_overrides_rolled_back_disk() {
         let (old, new) = (net("10.244.1.0/24"), net("10.244.2.0/24"));
         let mut claims = Claims::new(NodeId([1; 16]), dual());
         claims.remember(RememberedLease { prefix: old, epoch: 5 });
@@ -794,7 +800,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_subnet_is_taken_from_whoever_chose_it_and_not_from_whom_it_is_fixed_for() {
+    fn pinned_subnet_beats_dynamic_but_not_pinned_claim() {
         let now = Instant::now();
         let fixed = net("10.244.2.0/23");
         let config = LeaseConfig {
@@ -804,11 +810,15 @@ mod tests {
         };
         let others = store(&[(2, "10.244.2.0/24", true, 7, None)]);
         let mut claims = Claims::new(NodeId([9; 16]), config.clone());
-        assert_eq!(settle(&mut claims, &others, now), [], "not before that one has let go");
+        assert_eq!(
+            settle(&mut claims, &others, now),
+            [],
+            "the current holder must release it first"
+        );
         assert_eq!(claims.summary().claiming, [fixed]);
-        assert!(claims.records().next().unwrap().held, "so that it does");
+        assert!(claims.records().next().unwrap().held, "advertised as held to evict the holder");
         assert_eq!(claims.tick(&store(&[]), true, true, now), [Change::Held(fixed)]);
-        // And the one who chose it gives way already to the claim.
+        // The dynamic holder yields even to a pinned claim that is not yet held.
         let mut claims = Claims::new(NodeId([9; 16]), config.clone());
         claims.tick(&others, true, true, now);
         let mut announced = record(9, 1);
@@ -826,11 +836,11 @@ mod tests {
         assert_eq!(second.tick(&seen, true, true, now), [blocked]);
         assert_eq!(second.tick(&seen, true, true, now), []);
         assert_eq!(second.summary().blocked, Some((fixed, NodeId([9; 16]))));
-        assert_eq!(settle(&mut second, &store(&[]), now), [fixed], "as soon as it can");
+        assert_eq!(settle(&mut second, &store(&[]), now), [fixed], "acquired once it is free");
     }
 
     #[test]
-    fn another_configuration_moves_only_what_does_not_fit() {
+    fn reconfiguration_releases_only_unfit_leases() {
         let now = Instant::now();
         let mut claims = Claims::new(NodeId([1; 16]), dual());
         let held = settle(&mut claims, &store(&[]), now);

@@ -1,7 +1,7 @@
-//! What goes over the wire: the one place where bytes become messages and back.
+//! Wire format of gossip messages.
 //!
-//! A message is a byte that names its kind (0: the failure detector) and a body, encoded by postcard. What
-//! is around it, is in [`super::envelope`].
+//! A message is a kind byte (0 for the failure detector) followed by a postcard-encoded body. See
+//! [`super::envelope`] for the outer framing.
 //!
 //! No message is longer than [`DATAGRAM_MAX`], so none is ever fragmented.
 
@@ -20,21 +20,21 @@ use crate::node_id::NodeId;
 use crate::pods::Pod;
 use crate::seal::KeyId;
 
-/// Longest datagram, in bytes of UDP payload: fits the least IPv6 MTU with room for a seal.
+/// Maximum UDP payload in bytes. Fits the minimum IPv6 MTU, including encryption overhead.
 pub const DATAGRAM_MAX: usize = 1200;
 
-/// Most bytes around a body: the seal, and the kind.
+/// Maximum overhead around a body: encryption plus the kind byte.
 pub(super) const ENVELOPE_LEN: usize = SEAL_LEN_MAX + 1;
 
 const KIND_SWIM: u8 = 0;
 const KIND_MESSAGE: u8 = 1;
 
-/// What is in a datagram.
+/// Decoded content of a datagram.
 #[derive(Debug)]
 pub(super) enum Datagram<'a> {
-    /// For the failure detector.
+    /// A failure detector message.
     Swim(&'a [u8]),
-    /// For ourselves.
+    /// Any other gossip message.
     Message(Box<Envelope>),
 }
 
@@ -47,15 +47,15 @@ pub(super) struct Envelope {
     pub(super) message: Message,
 }
 
-/// Everything that nodes say to each other besides the failure detector's own messages.
+/// All gossip messages other than those of the failure detector.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Message {
-    /// "Here I am; who are you?" With what is thought of the receiver, if that is known, and the keys that the
-    /// sender accepts, the one that it uses first.
+    /// Initiates contact. Carries the sender's view of the receiver, if any, and the sender's
+    /// accepted keys, active key first.
     Hello { you: Option<View>, keys: Vec<KeyId> },
-    /// The answer: what is known of the asker, and the keys again.
+    /// Response to `Hello`, with the same fields.
     Welcome { you: Option<View>, keys: Vec<KeyId> },
-    /// "Here is what I know, in 64 numbers for records and 64 for pods."
+    /// Starts a sync with 64 bucket checksums for records and 64 for pods.
     Digest {
         session: u32,
         #[serde(with = "serde_bytes")]
@@ -63,59 +63,59 @@ pub(super) enum Message {
         #[serde(with = "serde_bytes")]
         pods: Vec<u8>,
     },
-    /// "The same records as I do."
+    /// Response to `Digest` when all record checksums match.
     InSync { session: u32, informed: bool },
-    /// "In these buckets we differ: this is my list of them." All ids from `low` to `high` in the
-    /// buckets of `mask` are listed.
+    /// Response to `Digest` that lists the record versions of all IDs from `low` to `high` in the
+    /// differing buckets of `mask`.
     Versions {
         session: u32,
         part: u16,
         parts: u16,
-        /// Whether the parts together cover all that differs.
+        /// Whether the parts together cover all differing buckets.
         complete: bool,
-        /// Whether the sender itself was told what others hold, or has given up waiting for that.
+        /// Whether the sender's initial sync has completed or timed out.
         informed: bool,
         mask: u64,
         low: NodeId,
         high: NodeId,
         items: Vec<VersionItem>,
     },
-    /// "Send me these."
+    /// Requests the records of these nodes.
     Request { ids: Vec<NodeId> },
-    /// Records, asked for or new.
+    /// Requested or pushed records.
     Records { items: Vec<RecordItem> },
-    /// "In these buckets we know different things of pods: this is what I know." As with `Versions`.
+    /// The equivalent of `Versions` for pods.
     Clocks { session: u32, mask: u64, low: NodeId, high: NodeId, items: Vec<ClockItem> },
-    /// "Of these nodes' pods I know this: send me the rest."
+    /// Requests the pod changes after the given positions.
     PodRequest { wants: Vec<Want> },
-    /// Changes of pods, asked for or new.
+    /// Requested or pushed pod changes.
     Pods {
         items: Vec<Delta>,
-        /// How this came.
+        /// Why the changes were sent.
         answers: Answer,
     },
 }
 
-/// Why changes of pods are sent.
+/// Reason for sending pod changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Answer {
-    /// They are news.
+    /// An unsolicited update.
     News,
-    /// They were asked for, and more follows.
+    /// Part of a response, with more to follow.
     Part,
-    /// They were asked for, and this is all that is sent before somebody asks again.
+    /// The last part of a response. Further changes need a new request.
     Last,
 }
 
-/// What a node thinks of another one's life.
+/// One node's view of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct View {
     pub(super) id: NodeId,
-    /// The highest incarnation it has heard of, and whether that one is dead to it.
+    /// Highest known incarnation, and whether it is considered dead.
     pub(super) incarnation: Option<(u64, bool)>,
     /// The version of its record.
     pub(super) version: Option<u64>,
-    /// Whether that record is forgotten, and only its version known.
+    /// Whether the record has expired and only its version is known.
     pub(super) buried: bool,
 }
 
@@ -131,18 +131,18 @@ pub(super) struct VersionItem {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RecordItem {
     pub(super) record: Arc<Record>,
-    /// For how many seconds the owner has been dead or gone; `None` while it lives.
+    /// Seconds since the owner died or left, or `None` while it is alive.
     pub(super) dead_for_s: Option<u32>,
 }
 
-/// FNV-1a, with the bits stirred so that every part of the result is as good as the whole.
+/// FNV-1a with a final mixing step, so that any subset of the output bits is usable.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
     stir(bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     }))
 }
 
-/// Encodes what the failure detector wants to send.
+/// Encodes a failure detector message.
 pub(super) fn encode_swim(body: &[u8]) -> Vec<u8> {
     let mut message = Vec::with_capacity(1 + body.len());
     message.push(KIND_SWIM);
@@ -154,12 +154,12 @@ pub(super) fn encode_swim(body: &[u8]) -> Vec<u8> {
 pub(super) fn encode(envelope: &Envelope) -> Vec<u8> {
     let mut message = Vec::with_capacity(256);
     message.push(KIND_MESSAGE);
-    postcard::to_extend(envelope, message).expect("memory takes whatever is encoded")
+    postcard::to_extend(envelope, message).expect("encoding to a Vec cannot fail")
 }
 
 /// Encodes a record alone.
 pub(super) fn encode_record(record: &Record) -> Vec<u8> {
-    postcard::to_extend(record, Vec::with_capacity(128)).expect("memory takes whatever is encoded")
+    postcard::to_extend(record, Vec::with_capacity(128)).expect("encoding to a Vec cannot fail")
 }
 
 /// Length in bytes of a pod, encoded for other nodes.
@@ -167,7 +167,7 @@ pub(crate) fn pod_len(pod: &Pod) -> usize {
     encoded_len(pod)
 }
 
-/// Length in bytes of anything, encoded.
+/// Returns the encoded length of `value` in bytes.
 pub(super) fn encoded_len(value: &impl Serialize) -> usize {
     postcard::experimental::serialized_size(value).expect("counting cannot fail")
 }
@@ -186,12 +186,12 @@ pub(super) fn decode(message: &[u8]) -> Result<Datagram<'_>, Refused> {
     }
 }
 
-/// The failure detector's encoding: postcard, with every identity checked on the way in.
+/// Failure detector codec: postcard, with validation of every decoded identity.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SwimCodec;
 
 impl SwimCodec {
-    /// Reads the header of a datagram of the failure detector, and how long it is.
+    /// Decodes a failure detector header and returns it with its length.
     pub(super) fn peek(mut body: &[u8]) -> Result<(Header<Identity>, usize), Refused> {
         let len = body.len();
         let header = Self.decode_header(&mut body).map_err(|_| Refused::Malformed)?;
@@ -210,11 +210,11 @@ impl SwimCodec {
     /// Writes what [`SwimCodec::peek`] and [`SwimCodec::members`] read.
     pub(super) fn body(header: &Header<Identity>, news: &[foca::Member<Identity>]) -> Vec<u8> {
         let mut body = Vec::with_capacity(128);
-        put(header, &mut body).expect("memory takes whatever is encoded");
+        put(header, &mut body).expect("encoding to a Vec cannot fail");
         if let Ok(count @ 1..) = u16::try_from(news.len()) {
             body.put_u16(count);
             for member in news {
-                put(member, &mut body).expect("memory takes whatever is encoded");
+                put(member, &mut body).expect("encoding to a Vec cannot fail");
             }
         }
         body
@@ -274,7 +274,7 @@ impl Codec<Identity> for SwimCodec {
     }
 }
 
-/// Appends a header or a member in one piece, which is several times as fast as byte by byte.
+/// Appends a header or member in a single write, which is several times faster than bytewise.
 fn put(value: &impl Serialize, mut buf: impl BufMut) -> postcard::Result<()> {
     // The longest header has three identities of at most 46 bytes each.
     let mut room = [0; 160];
@@ -307,7 +307,7 @@ mod tests {
         Life { counter: COUNTER_MAX - 1, nonce: u32::MAX }
     }
 
-    /// With the longest pod that there can be, and the greatest numbers.
+    /// Returns a delta with the largest possible pod and counters.
     fn longest_delta() -> Delta {
         let most = COUNTER_MAX - 1;
         let mut pod = pod("web", "2001:db8::1");

@@ -1,73 +1,73 @@
-//! Why gossip was refused, counted.
+//! Gossip counters and rejection reasons.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Why a datagram, or a part of one, was refused.
+/// Reason for rejecting a datagram or part of one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Refused {
-    /// Longer than this protocol sends.
+    /// The datagram exceeds the protocol's maximum size.
     Oversize,
-    /// Another version of the protocol, or none.
+    /// The protocol version is unsupported.
     Version,
-    /// Of a network with another name.
+    /// The datagram belongs to a different network.
     ForeignNetwork,
-    /// Its check sum is wrong.
+    /// The checksum is wrong.
     Damaged,
-    /// In clear, while this node has a key.
+    /// The datagram is plaintext, but this node has a key.
     Unsealed,
-    /// Sealed, while this node has no key.
+    /// The datagram is encrypted, but this node has no key.
     Sealed,
-    /// Sealed with a key that is not in this node's key file.
+    /// The datagram's key is not in this node's key file.
     UnknownKey,
-    /// Its seal is broken: damaged on the way, or forged.
+    /// Authentication failed: the datagram is corrupted or forged.
     Unauthentic,
-    /// It was here before.
+    /// The datagram is a replay.
     Replayed,
-    /// Too old to tell whether it was here before.
+    /// The datagram is older than the replay window.
     Late,
     /// This node's own datagram came back.
     Reflected,
-    /// It does not decode.
+    /// The datagram cannot be decoded.
     Malformed,
-    /// The sender claims another address than it sent from: address translation, or a forgery.
+    /// The advertised address differs from the source address, because of NAT or spoofing.
     SourceMismatch,
-    /// Its sender has this node's own address.
+    /// The sender has this node's own address.
     OwnAddress,
-    /// Meant for another node that is expected at this address.
+    /// The datagram is for a different node that the sender expects at this address.
     NotForUs,
-    /// An answer to a question that was not asked, or not any more.
+    /// The response matches no pending request.
     Unsolicited,
-    /// More questions than are answered per second.
+    /// The request exceeds the rate limit.
     RateLimited,
-    /// More nodes than are remembered.
+    /// The node limit is reached.
     TooManyNodes,
-    /// A version, incarnation or epoch that nobody gets to by counting.
+    /// A version, incarnation or epoch is implausibly large.
     BadCounter,
     /// A node name that is empty, too long or not printable.
     BadName,
-    /// An address or port that nobody can send to.
+    /// An address or port is not a valid destination.
     BadAddress,
-    /// An MTU below the least there is.
+    /// An MTU is below the minimum.
     BadMtu,
     /// A tunnel endpoint address that is not unicast.
     BadMac,
     /// A lease that is not a subnet of the ranges, or overlaps with another one of its node.
     BadLease,
-    /// A range or a reserved subnet that cannot be one, or too many of them.
+    /// A range or reserved subnet is invalid, or there are too many.
     BadRange,
-    /// A pod with a name, label or address that is none, or too much of it.
+    /// A pod has an invalid name, label or address, or is too large.
     BadPod,
-    /// More pods than are remembered, of one node or of all.
+    /// The per-node or total pod limit is reached.
     TooManyPods,
-    /// An address that cannot be an exception, or is not its node's to grant, or too many of them.
+    /// An exception is invalid, a grant is outside the node's leases, or there are too many.
     BadException,
     /// A record that does not fit a datagram.
     LongRecord,
-    /// More keys than a ring holds, or one twice.
+    /// There are too many keys, or a key is listed twice.
     BadKeys,
-    /// Well-formed, but not in the failure detector's order of things.
+    /// The message is well-formed but violates the failure detector's protocol.
     Protocol,
 }
 
@@ -110,42 +110,44 @@ impl Refused {
     }
 }
 
-/// Totals since the start.
+/// Counters accumulated since startup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Datagrams that came in.
+    /// Datagrams received.
     pub received: u64,
-    /// Bytes that came in, without UDP and IP headers.
+    /// Bytes received, excluding UDP and IP headers.
     pub received_bytes: u64,
-    /// Datagrams that went out.
+    /// Datagrams sent.
     pub sent: u64,
-    /// Bytes that went out, without UDP and IP headers.
+    /// Bytes sent, excluding UDP and IP headers.
     pub sent_bytes: u64,
-    /// Messages from before their session had proven to live: not believed, and not refused either. Their
-    /// sender was asked for the proof and repeats them with it.
+    /// Messages from sessions not yet verified, which are neither processed nor rejected. The
+    /// sender is challenged and retransmits them with its response.
     pub unproven: u64,
-    /// Datagrams that were to go out while too many were waiting.
+    /// Outgoing datagrams dropped because the queue was full.
     pub overflowed: u64,
-    /// Events that nobody took in time.
+    /// Events dropped because the queue was full.
     pub events_lost: u64,
     /// Datagrams and records that were refused.
     pub refused: BTreeMap<Refused, u64>,
-    /// How long it took to learn of new pods.
+    /// Propagation delay of new pods.
     pub pods_learned: Ages,
 }
 
-/// How old pods of other nodes were when this node learned of them, told by how long each node on the way
-/// kept the news; the time on the wire itself is missing, and no clocks are compared.
+/// Histogram of the age of remote pods when this node learned of them.
+///
+/// The age is the sum of the time spent on each forwarding node. It excludes network transit and
+/// needs no synchronized clocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ages {
-    /// Number of pods for each of [`Ages::BOUNDS_MS`], and one for all above.
+    /// Pod count per bucket of [`Ages::BOUNDS_MS`], followed by an overflow bucket.
     pub counts: [u64; Self::BOUNDS_MS.len() + 1],
-    /// All ages together.
+    /// Sum of all ages.
     pub sum: Duration,
 }
 
 impl Ages {
-    /// The longest age that is counted in each place, in milliseconds.
+    /// Inclusive upper bound of each bucket, in milliseconds.
     pub const BOUNDS_MS: [u64; 8] = [50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
     pub(super) fn add(&mut self, age_ms: u64) {
@@ -161,7 +163,7 @@ impl Counters {
         *self.refused.entry(reason).or_default() += 1;
     }
 
-    /// How often something was refused for `reason`.
+    /// Returns the number of rejections for `reason`.
     pub fn refused(&self, reason: Refused) -> u64 {
         self.refused.get(&reason).copied().unwrap_or_default()
     }

@@ -1,17 +1,17 @@
-//! Around every message: sealed for members, or in clear where the operator has chosen that.
+//! Datagram framing: encrypted by default, or plaintext if the operator chooses.
 //!
-//! Both forms begin with the protocol's version and a byte that tells them apart. The sealed one is drawn in
-//! [`crate::seal::cipher`], the one in clear is
+//! Both forms start with the protocol version and a form byte. See [`crate::seal::cipher`] for the
+//! encrypted layout. The plaintext layout is:
 //!
 //! ```text
 //!  0        1      2                 10        14
 //!  +--------+------+-----------------+---------+-------------------------------+
 //!  | version| form | hash of the     | check   | kind and body, as codec.rs    |
-//!  | 2      | 0    | network's name  | sum     | writes them                   |
+//!  | 3      | 0    | network's name  | sum     | writes them                   |
 //!  +--------+------+-----------------+---------+-------------------------------+
 //! ```
 //!
-//! Its check sum keeps damage out, not enemies.
+//! The checksum detects corruption but not tampering.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -25,47 +25,47 @@ use crate::seal::{KeyId, KeyRing, Secrets};
 /// How the gossip of a node is protected.
 #[derive(Debug, Clone)]
 pub enum Protection {
-    /// Not at all: whoever reaches the port may join, lie and listen.
+    /// No protection: any host that can reach the port can join, forge messages and read them.
     Insecure,
-    /// By keys: nobody without one can read or say anything.
+    /// Encrypted and authenticated: reading or sending messages requires a key.
     Sealed {
         /// The keys.
         keys: KeyRing,
-        /// What this life of the process has of its own.
+        /// Secrets unique to this run of the process.
         secrets: Secrets,
     },
 }
 
-/// Puts messages into datagrams and takes them out again.
+/// Encodes messages into datagrams and decodes them.
 #[derive(Debug)]
 pub(super) enum Envelopes {
-    /// In clear, with the hash of the network's name.
+    /// Plaintext, with the hash of the network name.
     Clear(u64),
-    /// Sealed.
+    /// Encrypted and authenticated.
     Sealed(Box<Sessions>),
 }
 
-/// What is to be put into a datagram.
+/// Content of an outgoing datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outgoing {
     /// A message: kind and body.
     Message(Vec<u8>),
-    /// A message that the receiver did not believe yet.
+    /// A message retransmitted after a challenge.
     Repeated(Vec<u8>),
-    /// Nothing but the proof that this session lives.
+    /// A cookie echo without a message.
     Proof,
-    /// The question whether the session lives, sealed with the key called `key`.
+    /// A challenge to `session`, encrypted with `key`.
     Challenge { session: Salt, key: KeyId },
 }
 
-/// What was in a datagram.
+/// Content of a received datagram.
 #[derive(Debug, Default)]
 pub(super) struct Opened {
-    /// Kind and body of a message that may be believed.
+    /// Kind and body of an accepted message.
     pub(super) body: Option<Vec<u8>>,
-    /// What is to be sent back at once.
+    /// Responses to send immediately.
     pub(super) answers: Vec<Outgoing>,
-    /// Whether there was a message that may not be believed yet.
+    /// Whether a message was ignored because its session is not yet verified.
     pub(super) unproven: bool,
 }
 
@@ -75,10 +75,10 @@ const VERSION: u8 = 3;
 const FORM_CLEAR: u8 = 0;
 const FORM_SEALED: u8 = 1;
 
-/// What stands before a sealed message in clear.
+/// Plaintext prefix of an encrypted datagram.
 pub(super) const SEALED_PREFIX: [u8; 2] = [VERSION, FORM_SEALED];
 
-/// Bytes before a message in clear.
+/// Header length of a plaintext datagram.
 pub(super) const CLEAR_LEN: usize = 14;
 
 impl Envelopes {
@@ -96,7 +96,7 @@ impl Envelopes {
         }
     }
 
-    /// The names of this node's keys, the one in use first. Empty if it has none.
+    /// Returns this node's key IDs, active key first. Empty in plaintext mode.
     pub(super) fn keys(&self) -> Vec<KeyId> {
         match self {
             Self::Clear(_) => Vec::new(),
@@ -119,7 +119,7 @@ impl Envelopes {
                 close_clear(*network, &body)
             }
             (Self::Clear(network), Outgoing::Proof | Outgoing::Challenge { .. }) => {
-                // Nobody asks for these in clear.
+                // Plaintext mode has no handshake, so these are never requested.
                 close_clear(*network, &[])
             }
         }
@@ -152,8 +152,8 @@ impl Envelopes {
     }
 }
 
-/// The message in a datagram, for whoever looks on with the keys and believes nothing of it. Empty where there is
-/// nothing but proofs and questions for them.
+/// Extracts a datagram's message for inspection, without freshness or replay checks. The result is
+/// empty for handshake-only datagrams.
 pub(super) fn look_into(network: &str, keys: Option<&KeyRing>, datagram: &[u8]) -> Option<Vec<u8>> {
     match (datagram.first_chunk()?, keys) {
         ([VERSION, FORM_CLEAR], _) => open_clear(hash(network.as_bytes()), datagram).ok(),
@@ -180,7 +180,7 @@ fn open_clear(network: u64, datagram: &[u8]) -> Result<Vec<u8>, Refused> {
     if sum == check_sum(body) { Ok(body.to_vec()) } else { Err(Refused::Damaged) }
 }
 
-/// Fills in the check sum of a changed datagram in clear.
+/// Recomputes the checksum of a modified plaintext datagram.
 #[cfg(test)]
 pub(super) fn finish(mut datagram: Vec<u8>) -> Vec<u8> {
     let sum = check_sum(&datagram[CLEAR_LEN..]);
@@ -199,7 +199,7 @@ mod tests {
     use crate::seal::ClusterKey;
 
     #[test]
-    fn what_is_not_for_this_network_is_told_apart() {
+    fn foreign_and_malformed_datagrams_are_rejected() {
         let now = Instant::now();
         let from = "192.0.2.1:7946".parse().unwrap();
         let clear = |network| Envelopes::new(network, Protection::Insecure, 10, now);

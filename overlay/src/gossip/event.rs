@@ -1,4 +1,4 @@
-//! What gossip has to tell.
+//! Events, lease state and persisted state exposed to the driver.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -11,42 +11,42 @@ use super::strangers::UnauthenticatedPeer;
 use crate::node_id::NodeId;
 use crate::subnet::Conflict;
 
-/// Something happened that is worth a line in the log.
+/// A notable protocol event, intended for logging.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A node is in the cluster, for the first time or again.
+    /// A node joined or rejoined the cluster.
     MemberUp {
-        /// Who.
+        /// Node ID.
         id: NodeId,
-        /// Its name.
+        /// Node name.
         name: String,
-        /// Its address.
+        /// Underlay address.
         underlay: IpAddr,
     },
     /// A node became unreachable.
     MemberDown {
-        /// Who.
+        /// Node ID.
         id: NodeId,
-        /// Its name.
+        /// Node name.
         name: String,
     },
-    /// A node said goodbye.
+    /// A node left gracefully.
     MemberLeft {
-        /// Who.
+        /// Node ID.
         id: NodeId,
-        /// Its name.
+        /// Node name.
         name: String,
     },
-    /// All that another node knows is known here too, for the first time.
+    /// The initial sync completed.
     Synced {
-        /// Whose knowledge it was.
+        /// The peer that this node synced with.
         with: SocketAddr,
     },
-    /// This node's cluster has met another one, which was born apart from it, and becomes a part of that one.
+    /// This node's cluster merged into one that was bootstrapped separately.
     ClusterJoined {
-        /// Who founded the cluster that this node belonged to.
+        /// Founder of the previous cluster.
         former: NodeId,
-        /// Who founded the one that it belongs to now.
+        /// Founder of the merged cluster.
         origin: NodeId,
     },
     /// This node announced a claim.
@@ -54,93 +54,94 @@ pub enum Event {
         /// The subnet.
         prefix: IpNetwork,
     },
-    /// The subnet is this node's from now on.
+    /// This node acquired a subnet.
     LeaseHeld {
         /// The subnet.
         prefix: IpNetwork,
     },
-    /// A better claim of another node was found: the subnet is not this node's any more.
+    /// This node lost a subnet to a better claim.
     LeaseLost {
         /// The subnet.
         prefix: IpNetwork,
-        /// Who has it.
+        /// The node that won the subnet.
         winner: NodeId,
-        /// Whether it was in use here already.
+        /// Whether the subnet was already in use locally.
         held: bool,
     },
-    /// The subnet was this node's before it slept or was restarted. It is not used before another node was
-    /// asked, or nobody could be.
+    /// A subnet held before a suspend or restart is not used until this node has synced with a peer
+    /// or found none reachable.
     LeaseUnproven {
         /// The subnet.
         prefix: IpNetwork,
     },
-    /// This node gives a subnet up by itself.
+    /// This node released a subnet voluntarily.
     LeaseReleased {
         /// The subnet.
         prefix: IpNetwork,
-        /// Why.
+        /// Reason for the release.
         why: Release,
     },
-    /// The subnet that is fixed for this node is fixed for another one, too, which has it.
+    /// This node's pinned subnet is also pinned on another node, which holds it.
     LeaseBlocked {
         /// The subnet.
         prefix: IpNetwork,
-        /// Who has it.
+        /// The node that holds the subnet.
         by: NodeId,
     },
-    /// Every subnet of a family is some other node's; this node keeps trying.
+    /// All subnets of a family belong to other nodes. This node keeps retrying.
     LeaseExhausted {
         /// Whether it is the IPv6 range.
         v6: bool,
     },
-    /// More addresses are used outside of the lease, or left to others, than one record holds.
+    /// The exceptions and grants do not all fit in one record.
     ExceptionsLeftOut {
-        /// How many are not told: pods with them are cut off.
+        /// Number of addresses not advertised. Pods that use them lose connectivity.
         left_out: usize,
     },
-    /// Something that should be unique is not.
+    /// A conflict was detected.
     Conflict(Conflict),
-    /// It is unique again.
+    /// A conflict was resolved.
     ConflictResolved(Conflict),
-    /// A seed does not answer. Told at the second, and at every tenth time.
+    /// A seed is not responding. Emitted after two unanswered dials and at every multiple of ten.
     SeedUnreachable {
-        /// Its address.
+        /// Address of the seed.
         address: SocketAddr,
-        /// How often in a row it did not.
+        /// Number of consecutive unanswered dials.
         unanswered: u32,
     },
-    /// Somebody's datagrams come from another address than it claims as its own: nobody could answer.
-    /// There is address translation between the nodes, or the wrong interface was chosen there.
+    /// A peer's source address differs from its advertised address, so replies cannot reach it.
+    /// Either there is NAT between the nodes or the peer selected the wrong interface.
     AddressTranslated {
-        /// The address that it claims.
+        /// The advertised address.
         claimed: SocketAddr,
-        /// The address that its datagrams come from.
+        /// The observed source address.
         seen: SocketAddr,
     },
-    /// Somebody speaks without a seal, or with one that this node cannot open.
+    /// A peer sent a datagram that is plaintext or that this node cannot authenticate.
     Stranger(UnauthenticatedPeer),
-    /// This process stood still; it may have been declared dead, and asks others what happened.
+    /// This process was suspended. It may have been declared dead, so it resyncs with its peers.
     Slept {
-        /// For how long its clock was not looked at.
+        /// Duration of the suspension.
         gap: Duration,
     },
-    /// Another node knows a later life of this one than its own disk remembers; it went above that.
+    /// A peer had a newer version of the local record than the disk did. This node advanced past
+    /// it.
     MemoryRecovered {
         /// The version that the cluster knew.
         version: u64,
     },
 }
 
-/// How far this node has come with its own leases.
+/// State of the local node's leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseState {
-    /// Nothing is claimed yet: a seed is being asked first, what others hold.
+    /// Nothing is claimed yet; the node is waiting for the initial sync with a seed.
     Waiting,
-    /// Something is claimed, and not everything held yet.
+    /// At least one claim is not yet confirmed.
     Claiming {
-        /// What is held already.
+        /// Subnets already held.
         held: Vec<IpNetwork>,
-        /// What is claimed.
+        /// Subnets being claimed.
         claiming: Vec<IpNetwork>,
     },
     /// There is a lease for every family that has a range.
@@ -148,40 +149,38 @@ pub enum LeaseState {
         /// The leases, IPv4 first.
         prefixes: Vec<IpNetwork>,
     },
-    /// What was held before a restart or a sleep is not used yet: it must first be known whether it still
-    /// is this node's.
+    /// Subnets held before a restart or suspend are awaiting revalidation and are not used yet.
     Returning {
         /// The subnets.
         prefixes: Vec<IpNetwork>,
     },
-    /// The subnet that is fixed for this node is fixed for another live node, too. It is tried again every
-    /// second.
+    /// The pinned subnet is also pinned on another live node. Retried every second.
     Blocked {
-        /// What is held of another family.
+        /// Subnets held in the other family.
         held: Vec<IpNetwork>,
         /// The fixed subnet.
         prefix: IpNetwork,
-        /// Who has it.
+        /// The node that holds the subnet.
         by: NodeId,
     },
-    /// Every subnet of these ranges belongs to other nodes; it is tried again every second.
+    /// All subnets in these ranges belong to other nodes. Retried every second.
     Exhausted {
-        /// What is held of another family.
+        /// Subnets held in the other family.
         held: Vec<IpNetwork>,
-        /// The ranges in which nothing is free.
+        /// Ranges with no free subnet.
         ranges: Vec<IpNetwork>,
     },
     /// Another node has the same id and keeps it; see [`Conflict::Identity`].
     Suspended {
-        /// Where that one is.
+        /// Gossip address of the other node.
         other: SocketAddr,
     },
-    /// This node has said goodbye.
+    /// This node has left the cluster.
     Left,
 }
 
 impl LeaseState {
-    /// The subnets that are this node's, IPv4 first.
+    /// Returns the subnets that this node holds, IPv4 first.
     pub fn held(&self) -> &[IpNetwork] {
         match self {
             Self::Claiming { held, .. }
@@ -194,8 +193,8 @@ impl LeaseState {
 }
 
 impl LeaseState {
-    /// Whether pods here may talk to other nodes: not before a remembered lease is proven, and not while
-    /// another node has this one's id.
+    /// Returns whether local pods may communicate with other nodes. They may not while a persisted
+    /// lease awaits revalidation or another node has this node's ID.
     pub fn may_reach_peers(&self) -> bool {
         !matches!(self, Self::Returning { .. } | Self::Suspended { .. })
     }
@@ -205,23 +204,24 @@ impl LeaseState {
         self.may_reach_peers()
     }
 
-    /// Whether another node has this one's id and keeps it. All pods here are cut off then: their addresses may
-    /// be those of its pods, too.
+    /// Returns whether this node is suspended because another node has its ID. All local pods are
+    /// then disconnected, since the other node's pods may have the same addresses.
     pub fn is_suspended(&self) -> bool {
         matches!(self, Self::Suspended { .. })
     }
 }
 
-/// What this node's pods have to do with leases: the daemon tells it, and the record announces it.
+/// Pod address usage, supplied by the daemon and advertised in the local record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Holdings {
-    /// All addresses of this node's pods. Those that are in none of its leases are announced as exceptions.
+    /// All local pod addresses. Those outside the node's leases are advertised as exceptions.
     pub pods: BTreeSet<IpAddr>,
-    /// Addresses out of its own leases that it does not hand out, because pods of these nodes have them.
+    /// Addresses in the node's leases that it does not allocate because pods on these nodes use
+    /// them.
     pub grants: BTreeMap<IpAddr, NodeId>,
 }
 
-/// What has to survive a restart.
+/// State that must survive a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PersistedState {
     /// No version or incarnation above this one was used before the restart.
@@ -230,9 +230,9 @@ pub struct PersistedState {
     pub clock: u64,
     /// The leases.
     pub leases: Vec<RememberedLease>,
-    /// Subnets that this node had, and out of which pods of it still have addresses.
+    /// Former subnets in which local pods still have addresses.
     pub retained: Vec<IpNetwork>,
-    /// Gossip addresses of some members: further seeds after a restart.
+    /// Gossip addresses of some members, used as additional seeds after a restart.
     pub peers: Vec<SocketAddr>,
     /// The node that founded the cluster that this one belongs to.
     pub origin: Option<NodeId>,

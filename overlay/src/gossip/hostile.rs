@@ -1,4 +1,4 @@
-//! What a member that lies can do: nothing to memory, and nothing that ends the process.
+//! Robustness test: malformed messages from a member must not exhaust memory or cause a panic.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use super::envelope::{CLEAR_LEN, finish};
 use super::sim::Network;
 use super::{EVENTS_MAX, OUTBOX_MAX};
 
-/// Real messages with changed bodies and right check sums, from the addresses that they name, as a member
-/// could send them: without seals, which would be in the way of the changes. They lead to no panic, to no more members than the limit, and to no datagram that is too long.
+/// Replays captured messages with mutated bodies and valid checksums from their original source
+/// addresses. Encryption is off so that the mutations reach the decoder. They must not cause a
+/// panic, exceed the member limit or produce an oversized datagram.
 #[test]
-fn changed_messages_of_members_end_nothing_and_fill_nothing() {
+fn mutated_messages_cause_no_panic_or_overflow() {
     for seed in 0..8 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut network = Network::new(seed);

@@ -1,4 +1,4 @@
-//! Who talks in the failure detector.
+//! Member identity in the failure detector.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::node_id::NodeId;
 
-/// Larger numbers are refused at the border, so that nobody can push a counter to where its owner
-/// cannot go above it.
+/// Exclusive upper bound for received counters, so that a peer cannot raise a counter to a value
+/// that its owner cannot exceed.
 pub(crate) const COUNTER_MAX: u64 = 1 << 48;
 
-/// A node at an address, in its `incarnation`th life.
+/// One incarnation of a node at an address.
 ///
-/// Two identities are the same member to the failure detector when id *and* address are equal. So
-/// a node that restarts replaces its former life at once (it has a higher incarnation), while clones of
-/// one id, or two nodes with one address, remain two members: they are named as a conflict and do not
-/// drive each other out of the cluster in turns.
+/// The failure detector treats two identities as the same member if both ID *and* address match. A
+/// restarted node has a higher incarnation and replaces its predecessor immediately. Clones of one
+/// ID, or two nodes with one address, remain separate members: they are reported as a conflict
+/// instead of repeatedly evicting each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub(super) id: NodeId,
@@ -24,13 +24,13 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Whether this can be the identity of a node that one can send to.
+    /// Returns whether the incarnation is in range and the address is a valid destination.
     pub(super) fn is_valid(&self) -> bool {
         self.incarnation < COUNTER_MAX && is_reachable(self.address)
     }
 }
 
-/// Whether datagrams can be sent to this address in principle.
+/// Returns whether `address` is a valid unicast destination.
 pub(super) fn is_reachable(address: SocketAddr) -> bool {
     let ip = address.ip();
     let broadcast = ip == IpAddr::from([255, 255, 255, 255]);
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewed_identity_replaces_the_former_one() {
+    fn renewed_identity_replaces_old_one() {
         let old = Identity {
             id: NodeId([1; 16]),
             address: "192.0.2.1:7946".parse().unwrap(),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_that_nobody_could_send_to_are_invalid() {
+    fn unreachable_identities_are_invalid() {
         let identity = |address: &str, incarnation| Identity {
             id: NodeId([1; 16]),
             address: address.parse().unwrap(),

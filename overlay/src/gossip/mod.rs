@@ -1,19 +1,20 @@
-//! Who is in the cluster and who holds which subnet, without a store and without a master.
+//! Decentralized cluster membership and subnet leasing, with no external store or leader.
 //!
-//! [`Gossip`] has no socket, no clock and no thread. Whoever drives it
+//! [`Gossip`] is a sans-I/O state machine: it owns no socket, clock or thread. The driver
 //!
-//! 1. hands in what arrives ([`Gossip::handle_datagram`]) and what time it is
-//!    ([`Gossip::handle_timeout`], at the latest when [`Gossip::poll_timeout`] says),
-//! 2. saves what must survive ([`Gossip::poll_memory`], then [`Gossip::handle_saved`] or
+//! 1. passes in received datagrams ([`Gossip::handle_datagram`]) and the current time
+//!    ([`Gossip::handle_timeout`], no later than [`Gossip::poll_timeout`]),
+//! 2. persists state ([`Gossip::poll_memory`], then [`Gossip::handle_saved`] or
 //!    [`Gossip::handle_save_failed`]),
-//! 3. sends what is to be sent ([`Gossip::poll_transmit`]),
+//! 3. sends outgoing datagrams ([`Gossip::poll_transmit`]),
 //! 4. reads the [`SubnetMap`], the pods ([`Gossip::pods`]), the [`LeaseState`] and the [`Event`]s.
 //!
-//! The parts: [`swim`] finds out who is alive; [`store`] keeps a record per node, which [`sync`] makes
-//! equal everywhere; [`pod_store`] and [`pod_sync`] do the same for pods; [`publish`] writes the own record; [`claim`] decides on leases; [`seeds`] finds
-//! the way in; [`view`] makes the map. `docs/gossip.md` is the protocol's description.
+//! [`swim`] detects failures. [`store`] holds one record per node and [`sync`] replicates the
+//! records; [`pod_store`] and [`pod_sync`] do the same for pods. [`publish`] writes the local
+//! record, [`claim`] acquires leases, [`seeds`] bootstraps membership and [`view`] builds the map.
+//! The protocol is described in `docs/gossip.md`.
 //!
-//! The same seed, calls and times give the same datagrams, byte for byte.
+//! Output is deterministic: the same seed, calls and times produce identical datagrams.
 
 mod addresses;
 mod appeal;
@@ -54,7 +55,7 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 
-use self::appeal::Appeals;
+use self::appeal::ConfirmationProbes;
 use self::claim::{Change, Claims, Summary};
 pub use self::claim::{Release, RememberedLease};
 pub use self::codec::DATAGRAM_MAX;
@@ -76,8 +77,8 @@ pub use self::record::{
 pub use self::seeds::SEEDS_MAX;
 use self::seeds::Seeds;
 use self::store::Store;
-use self::strangers::Strangers;
 pub use self::strangers::UnauthenticatedPeer;
+use self::strangers::UnauthenticatedPeers;
 use self::swim::{News, Swim};
 use self::sync::{Limiter, Pull};
 use self::timing::Size;
@@ -94,25 +95,25 @@ pub use self::UnauthenticatedPeer as Stranger;
 #[doc(hidden)]
 pub use self::PersistedState as Memory;
 
-/// What all nodes of a network have in common.
+/// Settings shared by all nodes of a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GossipConfig {
-    /// The network's name; nodes of another one are ignored, and counted.
+    /// Network name. Datagrams from other networks are counted and dropped.
     pub network: String,
-    /// How addresses are dealt out.
+    /// Subnet allocation settings.
     pub lease: LeaseConfig,
-    /// How often what happens.
+    /// Protocol intervals and timeouts.
     pub timing: Timing,
-    /// For how many nodes the timing is adapted.
+    /// Cluster size that the timing is tuned for.
     pub preset: Preset,
-    /// Most nodes that are remembered.
+    /// Maximum number of nodes to track.
     pub nodes_max: usize,
-    /// Most pods that are remembered, of all nodes together.
+    /// Maximum number of pods to track across all nodes.
     pub pods_max: usize,
 }
 
 impl GossipConfig {
-    /// A network with the default clockwork and limits.
+    /// Creates a configuration with the default timing and limits.
     pub fn new(network: impl Into<String>, lease: LeaseConfig) -> Self {
         Self {
             network: network.into(),
@@ -125,40 +126,39 @@ impl GossipConfig {
     }
 }
 
-/// Most pods that are remembered unless the configuration says otherwise: what 5000 nodes with 50 pods
-/// each have, in about 450 MB.
+/// Default pod limit: 5000 nodes with 50 pods each, which takes about 450 MB.
 const PODS_MAX: usize = 250_000;
 
-/// What this node says about itself, and what it remembers.
+/// The local node's advertised properties and persisted state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalNode {
-    /// Who it is.
+    /// Node ID.
     pub id: NodeId,
-    /// Its name: 1 to 63 printable characters, see [`is_name`].
+    /// Node name: 1 to 63 printable characters, see [`is_name`].
     pub name: String,
-    /// Its address on the underlay: what it sends from, and is reached at.
+    /// Underlay address, used both to send and to receive.
     pub underlay: IpAddr,
-    /// UDP port that it receives gossip on.
+    /// UDP port for gossip.
     pub gossip_port: u16,
-    /// UDP port that it receives VXLAN on.
+    /// UDP port for VXLAN.
     pub vxlan_port: u16,
-    /// Longest IP packet that its underlay interface takes.
+    /// MTU of the underlay interface.
     pub underlay_mtu: u16,
-    /// Name and version of the daemon, such as `weft/0.1.0`: see [`is_software`]. Empty where no Weft daemon
-    /// speaks for the node; nobody then expects its tunnel endpoint to answer path probes.
+    /// Daemon name and version, such as `weft/0.1.0`; see [`is_software`]. Empty if the node does
+    /// not run a Weft daemon, in which case peers do not expect its VTEP to answer path probes.
     pub software: String,
-    /// Whether seeds are configured, though their addresses are perhaps not known yet: without a lease
-    /// of its own, the node then waits for them before it claims one.
+    /// Whether seeds are configured, even if not yet resolved. If so, a node without a lease waits
+    /// for them before claiming one.
     pub has_seeds: bool,
-    /// What it saved before it was restarted.
+    /// State saved before the last restart.
     pub memory: PersistedState,
 }
 
-/// This node's part in the gossip.
+/// The gossip protocol state machine of one node.
 pub struct Gossip {
     config: GossipConfig,
-    /// The timing for a small cluster; the configuration's is the one in force.
-    clockwork: Timing,
+    /// Timing for a small cluster. `config.timing` holds the active, scaled values.
+    base_timing: Timing,
     size: Size,
     local: LocalNode,
     envelopes: Envelopes,
@@ -171,115 +171,116 @@ pub struct Gossip {
     pods: PodStore,
     pod_sync: PodSync,
     claims: Claims,
-    appeals: Appeals,
+    appeals: ConfirmationProbes,
     origin: Origin,
     holdings: Holdings,
-    /// Subnets that were this node's: its record announces them as ranges for as long as it has exceptions
-    /// in them.
+    /// Subnets this node used to hold. They are advertised as ranges while local pods still have
+    /// addresses in them.
     retained: Vec<IpNetwork>,
-    /// How many addresses found no place in the own record.
+    /// Number of addresses that did not fit in the local record.
     left_out: usize,
-    /// Whether keys, ranges or holdings have changed since the own record was written.
+    /// Whether keys, ranges or holdings changed since the local record was written.
     unpublished: bool,
-    /// Whether the own record has said in this life that it holds a lease.
+    /// Whether the local record has advertised a held lease since startup.
     has_held: bool,
     seeds: Seeds,
     counters: Counters,
 
-    /// Version of the own record, and the highest one that may be used before more are reserved on disk.
+    /// Version of the local record, and the highest version usable without a new reservation on
+    /// disk.
     version: u64,
     reserved: u64,
-    /// The highest counter that is reserved on disk: nothing above it is ever sent.
+    /// Highest counter reserved on disk. No higher value is ever sent.
     on_disk: u64,
-    /// Whether there is something to save, and what is being saved.
+    /// Whether there are unsaved changes, and the state currently being saved.
     unsaved: bool,
     saving: Option<PersistedState>,
-    /// Since when saving fails.
-    disk_trouble: Option<DiskTrouble>,
+    /// Retry state while saves are failing.
+    save_backoff: Option<SaveBackoff>,
 
     pull: Option<Pull>,
     synced: bool,
-    /// With whom records were compared who know as little as this node, while it does not know more.
+    /// Peers that were also unsynced when this node synced with them. Cleared once synced.
     newcomers: BTreeSet<SocketAddr>,
-    /// Whether it was decided that nobody knows more.
+    /// Whether this node concluded that no peer knows more, and so bootstraps the cluster.
     begins: bool,
-    /// Since when it is asked what others hold: the start, or the end of a sleep.
+    /// When the wait for the initial sync began: at startup or on resume.
     asking_since: Instant,
-    /// Whether something could have been claimed when this was last decided.
-    claims_looked: (bool, bool),
-    /// Whether any record had a part of the own subnets then.
+    /// `(is_informed, may_claim)` at the last lease evaluation.
+    claims_evaluated: (bool, bool),
+    /// Whether any record overlapped a local subnet at that evaluation.
     has_rivals: bool,
     replies: Limiter,
     rumors: BTreeSet<NodeId>,
     rumor_at: Option<Instant>,
     next_sync: Instant,
-    /// Until when records are compared more often, because there were news.
+    /// End of the period of faster syncing that follows an update.
     hurry_until: Instant,
-    /// When one of the dead is dialled next, and after how long a pause that is.
+    /// When to dial a dead member next, and the current backoff.
     next_dial: Instant,
     dial_pause: Duration,
 
-    /// Another node with this one's id, and when it was heard last.
+    /// Address of another node using this node's ID, and when it was last heard.
     duplicate: Option<(SocketAddr, Instant)>,
     suspended: bool,
     probed_twin: Option<Instant>,
     translated: BTreeMap<SocketAddr, receive::Translation>,
     candidates: BTreeMap<Conflict, Candidate>,
-    /// Some members, remembered for the next start.
+    /// A sample of members, persisted as seeds for the next start.
     peers: Vec<SocketAddr>,
     departure: Option<Departure>,
-    goodbye_to: Vec<SocketAddr>,
+    leave_targets: Vec<SocketAddr>,
 
     map: Arc<SubnetMap>,
     dirty: bool,
     viewed: Instant,
-    /// A sum over all lives and states when this was last looked at.
+    /// Checksum of all member incarnations and states at the last check.
     swim_sum: u64,
 
-    strangers: Strangers,
+    strangers: UnauthenticatedPeers,
     outbox: VecDeque<(SocketAddr, Outgoing)>,
     events: VecDeque<Event>,
 }
 
-/// How far the goodbye has come.
+/// Progress of a graceful leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Departure {
     repeats: u32,
     next: Instant,
 }
 
-/// The disk refuses what is to be saved.
+/// Backoff state after a failed save.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct DiskTrouble {
+struct SaveBackoff {
     retry_at: Instant,
     pause: Duration,
 }
 
-/// First and longest pause before something is given again that could not be saved.
+/// Initial and maximum backoff for retrying a failed save.
 const SAVE_RETRY: Duration = Duration::from_secs(1);
 const SAVE_RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// Most datagrams that wait to be sent.
+/// Maximum number of queued outgoing datagrams.
 const OUTBOX_MAX: usize = 8192;
 
-/// Most events that wait to be taken.
+/// Maximum number of queued events.
 const EVENTS_MAX: usize = 1024;
 
-/// Most former subnets that are kept in mind.
+/// Maximum number of former subnets to retain.
 const RETAINED_MAX: usize = 4;
 
-/// The pause between two dials while the dead keep coming back.
+/// Interval between dials while dead members keep recovering.
 const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// A gap in the clock that is worth mentioning.
+/// Shortest clock gap that is treated as a suspend.
 const SLEEP_MIN: Duration = Duration::from_secs(5);
 
-/// How often, and how far apart, a goodbye is said.
-const GOODBYES: u32 = 3;
-const GOODBYE_PAUSE: Duration = Duration::from_millis(80);
+/// Number of times the leave message is sent, and the interval between sends.
+const LEAVE_REPEATS: u32 = 3;
+const LEAVE_INTERVAL: Duration = Duration::from_millis(80);
 
-/// How many members hear each goodbye.
-const GOODBYE_FANOUT: usize = 8;
+/// Number of members that receive each leave message.
+const LEAVE_FANOUT: usize = 8;
 
 impl fmt::Debug for Gossip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -292,7 +293,7 @@ impl fmt::Debug for Gossip {
 }
 
 impl Gossip {
-    /// Starts a node. `seed` decides on every choice by chance, but not on anything that is secret.
+    /// Starts a node. `seed` determines all random choices but is not used for secrets.
     pub fn new(
         config: GossipConfig,
         local: LocalNode,
@@ -321,11 +322,11 @@ impl Gossip {
             envelopes,
             started: now,
             now,
-            clockwork: config.timing.clone(),
+            base_timing: config.timing.clone(),
             size: Size::default(),
             swim,
             claims,
-            appeals: Appeals::default(),
+            appeals: ConfirmationProbes::default(),
             origin: Origin::remembered(local.memory.origin),
             holdings: Holdings::default(),
             retained: local.memory.retained.clone(),
@@ -339,13 +340,13 @@ impl Gossip {
             on_disk: local.memory.counter,
             unsaved: true,
             saving: None,
-            disk_trouble: None,
+            save_backoff: None,
             pull: None,
             synced: false,
             newcomers: BTreeSet::new(),
             begins: false,
             asking_since: now,
-            claims_looked: (false, false),
+            claims_evaluated: (false, false),
             has_rivals: false,
             replies: Limiter::new(sync::ANSWERS_PER_S, now),
             rumors: BTreeSet::new(),
@@ -361,12 +362,12 @@ impl Gossip {
             candidates: BTreeMap::new(),
             peers: Vec::new(),
             departure: None,
-            goodbye_to: Vec::new(),
+            leave_targets: Vec::new(),
             map: Arc::new(SubnetMap::default()),
             dirty: true,
             viewed: now,
             swim_sum: 0,
-            strangers: Strangers::default(),
+            strangers: UnauthenticatedPeers::default(),
             outbox: VecDeque::new(),
             events: VecDeque::new(),
             rng,
@@ -383,10 +384,10 @@ impl Gossip {
         gossip
     }
 
-    /// Adds the address of a node that is probably in the cluster. It is dialled at once, and again for
-    /// ever whenever it is not among the members, so that what was cut apart finds together.
+    /// Adds a seed address. The seed is dialled immediately and redialled indefinitely whenever it
+    /// is not a member, so that partitions heal.
     ///
-    /// At most [`SEEDS_MAX`] are kept. This node's own address is no seed.
+    /// At most [`SEEDS_MAX`] seeds are kept. The node's own address is ignored.
     pub fn join(&mut self, seed: SocketAddr, now: Instant) {
         self.advance(now);
         if seed != self.swim.identity().address && self.seeds.add(seed, &self.config.timing, now) {
@@ -394,8 +395,8 @@ impl Gossip {
         }
     }
 
-    /// Tells whether to wait for seeds that have not joined yet; see [`LocalNode::has_seeds`]. A node
-    /// that finds out that it is its own only seed need not wait.
+    /// Sets whether to wait for seeds that have not joined yet; see [`LocalNode::has_seeds`]. A
+    /// node that turns out to be its own only seed need not wait.
     pub fn expect_seeds(&mut self, has_seeds: bool) {
         self.local.has_seeds = has_seeds;
     }
@@ -405,8 +406,8 @@ impl Gossip {
         self.seeds.remove(seed);
     }
 
-    /// Takes up another lease configuration: at once, without a restart. The own record announces its
-    /// ranges; what is held stays unless it does not fit any more, see [`Release`].
+    /// Applies a new lease configuration without a restart and advertises its ranges. Held leases
+    /// are kept unless they no longer fit; see [`Release`].
     pub fn configure(&mut self, lease: LeaseConfig, now: Instant) {
         self.advance(now);
         self.config.lease = lease.clone();
@@ -414,12 +415,14 @@ impl Gossip {
         let changes = self.claims.configure(lease);
         self.unsaved |= !changes.is_empty();
         self.apply_changes(changes);
-        self.claims_looked = (false, false);
+        self.claims_evaluated = (false, false);
         self.settle();
     }
 
-    /// Tells that the machine stood still for `gap`, as seen on a clock that went on. After more than five seconds, what is
-    /// held is not used until another node was asked, or nobody could be: somebody may have been given it.
+    /// Reports that the machine was suspended for `gap`, as measured by a clock that kept running.
+    ///
+    /// After five seconds or more, another node may have taken over a lease. Held leases are then
+    /// not used until this node has synced with a peer or found none reachable.
     pub fn handle_sleep(&mut self, gap: Duration, now: Instant) {
         self.advance(now);
         if gap >= SLEEP_MIN && self.departure.is_none() {
@@ -434,16 +437,16 @@ impl Gossip {
         self.newcomers.clear();
         self.begins = false;
         self.asking_since = self.now;
-        // Who has nobody to ask decides at once, and must look again for that.
-        self.claims_looked = (false, false);
+        // A node without peers decides immediately, so force a new evaluation.
+        self.claims_evaluated = (false, false);
         self.seeds.ask_again();
         let changes = self.claims.doubt();
         self.apply_changes(changes);
         self.next_sync = self.now;
     }
 
-    /// Takes up which addresses the pods of this node have, and which ones of its leases it leaves to the pods
-    /// of others; see [`SubnetMap::requests`].
+    /// Sets the addresses of local pods and the addresses in local leases that are granted to pods
+    /// on other nodes; see [`SubnetMap::requests`].
     pub fn set_holdings(&mut self, holdings: Holdings, now: Instant) {
         self.advance(now);
         let is_in =
@@ -456,7 +459,7 @@ impl Gossip {
         self.settle();
     }
 
-    /// Keeps a subnet in mind that was this node's, for the pods that have addresses out of it.
+    /// Retains a former subnet for the pods that still have addresses in it.
     fn retain(&mut self, prefix: IpNetwork) {
         if !self.retained.contains(&prefix) {
             self.retained.push(prefix);
@@ -468,27 +471,27 @@ impl Gossip {
         }
     }
 
-    /// Says goodbye. Go on driving until [`Gossip::has_left`].
+    /// Starts a graceful leave. Keep driving the state machine until [`Gossip::has_left`].
     pub fn leave(&mut self, now: Instant) {
         self.advance(now);
         if self.departure.is_none() {
-            self.departure = Some(Departure { repeats: GOODBYES, next: now });
+            self.departure = Some(Departure { repeats: LEAVE_REPEATS, next: now });
             self.publish();
-            self.say_goodbye();
+            self.send_leave();
             self.swim.leave(now);
             self.settle();
         }
     }
 
-    /// Whether goodbye has been said often enough.
+    /// Returns whether all leave messages have been sent.
     pub fn has_left(&self) -> bool {
-        // Who has to be silent, because its disk takes nothing, has nothing to wait for.
-        let is_silent = self.disk_trouble.is_some() && !self.may_speak();
+        // A node that cannot send because saves are failing would never drain its outbox.
+        let is_silent = self.save_backoff.is_some() && !self.may_send();
         self.departure.is_some_and(|departure| departure.repeats == 0)
             && (self.outbox.is_empty() || is_silent)
     }
 
-    /// Takes a datagram from the gossip socket.
+    /// Processes a datagram received on the gossip socket.
     pub fn handle_datagram(&mut self, from: SocketAddr, datagram: &[u8], now: Instant) {
         self.advance(now);
         self.counters.received += 1;
@@ -502,7 +505,7 @@ impl Gossip {
         }
     }
 
-    /// Replaces the keys, without a restart. No effect on a node that was started without any.
+    /// Replaces the keys without a restart. Has no effect on a node started without keys.
     pub fn set_keys(&mut self, keys: &KeyRing, now: Instant) {
         self.advance(now);
         if let Envelopes::Sealed(sessions) = &mut self.envelopes {
@@ -512,31 +515,31 @@ impl Gossip {
         }
     }
 
-    /// Goes on in a new session, whose salt is in `secrets`: what a machine does that may have been copied
-    /// while it ran. Other nodes ask once for a proof; nothing is lost.
+    /// Switches to a new session with the salt in `secrets`, in case the running machine was
+    /// cloned. Each peer challenges the new session once; no messages are lost.
     pub fn renew_session(&mut self, secrets: &Secrets) {
         if let Envelopes::Sealed(sessions) = &mut self.envelopes {
             sessions.renew(secrets);
         }
     }
 
-    /// The names of this node's keys, the one in use first. Empty if its gossip is not sealed.
+    /// Returns this node's key IDs, active key first. Empty if gossip is not encrypted.
     pub fn keys(&self) -> Vec<KeyId> {
         self.envelopes.keys()
     }
 
-    /// Who has spoken lately with a wrong seal or none, the latest first.
+    /// Returns the senders that recently failed authentication, most recent first.
     pub fn strangers(&self) -> Vec<UnauthenticatedPeer> {
         self.strangers.recent(self.now)
     }
 
-    /// Does what time has come for.
+    /// Runs all expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         let gap = now.saturating_duration_since(self.now);
         self.advance(now);
         if let Some(departure) = self.departure {
             if departure.repeats > 0 && departure.next <= now {
-                self.say_goodbye();
+                self.send_leave();
             }
             return;
         }
@@ -566,7 +569,7 @@ impl Gossip {
         self.settle();
     }
 
-    /// When [`Gossip::handle_timeout`] has to be called at the latest.
+    /// Returns the deadline for the next call to [`Gossip::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
         if let Some(departure) = self.departure {
             return (departure.repeats > 0).then_some(departure.next);
@@ -574,15 +577,15 @@ impl Gossip {
         self.timers().into_iter().filter_map(|(_, at)| at).min()
     }
 
-    /// What is waited for, each with its name and its time.
+    /// Returns the name and deadline of each timer.
     fn timers(&self) -> [(&'static str, Option<Instant>); 11] {
-        let (was_informed, could_claim) = self.claims_looked;
+        let (was_informed, could_claim) = self.claims_evaluated;
         let waits = (!was_informed && self.claims.is_returning())
-            || (!could_claim && self.disk_trouble.is_none());
-        // While a twin has the id there is nothing to claim.
+            || (!could_claim && self.save_backoff.is_none());
+        // A node suspended for a duplicate ID does not claim.
         let waits = waits && !self.synced && !self.suspended;
         let claim_at = waits.then(|| self.claim_deadline());
-        let save_at = self.disk_trouble.filter(|_| self.unsaved).map(|trouble| trouble.retry_at);
+        let save_at = self.save_backoff.filter(|_| self.unsaved).map(|trouble| trouble.retry_at);
         let dirty = self.dirty || self.pod_sync.is_dirty();
         let view_at = dirty.then(|| self.viewed + self.config.timing.view);
         [
@@ -600,9 +603,10 @@ impl Gossip {
         ]
     }
 
-    /// What is to be sent next, and where to. Nothing, while this node's present life is not on disk.
+    /// Returns the next datagram and its destination, or `None` until the current incarnation is
+    /// reserved on disk.
     pub fn poll_transmit(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
-        if !self.may_speak() {
+        if !self.may_send() {
             return None;
         }
         let (to, what) = self.outbox.pop_front()?;
@@ -612,17 +616,18 @@ impl Gossip {
         Some((to, datagram))
     }
 
-    /// What has happened since the last call, the oldest first.
+    /// Returns the oldest pending event.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// What is to be saved; [`Gossip::handle_saved`] or [`Gossip::handle_save_failed`] tells how that
-    /// went. There is no more until then, and after a failure only once it is time to try again.
+    /// Returns the state to save. Report the result with [`Gossip::handle_saved`] or
+    /// [`Gossip::handle_save_failed`]. Returns `None` while a save is pending, and during the
+    /// backoff after a failure.
     ///
-    /// Sending need not wait for it: what has to be on disk first is not given away before it is.
+    /// Sending need not wait for the save: anything that must be durable first is held back.
     pub fn poll_memory(&mut self) -> Option<PersistedState> {
-        let early = self.disk_trouble.is_some_and(|trouble| self.now < trouble.retry_at);
+        let early = self.save_backoff.is_some_and(|trouble| self.now < trouble.retry_at);
         if !self.unsaved || self.saving.is_some() || early {
             return None;
         }
@@ -632,11 +637,12 @@ impl Gossip {
         Some(memory)
     }
 
-    /// What [`Gossip::poll_memory`] gave last is on disk: new leases and counters may be used now.
+    /// Reports that the last [`Gossip::poll_memory`] result is on disk, which makes its leases and
+    /// counters usable.
     pub fn handle_saved(&mut self, now: Instant) {
         self.advance(now);
         let Some(saved) = self.saving.take() else { return };
-        self.disk_trouble = None;
+        self.save_backoff = None;
         self.on_disk = saved.counter;
         if saved.leases == self.claims.to_save() {
             let changes = self.claims.saved(&self.store);
@@ -647,19 +653,20 @@ impl Gossip {
         self.settle();
     }
 
-    /// What [`Gossip::poll_memory`] gave last could not be saved: it is given again, later and later.
+    /// Reports that the last [`Gossip::poll_memory`] result could not be saved. The save is retried
+    /// with exponential backoff.
     ///
-    /// Until that succeeds nothing new is claimed or held, and no counter is used that is not reserved
-    /// on disk. All else goes on: a node with a full disk lives.
+    /// Until a save succeeds, the node acquires no new leases and uses only counters already
+    /// reserved on disk. Everything else continues, so a node with a full disk stays alive.
     pub fn handle_save_failed(&mut self, now: Instant) {
         self.advance(now);
         self.saving = None;
         self.unsaved = true;
         let pause =
-            self.disk_trouble.map_or(SAVE_RETRY, |trouble| (trouble.pause * 2).min(SAVE_RETRY_MAX));
-        self.disk_trouble = Some(DiskTrouble { retry_at: self.now + pause, pause });
-        if !self.may_speak() {
-            // Answers that nobody waits for any more.
+            self.save_backoff.map_or(SAVE_RETRY, |trouble| (trouble.pause * 2).min(SAVE_RETRY_MAX));
+        self.save_backoff = Some(SaveBackoff { retry_at: self.now + pause, pause });
+        if !self.may_send() {
+            // These responses would be stale by the time they could be sent.
             self.counters.overflowed += self.outbox.len() as u64;
             self.outbox.clear();
         }
@@ -674,12 +681,12 @@ impl Gossip {
         self.on_disk = COUNTER_MAX;
     }
 
-    /// The map as it is now known.
+    /// Returns the current subnet map.
     pub fn map(&self) -> &Arc<SubnetMap> {
         &self.map
     }
 
-    /// How far the own leases have come.
+    /// Returns the state of the local leases.
     pub fn lease_state(&self) -> LeaseState {
         if self.departure.is_some() {
             return LeaseState::Left;
@@ -705,7 +712,7 @@ impl Gossip {
         }
     }
 
-    /// Totals since the start.
+    /// Returns the counters accumulated since startup.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -715,19 +722,19 @@ impl Gossip {
         self.local.id
     }
 
-    /// Opens a datagram and takes what may be believed.
+    /// Authenticates a datagram and processes its message if the session is verified.
     fn open(&mut self, from: SocketAddr, datagram: &[u8]) -> Result<(), Refused> {
         let opened = self.envelopes.open(from, datagram, self.now)?;
         for answer in opened.answers {
             if !matches!(answer, Outgoing::Challenge { .. }) {
-                // Whoever wants a proof is there.
+                // A challenge shows that the sender is reachable.
                 self.seeds.note_answer(from, &self.config.timing, self.now);
             }
             self.push_out(from, answer);
         }
         self.counters.unproven += u64::from(opened.unproven);
         match opened.body {
-            // Whoever says goodbye only answers questions about that.
+            // A leaving node only answers session challenges.
             Some(message) if self.departure.is_none() => self.receive(from, &message),
             Some(_) | None => Ok(()),
         }
@@ -743,10 +750,10 @@ impl Gossip {
         self.now = self.now.max(now);
     }
 
-    /// Draws the conclusions from whatever was just heard.
+    /// Brings leases, the local record and the map up to date after any input.
     fn settle(&mut self) {
         if self.departure.is_none() {
-            self.follow_news();
+            self.handle_swim_events();
             self.resume_if_alone();
             let changed = self.store.take_changed();
             if !self.suspended {
@@ -765,29 +772,31 @@ impl Gossip {
         }
     }
 
-    /// Decides on leases, if anything that decides has changed.
+    /// Re-evaluates the leases if any input to the decision has changed.
     fn tend_claims(&mut self, changed: &BTreeSet<NodeId>) {
-        // Who joins later changes nothing about that.
+        // Latched: nodes that join later do not undo the decision.
         self.begins |= !self.newcomers.is_empty() && self.now >= self.claim_deadline();
         let is_informed = self.is_informed();
-        // What cannot be saved could not be held either.
-        let may_claim = is_informed && self.disk_trouble.is_none();
+        // A lease that cannot be saved cannot be held.
+        let may_claim = is_informed && self.save_backoff.is_none();
         let looked = (is_informed, may_claim);
-        let changed = looked != self.claims_looked || changed.iter().any(|id| self.matters(*id));
+        let changed = looked != self.claims_evaluated || changed.iter().any(|id| self.matters(*id));
         let due = self.claims.poll_timeout().is_some_and(|at| at <= self.now);
         if changed {
-            self.follow_origin(is_informed);
+            self.update_origin(is_informed);
         }
         if changed || due || (may_claim && self.claims.is_seeking()) {
-            self.claims_looked = looked;
+            self.claims_evaluated = looked;
             let changes = self.claims.tick(&self.store, is_informed, may_claim, self.now);
             self.has_rivals = self.store.iter().any(|other| self.claims.is_rival(other));
             self.apply_changes(changes);
         }
     }
 
-    /// Whether news of a node can change the own leases or origin: to decide takes a look at all records, and most news
-    /// cannot. With a rival any can, as it may win or lose against a third.
+    /// Returns whether an update to node `id` can affect the local leases or origin.
+    ///
+    /// Evaluation scans all records, so irrelevant updates are filtered out. While there is a
+    /// rival, every update is relevant: the rival may win or lose against a third node.
     fn matters(&self, id: NodeId) -> bool {
         id == self.local.id
             || self.has_rivals
@@ -797,12 +806,12 @@ impl Gossip {
             })
     }
 
-    fn follow_news(&mut self) {
+    fn handle_swim_events(&mut self) {
         for news in self.swim.take_news() {
             self.dirty = true;
             let member = match news {
                 News::Changed(member) => member,
-                News::Accused(member, asked) => {
+                News::ReportedDead(member, asked) => {
                     self.hear(member, asked);
                     continue;
                 }
@@ -819,7 +828,8 @@ impl Gossip {
         }
     }
 
-    /// Asks a node that others declared dead, and that routes lead to, whether it is; it was `asked` so often already.
+    /// Probes a routed member that peers reported dead. `asked` probes have already gone
+    /// unanswered.
     fn hear(&mut self, member: Identity, asked: u32) {
         let (id, address) = (member.id, member.address);
         let is_routed = self.map.members.get(&id).is_some_and(|known| {
@@ -880,12 +890,12 @@ impl Gossip {
         }
     }
 
-    /// Whether this node was told what others hold, or nobody can tell it.
+    /// Returns whether the initial sync has completed or timed out.
     fn is_informed(&self) -> bool {
         self.synced || self.now >= self.claim_deadline()
     }
 
-    /// When this node decides by itself what is its own, if nobody has told it what others hold.
+    /// Returns when this node stops waiting for the initial sync and decides on its leases alone.
     fn claim_deadline(&self) -> Instant {
         let knows_others = !self.seeds.is_empty() || self.swim.active().next().is_some();
         if self.begins || (!self.local.has_seeds && !knows_others) {
@@ -898,7 +908,7 @@ impl Gossip {
         let waits = if self.newcomers.len() >= sync::NEWCOMERS_ENOUGH {
             wait / 4
         } else if self.seeds.answered().any(|seed| may_know(&seed)) {
-            // It will tell the rest, unless very much is lost.
+            // The seed is reachable, so the sync will complete unless packet loss is severe.
             wait * 4
         } else if self.newcomers.is_empty()
             || self.seeds.silent().any(|seed| may_know(&seed))
@@ -906,7 +916,7 @@ impl Gossip {
         {
             wait
         } else {
-            // All who can be asked were started as lately as this node.
+            // Every reachable peer has also just started.
             wait / 4
         };
         self.asking_since + waits
@@ -929,13 +939,13 @@ impl Gossip {
         }
     }
 
-    /// Where one of the dead lives, there may be more: they are dialled at once, and then more and more slowly again.
+    /// Resets the dial backoff: if one dead member has recovered, others may have too.
     fn expect_returns(&mut self) {
         self.dial_pause = DIAL_PAUSE_MIN;
         self.next_dial = self.next_dial.min(self.now + DIAL_PAUSE_MIN);
     }
 
-    /// Tries one of the dead again: perhaps it was not dead, but cut off.
+    /// Dials a random dead member, which may only have been partitioned.
     fn dial_dead(&mut self) {
         let own = self.local.id;
         let dead = self.store.iter().filter(|stored| {
@@ -954,13 +964,13 @@ impl Gossip {
         }
     }
 
-    /// What is known of a node at an address.
+    /// Returns the local view of node `id` at `address`.
     fn view_of(&self, id: NodeId, address: SocketAddr) -> View {
         let state = self.swim.state(id, address);
         let incarnation =
             state.map(|(known, state)| (known.incarnation, state == foca::State::Down));
         let known = self.store.get(id).map(|stored| stored.record.version);
-        let version = known.or_else(|| self.store.grave(id));
+        let version = known.or_else(|| self.store.tombstone(id));
         View { id, incarnation, version, buried: known.is_none() && version.is_some() }
     }
 
@@ -969,7 +979,7 @@ impl Gossip {
         self.push_out(to, Outgoing::Message(codec::encode(&envelope)));
     }
 
-    /// "Here I am", with what is thought of the receiver.
+    /// Builds a `Hello` that carries the local view of the receiver.
     fn hello(&self, you: Option<View>) -> Message {
         Message::Hello { you, keys: self.envelopes.keys() }
     }

@@ -1,10 +1,10 @@
-//! Which cluster a node belongs to, and what becomes of two that were born apart and meet.
+//! Cluster identity, and merging of clusters that were bootstrapped separately.
 //!
-//! A cluster's *origin* is the id of the node that founded it, because it had nobody to ask when it claimed its
-//! first lease. Whoever joins takes up the origin of those it joins; it is in every record, and survives restarts.
-//! So two origins among live members mean that two clusters have met which dealt out addresses without knowing of
-//! each other. Having one name and a common key, they become one: everybody goes over to the lower origin, and the
-//! conflict rule settles the subnets that both have given away.
+//! A cluster's *origin* is the ID of its founder: the node that had no peer to sync with when it
+//! claimed its first lease. Joining nodes adopt the origin, which is part of every record and is
+//! persisted. Two origins among live members mean that two clusters that allocated addresses
+//! independently have met. Since they share a network name and a key, they merge: all nodes adopt
+//! the lower origin, and lease conflict resolution handles subnets that both allocated.
 
 use std::time::{Duration, Instant};
 
@@ -12,14 +12,15 @@ use super::Gossip;
 use super::event::Event;
 use crate::node_id::NodeId;
 
-/// Nodes that were started together and found different ones first are one cluster from the beginning.
+/// Origin changes within this period are not reported as a merge, because nodes that start together
+/// may briefly choose different founders.
 const YOUTH: Duration = Duration::from_secs(10);
 
-/// What a node knows of the cluster that it belongs to.
+/// The origin of the local node's cluster.
 #[derive(Debug, Default)]
 pub(super) struct Origin {
     own: Option<NodeId>,
-    /// Since when, if not since an earlier life.
+    /// When the origin was adopted, or `None` if it was restored from disk.
     since: Option<Instant>,
 }
 
@@ -34,9 +35,9 @@ impl Origin {
 }
 
 impl Gossip {
-    /// Decides to which cluster this node belongs, once it was told or nobody can tell, and follows the others
-    /// to a lower origin.
-    pub(super) fn follow_origin(&mut self, is_informed: bool) {
+    /// Chooses an origin once the initial sync has completed or timed out, and afterwards adopts
+    /// any lower origin seen on a live member.
+    pub(super) fn update_origin(&mut self, is_informed: bool) {
         let others = || {
             let live = self.store.iter().filter(|stored| stored.dead_since.is_none());
             live.filter(|stored| stored.record.id != self.local.id)
@@ -44,7 +45,7 @@ impl Gossip {
         let lowest = others().filter_map(|stored| stored.record.origin).min();
         let Some(own) = self.origin.own else {
             if is_informed {
-                // Where nobody has decided yet, all who start together find the same one.
+                // Nodes that start together all choose the lowest ID.
                 let founder = others().map(|stored| stored.record.id).min();
                 let founder = founder.map_or(self.local.id, |id| id.min(self.local.id));
                 self.adopt_origin(lowest.unwrap_or(founder));

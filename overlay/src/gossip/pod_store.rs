@@ -1,23 +1,23 @@
-//! The pods of all nodes, as changes that their owners numbered.
+//! Replicated pod state, stored as a numbered change log per owning node.
 //!
-//! Each owner numbers every change of its pods: pod added, pod changed, pod gone. A node's knowledge of an
-//! owner is *all changes up to number n*, so what another one lacks is a range of numbers, whatever it
-//! missed and however long it was away. Of each pod only the last change is kept; of a pod that is gone, a
-//! tombstone.
+//! Each owner numbers every addition, update and deletion of its pods. A replica holds *all changes
+//! up to number n*, so what a peer lacks is always one range of numbers, however long it was away.
+//! Only the last change of each pod is kept; a deleted pod leaves a tombstone.
 //!
-//! Numbers belong to one *life* of the owner's daemon, and begin at 1 in each: what a new life says
-//! replaces all that earlier ones said. Within a life, the oldest tombstones are dropped beyond a bound;
-//! the *floor* is the highest number so dropped. Whoever knows less than the floor says is given all
-//! anew, from 0, as nobody can tell it any more what is gone.
+//! Numbers start at 1 in each incarnation (`Life`) of the owner's daemon, and a new incarnation
+//! replaces all earlier state. Within an incarnation, the oldest tombstones beyond a limit are
+//! dropped, and the *floor* is the highest number dropped. A replica behind the floor can no longer
+//! learn of every deletion, so it resyncs from 0.
 //!
-//! So nothing that is gone ever comes back. What holds of every node's knowledge of every owner, with
-//! known number k and floor f, is: *no pod that ended at or before max(k, f) is in it*. A delta of the
-//! changes after b up to u, from a sender with floor g, keeps that true because it is taken only if
+//! Deleted pods therefore never reappear. A replica with known number k and floor f maintains the
+//! invariant that *it contains no pod deleted at or before max(k, f)*. A delta of the changes after
+//! b up to u, from a sender with floor g, preserves this because it is applied only if
 //!
-//! - b ≤ k: no change between is missing, and of what is known already nothing is looked at;
-//! - g ≤ max(k, f): every end that the sender has dropped is known here; otherwise all begins anew at 0;
-//! - f ≤ max(u, g): the sender's knowledge is not of a time before this floor;
-//! - its life is not an earlier one.
+//! - b ≤ k: there is no gap, and changes already known are skipped;
+//! - g ≤ max(k, f): every deletion that the sender dropped is known here, or else the replica
+//!   resyncs from 0;
+//! - f ≤ max(u, g): the sender's state does not predate the local floor;
+//! - it is not from an earlier incarnation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,19 +33,18 @@ use super::store::{BUCKETS, bucket};
 use crate::node_id::NodeId;
 use crate::pods::{LocalPod, PODS_PER_NODE_MAX, Pod};
 
-/// Most tombstones that an owner keeps: a node that missed more than this many ends of pods is given the
-/// owner's pods anew.
+/// Maximum tombstones per owner. A replica that misses more deletions needs a full resync.
 pub(super) const TOMBSTONES_MAX: usize = 64;
 
-/// A life of an owner's daemon, later ones being greater. The counter is one that is reserved on disk; the
-/// nonce keeps apart two lives that begin at the same counter after a disk was set back or cloned.
+/// An incarnation of an owner's daemon; later ones compare greater. The counter is reserved on
+/// disk. The nonce distinguishes incarnations that share a counter after a disk rollback or clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub(super) struct Life {
     pub(super) counter: u64,
     pub(super) nonce: u32,
 }
 
-/// How much is known of an owner's pods. Who knows more is greater.
+/// A position in an owner's change log. Later positions compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub(super) struct Clock {
     pub(super) life: Life,
@@ -53,23 +52,23 @@ pub(super) struct Clock {
     pub(super) change: u64,
 }
 
-/// A clock and whose pods it is of.
+/// A clock and its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClockItem {
     pub(super) id: NodeId,
     pub(super) clock: Clock,
 }
 
-/// "Of these pods I know this."
+/// A replica's position, sent to request the changes after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Want {
     pub(super) id: NodeId,
     pub(super) clock: Clock,
-    /// No pod that ended at or before this change is among those known.
+    /// The replica contains no pod deleted at or before this change.
     pub(super) floor: u64,
 }
 
-/// Some changes of an owner's pods: all that still matter of those after `base` up to `upto`.
+/// An owner's changes after `base` up to `upto`, omitting superseded ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delta {
     pub(super) id: NodeId,
@@ -79,7 +78,7 @@ pub(super) struct Delta {
     /// The last change that the sender knows of.
     pub(super) last: u64,
     pub(super) floor: u64,
-    /// In the order of their numbers.
+    /// Sorted by change number.
     pub(super) changes: Vec<ChangeItem>,
 }
 
@@ -89,33 +88,33 @@ pub(super) struct ChangeItem {
     pub(super) change: u64,
     /// The number of the change that added the pod: the pod's key.
     pub(super) key: u64,
-    /// The pod as it is now, or that it is gone.
+    /// The pod's new state, or `None` if it was deleted.
     pub(super) pod: Option<PodItem>,
 }
 
 /// A pod and its age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PodItem {
-    /// For how long there has been one, in milliseconds.
+    /// Age of the pod in milliseconds.
     pub(super) age_ms: u64,
     pub(super) pod: Arc<Pod>,
 }
 
-/// What came of a delta.
+/// Result of applying a delta.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// Something is known now that was not before.
+    /// The delta contained new changes.
     News {
-        /// What was known before.
+        /// The position before the delta.
         before: Want,
-        /// How old the pods are that are new, in milliseconds.
+        /// Ages of the new pods in milliseconds.
         ages_ms: Vec<u64>,
     },
-    /// All of it was known already.
+    /// All changes were already known.
     Known,
-    /// Changes before it are missing here.
+    /// Earlier changes are missing.
     Gap,
-    /// Of a life that is over, or of before the floor.
+    /// The delta is from an earlier incarnation or predates the floor.
     Outdated,
 }
 
@@ -126,15 +125,15 @@ struct Entry {
     pod: Option<(Arc<Pod>, Instant)>,
 }
 
-/// What is known of one owner's pods.
+/// The replica of one owner's pods.
 #[derive(Debug, Clone, Default)]
 struct State {
     life: Life,
     known: u64,
-    /// The last change that anybody told of.
+    /// Highest change number reported by any peer.
     last: u64,
     floor: u64,
-    /// Being taken over anew from the first change on, and not whole yet.
+    /// Whether a full resync is in progress.
     refilling: bool,
     by_change: BTreeMap<u64, Entry>,
     by_key: BTreeMap<u64, u64>,
@@ -190,15 +189,15 @@ impl PodStore {
         Self { states: BTreeMap::new(), sums: [0; BUCKETS], pods: 0, pods_max }
     }
 
-    /// Begins a life of this node's own: all its pods are to be told again.
+    /// Starts a new local incarnation with no pods.
     pub(super) fn begin(&mut self, id: NodeId, life: Life) {
         let state = State { life, known: 1, last: 1, floor: 1, ..State::default() };
         self.change(id, |own| *own = state);
     }
 
-    /// Makes `wanted` this node's own pods. Returns whether that changed anything.
+    /// Sets the local pods to `wanted`. Returns whether anything changed.
     ///
-    /// A pod is the same one as long as namespace, name and uid are.
+    /// Pods are identified by namespace, name and UID.
     pub(super) fn set_own(&mut self, id: NodeId, wanted: &[LocalPod], now: Instant) -> bool {
         let Some(state) = self.states.get(&id) else { return false };
         let identity = |pod: &Pod| (pod.namespace.clone(), pod.name.clone(), pod.uid.clone());
@@ -218,7 +217,7 @@ impl PodStore {
             }
         }
         let gone = former.into_values().map(|(key, _)| (Some(key), None));
-        // What is gone first: it makes room.
+        // Deletions go first, to free capacity.
         changes.splice(0..0, gone);
         if changes.is_empty() {
             return false;
@@ -237,7 +236,7 @@ impl PodStore {
         true
     }
 
-    /// Takes in what somebody tells of another node's pods.
+    /// Applies a delta of another node's pods.
     pub(super) fn take(&mut self, delta: Delta, now: Instant) -> Result<Taken, Refused> {
         delta.validate()?;
         let id = delta.id;
@@ -249,7 +248,7 @@ impl PodStore {
         let same_life = known.is_some() && delta.life == before.clock.life;
         let anew = !same_life || delta.floor > before.clock.change.max(before.floor);
         if !anew && before.floor > delta.upto.max(delta.floor) {
-            // Of a time before this floor: it may tell of pods whose end nobody tells of any more.
+            // The delta predates the floor and may contain pods whose tombstones are gone.
             return Ok(Taken::Outdated);
         }
         let from = if anew { 0 } else { before.clock.change };
@@ -264,7 +263,7 @@ impl PodStore {
             return Ok(Taken::Known);
         }
         self.make_room(id, anew, from, &delta)?;
-        // Not what is being read for the first time: that may be as old as it likes.
+        // Pods from a full resync can be of any age, so they are not measured.
         let measures = !anew && self.states.get(&id).is_some_and(|state| !state.refilling);
         let mut ages_ms = Vec::new();
         self.change(id, |state| {
@@ -320,7 +319,7 @@ impl PodStore {
         if fits { Ok(()) } else { Err(Refused::TooManyPods) }
     }
 
-    /// What is known of an owner's pods.
+    /// Returns the local position in an owner's change log.
     pub(super) fn want(&self, id: NodeId) -> Want {
         self.states.get(&id).map_or_else(|| Want::nothing(id), |state| state.want(id))
     }
@@ -337,8 +336,8 @@ impl PodStore {
         }
     }
 
-    /// An owner's pods, in the order of their keys; `None` while they are being taken over anew, and
-    /// what was known before is the best that there is.
+    /// Returns an owner's pods in key order, or `None` during a full resync, when the caller should
+    /// keep its previous view.
     pub(super) fn pods(
         &self,
         id: NodeId,
@@ -350,7 +349,7 @@ impl PodStore {
         }))
     }
 
-    /// Takes over what `other` knows of owners that are unknown here.
+    /// Copies the owners that are missing here from `other`.
     pub(super) fn copy_missing(&mut self, other: &Self) {
         for (id, theirs) in &other.states {
             if !self.states.contains_key(id) {
@@ -359,23 +358,24 @@ impl PodStore {
         }
     }
 
-    /// Packs what is known densely.
+    /// Compacts the store.
     pub(super) fn repack(&mut self) {
         self.states = std::mem::take(&mut self.states).into_iter().collect();
     }
 
-    /// How many pods are known, of all owners.
+    /// Returns the total number of pods.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.pods
     }
 
-    /// The buckets' sums, as they are sent.
+    /// Returns the bucket checksums in wire format.
     pub(super) fn sums(&self) -> Vec<u8> {
         self.sums.map(u64::to_be_bytes).as_flattened().to_vec()
     }
 
-    /// Which buckets differ from somebody else's sums: bit n for bucket n. `None` if those are not sums.
+    /// Returns a bitmask of the buckets that differ from a peer's `sums`, or `None` if `sums` is
+    /// malformed.
     pub(super) fn differing(&self, sums: &[u8]) -> Option<u64> {
         super::store::differing(&self.sums, sums)
     }
@@ -393,8 +393,8 @@ impl PodStore {
         listed.map(|(id, state)| ClockItem { id: *id, clock: state.clock() })
     }
 
-    /// What somebody lacks who knows `want`, as far as it fits `room` bytes; `None` if that is nothing, or
-    /// if not even one change fits.
+    /// Returns as many changes after `want` as fit in `room` bytes, or `None` if there are none or
+    /// none fit.
     pub(super) fn delta(&self, want: &Want, room: usize, now: Instant) -> Option<Delta> {
         let state = self.states.get(&want.id)?;
         if state.clock() <= want.clock {
@@ -412,7 +412,7 @@ impl PodStore {
             floor: state.floor,
             changes: Vec::new(),
         };
-        // The list's length takes one byte more from 128 changes on, and never three.
+        // The length prefix grows to two bytes at 128 changes and never needs three.
         let mut room = room.checked_sub(codec::encoded_len(&delta) + 1)?;
         let mut upto = base;
         for (change, entry) in state.by_change.range(base + 1..) {
@@ -461,7 +461,7 @@ impl State {
 }
 
 impl Delta {
-    /// Checks everything that is relied on later.
+    /// Checks every invariant that later code relies on.
     fn validate(&self) -> Result<(), Refused> {
         let ensure = |right: bool, reason| if right { Ok(()) } else { Err(reason) };
         let counters = [self.life.counter, self.last];
@@ -527,7 +527,7 @@ mod tests {
         Some(names)
     }
 
-    /// Brings `to` up to what `from` knows; returns the datagrams that it took.
+    /// Syncs `to` from `from` and returns the number of datagrams needed.
     fn copy(from: &PodStore, to: &mut PodStore, room: usize, now: Instant) -> usize {
         for datagrams in 0.. {
             let Some(delta) = from.delta(&to.want(OWNER), room, now) else { return datagrams };
@@ -538,14 +538,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_full_of_pods_fits_small_datagrams_and_appears_as_a_whole() {
+    fn full_resync_is_chunked_and_atomic() {
         let now = Instant::now();
         let all: Vec<_> = (0..250).collect();
         let from = owner(5, &all, now);
         let mut to = PodStore::new(1000);
         let first = from.delta(&to.want(OWNER), 1100, now).unwrap();
         to.take(first, now).unwrap();
-        assert_eq!(names(&to), None, "not before it is whole");
+        assert_eq!(names(&to), None, "hidden until complete");
         let datagrams = copy(&from, &mut to, 1100, now);
         assert!((20..60).contains(&datagrams), "{datagrams}");
         assert_eq!(names(&to), names(&from));
@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_is_one_small_delta_and_nothing_is_nothing() {
+    fn single_change_yields_small_delta() {
         let now = Instant::now();
         let mut from = owner(5, &[1, 2, 3], now);
         let mut to = PodStore::new(1000);
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn what_misses_something_before_is_not_taken() {
+    fn delta_after_gap_is_not_applied() {
         let now = Instant::now();
         let mut from = owner(5, &[1], now);
         let mut to = PodStore::new(1000);
@@ -593,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_replaces_all_that_was_said_before() {
+    fn new_incarnation_replaces_old_state() {
         let now = Instant::now();
         let old = owner(5, &[1, 2, 3], now);
         let new = owner(6, &[2, 4], now);
@@ -607,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_behind_the_floor_begins_anew() {
+    fn replica_behind_floor_resyncs() {
         let now = Instant::now();
         let mut from = owner(5, &[1, 2, 3], now);
         let mut asleep = PodStore::new(1000);
@@ -620,7 +620,7 @@ mod tests {
         assert!(state.floor > asleep.clock(OWNER).change);
         let delta = from.delta(&asleep.want(OWNER), 300, now).unwrap();
         assert_eq!(delta.base, 0);
-        // On the way, somebody who does not know of the floor offers what it still has.
+        // During the resync, a peer that has not seen the floor offers its stale state.
         let mut half = PodStore::new(1000);
         copy(&asleep, &mut half, 1100, now);
         half.take(delta, now).unwrap();
@@ -636,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_limits() {
+    fn oversized_and_invalid_deltas_are_rejected() {
         let now = Instant::now();
         let all: Vec<_> = (0..10).collect();
         let from = owner(5, &all, now);
@@ -683,11 +683,10 @@ mod tests {
     }
 
     proptest! {
-        /// Nodes copy from each other and from the owner in any order, datagram by datagram, datagrams
-        /// arrive late and again, while pods come and go and the owner is restarted: whoever knows as much
-        /// as the owner knows the same pods, so none that is gone has come back.
+        /// Replicas sync in any order, with delayed and duplicated datagrams, while pods come and
+        /// go and the owner restarts. A replica at the owner's position must have exactly its pods.
         #[test]
-        fn nothing_that_is_gone_comes_back(
+        fn deleted_pods_never_reappear(
             steps in proptest::collection::vec(
                 (0_usize..5, 0_usize..5, any::<prop::sample::Index>(), 0_u8..20), 1..400,
             ),
@@ -706,7 +705,7 @@ mod tests {
                         stores[0] = owner(life, &pods, now);
                     }
                     1..=6 => {
-                        // A few long-lived pods, and many that pass.
+                        // A few long-lived pods and many short-lived ones.
                         made += 1;
                         pods.push(made);
                         if pods.len() > 4 {

@@ -1,4 +1,4 @@
-//! Making the knowledge of pods equal everywhere.
+//! Anti-entropy for pods.
 //!
 //! ```text
 //!  A ── Digest: 64 sums ──────────────────────► B
@@ -9,7 +9,7 @@
 //!  A ── PodRequest: the rest ─────────────────► B
 //! ```
 //!
-//! What is new is also passed on at once, to a few members by each node that did not know it.
+//! Updates are also pushed immediately: each node forwards what is new to it to a few members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,59 +28,59 @@ use crate::node_id::NodeId;
 use crate::pods::{LocalPod, PODS_PER_NODE_MAX, PodEntry, PodError, PodMap};
 use crate::subnet::{Member, SubnetMap};
 
-/// Most datagrams of one answer: about half of what a socket's buffer holds.
+/// Maximum datagrams per response, about half a socket buffer.
 const ANSWER_MAX: usize = 48;
 
-/// Most datagrams that are sent unasked to a node that was found to know less.
+/// Maximum datagrams pushed unsolicited to a peer that is behind.
 const PUSH_MAX: usize = 8;
 
-/// Most nodes whose pods are asked for at a time.
+/// Maximum number of nodes whose pods are requested at once.
 const WANTS_MAX: usize = 40;
 
-/// Most datagrams of clocks in one answer.
+/// Maximum `Clocks` datagrams per response.
 const CLOCKS_MAX: usize = 16;
 
-/// Most datagrams of answers and news per second.
+/// Rate limits for responses and pushed updates, in datagrams per second.
 const ANSWERS_PER_S: u32 = 3000;
 const NEWS_PER_S: u32 = 400;
 
-/// Most datagrams that are passed on at a time.
+/// Maximum datagrams of updates forwarded per round.
 const NEWS_MAX: usize = 8;
 
-/// Most nodes about whose pods there are news to pass on; those beyond are left to the comparison.
+/// Maximum number of nodes with queued pod updates. Anti-entropy covers the rest.
 const NEWS_WAITING_MAX: usize = 512;
 
-/// After how long without an answer the rest is asked for again, and how often.
+/// Timeout and retry limit for a pod request.
 const RETRY: Duration = Duration::from_millis(400);
 const RETRIES: u32 = 3;
 
-/// Changes that are passed on although they did not come as news.
+/// Deltas of up to this many changes are forwarded even if they arrived in a response.
 const SMALL: u64 = 8;
 
-/// What this node tells about its own pods, and what it asks others.
+/// State for advertising local pods and fetching remote ones.
 #[derive(Debug)]
 pub(super) struct PodSync {
     pub(super) own: Vec<LocalPod>,
     life: Life,
-    /// Whether the store has this life and these pods.
+    /// Whether the store contains this incarnation and these pods.
     told: bool,
-    /// The comparison that answers are awaited to.
+    /// The sync session awaiting responses.
     session: Option<(SocketAddr, u32)>,
     pull: Option<Pull>,
-    /// What was not known of a node's pods before there were news about them.
+    /// For each node with updates to forward, the state before those updates.
     news: BTreeMap<NodeId, Want>,
-    /// Of whose pods something was heard that does not follow on what is known, and from whom.
+    /// Nodes for which a delta arrived out of sequence, each with the delta's sender.
     gaps: BTreeMap<NodeId, SocketAddr>,
     answers: Limiter,
     news_left: Limiter,
     pub(super) map: Arc<PodMap>,
-    /// The nodes whose pods are to be looked at for the next map.
+    /// Nodes whose pods must be re-evaluated for the next map.
     dirty: BTreeSet<NodeId>,
-    /// For how many pods of each node there is no room in the map.
+    /// Number of pods per node excluded from the map because the node does not own their addresses.
     kept_out: BTreeMap<NodeId, usize>,
 }
 
-/// Pods that somebody is asked for.
+/// An outstanding request for pods.
 #[derive(Debug)]
 struct Pull {
     from: SocketAddr,
@@ -122,11 +122,10 @@ impl PodSync {
 }
 
 impl Gossip {
-    /// Sets the pods of this node, all of them, as others are to know them. What did not change costs
-    /// nobody anything.
+    /// Sets the complete list of local pods to advertise. Unchanged pods cause no traffic.
     ///
     /// # Errors
-    /// The first pod that cannot be told, with the reason; nothing has changed then.
+    /// Returns the first pod that cannot be advertised, with the reason. Nothing is changed.
     pub fn set_pods(&mut self, pods: Vec<LocalPod>, now: Instant) -> Result<(), PodError> {
         check_pods(&pods)?;
         self.advance(now);
@@ -136,18 +135,18 @@ impl Gossip {
         Ok(())
     }
 
-    /// The pods of all nodes, as they are now known.
+    /// Returns the current map of all nodes' pods.
     pub fn pods(&self) -> &Arc<PodMap> {
         &self.pod_sync.map
     }
 
-    /// Writes the own pods anew if anything about them has changed.
+    /// Writes the local pods to the store if they have changed.
     pub(super) fn publish_pods(&mut self) {
         if self.pod_sync.told || self.suspended || self.departure.is_some() {
             return;
         }
         if self.pod_sync.life == Life::default() {
-            // Versions are reserved on disk before they are used, so this one was never used before.
+            // Versions are reserved on disk before use, so this one is unique.
             self.pod_sync.life = Life { counter: self.version, nonce: self.rng.random() };
         }
         let (id, life) = (self.local.id, self.pod_sync.life);
@@ -162,12 +161,12 @@ impl Gossip {
         }
         if self.pods.set_own(id, &self.pod_sync.own, self.now) || renewed {
             self.pod_sync.dirty.insert(id);
-            self.tell_pods(before);
+            self.queue_pod_update(before);
         }
     }
 
-    /// Somebody knows more of the own pods than this node: its disk was set back, or it has a twin. It
-    /// goes on in a life above that one.
+    /// Starts an incarnation above `clock` if a peer has newer state for the local pods, which
+    /// happens after a disk rollback or with a duplicate node ID.
     fn outlive(&mut self, clock: Clock) {
         if clock.life.counter < COUNTER_SANE && clock > self.pods.clock(self.local.id) {
             self.go_above(clock.life.counter);
@@ -176,24 +175,24 @@ impl Gossip {
         }
     }
 
-    /// Tells all own pods again, in a new life.
+    /// Re-advertises all local pods under a new incarnation.
     pub(super) fn begin_pods(&mut self) {
         self.pod_sync.life = Life::default();
         self.pod_sync.told = false;
     }
 
-    /// Forgets what is known of a node's pods.
+    /// Removes a node's pods.
     pub(super) fn forget_pods(&mut self, id: NodeId) {
         self.pods.remove(id);
         self.pod_sync.dirty.insert(id);
     }
 
-    /// The comparison that answers are awaited to from now on.
+    /// Sets the sync session whose responses are accepted.
     pub(super) fn compare_pods_with(&mut self, from: SocketAddr, session: u32) {
         self.pod_sync.session = Some((from, session));
     }
 
-    /// Lists what is known of the pods in the buckets that differ.
+    /// Sends the pod clocks of the buckets that differ.
     pub(super) fn answer_pod_sums(
         &mut self,
         to: SocketAddr,
@@ -207,7 +206,7 @@ impl Gossip {
         if chunks.is_empty() {
             chunks.push(Vec::new());
         }
-        // A different part of a long list each time, so that in the end all of it was compared.
+        // Start a long list at a random offset, so that repeated syncs cover all of it.
         let count = chunks.len();
         let first = if count <= CLOCKS_MAX { 0 } else { self.rng.random_range(0..count) };
         let lows: Vec<_> = (0..count)
@@ -251,7 +250,7 @@ impl Gossip {
             match theirs.next_if(|item| item.id == own.id) {
                 None => newer_here.push(Want::nothing(own.id)),
                 Some(item) if item.clock > own.clock => newer_there.push(*item),
-                // Its floor is not known here; the least one is right for everybody.
+                // The peer's floor is unknown; zero is always safe.
                 Some(item) if item.clock < own.clock => {
                     newer_here.push(Want { id: own.id, clock: item.clock, floor: 0 });
                 }
@@ -271,13 +270,13 @@ impl Gossip {
         Ok(())
     }
 
-    /// Notes that `from` knows more.
+    /// Records that `from` has newer pod state.
     fn want_pods(&mut self, from: SocketAddr, item: ClockItem) {
         if item.id == self.local.id && !self.suspended {
             self.outlive(item.clock);
             return;
         }
-        // Without its record, nothing is known of a node. That comes first, by the same comparison.
+        // Pods require their node's record, which the same sync delivers first.
         if self.store.get(item.id).is_none() || self.pods.clock(item.id) >= item.clock {
             return;
         }
@@ -295,7 +294,7 @@ impl Gossip {
         }
     }
 
-    /// Asks for some of what is wanted, unless an answer is under way.
+    /// Requests the next batch of pods, unless a response is pending.
     fn ask_pods(&mut self) {
         let now = self.now;
         let Some(pull) = &mut self.pod_sync.pull else { return };
@@ -352,7 +351,7 @@ impl Gossip {
         if let Some(pull) = self.pod_sync.pull.as_mut().filter(|pull| pull.from == from) {
             pull.progress |= answers != Answer::News;
             if answers == Answer::Last {
-                // Without any progress in between, the rest is asked for later.
+                // Expire the retry timer so that the remainder can be requested now.
                 pull.asked = self.now.checked_sub(RETRY).unwrap_or(self.now);
                 self.ask_pods();
             }
@@ -382,13 +381,13 @@ impl Gossip {
                     self.counters.pods_learned.add(age_ms);
                 }
                 if answers == Answer::News || (!anew && changes <= SMALL) {
-                    self.tell_pods(before);
+                    self.queue_pod_update(before);
                 }
             }
             Taken::Gap => {
                 if self.pod_sync.gaps.len() < NEWS_WAITING_MAX {
                     self.pod_sync.gaps.insert(id, from);
-                    self.tell_soon();
+                    self.schedule_rumor();
                 }
             }
             Taken::Known | Taken::Outdated => {}
@@ -396,15 +395,15 @@ impl Gossip {
         Ok(())
     }
 
-    /// Passes on soon what was not known `before`.
-    fn tell_pods(&mut self, before: Want) {
+    /// Queues the changes since `before` for forwarding.
+    fn queue_pod_update(&mut self, before: Want) {
         if self.pod_sync.news.len() < NEWS_WAITING_MAX {
             self.pod_sync.news.entry(before.id).or_insert(before);
-            self.tell_soon();
+            self.schedule_rumor();
         }
     }
 
-    /// Sends news of pods to some members, and asks for what was missed.
+    /// Forwards pod updates to `members` and requests missed deltas.
     pub(super) fn spread_pods(&mut self, members: &[SocketAddr]) {
         let gaps = std::mem::take(&mut self.pod_sync.gaps);
         let mut asked: BTreeMap<SocketAddr, Vec<Want>> = BTreeMap::new();
@@ -425,7 +424,7 @@ impl Gossip {
         self.pod_sync.news = rest.into_iter().chain(wants).map(|want| (want.id, want)).collect();
         for items in packed {
             if !self.pod_sync.news_left.take(members.len(), self.now) {
-                // Whoever misses this finds it missing when it compares.
+                // Anti-entropy delivers whatever is dropped here.
                 break;
             }
             for member in members {
@@ -434,12 +433,12 @@ impl Gossip {
             }
         }
         if self.pod_sync.has_news() {
-            self.tell_soon();
+            self.schedule_rumor();
         }
     }
 
-    /// Packs what these wants lack into datagrams, `max` at most. Returns with them how far the last of
-    /// the wants that were taken has come, if not all of what it lacks is packed.
+    /// Packs the deltas for `wants` into at most `max` datagrams. Also returns the position to
+    /// resume from if the last want was only partly packed.
     fn pack_pods(
         &self,
         wants: &mut std::iter::Peekable<impl Iterator<Item = Want>>,
@@ -462,7 +461,7 @@ impl Gossip {
                     rest = Some(Want { id: want.id, clock, floor: delta.floor });
                     items.push(delta);
                 }
-                // Nothing is missing any more, or there is no room.
+                // Either the peer is up to date or the datagram is full.
                 None if self.pods.clock(want.id) <= want.clock => {}
                 None if items.is_empty() => {}
                 None => {
@@ -478,14 +477,14 @@ impl Gossip {
         (packed, rest)
     }
 
-    /// Does what time has come for.
+    /// Retries the pending pod request if it has timed out.
     pub(super) fn tend_pods(&mut self) {
         if self.pod_sync.poll_timeout().is_some_and(|at| at <= self.now) {
             self.ask_pods();
         }
     }
 
-    /// Notes whose pods are to be looked at because their node's state or leases have changed.
+    /// Marks the pods of nodes whose state or leases changed for re-evaluation.
     pub(super) fn note_members(&mut self, former: &SubnetMap, map: &SubnetMap) {
         let shows =
             |member: &Member| (member.state.is_active(), member.prefixes().collect::<Vec<_>>());
@@ -502,7 +501,7 @@ impl Gossip {
         self.pod_sync.dirty.extend(gone);
     }
 
-    /// Makes the map of pods anew, where something has changed.
+    /// Updates the pod map for the nodes that changed.
     pub(super) fn view_pods(&mut self) {
         let dirty = std::mem::take(&mut self.pod_sync.dirty);
         if dirty.is_empty() {
@@ -538,7 +537,7 @@ impl Gossip {
         }
     }
 
-    fn tell_soon(&mut self) {
+    fn schedule_rumor(&mut self) {
         let at = self.now + self.config.timing.rumor;
         self.rumor_at.get_or_insert(at);
     }
@@ -548,13 +547,13 @@ impl Gossip {
     }
 }
 
-/// Checks that these pods can be told to others.
+/// Checks that `pods` can be advertised.
 ///
 /// # Errors
-/// The first one that cannot, with the reason.
+/// Returns the first pod that cannot be advertised, with the reason.
 pub fn check_pods(pods: &[LocalPod]) -> Result<(), PodError> {
     if let Some(surplus) = pods.get(PODS_PER_NODE_MAX) {
-        let why = format!("this node has {} pods, and {PODS_PER_NODE_MAX} are told", pods.len());
+        let why = format!("this node has {} pods; the limit is {PODS_PER_NODE_MAX}", pods.len());
         return Err(PodError { pod: surplus.pod.title(), why });
     }
     pods.iter().try_for_each(|local| local.pod.check())

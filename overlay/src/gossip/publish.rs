@@ -1,4 +1,4 @@
-//! The own record, and who else believes to be its owner.
+//! Publication of the local record and handling of duplicate node IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,24 +12,24 @@ use super::event::{Event, PersistedState};
 use super::identity::COUNTER_MAX;
 use super::record::{GRANTS_MAX, Grant, LeaseRecord, Prefix, RECORD_LEN_MAX, Record};
 use super::timing::FANOUT;
-use super::{GOODBYE_FANOUT, GOODBYE_PAUSE, Gossip};
+use super::{Gossip, LEAVE_FANOUT, LEAVE_INTERVAL};
 use crate::config::{RANGES_MAX, covers};
 use crate::node_id::NodeId;
 
-/// Most members that are remembered for the next start.
+/// Maximum number of members persisted as seeds for the next start.
 const PEERS_MAX: usize = 8;
 
-/// How many versions are reserved on disk at once, so that most changes need no write.
+/// Number of versions reserved on disk at once, so that most changes need no write.
 pub(super) const RESERVE: u64 = 1024;
 
-/// Higher counters are not believed when others report them.
+/// Counters reported by peers are ignored from this value up.
 pub(super) const COUNTER_SANE: u64 = COUNTER_MAX / 2;
 
-/// For how long a twin counts as present after it was heard.
+/// How long a node with a duplicate ID counts as present after it was last heard.
 pub(super) const TWIN_MEMORY: Duration = Duration::from_secs(30);
 
 impl Gossip {
-    /// Writes the own record anew if anything about it has changed.
+    /// Rewrites the local record if its content has changed.
     pub(super) fn publish(&mut self) {
         self.reserve(self.version);
         if self.suspended || self.is_published() || self.may_have_a_past() {
@@ -73,7 +73,7 @@ impl Gossip {
             None => {}
         }
         self.reserve(record.version);
-        // At the start nothing is on disk yet, and nothing is sent either.
+        // The first record is exempt: nothing is sent until the initial reservation is saved.
         if record.version > self.on_disk && self.store.get(id).is_some() {
             return;
         }
@@ -85,8 +85,10 @@ impl Gossip {
         self.spread(id);
     }
 
-    /// Whether the cluster may remember a lease of this node that it has not heard of yet. Its first record stays for so long:
-    /// that is older than any with a lease, and a further one could replace the only copy.
+    /// Returns whether the cluster may still have a lease for this node that it has not recovered.
+    ///
+    /// If so, the first record is not updated. It is older than any record with a lease, whereas a
+    /// later version could overwrite the only copy.
     fn may_have_a_past(&self) -> bool {
         self.origin.get().is_none()
             && self.has_forgotten()
@@ -95,7 +97,7 @@ impl Gossip {
             && self.store.get(self.local.id).is_some()
     }
 
-    /// Whether the own record says what there is to say. This is asked after every datagram.
+    /// Returns whether the local record is up to date. Called after every datagram.
     fn is_published(&self) -> bool {
         let own = self.store.get(self.local.id).filter(|_| !self.unpublished);
         own.map(|own| &own.record).is_some_and(|record| {
@@ -107,7 +109,7 @@ impl Gossip {
         })
     }
 
-    /// The configured ranges, and what pods still have addresses of, though it is in none of them.
+    /// Returns the configured ranges plus any retained subnets outside them.
     fn announced_ranges(&self) -> Vec<Prefix> {
         let ranges = &self.config.lease.ranges;
         let is_outside = |net: &&IpNetwork| !ranges.iter().any(|range| covers(*range, **net));
@@ -116,7 +118,7 @@ impl Gossip {
         all.map(|range| Prefix::new(*range)).collect()
     }
 
-    /// Puts exceptions and grants into the own record, as many as fit, and returns how many do not.
+    /// Adds as many exceptions and grants to `record` as fit. Returns the number omitted.
     fn announce_addresses(&self, record: &mut Record) -> usize {
         let leases: Vec<_> = record.leases.iter().filter_map(LeaseRecord::prefix).collect();
         let ranges: Vec<_> = record.ranges.iter().filter_map(|range| range.network()).collect();
@@ -142,7 +144,8 @@ impl Gossip {
                 && exceptions.len() <= ADDRESSES_MAX
                 && count <= ADDRESSES_MAX
                 && grants.len() <= GRANTS_MAX;
-            // Own pods come last: they can be restarted, while a grant that is taken back hurts others.
+            // Drop exceptions first: local pods can be restarted, but revoking a grant breaks pods
+            // on other nodes.
             if fits {
                 return left_out;
             } else if exceptions.pop_last().is_none() {
@@ -157,7 +160,7 @@ impl Gossip {
         }
     }
 
-    /// Makes sure that no version and no incarnation is ever used again after a restart.
+    /// Extends the reservation on disk so that no version or incarnation is reused after a restart.
     fn reserve(&mut self, version: u64) {
         let used = version.max(self.swim.identity().incarnation);
         if used + RESERVE / 4 > self.reserved {
@@ -166,9 +169,10 @@ impl Gossip {
         }
     }
 
-    /// Whether this life and record may be shown to others: both are reserved on disk.
-    pub(super) fn may_speak(&self) -> bool {
-        // While a twin has the id, the record is the twin's.
+    /// Returns whether the current incarnation and record version are reserved on disk, which is
+    /// required before sending.
+    pub(super) fn may_send(&self) -> bool {
+        // While suspended, the stored record belongs to the other node with this ID.
         let own = self.store.get(self.local.id).filter(|_| !self.suspended);
         own.map_or(0, |own| own.record.version).max(self.swim.identity().incarnation)
             <= self.on_disk
@@ -185,8 +189,8 @@ impl Gossip {
         }
     }
 
-    /// Keeps a few live members in mind. Saved when most of those on disk do not live any more, or there
-    /// were fewer than there could be: seldom, in a cluster that stands.
+    /// Resamples the persisted peers when fewer than half of the possible number are alive. This
+    /// rarely causes a write in a stable cluster.
     pub(crate) fn remember_peers(&mut self) {
         let alive = self.swim.active().filter(|member| self.peers.contains(&member.address));
         if alive.count() < PEERS_MAX.min(self.swim.len() - 1).div_ceil(2) {
@@ -196,33 +200,34 @@ impl Gossip {
         }
     }
 
-    /// The cluster knows version `known` of the own record: the next one is above it.
+    /// Ensures that the next local record version exceeds `known`, a version seen in the cluster.
     pub(super) fn go_above(&mut self, known: u64) {
         if known > self.version {
             self.event(Event::MemoryRecovered { version: known });
-            // `publish` counts one up, as the record in the store differs from now on.
+            // `publish` increments the version, because the stored record now differs.
             self.version = known;
         }
     }
 
-    /// Whether this node was started without a memory: it is new, or its disk was lost.
+    /// Returns whether the node started without persisted state, being new or having lost its disk.
     pub(super) fn has_forgotten(&self) -> bool {
         self.local.memory == PersistedState::default()
     }
 
-    /// Somebody has sent a record with this node's own id.
+    /// Handles a received record that carries the local node's ID.
     pub(super) fn meet_own_record(&mut self, item: RecordItem) {
         let RecordItem { record, .. } = item;
         let address = record.address();
         let newer =
             self.store.get(self.local.id).is_none_or(|own| own.record.compare(&record).is_lt());
         if address == self.swim.identity().address {
-            // Without a memory of its own, this life may have counted as far as the former one had, lives included.
+            // After a loss of state, the version and incarnation may have caught up with the
+            // earlier ones.
             let is_former = record.incarnation < self.swim.identity().incarnation
                 || (!self.has_held && record.leases.iter().any(|lease| lease.held));
             if (newer || (self.has_forgotten() && is_former)) && record.version < COUNTER_SANE {
                 self.go_above(record.version);
-                // Equal versions with different content: one more makes the difference.
+                // Increment to supersede an equal version with different content.
                 self.version = self.version.max(record.version + 1);
                 let changes = self.claims.adopt(&record.leases, &self.store);
                 self.apply_changes(changes);
@@ -233,7 +238,8 @@ impl Gossip {
             self.go_above(record.version);
             self.version = self.version.max(record.version + 1);
         }
-        // A former life at another address, or a twin? Only a twin answers.
+        // This is either an earlier incarnation at another address or a clone. Only a clone
+        // responds.
         let asked = self.probed_twin.is_some_and(|at| self.now < at + self.config.timing.sync);
         if !asked {
             self.probed_twin = Some(self.now);
@@ -242,13 +248,13 @@ impl Gossip {
         }
     }
 
-    /// A live node with this one's id has spoken from `other`. The lower address keeps the id: both
-    /// sides come to the same conclusion without another word.
+    /// Handles a live node at `other` that uses the local ID. The lower address keeps the ID, so
+    /// both sides reach the same decision without negotiation.
     pub(super) fn meet_twin(&mut self, other: SocketAddr) {
         let known = self.duplicate.is_some_and(|(address, _)| address == other);
         let fresh = self.duplicate.is_some_and(|(_, at)| self.now < at + TWIN_MEMORY);
         let own = self.swim.identity().address;
-        // Of several twins the lowest one counts.
+        // Of several duplicates, track the lowest address.
         if !known && fresh && self.duplicate.is_some_and(|(address, _)| address < other) {
             return;
         }
@@ -263,7 +269,7 @@ impl Gossip {
         }
     }
 
-    /// Takes the id up again once nobody else has it.
+    /// Resumes using the node ID once the duplicate is gone.
     pub(super) fn resume_if_alone(&mut self) {
         let gone = self.duplicate.is_some_and(|(_, at)| self.now >= at + TWIN_MEMORY);
         if gone {
@@ -278,7 +284,7 @@ impl Gossip {
         }
     }
 
-    /// Passes a record on to some members soon.
+    /// Queues a record for forwarding to a few members.
     pub(super) fn spread(&mut self, id: NodeId) {
         self.rumors.insert(id);
         let at = self.now + self.config.timing.rumor;
@@ -307,13 +313,13 @@ impl Gossip {
         }
     }
 
-    pub(super) fn say_goodbye(&mut self) {
+    pub(super) fn send_leave(&mut self) {
         let Some(departure) = &mut self.departure else { return };
         departure.repeats = departure.repeats.saturating_sub(1);
-        departure.next = self.now + GOODBYE_PAUSE;
-        let members = match self.goodbye_to.is_empty() {
-            true => self.some_members(GOODBYE_FANOUT),
-            false => self.goodbye_to.clone(),
+        departure.next = self.now + LEAVE_INTERVAL;
+        let members = match self.leave_targets.is_empty() {
+            true => self.some_members(LEAVE_FANOUT),
+            false => self.leave_targets.clone(),
         };
         let items: Vec<_> = self.record_item(self.local.id).into_iter().collect();
         for message in self.pack_records(items) {
@@ -321,9 +327,9 @@ impl Gossip {
                 self.send(*member, message.clone());
             }
         }
-        self.goodbye_to = members;
+        self.leave_targets = members;
     }
 }
 
-/// Most records that are passed on at once.
+/// Maximum records forwarded per round.
 const RUMORS_MAX: usize = 64;

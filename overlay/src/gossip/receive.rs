@@ -1,4 +1,4 @@
-//! What arrives: who may speak, and what is done about it.
+//! Sender validation and dispatch of incoming messages.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ use super::sync::Part;
 use super::{Gossip, publish};
 use crate::seal::{KEYS_MAX, KeyId};
 
-/// How often one translated address is reported.
+/// Minimum interval between reports of the same translated address.
 const TRANSLATED_PAUSE: Duration = Duration::from_secs(60);
 
-/// Most translated addresses that are told apart.
+/// Maximum number of translated addresses tracked.
 const TRANSLATED_MAX: usize = 64;
 
 /// How long a translated sender counts as present: longer than its maximum pause between dials.
@@ -36,7 +36,7 @@ impl Gossip {
         present.map(|(seen, it)| (it.advertised, *seen))
     }
 
-    /// Takes a message out of a datagram from `from`.
+    /// Decodes and handles a message received from `from`.
     pub(super) fn receive(&mut self, from: SocketAddr, message: &[u8]) -> Result<(), Refused> {
         match codec::decode(message)? {
             Datagram::Swim(body) => self.receive_swim(from, body),
@@ -48,7 +48,7 @@ impl Gossip {
         }
     }
 
-    /// Whether a sender is who and where it says.
+    /// Validates the sender's advertised identity against its source address.
     fn admit(&mut self, from: SocketAddr, sender: Identity) -> Result<(), Refused> {
         if from != sender.address {
             self.report_translation(sender.address, from);
@@ -86,8 +86,8 @@ impl Gossip {
             return Err(Refused::NotForUs);
         }
         if header.dst != own && header.message != foca::Message::Announce {
-            // Meant for another life of this node. If that was an earlier one, the sender has not heard
-            // of this one yet; if a later one, this node's disk has forgotten it.
+            // Addressed to another incarnation of this node. If it is an earlier one, the sender is
+            // out of date. If it is a later one, the local disk was rolled back.
             self.swim.overtake(header.dst.incarnation, self.now);
             self.swim.announce(header.src, self.now);
             return Ok(());
@@ -147,7 +147,7 @@ impl Gossip {
         }
     }
 
-    /// Somebody answered: ask to be taken in, and for all that is known.
+    /// Handles a `Welcome`: announces this node and starts the initial sync.
     fn welcome(&mut self, sender: Identity) {
         self.seeds.note_answer(sender.address, &self.config.timing, self.now);
         let known = self.swim.state(sender.id, sender.address);
@@ -156,13 +156,13 @@ impl Gossip {
             self.swim.announce(sender, self.now);
             self.expect_returns();
         }
-        // An answer that is on its way may be the one that tells more.
+        // Do not replace a pending sync, which may be the one that succeeds.
         if !self.synced && self.pull.is_none() && !self.newcomers.contains(&sender.address) {
             self.start_sync(Some(sender.address));
         }
     }
 
-    /// A node says itself which keys it accepts: its record may be older, or out of reach.
+    /// Records the keys that a peer says it accepts. Its record may be stale or unavailable.
     fn learn_keys(&mut self, from: SocketAddr, keys: &[KeyId]) -> Result<(), Refused> {
         if keys.len() > KEYS_MAX {
             return Err(Refused::BadKeys);
@@ -171,7 +171,7 @@ impl Gossip {
         Ok(())
     }
 
-    /// Goes above whatever life of this node the cluster remembers.
+    /// Advances past any incarnation or record version that the cluster has seen for this node.
     fn learn_own_past(&mut self, from: SocketAddr, view: Option<View>) {
         let Some(view) = view.filter(|view| view.id == self.local.id) else { return };
         let own = self.swim.identity().incarnation;
@@ -181,16 +181,16 @@ impl Gossip {
         {
             self.swim.overtake(incarnation, self.now);
         }
-        // What is buried cannot be sent.
+        // An expired record cannot be fetched; only its version is known.
         if view.buried
             && let Some(version) = view.version.filter(|version| *version < publish::COUNTER_SANE)
         {
             self.go_above(version);
-            // The version that was forgotten is refused, too.
+            // Peers also reject the expired version itself.
             self.version = self.version.max(version + 1);
         }
-        // The record itself is wanted: it may tell of leases that this node has forgotten. Who has lost its memory may have
-        // counted as far as that by now.
+        // Fetch the record, which may list leases that this node has lost track of. After a loss of
+        // state, the local version may already have caught up with it.
         let is_news = |version| version > self.version || (self.has_forgotten() && !self.has_held);
         if view.version.is_some_and(is_news) {
             self.send(from, Message::Request { ids: vec![self.local.id] });

@@ -1,4 +1,4 @@
-//! What a node says about itself.
+//! The record that each node advertises about itself.
 
 use std::cmp::Ordering;
 use std::net::{IpAddr, SocketAddr};
@@ -17,27 +17,27 @@ use crate::node_id::NodeId;
 use crate::seal::{KEYS_MAX, KeyId};
 use crate::subnet::{Claim, Lease, Profile, Standing};
 
-/// Longest name of a node, as the longest DNS label (RFC 1035 §2.3.4).
+/// Maximum length of a node name, the same as for a DNS label (RFC 1035 §2.3.4).
 pub const NAME_LEN_MAX: usize = 63;
 
-/// Longest name and version of the software in a record.
+/// Maximum length of the software name and version in a record.
 pub const SOFTWARE_LEN_MAX: usize = 32;
 
-/// Longest record, in bytes as encoded: one fits a datagram with everything around it.
+/// Maximum encoded record size in bytes, chosen so that a record and all headers fit in a datagram.
 pub(super) const RECORD_LEN_MAX: usize = 960;
 
-/// Most nodes that one node leaves addresses to.
+/// Maximum number of nodes that one node grants addresses to.
 pub(super) const GRANTS_MAX: usize = 32;
 
-/// Most leases in one record: one per family, and room for what a node is giving up or taking over.
+/// Maximum leases per record: one per family, plus room for leases being released or acquired.
 pub const LEASES_MAX: usize = 8;
 
-/// A node's record: written by its owner only, replicated to everybody, the greatest version wins.
+/// A node's record. Only the owner writes it, all nodes replicate it, and the highest version wins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) id: NodeId,
     pub(super) version: u64,
-    /// The owner's life in the failure detector when it wrote this.
+    /// The owner's failure detector incarnation at the time of writing.
     pub(super) incarnation: u64,
     pub(super) name: String,
     pub(super) underlay: IpAddr,
@@ -45,33 +45,33 @@ pub(super) struct Record {
     pub(super) vxlan_port: u16,
     pub(super) underlay_mtu: u16,
     pub(super) vtep_mac: Mac,
-    /// The owner said goodbye.
+    /// Whether the owner left gracefully.
     pub(super) left: bool,
-    /// Name and version of the daemon; empty where no Weft daemon speaks for the node.
+    /// Daemon name and version. Empty if the node does not run a Weft daemon.
     pub(super) software: String,
-    /// The keys that the owner accepts, the one that it uses first; none if its gossip is in clear.
+    /// Accepted keys, active key first. Empty if the owner gossips in plaintext.
     pub(super) keys: Vec<KeyId>,
     pub(super) leases: Vec<LeaseRecord>,
     /// The ranges that the owner takes its leases from.
     pub(super) ranges: Vec<Prefix>,
-    /// Subnets that nobody may choose, as the owner's configuration says.
+    /// Subnets that the owner's configuration excludes from allocation on all nodes.
     pub(super) reserved: Vec<Prefix>,
-    /// Addresses of the owner's pods out of subnets that it does not hold any more.
+    /// Addresses of the owner's pods in subnets that it no longer holds.
     pub(super) exceptions: Addresses,
-    /// Addresses out of the owner's own leases that it leaves to pods of other nodes.
+    /// Addresses in the owner's leases that it grants to pods on other nodes.
     pub(super) grants: Vec<Grant>,
-    /// The node that founded the cluster that the owner belongs to; none while it does not know.
+    /// Founder of the owner's cluster, if known.
     pub(super) origin: Option<NodeId>,
 }
 
-/// Addresses that the holder of a subnet leaves to pods of another node, because they had them before.
+/// Addresses that a subnet's holder grants to another node whose pods had them first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
     pub(super) to: NodeId,
     pub(super) addresses: Addresses,
 }
 
-/// A prefix, as short as it can be.
+/// Compact wire form of a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Prefix {
     address: IpAddr,
@@ -83,7 +83,7 @@ impl Prefix {
         Self { address: prefix.network(), len: prefix.prefix() }
     }
 
-    /// The prefix; `None` if it is longer than the address, or has bits behind its length.
+    /// Returns the prefix, or `None` if the length is invalid or host bits are set.
     pub(super) fn network(self) -> Option<IpNetwork> {
         let prefix = IpNetwork::new(self.address, self.len).ok()?;
         (prefix.network() == self.address).then_some(prefix)
@@ -96,7 +96,7 @@ pub(super) struct LeaseRecord {
     pub(super) network: IpAddr,
     pub(super) prefix_len: u8,
     pub(super) held: bool,
-    /// The owner's configuration says that it must be this subnet.
+    /// Whether the owner's configuration pins this subnet.
     pub(super) fixed: bool,
     pub(super) epoch: u64,
 }
@@ -108,7 +108,7 @@ impl LeaseRecord {
         Self { network: prefix.network(), prefix_len: prefix.prefix(), held, fixed, epoch }
     }
 
-    /// How good the claim of `id` is.
+    /// Returns the precedence of this lease when claimed by `id`.
     pub(super) fn standing(&self, id: NodeId) -> Standing {
         Standing { fixed: self.fixed, claim: self.claim(), epoch: self.epoch, id }
     }
@@ -124,12 +124,12 @@ impl LeaseRecord {
 }
 
 impl Record {
-    /// Where the owner receives gossip.
+    /// Returns the owner's gossip address.
     pub(super) fn address(&self) -> SocketAddr {
         SocketAddr::new(self.underlay, self.gossip_port)
     }
 
-    /// Checks everything that is relied on later.
+    /// Checks every invariant that later code relies on.
     pub(super) fn validate(&self, config: &LeaseConfig) -> Result<(), Refused> {
         let ensure = |right: bool, reason| if right { Ok(()) } else { Err(reason) };
         let counters = [self.version, self.incarnation];
@@ -147,7 +147,7 @@ impl Record {
         for lease in &self.leases {
             let prefix = lease.prefix().ok_or(Refused::BadLease)?;
             let twice = prefixes.iter().any(|other| overlaps(*other, prefix));
-            // A node that has not been told of a wider range yet takes the owner's word for it.
+            // Accept the owner's ranges too: a wider range may not be configured here yet.
             let mut ranges = ranges.iter().chain(&config.ranges);
             let inside = is_subnet(prefix) && ranges.any(|range| covers(*range, prefix));
             ensure(inside && !twice, Refused::BadLease)?;
@@ -158,7 +158,7 @@ impl Record {
         ensure(codec::encoded_len(self) <= RECORD_LEN_MAX, Refused::LongRecord)
     }
 
-    /// Exceptions are out of some range, and what is granted is the owner's own.
+    /// Checks that exceptions are within a range and grants are within the owner's leases.
     fn validate_addresses(
         &self,
         leases: &[IpNetwork],
@@ -191,7 +191,7 @@ impl Record {
         ranges.filter(|_| reserved && few).ok_or(Refused::BadRange)
     }
 
-    /// The owner's leases, as the map has them.
+    /// Converts the leases to their subnet map form.
     pub(super) fn map_leases(&self) -> Arc<[Lease]> {
         let leases = self.leases.iter().filter_map(|lease| {
             Some(Lease {
@@ -205,7 +205,7 @@ impl Record {
         leases.collect()
     }
 
-    /// All else that it says, as the map has it.
+    /// Converts the remaining fields to their subnet map form.
     pub(super) fn profile(&self) -> Profile {
         let grants = self.grants.iter().flat_map(|grant| {
             let addresses = grant.addresses.list().unwrap_or_default();
@@ -228,30 +228,30 @@ impl Record {
         }
     }
 
-    /// A short stand-in for the whole content, equal on every node.
+    /// Returns a hash of the content that is the same on every node.
     ///
-    /// It finds differences, it does not prove anything.
+    /// The hash detects differences but is not cryptographic.
     pub(super) fn digest(&self) -> u64 {
         codec::hash(&codec::encode_record(self))
     }
 
-    /// Which of two records of one node is newer. Equal versions happen when a disk was set back or
-    /// cloned; then the digest decides, so that everybody ends with the same one.
+    /// Orders two records of one node by version. Versions can be equal after a disk rollback or
+    /// clone; the digest then breaks the tie so that all nodes converge.
     pub(super) fn compare(&self, other: &Self) -> Ordering {
         self.version.cmp(&other.version).then_with(|| self.digest().cmp(&other.digest()))
     }
 }
 
-/// The least MTU of an underlay: 576 bytes is what every IPv4 host takes (RFC 791 §3.1).
+/// Minimum underlay MTU: every IPv4 host must accept 576 bytes (RFC 791 §3.1).
 pub const UNDERLAY_MTU_MIN: u16 = 576;
 
-/// Whether this is fit to be a node's name: 1 to 63 printable ASCII characters without spaces.
+/// Returns whether `name` is a valid node name: 1 to 63 printable ASCII characters without spaces.
 pub fn is_name(name: &str) -> bool {
     (1..=NAME_LEN_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// Whether this is fit to be the name and version of a node's software: up to 32 printable ASCII characters
-/// without spaces, or nothing.
+/// Returns whether `software` is a valid software name and version: 0 to 32 printable ASCII
+/// characters without spaces.
 pub fn is_software(software: &str) -> bool {
     software.len() <= SOFTWARE_LEN_MAX && software.bytes().all(|byte| byte.is_ascii_graphic())
 }
@@ -302,7 +302,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_record_is_taken_only_if_all_of_it_is_right() {
+    fn invalid_records_are_rejected() {
         type Spoil = fn(&mut Record);
         let config = LeaseConfig::default();
         assert_eq!(record(1, 1).validate(&config), Ok(()));
@@ -362,7 +362,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn leases_of_any_size_and_of_the_owners_ranges_are_taken() {
+    fn leases_in_owner_ranges_are_accepted() {
         let config = LeaseConfig::default();
         let mut wider = record(1, 1);
         wider.leases = vec![lease("10.244.0.0/22", true, 1), lease("10.7.64.0/26", false, 2)];
@@ -372,7 +372,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn of_two_records_one_is_newer_whichever_came_first() {
+    fn record_order_is_total() {
         let (old, new) = (record(1, 1), record(1, 2));
         assert_eq!(old.compare(&new), Ordering::Less);
         let mut twin = record(1, 1);

@@ -1,4 +1,4 @@
-//! The addresses that lead into the cluster, dialled for ever.
+//! Seed addresses for joining the cluster, retried indefinitely with backoff.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::timing::Timing;
 
-/// Most seed addresses; further ones are not dialled.
+/// Maximum number of seed addresses. Additional seeds are not dialled.
 pub const SEEDS_MAX: usize = 64;
 
-/// How many dials of a seed come half of `seed_retry` apart, before the pauses grow: a node that nobody answers goes on
-/// alone soon, and where much is lost that should not be by chance.
+/// Number of initial dials sent half of `seed_retry` apart, before backoff starts. A node that gets
+/// no response soon proceeds alone, and packet loss should not be the cause of that.
 const FIRST_DIALS: u32 = 8;
 
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ struct Seed {
 }
 
 impl Seeds {
-    /// Adds a seed, to be dialled at once; `false` if there are too many.
+    /// Adds a seed to be dialled immediately. Returns `false` if the limit is reached.
     pub(super) fn add(&mut self, address: SocketAddr, timing: &Timing, now: Instant) -> bool {
         let room = self.seeds.len() < SEEDS_MAX || self.seeds.contains_key(&address);
         if room {
@@ -41,12 +41,11 @@ impl Seeds {
         self.seeds.remove(&address);
     }
 
-    /// Whether there is somebody to ask.
     pub(super) fn is_empty(&self) -> bool {
         self.seeds.is_empty()
     }
 
-    /// Forgets who has answered: they are asked anew.
+    /// Marks all seeds as not having responded.
     pub(super) fn ask_again(&mut self) {
         for seed in self.seeds.values_mut() {
             seed.answered = false;
@@ -67,9 +66,10 @@ impl Seeds {
         self.seeds.iter().filter(move |(_, seed)| what(seed)).map(|(address, _)| *address)
     }
 
-    /// The seeds to dial now, with how often in a row each has not answered. Those that are members
-    /// already, as `is_member` knows, are only looked at again later. A node that is `alone` has nothing
-    /// better to do, and does not slow down as much.
+    /// Returns the seeds to dial now, each with its count of consecutive unanswered dials.
+    ///
+    /// Seeds for which `is_member` is true are only rescheduled. A node that is `alone` uses a
+    /// lower maximum backoff.
     pub(super) fn due(
         &mut self,
         timing: &Timing,
@@ -99,13 +99,13 @@ impl Seeds {
         due
     }
 
-    /// A node at this address has answered.
+    /// Records a response from `address`.
     pub(super) fn note_answer(&mut self, address: SocketAddr, timing: &Timing, now: Instant) {
         if let Some(seed) = self.seeds.get_mut(&address) {
             seed.answered = true;
             seed.unanswered = 0;
             seed.pause = timing.seed_retry;
-            // If what follows is lost, it is tried again soon.
+            // Redial soon in case the rest of the exchange is lost.
             seed.next = seed.next.min(now + timing.seed_retry);
         }
     }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_dialled_for_ever_at_a_slowing_rate() {
+    fn seed_is_retried_forever_with_backoff() {
         let (timing, start) = (Timing::default(), Instant::now());
         let mut seeds = Seeds::default();
         let address: SocketAddr = "192.0.2.1:7946".parse().unwrap();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_limit() {
+    fn seed_count_is_limited() {
         let (timing, now) = (Timing::default(), Instant::now());
         let mut seeds = Seeds::default();
         for port in 1..=64 {

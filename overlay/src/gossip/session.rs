@@ -1,23 +1,25 @@
-//! Whom to believe: sessions of other nodes that have proven to live now.
+//! Encrypted sessions and their freshness handshake.
 //!
-//! A seal shows that a datagram was made by somebody with a key, not when. So nothing is believed of a
-//! session that is new to this process until its owner has told back a [`Cookie`] that was made here for
-//! that session and that address. What was recorded before, in whatever life of either side, cannot.
+//! Authentication shows that a key holder created a datagram, but not when. Messages from a session
+//! new to this process are therefore ignored until the sender echoes a [`Cookie`] issued here for
+//! that session and address. Traffic recorded earlier, from any incarnation of either side, cannot
+//! contain that cookie.
 //!
 //! ```text
-//!  A ── message, session a ───────────► B   new to B: not believed, not remembered
+//!  A ── message, session a ───────────► B   new to B: ignored, no state kept
 //!  A ◄──────────── cookie for a ─────── B   the challenge
 //!  A ── message again, with the cookie,
-//!       and a cookie for b if b is new ► B   a is proven: its counters count from here
-//!  A ◄─ answer, with the cookie for b ─ B   b is proven, too
+//!       and a cookie for b if b is new ► B   a is verified: its replay window starts here
+//!  A ◄─ answer, with the cookie for b ─ B   b is verified too
 //! ```
 //!
-//! So a first contact takes one more round trip, and no message is lost by it: the asked side keeps what it
-//! has sent within the last second. B keeps nothing for a session that is not proven. A challenge is not
-//! longer than what it answers, and there is at most one per session and tenth of a second.
+//! First contact costs one extra round trip but loses no messages, because the challenged side
+//! retransmits what it sent in the last second. B keeps no state for an unverified session. A
+//! challenge is never larger than the datagram that triggered it, and at most one is sent per
+//! session every 100 ms.
 //!
-//! This is also where the key for a datagram is chosen: the one in use, unless the receiver is known not to
-//! accept it; then one that it does accept.
+//! This module also selects the key for each datagram: the active key, unless the receiver is known
+//! not to accept it, in which case a key that the receiver accepts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -33,7 +35,7 @@ use crate::seal::cookie::{Cookie, CookieSigner};
 use crate::seal::window::{Verdict, Window};
 use crate::seal::{KeyId, KeyRing, Secrets};
 
-/// Most bytes that sealing adds to a message.
+/// Maximum bytes that encryption adds to a message.
 pub(super) const SEAL_LEN_MAX: usize = HEADER_LEN + FLAGS_LEN + ECHO_LEN + TAG_LEN;
 
 const FLAGS_LEN: usize = 1;
@@ -44,54 +46,54 @@ const FLAG_CHALLENGE: u8 = 1;
 const FLAG_ECHO: u8 = 2;
 const FLAG_ACCEPTS: u8 = 4;
 
-/// Sessions that one address may have: more than one while two nodes share it, or one is just restarted.
+/// Maximum sessions per address. There can be several after a restart or if nodes share an address.
 const SESSIONS_PER_ADDRESS: usize = 4;
 
-/// For how long a removed key still opens what was sent before its removal was heard of, so that keys are
-/// changed without one lost message.
+/// How long a removed key still decrypts datagrams, so that key rotation loses no messages in
+/// flight.
 const RETIREMENT: Duration = Duration::from_secs(2);
 
-/// For how long, and how many messages are kept to be repeated.
+/// Age and count limits for messages kept for retransmission.
 const RECENT: Duration = Duration::from_secs(1);
 const RECENT_MAX: usize = 256;
 
-/// For how long a cookie is told back with everything that goes to its maker: almost as long as it lives,
-/// so that the next message makes up for one that was lost.
+/// How long a cookie is echoed in every datagram to its issuer. This is almost the cookie's
+/// lifetime, so that a later message makes up for a lost one.
 const OWED: Duration = Duration::from_secs(4);
 
-/// How often one session is challenged, and how many are told apart for that.
+/// Minimum interval between challenges to one session, and the number of sessions tracked for it.
 const CHALLENGE_PAUSE: Duration = Duration::from_millis(100);
 const CHALLENGED_MAX: usize = 256;
 
-/// Most challenges per second, and most answers to those of unproven sessions.
+/// Combined per-second limit for challenges and for responses to unverified sessions' challenges.
 const CHALLENGES_PER_S: u32 = 1000;
 
-/// The sealed side of a node's gossip.
+/// Encryption state for all of a node's gossip.
 #[derive(Debug)]
 pub(super) struct Sessions {
     network: String,
     started: Instant,
-    /// The keys, the one in use first, and with each what this node's own session is sealed with.
+    /// Network keys, active key first, each with the derived key for the local session.
     keys: Vec<(NetworkKey, SessionKey)>,
-    /// Removed keys that still open what was on its way, and until when.
+    /// Removed keys that still decrypt, with their expiry.
     retired: Vec<(NetworkKey, Instant)>,
-    /// Since when the keys are as they are.
+    /// When the keys last changed.
     keys_since_ms: u64,
     /// This node's own session, and the counter of its next datagram.
     own: Salt,
     counter: u64,
-    baker: CookieSigner,
+    signer: CookieSigner,
     sessions: BTreeMap<Salt, Session>,
     peers: BTreeMap<SocketAddr, Peer>,
     peers_max: usize,
-    /// The list of keys that was noted last: mostly all nodes have the same.
+    /// The most recently seen key list, shared because most nodes have the same one.
     accepts: Arc<[KeyId]>,
     recent: VecDeque<Recent>,
     challenged: BTreeMap<Salt, Instant>,
     limiter: Limiter,
 }
 
-/// A session that has proven to live.
+/// A verified remote session.
 #[derive(Debug)]
 struct Session {
     address: SocketAddr,
@@ -100,14 +102,14 @@ struct Session {
     heard: Instant,
 }
 
-/// What is known of whoever is at an address.
+/// State for one remote address.
 #[derive(Debug)]
 struct Peer {
-    /// The keys that it accepts, the one that it uses first. Empty: unknown.
+    /// Accepted keys, active key first. Empty if unknown.
     accepts: Arc<[KeyId]>,
-    /// What it asked to be told back.
+    /// The cookie to echo to this peer.
     owed: Option<Box<Owed>>,
-    /// Its session, if that is to be challenged with the next message.
+    /// A session to challenge with the next message.
     unproven: Option<Salt>,
     touched: Instant,
 }
@@ -118,7 +120,7 @@ struct Owed {
     until: Instant,
 }
 
-/// A message that was sent and may not have been believed.
+/// A sent message that the receiver may have ignored pending verification.
 #[derive(Debug)]
 struct Recent {
     to: SocketAddr,
@@ -126,24 +128,24 @@ struct Recent {
     sent: Instant,
 }
 
-/// "Tell me this back; and do you accept this key?"
+/// A cookie to echo, and the challenger's active key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Challenge {
     cookie: Cookie,
     uses: KeyId,
 }
 
-/// The answer.
+/// The response to a challenge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Echo {
     cookie: Cookie,
     /// The counter of the first datagram after the challenge.
     first: u64,
-    /// Whether the challenger's key in use is accepted.
+    /// Whether the responder accepts the challenger's active key.
     accepts: bool,
 }
 
-/// What stands before the message under the seal.
+/// Handshake fields that precede the message in the encrypted payload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Preface {
     challenge: Option<Challenge>,
@@ -166,10 +168,10 @@ impl Sessions {
             keys_since_ms: 0,
             own: secrets.salt,
             counter: 0,
-            baker: CookieSigner::new(secrets),
+            signer: CookieSigner::new(secrets),
             sessions: BTreeMap::new(),
             peers: BTreeMap::new(),
-            // Each node, its former life, and some that are not remembered otherwise.
+            // Two incarnations per node, plus room for non-members.
             peers_max: nodes_max.saturating_mul(2).saturating_add(64),
             accepts: Arc::default(),
             recent: VecDeque::new(),
@@ -180,13 +182,13 @@ impl Sessions {
         sessions
     }
 
-    /// The names of the keys, the one in use first.
+    /// Returns the key IDs, active key first.
     pub(super) fn keys(&self) -> Vec<KeyId> {
         self.keys.iter().map(|(key, _)| key.id).collect()
     }
 
-    /// Replaces the keys. Sessions stay, for they do not belong to a key. A key that is missing now still
-    /// opens what arrives within [`RETIREMENT`].
+    /// Replaces the keys. Sessions are independent of keys and are kept. A removed key still
+    /// decrypts for [`RETIREMENT`].
     pub(super) fn set_keys(&mut self, keys: &KeyRing, now: Instant) {
         self.keys_since_ms = self.ms(now);
         let ids = keys.ids();
@@ -208,7 +210,7 @@ impl Sessions {
         }
     }
 
-    /// Goes on in a new session. What is on its way stays good.
+    /// Switches to a new local session. Datagrams in flight remain valid.
     pub(super) fn renew(&mut self, secrets: &Secrets) {
         self.own = secrets.salt;
         self.counter = 0;
@@ -221,13 +223,13 @@ impl Sessions {
         }
     }
 
-    /// Notes which keys the node at `address` accepts, as its record says, the one that it uses first.
+    /// Records the keys that the node at `address` accepts, active key first.
     pub(super) fn note_keys(&mut self, address: SocketAddr, accepts: &[KeyId], now: Instant) {
         let accepts = self.share(accepts);
         self.peer(address, now).accepts = accepts;
     }
 
-    /// Makes a datagram.
+    /// Builds and encrypts a datagram.
     pub(super) fn close(&mut self, to: SocketAddr, what: Outgoing, now: Instant) -> Vec<u8> {
         let mut key = self.key_for(to);
         let mut preface = Preface::default();
@@ -249,7 +251,7 @@ impl Sessions {
         {
             peer.owed.take_if(|owed| owed.until < now);
             preface.echo = peer.owed.as_ref().map(|owed| owed.echo);
-            // Proofs and challenges are as short as what they answer.
+            // Bare echoes and challenges must not be larger than what they respond to.
             let room = SEAL_LEN_MAX + CHALLENGE_LEN + body.len() <= DATAGRAM_MAX;
             if room
                 && !body.is_empty()
@@ -271,7 +273,7 @@ impl Sessions {
         datagram
     }
 
-    /// What is under a seal, for whoever looks on with the keys and believes nothing of it.
+    /// Decrypts a datagram for inspection, without freshness or replay checks.
     pub(super) fn look_into(network: &str, keys: &KeyRing, datagram: &[u8]) -> Option<Vec<u8>> {
         let header = Header::read(datagram)?;
         let mut keys = keys.keys().iter().map(|key| NetworkKey::new(key, network));
@@ -280,7 +282,7 @@ impl Sessions {
         Some(Preface::read(&plain)?.1.to_vec())
     }
 
-    /// Opens a datagram. What is genuine and not proven to be fresh is answered with a challenge.
+    /// Decrypts a datagram. An authentic datagram from an unverified session triggers a challenge.
     pub(super) fn open(
         &mut self,
         from: SocketAddr,
@@ -302,12 +304,12 @@ impl Sessions {
         let is_proven = known.as_ref().is_some_and(|session| session.address == from);
         let plain = match known {
             Some(session) => {
-                // Cheaper than to open it.
+                // Check the replay window first, which is cheaper than decrypting.
                 match session.window.judge(header.counter) {
                     Verdict::Fresh => {}
                     Verdict::Seen => return Err(Refused::Replayed),
                     Verdict::Old => return Err(Refused::Late),
-                    // Overtaken by the proof, and repeated with it.
+                    // Reordered behind the echo, which came with a retransmission of it.
                     Verdict::Early => return Ok(Opened { unproven: true, ..Opened::default() }),
                 }
                 session.key(key, header.session).open(header.counter, datagram)
@@ -336,10 +338,10 @@ impl Sessions {
         Ok(opened)
     }
 
-    /// Whether the session has just proven to live at `from`.
+    /// Verifies `echo` and, if it is valid, binds the session to `from`.
     fn prove(&mut self, from: SocketAddr, header: Header, echo: Echo, now: Instant) -> bool {
         let now_ms = self.ms(now);
-        let Some(made_ms) = self.baker.check(&echo.cookie, header.session, from, now_ms) else {
+        let Some(made_ms) = self.signer.check(&echo.cookie, header.session, from, now_ms) else {
             return false;
         };
         if header.counter < echo.first {
@@ -369,8 +371,8 @@ impl Sessions {
         true
     }
 
-    /// Forgets what was quiet for longest, if there are too many sessions of this address or of all. What
-    /// is forgotten could be proven again with a cookie that is still good; so none is good any more.
+    /// Evicts the least recently heard session if the per-address or total limit is reached. All
+    /// outstanding cookies are then revoked, since one could verify the evicted session again.
     fn make_room(&mut self, from: SocketAddr, now: Instant) {
         let at = self.sessions.iter().filter(|(_, session)| session.address == from);
         let (count, oldest) = (at.clone().count(), at.min_by_key(|(_, session)| session.heard));
@@ -384,11 +386,11 @@ impl Sessions {
         if let Some(salt) = victim.map(|(salt, _)| *salt) {
             self.sessions.remove(&salt);
             let now_ms = self.ms(now);
-            self.baker.revoke(now_ms);
+            self.signer.revoke(now_ms);
         }
     }
 
-    /// Somebody wants to know whether this node's session lives.
+    /// Handles a challenge to the local session.
     fn take_challenge(
         &mut self,
         from: SocketAddr,
@@ -409,20 +411,20 @@ impl Sessions {
             }
             recent.to != from
         });
-        // Whoever is believed and has said something gets the cookie with the answer.
+        // If the challenge came with an accepted message, the reply to it carries the echo.
         if opened.answers.is_empty() && opened.body.is_none() {
             opened.answers.push(Outgoing::Proof);
         }
     }
 
-    /// Asks whether a session lives, if it was not asked a moment ago.
+    /// Challenges a session unless it was challenged recently.
     fn ask(
         &mut self,
         header: Header,
         len: usize,
         now: Instant,
     ) -> Result<Option<Outgoing>, Refused> {
-        // Whoever sends less than it gets could let others be flooded.
+        // A challenge larger than its trigger would allow amplification attacks.
         if len < HEADER_LEN + FLAGS_LEN + CHALLENGE_LEN + TAG_LEN {
             return Err(Refused::Malformed);
         }
@@ -440,11 +442,11 @@ impl Sessions {
     }
 
     fn challenge(&self, to: SocketAddr, session: Salt, now: Instant) -> Challenge {
-        let cookie = self.baker.bake(session, to, self.ms(now));
+        let cookie = self.signer.bake(session, to, self.ms(now));
         Challenge { cookie, uses: self.keys[0].0.id }
     }
 
-    /// Which key a datagram is sealed with.
+    /// Returns the index of the key to encrypt with for `to`.
     fn key_for(&self, to: SocketAddr) -> usize {
         let used = self.keys[0].0.id;
         let accepts = self.peers.get(&to).map_or(&[][..], |peer| &*peer.accepts);
@@ -494,7 +496,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// What datagrams under `key` are opened with.
+    /// Returns the session key derived from `key`.
     fn key(&mut self, key: &NetworkKey, salt: Salt) -> &SessionKey {
         let ix = self.keys.iter().position(|(id, _)| *id == key.id).unwrap_or_else(|| {
             self.keys.reserve_exact(1);

@@ -1,4 +1,5 @@
-//! A network of gossiping nodes in memory: virtual time, seeded faults, the shipped protocol code.
+//! In-memory gossip simulator that runs the production protocol code with virtual time and seeded
+//! faults.
 //!
 //! ```
 //! use std::time::Duration;
@@ -13,11 +14,11 @@
 //! assert!(agreed);
 //! ```
 //!
-//! The same seed and calls give the same run. A crash is [`Network::kill`]: it leaves nothing but what
-//! the node had saved.
+//! Runs are deterministic for a given seed and call sequence. [`Network::kill`] simulates a crash,
+//! which preserves only the node's saved state.
 //!
-//! [`cases`] are what such a network is put through, [`trial`] runs one of them with one seed, [`watch`]
-//! looks after every step whether the promises hold, and [`sweep`] does that with many seeds.
+//! [`cases`] defines the scenarios, [`trial`] runs one with one seed, [`watch`] checks the
+//! invariants after every step, and [`sweep`] runs many seeds.
 
 pub mod cases;
 mod clock;
@@ -49,18 +50,18 @@ use crate::seal::cipher::{Header, NetworkKey, Salt};
 use crate::seal::{ClusterKey, KeyRing, Secrets};
 use crate::subnet::SubnetMap;
 
-/// What the wire does to datagrams.
+/// Injected network and disk faults.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Faults {
-    /// The part of all datagrams that is lost, from 0 to 1.
+    /// Probability that a datagram is lost, from 0 to 1.
     pub loss: f64,
-    /// The part of all datagrams that arrives twice.
+    /// Probability that a datagram is duplicated.
     pub duplication: f64,
-    /// The part of all datagrams that arrives with some bytes changed.
+    /// Probability that a datagram is corrupted.
     pub corruption: f64,
-    /// How long a datagram travels; different times put datagrams out of order.
+    /// Range of datagram latency. Varying latency causes reordering.
     pub delay: Range<Duration>,
-    /// How long a disk takes to write what is saved; zero writes at once.
+    /// Range of disk write latency. An empty range makes writes immediate.
     pub disk: Range<Duration>,
 }
 
@@ -72,14 +73,14 @@ impl Default for Faults {
     }
 }
 
-/// Nodes and the wire between them.
+/// Simulated nodes and the network between them.
 #[derive(Debug)]
 pub struct Network {
-    /// What the wire does; may be changed at any time.
+    /// Active faults. May be changed at any time.
     pub faults: Faults,
-    /// What nodes that are added from now on have in common.
+    /// Configuration for nodes added from now on.
     pub config: GossipConfig,
-    /// The keys of nodes that are added from now on; `None`: they gossip in clear.
+    /// Keys for nodes added from now on, or `None` for plaintext gossip.
     pub keys: Option<KeyRing>,
     /// Total length of all datagrams, without UDP and IP headers.
     pub bytes_sent: u64,
@@ -92,57 +93,57 @@ pub struct Network {
     wire: BTreeMap<(Instant, u64), Packet>,
     packets: u64,
     wakes: BTreeSet<(Instant, usize)>,
-    /// Who is at an address.
+    /// The nodes bound to each address.
     bound: BTreeMap<SocketAddr, BTreeSet<usize>>,
-    /// From whom nothing gets to whom.
+    /// Blocked (sender, receiver) pairs.
     cuts: BTreeSet<(usize, usize)>,
     capture: Option<Vec<(SocketAddr, SocketAddr, Vec<u8>)>>,
     history: Option<History>,
 }
 
-/// A machine that gossip runs on.
+/// A simulated machine.
 #[derive(Debug)]
 struct Node {
     config: GossipConfig,
     keys: Option<KeyRing>,
     up_since: Duration,
-    /// With what it would start; its memory is what it last saved.
+    /// Startup parameters, including the last saved state.
     local: LocalNode,
     seeds: Vec<SocketAddr>,
     gossip: Option<Gossip>,
-    /// How often it was started.
+    /// Number of starts.
     life: u32,
     clock: Clock,
-    /// Where it listens in this life.
+    /// The address bound at the last start.
     address: SocketAddr,
     events: Vec<(Duration, Event)>,
     side: u32,
     disk_refuses: bool,
-    /// What its disk is writing, and when that is done.
+    /// The pending disk write and its completion time.
     writing: Option<(Instant, PersistedState)>,
-    /// What has arrived while it slept; `None` while it is awake.
+    /// Datagrams queued while the node is frozen, or `None` while it is not.
     asleep: Option<VecDeque<(SocketAddr, Vec<u8>)>>,
-    /// Whether its sleep is too short to count as one.
+    /// Whether the freeze is too short to count as a loss of contact.
     is_dozing: bool,
     wake: Option<Instant>,
     /// The pods on the machine, which outlive the daemon.
     pods: Vec<LocalPod>,
 }
 
-/// Most datagrams that wait for a node that sleeps, as a socket's buffer has an end.
+/// Maximum datagrams queued for a frozen node, modelling the socket buffer.
 const INBOX_MAX: usize = 256;
 
 #[derive(Debug)]
 struct Packet {
     from: SocketAddr,
     to: SocketAddr,
-    /// Who has sent it, from which side; nobody can cut off what came from outside.
+    /// The sending node and its partition. `None` for injected datagrams, which ignore partitions.
     sender: Option<(usize, u32)>,
     datagram: Vec<u8>,
 }
 
-/// A sealed datagram with any content: what a member that lies could send. `plain` is what stands under the
-/// seal, in a session that no honest node has.
+/// Encrypts an arbitrary payload, as a malicious member could. `plain` is the plaintext, and `salt`
+/// should name a session that no simulated node uses.
 pub fn seal(
     key: &ClusterKey,
     network: &str,
@@ -159,17 +160,17 @@ pub fn seal(
     datagram
 }
 
-/// What has happened in one step.
+/// Result of one simulation step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// Something happened to this node.
+    /// This node handled an event.
     At(usize),
-    /// A datagram got lost on its way.
+    /// A datagram reached no node.
     Nowhere,
 }
 
 impl Network {
-    /// An empty network. `seed` decides on all ids, losses and delays.
+    /// Creates an empty network. `seed` determines all IDs, losses and delays.
     pub fn new(seed: u64) -> Self {
         let now = Instant::now();
         Self {
@@ -199,7 +200,7 @@ impl Network {
         ClusterKey::from_bytes(bytes)
     }
 
-    /// Replaces the key file of a node, which sees that at once if it is running.
+    /// Replaces a node's keys, with immediate effect if it is running.
     pub fn set_keys(&mut self, ix: usize, keys: KeyRing) {
         let node = &mut self.nodes[ix];
         if let Some(gossip) = &mut node.gossip {
@@ -209,7 +210,7 @@ impl Network {
         self.drain(ix);
     }
 
-    /// Lets a node go on in a new session, as its driver does every hour.
+    /// Renews a node's session, as the real driver does every hour.
     pub fn renew_session(&mut self, ix: usize) {
         let secrets = Secrets::from_bytes(self.rng.random(), self.rng.random());
         if let Some(gossip) = &mut self.nodes[ix].gossip {
@@ -217,7 +218,7 @@ impl Network {
         }
     }
 
-    /// When a node was started last, since the start of the network.
+    /// Returns the simulation time at which a node last started.
     pub fn started(&self, ix: usize) -> Duration {
         self.nodes[ix].up_since
     }
@@ -227,7 +228,8 @@ impl Network {
         self.nodes[ix].keys.as_ref()
     }
 
-    /// Adds and starts a node with an id by chance, the next free address in 198.18.0.0/15, and the first node as its seed. Returns its index.
+    /// Adds and starts a node with a random ID, the next free address in 198.18.0.0/15 and the
+    /// first node as its seed. Returns its index.
     pub fn add_node(&mut self) -> usize {
         let ix = self.nodes.len();
         let seeds: Vec<_> = (ix > 0).then(|| self.address(0)).into_iter().collect();
@@ -235,7 +237,7 @@ impl Network {
         self.add(local, seeds)
     }
 
-    /// What [`Network::add_node`] would add next.
+    /// Generates the parameters that [`Network::add_node`] would use next.
     pub fn next_local(&mut self) -> LocalNode {
         let ix = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         let mut id = [0; 16];
@@ -285,7 +287,7 @@ impl Network {
         self.nodes.len() - 1
     }
 
-    /// Starts a node that was killed, with what it had saved.
+    /// Restarts a killed node from its saved state.
     pub fn start(&mut self, ix: usize) {
         let seed = self.rng.random();
         let secrets = Secrets::from_bytes(self.rng.random(), self.rng.random());
@@ -305,7 +307,7 @@ impl Network {
         for seed in &node.seeds {
             gossip.join(*seed, now);
         }
-        gossip.set_pods(node.pods.clone(), now).expect("they were checked when they were set");
+        gossip.set_pods(node.pods.clone(), now).expect("pods were validated by set_pods");
         node.life += 1;
         node.gossip = Some(gossip);
         node.up_since = self.now - self.started;
@@ -314,20 +316,20 @@ impl Network {
         self.drain(ix);
     }
 
-    /// Ends a node as `kill -9` does.
+    /// Kills a node, like `kill -9`.
     pub fn kill(&mut self, ix: usize) {
         self.nodes[ix].gossip = None;
         self.nodes[ix].writing = None;
         self.reschedule(ix);
     }
 
-    /// Stops a node's process, as a hypervisor does; what arrives waits for it.
+    /// Suspends a node's process, as a hypervisor would. Incoming datagrams are queued.
     pub fn freeze(&mut self, ix: usize) {
         self.nodes[ix].asleep.get_or_insert_default();
         self.reschedule(ix);
     }
 
-    /// Lets a stopped process go on: it reads what has arrived, and then looks at the clock.
+    /// Resumes a frozen node, which processes its queued datagrams and then its timers.
     pub fn thaw(&mut self, ix: usize) {
         let Some(inbox) = self.nodes[ix].asleep.take() else { return };
         for (from, datagram) in inbox {
@@ -336,49 +338,49 @@ impl Network {
         self.wake_up(ix);
     }
 
-    /// Lets a node's clock, as it sees it, jump ahead.
+    /// Moves a node's clock forward.
     pub fn jump(&mut self, ix: usize, ahead: Duration) {
         let node = &mut self.nodes[ix];
         node.clock = node.clock.ahead(self.now, ahead);
         self.reschedule(ix);
     }
 
-    /// Takes from a killed node what it had saved.
+    /// Erases a killed node's saved state.
     pub fn wipe_disk(&mut self, ix: usize) {
         self.nodes[ix].local.memory = PersistedState::default();
     }
 
-    /// What a node has saved.
+    /// Returns a node's saved state.
     pub fn disk(&mut self, ix: usize) -> &mut PersistedState {
         &mut self.nodes[ix].local.memory
     }
 
-    /// Lets a node's disk refuse every write from now on, as a full one does, or take them again.
+    /// Sets whether a node's disk writes fail, as on a full disk.
     pub fn refuse_writes(&mut self, ix: usize, refuses: bool) {
         self.nodes[ix].disk_refuses = refuses;
     }
 
-    /// What a node is started with; changes take effect at its next start.
+    /// Returns a node's startup parameters. Changes take effect at its next start.
     pub fn local(&mut self, ix: usize) -> &mut LocalNode {
         &mut self.nodes[ix].local
     }
 
-    /// Sets the pods on a node, all of them.
+    /// Sets the complete list of pods on a node.
     ///
     /// # Panics
-    /// When one of them cannot be told to others.
+    /// Panics if a pod cannot be advertised.
     pub fn set_pods(&mut self, ix: usize, pods: Vec<LocalPod>) {
-        check_pods(&pods).expect("pods that can be told");
+        check_pods(&pods).expect("pods must be valid");
         let node = &mut self.nodes[ix];
         node.pods.clone_from(&pods);
         if let Some(gossip) = &mut node.gossip {
             let now = node.clock.read(self.now);
-            gossip.set_pods(pods, now).expect("they were just checked");
+            gossip.set_pods(pods, now).expect("pods were validated above");
         }
         self.drain(ix);
     }
 
-    /// What a node knows of all pods; `None` while it is not running.
+    /// Returns a node's pod map, or `None` if it is not running.
     pub fn pods(&self, ix: usize) -> Option<&PodMap> {
         self.gossip(ix).map(|gossip| &**gossip.pods())
     }
@@ -397,7 +399,7 @@ impl Network {
         })
     }
 
-    /// Lets a node say goodbye; it ends once it has.
+    /// Starts a graceful leave, after which the node stops.
     pub fn leave(&mut self, ix: usize) {
         let node = &mut self.nodes[ix];
         if let Some(gossip) = &mut node.gossip {
@@ -416,7 +418,7 @@ impl Network {
         self.drain(ix);
     }
 
-    /// Tells a node which addresses its pods have, and which it leaves to others, as its daemon would.
+    /// Sets a node's pod addresses and grants, as its daemon would.
     pub fn set_holdings(&mut self, ix: usize, holdings: Holdings) {
         let node = &mut self.nodes[ix];
         if let Some(gossip) = &mut node.gossip {
@@ -425,7 +427,7 @@ impl Network {
         self.drain(ix);
     }
 
-    /// Cuts the nodes of `group` off from all the others, and leaves them together.
+    /// Partitions `group` from all other nodes.
     pub fn isolate(&mut self, group: &[usize]) {
         let side = self.nodes.iter().map(|node| node.side).max().unwrap_or_default() + 1;
         for ix in group {
@@ -433,12 +435,12 @@ impl Network {
         }
     }
 
-    /// Lets nothing through that `from` sends to `to`; the other direction stays as it is.
+    /// Blocks traffic from `from` to `to`, in that direction only.
     pub fn cut(&mut self, from: usize, to: usize) {
         self.cuts.insert((from, to));
     }
 
-    /// Connects everybody with everybody.
+    /// Removes all partitions and blocked links.
     pub fn heal(&mut self) {
         self.cuts.clear();
         for node in &mut self.nodes {
@@ -451,13 +453,13 @@ impl Network {
         self.nodes[from].side == self.nodes[to].side && !self.cuts.contains(&(from, to))
     }
 
-    /// Puts a datagram on the wire, on every side of it.
+    /// Injects a datagram that ignores partitions.
     pub fn inject(&mut self, from: SocketAddr, to: SocketAddr, datagram: Vec<u8>) {
         self.send(Packet { from, to, sender: None, datagram });
     }
 
-    /// Starts to keep a copy of every datagram that is sent, and gives away what was kept so far: from
-    /// where, where to, and what.
+    /// Starts capturing sent datagrams and returns those captured so far as (source, destination,
+    /// payload).
     pub fn capture(&mut self) -> Vec<(SocketAddr, SocketAddr, Vec<u8>)> {
         self.capture.replace(Vec::new()).unwrap_or_default()
     }
@@ -477,7 +479,7 @@ impl Network {
         self.gossip(ix).map(|gossip| &**gossip.map())
     }
 
-    /// The subnets that a node holds, as it knows itself.
+    /// Returns the subnets that a node considers its own.
     pub fn held(&self, ix: usize) -> Vec<IpNetwork> {
         self.gossip(ix).map(|gossip| gossip.lease_state().held().to_vec()).unwrap_or_default()
     }
@@ -492,7 +494,7 @@ impl Network {
         SocketAddr::new(self.nodes[ix].local.underlay, self.nodes[ix].local.gossip_port)
     }
 
-    /// Everything that a node has told, with the time since the start of the network.
+    /// Returns all events that a node has emitted, with their simulation times.
     pub fn events(&self, ix: usize) -> &[(Duration, Event)] {
         &self.nodes[ix].events
     }
@@ -502,8 +504,8 @@ impl Network {
         (0..self.nodes.len()).filter(|ix| self.nodes[*ix].gossip.is_some())
     }
 
-    /// Whether every running node holds its leases and sees exactly `nodes` nodes alive, and all routes
-    /// are the same everywhere and lead to whoever believes to hold them.
+    /// Returns whether every running node holds its leases, sees exactly `nodes` live members and
+    /// routes every subnet to its holder.
     pub fn agrees_on(&self, nodes: usize) -> bool {
         let routes = |map: &SubnetMap| -> BTreeSet<(IpNetwork, NodeId)> {
             let members = map.members.values();
@@ -528,9 +530,9 @@ impl Network {
         self.now = end;
     }
 
-    /// Runs until `goal` is reached, but not longer than `time`; tells whether it was reached.
+    /// Runs until `goal` is true, for at most `time`. Returns whether it became true.
     ///
-    /// The goal is looked at every 20 ms.
+    /// The goal is checked every 20 ms.
     pub fn run_until(&mut self, time: Duration, goal: impl Fn(&Self) -> bool) -> bool {
         let end = self.now + time;
         while !goal(self) {
@@ -542,7 +544,7 @@ impl Network {
         true
     }
 
-    /// Does the next thing that happens until `end`; `None` if nothing does.
+    /// Processes the next event, or returns `None` if there is none up to `end`.
     fn step(&mut self, end: Instant) -> Option<Step> {
         let wake = self.wakes.first().copied();
         let arrival = self.wire.first_key_value().map(|(key, _)| *key);
@@ -561,7 +563,7 @@ impl Network {
         }
     }
 
-    /// Does what time has come for at a node.
+    /// Completes a node's due disk write and runs its expired timers.
     fn wake_up(&mut self, ix: usize) {
         let node = &mut self.nodes[ix];
         let now = node.clock.read(self.now);
@@ -579,7 +581,7 @@ impl Network {
         self.drain(ix);
     }
 
-    /// Brings a datagram to where it goes; returns who got it.
+    /// Delivers a datagram and returns the receiving node.
     fn deliver(&mut self, packet: Packet) -> Option<usize> {
         let reaches = |ix: &usize| {
             let sent = |(from, side): (usize, u32)| {
@@ -594,7 +596,7 @@ impl Network {
             self.note(&packet, Fate::CutOff);
             return None;
         }
-        // Of several nodes with one address, anyone may get it.
+        // If several nodes share the address, a random one receives it.
         let ix = receivers.nth(self.rng.random_range(0..count))?;
         self.note(&packet, Fate::Arrives(ix));
         if let Some(inbox) = &mut self.nodes[ix].asleep {
@@ -615,7 +617,7 @@ impl Network {
         self.drain(ix);
     }
 
-    /// Does for a node what its driver would.
+    /// Acts as the node's driver: saves state, sends datagrams and collects events.
     fn drain(&mut self, ix: usize) {
         let node = &mut self.nodes[ix];
         let mut sent = Vec::new();
@@ -699,7 +701,7 @@ impl Network {
         self.wire.insert((self.now + delay, self.packets), packet);
     }
 
-    /// Writes into the history what becomes of a datagram.
+    /// Records a datagram's outcome in the history.
     fn note(&mut self, packet: &Packet, fate: Fate) {
         let Some(history) = &mut self.history else { return };
         let name = |address: SocketAddr, ix: Option<usize>| match ix {

@@ -1,4 +1,4 @@
-//! The subnets that a node can choose from, and which of them are somebody's.
+//! Enumeration of candidate subnets and selection of a free one.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
@@ -10,19 +10,19 @@ use crate::config::LeaseConfig;
 use crate::node_id::NodeId;
 use crate::span::{Span, first};
 
-/// Whose addresses are whose, of one family.
+/// The occupied address space of one family.
 #[derive(Debug)]
 pub(super) struct Taken {
-    /// Subnets whose holder is away, since when.
+    /// Subnets of absent holders, each with the time the holder went away.
     away: Vec<(Instant, Span)>,
-    /// All of the others, disjoint and in order.
+    /// All other occupied spans, disjoint and sorted.
     live: Vec<Span>,
-    /// All, disjoint and in order.
+    /// The union of both, disjoint and sorted.
     all: Vec<Span>,
 }
 
 impl Taken {
-    /// What is taken of a family. Subnets of the dead count for as long as `hold`.
+    /// Collects the occupied spans of a family. Subnets of dead nodes count for `hold_s` seconds.
     pub(super) fn new(
         store: &Store,
         own: NodeId,
@@ -45,7 +45,7 @@ impl Taken {
                     }
                 }
             }
-            // The pods of another node live there: chosen only when nothing else is left.
+            // Subnets that contain another node's pods are a last resort.
             let pods = record.exceptions.list().unwrap_or_default().into_iter();
             let pods = pods.filter(|address| address.is_ipv6() == v6);
             away.extend(pods.map(|address| (now, Span::of(address.into()))));
@@ -103,12 +103,13 @@ impl Slots {
         Self { ranges, prefix_len, total }
     }
 
-    /// The first free subnet from number `start` on; else the one whose holders have been away longest.
+    /// Returns the first free subnet from index `start`, or else the one whose holders have been
+    /// absent longest.
     pub(super) fn pick(&self, start: u64, taken: &Taken) -> Option<IpNetwork> {
         self.free(start, taken).or_else(|| self.longest_away(taken))
     }
 
-    /// Every step leaves a taken span, or a range, behind.
+    /// Searches for a free subnet. Each step skips a whole occupied span or the rest of a range.
     fn free(&self, start: u64, taken: &Taken) -> Option<IpNetwork> {
         let mut number = start.checked_rem(self.total)?;
         let mut passed = 0;
@@ -124,8 +125,8 @@ impl Slots {
         None
     }
 
-    /// The number of the first subnet after `number` that begins behind `address`, or of the first one of
-    /// the next range.
+    /// Returns the index of the first subnet after `number` that starts above `address`, or else of
+    /// the first subnet in the next range.
     fn behind(&self, number: u64, address: u128) -> u64 {
         let mut before = 0;
         for (range, count) in &self.ranges {
@@ -197,7 +198,7 @@ impl Slots {
     }
 }
 
-/// More subnets than there can be nodes are not told apart: 2³² per range.
+/// Limits each range to 2³² subnets, more than there can be nodes.
 const SLOT_BITS_MAX: u32 = 32;
 
 fn to_address(bits: u128, v6: bool) -> Option<IpAddr> {
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_of_any_size_is_free_only_if_nobody_has_a_part_of_it() {
+    fn partly_occupied_subnet_is_not_free() {
         let now = Instant::now();
         let others = store(&[
             (1, "10.244.0.0/22", None),
@@ -266,7 +267,7 @@ mod tests {
         ]);
         let small = config(&["10.244.0.0/21"], 24);
         assert_eq!(pick(&small, 0, &others, now), Some(net("10.244.5.0/24")));
-        assert_eq!(pick(&small, 7, &others, now), Some(net("10.244.5.0/24")), "round the end");
+        assert_eq!(pick(&small, 7, &others, now), Some(net("10.244.5.0/24")), "wraps around");
         let tiny = config(&["10.244.0.0/21"], 26);
         assert_eq!(pick(&tiny, 0, &others, now), Some(net("10.244.4.0/26")));
         assert_eq!(pick(&tiny, 17, &others, now), Some(net("10.244.4.128/26")));
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reserved_here_or_by_another_node_is_not_free() {
+    fn reserved_subnets_are_not_free() {
         let now = Instant::now();
         let mut other = record(1, 1);
         other.leases.clear();
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn of_those_away_the_one_whose_last_holder_has_been_away_longest_goes_first() {
+    fn longest_absent_subnet_is_reused_first() {
         let now = Instant::now();
         let at = |seconds| Some(now + Duration::from_secs(seconds));
         let config = config(&["10.244.0.0/22"], 23);

@@ -1,4 +1,4 @@
-//! All records, and sums over them by which two nodes find out quickly where they differ.
+//! Storage for node records, with per-bucket checksums for fast comparison between nodes.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,19 +10,19 @@ use super::record::{Record, stir};
 use crate::node_id::NodeId;
 use crate::subnet::{Lease, Profile};
 
-/// Number of buckets. A node's record is in the bucket that the first six bits of its id name, so a
-/// bucket is a range of ids.
+/// Number of buckets. The first six bits of a node ID select the bucket, so each bucket is a
+/// contiguous ID range.
 pub(super) const BUCKETS: usize = 64;
 
 /// A record with what this node observed about its owner.
 #[derive(Debug, Clone)]
 pub(super) struct Stored {
     pub(super) record: Arc<Record>,
-    /// What it says, for all maps until there is a newer one.
+    /// Parsed form of the record, shared by all maps until the record is replaced.
     pub(super) profile: Arc<Profile>,
     pub(super) leases: Arc<[Lease]>,
     pub(super) digest: u64,
-    /// Since when the owner has been dead or gone; `None` while it lives.
+    /// When the owner died or left, or `None` while it is alive.
     pub(super) dead_since: Option<Instant>,
 }
 
@@ -33,18 +33,18 @@ impl Stored {
     }
 }
 
-/// What came of offering a record.
+/// Result of offering a record to the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It is newer than what was there, or the first of its owner.
+    /// The record is the owner's first or is newer than the stored one.
     News,
-    /// It was there already.
+    /// The record is already stored.
     Known,
-    /// A newer one was there.
+    /// The stored record is newer.
     Stale,
-    /// It was forgotten: its owner had been dead for long enough.
+    /// The record has expired and a tombstone covers it.
     Buried,
-    /// There is no room.
+    /// The store is full.
     Full,
 }
 
@@ -53,12 +53,12 @@ pub(super) struct Store {
     records: BTreeMap<NodeId, Stored>,
     sums: [u64; BUCKETS],
     nodes_max: usize,
-    /// Whose records or lives have changed since that was asked last.
+    /// Nodes whose record or liveness changed since the last `take_changed`.
     changed: BTreeSet<NodeId>,
-    /// The versions of records that were forgotten: what others still have of them is not news. With the
-    /// number of each burial, so that the oldest graves make room.
-    graves: BTreeMap<NodeId, (u64, u64)>,
-    burials: u64,
+    /// Tombstones of expired records, which keep peers from reintroducing them. Each holds the
+    /// record version and a sequence number for evicting the oldest tombstone.
+    tombstones: BTreeMap<NodeId, (u64, u64)>,
+    tombstone_seq: u64,
 }
 
 impl Store {
@@ -68,12 +68,12 @@ impl Store {
             sums: [0; BUCKETS],
             nodes_max,
             changed: BTreeSet::new(),
-            graves: BTreeMap::new(),
-            burials: 0,
+            tombstones: BTreeMap::new(),
+            tombstone_seq: 0,
         }
     }
 
-    /// Keeps the newer of `record` and the one that is there.
+    /// Stores `record` if it is newer than the existing one.
     pub(super) fn offer(
         &mut self,
         record: impl Into<Arc<Record>>,
@@ -89,7 +89,7 @@ impl Store {
             Some(Ordering::Equal) => return Outcome::Known,
             Some(Ordering::Greater) => return Outcome::Stale,
             Some(Ordering::Less) => {}
-            None if self.grave(id).is_some_and(|version| record.version <= version) => {
+            None if self.tombstone(id).is_some_and(|version| record.version <= version) => {
                 return Outcome::Buried;
             }
             None if self.records.len() >= self.nodes_max => return Outcome::Full,
@@ -100,18 +100,18 @@ impl Store {
         Outcome::News
     }
 
-    /// Puts the owner's own record in place, whatever was there.
+    /// Stores the local node's record unconditionally.
     pub(super) fn replace(&mut self, record: Record) {
         let digest = record.digest();
         self.put(Stored::new(Arc::new(record), digest, None));
     }
 
-    /// Whose records have come, gone or changed since the last call, and who has died or returned.
+    /// Returns the nodes whose record or liveness changed since the last call.
     pub(super) fn take_changed(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.changed)
     }
 
-    /// Packs the records densely, each exchanged for an equal one.
+    /// Compacts the store, replacing each record with an equal one from `exchange`.
     pub(super) fn repack(&mut self, mut exchange: impl FnMut(&Stored) -> Stored) {
         let records = std::mem::take(&mut self.records).into_iter();
         self.records = records.map(|(id, stored)| (id, exchange(&stored))).collect();
@@ -120,7 +120,7 @@ impl Store {
     pub(super) fn put(&mut self, stored: Stored) {
         let id = stored.record.id;
         self.changed.insert(id);
-        self.graves.remove(&id);
+        self.tombstones.remove(&id);
         let sum = &mut self.sums[bucket(id)];
         *sum = sum.wrapping_add(weight(&stored));
         if let Some(old) = self.records.insert(id, stored) {
@@ -136,22 +136,22 @@ impl Store {
         Some(old.record)
     }
 
-    /// Forgets a record, and remembers that it did: who still has it tells no news.
+    /// Replaces a record with a tombstone, so that peers cannot reintroduce it.
     pub(super) fn bury(&mut self, id: NodeId) {
         let Some(record) = self.remove(id) else { return };
-        if self.graves.len() >= self.nodes_max {
-            let oldest = self.graves.iter().min_by_key(|(_, (_, burial))| *burial);
+        if self.tombstones.len() >= self.nodes_max {
+            let oldest = self.tombstones.iter().min_by_key(|(_, (_, burial))| *burial);
             if let Some(id) = oldest.map(|(id, _)| *id) {
-                self.graves.remove(&id);
+                self.tombstones.remove(&id);
             }
         }
-        self.burials += 1;
-        self.graves.insert(id, (record.version, self.burials));
+        self.tombstone_seq += 1;
+        self.tombstones.insert(id, (record.version, self.tombstone_seq));
     }
 
-    /// The version of a record that was forgotten.
-    pub(super) fn grave(&self, id: NodeId) -> Option<u64> {
-        self.graves.get(&id).map(|(version, _)| *version)
+    /// Returns the version in a node's tombstone.
+    pub(super) fn tombstone(&self, id: NodeId) -> Option<u64> {
+        self.tombstones.get(&id).map(|(version, _)| *version)
     }
 
     pub(super) fn get(&self, id: NodeId) -> Option<&Stored> {
@@ -169,12 +169,13 @@ impl Store {
         }
     }
 
-    /// The buckets' sums, as they are sent.
+    /// Returns the bucket checksums in wire format.
     pub(super) fn sums(&self) -> Vec<u8> {
         self.sums.map(u64::to_be_bytes).as_flattened().to_vec()
     }
 
-    /// Which buckets differ from somebody else's sums: bit n for bucket n. `None` if those are not sums.
+    /// Returns a bitmask of the buckets that differ from a peer's `sums`, or `None` if `sums` is
+    /// malformed.
     pub(super) fn differing(&self, sums: &[u8]) -> Option<u64> {
         differing(&self.sums, sums)
     }
@@ -197,7 +198,7 @@ impl Store {
     }
 }
 
-/// Which of these buckets' sums differ from somebody else's.
+/// Returns a bitmask of the buckets whose checksums differ, or `None` if `theirs` is malformed.
 pub(super) fn differing(own: &[u64; BUCKETS], theirs: &[u8]) -> Option<u64> {
     let (theirs, []) = theirs.as_chunks::<8>() else { return None };
     if theirs.len() != BUCKETS {
@@ -222,7 +223,7 @@ mod tests {
     use crate::gossip::record::tests::record;
 
     #[test]
-    fn the_newest_record_stays_in_whatever_order_they_come() {
+    fn newest_record_wins_in_any_order() {
         let records = [record(1, 1), record(1, 2), record(1, 3)];
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
             let mut store = Store::new(10);
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_depend_on_the_content_and_not_on_the_history() {
+    fn checksums_depend_only_on_content() {
         let mut one = Store::new(10);
         let mut other = Store::new(10);
         for id in 1..5 {
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_than_the_limit_are_kept() {
+    fn record_count_is_limited() {
         let mut store = Store::new(2);
         assert_eq!(store.offer(record(1, 1), None), Outcome::News);
         assert_eq!(store.offer(record(2, 1), None), Outcome::News);
@@ -264,22 +265,22 @@ mod tests {
     }
 
     #[test]
-    fn what_was_forgotten_comes_back_only_with_a_newer_record() {
+    fn only_newer_record_replaces_tombstone() {
         let mut store = Store::new(2);
         store.offer(record(1, 5), None);
         store.bury(record(1, 5).id);
         assert_eq!(store.offer(record(1, 5), None), Outcome::Buried);
         assert_eq!(store.offer(record(1, 4), None), Outcome::Buried);
         assert_eq!(store.offer(record(1, 6), None), Outcome::News);
-        assert_eq!(store.grave(record(1, 6).id), None);
+        assert_eq!(store.tombstone(record(1, 6).id), None);
 
-        // As many graves are kept as records, the newest ones.
+        // Tombstones have the same limit as records, and the oldest is evicted.
         for id in 2..5 {
             store.offer(record(id, 1), None);
             store.bury(record(id, 1).id);
         }
-        let graves = [2, 3, 4].map(|id| store.grave(record(id, 1).id));
-        assert_eq!(graves, [None, Some(1), Some(1)]);
+        let tombstones = [2, 3, 4].map(|id| store.tombstone(record(id, 1).id));
+        assert_eq!(tombstones, [None, Some(1), Some(1)]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Who speaks without a key, or with a wrong one: for people, who want to know which node to look at.
+//! Tracking of senders that fail authentication, to help operators find misconfigured nodes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,22 +9,22 @@ use super::counters::Refused;
 use crate::seal::KeyId;
 use crate::seal::cipher::Header;
 
-/// Somebody whose datagrams are refused for their seal.
+/// A sender whose datagrams fail authentication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnauthenticatedPeer {
-    /// Where its datagrams come from.
+    /// Source address.
     pub address: SocketAddr,
-    /// What was wrong with the latest one.
+    /// Why the latest datagram was rejected.
     pub reason: Refused,
-    /// The key that it was sealed with.
+    /// ID of the key that the latest datagram was encrypted with.
     pub key: Option<KeyId>,
-    /// How many there were, since they began to come.
+    /// Number of rejected datagrams.
     pub count: u64,
 }
 
-/// The strangers of the last minute.
+/// Unauthenticated senders seen in the last minute.
 #[derive(Debug, Default)]
-pub(super) struct Strangers {
+pub(super) struct UnauthenticatedPeers {
     seen: BTreeMap<SocketAddr, Seen>,
 }
 
@@ -35,17 +35,17 @@ struct Seen {
     told: Instant,
 }
 
-/// Most strangers that are told apart.
+/// Maximum number of senders tracked.
 const STRANGERS_MAX: usize = 64;
 
-/// How often it is told of one, if each time something else is wrong.
-const TELL_PAUSE: Duration = Duration::from_secs(10);
+/// Minimum interval between reports for a sender whose rejection reason keeps changing.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// For how long one is remembered who says nothing any more.
+/// How long an idle sender is retained.
 const MEMORY: Duration = Duration::from_secs(60);
 
-impl Strangers {
-    /// Notes a refused datagram; whose it is, if that is news.
+impl UnauthenticatedPeers {
+    /// Records a rejected datagram. Returns the sender if it should be reported.
     pub(super) fn note(
         &mut self,
         from: SocketAddr,
@@ -64,7 +64,7 @@ impl Strangers {
             let count = if is_recent { stranger.count.saturating_add(1) } else { 1 };
             *stranger = UnauthenticatedPeer { address: from, reason, key, count };
             *last = now;
-            let is_news = !is_recent || is_other && now >= *told + TELL_PAUSE;
+            let is_news = !is_recent || is_other && now >= *told + REPORT_INTERVAL;
             if is_news {
                 *told = now;
             }
@@ -81,7 +81,7 @@ impl Strangers {
         Some(stranger)
     }
 
-    /// Those of the last minute, the latest first.
+    /// Returns the senders seen in the last minute, most recent first.
     pub(super) fn recent(&self, now: Instant) -> Vec<UnauthenticatedPeer> {
         let mut recent: Vec<_> =
             self.seen.values().filter(|seen| now < seen.last + MEMORY).collect();
@@ -98,20 +98,22 @@ impl fmt::Display for UnauthenticatedPeer {
         match (reason, key) {
             (Refused::Unsealed, _) => write!(
                 f,
-                "without a seal from {address}: the node there runs with `insecure = true`; give it this \
-                 network's keys"
+                "without encryption from {address}: that node runs with `insecure = true`; \
+                 install this network's keys on it"
             ),
             (Refused::Sealed, _) => write!(
                 f,
-                "with a seal from {address}, while this node runs with `insecure = true`; give it the keys of \
-                 the network"
+                "with encryption from {address}, but this node runs with `insecure = true`; \
+                 install the network's keys on this node"
             ),
             (Refused::UnknownKey, Some(key)) => write!(
                 f,
-                "with an unknown key ({key}) from {address}: compare `weft key list` there and here, and carry \
-                 the key that is missing with `weft key add`"
+                "with an unknown key ({key}) from {address}: compare `weft key list` on both \
+                 nodes and add the missing key with `weft key add`"
             ),
-            (_, _) => write!(f, "with a broken seal from {address}: damaged on the way, or forged"),
+            (_, _) => {
+                write!(f, "with an invalid authentication tag from {address}: corrupted or forged")
+            }
         }
     }
 }
@@ -121,8 +123,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stranger_is_news_once_a_minute_and_whenever_something_else_is_wrong() {
-        let (mut strangers, now) = (Strangers::default(), Instant::now());
+    fn sender_is_reported_when_new_or_reason_changes() {
+        let (mut strangers, now) = (UnauthenticatedPeers::default(), Instant::now());
         let from: SocketAddr = "192.0.2.1:7946".parse().unwrap();
         let mut note = |reason, after| {
             strangers.note(from, &[], reason, now + Duration::from_secs(after)).is_some()
@@ -131,7 +133,7 @@ mod tests {
         assert!(!note(Refused::Unsealed, 1));
         assert!(!note(Refused::UnknownKey, 2), "too soon");
         assert!(!note(Refused::Malformed, 3));
-        assert!(!note(Refused::UnknownKey, 14), "nothing else");
+        assert!(!note(Refused::UnknownKey, 14), "same reason");
         assert!(note(Refused::Unsealed, 15));
         assert!(!note(Refused::Unsealed, 74));
         assert!(note(Refused::Unsealed, 200));
@@ -140,8 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn no_more_are_told_apart_than_the_limit() {
-        let (mut strangers, now) = (Strangers::default(), Instant::now());
+    fn sender_count_is_limited() {
+        let (mut strangers, now) = (UnauthenticatedPeers::default(), Instant::now());
         for port in 1..200 {
             let from = SocketAddr::from(([192, 0, 2, 1], port));
             strangers.note(from, &[], Refused::Unsealed, now);

@@ -1,8 +1,9 @@
-//! Nodes that did not answer a probe, and the questions that are put to them.
+//! Direct probing of suspected members.
 //!
-//! In SWIM a suspect hears of the suspicion by gossip, and its contradiction goes back the same way: the larger the
-//! cluster, the longer one has to wait for that. Here it is told directly (Lifeguard, §IV-C), again and again: at once by
-//! who suspects it, and by everybody else to whom no contradiction has come after a moment.
+//! In SWIM, both a suspicion and its refutation travel by gossip, which takes longer as the cluster
+//! grows. Here the suspect is notified directly and repeatedly (Lifeguard, §IV-C): immediately by
+//! the node that suspects it, and after a short delay by every other node that has not seen a
+//! refutation.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,23 +15,24 @@ use super::identity::Identity;
 use super::sync::Limiter;
 use super::timing::Timing;
 
-/// Most questions per second about what others suspect: a partition makes hundreds of suspects at once.
-const HEARSAY_PER_S: u32 = 40;
+/// Rate limit for probes of members that other nodes suspect. A partition creates hundreds of
+/// suspects at once.
+const INDIRECT_PER_S: u32 = 40;
 
-/// All suspects: at most as many as there are members.
+/// The current suspects, bounded by the number of members.
 #[derive(Debug)]
 pub(super) struct Suspects {
     all: BTreeMap<Identity, Suspicion>,
-    hearsay: Limiter,
+    indirect_limiter: Limiter,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Suspicion {
-    /// How many earlier ones the suspect has contradicted in this life.
+    /// Number of earlier suspicions that the suspect has refuted under this identity.
     number: Incarnation,
     /// Whether it was this node's probe that failed.
     is_own: bool,
-    /// When the suspect was heard last since the suspicion began, and how often it was asked after that.
+    /// When the suspect was last heard during this suspicion, and the number of probes since.
     heard: Option<Instant>,
     asked: u32,
     ask_at: Instant,
@@ -38,10 +40,10 @@ struct Suspicion {
 
 impl Suspects {
     pub(super) fn new(now: Instant) -> Self {
-        Self { all: BTreeMap::new(), hearsay: Limiter::new(HEARSAY_PER_S, now) }
+        Self { all: BTreeMap::new(), indirect_limiter: Limiter::new(INDIRECT_PER_S, now) }
     }
 
-    /// Takes up who of `members` is suspect now.
+    /// Updates the set of suspects from `members`.
     pub(super) fn review<'a>(
         &mut self,
         members: impl Iterator<Item = &'a Member<Identity>>,
@@ -57,7 +59,7 @@ impl Suspects {
         self.all = suspects.collect();
     }
 
-    /// Notes that a probe of this node has failed at a suspect.
+    /// Records that a local probe of the suspect failed.
     pub(super) fn confirm(&mut self, suspect: Identity, now: Instant) {
         if let Some(suspicion) = self.all.get_mut(&suspect) {
             suspicion.is_own = true;
@@ -65,34 +67,35 @@ impl Suspects {
         }
     }
 
-    /// Notes that a member has spoken. Tells whether it is a suspect.
+    /// Records a message from `member`. Returns whether it is a suspect.
     pub(super) fn hear(&mut self, member: Identity, now: Instant) -> bool {
         let Some(suspicion) = self.all.get_mut(&member) else { return false };
         (suspicion.heard, suspicion.asked) = (Some(now), 0);
         true
     }
 
-    /// Whether this very suspicion has not been contradicted.
+    /// Returns whether suspicion `number` is still unrefuted.
     pub(super) fn stands(&self, suspect: Identity, number: Incarnation) -> bool {
         self.all.get(&suspect).is_some_and(|suspicion| suspicion.number == number)
     }
 
-    /// When a suspect was heard last since the suspicion began.
+    /// Returns when the suspect was last heard during this suspicion.
     pub(super) fn heard(&self, suspect: Identity) -> Option<Instant> {
         self.all.get(&suspect)?.heard
     }
 
-    /// How many questions in a row a member has not answered. The answer to the last one may be on its way.
-    pub(super) fn asked_in_vain(&self, member: Identity) -> u32 {
+    /// Returns the number of consecutive unanswered probes, excluding the last, whose response may
+    /// be in flight.
+    pub(super) fn missed_probes(&self, member: Identity) -> u32 {
         self.all.get(&member).map_or(0, |suspicion| suspicion.asked.saturating_sub(1))
     }
 
-    /// Who is to be asked now.
+    /// Returns the suspects to probe now.
     pub(super) fn due(&mut self, timing: &Timing, now: Instant) -> Vec<Member<Identity>> {
         let mut due = Vec::new();
         for (suspect, suspicion) in self.all.iter_mut().filter(|(_, it)| it.ask_at <= now) {
             suspicion.ask_at = now + pause(suspicion.is_own, timing);
-            if suspicion.is_own || self.hearsay.take(1, now) {
+            if suspicion.is_own || self.indirect_limiter.take(1, now) {
                 suspicion.asked = suspicion.asked.saturating_add(1);
                 due.push(Member::new(*suspect, suspicion.number, State::Suspect));
             }
@@ -105,7 +108,7 @@ impl Suspects {
     }
 }
 
-/// The pause between two questions.
+/// Returns the interval between probes.
 fn pause(is_own: bool, timing: &Timing) -> Duration {
     if is_own { timing.swim_gossip } else { timing.appeal / QUESTIONS }
 }

@@ -1,12 +1,13 @@
-//! The failure detector: foca, with a clock and an outbox.
+//! The SWIM failure detector: foca, plus timers and an outgoing queue.
 //!
 //! ```text
 //!  0 s      0.25 s                     0.7 s                              3.7 s
-//!  ping ──► three others try, and ───► suspect: all are told, and ──────► dead: told at once
-//!           the ping is repeated       it is asked (`suspects`)
+//!  ping ──► three indirect probes, ──► suspect: gossiped, and ──────────► dead: gossiped
+//!           ping retransmitted         probed directly (`suspects`)       immediately
 //! ```
 //!
-//! foca knows the states and spreads them. Repeats and questions are added here, in its own messages
+//! foca tracks and disseminates member states. This module adds ping retransmission and direct
+//! probes of suspects, using foca's message types
 //! (docs/decisions/0018-suspects-are-asked-directly.md).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +32,7 @@ use super::sync::Limiter;
 use super::timing::Timing;
 use crate::node_id::NodeId;
 
-/// Whether nodes are alive.
+/// Tracks member liveness.
 pub(super) struct Swim {
     foca: Foca<Identity, SwimCodec, StdRng, NoCustomBroadcast>,
     timing: Timing,
@@ -41,7 +42,7 @@ pub(super) struct Swim {
     timers_made: u64,
     probe: Option<Probe>,
     suspects: Suspects,
-    contradictions: Limiter,
+    refutations: Limiter,
     runtime: AccumulatingRuntime<Identity>,
     outbox: VecDeque<(SocketAddr, Vec<u8>)>,
     news: Vec<News>,
@@ -55,14 +56,14 @@ struct Probe {
     repeat_at: Instant,
 }
 
-/// What happened in the failure detector.
+/// A failure detector notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum News {
-    /// Somebody came up, went down or returned in a new life.
+    /// A member came up, went down or returned with a new incarnation.
     Changed(Identity),
-    /// Others say of somebody that it is dead; it has left so many of this node's questions without an answer.
-    Accused(Identity, u32),
-    /// This node was declared dead, and lives on in a new life.
+    /// A peer reported the member dead. Includes the number of local probes that it has missed.
+    ReportedDead(Identity, u32),
+    /// This node was declared dead and continues with a new incarnation.
     Renewed,
 }
 
@@ -93,14 +94,14 @@ impl Swim {
             timers_made: 0,
             probe: None,
             suspects: Suspects::new(now),
-            contradictions: Limiter::new(CONTRADICTIONS_PER_S, now),
+            refutations: Limiter::new(REFUTATIONS_PER_S, now),
             runtime: AccumulatingRuntime::new(),
             outbox: VecDeque::new(),
             news: Vec::new(),
         }
     }
 
-    /// This node, in its present life.
+    /// Returns this node's current identity.
     pub(super) fn identity(&self) -> Identity {
         *self.foca.identity()
     }
@@ -110,12 +111,12 @@ impl Swim {
         self.foca.iter_members().map(|member| *member.id())
     }
 
-    /// Everybody that was ever heard of, with the state of their last life.
+    /// Returns all known members with the state of their latest incarnation.
     pub(super) fn states(&self) -> impl Iterator<Item = (Identity, State)> {
         self.foca.iter_membership_state().map(|member| (*member.id(), member.state()))
     }
 
-    /// A sum over all lives and states, whatever their order.
+    /// Returns an order-independent checksum of all incarnations and states.
     pub(super) fn sum(&self) -> u64 {
         let weight = |(member, state): (Identity, State)| {
             let [a, b, c, d, e, f, g, h, ..] = member.id.0;
@@ -126,7 +127,7 @@ impl Swim {
         self.states().map(weight).fold(0, u64::wrapping_add)
     }
 
-    /// The last life of the node `id` at `address`.
+    /// Returns the latest incarnation and state of node `id` at `address`.
     pub(super) fn state(&self, id: NodeId, address: SocketAddr) -> Option<(Identity, State)> {
         self.states().find(|(member, _)| member.id == id && member.address == address)
     }
@@ -135,7 +136,7 @@ impl Swim {
         self.state(member.id, member.address).is_some_and(|(_, state)| state == State::Down)
     }
 
-    /// Takes a datagram's body: `header_len` bytes of `header`, and a tail of news.
+    /// Handles a datagram body: `header_len` bytes of `header`, followed by member updates.
     pub(super) fn handle(
         &mut self,
         body: &[u8],
@@ -151,7 +152,7 @@ impl Swim {
         let known = self.news.len();
         self.collect(now);
         if is_suspect || body.len() > header_len + COUNT_LEN {
-            self.note_accusations(known, header.src, now);
+            self.note_reported_deaths(known, header.src, now);
             self.review(now);
         }
         result.map_err(|error| match error {
@@ -170,7 +171,8 @@ impl Swim {
         })
     }
 
-    /// A datagram's body without the news that foca is to be spared; `None` if there can be none such.
+    /// Removes the updates that must not reach foca from a body. Returns `None` if no filtering is
+    /// needed.
     fn sift(
         &mut self,
         header: &Header<Identity>,
@@ -188,16 +190,16 @@ impl Swim {
         }
         news.retain(|news| match *news.id() {
             own if own == self.identity() => {
-                news.state() != State::Suspect || self.contradictions.take(1, now)
+                news.state() != State::Suspect || self.refutations.take(1, now)
             }
             other => self.has_room() || self.state(other.id, other.address).is_some(),
         });
         Ok(Some(SwimCodec::body(header, &news)))
     }
 
-    /// Ends the probe that this answers, and brings the next one forward.
+    /// Completes the probe that `header` acknowledges and schedules the next one earlier.
     fn note_answer(&mut self, header: &Header<Identity>, now: Instant) {
-        // foca does not take the word of the dead.
+        // foca ignores messages from dead members.
         if matches!(header.message, Message::ForwardedAck { .. })
             && self
                 .state(header.src.id, header.src.address)
@@ -219,32 +221,32 @@ impl Swim {
         }
     }
 
-    /// Finds the deaths among the news after the first `known`, which `from` has told.
-    fn note_accusations(&mut self, known: usize, from: Identity, now: Instant) {
+    /// Finds the deaths that `from` reported in the notifications after the first `known`.
+    fn note_reported_deaths(&mut self, known: usize, from: Identity, now: Instant) {
         let mut is_certain = false;
         for ix in known..self.news.len() {
-            // What somebody says of itself is no hearsay.
+            // A member's report about itself needs no confirmation.
             if let News::Changed(member) = self.news[ix]
                 && member.addr() != from.addr()
                 && self.is_down(member)
             {
-                let asked = self.suspects.asked_in_vain(member);
+                let asked = self.suspects.missed_probes(member);
                 is_certain |= asked >= QUESTIONS;
-                self.news.push(News::Accused(member, asked));
+                self.news.push(News::ReportedDead(member, asked));
             }
         }
         if is_certain {
-            self.tell_at_once(now);
+            self.gossip_now(now);
         }
     }
 
-    /// Passes news on without waiting for their turn.
-    fn tell_at_once(&mut self, now: Instant) {
+    /// Gossips pending updates immediately.
+    fn gossip_now(&mut self, now: Instant) {
         let _encoded = self.foca.gossip(&mut self.runtime);
         self.collect(now);
     }
 
-    /// Looks who is suspect: foca does not tell.
+    /// Refreshes the set of suspects, for which foca has no notification.
     fn review(&mut self, now: Instant) {
         self.suspects.review(self.foca.iter_membership_state(), &self.timing, now);
     }
@@ -254,46 +256,46 @@ impl Swim {
         self.foca.iter_membership_state().len() < self.nodes_max
     }
 
-    /// Tells the failure detector of a member that somebody else sees alive.
+    /// Adds a member that a peer considers alive.
     pub(super) fn introduce(&mut self, member: Identity, now: Instant) {
         let known = self.state(member.id, member.address);
         let news = known.is_none_or(|(known, _)| known.incarnation < member.incarnation);
         if news && (known.is_some() || self.has_room()) && member != self.identity() {
             let update = std::iter::once(Member::alive(member));
-            // Encoding into memory is all that could fail in there.
+            // Only encoding can fail here, and it writes to memory.
             let _encoded = self.foca.apply_many(update, false, &mut self.runtime);
             self.collect(now);
         }
     }
 
-    /// Tells the failure detector of many members that are all new to it, and live.
+    /// Adds many new live members at once.
     pub(super) fn introduce_all(&mut self, members: impl Iterator<Item = Identity>, now: Instant) {
         let own = self.identity();
         let updates = members.filter(|member| *member != own).map(Member::alive);
-        // Encoding into memory is all that could fail in there.
+        // Only encoding can fail here, and it writes to memory.
         let _encoded = self.foca.apply_many(updates, false, &mut self.runtime);
         self.collect(now);
     }
 
-    /// Tells the failure detector of a member that was dead already when this node first heard of it. Without
-    /// that, whoever has not noticed yet that it is dead could make it live again.
+    /// Adds a member that was already dead when first seen. Otherwise a peer that has not yet
+    /// detected the failure could revive it.
     pub(super) fn note_dead(&mut self, member: Identity, now: Instant) {
         let is_new = self.state(member.id, member.address).is_none();
         if is_new && self.has_room() && member != self.identity() {
             let update = std::iter::once(Member::new(member, 0, State::Down));
-            // Encoding into memory is all that could fail in there.
+            // Only encoding can fail here, and it writes to memory.
             let _encoded = self.foca.apply_many(update, false, &mut self.runtime);
             self.collect(now);
         }
     }
 
-    /// Asks `member` to take this node in.
+    /// Sends a join request to `member`.
     pub(super) fn announce(&mut self, member: Identity, now: Instant) {
         let _encoded = self.foca.announce(member, &mut self.runtime);
         self.collect(now);
     }
 
-    /// Goes on in a life that replaces every one up to `incarnation`.
+    /// Switches to an incarnation above `incarnation`.
     pub(super) fn overtake(&mut self, incarnation: u64, now: Instant) {
         let own = self.identity();
         if incarnation >= own.incarnation {
@@ -304,7 +306,7 @@ impl Swim {
         }
     }
 
-    /// Says goodbye.
+    /// Leaves the cluster gracefully.
     pub(super) fn leave(&mut self, now: Instant) {
         let _encoded = self.foca.leave_cluster(&mut self.runtime);
         self.timers.clear();
@@ -322,7 +324,7 @@ impl Swim {
         self.foca.num_members() + 1
     }
 
-    /// Adjusts how often news are repeated, and how long suspects are given, to the size of the cluster.
+    /// Scales the retransmission count and suspicion timeout to the cluster size.
     pub(super) fn tune(&mut self, timing: &Timing) {
         let nodes = self.len();
         if nodes.ilog2() != self.tuned_for.ilog2() || *timing != self.timing {
@@ -340,7 +342,8 @@ impl Swim {
             let timer = entry.remove();
             if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer {
                 self.review(now);
-                // foca would tell one that has contradicted that it is dead, and so make it begin a new life.
+                // foca would notify a member that has refuted the suspicion that it is dead,
+                // forcing it into a new incarnation.
                 if self.suspects.stands(member_id, incarnation) {
                     self.judge(member_id, timer, now);
                 }
@@ -353,20 +356,19 @@ impl Swim {
     }
 
     fn fire(&mut self, timer: Timer<Identity>, now: Instant) {
-        // An error tells that a late timer found another state than it was made for; foca has
-        // already recovered then.
+        // An error means that the timer is stale, and foca has already recovered.
         let _recovered = self.foca.handle_timer(timer, &mut self.runtime);
         self.collect(now);
     }
 
-    /// Ends a suspect's life, once nothing has been heard of it for as long as a suspicion lasts. Where much is lost, its
-    /// contradiction may be, while its other words come through.
+    /// Declares a suspect dead once it has been silent for a full suspicion timeout. Under heavy
+    /// loss its refutation may be dropped while its other messages arrive.
     fn judge(&mut self, suspect: Identity, verdict: Timer<Identity>, now: Instant) {
         match self.suspects.heard(suspect).map(|heard| heard + self.timing.suspect) {
             Some(later) if later > now => self.schedule(later, verdict),
             Some(_) | None => {
                 self.fire(verdict, now);
-                self.tell_at_once(now);
+                self.gossip_now(now);
             }
         }
     }
@@ -381,7 +383,7 @@ impl Swim {
         }
     }
 
-    /// Sends suspects a ping that tells them so. The header of the answer is the contradiction.
+    /// Pings each due suspect with its suspicion. The header of the response is the refutation.
     fn ask_suspects(&mut self, now: Instant) {
         if self.suspects.poll_timeout().is_none_or(|at| at > now) {
             return;
@@ -389,7 +391,7 @@ impl Swim {
         self.review(now);
         for suspect in self.suspects.due(&self.timing, now) {
             let (src, dst) = (self.identity(), *suspect.id());
-            // foca keeps its own incarnation to itself; the lowest says nothing.
+            // foca does not expose its own incarnation; zero has no effect on the receiver.
             let ping = Header { src, src_incarnation: 0, dst, message: QUESTION };
             let body = SwimCodec::body(&ping, &[suspect]);
             self.outbox.push_back((dst.address, codec::encode_swim(&body)));
@@ -426,7 +428,7 @@ impl Swim {
                 self.review(now);
                 self.suspects.confirm(*member_id, now);
             } else if matches!(timer, Timer::SendIndirectProbe { .. }) {
-                // A probe begins, with the ping that was just sent.
+                // This timer marks the start of a probe, whose ping was just sent.
                 let ping = last.as_ref().and_then(|body| SwimCodec::peek(body).ok());
                 self.probe =
                     ping.map(|(ping, _)| Probe { ping, sent: now, repeat_at: now + after });
@@ -447,17 +449,18 @@ impl Swim {
     }
 }
 
-/// How often an unanswered ping is sent again. That is far cheaper than a suspicion, which every node passes on.
+/// Retransmissions of an unanswered ping. They cost far less than a suspicion, which every node
+/// forwards.
 const REPEATS: u32 = 5;
 
-/// What a suspect is sent together with the suspicion.
+/// The message that carries a suspicion to the suspect.
 const QUESTION: Message<Identity> = Message::Ping(0);
 
-/// Most questions a second whose suspicion gets to foca, which sends three more datagrams for each. The others are only
-/// answered: after a stall, all nodes have asked.
-const CONTRADICTIONS_PER_S: u32 = 10;
+/// Maximum suspicions of this node passed to foca per second, since foca sends three more datagrams
+/// for each. The rest are only acknowledged: after a stall, every node has sent one.
+const REFUTATIONS_PER_S: u32 = 10;
 
-/// Bytes of the count of news, which follows a header.
+/// Size in bytes of the update count that follows a header.
 const COUNT_LEN: usize = 2;
 
 #[cfg(test)]
@@ -472,7 +475,7 @@ mod tests {
         Swim::new(identity, Timing::default(), 10, number.into(), Instant::now())
     }
 
-    /// A node that judges another one, to which nothing gets, so that it cannot contradict.
+    /// An observer and a suspect that receives nothing and so cannot refute.
     struct Pair {
         now: Instant,
         judge: Swim,
@@ -481,7 +484,8 @@ mod tests {
     }
 
     impl Pair {
-        /// Goes on until the judge comes to this conclusion, for a minute at most. Returns what it was, and after how long.
+        /// Runs for up to a minute until the observer sees `wanted`. Returns the final state and
+        /// the elapsed time.
         fn until(&mut self, wanted: State) -> (State, Duration) {
             let begun = self.now;
             loop {
@@ -506,21 +510,21 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_ends_no_life_of_which_something_is_heard() {
+    fn suspect_stays_alive_while_heard() {
         let (now, mut judge, suspect) = (Instant::now(), swim(1), swim(2));
         judge.introduce(suspect.identity(), now);
         let mut pair = Pair { now, judge, suspect, is_heard: true };
-        assert_eq!(pair.until(State::Suspect).0, State::Suspect, "it is asked in vain");
+        assert_eq!(pair.until(State::Suspect).0, State::Suspect, "probes go unanswered");
         assert_eq!(pair.until(State::Down).0, State::Suspect);
         pair.is_heard = false;
         let (state, after) = pair.until(State::Down);
         assert_eq!(state, State::Down);
         assert!(after <= Timing::default().suspect + Duration::from_millis(200), "{after:?}");
         pair.judge.handle_timeout(pair.now + Duration::from_secs(1));
-        assert_eq!(pair.judge.suspects.poll_timeout(), None, "the dead are not asked");
+        assert_eq!(pair.judge.suspects.poll_timeout(), None, "dead members are not probed");
     }
 
-    /// Asks a node as a suspect. Returns the headers of all that it sends then.
+    /// Sends a suspicion to `suspect` and returns the headers of its responses.
     fn ask(suspect: &mut Swim, now: Instant) -> Vec<Header<Identity>> {
         let (src, dst) = (swim(2).identity(), suspect.identity());
         let ping = Header { src, src_incarnation: 0, dst, message: QUESTION };
@@ -531,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_contradicts_with_one_datagram_for_each_of_many_also_with_a_full_table() {
+    fn refutation_costs_one_datagram_even_with_full_table() {
         for members in [5, 10] {
             let (now, mut suspect) = (Instant::now(), swim(1));
             suspect.introduce_all((2..2 + members).map(|number| swim(number).identity()), now);

@@ -1,4 +1,4 @@
-//! Anti-entropy: two nodes find out where their records differ, and exchange those.
+//! Anti-entropy for node records: two nodes find the records that differ and exchange them.
 //!
 //! ```text
 //!  A ── Digest: 64 sums ──────────────► B
@@ -9,7 +9,7 @@
 //!  A ◄─ Records ─────────────────────── B
 //! ```
 //!
-//! New records are also passed on at once, to a few members by each node that had not seen them.
+//! New records are also pushed immediately: each node forwards those new to it to a few members.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -31,20 +31,20 @@ use super::identity::Identity;
 use super::store::Outcome;
 use crate::node_id::NodeId;
 
-/// A question that is being answered.
+/// A sync in progress.
 #[derive(Debug)]
 pub(super) struct Pull {
     from: SocketAddr,
     session: u32,
     parts: BTreeSet<u16>,
     complete: bool,
-    /// Whether whoever is asked knows what others hold.
+    /// Whether the peer has finished its own initial sync.
     informed: bool,
     listed: bool,
     wanted: BTreeSet<NodeId>,
 }
 
-/// One datagram of a list, and what the list is worth.
+/// Position of a datagram in a version list, and the flags of that list.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Part {
     pub(super) part: u16,
@@ -53,7 +53,7 @@ pub(super) struct Part {
     pub(super) informed: bool,
 }
 
-/// What a peer lists of its records.
+/// A peer's record versions for a range of IDs.
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) mask: u64,
@@ -62,7 +62,7 @@ pub(super) struct Listed {
     pub(super) items: Vec<VersionItem>,
 }
 
-/// How many datagrams are spent on answers: requests are short and their senders unproven.
+/// Per-second rate limiter. It bounds amplification: requests are short and may be unverified.
 #[derive(Debug)]
 pub(super) struct Limiter {
     per_s: u32,
@@ -70,16 +70,16 @@ pub(super) struct Limiter {
     refilled: Instant,
 }
 
-/// Most answering datagrams per second.
+/// Maximum response datagrams per second.
 pub(super) const ANSWERS_PER_S: u32 = 1000;
 
-/// Most datagrams of version lists in one answer.
+/// Maximum `Versions` datagrams per response.
 const PARTS_MAX: usize = 16;
 
-/// How many others that know nothing are enough to conclude that nobody does: all were started at once.
+/// Number of unsynced peers after which a node concludes that the whole cluster has just started.
 pub(super) const NEWCOMERS_ENOUGH: usize = 16;
 
-/// Most ids in a request.
+/// Maximum IDs per request.
 const REQUEST_MAX: usize = 60;
 
 impl Limiter {
@@ -102,10 +102,10 @@ impl Limiter {
 }
 
 impl Gossip {
-    /// Compares records with `with`, or with a member chosen by chance: one that may know more than this node does, if
-    /// there is any.
+    /// Starts a sync with `with`, or else with a random member, preferring one that could complete
+    /// the initial sync.
     pub(super) fn start_sync(&mut self, with: Option<SocketAddr>) {
-        let chosen = with.or_else(|| self.one_to_ask()).or_else(|| self.some_members(1).pop());
+        let chosen = with.or_else(|| self.pick_sync_peer()).or_else(|| self.some_members(1).pop());
         let Some(from) = chosen else { return };
         let session = self.rng.random();
         let (parts, wanted) = (BTreeSet::new(), BTreeSet::new());
@@ -130,7 +130,7 @@ impl Gossip {
         } else {
             self.answer_sums(to, session, mask)?;
         }
-        // Records come first: without them, nobody's pods are known.
+        // Records go first, because pods are ignored without their node's record.
         if pods == 0 { Ok(()) } else { self.answer_pod_sums(to, session, pods) }
     }
 
@@ -151,7 +151,7 @@ impl Gossip {
         if chunks.is_empty() {
             chunks.push(Vec::new());
         }
-        // A different part of a long list each time, so that in the end all of it was compared.
+        // Start a long list at a random offset, so that repeated syncs cover all of it.
         let complete = chunks.len() <= PARTS_MAX;
         let count = chunks.len();
         let first = if complete { 0 } else { self.rng.random_range(0..count) };
@@ -245,7 +245,7 @@ impl Gossip {
         Ok(())
     }
 
-    /// Nothing differs.
+    /// Completes a sync that found no differences.
     pub(super) fn finish_pull(
         &mut self,
         from: SocketAddr,
@@ -263,7 +263,7 @@ impl Gossip {
         }
     }
 
-    /// Takes records in, each for itself: a bad one does not spoil the others.
+    /// Applies received records individually, so that an invalid one does not affect the rest.
     pub(super) fn take_records(
         &mut self,
         from: SocketAddr,
@@ -289,14 +289,14 @@ impl Gossip {
                 }
             }
         }
-        // If it lives, it must know how far its record had come.
+        // If the owner of an expired record is alive, it needs the last version to supersede it.
         for (id, address) in buried {
             self.allow(1)?;
             let view = self.view_of(id, address);
             let hello = self.hello(Some(view));
             self.send(address, hello);
         }
-        // Whoever passes on something old has not heard the news.
+        // The sender of a stale record needs the newer one.
         let items = outdated.into_iter().filter_map(|id| self.record_item(id)).collect();
         for message in self.pack_records(items) {
             self.allow(1)?;
@@ -341,15 +341,15 @@ impl Gossip {
         Ok(outcome)
     }
 
-    /// How long a comparison is given until the next. Pods wait for the first one, so a lost one is soon made up for; but not for
-    /// ever, as the answers may just be slow.
+    /// Returns the interval until the next sync. Pods wait for the initial sync, so it is retried
+    /// faster, but only for a while because the responses may just be slow.
     pub(super) fn sync_pause(&self) -> Duration {
         let pause = self.config.timing.sync;
         if !self.synced && self.now < self.asking_since + 3 * pause { pause / 2 } else { pause }
     }
 
-    /// Brings the next comparison forward for a while after news, unless one is under way. A rumor misses one node in fifty:
-    /// where there are news, some were missed, here or next door.
+    /// Schedules the next sync earlier after a recent update, unless one is in progress. A rumor
+    /// misses about one node in fifty, so this node or a peer has probably missed other updates.
     fn hurry(&mut self) {
         if self.now < self.hurry_until && self.synced && self.pull.is_none() {
             self.next_sync = self.next_sync.min(self.now + self.config.timing.sync / 4);
@@ -364,7 +364,7 @@ impl Gossip {
             let news = !self.synced;
             self.mark_synced(pull.from, pull.informed);
             if news && self.synced {
-                // Now that the nodes are known, their pods.
+                // Fetch the pods now that the records are known.
                 self.start_sync(Some(pull.from));
             }
         } else {
@@ -372,8 +372,8 @@ impl Gossip {
         }
     }
 
-    /// All that `with` knows is known here. That is only worth something if it was not just started itself: then the next
-    /// one is asked at once.
+    /// Records a complete sync with `with`. If that peer is itself unsynced, the initial sync
+    /// continues immediately with another member.
     fn mark_synced(&mut self, with: SocketAddr, informed: bool) {
         if self.synced {
             return;
@@ -383,14 +383,14 @@ impl Gossip {
             self.newcomers.clear();
             self.event(Event::Synced { with });
         } else if self.newcomers.insert(with)
-            && let Some(next) = self.one_to_ask()
+            && let Some(next) = self.pick_sync_peer()
         {
             self.start_sync(Some(next));
         }
     }
 
-    /// A member that may know what others hold, while this node does not.
-    fn one_to_ask(&mut self) -> Option<SocketAddr> {
+    /// Picks a random member that could complete the initial sync.
+    fn pick_sync_peer(&mut self) -> Option<SocketAddr> {
         if self.synced || self.newcomers.len() >= NEWCOMERS_ENOUGH {
             return None;
         }
@@ -413,11 +413,11 @@ impl Gossip {
         chunks.into_iter().map(|items| Message::Records { items }).collect()
     }
 
-    /// Cuts a list so that each piece fits a datagram around `empty`.
+    /// Splits `items` into chunks that each fit in a datagram with the overhead of `empty`.
     pub(super) fn chunks<T: Serialize>(&self, empty: Message, items: Vec<T>) -> Vec<Vec<T>> {
         let clock = self.claims.clock();
         let envelope = Envelope { from: self.swim.identity(), clock, message: empty };
-        // The list's length takes one byte more from 128 items on, and never three.
+        // The length prefix grows to two bytes at 128 items and never needs three.
         let room = DATAGRAM_MAX - ENVELOPE_LEN - encoded_len(&envelope) - 1;
         let mut chunks = Vec::new();
         let mut chunk = Vec::new();
@@ -437,7 +437,7 @@ impl Gossip {
         chunks
     }
 
-    /// Some live members, chosen by chance.
+    /// Returns up to `count` random live members.
     pub(super) fn some_members(&mut self, count: usize) -> Vec<SocketAddr> {
         let own = self.swim.identity().address;
         let others = self.swim.active().map(|member| member.address);

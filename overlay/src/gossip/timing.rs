@@ -1,44 +1,47 @@
-//! How often what happens.
+//! Protocol intervals and timeouts.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
 use crate::config::Preset;
 
-/// The clockwork of gossip, for up to 256 nodes on a local network; for more, some of it differs, see
-/// [`Preset`]. With the defaults a node that dies is noticed within 10 seconds even when one datagram in ten is lost, and nobody is declared
-/// dead by such losses.
+/// Gossip timing for up to 256 nodes on a local network. Some values are scaled for larger
+/// clusters; see [`Preset`].
+///
+/// With the defaults and 10% packet loss, a failure is detected within 10 seconds and no live node
+/// is declared dead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// How often each node asks another one, chosen in random turns, whether it is alive, as long as they answer. Default
-    /// 700 ms; from `probe_rtt` to `probe_period`.
+    /// Interval between probes while they succeed. Members are probed in random round-robin order.
+    /// Default 700 ms; must be between `probe_rtt` and `probe_period`.
     pub probe_pause: Duration,
-    /// After how long without an answer that one is suspect. Default 700 ms.
+    /// Time without a response after which the probed member becomes suspect. Default 700 ms.
     pub probe_period: Duration,
-    /// How long to wait for the answer before three others are asked to try. Default 250 ms; less than
-    /// half of `probe_period`.
+    /// Time to wait for a response before requesting three indirect probes. Default 250 ms; must be
+    /// less than half of `probe_period`.
     pub probe_rtt: Duration,
-    /// How long a node that did not answer may contradict before it counts as dead. Default 3 s.
+    /// Time that a suspect has to refute before it is declared dead. Default 3 s.
     pub suspect: Duration,
-    /// How long a node that others declare dead is asked itself before that is believed. Default 1.5 s.
+    /// How long a member reported dead is probed before the report is accepted. Default 1.5 s.
     pub appeal: Duration,
-    /// How often news about lives are passed on, while there are any. Default 200 ms.
+    /// Interval for gossiping pending membership updates. Default 200 ms.
     pub swim_gossip: Duration,
-    /// How often records are compared with one other node. Default 1 s.
+    /// Interval between anti-entropy syncs with one peer. Default 1 s.
     pub sync: Duration,
-    /// How long new records are gathered before they are passed on. Default 20 ms.
+    /// How long new records are batched before forwarding. Default 20 ms.
     pub rumor: Duration,
-    /// How often one dead node is tried again, for ever, so that partitions heal. Default 5 s.
+    /// Interval for dialling one dead member, indefinitely, so that partitions heal. Default 5 s.
     pub dead_dial: Duration,
-    /// First pause before a seed that does not answer is dialled again; doubles each time. Default 1 s.
+    /// Initial backoff for an unresponsive seed, doubled on each retry. Default 1 s.
     pub seed_retry: Duration,
-    /// Longest pause between dials of a seed that does not answer or is not among the members, and the
-    /// pause between looks at one that is. Default 30 s.
+    /// Maximum backoff for a seed that is unresponsive or not a member, and the interval for
+    /// rechecking one that is a member. Default 30 s.
     pub seed_retry_max: Duration,
-    /// Least time between two maps: a storm of news costs a bounded amount of work. Default 20 ms.
+    /// Minimum interval between map rebuilds, which bounds the cost of a burst of updates. Default
+    /// 20 ms.
     pub view: Duration,
-    /// How long a contradiction between nodes must last before it is reported: longer than it takes to
-    /// notice that a node's predecessor at its address is dead. Default 10 s.
+    /// How long a conflict must persist before it is reported. Must exceed the time to detect the
+    /// failure of a previous node at the same address. Default 10 s.
     pub conflict: Duration,
 }
 
@@ -62,13 +65,13 @@ impl Default for Timing {
     }
 }
 
-/// How many members get a record that is new to a node.
+/// Number of members that a new record is forwarded to.
 pub(super) const FANOUT: usize = 4;
 
-/// How many others are asked to try a node that did not answer, and get news about lives each time.
+/// Fanout for indirect probes and membership gossip.
 const HELPERS: NonZeroUsize = NonZeroUsize::new(3).expect("three is not zero");
 
-/// How large a cluster is.
+/// Cluster size class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Size {
     #[default]
@@ -77,13 +80,13 @@ pub(super) enum Size {
     Large,
 }
 
-/// From how many nodes on a cluster is medium, and large. It is so until a quarter of them is gone, so that
-/// nothing changes to and fro.
+/// Node counts at which a cluster becomes medium and large. For hysteresis, it drops a class only
+/// when a quarter below the threshold.
 const MEDIUM_MIN: usize = 257;
 const LARGE_MIN: usize = 1501;
 
 impl Size {
-    /// The size of a cluster of `nodes` that was of size `self`, unless the preset says otherwise.
+    /// Returns the next size class for `nodes` members, unless `preset` fixes one.
     pub(super) fn next(self, preset: Preset, nodes: usize) -> Self {
         match preset {
             Preset::Small => Self::Small,
@@ -102,8 +105,9 @@ impl Size {
 }
 
 impl Timing {
-    /// This clockwork for a cluster of another size. Among many it is chance how soon anybody probes a node that has died,
-    /// so each probes more often; and the more news there are, the more of them go into one datagram and one map.
+    /// Returns this timing scaled to a cluster size. In larger clusters the time until a failed
+    /// node is first probed varies more, so probes are more frequent. Updates are also batched
+    /// longer per datagram and per map.
     pub(super) fn scaled(&self, size: Size) -> Self {
         let (probe_pause, suspect, rumor, view) = match size {
             Size::Small => (self.probe_pause, 1.0, 1, 1),
@@ -128,7 +132,7 @@ impl Timing {
             num_indirect_probes: HELPERS,
             max_transmissions: transmissions(nodes),
             suspect_to_down_after: self.suspect,
-            // What is dead is forgotten together with its record, not by a timer.
+            // Dead members are removed together with their records, not by a timer.
             remove_down_after: None,
             max_packet_size: NonZeroUsize::new(packet_len_max).unwrap_or(one),
             notify_down_members: true,
@@ -136,7 +140,7 @@ impl Timing {
                 frequency: Duration::from_secs(30),
                 num_members: one,
             }),
-            // The dead are dialled by `Gossip`, also while nobody is alive.
+            // `Gossip` dials dead members itself, even when no member is alive.
             periodic_announce_to_down_members: None,
             periodic_gossip: Some(foca::PeriodicParams {
                 frequency: self.swim_gossip,
@@ -146,9 +150,9 @@ impl Timing {
     }
 }
 
-/// How often one piece of news is passed on by each node. Twelve reach everybody in a small cluster even
-/// when a tenth of all datagrams is lost, and leave no suspicion without its answer; three more for each
-/// doubling beyond 32 nodes.
+/// Returns how many times each node transmits a membership update. Twelve transmissions deliver
+/// every update and refutation in a small cluster with 10% loss. Each doubling beyond 32 nodes adds
+/// three.
 fn transmissions(nodes: usize) -> NonZeroU8 {
     let doublings = (nodes / 32).max(1).ilog2();
     let count = u8::try_from(12 + 3 * doublings).unwrap_or(TRANSMISSIONS_MAX);
@@ -162,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_size_follows_the_nodes_and_does_not_waver() {
+    fn size_class_has_hysteresis() {
         let auto = |size: Size, nodes| size.next(Preset::Auto, nodes);
         assert_eq!(auto(Size::Small, 256), Size::Small);
         assert_eq!(auto(Size::Small, 257), Size::Medium);
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn news_are_told_more_often_in_larger_clusters() {
+    fn transmissions_grow_with_cluster_size() {
         assert_eq!(transmissions(0).get(), 12);
         assert_eq!(transmissions(100).get(), 15);
         assert_eq!(transmissions(5000).get(), 33);

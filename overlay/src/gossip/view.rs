@@ -1,4 +1,4 @@
-//! Making the map, and telling what has changed in it.
+//! Construction of the subnet map and its change events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,24 +13,24 @@ use super::store::Stored;
 use crate::node_id::NodeId;
 use crate::subnet::{Conflict, Member, MemberState, SubnetMap};
 
-/// A contradiction that may be one, or only the shadow of a node that has just died.
+/// A possible conflict. It may be transient, caused by a node whose failure is not yet detected.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     first: Instant,
     last: Instant,
 }
 
-/// Most contradictions that are followed at a time.
+/// Maximum number of possible conflicts tracked.
 const CANDIDATES_MAX: usize = 4096;
 
-/// For how long a contradiction that comes and goes counts as one.
+/// How long an intermittent conflict is still treated as the same one.
 const CONFLICT_MEMORY: Duration = Duration::from_secs(60);
 
-/// A dead node is forgotten after its lease's reservation has passed, and not before this.
+/// Minimum retention of a dead node. It is also kept until its lease reservation expires.
 const FORGET_MIN: Duration = Duration::from_secs(3600);
 
 impl Gossip {
-    /// Makes the maps anew, as far as anything about them has changed.
+    /// Rebuilds the subnet and pod maps if their inputs have changed.
     pub(super) fn view(&mut self) {
         self.viewed = self.now;
         if std::mem::take(&mut self.dirty) {
@@ -39,20 +39,20 @@ impl Gossip {
         self.view_pods();
     }
 
-    /// Has the map made anew if somebody is suspected, or not any more: that comes and goes without news.
-    /// Contradictions become lasting ones by time alone.
+    /// Schedules a map rebuild for changes that raise no notification: suspicions that start or
+    /// end, and possible conflicts that age into reported ones.
     pub(super) fn notice_suspicions(&mut self) {
         let sum = self.swim.sum();
         self.dirty |= sum != self.swim_sum || !self.candidates.is_empty();
         self.swim_sum = sum;
     }
 
-    /// Sets the clockwork for the number of nodes.
+    /// Scales the timing to the cluster size.
     pub(super) fn tune(&mut self) {
         let size = self.size.next(self.config.preset, self.swim.len());
         if size != self.size {
             self.size = size;
-            self.config.timing = self.clockwork.scaled(size);
+            self.config.timing = self.base_timing.scaled(size);
         }
         self.swim.tune(&self.config.timing);
     }
@@ -89,7 +89,7 @@ impl Gossip {
             map.generation += 1;
             let former = Arc::clone(&self.map);
             self.note_members(&former, &map);
-            self.tell_changes(&map);
+            self.emit_changes(&map);
             self.map = Arc::new(map);
         }
     }
@@ -116,7 +116,7 @@ impl Gossip {
         }
     }
 
-    /// `states` are those of the records' owners, in the records' order.
+    /// Builds the members. `states` has one entry per record, in store order.
     fn members(&self, states: impl Iterator<Item = MemberState>) -> BTreeMap<NodeId, Member> {
         let members = self.store.iter().zip(states).map(|(stored, state)| {
             let record = &stored.record;
@@ -135,7 +135,7 @@ impl Gossip {
         members.collect()
     }
 
-    /// The contradictions between nodes that are proven, or have lasted for long enough.
+    /// Returns the conflicts that are confirmed or have persisted long enough to report.
     fn lasting_conflicts(&mut self, map: &SubnetMap) -> BTreeSet<Conflict> {
         let (now, wait) = (self.now, self.config.timing.conflict);
         let mut seen = shared_addresses(map);
@@ -174,7 +174,7 @@ impl Gossip {
             .collect()
     }
 
-    fn tell_changes(&mut self, map: &SubnetMap) {
+    fn emit_changes(&mut self, map: &SubnetMap) {
         let (former, own) = (Arc::clone(&self.map), self.local.id);
         for member in map.changed_since(&former).filter(|member| member.id != own) {
             let before = former.members.get(&member.id).map(|former| former.state);
@@ -200,12 +200,12 @@ impl Gossip {
         }
     }
 
-    /// For how long the dead are remembered.
+    /// Returns how long dead nodes are retained.
     pub(super) fn forget_after(&self) -> Duration {
         Duration::from_secs(u64::from(self.config.lease.hold_s)).max(FORGET_MIN)
     }
 
-    /// Forgets whoever has been dead for long enough, and members of whom nobody has a record.
+    /// Removes expired dead nodes and, if the table is nearly full, dead members without a record.
     pub(super) fn forget_expired(&mut self) {
         let (now, after) = (self.now, self.forget_after());
         let expired = self.store.iter().filter(|stored| {

@@ -1,16 +1,15 @@
-//! Every order of events that a few nodes and subnets can have, tried out on the shipped [`Claims`].
+//! Exhaustive model check of the production [`Claims`] code with a few nodes and subnets.
 //!
-//! A state is what each node has decided, what it has on disk, and which of the records that were ever
-//! written it knows. From each state every event is tried: a record arrives (in any order, or never), a
-//! claim's quiet time ends, the disk has written, a process ends, with or without its disk, and starts again,
-//! somebody asks somebody for all it knows, the network is cut and mended, a node takes another for dead. So
-//! losses, delays and reordering need no events of their own: what was lost is what never arrives.
+//! A state consists of each node's lease state, its disk and the records it has received. Every
+//! possible event is explored from each state: a record arrives (in any order, or never), a claim's
+//! quiet period ends, a save completes, a process crashes with or without its disk and restarts,
+//! two nodes sync, the network partitions or heals, or a node declares another dead. Loss, delay
+//! and reordering need no events of their own, since a lost record is one that never arrives.
 //!
-//! In *timely* models there are no cuts, and news arrive within `claim_confirm_ms`. Then nobody ever holds what
-//! another one holds. In all models
-//! - nothing that is held is lost to a claim that is not held, or is worse;
-//! - from every state, once all records are exchanged, all know the same, and nobody holds what another
-//!   one holds.
+//! *Timely* models have no partitions and deliver updates within `claim_confirm_ms`. In them, no
+//! two nodes ever hold the same subnet. In all models:
+//! - a held lease is never lost to an unconfirmed or worse claim;
+//! - from every state, exchanging all records leads to agreement with no subnet held twice.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -25,25 +24,25 @@ use crate::gossip::record::tests::record;
 struct Size {
     nodes: usize,
     subnets: u32,
-    /// Whether news arrive in time, and nothing is ever cut.
+    /// Whether updates arrive in time and there are no partitions.
     timely: bool,
-    /// How many processes end, in all.
+    /// Total number of crashes.
     crashes: u32,
-    /// How many of those disks are lost.
+    /// Number of crashes that also lose the disk.
     wipes: u32,
-    /// How often the last node is cut off from the others.
+    /// Number of times the last node is partitioned from the others.
     cuts: u32,
-    /// How many records a node writes at most: what goes further is not followed.
+    /// Maximum records per node. States beyond this are not explored.
     records: usize,
 }
 
-/// All there is to know.
+/// The complete model state.
 #[derive(Debug, Clone)]
 struct World {
     nodes: Vec<Machine>,
-    /// All records that each node has ever written, the first one first.
+    /// All records that each node has written, oldest first.
     written: Vec<Vec<Record>>,
-    /// How many of them each node had written before its present life.
+    /// Number of records that each node wrote before its current incarnation.
     born: Vec<usize>,
     is_cut: bool,
     crashes: u32,
@@ -55,7 +54,7 @@ struct World {
 struct Machine {
     process: Option<Process>,
     disk: Option<Disk>,
-    /// How many of each node's records it has heard of: the last of them is what it knows.
+    /// For each node, the number of the latest record received from it.
     known: Vec<usize>,
     dead: Vec<bool>,
 }
@@ -72,25 +71,25 @@ struct Disk {
     clock: u64,
 }
 
-/// Something that can happen.
+/// A state transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Happens {
-    /// A node hears another one's record of that number.
+enum Transition {
+    /// A node receives another node's record with the given number.
     Hears(usize, usize, usize),
-    /// Two nodes tell each other all they know, and the first one was waiting for that.
+    /// The first node performs its initial sync with the second.
     Asks(usize, usize),
-    /// A node stops waiting for somebody to ask.
+    /// A node's wait for the initial sync times out.
     GoesOnAlone(usize),
-    /// The quiet time of a claim is over.
+    /// A claim's quiet period ends.
     Confirms(usize),
-    /// What is to be saved is on disk, and the node knows.
+    /// A save completes and is acknowledged.
     Saves(usize),
-    /// What is to be saved is on disk, and the node has ended before it knew.
+    /// A save completes, but the node crashes before the acknowledgement.
     SavesAndEnds(usize),
     Ends(usize),
     LosesDisk(usize),
     Starts(usize),
-    /// A node takes another one for dead, or alive again.
+    /// A node marks another as dead, or as alive again.
     Buries(usize, usize),
     Revives(usize, usize),
     IsCut,
@@ -137,7 +136,7 @@ impl World {
         self.nodes[ix].process.is_some()
     }
 
-    /// What a node knows.
+    /// Builds a node's record store.
     fn store(&self, ix: usize, now: Instant) -> Store {
         let mut store = Store::new(16);
         for other in (0..self.nodes.len()).filter(|other| *other != ix) {
@@ -150,7 +149,7 @@ impl World {
     }
 
     fn hear(&mut self, ix: usize, other: usize, count: usize) {
-        // A record of a life that is not over tells that its node lives.
+        // A record from a running incarnation shows that its node is alive.
         let is_alive = self.lives(other) && count > self.born[other];
         let Some(process) = &mut self.nodes[ix].process else { return };
         for lease in &self.written[other][count - 1].leases {
@@ -163,8 +162,8 @@ impl World {
         }
     }
 
-    /// Everything that `from` knows is known to `to`.
-    fn tell_all(&mut self, from: usize, to: usize) {
+    /// Delivers all records known to `from` to `to`.
+    fn sync_records(&mut self, from: usize, to: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != to) {
             let known = if other == from {
                 self.written[from].len()
@@ -175,7 +174,7 @@ impl World {
                 self.hear(to, other, known);
             }
         }
-        // What it has forgotten of itself, too.
+        // This includes the receiver's own lost record.
         let own = self.nodes[from].known[to];
         if own > self.nodes[to].known[to]
             && let Some(former) = own.checked_sub(1)
@@ -189,7 +188,7 @@ impl World {
         }
     }
 
-    /// Decides and announces, as a node does after every event.
+    /// Evaluates and publishes leases, as a node does after every event.
     fn settle(&mut self, ix: usize, now: Instant) -> Result<(), String> {
         self.tick(ix, now, now)
     }
@@ -200,7 +199,7 @@ impl World {
         let before: Vec<_> = process.claims.families.iter().map(|family| family.step).collect();
         let informed = process.is_informed;
         let changes = process.claims.tick(&store, informed, informed, now);
-        // How often nothing was free makes no difference.
+        // Cap the attempt count to keep the state space finite.
         process.claims.attempts = process.claims.attempts.min(ATTEMPTS_MAX);
         for family in &mut process.claims.families {
             if let Step::Claiming { since, .. } | Step::Proving { since, .. } = &mut family.step {
@@ -225,7 +224,7 @@ impl World {
         self.nodes[ix].known[ix] = self.written[ix].len();
     }
 
-    /// Whether what was held was rightly lost.
+    /// Checks that every held lease was lost only to a better claim.
     fn judge(
         &self,
         ix: usize,
@@ -245,22 +244,22 @@ impl World {
                 theirs.any(|lease| lease.held && rank(lease.standing(*winner), own).is_gt());
             if !better {
                 return Err(format!(
-                    "node {ix} loses {prefix} to {winner}, who has nothing better"
+                    "node {ix} lost {prefix} to {winner}, which has no better claim"
                 ));
             }
         }
         Ok(())
     }
 
-    fn possible(&self, size: Size) -> Vec<Happens> {
+    fn possible(&self, size: Size) -> Vec<Transition> {
         let all = 0..self.nodes.len();
         let mut events = Vec::new();
         for ix in all.clone() {
             let machine = &self.nodes[ix];
             let Some(process) = &machine.process else {
-                events.push(Happens::Starts(ix));
+                events.push(Transition::Starts(ix));
                 if self.wipes < size.wipes && machine.disk.is_some() {
-                    events.push(Happens::LosesDisk(ix));
+                    events.push(Transition::LosesDisk(ix));
                 }
                 continue;
             };
@@ -272,59 +271,60 @@ impl World {
             let can_ask =
                 can_ask.filter(|other| self.lives(*other) && self.is_connected(ix, *other));
             if !process.is_informed {
-                // If there is somebody who knows, that one is asked. Who was just started itself is asked, too, and knows
-                // nothing to rely on: once all have told each other what they remember, somebody has to begin.
+                // Sync with an informed node if there is one. Unsynced nodes are also contacted but
+                // are not authoritative: once all have exchanged their state, one of them must
+                // bootstrap the cluster.
                 let informed: Vec<_> =
                     can_ask.clone().filter(|other| self.is_informed(*other)).collect();
                 let nobody_knows = informed.is_empty();
                 let has_met = |other: usize| machine.known[other] == self.written[other].len();
                 let has_met_all = can_ask.clone().all(has_met);
                 let asked = if size.timely && !nobody_knows { informed } else { can_ask.collect() };
-                events.extend(asked.iter().map(|other| Happens::Asks(ix, *other)));
+                events.extend(asked.iter().map(|other| Transition::Asks(ix, *other)));
                 if !size.timely || (nobody_knows && has_met_all) {
-                    events.push(Happens::GoesOnAlone(ix));
+                    events.push(Transition::GoesOnAlone(ix));
                 }
             }
             for other in others() {
                 let reached = self.is_connected(ix, other);
                 for count in machine.known[other] + 1..=self.written[other].len() {
                     if reached {
-                        events.push(Happens::Hears(ix, other, count));
+                        events.push(Transition::Hears(ix, other, count));
                     }
                 }
                 let gone = !self.lives(other) || !reached;
                 if gone && !machine.dead[other] && machine.known[other] > 0 {
-                    events.push(Happens::Buries(ix, other));
+                    events.push(Transition::Buries(ix, other));
                 }
                 if !gone && machine.dead[other] {
-                    events.push(Happens::Revives(ix, other));
+                    events.push(Transition::Revives(ix, other));
                 }
             }
             let step = process.claims.families[0].step;
             let waits = matches!(step, Step::Claiming { .. } | Step::Proving { .. });
             if waits && (!size.timely || self.is_quiet(ix)) {
-                events.push(Happens::Confirms(ix));
+                events.push(Transition::Confirms(ix));
             }
             if matches!(step, Step::Saving { .. }) {
-                events.push(Happens::Saves(ix));
+                events.push(Transition::Saves(ix));
                 if self.crashes < size.crashes {
-                    events.push(Happens::SavesAndEnds(ix));
+                    events.push(Transition::SavesAndEnds(ix));
                 }
             }
             if self.crashes < size.crashes {
-                events.push(Happens::Ends(ix));
+                events.push(Transition::Ends(ix));
             }
         }
         if self.is_cut {
-            events.push(Happens::IsMended);
+            events.push(Transition::IsMended);
         } else if self.cuts < size.cuts {
-            events.push(Happens::IsCut);
+            events.push(Transition::IsCut);
         }
         events
     }
 
-    /// Whether all who know what others hold have heard of this node's claim, and it has heard what they had to
-    /// say. Who was just started asks one of them before it uses anything.
+    /// Returns whether this node and all informed nodes have each other's latest records. A node
+    /// that has just started syncs with one of them before using a lease.
     fn is_quiet(&self, ix: usize) -> bool {
         let others = (0..self.nodes.len()).filter(|other| *other != ix);
         others.filter(|other| self.is_informed(*other)).all(|other| {
@@ -333,15 +333,15 @@ impl World {
         })
     }
 
-    fn happen(&mut self, event: Happens, size: Size, now: Instant) -> Result<(), String> {
+    fn happen(&mut self, event: Transition, size: Size, now: Instant) -> Result<(), String> {
         match event {
-            Happens::Hears(ix, other, count) => {
+            Transition::Hears(ix, other, count) => {
                 self.hear(ix, other, count);
                 self.settle(ix, now)
             }
-            Happens::Asks(ix, other) => {
-                self.tell_all(ix, other);
-                self.tell_all(other, ix);
+            Transition::Asks(ix, other) => {
+                self.sync_records(ix, other);
+                self.sync_records(other, ix);
                 self.nodes[ix].dead[other] = false;
                 self.nodes[other].dead[ix] = false;
                 if self.is_informed(other) {
@@ -350,12 +350,12 @@ impl World {
                 self.settle(other, now)?;
                 self.settle(ix, now)
             }
-            Happens::GoesOnAlone(ix) => {
+            Transition::GoesOnAlone(ix) => {
                 self.inform(ix);
                 self.settle(ix, now)
             }
-            Happens::Confirms(ix) => self.tick(ix, now, now + Duration::from_secs(60)),
-            Happens::Saves(ix) => {
+            Transition::Confirms(ix) => self.tick(ix, now, now + Duration::from_secs(60)),
+            Transition::Saves(ix) => {
                 self.save(ix);
                 let store = self.store(ix, now);
                 if let Some(process) = &mut self.nodes[ix].process {
@@ -364,21 +364,21 @@ impl World {
                 self.announce(ix);
                 self.settle(ix, now)
             }
-            Happens::SavesAndEnds(ix) => {
+            Transition::SavesAndEnds(ix) => {
                 self.save(ix);
                 self.end(ix);
                 Ok(())
             }
-            Happens::Ends(ix) => {
+            Transition::Ends(ix) => {
                 self.end(ix);
                 Ok(())
             }
-            Happens::LosesDisk(ix) => {
+            Transition::LosesDisk(ix) => {
                 self.wipes += 1;
                 self.nodes[ix].disk = None;
                 Ok(())
             }
-            Happens::Starts(ix) => {
+            Transition::Starts(ix) => {
                 let mut claims = Claims::new(id(ix), size.config());
                 let machine = &mut self.nodes[ix];
                 let remembers = machine.disk.is_some();
@@ -389,7 +389,7 @@ impl World {
                     }
                 }
                 machine.process = Some(Process { claims, is_informed: false });
-                // A new life has a new record, also if it says the same.
+                // A new incarnation publishes a new record even if the content is unchanged.
                 self.born[ix] = self.written[ix].len();
                 if remembers || self.written[ix].is_empty() {
                     self.announce(ix);
@@ -398,20 +398,20 @@ impl World {
                 }
                 Ok(())
             }
-            Happens::Buries(ix, other) => {
+            Transition::Buries(ix, other) => {
                 self.nodes[ix].dead[other] = true;
                 self.settle(ix, now)
             }
-            Happens::Revives(ix, other) => {
+            Transition::Revives(ix, other) => {
                 self.nodes[ix].dead[other] = false;
                 self.settle(ix, now)
             }
-            Happens::IsCut => {
+            Transition::IsCut => {
                 self.cuts += 1;
                 self.is_cut = true;
                 Ok(())
             }
-            Happens::IsMended => {
+            Transition::IsMended => {
                 self.is_cut = false;
                 Ok(())
             }
@@ -444,7 +444,7 @@ impl World {
         machine.dead = vec![false; count];
     }
 
-    /// What two nodes hold.
+    /// Describes a subnet held by two nodes, if there is one.
     fn double(&self) -> Option<String> {
         let held = |ix: usize| {
             let process = self.nodes[ix].process.as_ref();
@@ -462,35 +462,35 @@ impl World {
         None
     }
 
-    /// Mends all and lets all records be exchanged until nothing changes any more.
+    /// Heals the network and exchanges records until the state converges.
     fn exchange(mut self, size: Size, now: Instant) -> Result<(), String> {
         self.is_cut = false;
         for ix in 0..self.nodes.len() {
             if !self.lives(ix) {
-                self.happen(Happens::Starts(ix), size, now)?;
+                self.happen(Transition::Starts(ix), size, now)?;
             }
         }
         for _ in 0..20 {
             let before = self.key();
             for ix in 0..self.nodes.len() {
                 for other in (0..self.nodes.len()).filter(|other| *other != ix) {
-                    self.happen(Happens::Asks(ix, other), size, now)?;
+                    self.happen(Transition::Asks(ix, other), size, now)?;
                 }
             }
             for ix in 0..self.nodes.len() {
-                self.happen(Happens::GoesOnAlone(ix), size, now)?;
+                self.happen(Transition::GoesOnAlone(ix), size, now)?;
             }
             for ix in 0..self.nodes.len() {
                 let step = self.nodes[ix].process.as_ref().map(|it| it.claims.families[0].step);
                 let waits = matches!(step, Some(Step::Claiming { .. } | Step::Proving { .. }));
                 if waits && self.is_quiet(ix) {
-                    self.happen(Happens::Confirms(ix), size, now)?;
+                    self.happen(Transition::Confirms(ix), size, now)?;
                 }
-                self.happen(Happens::Saves(ix), size, now)?;
+                self.happen(Transition::Saves(ix), size, now)?;
             }
             if self.key() == before {
                 if let Some(double) = self.double() {
-                    return Err(format!("after all was exchanged, {double}"));
+                    return Err(format!("after a full exchange, {double}"));
                 }
                 let all = 0..self.nodes.len();
                 let equal = all.clone().all(|ix| {
@@ -503,18 +503,18 @@ impl World {
                 });
                 let lacking = self.nodes.len().saturating_sub(size.subnets as usize);
                 return if !equal {
-                    Err("after all was exchanged, not all know the same".to_owned())
+                    Err("nodes disagree after a full exchange".to_owned())
                 } else if without.count() != lacking {
-                    Err("after all was exchanged, a subnet is free and a node without".to_owned())
+                    Err("a node lacks a lease although a subnet is free".to_owned())
                 } else {
                     Ok(())
                 };
             }
         }
-        Err("exchanging all does not come to an end".to_owned())
+        Err("the exchange does not converge".to_owned())
     }
 
-    /// All that makes this state differ from others.
+    /// Returns a fingerprint of the state.
     fn key(&self) -> (u64, u64) {
         let hash = |salt: u8| {
             let mut hasher = DefaultHasher::new();
@@ -555,7 +555,7 @@ impl World {
     }
 }
 
-/// A node that has looked for a subnet this often goes on as if it were the last time.
+/// Attempts beyond this count are treated as equivalent.
 const ATTEMPTS_MAX: u64 = 3;
 
 fn step_name(step: Step) -> &'static str {
@@ -572,12 +572,12 @@ fn step_name(step: Step) -> &'static str {
     }
 }
 
-/// Goes through all states; returns how many there are, and how many steps between them.
+/// Explores all states. Returns the number of states and transitions.
 fn explore(size: Size) -> (usize, usize) {
     let now = Instant::now();
     let mut seen = BTreeSet::new();
-    // Each state with the way to it, as its number in this list.
-    let mut ways: Vec<(usize, Option<Happens>)> = vec![(0, None)];
+    // For each state, its predecessor's index and the event that led to it.
+    let mut ways: Vec<(usize, Option<Transition>)> = vec![(0, None)];
     let mut queue = VecDeque::from([(World::new(size), 0)]);
     let mut steps = 0;
     seen.insert(queue[0].0.key());
@@ -606,7 +606,7 @@ fn explore(size: Size) -> (usize, usize) {
     (seen.len(), steps)
 }
 
-fn story(ways: &[(usize, Option<Happens>)], mut way: usize, last: Happens) -> String {
+fn story(ways: &[(usize, Option<Transition>)], mut way: usize, last: Transition) -> String {
     let mut events = vec![format!("{last:?}")];
     while let (before, Some(event)) = ways[way] {
         events.push(format!("{event:?}"));
@@ -619,13 +619,13 @@ fn story(ways: &[(usize, Option<Happens>)], mut way: usize, last: Happens) -> St
 const SMALL: Size =
     Size { nodes: 2, subnets: 2, timely: true, crashes: 1, wipes: 1, cuts: 0, records: 10 };
 
-/// Whether to go through the large models, too, which takes minutes.
+/// Returns whether to also explore the large models, which takes minutes.
 fn is_large() -> bool {
     std::env::var_os("WEFT_MODEL_LARGE").is_some()
 }
 
 #[test]
-fn two_nodes_in_time() {
+fn two_nodes_with_timely_delivery() {
     let crashes = if is_large() { 2 } else { 1 };
     for subnets in [1, 2] {
         let (states, _) = explore(Size { subnets, crashes, ..SMALL });
@@ -634,7 +634,7 @@ fn two_nodes_in_time() {
 }
 
 #[test]
-fn two_nodes_with_losses_and_a_cut() {
+fn two_nodes_with_loss_and_partition() {
     let records = if is_large() { 6 } else { 4 };
     for subnets in [1, 2] {
         let size = Size { subnets, timely: false, cuts: 1, records, ..SMALL };
@@ -643,10 +643,10 @@ fn two_nodes_with_losses_and_a_cut() {
     }
 }
 
-/// The small one is a race of three for one subnet; in the large ones a node returns with a lease that was on its disk before
-/// anybody was told, while two others claim.
+/// In the small model, three nodes race for one subnet. In the large ones, a node restarts with a
+/// lease that it saved but never advertised, while two others claim.
 #[test]
-fn three_nodes_of_which_one_crashes() {
+fn three_nodes_with_one_crash() {
     let large = [(1, 1, 3), (2, 1, 3), (1, 1, 4)];
     let sizes = if is_large() { &large[..] } else { &[(1, 0, 3)] };
     for (subnets, crashes, records) in sizes.iter().copied() {

@@ -1,8 +1,8 @@
-//! What a cluster is put through.
+//! Simulation scenarios.
 //!
-//! Each case is a few lines that say what happens; the seed decides on who and when. At its end everything
-//! is mended, and all nodes must agree. The promises are looked at after every single step, see
-//! [`super::watch`].
+//! Each case is a short script, and the seed determines the affected nodes and the timing. At the
+//! end all faults are cleared and the nodes must converge. Invariants are checked after every step;
+//! see [`super::watch`].
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use super::trial::Trial;
 use crate::config::Preset;
 use crate::gossip::Event;
 
-/// Something that happens to clusters.
+/// A simulation scenario.
 #[derive(Debug, Clone, Copy)]
 pub struct Case {
     /// Its name on the command line.
     pub name: &'static str,
-    /// What happens.
+    /// One-line description.
     pub about: &'static str,
-    /// It is run with one seed where the others are run with so many, because it takes so long.
+    /// Relative cost. The requested number of seeds is divided by this.
     pub costs: u64,
-    /// What to do.
+    /// The script to run.
     pub script: fn(&mut Trial),
 }
 
 impl Case {
-    /// How many seeds it is run with where the others are run with `seeds`.
+    /// Returns the number of seeds to run for this case when `seeds` are requested.
     pub fn seeds(&self, seeds: u64) -> u64 {
         seeds.div_ceil(self.costs)
     }
@@ -43,7 +43,7 @@ const fn case(name: &'static str, about: &'static str, script: fn(&mut Trial)) -
 /// All cases.
 pub const CASES: &[Case] = &[
     // Partitions.
-    case("split", "3|2 for less than it takes to notice, or a little more", |t| {
+    case("split", "3|2 partition lasting about the failure detection time", |t| {
         t.start(5);
         t.agree();
         let order = t.shuffled(5);
@@ -52,7 +52,7 @@ pub const CASES: &[Case] = &[
         t.heal();
         t.agree();
     }),
-    case("split_long", "3|2 until everybody is dead to the other side", |t| {
+    case("split_long", "3|2 partition until each side declares the other dead", |t| {
         t.start(5);
         t.agree();
         let order = t.shuffled(5);
@@ -61,7 +61,7 @@ pub const CASES: &[Case] = &[
         t.heal();
         t.agree();
     }),
-    case("split_grow", "3|2, both sides grow though few subnets are free", |t| {
+    case("split_grow", "3|2 partition; both sides grow with few free subnets", |t| {
         t.range_of(16);
         t.start(5);
         t.agree();
@@ -76,7 +76,7 @@ pub const CASES: &[Case] = &[
         t.heal();
         t.agree();
     }),
-    case("split_restart", "3|2, and everybody is restarted while it lasts", |t| {
+    case("split_restart", "3|2 partition during which all nodes restart", |t| {
         t.heal_within(45);
         t.start(5);
         t.agree();
@@ -90,7 +90,7 @@ pub const CASES: &[Case] = &[
         t.heal();
         t.agree();
     }),
-    case("one_way_link", "nothing gets from one node to one other", |t| {
+    case("one_way_link", "one link drops all traffic in one direction", |t| {
         t.start(5);
         t.agree();
         let order = t.shuffled(5);
@@ -98,7 +98,7 @@ pub const CASES: &[Case] = &[
         t.wait_about(5..60);
         t.nobody_died();
     }),
-    case("flapping_links", "every few seconds other nodes are cut off", |t| {
+    case("flapping_links", "the partition changes every few seconds", |t| {
         t.start(5);
         t.agree();
         for _ in 0..12 {
@@ -112,7 +112,7 @@ pub const CASES: &[Case] = &[
             t.wait_ms(200..6000);
         }
     }),
-    case("split_in_three", "three sides, each of which goes on, then two heals", |t| {
+    case("split_in_three", "three-way partition that heals in two steps", |t| {
         t.start(6);
         t.agree();
         let order = t.shuffled(6);
@@ -126,7 +126,7 @@ pub const CASES: &[Case] = &[
         t.agree();
     }),
     // Nodes that were away.
-    case("sleeper", "a node sleeps until its subnet is another's, and wakes up", |t| {
+    case("sleeper", "a node resumes after its subnet was reassigned", |t| {
         t.range_of(4);
         t.start(4);
         t.agree();
@@ -136,11 +136,11 @@ pub const CASES: &[Case] = &[
         t.wait_about(12..25);
         let heir = t.join_by(&order[1..2]);
         t.agree();
-        t.expect(t.held(heir) == subnet, "the newcomer has the sleeper's subnet");
+        t.expect(t.held(heir) == subnet, "the new node has the suspended node's subnet");
         t.wake(&[sleeper]);
         t.wait(12);
         t.expect(t.held(heir) == subnet, "the newcomer keeps it");
-        t.expect(t.held(sleeper).is_empty(), "the sleeper has given it up");
+        t.expect(t.held(sleeper).is_empty(), "the resumed node has released it");
     }),
     case(
         "clock_jumps",
@@ -158,27 +158,23 @@ pub const CASES: &[Case] = &[
             t.nobody_died();
         },
     ),
-    case(
-        "old_snapshot",
-        "a disk is set back to a copy that knows a lease which is another's now",
-        |t| {
-            t.range_of(4);
-            t.start(3);
-            t.agree();
-            let order = t.shuffled(3);
-            let (returner, subnet) = (order[0], t.held(order[0]));
-            let copy = t.snapshot(returner);
-            t.kill(&[returner]);
-            t.wait_about(10..20);
-            let heirs = [t.join_by(&order[1..2]), t.join_by(&order[2..3])];
-            t.agree();
-            t.expect(heirs.iter().any(|heir| t.held(*heir) == subnet), "one has the subnet");
-            t.restore(returner, copy);
-            t.wait_about(5..15);
-            t.expect(heirs.iter().any(|heir| t.held(*heir) == subnet), "it keeps it");
-        },
-    ),
-    case("set_back", "disks are set back to older copies again and again", |t| {
+    case("old_snapshot", "a disk is restored from a snapshot whose lease was reassigned", |t| {
+        t.range_of(4);
+        t.start(3);
+        t.agree();
+        let order = t.shuffled(3);
+        let (returner, subnet) = (order[0], t.held(order[0]));
+        let copy = t.snapshot(returner);
+        t.kill(&[returner]);
+        t.wait_about(10..20);
+        let heirs = [t.join_by(&order[1..2]), t.join_by(&order[2..3])];
+        t.agree();
+        t.expect(heirs.iter().any(|heir| t.held(*heir) == subnet), "one has the subnet");
+        t.restore(returner, copy);
+        t.wait_about(5..15);
+        t.expect(heirs.iter().any(|heir| t.held(*heir) == subnet), "it keeps it");
+    }),
+    case("set_back", "a disk is repeatedly restored from an old snapshot", |t| {
         t.start(4);
         t.agree();
         let node = t.any(0..4);
@@ -192,9 +188,9 @@ pub const CASES: &[Case] = &[
             }
         }
         t.agree();
-        t.expect(t.held(node) == subnet, "it has its subnet all the time");
+        t.expect(t.held(node) == subnet, "the node keeps its subnet");
     }),
-    case("lost_disk", "nodes lose their disks, and have their subnets back from the others", |t| {
+    case("lost_disk", "nodes lose their disks and recover their subnets from peers", |t| {
         t.start(5);
         t.agree();
         let order = t.shuffled(5);
@@ -208,13 +204,14 @@ pub const CASES: &[Case] = &[
         t.agree();
         let again = [t.held(order[0]), t.held(order[1])];
         t.expect(again == subnets, "they have their subnets back");
-        // A new claim mostly falls on the same subnet, too. Without the seed's memory there is nobody to ask.
+        // A new claim usually picks the same subnet, so compare epochs too. If the seed lost its
+        // disk, there is no peer to recover from.
         let is_kept = leases(t) == before || order[..2].contains(&0);
-        t.expect(is_kept, "with their epochs: they were told, and did not claim anew");
+        t.expect(is_kept, "the leases were recovered with their epochs, not claimed again");
     }),
     case(
         "long_gone",
-        "a node dies while another sleeps for longer than the dead are remembered",
+        "a node dies while another is suspended past the retention of dead nodes",
         |t| {
             t.slow_motion(20);
             t.network.config.lease.hold_s = 0;
@@ -237,18 +234,18 @@ pub const CASES: &[Case] = &[
         let node = t.any(0..4);
         let clone = t.clone_of(node);
         t.wait_about(10..30);
-        t.expect(t.is_suspended(clone), "the one with the higher address stands down");
-        t.expect(!t.is_suspended(node), "the other one goes on");
+        t.expect(t.is_suspended(clone), "the node with the higher address is suspended");
+        t.expect(!t.is_suspended(node), "the other node stays active");
         if t.chance(0.5) {
             t.kill(&[clone]);
             t.wait_about(30..40);
         } else {
             t.kill(&[node]);
             t.wait_about(35..60);
-            t.expect(!t.is_suspended(clone), "left alone with the id, it goes on with it");
+            t.expect(!t.is_suspended(clone), "the clone resumes once the original is gone");
             t.revive(&[node]);
             t.wait_about(10..30);
-            t.expect(t.is_suspended(clone), "and stands down again");
+            t.expect(t.is_suspended(clone), "the clone is suspended again");
         }
     }),
     case(
@@ -294,9 +291,9 @@ pub const CASES: &[Case] = &[
         t.network.local(node).underlay = [198, 18, 7, 7].into();
         t.revive(&[node]);
         t.agree();
-        t.expect(t.held(node) == subnet, "it takes its subnet along");
+        t.expect(t.held(node) == subnet, "the node keeps its subnet");
     }),
-    case("born_apart", "two clusters that never heard of each other meet", |t| {
+    case("born_apart", "two separately bootstrapped clusters merge", |t| {
         t.range_of(16);
         t.start(3);
         t.enter_by(&[3]);
@@ -309,23 +306,19 @@ pub const CASES: &[Case] = &[
         t.join_by(&[0, 3]);
         t.agree();
         let joined = t.count(|event| matches!(event, Event::ClusterJoined { .. }));
-        t.expect(joined == 3, "one cluster goes over to the other, and each node of it says so");
+        t.expect(joined == 3, "every node of one cluster reports the merge");
     }),
-    // Weather.
+    // Network faults.
     Case {
         name: "hour_of_losses",
-        about: "an hour with 30 % of all datagrams lost, and up to 200 ms of delay: nobody dies",
+        about: "an hour of 30% loss and up to 200 ms delay; no node is declared dead",
         costs: 60,
         script: |t| losses(t, 3600),
     },
-    case(
-        "minute_of_losses",
-        "the same for a minute, with the clockwork of hundreds of nodes",
-        |t| {
-            t.network.config.preset = Preset::Medium;
-            losses(t, 60);
-        },
-    ),
+    case("minute_of_losses", "a minute of 30% loss with the medium timing preset", |t| {
+        t.network.config.preset = Preset::Medium;
+        losses(t, 60);
+    }),
     case("storm", "half of all datagrams arrive twice, and up to half a second late", |t| {
         t.start(4);
         t.agree();
@@ -339,7 +332,7 @@ pub const CASES: &[Case] = &[
         t.revive(&order[2..3]);
         t.wait_about(5..10);
     }),
-    case("garbage", "a third of all datagrams is damaged", |t| {
+    case("garbage", "30% of datagrams are corrupted", |t| {
         t.start(3);
         t.agree();
         t.weather(Faults { corruption: 0.3, ..Faults::default() });
@@ -348,7 +341,7 @@ pub const CASES: &[Case] = &[
         t.join_by(&order[1..2]);
         t.wait_about(10..30);
     }),
-    case("slow_node", "one node stands still for a second, again and again: nobody dies", |t| {
+    case("slow_node", "a node repeatedly stalls for a second and is not declared dead", |t| {
         t.start(5);
         t.agree();
         let node = t.any(0..5);
@@ -358,8 +351,8 @@ pub const CASES: &[Case] = &[
         }
         t.nobody_died();
     }),
-    // Comings and goings.
-    case("leave_and_reuse", "a node leaves, and the next one has its subnet", |t| {
+    // Membership changes.
+    case("leave_and_reuse", "a node leaves and a new node reuses its subnet", |t| {
         t.range_of(4);
         t.start(4);
         t.agree();
@@ -368,7 +361,7 @@ pub const CASES: &[Case] = &[
         t.leave(&order[..1]);
         t.wait_ms(0..1000);
         let heir = t.join_by(&order[1..2]);
-        // One round of gossip, and the quiet time of its claim.
+        // One gossip round plus the claim's quiet period.
         t.wait_ms(2500..2501);
         t.expect(t.held(heir) == subnet, "the newcomer has the leaver's subnet");
     }),
@@ -391,27 +384,23 @@ pub const CASES: &[Case] = &[
         t.start(10);
         t.agree();
     }),
-    case(
-        "reclaim_race",
-        "three wait for a subnet, and at once three are free: their nodes died",
-        |t| {
-            t.network.config.lease.hold_s = 20;
-            t.range_of(8);
-            t.start(8);
-            t.agree();
-            let order = t.shuffled(8);
-            t.kill(&order[..3]);
-            t.wait_about(0..15);
-            let heirs: Vec<usize> = order[3..6].iter().map(|door| t.join_by(&[*door])).collect();
-            t.wait(45);
-            t.agree();
-            let have_all = heirs.iter().all(|heir| !t.held(*heir).is_empty());
-            t.expect(have_all, "each newcomer has the subnet of one that died");
-            t.revive(&order[..3]);
-            t.wait_about(0..15);
-        },
-    ),
-    case("seeds_dead", "the seed is gone for ever, and everybody else is restarted", |t| {
+    case("reclaim_race", "three nodes race for the subnets of three dead nodes", |t| {
+        t.network.config.lease.hold_s = 20;
+        t.range_of(8);
+        t.start(8);
+        t.agree();
+        let order = t.shuffled(8);
+        t.kill(&order[..3]);
+        t.wait_about(0..15);
+        let heirs: Vec<usize> = order[3..6].iter().map(|door| t.join_by(&[*door])).collect();
+        t.wait(45);
+        t.agree();
+        let have_all = heirs.iter().all(|heir| !t.held(*heir).is_empty());
+        t.expect(have_all, "each newcomer has the subnet of one that died");
+        t.revive(&order[..3]);
+        t.wait_about(0..15);
+    }),
+    case("seeds_dead", "the seed fails permanently and all other nodes restart", |t| {
         t.heal_within(45);
         t.start(5);
         t.agree();
@@ -436,26 +425,22 @@ pub const CASES: &[Case] = &[
         let order = t.shuffled(6);
         t.restart(&order[..3]);
     }),
-    case(
-        "star",
-        "the only seed is killed, loses its disk and comes back, while others come",
-        |t| {
-            t.heal_within(45);
-            t.start(4);
-            t.agree();
-            t.kill(&[0]);
-            t.wait_about(0..12);
-            t.join();
-            t.wait_about(0..10);
-            if t.chance(0.5) {
-                t.wipe(&[0]);
-            }
-            t.revive(&[0]);
-            t.join();
-            t.agree();
-        },
-    ),
-    case("mass_restart", "the power fails: all come back in any order, within some seconds", |t| {
+    case("star", "the only seed crashes, may lose its disk and returns while nodes join", |t| {
+        t.heal_within(45);
+        t.start(4);
+        t.agree();
+        t.kill(&[0]);
+        t.wait_about(0..12);
+        t.join();
+        t.wait_about(0..10);
+        if t.chance(0.5) {
+            t.wipe(&[0]);
+        }
+        t.revive(&[0]);
+        t.join();
+        t.agree();
+    }),
+    case("mass_restart", "power failure: all nodes return in random order within seconds", |t| {
         t.heal_within(45);
         t.start(6);
         t.agree();
@@ -468,7 +453,7 @@ pub const CASES: &[Case] = &[
         }
         t.agree();
     }),
-    case("rolling_restart", "one after the other is restarted, faster than anybody notices", |t| {
+    case("rolling_restart", "nodes restart one by one, faster than failure detection", |t| {
         t.start(5);
         t.agree();
         for node in t.shuffled(5) {
@@ -478,8 +463,8 @@ pub const CASES: &[Case] = &[
             t.wait_ms(0..1500);
         }
     }),
-    // A change of keys in the midst of all that.
-    case("rotate_split", "3|2 while the keys are changed", |t| {
+    // Key rotation combined with faults.
+    case("rotate_split", "3|2 partition during key rotation", |t| {
         rotating(t, |t, order| {
             t.split(&order[..2]);
             t.wait_about(1..9);
@@ -487,7 +472,7 @@ pub const CASES: &[Case] = &[
     }),
     case(
         "rotate_split_long",
-        "3|2 until all are dead to the other side, while the keys are changed",
+        "3|2 partition during key rotation until each side declares the other dead",
         |t| {
             rotating(t, |t, order| {
                 t.split(&order[..2]);
@@ -495,7 +480,7 @@ pub const CASES: &[Case] = &[
             });
         },
     ),
-    case("rotate_split_grow", "3|2 while the keys are changed, and both sides grow", |t| {
+    case("rotate_split_grow", "3|2 partition during key rotation; both sides grow", |t| {
         rotating(t, |t, order| {
             t.split(&order[..2]);
             t.wait_about(0..6);
@@ -505,24 +490,20 @@ pub const CASES: &[Case] = &[
             t.wait_about(3..10);
         });
     }),
-    case(
-        "rotate_split_restart",
-        "3|2 while the keys are changed, and everybody is restarted",
-        |t| {
-            t.heal_within(45);
-            rotating(t, |t, order| {
-                t.split(&order[..2]);
-                t.wait_about(0..10);
-                t.kill(order);
-                t.wait_about(0..3);
-                t.revive(order);
-                t.wait_about(5..15);
-            });
-        },
-    ),
+    case("rotate_split_restart", "3|2 partition during key rotation; all nodes restart", |t| {
+        t.heal_within(45);
+        rotating(t, |t, order| {
+            t.split(&order[..2]);
+            t.wait_about(0..10);
+            t.kill(order);
+            t.wait_about(0..3);
+            t.revive(order);
+            t.wait_about(5..15);
+        });
+    }),
     case(
         "rotate_one_way",
-        "nothing gets from one node to one other, while the keys are changed",
+        "one link drops all traffic in one direction during key rotation",
         |t| {
             rotating(t, |t, order| {
                 t.cut(order[0], order[1]);
@@ -530,25 +511,21 @@ pub const CASES: &[Case] = &[
             });
         },
     ),
-    case(
-        "rotate_sleeper",
-        "a node sleeps until its subnet is another's, while the keys are changed",
-        |t| {
-            t.range_of(8);
-            rotating(t, |t, order| {
-                let subnet = t.held(order[0]);
-                t.sleep(&order[..1]);
-                t.wait_about(12..25);
-                let heirs = [1, 2, 3, 4].map(|door| t.join_by(&[order[door]]));
-                t.agree();
-                t.wake(&order[..1]);
-                t.wait(3);
-                t.expect(heirs.iter().any(|heir| t.held(*heir) == subnet), "a newcomer keeps it");
-            });
-        },
-    ),
+    case("rotate_sleeper", "a suspended node's subnet is reassigned during key rotation", |t| {
+        t.range_of(8);
+        rotating(t, |t, order| {
+            let subnet = t.held(order[0]);
+            t.sleep(&order[..1]);
+            t.wait_about(12..25);
+            let heirs = [1, 2, 3, 4].map(|door| t.join_by(&[order[door]]));
+            t.agree();
+            t.wake(&order[..1]);
+            t.wait(3);
+            t.expect(heirs.iter().any(|heir| t.held(*heir) == subnet), "a newcomer keeps it");
+        });
+    }),
     // Disks.
-    case("full_disks", "disks refuse every write, while nodes come and claim", |t| {
+    case("full_disks", "disk writes fail while nodes join and claim", |t| {
         t.range_of(16);
         t.start(3);
         t.agree();
@@ -563,7 +540,7 @@ pub const CASES: &[Case] = &[
         t.full_disk(&[order[0], order[1], full], false);
         t.wait(12);
     }),
-    case("slow_disks", "writing takes up to two seconds, and nodes are killed in it", |t| {
+    case("slow_disks", "nodes are killed during disk writes of up to two seconds", |t| {
         t.range_of(8);
         t.heal_within(30);
         t.weather(Faults { disk: ms(1)..ms(2000), ..Faults::default() });
@@ -576,9 +553,9 @@ pub const CASES: &[Case] = &[
             t.revive(&[node]);
         }
     }),
-    // Everything.
-    case("anything", "thirty things by chance", anything),
-    case("anything_medium", "the same with the clockwork of hundreds of nodes", |t| {
+    // Random combinations.
+    case("anything", "thirty random faults and operations", anything),
+    case("anything_medium", "the same with the medium timing preset", |t| {
         t.network.config.preset = Preset::Medium;
         anything(t);
     }),

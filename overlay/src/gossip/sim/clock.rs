@@ -1,25 +1,25 @@
-//! A node's own clock, which shows another time than its neighbours', and goes a little fast or slow.
+//! Per-node simulated clock with offset and drift.
 
 use std::time::{Duration, Instant};
 
-/// A clock by what it showed when it was last set.
+/// A clock, defined by its reading when it was last set.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {
-    /// When it was set, in the time of the network.
+    /// Simulation time at which the clock was set.
     set: Instant,
-    /// What it showed then.
+    /// The reading at that time.
     shows: Instant,
-    /// By how many parts in a million it goes too fast.
+    /// Drift in parts per million; positive is fast.
     fast_ppm: i32,
 }
 
 impl Clock {
-    /// A clock that shows the network's own time.
+    /// Creates a clock that matches simulation time.
     pub(super) fn right(now: Instant) -> Self {
         Self { set: now, shows: now, fast_ppm: 0 }
     }
 
-    /// A clock that is `ahead`, and `fast_ppm` parts in a million too fast.
+    /// Creates a clock with offset `ahead` and drift `fast_ppm`.
     pub(super) fn wrong(now: Instant, ahead: Duration, fast_ppm: i32) -> Self {
         Self { set: now, shows: now + ahead, fast_ppm }
     }
@@ -29,13 +29,13 @@ impl Clock {
         Self { set: now, shows: self.read(now) + ahead, ..self }
     }
 
-    /// What it shows at `now`.
+    /// Returns the reading at simulation time `now`.
     pub(super) fn read(&self, now: Instant) -> Instant {
         let passed = now.saturating_duration_since(self.set).as_nanos();
         self.shows + nanos(passed * self.rate() / MILLION)
     }
 
-    /// When it shows `time`, or something later for the first time.
+    /// Returns the earliest simulation time at which the reading is at least `time`.
     pub(super) fn when(&self, time: Instant) -> Instant {
         let passed = time.saturating_duration_since(self.shows).as_nanos();
         self.set + nanos((passed * MILLION).div_ceil(self.rate()))
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_awaited_is_there_when_the_clock_says_so() {
+    fn when_is_inverse_of_read() {
         let start = Instant::now();
         for fast_ppm in [-20_000, -7, 0, 3, 500, 50_000] {
             let clock = Clock::wrong(start, Duration::from_secs(86_400), fast_ppm);

@@ -1,4 +1,4 @@
-//! Thousands of nodes in one process.
+//! Support for simulating thousands of nodes in one process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::node_id::NodeId;
 use crate::subnet::SubnetMap;
 
 impl Network {
-    /// Adds and starts `count` nodes that hold one subnet each and know each other, as in a cluster that has stood for
-    /// long: to have all of them tell each other would take hours.
+    /// Adds and starts `count` nodes as an already converged cluster, each holding one subnet.
+    /// Simulating the convergence would take hours.
     ///
     /// # Panics
-    /// When the first range has not as many /24 subnets.
+    /// Panics if the first range has fewer than `count` /24 subnets.
     pub fn add_cluster(&mut self, count: usize) {
         let range = self.config.lease.ranges.first().map(IpNetwork::network);
         let Some(std::net::IpAddr::V4(base)) = range else { panic!("a range of IPv4 addresses") };
@@ -54,14 +54,14 @@ impl Network {
         }
     }
 
-    /// Keeps what many nodes know of each other only once, and forgets what they have told.
+    /// Reduces memory use by sharing equal state between nodes and discarding their events.
     pub fn share_knowledge(&mut self) {
         let mut pool = Pool::default();
         self.nodes.iter_mut().for_each(|node| pool.share_with(node));
     }
 }
 
-/// What many nodes know.
+/// State shared between nodes.
 #[derive(Default)]
 struct Pool {
     records: BTreeMap<(NodeId, u64, u64), Stored>,
@@ -70,7 +70,7 @@ struct Pool {
 }
 
 impl Pool {
-    /// Exchanges what a node knows for what is equal in here.
+    /// Replaces a node's state with equal shared copies.
     fn share_with(&mut self, node: &mut Node) {
         node.events = Vec::new();
         let Some(gossip) = &mut node.gossip else { return };
@@ -82,7 +82,7 @@ impl Pool {
             let first = self.records.entry(key).or_insert_with(|| stored.clone());
             Stored { dead_since: stored.dead_since, ..first.clone() }
         });
-        // Not a map that is shared already.
+        // Skip maps that are already shared.
         let Some(map) = Arc::get_mut(&mut gossip.map) else { return };
         for member in map.members.values_mut() {
             let Some(stored) = gossip.store.get(member.id) else { continue };
@@ -92,7 +92,7 @@ impl Pool {
             if stored.leases == member.leases {
                 member.leases = Arc::clone(&stored.leases);
             }
-            // They have not learnt it at the same moment.
+            // Nodes observed the state at different times; use one timestamp so that maps match.
             let known = (member.id, member.state.name());
             member.since = *self.since.entry(known).or_insert(member.since);
         }
@@ -107,13 +107,13 @@ impl Pool {
     }
 }
 
-/// What there is to know about a cluster.
+/// The complete state of a converged cluster.
 struct Crowd {
     members: Vec<(Identity, Stored)>,
     pods: PodStore,
 }
 
-/// Lets a node know all of them, as if they had told it.
+/// Loads the cluster state into a node as if it had synced.
 fn meet(gossip: &mut Gossip, all: &Crowd, now: Instant) {
     gossip.advance(now);
     for (_, stored) in all.members.iter().filter(|(member, _)| member.id != gossip.local.id) {
@@ -121,7 +121,7 @@ fn meet(gossip: &mut Gossip, all: &Crowd, now: Instant) {
     }
     gossip.pods.copy_missing(&all.pods);
     gossip.swim.introduce_all(all.members.iter().map(|(member, _)| *member), now);
-    // Their records are there.
+    // The records are already stored, so there is nothing to request.
     let _known = gossip.swim.take_news();
     gossip.notice_suspicions();
     gossip.synced = true;

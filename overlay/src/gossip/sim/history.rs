@@ -1,5 +1,4 @@
-//! What happened in a run, in words: who said what to whom, who won and lost what, and what was done to
-//! them.
+//! Human-readable trace of a run: messages, lease events and injected faults.
 
 use std::fmt::{self, Write as _};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use super::super::codec::{self, Datagram, Message, RecordItem, SwimCodec, View};
 use super::super::pod_store::Delta;
 use super::super::record::Record;
 
-/// What happened, in its order.
+/// A chronological trace of a run.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct History {
     lines: Vec<Line>,
@@ -22,17 +21,17 @@ struct Line {
     text: String,
 }
 
-/// What becomes of a datagram.
+/// Delivery outcome of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     Arrives(usize),
     Lost,
-    /// Nobody is there, or nothing gets there.
+    /// The destination is down or partitioned.
     CutOff,
 }
 
 impl History {
-    /// Notes what the script does, or what was found.
+    /// Records a script action or a finding.
     pub(super) fn note(&mut self, at: Duration, text: String) {
         self.lines.push(Line { at, is_talk: false, text });
     }
@@ -52,21 +51,20 @@ impl History {
         let arrow = match fate {
             Fate::Arrives(_) => "──►",
             Fate::Lost => "─✗ (lost)",
-            Fate::CutOff => "─✗ (nobody reached)",
+            Fate::CutOff => "─✗ (unreachable)",
         };
         let text = format!("    {from} {arrow} {to}: {}", describe(said));
         self.lines.push(Line { at, is_talk: true, text });
     }
 
-    /// Writes it down, with only those datagrams that were on their way in the time of `talk` before the
-    /// end.
+    /// Formats the trace, including datagrams only for the final `talk` of the run.
     pub fn render(&self, talk: Duration) -> String {
         let end = self.lines.last().map_or(Duration::ZERO, |line| line.at);
         let mut text = String::new();
         for line in
             self.lines.iter().filter(|line| !line.is_talk || line.at.saturating_add(talk) >= end)
         {
-            // Memory takes whatever is written.
+            // Writing to a `String` cannot fail.
             let _written = writeln!(text, "{:>12.6}  {}", line.at.as_secs_f64(), line.text);
         }
         text
@@ -80,9 +78,9 @@ impl fmt::Display for History {
 }
 
 fn describe(said: Option<&[u8]>) -> String {
-    let Some(said) = said else { return "something that cannot be opened".to_owned() };
+    let Some(said) = said else { return "undecryptable datagram".to_owned() };
     if said.is_empty() {
-        return "who lives, and that it does".to_owned();
+        return "session handshake".to_owned();
     }
     match codec::decode(said) {
         Ok(Datagram::Swim(body)) => swim(body),
@@ -101,7 +99,7 @@ fn swim(body: &[u8]) -> String {
         foca::Message::Ping(number) => format!("ping {number}"),
         foca::Message::Ack(number) => format!("ack {number}"),
         foca::Message::PingReq { target, probe_number } => {
-            format!("please ping {} ({probe_number})", target.id.short())
+            format!("ping-req {} ({probe_number})", target.id.short())
         }
         foca::Message::IndirectPing { origin, probe_number } => {
             format!("ping for {} ({probe_number})", origin.id.short())
@@ -112,16 +110,16 @@ fn swim(body: &[u8]) -> String {
         foca::Message::ForwardedAck { origin, probe_number } => {
             format!("ack of {} ({probe_number})", origin.id.short())
         }
-        foca::Message::Announce => "take me in".to_owned(),
-        foca::Message::Feed => "these are here".to_owned(),
-        foca::Message::Gossip => "news".to_owned(),
+        foca::Message::Announce => "announce".to_owned(),
+        foca::Message::Feed => "feed".to_owned(),
+        foca::Message::Gossip => "gossip".to_owned(),
         foca::Message::Broadcast => "broadcast".to_owned(),
-        foca::Message::TurnUndead => "you are dead".to_owned(),
+        foca::Message::TurnUndead => "declared dead".to_owned(),
     };
-    let _written = write!(text, " [life {}]", header.src.incarnation);
+    let _written = write!(text, " [incarnation {}]", header.src.incarnation);
     for member in SwimCodec::members(body.get(header_len..).unwrap_or_default()) {
         let (id, life) = (member.id().id.short(), member.id().incarnation);
-        let _written = write!(text, "; {id} {:?} [life {life}]", member.state());
+        let _written = write!(text, "; {id} {:?} [incarnation {life}]", member.state());
     }
     text
 }
@@ -130,19 +128,19 @@ fn message(message: &Message) -> String {
     match message {
         Message::Hello { you, .. } => format!("hello{}", view(you.as_ref())),
         Message::Welcome { you, .. } => format!("welcome{}", view(you.as_ref())),
-        Message::Digest { session, .. } => format!("my sums ({session:08x})"),
+        Message::Digest { session, .. } => format!("digest ({session:08x})"),
         Message::InSync { session, informed } => {
-            let but = if *informed { "" } else { ", and I am new here" };
-            format!("mine are the same{but} ({session:08x})")
+            let but = if *informed { "" } else { ", initial sync pending" };
+            format!("in sync{but} ({session:08x})")
         }
         Message::Versions { session, part, parts, items, .. } => {
             let items: Vec<_> =
                 items.iter().map(|item| format!("{} v{}", item.id.short(), item.version)).collect();
-            format!("mine, {}/{parts} ({session:08x}): {}", part + 1, items.join(", "))
+            format!("versions {}/{parts} ({session:08x}): {}", part + 1, items.join(", "))
         }
         Message::Request { ids } => {
             let ids: Vec<_> = ids.iter().map(|id| id.short()).collect();
-            format!("send me {}", ids.join(", "))
+            format!("request {}", ids.join(", "))
         }
         Message::Records { items } => {
             let items: Vec<_> = items.iter().map(item).collect();
@@ -153,14 +151,14 @@ fn message(message: &Message) -> String {
                 .iter()
                 .map(|item| format!("{} at {}", item.id.short(), item.clock.change))
                 .collect();
-            format!("of pods I know ({session:08x}): {}", items.join(", "))
+            format!("pod clocks ({session:08x}): {}", items.join(", "))
         }
         Message::PodRequest { wants } => {
             let wants: Vec<_> = wants
                 .iter()
                 .map(|want| format!("{} after {}", want.id.short(), want.clock.change))
                 .collect();
-            format!("send me the pods of {}", wants.join(", "))
+            format!("request pods of {}", wants.join(", "))
         }
         Message::Pods { items, answers } => {
             let items: Vec<_> = items.iter().map(delta).collect();
@@ -172,14 +170,14 @@ fn message(message: &Message) -> String {
 fn view(view: Option<&View>) -> String {
     let Some(View { id, incarnation, version, buried }) = view else { return String::new() };
     let life = match incarnation {
-        Some((life, true)) => format!("dead in life {life}"),
-        Some((life, false)) => format!("in life {life}"),
+        Some((life, true)) => format!("dead in incarnation {life}"),
+        Some((life, false)) => format!("in incarnation {life}"),
         None => "unknown".to_owned(),
     };
-    let forgotten = if *buried { " (forgotten)" } else { "" };
+    let forgotten = if *buried { " (expired)" } else { "" };
     let record =
         version.map_or_else(String::new, |version| format!(", record v{version}{forgotten}"));
-    format!(", you are {} {life}{record}", id.short())
+    format!(", receiver {} {life}{record}", id.short())
 }
 
 fn item(item: &RecordItem) -> String {
@@ -197,7 +195,8 @@ fn delta(delta: &Delta) -> String {
 }
 
 fn record(record: &Record) -> String {
-    let mut text = format!("{} v{} [life {}]", record.name, record.version, record.incarnation);
+    let mut text =
+        format!("{} v{} [incarnation {}]", record.name, record.version, record.incarnation);
     if record.left {
         text.push_str(" left");
     }

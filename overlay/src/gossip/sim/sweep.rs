@@ -1,4 +1,4 @@
-//! Many seeds, on many processors.
+//! Parallel execution of a case over many seeds.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,30 +10,30 @@ use super::cases::Case;
 use super::trial::{self, Outcome};
 use super::watch::Violation;
 
-/// What came of a case with many seeds.
+/// Aggregate results of a sweep.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sum {
     /// How many seeds were run.
     pub seeds: u64,
-    /// Steps after which the promises were looked at.
+    /// Number of steps after which the invariants were checked.
     pub steps: u64,
-    /// How often two nodes held one subnet because they could not know of each other.
+    /// Number of times two nodes held one subnet while out of contact.
     pub disputes: u64,
     /// Leases that were lost to a better claim.
     pub losses: u64,
-    /// The longest that it took to agree.
+    /// Longest convergence time.
     pub slowest: Duration,
-    /// The seed with which it took longest.
+    /// The seed with the longest convergence time.
     pub slowest_seed: u64,
-    /// The seeds that broke a promise, in ascending order; the rest of the seeds is left out after
-    /// [`FAILURES_MAX`] of them.
+    /// Seeds that violated an invariant, in ascending order. The sweep stops after [`FAILURES_MAX`]
+    /// failures.
     pub failures: Vec<(u64, Violation)>,
 }
 
-/// After so many failures a case is given up.
+/// Number of failures after which a sweep stops.
 pub const FAILURES_MAX: usize = 20;
 
-/// Runs `case` with all `seeds` on `jobs` threads. `progress` is told how many are done.
+/// Runs `case` with all `seeds` on `jobs` threads, calling `progress` with the number completed.
 pub fn sweep(case: &Case, seeds: Range<u64>, jobs: usize, mut progress: impl FnMut(u64)) -> Sum {
     let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
     let (done, results) = mpsc::channel();

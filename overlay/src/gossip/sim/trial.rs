@@ -1,4 +1,4 @@
-//! One case with one seed.
+//! Execution of one case with one seed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,30 +20,30 @@ use super::{Faults, Network};
 use crate::gossip::{Event, LeaseState, LocalNode, PersistedState};
 use crate::seal::KeyRing;
 
-/// What came of a run.
+/// Result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The promise that was broken; `None` if all were kept.
+    /// The invariant violation, if any.
     pub violation: Option<Violation>,
-    /// What happened, in numbers.
+    /// Statistics of the run.
     pub tally: Tally,
 }
 
-/// A network that a script puts through something, and that is looked at after every step.
+/// A scripted network whose invariants are checked after every step.
 ///
-/// Nodes are numbers, in the order in which they were added. After a broken promise nothing happens any
-/// more, so that a script need not look.
+/// Nodes are numbered in the order they were added. After a violation the simulation stops
+/// advancing, so scripts need not check for failure.
 pub struct Trial {
-    /// The nodes and what is between them.
+    /// The simulated network.
     pub network: Network,
     watch: Watch,
     random: StdRng,
-    /// With whom newcomers begin.
+    /// Seed nodes for new nodes.
     doors: Vec<usize>,
     violation: Option<Violation>,
-    /// How far each node has come with a change of keys that is under way.
+    /// Each node's stage in the current key rotation.
     rotation: Option<Vec<usize>>,
-    /// What time it is, and how many steps it has been.
+    /// The current simulation time and the number of steps taken at that time.
     beats: (Instant, u32),
 }
 
@@ -59,7 +59,7 @@ pub fn run(case: &Case, seed: u64) -> Outcome {
     trial.play(case)
 }
 
-/// Runs `case` with `seed`, and tells all that happened.
+/// Runs `case` with `seed` and also returns the full trace.
 pub fn replay(case: &Case, seed: u64) -> (Outcome, History) {
     let mut trial = Trial::new(seed);
     trial.network.history = Some(History::default());
@@ -67,7 +67,7 @@ pub fn replay(case: &Case, seed: u64) -> (Outcome, History) {
     let mut history = trial.network.history.take().unwrap_or_default();
     if let Some(violation) = &outcome.violation {
         history.note(violation.at, format!("*** {violation}"));
-        history.note(violation.at, format!("what the nodes know:\n{}", trial.picture()));
+        history.note(violation.at, format!("node state:\n{}", trial.picture()));
     }
     (outcome, history)
 }
@@ -90,7 +90,7 @@ impl Trial {
     fn play(&mut self, case: &Case) -> Outcome {
         let script = AssertUnwindSafe(|| {
             (case.script)(self);
-            self.say("the end of the script: all is mended, and must settle".to_owned());
+            self.say("end of script: clearing all faults and waiting for convergence".to_owned());
             self.heal();
             self.network.faults = Faults::default();
             self.agree();
@@ -101,7 +101,7 @@ impl Trial {
         if let Err(panic) = catch_unwind(script) {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-            let what = text.unwrap_or_else(|| "a panic without words".to_owned());
+            let what = text.unwrap_or_else(|| "panic without a message".to_owned());
             self.violation =
                 Some(Violation { at: self.network.elapsed(), invariant: "panic", what });
         }
@@ -132,7 +132,7 @@ impl Trial {
         self.join_as(local, doors)
     }
 
-    /// Starts a certain node whose seeds are `doors`.
+    /// Starts the node `local` with `doors` as its seeds.
     pub fn join_as(&mut self, local: LocalNode, doors: &[usize]) -> usize {
         let ix = self.boot(local, doors);
         self.changed();
@@ -157,7 +157,7 @@ impl Trial {
         let name = local.name.clone();
         self.say(format!("{name} at {} is started, with seeds {doors:?}", local.underlay));
         let ix = self.network.install(local, seeds);
-        // No two machines have started at the same time, and none has a perfect quartz.
+        // Give each machine its own clock offset and drift.
         let ahead = Duration::from_secs(self.random.random_range(0..1_000_000));
         let fast_ppm = self.random.random_range(-200..=200);
         self.network.nodes[ix].clock = Clock::wrong(self.network.now, ahead, fast_ppm);
@@ -172,14 +172,14 @@ impl Trial {
         self.doors = doors.to_vec();
     }
 
-    /// Lets the whole range have room for `count` leases only.
+    /// Shrinks the range to `count` subnets, rounded up to a power of two.
     pub fn range_of(&mut self, count: u32) {
         let bits = u8::try_from(count.next_power_of_two().ilog2()).unwrap_or_default();
         let range = format!("10.244.0.0/{}", 24 - bits);
         self.network.config.lease.ranges = range.parse().into_iter().collect();
     }
 
-    /// Makes all clockwork so many times slower, for hours that pass quickly.
+    /// Multiplies the protocol intervals by `times`, so that hours can be simulated quickly.
     pub fn slow_motion(&mut self, times: u32) {
         let timing = &mut self.network.config.timing;
         for pause in [
@@ -204,7 +204,7 @@ impl Trial {
         self.each(nodes, "is killed", Network::kill);
     }
 
-    /// Starts killed nodes again, with what they had saved.
+    /// Restarts killed nodes from their saved state.
     pub fn revive(&mut self, nodes: &[usize]) {
         self.each(nodes, "is started again", |network, ix| {
             if network.nodes[ix].gossip.is_none() {
@@ -219,22 +219,22 @@ impl Trial {
         self.revive(nodes);
     }
 
-    /// Has nodes say goodbye.
+    /// Makes nodes leave gracefully.
     pub fn leave(&mut self, nodes: &[usize]) {
         self.each(nodes, "leaves", Network::leave);
     }
 
     /// Stops nodes' processes, as when their machines are suspended.
     pub fn sleep(&mut self, nodes: &[usize]) {
-        self.each(nodes, "falls asleep", Network::freeze);
+        self.each(nodes, "is suspended", Network::freeze);
     }
 
-    /// Lets them go on.
+    /// Resumes suspended nodes.
     pub fn wake(&mut self, nodes: &[usize]) {
-        self.each(nodes, "wakes up", Network::thaw);
+        self.each(nodes, "resumes", Network::thaw);
     }
 
-    /// Stops a node's process for a moment only.
+    /// Stalls a node's process briefly.
     pub fn stutter(&mut self, node: usize, millis: Range<u64>) {
         self.network.nodes[node].is_dozing = true;
         self.sleep(&[node]);
@@ -265,7 +265,7 @@ impl Trial {
 
     // Disks
 
-    /// What a node has on its disk.
+    /// Returns a copy of a node's saved state.
     pub fn snapshot(&mut self, node: usize) -> PersistedState {
         self.say(format!("the disk of node-{node} is copied"));
         self.network.disk(node).clone()
@@ -280,7 +280,7 @@ impl Trial {
         self.revive(&[node]);
     }
 
-    /// Takes from killed nodes all that they had saved.
+    /// Erases the saved state of killed nodes.
     pub fn wipe(&mut self, nodes: &[usize]) {
         for node in nodes {
             self.watch.excuse(*node);
@@ -297,13 +297,13 @@ impl Trial {
         self.join_as(clone, &doors)
     }
 
-    /// Lets nodes' disks refuse every write, or take them again.
+    /// Sets whether the nodes' disk writes fail.
     pub fn full_disk(&mut self, nodes: &[usize], full: bool) {
         let text = if full { "'s disk is full" } else { "'s disk has room again" };
         self.each(nodes, text, |network, ix| network.refuse_writes(ix, full));
     }
 
-    // The wire
+    // Network
 
     /// Cuts `group` off from all the others.
     pub fn split(&mut self, group: &[usize]) {
@@ -312,21 +312,21 @@ impl Trial {
         self.changed();
     }
 
-    /// Lets nothing through from one node to another; the other direction stays as it is.
+    /// Blocks traffic from one node to another, in that direction only.
     pub fn cut(&mut self, from: usize, to: usize) {
-        self.say(format!("nothing gets from node-{from} to node-{to}"));
+        self.say(format!("traffic from node-{from} to node-{to} is blocked"));
         self.network.cut(from, to);
         self.changed();
     }
 
-    /// Connects everybody with everybody.
+    /// Removes all partitions and blocked links.
     pub fn heal(&mut self) {
-        self.say("everybody is connected with everybody".to_owned());
+        self.say("all partitions are healed".to_owned());
         self.network.heal();
         self.changed();
     }
 
-    /// What the wire does to datagrams from now on.
+    /// Sets the active faults.
     pub fn weather(&mut self, faults: Faults) {
         self.say(format!("{faults:?}"));
         self.network.faults = faults;
@@ -334,17 +334,17 @@ impl Trial {
 
     // Time
 
-    /// Lets some seconds pass.
+    /// Advances time by `seconds`.
     pub fn wait(&mut self, seconds: u64) {
         self.wait_ms(seconds * 1000..seconds * 1000 + 1);
     }
 
-    /// Lets between so many and so many seconds pass.
+    /// Advances time by a random duration in the range `seconds`.
     pub fn wait_about(&mut self, seconds: Range<u64>) {
         self.wait_ms(seconds.start * 1000..seconds.end * 1000);
     }
 
-    /// Lets between so many and so many milliseconds pass.
+    /// Advances time by a random duration in the range `millis`.
     pub fn wait_ms(&mut self, millis: Range<u64>) {
         let mut left = self.random.random_range(millis);
         while self.rotation.is_some() && left > 0 && !self.is_over() {
@@ -358,13 +358,13 @@ impl Trial {
 
     // Keys
 
-    /// Begins to change the key of all nodes, one after the other while time passes: first all of them accept
-    /// the new one, then all use it, then all remove the old one.
+    /// Starts a key rotation that proceeds node by node as time advances: all nodes accept the new
+    /// key, then all use it, then all remove the old one.
     pub fn begin_rotation(&mut self) {
         self.rotation = Some(vec![0; self.network.nodes.len()]);
     }
 
-    /// Lets the change of keys come to its end, and everybody agree afterwards.
+    /// Completes the key rotation and waits for convergence.
     pub fn end_rotation(&mut self) {
         while !self.is_over()
             && self
@@ -379,12 +379,12 @@ impl Trial {
         }
     }
 
-    /// Brings one node a step further, as soon as all have come as far as it has.
+    /// Advances one of the nodes at the earliest rotation stage.
     fn rotate(&mut self) {
         let Some(stages) = &mut self.rotation else { return };
         let behind = stages.iter().copied().min().unwrap_or_default();
         let nodes = &self.network.nodes;
-        // Who is asleep does not look at its key file.
+        // A suspended node does not reload its key file.
         let due =
             (0..stages.len()).filter(|ix| stages[*ix] == behind && nodes[*ix].asleep.is_none());
         let due: Vec<usize> = due.collect();
@@ -404,8 +404,7 @@ impl Trial {
         self.watch.bounds.heal = Duration::from_secs(seconds);
     }
 
-    /// Waits until all that can talk with each other agree, and fails if that takes longer than it may:
-    /// I3.
+    /// Waits until all connected nodes agree. Fails with I3 if that exceeds the time bound.
     pub fn agree(&mut self) {
         let begun = self.network.elapsed();
         let bound = self.watch.bounds.heal;
@@ -423,51 +422,51 @@ impl Trial {
         self.say(format!("agreed after {:.2} s", took.as_secs_f64()));
     }
 
-    // Chance
+    // Randomness
 
-    /// Everything from `0` to `count`, in an order by chance.
+    /// Returns `0..count` in random order.
     pub fn shuffled(&mut self, count: usize) -> Vec<usize> {
         let mut all: Vec<usize> = (0..count).collect();
         all.shuffle(&mut self.random);
         all
     }
 
-    /// A number by chance.
+    /// Returns a random number in `range`.
     pub fn any(&mut self, range: Range<usize>) -> usize {
         self.random.random_range(range)
     }
 
-    /// Whether something that happens so often, from 0 to 1, happens now.
+    /// Returns `true` with the given probability.
     pub fn chance(&mut self, probability: f64) -> bool {
         self.random.random_bool(probability)
     }
 
-    // What is to be seen
+    // Observations
 
     /// The subnets that a node holds.
     pub fn held(&self, node: usize) -> Vec<IpNetwork> {
         self.network.held(node)
     }
 
-    /// Whether a node has stood down for another one with its id.
+    /// Returns whether a node is suspended because another node has its ID.
     pub fn is_suspended(&self, node: usize) -> bool {
         let gossip = self.network.gossip(node);
         gossip.is_some_and(|gossip| matches!(gossip.lease_state(), LeaseState::Suspended { .. }))
     }
 
-    /// How many of the nodes that run have told such an event.
+    /// Returns the number of running nodes that have emitted a matching event.
     pub fn count(&self, is: impl Fn(&Event) -> bool) -> usize {
         let told = |ix: &usize| self.network.events(*ix).iter().any(|(_, event)| is(event));
         self.network.running().filter(told).count()
     }
 
-    /// Fails if anybody was ever declared dead.
+    /// Fails if any node was ever declared dead.
     pub fn nobody_died(&mut self) {
         let died = (0..self.network.nodes.len()).find_map(|ix| {
             let mut events = self.network.events(ix).iter();
             let (at, event) =
                 events.find(|(_, event)| matches!(event, Event::MemberDown { .. }))?;
-            Some(format!("node-{ix} tells after {:.3} s: {event:?}", at.as_secs_f64()))
+            Some(format!("node-{ix} reported after {:.3} s: {event:?}", at.as_secs_f64()))
         });
         if let Some(died) = died {
             self.fail("I5", died);
@@ -489,7 +488,7 @@ impl Trial {
         self.violation.get_or_insert(Violation { at, invariant, what });
     }
 
-    /// Whether a promise was broken, so that nothing happens any more.
+    /// Returns whether a violation has ended the run.
     pub fn is_over(&self) -> bool {
         self.violation.is_some()
     }
@@ -521,7 +520,7 @@ impl Trial {
         }
     }
 
-    /// Looks at a node, and does on it what its container runtime would.
+    /// Checks a node's invariants and simulates its container runtime.
     fn look(&mut self, ix: usize) {
         let mut looked = self.watch.look(&self.network, ix);
         while looked.is_ok()
@@ -536,8 +535,8 @@ impl Trial {
         }
     }
 
-    /// Fails if time stands still: a node that wants to be woken again and again at one time would keep a
-    /// processor busy for ever.
+    /// Fails if time stops advancing: a timer that keeps firing at one instant would be a busy
+    /// loop.
     fn beat(&mut self) {
         let (at, beats) = &mut self.beats;
         if *at == self.network.now {
@@ -588,7 +587,7 @@ impl Trial {
         SocketAddr::from(((base + ix).to_be_bytes(), 7946))
     }
 
-    /// What every node knows.
+    /// Formats every running node's lease state and member list.
     pub fn picture(&self) -> String {
         let running: BTreeSet<usize> = self.network.running().collect();
         let nodes = running.into_iter().filter_map(|ix| {
@@ -612,7 +611,7 @@ impl Trial {
     }
 }
 
-/// The keys of a node that has come so far with a change of keys.
+/// Returns the keys of a node at the given rotation stage.
 fn ring(stage: usize) -> KeyRing {
     let [old, new] = [0, 1].map(Network::key);
     let (used, accepted) = match stage {
@@ -628,11 +627,11 @@ fn ring(stage: usize) -> KeyRing {
     ring
 }
 
-/// When only the new key is left.
+/// The rotation stage at which only the new key remains.
 const LAST_STAGE: usize = 3;
 
-/// Most steps that may happen at one time: a thousand nodes that start at once need some.
+/// Maximum steps at one instant, with room for a thousand nodes starting at once.
 const BEATS_MAX: u32 = 100_000;
 
-/// How often agreement is looked for.
+/// Interval between convergence checks.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);

@@ -1,19 +1,19 @@
-//! The promises, looked at after every step.
+//! Invariant checks, run after every simulation step.
 //!
 //! | | |
 //! |---|---|
 //! | I1 | no address is used by two live attachments |
 //! | I2 | no subnet has two holders |
 //! | I3 | after a heal, all maps are equal within a bound |
-//! | I4 | a lease that is held is never lost in silence, and never to nobody |
+//! | I4 | a held lease is lost only with an event, and only to a better claim |
 //! | I5 | a route between two undisturbed nodes never goes away because of what happens elsewhere |
-//! | I6 | nothing that is over comes back: no dead node, no older record, no forgotten one |
+//! | I6 | dead nodes, superseded records and expired records never reappear |
 //!
-//! I1 and I2 cannot hold between two nodes that cannot hear of each other. So they are asked of nodes that
-//! are *joined*: that can talk, directly or by others, and know the way. Two that were cut off from each
-//! other have [`Bounds::heal`] to settle what both of them were granted meanwhile. There is no such time
-//! for what a node is granted, or uses again after a restart, although it could have asked somebody who
-//! knew of another holder: that breaks I2 at once.
+//! I1 and I2 cannot hold across a partition, so they apply only to *joined* nodes: those that can
+//! communicate, directly or indirectly, and know an address to do so. After a partition heals,
+//! nodes have [`Bounds::heal`] to resolve duplicate leases. There is no such grace period for a
+//! lease acquired or reused after a restart when a reachable peer knew of another holder: that
+//! violates I2 immediately.
 
 mod agreement;
 mod contact;
@@ -36,14 +36,14 @@ use crate::node_id::NodeId;
 use crate::pods::PodMap;
 use crate::subnet::SubnetMap;
 
-/// A promise that was broken.
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// When, since the start of the run.
+    /// Simulation time of the violation.
     pub at: Duration,
-    /// Which promise: `I1` to `I6`.
+    /// The violated invariant: `I1` to `I6`.
     pub invariant: &'static str,
-    /// By whom, and how.
+    /// Description, including the nodes involved.
     pub what: String,
 }
 
@@ -53,12 +53,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// How long things may take.
+/// Time bounds for the invariants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// From when two nodes can talk again until they agree.
+    /// Maximum time from reconnection to agreement.
     pub heal: Duration,
-    /// From its start until a node knows what there is to know, and is a good one to ask.
+    /// Maximum time from a node's start until it is synced and can serve other nodes' syncs.
     pub start: Duration,
 }
 
@@ -68,101 +68,101 @@ impl Default for Bounds {
     }
 }
 
-/// What happened in a run, in numbers.
+/// Statistics of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Steps that were looked at: datagrams that arrived, and timers.
+    /// Steps checked: datagram deliveries and timer expiries.
     pub steps: u64,
-    /// How often two nodes held one subnet, though they could not know.
+    /// Number of times two nodes held one subnet while out of contact.
     pub disputes: u64,
     /// Leases that were lost to a better claim.
     pub losses: u64,
-    /// Most pods at a time.
+    /// Peak number of pods.
     pub pods: usize,
-    /// The longest that it took to agree.
+    /// Longest convergence time.
     pub slowest: Duration,
 }
 
-/// Looks at a network.
+/// Invariant checker for a network.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// How long things may take.
+    /// Time bounds.
     pub bounds: Bounds,
-    /// What was seen.
+    /// Statistics so far.
     pub tally: Tally,
     nodes: Vec<Seen>,
     /// Since when two nodes can send to each other.
     direct: BTreeMap<(usize, usize), Since>,
-    /// Since when two nodes can hear of each other.
+    /// Since when each pair of nodes has been joined.
     joined: BTreeMap<(usize, usize), Since>,
     by_id: BTreeMap<NodeId, Vec<usize>>,
-    /// Every lease that was ever held, by whom, with which epoch.
+    /// Every lease ever held, with its holder and epoch.
     grants: BTreeSet<(IpNetwork, NodeId, u64)>,
-    /// What two nodes have both.
+    /// Subnets and addresses that two nodes both have.
     overlaps: BTreeSet<(Double, usize, usize)>,
-    /// What two joined nodes have both, and until when they may.
+    /// The duplicates between joined nodes, with the deadline for resolving each.
     doubles: BTreeMap<(Double, usize, usize), Instant>,
     next_due: Option<Instant>,
-    /// Who uses an address.
+    /// The nodes that use each address.
     users: BTreeMap<IpAddr, BTreeSet<usize>>,
-    /// The numbers of all pods that there are.
+    /// The numbers of all existing pods.
     pods: BTreeSet<u64>,
     pods_made: u64,
 }
 
-/// What should have one owner.
+/// A resource that must have a single owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Double {
     Subnet(IpNetwork),
     Address(IpAddr),
 }
 
-/// Since when two nodes have been together.
+/// The start of a connection between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Since {
     at: Instant,
-    /// Whether one of them was started then, and could ask for the other one; otherwise a cut was healed, or nobody whom
-    /// either of them knew was there before.
+    /// Whether one of the nodes started then and could discover the other. Otherwise a partition
+    /// healed, or neither had a known peer running before.
     by_start: bool,
 }
 
-/// A node, as it was looked at last.
+/// A node's state at the last check.
 #[derive(Debug)]
 struct Seen {
     life: u32,
     started: Option<Instant>,
     is_running: bool,
     speaks: bool,
-    /// The highest version of its record, and what that was when it was started last.
+    /// Its highest record version, now and at its last start.
     version: u64,
     floor: u64,
-    /// Its life, as the failure detector counts them.
+    /// Its failure detector incarnation.
     incarnation: u64,
     map: Option<Arc<SubnetMap>>,
-    /// What it holds and uses.
+    /// Subnets that it holds and uses, with their epochs.
     held: Vec<(IpNetwork, u64)>,
-    /// Since when it has wanted what it does not hold yet, and whether it held that before.
+    /// Subnets that it claims but does not use yet, with the start of each claim.
     claims: Vec<(IpNetwork, Instant)>,
-    /// What it was granted and has not been told to be lost.
+    /// Subnets that it acquired and has not reported lost.
     entitled: Vec<(IpNetwork, u64)>,
     events_read: usize,
-    /// Its pods. Like those that it leaves addresses to, they outlive its process.
+    /// Its pods. Like its grants, they outlive the process.
     pods: BTreeMap<IpAddr, Attached>,
-    /// Addresses out of its lease that pods of others have.
+    /// Addresses in its lease that are granted to pods on other nodes.
     lent: BTreeMap<IpAddr, NodeId>,
-    /// What its process has been told of both.
+    /// The pod addresses and grants last passed to its process.
     told: Option<Holdings>,
     pods_changed: bool,
-    /// When its next pod comes, or one that is to end does.
+    /// When its next pod is created or deleted.
     pods_due: Option<Instant>,
     pod_map: Option<Arc<PodMap>>,
-    /// Pods that it knew, and that are gone.
+    /// Pods whose deletion it has seen.
     buried_pods: BTreeSet<u64>,
-    /// From when on it may be given another pod.
+    /// Earliest time for its next pod.
     next_pod: Instant,
-    /// Who was dead or gone to it after they had stopped.
+    /// Stopped nodes that it has marked dead or left.
     buried: BTreeSet<NodeId>,
-    /// Whom it has forgotten after they had stopped.
+    /// Stopped nodes whose records it has expired.
     forgotten: BTreeSet<NodeId>,
 }
 
@@ -199,17 +199,17 @@ impl Seen {
 #[derive(Debug, Clone, Copy)]
 struct Attached {
     number: u64,
-    /// Since when its node has not had its subnet any more.
+    /// When its node lost the subnet.
     lost_at: Option<Instant>,
 }
 
 impl Watch {
-    /// Has a look at what changed at node `ix` in the last step.
+    /// Checks the changes at node `ix` in the last step.
     pub(super) fn look(&mut self, network: &Network, ix: usize) -> Result<(), Violation> {
         self.tally.steps += 1;
         let node = &network.nodes[ix];
         if self.nodes.get(ix).is_none_or(|seen| {
-            let speaks = node.gossip.as_ref().is_some_and(Gossip::may_speak);
+            let speaks = node.gossip.as_ref().is_some_and(Gossip::may_send);
             seen.is_running != node.gossip.is_some()
                 || seen.life != node.life
                 || seen.speaks != speaks
@@ -236,7 +236,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Has a node forget what it was granted, because its disk was changed or its operator said so.
+    /// Clears a node's expected leases after its disk was changed or the operator intervened.
     pub(super) fn excuse(&mut self, ix: usize) {
         if let Some(seen) = self.nodes.get_mut(ix) {
             seen.entitled.clear();

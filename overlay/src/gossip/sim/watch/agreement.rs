@@ -1,4 +1,4 @@
-//! I3: whether all nodes say the same, and what is true.
+//! Check for I3: all nodes agree with each other and with the actual state.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ impl Watch {
                 return Some(format!("{name} is {state:?}"));
             }
             let is_there = |other: &&usize| *other == ix || self.are_joined(*ix, **other);
-            // Whose maps are as that of one node are as each other's.
+            // Equality is transitive, so comparing each map with the first is enough.
             let first = running.iter().find(is_there);
             for other in running.iter().filter(is_there) {
                 let theirs = &network.nodes[*other];
@@ -102,7 +102,7 @@ impl Watch {
                 .collect();
             let known = numbers(gossip.pods());
             let shadowed = map.members.values().any(|member| member.shadowed);
-            // A pod whose address leads to another node's pod is kept out of the map, and counted.
+            // A pod whose address is routed to another node is excluded from the map and counted.
             let left_out = real.len().checked_sub(known.len());
             let all = known.is_subset(&real) && left_out == Some(gossip.pods().kept_out);
             if !all && !shadowed {
@@ -124,11 +124,11 @@ impl Watch {
     }
 }
 
-/// Where two maps differ in what they say of who lives and who holds what.
+/// Describes the first difference in liveness or leases between two maps.
 fn difference(one: &SubnetMap, other: &SubnetMap) -> Option<String> {
     let ids: BTreeSet<&NodeId> = one.members.keys().chain(other.members.keys()).collect();
     ids.into_iter().find_map(|id| {
-        let tell = |map: &SubnetMap| {
+        let summarize = |map: &SubnetMap| {
             map.members.get(id).map(|member| {
                 let leases: Vec<_> = member
                     .leases
@@ -138,8 +138,8 @@ fn difference(one: &SubnetMap, other: &SubnetMap) -> Option<String> {
                 (member.version, member.state.is_active(), leases)
             })
         };
-        let (here, there) = (tell(one), tell(other));
-        // The dead are not forgotten at the same moment everywhere.
+        let (here, there) = (summarize(one), summarize(other));
+        // Dead nodes expire at different times on different nodes.
         let is_dead = |it: &Option<(u64, bool, _)>| it.as_ref().is_none_or(|(_, lives, _)| !lives);
         let forgotten = (here.is_none() || there.is_none()) && is_dead(&here) && is_dead(&there);
         (here != there && !forgotten).then(|| format!("{}: {here:?} and {there:?}", id.short()))

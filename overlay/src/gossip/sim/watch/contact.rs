@@ -1,4 +1,4 @@
-//! Who can hear of whom, and since when: what the promises between two nodes hang on.
+//! Connectivity tracking, which determines when the invariants between two nodes apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -8,7 +8,7 @@ use super::{Seen, Since, Violation, Watch};
 use crate::gossip::Gossip;
 
 impl Watch {
-    /// Takes note of who can talk to whom, after that was changed.
+    /// Recomputes connectivity after a change.
     pub(in super::super) fn rewire(&mut self, network: &Network) -> Result<(), Violation> {
         let count = network.nodes.len();
         let mut started = BTreeSet::new();
@@ -34,7 +34,7 @@ impl Watch {
                 seen.pods_changed = true;
             }
             seen.is_running = is_running;
-            seen.speaks = node.gossip.as_ref().is_some_and(Gossip::may_speak);
+            seen.speaks = node.gossip.as_ref().is_some_and(Gossip::may_send);
         }
         self.by_id.clear();
         for (ix, node) in network.nodes.iter().enumerate() {
@@ -59,8 +59,8 @@ impl Watch {
         let awake: Vec<usize> = (0..network.nodes.len())
             .filter(|ix| {
                 let node = &network.nodes[*ix];
-                // Who has nothing reserved on its disk, and cannot write to it, has to be silent.
-                let speaks = node.gossip.as_ref().is_some_and(Gossip::may_speak);
+                // A node that has no counter reservation on disk and cannot save one cannot send.
+                let speaks = node.gossip.as_ref().is_some_and(Gossip::may_send);
                 speaks && (node.asleep.is_none() || node.is_dozing) && !shares_address(network, *ix)
             })
             .collect();
@@ -99,8 +99,9 @@ impl Watch {
         self.joined = joined;
     }
 
-    /// Whether a node that starts now hears of `other` at once: it knows where that one is, or somebody who has been with it
-    /// for long enough; or the other one is as new, and knows where this one is.
+    /// Returns whether a node starting now discovers `other` immediately. It does if it knows the
+    /// address of `other` or of a node synced with `other`, or if `other` has also just started and
+    /// knows its address.
     fn can_find(&self, network: &Network, starts: usize, other: usize) -> bool {
         let is_young = |ix: usize| {
             self.nodes[ix].started.is_some_and(|at| network.now < at + self.bounds.start)
@@ -122,9 +123,9 @@ impl Watch {
             || (0..self.nodes.len()).any(|ix| reaches(starts, ix) && has_met(ix))
     }
 
-    /// When all those that `ix` is joined with have had the time to hear of each other.
+    /// Returns when all nodes joined with `ix` have had time to converge.
     ///
-    /// Whoever was just started asks before it claims, so only cuts that were healed take time.
+    /// A starting node syncs before it claims, so only healed partitions add time.
     pub(super) fn settled_at(&self, network: &Network, ix: usize) -> Instant {
         let with = |(one, other): &(usize, usize)| {
             (*one == ix || self.are_joined(ix, *one))
@@ -138,8 +139,8 @@ impl Watch {
         settled.max().unwrap_or(network.started)
     }
 
-    /// Whether `ix`, which wants something since `since`, could learn what `other` holds by asking those
-    /// whom it knew: one of them had been there for long enough to know.
+    /// Returns whether `ix`, claiming since `since`, could have learned the leases of `other` from
+    /// a known peer that had been running long enough to be synced.
     pub(super) fn could_ask(
         &self,
         network: &Network,
@@ -166,8 +167,8 @@ impl Watch {
     }
 }
 
-/// Whether another process has this one's underlay address, too, and so gets a part of what is sent to it: nobody can
-/// hear of either as long as that lasts.
+/// Returns whether another running node has the same underlay address and so receives part of its
+/// traffic. Neither node counts as reachable while that lasts.
 fn shares_address(network: &Network, ix: usize) -> bool {
     let own = network.nodes[ix].address.ip();
     network
@@ -177,7 +178,7 @@ fn shares_address(network: &Network, ix: usize) -> bool {
         .any(|(other, node)| other != ix && node.gossip.is_some() && node.address.ip() == own)
 }
 
-/// Whether `one` has a way to find `other`.
+/// Returns whether `one` knows an address for `other`.
 fn knows(network: &Network, one: usize, other: usize) -> bool {
     let id = network.nodes[other].local.id;
     let gossip = network.nodes[one].gossip.as_ref();

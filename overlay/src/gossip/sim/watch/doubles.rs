@@ -1,4 +1,4 @@
-//! I1 and I2 between nodes that are joined: what two of them have both, and until when they may.
+//! Checks for I1 and I2: duplicate addresses and subnets on joined nodes, and their deadlines.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl Watch {
         let now = network.now;
         for ((what, one, other), due) in &mut self.doubles {
             let Double::Address(address) = what else { continue };
-            // Of two pods with one address, one may be there and cut off: it has to be deleted by somebody.
+            // A duplicate address is allowed if one pod is disconnected and awaiting deletion.
             let stands = |ix: &usize| !is_cut_off(network, *ix, *address);
             if now >= *due && !(stands(one) && stands(other)) {
                 *due = now + Duration::from_secs(1);
@@ -78,7 +78,7 @@ impl Watch {
         match *what {
             Double::Subnet(prefix) => {
                 let text = format!(
-                    "{} (epoch {}) and {} (epoch {}) hold {prefix}, though they have been together for {together:.1} s",
+                    "{} (epoch {}) and {} (epoch {}) hold {prefix} after being connected for {together:.1} s",
                     name(one),
                     epoch(one, prefix),
                     name(other),
@@ -88,7 +88,7 @@ impl Watch {
             }
             Double::Address(address) => {
                 let text = format!(
-                    "pods of {} and of {} use {address}, though they have been together for {together:.1} s",
+                    "pods of {} and of {} use {address} after being connected for {together:.1} s",
                     name(one),
                     name(other),
                 );

@@ -1,4 +1,4 @@
-//! I2 and I4: what nodes are granted, and what they lose.
+//! Checks for I2 and I4: lease acquisition and loss.
 
 use std::time::Instant;
 
@@ -67,7 +67,7 @@ impl Watch {
             let told = released.contains(prefix) || lost.iter().any(|(lost, _)| lost == prefix);
             if !kept && !told {
                 let what = format!(
-                    "{} holds {prefix} (epoch {epoch}) no more, and tells nobody",
+                    "{} dropped {prefix} (epoch {epoch}) without an event",
                     node.local.name
                 );
                 return self.broken(network, "I4", what);
@@ -83,7 +83,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Whether a lease was rightly lost.
+    /// Checks that a lease was lost to a better claim or a duplicate node ID.
     fn judge_loss(
         &mut self,
         network: &Network,
@@ -101,7 +101,7 @@ impl Watch {
             let twins = self.by_id.get(&own).map_or(0, Vec::len);
             if twins < 2 {
                 let what =
-                    format!("{} gives up {prefix} for a twin that does not exist", node.local.name);
+                    format!("{} released {prefix} for a nonexistent duplicate ID", node.local.name);
                 return self.broken(network, "I4", what);
             }
             return Ok(());
@@ -113,7 +113,7 @@ impl Watch {
         });
         if !better {
             let what = format!(
-                "{} (epoch {epoch}) loses {prefix} to {}, who never held it with a better claim",
+                "{} (epoch {epoch}) lost {prefix} to {}, which never held it with a better claim",
                 node.local.name,
                 self.name_of(network, winner)
             );
@@ -122,7 +122,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Whether a lease was rightly granted.
+    /// Checks that acquiring a lease was valid.
     fn judge_grant(
         &mut self,
         network: &Network,
@@ -138,7 +138,7 @@ impl Watch {
             .find(|(entitled, _)| *entitled != prefix && entitled.is_ipv6() == prefix.is_ipv6());
         if let Some((entitled, _)) = other {
             let what = format!(
-                "{} was granted {entitled}, and holds {prefix} now: nobody was told of a loss",
+                "{} moved from {entitled} to {prefix} without reporting a loss",
                 node.local.name
             );
             return self.broken(network, "I4", what);
@@ -154,7 +154,7 @@ impl Watch {
             };
             if self.could_ask(network, ix, other, claimed_at) {
                 let what = format!(
-                    "{} was granted {prefix} (epoch {epoch}), claimed {:.3} s ago, though {} holds {held} (epoch {their_epoch}) and could be asked",
+                    "{} was granted {prefix} (epoch {epoch}), claimed {:.3} s ago, though {} holds {held} (epoch {their_epoch}) and was reachable",
                     node.local.name,
                     (network.now - claimed_at).as_secs_f64(),
                     network.nodes[other].local.name,

@@ -1,4 +1,4 @@
-//! I5 and I6: what nodes know of others, and that it does not go backwards.
+//! Checks for I5 and I6: routes are stable and a node's view of its peers never regresses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl Watch {
         let ended = network.nodes.iter().zip(&self.nodes).filter(|(_, seen)| !seen.is_running);
         let ended: Vec<_> = ended.map(|(node, _)| node.local.id).collect();
         for member in ended.iter().filter_map(|id| map.members.get(id)) {
-            // At its address another one answers.
+            // Another node may now respond at the same address.
             let address = member.underlay;
             let is_replaced = (0..self.nodes.len()).any(|other| {
                 self.nodes[other].is_running && network.nodes[other].address.ip() == address
@@ -54,12 +54,12 @@ impl Watch {
             let name = &network.nodes[ix].local.name;
             if self.nodes[ix].forgotten.contains(&member.id) {
                 let what = format!(
-                    "{name} knows {} again, which has stopped and was forgotten",
+                    "stopped node {} reappeared on {name} after its record expired",
                     member.name
                 );
                 return self.broken(network, "I6", what);
             }
-            // Whose last life was never heard of may still be told to have lived.
+            // A node whose last incarnation was never seen may still be reported alive.
             let address = SocketAddr::new(member.underlay, member.gossip_port);
             // The map may be a little older than what the failure detector knows.
             let met = gossip.swim.state(member.id, address);
@@ -75,19 +75,19 @@ impl Watch {
                 }
             } else if self.nodes[ix].buried.contains(&member.id) {
                 let what = format!(
-                    "{name} believes that {} lives again, which has stopped and was dead to it",
+                    "{name} marked stopped node {} alive after marking it dead",
                     member.name
                 );
                 return self.broken(network, "I6", what);
             }
         }
         self.nodes[ix].map = Some(Arc::clone(map));
-        // What others ask for may have changed.
+        // Other nodes' exception requests may have changed.
         self.nodes[ix].pods_due = Some(network.now);
         Ok(())
     }
 
-    /// Whether a route went away though nothing is wrong with either end.
+    /// Checks that a route was not removed between two healthy, connected nodes.
     fn judge_lost_route(
         &mut self,
         network: &Network,
@@ -105,7 +105,8 @@ impl Watch {
             .gossip
             .as_ref()
             .is_none_or(|gossip| gossip.lease_state() == LeaseState::Left);
-        // Also by who returns with it and does not use it yet: the better claim has the route from the first moment on.
+        // A restarted node disputes a subnet even before using it, because the better claim gets
+        // the route immediately.
         let disputed = network.nodes.iter().enumerate().any(|(third, node)| {
             let leases = node.gossip.iter().flat_map(|gossip| gossip.claims.records());
             let mut held = leases.filter(|lease| lease.held).filter_map(|lease| lease.prefix());
@@ -113,7 +114,7 @@ impl Watch {
         });
         if undisturbed && holds && !leaving && !disputed {
             let what = format!(
-                "{} routes {prefix} to {} no more, though nothing is wrong between them",
+                "{} removed the route for {prefix} to {} although both are healthy and connected",
                 network.nodes[ix].local.name, network.nodes[other].local.name
             );
             return self.broken(network, "I5", what);

@@ -1,4 +1,4 @@
-//! I1 and I6 for pods: nodes are given some, with addresses that nobody else's have, and those that have ended stay away.
+//! Pod simulation and checks for I1 and I6: addresses are unique and deleted pods never reappear.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,16 +10,16 @@ use super::{Attached, Violation, Watch};
 use crate::gossip::Holdings;
 use crate::pods::{LocalPod, Pod, PodEntry, PodMap};
 
-/// How many pods each node is given, and how far apart they come.
+/// Pods per node, and the interval between their creation.
 const PODS: usize = 2;
 const POD_PAUSE: Duration = Duration::from_secs(2);
 
-/// How long pods live on after their node has lost their subnet.
+/// How long pods survive after their node loses the subnet.
 const POD_LIFE: Duration = Duration::from_secs(20);
 
 impl Watch {
-    /// Does what a node's container runtime and its daemon do with pods: those of a lost subnet live on for a
-    /// while, and others come one after the other, at addresses that nobody else's pods have.
+    /// Simulates a node's container runtime and daemon: deletes the pods of a lost subnet after a
+    /// delay, and creates pods one at a time at free addresses.
     pub(super) fn attach_pods(&mut self, network: &Network, ix: usize) -> Result<(), Violation> {
         let now = network.now;
         let (seen, own) = (&mut self.nodes[ix], network.nodes[ix].local.id);
@@ -79,7 +79,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Whether an address was rightly given to a pod.
+    /// Checks that assigning `address` to a new pod was valid.
     fn judge_address(
         &self,
         network: &Network,
@@ -88,14 +88,14 @@ impl Watch {
     ) -> Result<(), Violation> {
         let others = self.users.get(&address).into_iter().flatten().filter(|other| **other != ix);
         for other in others {
-            // That the other pod lives on was told when its node lost the subnet.
+            // The other pod has been advertised as an exception since its node lost the subnet.
             let lost = self.nodes[*other].pods.get(&address).and_then(|pod| pod.lost_at);
             let told = lost.is_some_and(|at| at + self.bounds.heal <= network.now);
             let settled = self.settled_at(network, ix) <= network.now;
             let standing = !is_cut_off(network, *other, address);
             if told && settled && standing && self.are_joined(ix, *other) {
                 let what = format!(
-                    "{} gives {address} to a pod, though one of {} has kept it",
+                    "{} assigned {address} to a pod although a pod on {} still has it",
                     network.nodes[ix].local.name, network.nodes[*other].local.name
                 );
                 return self.broken(network, "I1", what);
@@ -104,7 +104,7 @@ impl Watch {
         Ok(())
     }
 
-    /// What a node's daemon tells its gossip of pods, if that has changed since it was asked last.
+    /// Returns the pods and holdings to pass to a node's gossip, if changed since the last call.
     pub(in super::super) fn take_pods(&mut self, ix: usize) -> Option<(Vec<LocalPod>, Holdings)> {
         let seen = self.nodes.get_mut(ix)?;
         let is_told = seen.told.as_ref().is_some_and(|told| told.grants == seen.lent);
@@ -135,16 +135,16 @@ impl Watch {
             return Ok(());
         }
         let former = self.nodes[ix].pod_map.replace(Arc::clone(map));
-        // None can come back before one has ended.
+        // No pod can reappear before one has been deleted.
         if self.pods.len() as u64 == self.pods_made {
             return Ok(());
         }
         let now = numbers(map);
-        // What vanishes with its node may be shown again with it, until its end is heard of.
+        // A pod hidden with its node may reappear with it until the deletion is received.
         let members = &gossip.map().members;
         let is_active = |id| members.get(id).is_some_and(|member| member.state.is_active());
         let before = former.iter().flat_map(|former| former.iter());
-        // So may one whose node did not hold its address for a while.
+        // The same applies to a pod whose node temporarily did not own its address.
         let is_over = |entry: &&Arc<PodEntry>| {
             let known = gossip.pods.pods(entry.node);
             known.is_some_and(|mut known| known.all(|(_, pod, _)| pod.uid != entry.pod.uid))
@@ -155,10 +155,7 @@ impl Watch {
             before.filter(|number| !now.contains(number) && !self.pods.contains(number)).collect();
         let seen = &mut self.nodes[ix];
         if let Some(number) = now.intersection(&seen.buried_pods).next() {
-            let what = format!(
-                "{} knows pod-{number} again, which has ended and was gone",
-                network.nodes[ix].local.name
-            );
+            let what = format!("{} sees deleted pod-{number} again", network.nodes[ix].local.name);
             return self.broken(network, "I6", what);
         }
         seen.buried_pods.extend(gone);
@@ -166,7 +163,7 @@ impl Watch {
     }
 }
 
-/// Whether a pod of a node may not use its address any more, because another node's has it.
+/// Returns whether a node's pod must stop using `address` because of a conflict.
 pub(super) fn is_cut_off(network: &Network, ix: usize, address: IpAddr) -> bool {
     let node = &network.nodes[ix];
     node.gossip.as_ref().is_some_and(|gossip| {
