@@ -1,5 +1,5 @@
 //! Addresses of interfaces: list, add, delete.
-// The kernel has many more kinds of everything than concern us.
+// Only a few variants of the netlink enums are relevant here.
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use std::net::IpAddr;
@@ -16,11 +16,11 @@ use super::error::unless;
 use super::netlink::family;
 use super::{LinkError, Netlink};
 
-/// How long the kernel may take to route an address to its interface. It takes a few milliseconds on a
-/// busy machine.
+/// Timeout for the kernel to install an address's local route, which takes a few milliseconds on a
+/// busy host.
 const LOCAL_LIMIT: Duration = Duration::from_secs(1);
 
-/// How often it is looked at.
+/// Polling interval while waiting for the local route.
 const LOCAL_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An address of an interface.
@@ -35,10 +35,10 @@ pub struct Address {
 }
 
 impl Netlink {
-    /// The addresses of one interface, or of all.
+    /// Lists the addresses of one interface, or of all interfaces if `index` is `None`.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn addresses(&mut self, index: Option<u32>) -> Result<Vec<Address>, LinkError> {
         let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let list = self.dump(&request, "list the addresses")?;
@@ -52,27 +52,27 @@ impl Netlink {
             .collect())
     }
 
-    /// Gives an interface an address. One that it has already is not an error.
+    /// Adds an address to an interface. Succeeds if the address is already assigned.
     ///
-    /// Sockets can bind to it at once. Packets to an IPv6 address are taken only a moment later: see
-    /// [`Self::wait_until_local`].
+    /// Sockets can bind to it immediately, but packets to an IPv6 address are accepted only after a
+    /// short delay: see [`Self::wait_until_local`].
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn add_address(&mut self, index: u32, address: IpNetwork) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::NewAddress(address_message(index, address));
         let done = self.execute(message, NLM_F_CREATE | NLM_F_EXCL, || {
-            format!("give interface {index} the address {address}")
+            format!("add address {address} to interface {index}")
         });
         unless(done, libc::EEXIST)
     }
 
-    /// Waits until `ifname` takes what is sent to `address`. The kernel routes an IPv6 address to its interface
-    /// only some time after it was added and the interface set up, in work of its own (`addrconf_dad_work`,
-    /// net/ipv6/addrconf.c); a packet that came before would be lost.
+    /// Waits until `ifname` accepts packets for `address`. The kernel installs the local route of
+    /// an IPv6 address asynchronously once the address is added and the link is up
+    /// (`addrconf_dad_work`, net/ipv6/addrconf.c). Packets that arrive earlier are lost.
     ///
     /// # Errors
-    /// When that takes more than a second, or the kernel refuses to tell.
+    /// Fails after one second, or if the route lookup fails.
     pub fn wait_until_local(&mut self, ifname: &str, address: IpAddr) -> Result<(), LinkError> {
         let start = Instant::now();
         while !self.is_local(address)? {
@@ -80,21 +80,21 @@ impl Netlink {
             if waited >= LOCAL_LIMIT {
                 return Err(LinkError::NotLocal { ifname: ifname.to_owned(), address, waited });
             }
-            // Looking again is simpler than a subscription, whose messages may be lost.
+            // Polling is simpler than a netlink subscription, which can lose messages.
             #[allow(clippy::disallowed_methods)]
             std::thread::sleep(LOCAL_CHECK_INTERVAL);
         }
         Ok(())
     }
 
-    /// Takes an address from an interface. One that it does not have is not an error.
+    /// Removes an address from an interface. Succeeds if the address is not assigned.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn delete_address(&mut self, index: u32, address: IpNetwork) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::DelAddress(address_message(index, address));
-        let done = self
-            .execute(message, 0, || format!("take the address {address} from interface {index}"));
+        let done =
+            self.execute(message, 0, || format!("remove address {address} from interface {index}"));
         unless(done, libc::EADDRNOTAVAIL)
     }
 }
@@ -110,7 +110,7 @@ fn read_address(message: &AddressMessage) -> Option<Address> {
             _ => {}
         }
     }
-    // IFA_LOCAL is the own address, where there is one (IPv4); IFA_ADDRESS the other end's.
+    // IFA_LOCAL, if present (IPv4), is the local address; IFA_ADDRESS is then the peer's.
     let address = IpNetwork::new(local.or(remote)?, message.header.prefix_len).ok()?;
     Some(Address {
         index: message.header.index,

@@ -1,4 +1,4 @@
-//! What can go wrong with an interface.
+//! Errors from interface configuration.
 
 use std::io;
 use std::net::IpAddr;
@@ -10,77 +10,77 @@ use ipnetwork::IpNetwork;
 use crate::error::{CniError, Code};
 use crate::netns::NetnsError;
 
-/// Why an interface could not be set up or looked at. Each text contains its cause, which is therefore
-/// no `source`.
+/// A failure to configure or query an interface. Messages include their cause, so `source` returns
+/// `None`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LinkError {
     /// The namespace cannot be used.
     #[error(transparent)]
     Netns(#[from] NetnsError),
-    /// No netlink socket.
+    /// The netlink socket cannot be opened.
     #[error("cannot open a netlink socket: {0}")]
     Open(io::Error),
-    /// The socket failed, or its answer cannot be read.
-    #[error("netlink does not work: cannot {action}: {why}")]
+    /// Socket I/O failed, or a response cannot be parsed.
+    #[error("netlink error: cannot {action}: {why}")]
     Socket {
-        /// What was being done.
+        /// The failed operation.
         action: &'static str,
-        /// What happened.
+        /// The cause.
         why: String,
     },
-    /// The kernel said no.
+    /// The kernel rejected a request.
     #[error("cannot {what}: {cause}{}{detail}", if detail.is_empty() { "" } else { ": " })]
     Refused {
-        /// What was asked for.
+        /// The requested operation.
         what: String,
         /// The kernel's error number.
         cause: io::Error,
-        /// The kernel's own words, if it had any.
+        /// The extended ACK message, or an empty string.
         detail: String,
     },
     /// There is no such interface.
     #[error("there is no interface {name}")]
     NoSuchLink {
-        /// Its name.
+        /// The interface name.
         name: String,
     },
     /// Another interface already has the route.
     #[error("the route to {destination} is already taken by interface {device}")]
     RouteTaken {
-        /// Where it leads.
+        /// The route's destination.
         destination: IpNetwork,
-        /// The interface that has it.
+        /// The interface that owns the existing route.
         device: String,
     },
-    /// An interface has an address, for which the kernel takes no packets.
+    /// The kernel did not install a local route for an assigned address.
     #[error(
         "{ifname} has the address {address}, but after {} ms the kernel still has no local route for it; \
-         see whether something in the container deletes routes, and try again",
+         check whether a process in the container deletes routes, and try again",
         waited.as_millis()
     )]
     NotLocal {
         /// The interface.
         ifname: String,
-        /// Its address.
+        /// The assigned address.
         address: IpAddr,
-        /// How long it was waited for.
+        /// The time spent waiting.
         waited: Duration,
     },
-    /// A kernel setting cannot be changed.
+    /// A sysctl cannot be set.
     #[error("cannot set {} to {value}: {cause}{}", path.display(), sysctl_advice(cause))]
     Sysctl {
         /// The file below `/proc/sys`.
         path: PathBuf,
         /// The value.
         value: String,
-        /// The kernel's answer.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 }
 
 impl LinkError {
-    /// The kernel's error number, if the kernel said no to a request.
+    /// Returns the errno if the kernel rejected a request.
     pub fn refusal(&self) -> Option<i32> {
         match self {
             Self::Refused { cause, .. } => cause.raw_os_error(),
@@ -95,8 +95,9 @@ impl LinkError {
     }
 }
 
-/// What a runtime is told. A namespace that is gone means that the container is gone, and that there is
-/// nothing to clean up: who answers with this has to have released what the attachment held.
+/// Conversion to the error reported to the runtime. A missing namespace signals that the container
+/// is gone and needs no cleanup, so the caller must already have released the attachment's
+/// resources.
 impl From<LinkError> for CniError {
     fn from(error: LinkError) -> Self {
         let (code, msg) = match &error {
@@ -129,7 +130,7 @@ fn sysctl_advice(cause: &io::Error) -> &'static str {
     }
 }
 
-/// Takes one of the kernel's refusals for success.
+/// Treats a rejection with `errno` as success.
 pub(super) fn unless(done: Result<(), LinkError>, errno: i32) -> Result<(), LinkError> {
     match done {
         Err(error) if error.refusal() == Some(errno) => Ok(()),
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn message_includes_cause_once() {
         let cause = || io::Error::from_raw_os_error(libc::ENOSPC);
         let errors = [
             LinkError::Open(cause()),
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_learns_whether_the_container_is_gone() {
+    fn missing_netns_maps_to_unknown_container() {
         let gone = LinkError::Netns(NetnsError::Missing { path: "/run/netns/x".into() });
         let error = CniError::from(gone);
         assert_eq!(error.code, Code(3));

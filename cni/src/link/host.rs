@@ -1,4 +1,4 @@
-//! The node's own interface: addresses of the lease, and routes to the cluster through the switch.
+//! The node's host interface: its addresses, and routes to the cluster through the switch.
 //!
 //! ```text
 //! weft0  10.244.1.1/32   169.254.1.1       dev weft0 scope link
@@ -6,8 +6,8 @@
 //!        fd00:…:1::1/128 fd00:10:244::/56  via fe80::1     dev weft0 onlink src fd00:10:244:1::1
 //! ```
 //!
-//! The route to the IPv4 router makes the kernel accept what the router says itself, its ICMP errors: with
-//! `rp_filter` a source needs a way back. An IPv6 link-local address has one on every interface.
+//! The route to the IPv4 router lets the router's ICMP errors pass `rp_filter`, which requires a
+//! reverse path to the source. IPv6 link-local addresses have one on every interface.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,22 +21,23 @@ use super::sysctl::prepare_ipv6;
 use super::{Difference, LinkError, Netlink, Route};
 use crate::netns::Netns;
 
-/// The longest MTU that a route can have (`ip_metrics_convert` of linux/net/ipv4/metrics.c).
+/// Maximum route MTU (`ip_metrics_convert` in linux/net/ipv4/metrics.c).
 const ROUTE_MTU_MAX: u32 = 65_520;
 
-/// What the node's interface has to look like.
+/// Desired configuration of the host interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostInterface {
-    /// Its Ethernet address.
+    /// MAC address.
     pub mac: [u8; 6],
-    /// Its MTU in bytes.
+    /// MTU in bytes.
     pub mtu: u32,
-    /// Its addresses; the first of each family is what the node speaks from.
+    /// Assigned addresses. The first of each family is the node's source address.
     pub addresses: Vec<IpAddr>,
-    /// The ranges behind the switch.
+    /// Ranges routed to the switch.
     pub ranges: Vec<IpNetwork>,
-    /// Further ones, which stand for another destination while packets are routed. What is too long for the interface goes
-    /// there, too: an error of the kernel's would quote an address that no sender knows.
+    /// Steering address ranges, which replace the real destination during routing. Oversized
+    /// packets go to the switch too, because an ICMP error from the kernel would quote an address
+    /// that the sender does not know.
     pub ways: Vec<IpNetwork>,
     /// The switch's own addresses, at most one per family: the next hop to the ranges.
     pub routers: Vec<IpAddr>,
@@ -66,13 +67,13 @@ impl HostInterface {
     }
 }
 
-/// Makes the node's interface look as it has to, in the namespace at `netns` or in the calling
-/// thread's. It has to exist. May be repeated: addresses and routes of an earlier lease are removed, save for those of
+/// Configures an existing host interface in the namespace at `netns`, or in the calling thread's.
+/// Idempotent. Removes the addresses and routes of a previous lease, except the routes of
 /// [`set_single_routes`].
 ///
 /// # Errors
-/// When the interface is not there, the kernel refuses something, or another interface has a route to
-/// one of the ranges (another network plugin, say).
+/// Fails if the interface does not exist, the kernel rejects a request, or another interface (such
+/// as another CNI plugin's) has a route to one of the ranges.
 pub fn configure_host(
     netns: Option<&Path>,
     ifname: &str,
@@ -106,11 +107,11 @@ pub fn configure_host(
             netlink.add_address(link.index, IpNetwork::from(*address))?;
         }
         netlink.set_up(link.index)?;
-        refuse_taken(&mut netlink, link.index, wanted)?;
+        check_route_conflicts(&mut netlink, link.index, wanted)?;
         for route in wanted.routes(link.index) {
             netlink.set_route(&route)?;
         }
-        // The node may have asked for them in vain while no daemon ran.
+        // Neighbour resolution may have failed while no daemon was running.
         for router in &wanted.routers {
             netlink.forget_neighbor(link.index, *router)?;
         }
@@ -151,10 +152,10 @@ pub fn check_host(
     Ok(differences)
 }
 
-/// How single addresses are routed to the switch.
+/// Parameters of the host routes (/32 or /128) to the switch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SingleRoutes {
-    /// Addresses of the interface that the node speaks from, one of a family at most.
+    /// The node's source addresses on the interface, at most one per family.
     pub sources: Vec<IpAddr>,
     /// The switch's own addresses, at most one per family.
     pub routers: Vec<IpAddr>,
@@ -174,7 +175,7 @@ impl SingleRoutes {
         };
         Some(Route {
             gateway: Some(of_family(&self.routers)?),
-            // Without an address of its own, the node could not speak to it.
+            // The node cannot reach the address without a source address of its family.
             source: Some(of_family(&self.sources)?),
             onlink: true,
             ..Route::via(address.into(), address, index)
@@ -182,9 +183,9 @@ impl SingleRoutes {
     }
 }
 
-/// Routes single addresses to the switch behind the interface `ifname` of the calling thread's namespace, and those in
-/// `removed` no more; `None` stands for all others that are routed there. Addresses of a family that the node does not
-/// speak are passed over. Goes on past errors and returns all of them.
+/// Adds host routes for `added` through `ifname` in the calling thread's namespace, and deletes
+/// those for `removed`. `None` deletes all other host routes on the interface. Skips addresses of a
+/// family that the node does not use. Continues after errors and returns all of them.
 pub fn set_single_routes(
     ifname: &str,
     routes: &SingleRoutes,
@@ -215,24 +216,23 @@ pub fn set_single_routes(
     let deleted = gone.iter().map(|route| netlink.delete_route(route)).collect::<Vec<_>>();
     let mut errors: Vec<LinkError> = deleted.into_iter().filter_map(Result::err).collect();
     for route in wanted.iter().filter(|route| !known.contains(route)) {
-        // Of several routes to one address the kernel would follow one, and not say which.
+        // With duplicate routes, it would be unclear which one the kernel uses.
         let done = netlink.set_route(route);
         errors.extend(done.err());
     }
     errors
 }
 
-/// Whether this is a route that [`set_single_routes`] made.
+/// Returns whether [`set_single_routes`] created this route.
 fn is_single(route: &Route, index: u32) -> bool {
     let destination = route.destination;
     route.index == index && route.onlink && destination == IpNetwork::from(destination.ip())
 }
 
-/// Removes the interface, and with it all its addresses and routes. One that is not there is not an
-/// error.
+/// Deletes the interface with its addresses and routes. Succeeds if it does not exist.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// Fails if the kernel rejects the request.
 pub fn unconfigure_host(netns: Option<&Path>, ifname: &str) -> Result<(), LinkError> {
     in_netns(netns, || {
         let mut netlink = Netlink::open()?;
@@ -243,8 +243,8 @@ pub fn unconfigure_host(netns: Option<&Path>, ifname: &str) -> Result<(), LinkEr
     })
 }
 
-/// Another network plugin's route is not outdone, whatever its metric.
-fn refuse_taken(
+/// Fails if another interface has a route to one of the destinations, regardless of metric.
+fn check_route_conflicts(
     netlink: &mut Netlink,
     index: u32,
     wanted: &HostInterface,
@@ -261,7 +261,7 @@ fn refuse_taken(
     }
 }
 
-/// Removes what an earlier lease left on the interface. Link-local things are the kernel's own.
+/// Removes addresses and routes of a previous lease. Link-local ones belong to the kernel.
 fn remove_others(
     netlink: &mut Netlink,
     index: u32,

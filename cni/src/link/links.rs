@@ -1,5 +1,5 @@
-//! Interfaces: list, make, change, delete.
-// The kernel has many more kinds of everything than concern us.
+//! Netlink operations on interfaces.
+// Only a few variants of the netlink enums are relevant here.
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use std::net::IpAddr;
@@ -19,47 +19,47 @@ use crate::netns::Netns;
 /// An interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
-    /// Its index in its namespace.
+    /// Interface index within the namespace.
     pub index: u32,
-    /// Its name.
+    /// Interface name.
     pub name: String,
-    /// Its Ethernet address; `None` for interfaces that have none of six bytes.
+    /// MAC address; `None` unless the hardware address is six bytes long.
     pub mac: Option<[u8; 6]>,
-    /// Its MTU in bytes.
+    /// MTU in bytes.
     pub mtu: u32,
-    /// Whether it was set up.
+    /// Whether the interface is administratively up.
     pub is_up: bool,
-    /// Whether the other side is there, too (`LOWER_UP`).
+    /// Whether the interface has carrier (`LOWER_UP`).
     pub has_carrier: bool,
     /// The bridge (or other master) to which it belongs.
     pub master: Option<u32>,
-    /// What kind the kernel calls it, such as `veth` or `tun`; empty for hardware.
+    /// Link kind, such as `veth` or `tun`; empty for physical devices.
     pub kind: String,
 }
 
 impl Netlink {
-    /// All interfaces of the namespace.
+    /// Lists the interfaces in the namespace.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn links(&mut self) -> Result<Vec<Link>, LinkError> {
         Ok(self.links_with_aliases()?.into_iter().map(|(link, _)| link).collect())
     }
 
-    /// The interface of that name, if there is one.
+    /// Looks up an interface by name.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn find_link(&mut self, name: &str) -> Result<Option<Link>, LinkError> {
-        Ok(self.ask_for_link(name)?.as_ref().map(read_link))
+        Ok(self.query_link(name)?.as_ref().map(read_link))
     }
 
-    /// How many packets the interface of that name was to send and has dropped, if there is one.
+    /// Returns the interface's `tx_dropped` counter, or `None` if it does not exist.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn tx_dropped(&mut self, name: &str) -> Result<Option<u64>, LinkError> {
-        let mut attributes = self.ask_for_link(name)?.into_iter().flat_map(|link| link.attributes);
+        let mut attributes = self.query_link(name)?.into_iter().flat_map(|link| link.attributes);
         Ok(attributes.find_map(|attribute| match attribute {
             LinkAttribute::Stats64(counters) => Some(counters.tx_dropped),
             _ => None,
@@ -68,7 +68,7 @@ impl Netlink {
 
     /// Returns whether the interface `name` exists and has ARP turned off (`NOARP`).
     pub(super) fn has_no_arp(&mut self, name: &str) -> Result<bool, LinkError> {
-        let link = self.ask_for_link(name)?;
+        let link = self.query_link(name)?;
         Ok(link.is_some_and(|link| link.header.flags.contains(LinkFlags::Noarp)))
     }
 
@@ -100,21 +100,20 @@ impl Netlink {
         self.set(message, || format!("set the alias of interface {index}"))
     }
 
-    fn ask_for_link(&mut self, name: &str) -> Result<Option<LinkMessage>, LinkError> {
+    fn query_link(&mut self, name: &str) -> Result<Option<LinkMessage>, LinkError> {
         let request = LinkMessageBuilder::<LinkUnspec>::new().name(name).build();
-        let answer = self.ask(RouteNetlinkMessage::GetLink(request), || {
-            format!("look at the interface {name}")
-        })?;
+        let answer =
+            self.ask(RouteNetlinkMessage::GetLink(request), || format!("query interface {name}"))?;
         Ok(match answer {
             Some(RouteNetlinkMessage::NewLink(link)) => Some(link),
             _ => None,
         })
     }
 
-    /// The interface of that name.
+    /// Looks up an interface that must exist.
     ///
     /// # Errors
-    /// [`LinkError::NoSuchLink`] when there is none.
+    /// Returns [`LinkError::NoSuchLink`] if it does not exist.
     pub fn link(&mut self, name: &str) -> Result<Link, LinkError> {
         self.find_link(name)?.ok_or_else(|| LinkError::NoSuchLink { name: name.to_owned() })
     }
@@ -122,7 +121,7 @@ impl Netlink {
     /// Sets an interface up.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn set_up(&mut self, index: u32) -> Result<(), LinkError> {
         self.set(LinkUnspec::new_with_index(index).up(), || format!("set interface {index} up"))
     }
@@ -130,7 +129,7 @@ impl Netlink {
     /// Sets an interface down.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn set_down(&mut self, index: u32) -> Result<(), LinkError> {
         self.set(LinkUnspec::new_with_index(index).down(), || format!("set interface {index} down"))
     }
@@ -138,7 +137,7 @@ impl Netlink {
     /// Sets an interface's MTU, in bytes.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn set_mtu(&mut self, index: u32, mtu: u32) -> Result<(), LinkError> {
         self.set(LinkUnspec::new_with_index(index).mtu(mtu), || {
             format!("set the MTU of interface {index} to {mtu}")
@@ -148,18 +147,18 @@ impl Netlink {
     /// Sets an interface's Ethernet address.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn set_mac(&mut self, index: u32, mac: [u8; 6]) -> Result<(), LinkError> {
         self.set(LinkUnspec::new_with_index(index).address(mac.to_vec()), || {
             format!("set the MAC of interface {index} to {mac:02x?}")
         })
     }
 
-    /// Makes an interface send without asking for its neighbours' Ethernet addresses (`NOARP`): everything goes
-    /// to its own. Then its IPv6 addresses are not asked for either, and can be used at once.
+    /// Disables neighbour resolution (`NOARP`), so all frames are sent to the interface's own MAC
+    /// address. This also skips duplicate address detection: IPv6 addresses are usable immediately.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn set_no_arp(&mut self, index: u32) -> Result<(), LinkError> {
         self.set(LinkUnspec::new_with_index(index).arp(false), || {
             format!("set interface {index} to NOARP")
@@ -169,58 +168,58 @@ impl Netlink {
     /// Renames an interface, which has to be down (kernels before 6.2).
     ///
     /// # Errors
-    /// When the kernel refuses, as for a name that exists.
+    /// Fails if the kernel rejects the request, for example because the name is in use.
     pub fn rename(&mut self, index: u32, name: &str) -> Result<(), LinkError> {
         self.set(LinkUnspec::new_with_index(index).name(name), || {
             format!("rename interface {index} to {name}")
         })
     }
 
-    /// Makes an interface a port of a bridge, or with `None` of nothing.
+    /// Attaches an interface to a bridge, or detaches it if `master` is `None`.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn set_master(&mut self, index: u32, master: Option<u32>) -> Result<(), LinkError> {
         let message = LinkUnspec::new_with_index(index).controller(master.unwrap_or(0));
         self.set(message, || format!("make interface {index} a port of {master:?}"))
     }
 
-    /// Moves an interface to another namespace. It arrives there set down, without addresses.
+    /// Moves an interface to another namespace, which sets it down and removes its addresses.
     ///
     /// # Errors
-    /// When the kernel refuses, as for a name that exists there.
+    /// Fails if the kernel rejects the request, for example because the name is in use there.
     pub fn move_to(&mut self, index: u32, netns: &Netns) -> Result<(), LinkError> {
         let message = LinkUnspec::new_with_index(index).setns_by_fd(netns.as_fd().as_raw_fd());
         self.set(message, || format!("move interface {index} to {}", netns.path().display()))
     }
 
-    /// Sets the largest super-frame (bytes, segments) that the stack may hand to an interface.
+    /// Sets the GSO limits of an interface, in bytes and segments.
     ///
     /// # Errors
-    /// When the kernel refuses, as for a size above what the driver can.
+    /// Fails if the kernel rejects the request, for example above the driver's limit.
     pub fn set_gso_max(&mut self, index: u32, size: u32, segments: u32) -> Result<(), LinkError> {
         let message = LinkUnspec::new_with_index(index)
             .append_extra_attribute(LinkAttribute::GsoMaxSize(size))
             .append_extra_attribute(LinkAttribute::GsoMaxSegs(segments));
         self.set(message, || {
-            format!("set the largest super-frame of interface {index} to {size} bytes")
+            format!("set the maximum GSO size of interface {index} to {size} bytes")
         })
     }
 
-    /// Deletes an interface. One that is gone already is not an error.
+    /// Deletes an interface. Succeeds if it does not exist.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn delete_link(&mut self, index: u32) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::DelLink(LinkUnspec::new_with_index(index).build());
         let done = self.execute(message, 0, || format!("delete interface {index}"));
         unless(done, libc::ENODEV)
     }
 
-    /// Makes a pair of virtual Ethernet interfaces, the second one in `peer_netns` if that is given.
+    /// Creates a veth pair, with the peer in `peer_netns` if given.
     ///
     /// # Errors
-    /// When the kernel refuses, as for a name that exists.
+    /// Fails if the kernel rejects the request, for example because a name is in use.
     pub fn create_veth(
         &mut self,
         name: &str,
@@ -237,24 +236,25 @@ impl Netlink {
         self.create(pair, || format!("create the veth pair {name} and {peer}"))
     }
 
-    /// Makes a macvlan that gets every frame of interface `lower`, whomever it is for.
+    /// Creates a promiscuous passthru macvlan that receives every frame of interface `lower`.
     pub(super) fn create_passthru(&mut self, name: &str, lower: u32) -> Result<(), LinkError> {
         let macvlan = LinkMacVlan::new(name, lower, MacVlanMode::Passthrough).promiscuous(true);
         self.create(macvlan, || format!("create {name}, which takes the module macvlan"))
     }
 
-    /// Makes a bridge, set up.
+    /// Creates a bridge and sets it up.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn create_bridge(&mut self, name: &str) -> Result<(), LinkError> {
         self.create(LinkBridge::new(name), || format!("create the bridge {name}"))
     }
 
-    /// Makes a kernel VXLAN interface, as flannel does: no learning, the peers come from outside.
+    /// Creates a kernel VXLAN interface like flannel's: learning is off and peers are configured
+    /// externally.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn create_vxlan(
         &mut self,
         name: &str,

@@ -1,9 +1,9 @@
 //! Interfaces, addresses and routes in the kernel.
 //!
-//! [`Netlink`] is one netlink socket. It belongs to the namespace in which it was opened and can then be
-//! used from any thread; the kernel answers while the request is being sent, so its calls are plain
-//! blocking ones, in the order of microseconds. [`configure_pod`] and [`configure_host`] say,
-//! on top of it, what an interface of ours has to look like.
+//! [`Netlink`] wraps one netlink socket. It stays bound to the namespace it was opened in and can
+//! be used from any thread. The kernel handles requests synchronously, so calls block for only
+//! microseconds. [`configure_pod`] and [`configure_host`] build on it to apply the desired
+//! configuration of Weft's interfaces.
 
 mod addresses;
 mod error;

@@ -1,4 +1,4 @@
-//! What the kernel knows, or tries to find out, of neighbours' Ethernet addresses.
+//! The kernel's neighbour (ARP and NDP) cache.
 
 use std::net::IpAddr;
 
@@ -9,13 +9,13 @@ use super::error::unless;
 use super::{LinkError, Netlink};
 
 impl Netlink {
-    /// Makes the kernel ask anew for the address of a neighbour as soon as it needs it. One that it does
-    /// not know is not an error.
+    /// Deletes a neighbour entry, so that the kernel resolves it again on next use. Succeeds if
+    /// there is no entry.
     ///
-    /// Whoever asked while nobody answered would go on at the kernel's pace, a request each second.
+    /// An unresolved entry would otherwise be retried only once per second.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn forget_neighbor(&mut self, index: u32, neighbor: IpAddr) -> Result<(), LinkError> {
         let mut message = NeighbourMessage::default();
         message.header.ifindex = index;
@@ -26,7 +26,7 @@ impl Netlink {
         message.header.family = family;
         message.attributes.push(NeighbourAttribute::Destination(address));
         let done = self.execute(RouteNetlinkMessage::DelNeighbour(message), 0, || {
-            format!("forget the neighbour {neighbor} of interface {index}")
+            format!("delete neighbour {neighbor} of interface {index}")
         });
         unless(done, libc::ENOENT)
     }

@@ -1,5 +1,5 @@
-//! One netlink socket, requests and dumps, without a runtime.
-// The kernel has many more kinds of everything than concern us.
+//! A blocking netlink socket for requests and dumps.
+// Only a few variants of the netlink enums are relevant here.
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use std::io;
@@ -18,14 +18,14 @@ use super::LinkError;
 use super::error::unless;
 use crate::netns::Netns;
 
-/// How long an answer may take. The kernel answers at once; this only keeps a bug from hanging a pod.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Receive timeout. The kernel responds immediately; this only keeps a bug from hanging a pod.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a dump is begun anew because the state changed in the middle of it.
+/// Maximum attempts for a dump that concurrent changes interrupt.
 const DUMP_TRIES_MAX: u32 = 16;
 
-/// Most links, addresses or routes that are read from a namespace that somebody else may fill. A pod that
-/// has more hurts itself: its interface cannot be set up or checked.
+/// Maximum number of links, addresses or routes read from an untrusted namespace. Exceeding it
+/// affects only that pod: its interface cannot be configured or checked.
 const FOREIGN_LIST_MAX: usize = 16_384;
 
 /// Length of a message's header in bytes (linux/netlink.h, `struct nlmsghdr`).
@@ -36,7 +36,7 @@ const HEADER_LEN: usize = 16;
 pub struct Netlink {
     socket: Socket,
     sequence: u32,
-    /// Most entries of a list that is asked for.
+    /// Maximum number of entries in a dump.
     list_max: usize,
 }
 
@@ -44,16 +44,16 @@ impl Netlink {
     /// Opens a socket in the calling thread's namespace.
     ///
     /// # Errors
-    /// When the kernel gives none.
+    /// Fails if the socket cannot be created.
     pub fn open() -> Result<Self, LinkError> {
         Self::open_here().map_err(LinkError::Open)
     }
 
-    /// Opens a socket in the namespace at `path`. Lists of more than some thousand entries are refused: what
-    /// is in another namespace is not trusted to be little.
+    /// Opens a socket in the namespace at `path`. The namespace is untrusted, so dumps of more than
+    /// 16 384 entries fail.
     ///
     /// # Errors
-    /// When the namespace cannot be entered, or the kernel gives no socket.
+    /// Fails if the namespace cannot be entered or the socket cannot be created.
     pub fn open_in(path: &Path) -> Result<Self, LinkError> {
         Self::open_in_netns(&Netns::open(path)?)
     }
@@ -63,11 +63,11 @@ impl Netlink {
     /// # Errors
     /// As [`Netlink::open_in`].
     pub fn open_in_netns(netns: &Netns) -> Result<Self, LinkError> {
-        netns.run(Self::open_here)?.map(Self::in_foreign_hands).map_err(LinkError::Open)
+        netns.run(Self::open_here)?.map(Self::with_dump_limit).map_err(LinkError::Open)
     }
 
-    /// Bounds the lists that are read.
-    pub(super) fn in_foreign_hands(self) -> Self {
+    /// Limits the size of dumps, for use in an untrusted namespace.
+    pub(super) fn with_dump_limit(self) -> Self {
         Self { list_max: FOREIGN_LIST_MAX, ..self }
     }
 
@@ -75,13 +75,13 @@ impl Netlink {
         let mut socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
-        // The kernel's own words with an error, and not our request repeated before them.
+        // Request extended error messages, without an echo of the request payload.
         socket.set_ext_ack(true)?;
         socket.set_cap_ack(true)?;
         rustix::net::sockopt::set_socket_timeout(
             socket.as_fd(),
             rustix::net::sockopt::Timeout::Recv,
-            Some(ANSWER_TIMEOUT),
+            Some(RESPONSE_TIMEOUT),
         )?;
         Ok(Self { socket, sequence: 0, list_max: usize::MAX })
     }
@@ -103,7 +103,7 @@ impl Netlink {
         }
     }
 
-    /// Asks for one thing. `None` when the kernel says that there is no such device.
+    /// Requests a single object. Returns `None` on `ENODEV`.
     pub(super) fn ask(
         &mut self,
         message: RouteNetlinkMessage,
@@ -123,7 +123,7 @@ impl Netlink {
         }
     }
 
-    /// Asks for a list. `what` completes the sentence "cannot ...".
+    /// Requests a dump. `what` completes the sentence "cannot ...".
     pub(super) fn dump(
         &mut self,
         message: &RouteNetlinkMessage,
@@ -137,11 +137,11 @@ impl Netlink {
         }
         Err(LinkError::Socket {
             action: "list",
-            why: format!("it changed {DUMP_TRIES_MAX} times while being listed ({what})"),
+            why: format!("dump interrupted {DUMP_TRIES_MAX} times by concurrent changes ({what})"),
         })
     }
 
-    /// `None` when the list changed in the middle.
+    /// Returns `None` if a concurrent change interrupted the dump.
     fn receive_dump(&mut self, what: &str) -> Result<Option<Vec<RouteNetlinkMessage>>, LinkError> {
         let mut list = Vec::new();
         let mut interrupted = false;
@@ -151,7 +151,7 @@ impl Netlink {
                     Ok(answer) => answer,
                     Err(error) => {
                         // One exotic device must not hide all others.
-                        tracing::warn!(%error, "left out of a list of the kernel's: {what}");
+                        tracing::warn!(%error, "skipping unparsable netlink dump entry: {what}");
                         continue;
                     }
                 };
@@ -168,7 +168,7 @@ impl Netlink {
                         acknowledge(&error, || what.to_owned())?;
                     }
                     NetlinkPayload::Overrun(_) => {
-                        return Err(broken("list", &"the kernel ran out of buffer"));
+                        return Err(broken("list", &"netlink buffer overrun"));
                     }
                     _ => {}
                 }
@@ -187,11 +187,11 @@ impl Netlink {
         self.socket.send(&buffer, 0).map(drop).map_err(|error| broken("send a request", &error))
     }
 
-    /// The messages of one datagram that answer the last request, not yet read. What answers an
-    /// earlier one, which ran into the timeout, is left out.
+    /// Receives one datagram and returns the unparsed responses to the last request. Discards
+    /// responses to earlier requests that timed out.
     fn receive(&mut self) -> Result<Vec<Vec<u8>>, LinkError> {
         let (datagram, _) =
-            self.socket.recv_from_full().map_err(|error| broken("receive an answer", &error))?;
+            self.socket.recv_from_full().map_err(|error| broken("receive a response", &error))?;
         let answers = messages(&datagram)
             .filter(|(sequence, _)| *sequence == self.sequence)
             .map(|(_, message)| message.to_owned())
@@ -200,8 +200,8 @@ impl Netlink {
     }
 }
 
-/// The messages of a datagram, each with its sequence number (linux/netlink.h, `struct nlmsghdr`).
-/// What follows a message with an impossible length is left out.
+/// Splits a datagram into messages with their sequence numbers (linux/netlink.h, `struct
+/// nlmsghdr`). Stops at the first invalid length.
 fn messages(datagram: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     const SEQUENCE: usize = 8;
     let mut rest = datagram;
@@ -216,20 +216,20 @@ fn messages(datagram: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 }
 
 fn read(message: &[u8]) -> Result<NetlinkMessage<RouteNetlinkMessage>, LinkError> {
-    NetlinkMessage::deserialize(message).map_err(|error| broken("read an answer", &error))
+    NetlinkMessage::deserialize(message).map_err(|error| broken("parse a response", &error))
 }
 
 fn acknowledge(error: &ErrorMessage, what: impl FnOnce() -> String) -> Result<(), LinkError> {
     if error.code.is_none() {
         return Ok(());
     }
-    let detail = kernels_words(&error.header).unwrap_or_default();
+    let detail = extended_ack_message(&error.header).unwrap_or_default();
     Err(LinkError::Refused { what: what(), cause: error.to_io(), detail })
 }
 
-/// The text in an extended acknowledgement (linux/netlink.h, `NLMSGERR_ATTR_MSG`), which follows the
-/// header of the request.
-fn kernels_words(payload: &[u8]) -> Option<String> {
+/// Extracts the message of an extended ACK (linux/netlink.h, `NLMSGERR_ATTR_MSG`), which follows
+/// the request header.
+fn extended_ack_message(payload: &[u8]) -> Option<String> {
     const ATTRIBUTE_HEADER_LEN: usize = 4;
     const MESSAGE: u16 = 1;
     let mut rest = payload.get(HEADER_LEN..)?;
@@ -245,7 +245,7 @@ fn kernels_words(payload: &[u8]) -> Option<String> {
     }
 }
 
-/// The kernel's name of a family.
+/// Returns the netlink address family.
 pub(super) fn family(is_ipv4: bool) -> AddressFamily {
     if is_ipv4 { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }
@@ -261,17 +261,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_words_are_found() {
+    fn extended_ack_message_is_parsed() {
         let mut payload = vec![0; 16];
         payload.extend([8, 0, 2, 0, 1, 2, 3, 4]);
         payload.extend([7, 0, 1, 0]);
         payload.extend(b"no\0\0");
-        assert_eq!(kernels_words(&payload).as_deref(), Some("no"));
-        assert_eq!(kernels_words(&payload[..24]), None);
+        assert_eq!(extended_ack_message(&payload).as_deref(), Some("no"));
+        assert_eq!(extended_ack_message(&payload[..24]), None);
     }
 
     #[test]
-    fn a_datagram_is_taken_apart() {
+    fn datagram_splits_into_messages() {
         let message = |len: u32, sequence: u32, body: &[u8]| {
             let mut bytes = len.to_ne_bytes().to_vec();
             bytes.extend([2, 0, 0, 0]);
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_namespace_can_be_listed() {
+    fn current_namespace_can_be_listed() {
         let mut netlink = Netlink::open().unwrap();
         let lo = netlink.link("lo").unwrap();
         assert!(netlink.links().unwrap().contains(&lo));
@@ -302,7 +302,7 @@ mod tests {
     proptest! {
         #[test]
         fn garbage_never_panics_or_loops(payload in prop::collection::vec(any::<u8>(), 0..80)) {
-            let _ = kernels_words(&payload);
+            let _ = extended_ack_message(&payload);
             for (_, message) in messages(&payload) {
                 let _ = read(message);
             }

@@ -1,4 +1,4 @@
-//! A pod whose interface is one end of a veth pair, for plugins that do their work on the other end.
+//! Pod attachment through a veth pair, for chained plugins that configure the host end.
 //!
 //! ```text
 //!  pod  │ host
@@ -7,8 +7,9 @@
 //!       │  veth   └──────◀──────┘ TAP
 //! ```
 //!
-//! The disciplines and filters of the host's end are those plugins'. The macvlan gets what they have let through, and
-//! the switch has a TAP as with every pod (docs/decisions/0017-a-veth-pair-on-request.md).
+//! The qdiscs and filters on the host end belong to those plugins. The macvlan receives the frames
+//! that they let through, and the switch uses a TAP as for any other pod
+//! (docs/decisions/0017-a-veth-pair-on-request.md).
 
 use std::path::Path;
 
@@ -16,24 +17,24 @@ use super::sysctl::{is_host_off, keep_host_off};
 use super::{Difference, LinkError, Netlink};
 use crate::netns::Netns;
 
-/// The MTU of the host's interfaces, in bytes: the most that a TAP takes. Only that of the pod's end counts.
+/// MTU of the host-side interfaces: the maximum for a TAP. Only the pod end limits packet size.
 const MTU: u32 = 65_521;
 
-/// The names of the three interfaces that the host has for such a pod.
+/// Names of the three host-side interfaces of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pair {
     /// The host's end.
     pub veth: String,
     macvlan: String,
-    /// What the switch opens.
+    /// The TAP that the switch opens.
     pub tap: String,
 }
 
 impl Pair {
-    /// How the name of the host's end begins: with a capital, as none that people choose.
+    /// Name prefix of the host end. The capital letter avoids clashes with user-chosen names.
     pub const VETH_PREFIX: &str = "weftV";
 
-    /// The names that go with `id`, which no other pair of the host may have.
+    /// Derives the names from `id`, which must be unique on the host.
     pub fn new(id: [u8; 5]) -> Self {
         let id = id.map(|byte| format!("{byte:02x}")).concat();
         Self {
@@ -43,11 +44,12 @@ impl Pair {
         }
     }
 
-    /// Makes what is missing between the TAP, which has to exist, and the interface `ifname` in the namespace at
-    /// `netns`. May be repeated.
+    /// Connects the existing TAP to the interface `ifname` in the namespace at `netns`, creating
+    /// any missing interfaces. Idempotent.
     ///
     /// # Errors
-    /// When the namespace is not there, or the kernel refuses something. What was made stays until [`Pair::remove`].
+    /// Fails if the namespace does not exist or the kernel rejects a request. Interfaces created so
+    /// far remain until [`Pair::remove`].
     pub fn connect(&self, netns: &Path, ifname: &str) -> Result<(), LinkError> {
         let mut netlink = Netlink::open()?;
         if netlink.find_link(&self.veth)?.is_none() {
@@ -64,10 +66,10 @@ impl Pair {
         [tap, veth, macvlan].into_iter().try_for_each(|index| netlink.set_up(index))
     }
 
-    /// What is not as [`Pair::connect`] has left it.
+    /// Returns the differences from the state that [`Pair::connect`] sets up.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn check(&self) -> Result<Vec<Difference>, LinkError> {
         let mut netlink = Netlink::open()?;
         let mut differences = Vec::new();
@@ -87,18 +89,19 @@ impl Pair {
         Ok(differences)
     }
 
-    /// Whether somebody has deleted either end, which takes the macvlan with it.
+    /// Returns whether either end was deleted, which also deletes the macvlan.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn is_gone(&self) -> Result<bool, LinkError> {
         Ok(Netlink::open()?.find_link(&self.macvlan)?.is_none())
     }
 
-    /// Deletes all of it that is there. The macvlan and the pod's end go with the host's.
+    /// Deletes the remaining interfaces. Deleting the host end also deletes the macvlan and the pod
+    /// end.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn remove(&self) -> Result<(), LinkError> {
         let mut netlink = Netlink::open()?;
         for name in [&self.veth, &self.tap] {
@@ -110,7 +113,7 @@ impl Pair {
     }
 }
 
-/// Makes an interface a mere wire, and returns its index.
+/// Configures an interface to pass frames only, and returns its index.
 fn prepare(netlink: &mut Netlink, name: &str) -> Result<u32, LinkError> {
     let index = netlink.link(name)?.index;
     keep_host_off(name)?;

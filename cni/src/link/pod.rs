@@ -1,4 +1,4 @@
-//! A pod's interface: what it has to look like, making it so, and saying what is different.
+//! Configuration and verification of a pod's interface.
 //!
 //! ```text
 //! eth0  MAC, MTU, up   10.244.1.5/32            fd00:10:244:1::5/128
@@ -6,18 +6,18 @@
 //!                      default via 10.244.1.1   default via fd00:10:244:1::1
 //! ```
 //!
-//! A pod may have several interfaces, and one of them has the default route: the first that is not of a secondary
-//! network. Any other one gets a route to its gateway with a metric of its own, and routes to the ranges behind that,
-//! as far as they do not meet what another interface leads to:
+//! If a pod has several interfaces, the first one that is not on a secondary network gets the
+//! default route. Each later interface gets a route to its gateway with a unique metric, and routes
+//! to those of its ranges that do not overlap another interface's routes:
 //!
 //! ```text
 //! net1  routes         10.244.1.1 dev net1 metric 4099
 //!                      10.50.0.0/16 via 10.244.1.1
 //! ```
 //!
-//! So the pod's traffic keeps its way. What belongs to the later interface goes by a table of its own
-//! ([`super::rules`]): answers from its address, and sockets that chose its address or the interface, whatever the
-//! ranges of the two networks are.
+//! Existing traffic therefore keeps its route. A later interface also has its own routing table
+//! ([`super::rules`]) for replies from its address and for sockets bound to its address or to the
+//! interface, regardless of the two networks' ranges.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -32,26 +32,27 @@ use super::sysctl::prepare_ipv6;
 use super::{Address, Link, LinkError, Netlink, Route};
 use crate::netns::Netns;
 
-/// What a pod's interface has to look like.
+/// Desired configuration of a pod's interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodInterface {
-    /// Its Ethernet address.
+    /// MAC address.
     pub mac: [u8; 6],
-    /// Its MTU in bytes.
+    /// MTU in bytes.
     pub mtu: u32,
-    /// Its addresses. Each gets the longest prefix: the pod has no neighbours but its gateway.
+    /// Addresses, assigned as /32 or /128 because the gateway is the pod's only neighbour.
     pub addresses: Vec<IpAddr>,
-    /// Its gateways, at most one per family. All traffic goes through them.
+    /// Gateways, at most one per family. All traffic goes through them.
     pub gateways: Vec<IpAddr>,
-    /// What is behind the gateways, for an interface without the default route.
+    /// Ranges routed through the gateways if the interface does not have the default route.
     pub ranges: Vec<IpNetwork>,
-    /// Whether it never has the default route, even where no other interface has it.
+    /// If set, the interface never gets the default route, even if no other interface has one.
     pub is_secondary: bool,
 }
 
 impl PodInterface {
-    /// The routes that it needs in the main table; `is_later` knows the gateways of the families for which it has no
-    /// default route, and `is_free` the ranges that no other interface leads to.
+    /// Returns the routes for the main table. `is_later` selects the gateways for which the
+    /// interface gets no default route, and `is_free` the ranges not routed through another
+    /// interface.
     fn routes(
         &self,
         index: u32,
@@ -75,7 +76,7 @@ impl PodInterface {
         routes
     }
 
-    /// The rules that lead to the interface's own table, for the family of `gateway`.
+    /// Returns the rules that select the interface's own table, for the family of `gateway`.
     fn rules(&self, ifname: &str, index: u32, gateway: IpAddr) -> Vec<Rule> {
         let addresses = self.addresses.iter().copied();
         let addresses = addresses.filter(|address| address.is_ipv4() == gateway.is_ipv4());
@@ -87,14 +88,14 @@ impl PodInterface {
     }
 }
 
-/// Something that is not as it has to be.
+/// A mismatch between the desired and the actual configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
-    /// What is different, such as `MTU`.
+    /// The affected property, such as `MTU`.
     pub what: String,
-    /// How it has to be.
+    /// The desired value.
     pub expected: String,
-    /// How it is.
+    /// The actual value.
     pub found: String,
 }
 
@@ -104,15 +105,15 @@ impl fmt::Display for Difference {
     }
 }
 
-/// Makes the interface `ifname` in the namespace at `netns` look as it has to. It has to exist. May be
-/// repeated.
+/// Configures the existing interface `ifname` in the namespace at `netns`. Idempotent.
 ///
-/// Returns where it leads through its gateways, which are the routes to promise in a result: everywhere, or what is behind
-/// an interface that does not have the default route.
+/// Returns the routes through its gateways, for the CNI result: the default route, or the ranges of
+/// an interface without one.
 ///
 /// # Errors
-/// When the namespace or the interface is not there, or the kernel refuses something, or does not come to
-/// use an address. What was done until then stays: the interface goes away with the attachment.
+/// Fails if the namespace or interface does not exist, the kernel rejects a request, or an address
+/// does not become usable. There is no rollback, because the interface is deleted with the
+/// attachment.
 pub fn configure_pod(
     netns: &Path,
     ifname: &str,
@@ -120,17 +121,17 @@ pub fn configure_pod(
 ) -> Result<Vec<(IpNetwork, IpAddr)>, LinkError> {
     let netns = Netns::open(netns)?;
     netns.run(|| {
-        let mut netlink = Netlink::open()?.in_foreign_hands();
+        let mut netlink = Netlink::open()?.with_dump_limit();
         set_up_loopback(&mut netlink)?;
         configure(&mut netlink, ifname, wanted)
     })?
 }
 
-/// Compares the interface `ifname` in the namespace at `netns` with how it has to look. The list is
-/// empty when all is right. Addresses and routes that others added are their business.
+/// Compares the interface `ifname` in the namespace at `netns` with `wanted` and returns the
+/// differences. Additional addresses and routes are ignored.
 ///
 /// # Errors
-/// When the namespace is not there, or the kernel does not say.
+/// Fails if the namespace does not exist or a netlink query fails.
 pub fn check_pod(
     netns: &Path,
     ifname: &str,
@@ -176,10 +177,10 @@ pub fn check_pod(
     Ok(differences)
 }
 
-/// The addresses that other interfaces than `ifname` have in the namespace at `netns`.
+/// Returns the addresses of all interfaces except `ifname` in the namespace at `netns`.
 ///
 /// # Errors
-/// When the namespace is not there, or the kernel does not say.
+/// Fails if the namespace does not exist or a netlink query fails.
 pub fn addresses_beside(netns: &Path, ifname: &str) -> Result<Vec<IpAddr>, LinkError> {
     let mut netlink = Netlink::open_in(netns)?;
     let own = netlink.find_link(ifname)?.map(|link| link.index);
@@ -191,7 +192,7 @@ fn default_via(gateway: IpAddr, index: u32) -> Route {
     Route::via(default_destination(gateway.is_ipv4()), gateway, index)
 }
 
-/// The route of a later interface: with a metric that no other interface has.
+/// Returns the gateway route of a later interface, with a metric unique to that interface.
 fn later_route(gateway: IpAddr, index: u32) -> Route {
     let metric = OWN.saturating_add(index);
     Route { metric, ..Route::on_link(IpNetwork::from(gateway), index) }
@@ -201,8 +202,8 @@ fn own_table(index: u32) -> u32 {
     OWN.saturating_add(index)
 }
 
-/// The routes of an interface's own table. Without the one to the gateway, the kernel would look for it in the main table,
-/// where it may be another interface's.
+/// Returns the routes of an interface's own table. Without the gateway route, the kernel would
+/// resolve the gateway in the main table, possibly through another interface.
 fn own_routes(gateway: IpAddr, index: u32) -> [Route; 2] {
     [Route::on_link(IpNetwork::from(gateway), index), default_via(gateway, index)]
 }
@@ -211,13 +212,13 @@ fn is_plain_route_to(route: &Route, gateway: IpAddr) -> bool {
     route.destination == IpNetwork::from(gateway) && route.metric < OWN
 }
 
-/// Whether two destinations have an address in common, everywhere left aside.
-fn meets(one: IpNetwork, other: IpNetwork) -> bool {
+/// Returns whether two destinations overlap, ignoring default routes.
+fn overlaps(one: IpNetwork, other: IpNetwork) -> bool {
     let is_somewhere = one.prefix() > 0 && other.prefix() > 0;
     is_somewhere && (one.contains(other.network()) || other.contains(one.network()))
 }
 
-/// A pod's processes talk to each other through `lo`; no plugin of ours is needed for that.
+/// Sets `lo` up, so that pods need no separate loopback plugin.
 fn set_up_loopback(netlink: &mut Netlink) -> Result<(), LinkError> {
     match netlink.find_link("lo")? {
         Some(lo) if !lo.is_up => netlink.set_up(lo.index),
@@ -243,7 +244,7 @@ fn configure(
     for address in &wanted.addresses {
         netlink.add_address(link.index, IpNetwork::from(*address))?;
     }
-    netlink.set_gso_max(link.index, GSO_SIZE_MAX, super_frame_segments(wanted.mtu))?;
+    netlink.set_gso_max(link.index, GSO_SIZE_MAX, gso_max_segments(wanted.mtu))?;
     // Routes need an interface that is up.
     netlink.set_up(link.index)?;
     let known = netlink.routes()?;
@@ -260,7 +261,8 @@ fn configure(
     };
     let is_free = |range: IpNetwork| {
         let is_own = |route: &Route| route.destination == range && route.index == link.index;
-        let is_rival = |route: &Route| meets(route.destination, range) && route.index != link.index;
+        let is_rival =
+            |route: &Route| overlaps(route.destination, range) && route.index != link.index;
         known.iter().any(is_own) || !known.iter().any(is_rival)
     };
     let routes = wanted.routes(link.index, is_later, is_free);
@@ -275,19 +277,20 @@ fn configure(
         let rules = wanted.rules(ifname, link.index, gateway);
         rules.iter().try_for_each(|rule| netlink.set_rule(rule))?;
     }
-    // The pod may have asked for it in vain while no daemon ran.
+    // Neighbour resolution may have failed while no daemon was running.
     wanted.gateways.iter().try_for_each(|gateway| netlink.forget_neighbor(link.index, *gateway))?;
     wanted.addresses.iter().try_for_each(|address| netlink.wait_until_local(ifname, *address))?;
     netlink.set_alias(link.index, Assignment::of(wanted).to_string())?;
     Ok(routes.iter().filter_map(|route| Some((route.destination, route.gateway?))).collect())
 }
 
-/// The longest super-frame in bytes, as every driver takes it (`GSO_LEGACY_MAX_SIZE`, linux/netdevice.h).
+/// Largest GSO frame in bytes that all drivers support (`GSO_LEGACY_MAX_SIZE`, linux/netdevice.h).
 pub(super) const GSO_SIZE_MAX: u32 = 65_536;
 
-/// As many segments as one send through the tunnel holds: a longer super-frame would end in a second, short
-/// one. A UDP datagram has 65 507 bytes, of which each segment takes an Ethernet and a VXLAN header.
-pub(super) fn super_frame_segments(mtu: u32) -> u32 {
+/// Returns the number of segments that fit in one tunnel send; a larger GSO frame would need a
+/// second, short send. The UDP payload limit is 65 507 bytes, and each segment adds an Ethernet and
+/// a VXLAN header.
+pub(super) fn gso_max_segments(mtu: u32) -> u32 {
     (65_507 / (mtu + 14 + 8)).max(1)
 }
 
@@ -316,7 +319,7 @@ pub(super) fn compare_address(ip: IpAddr, addresses: &[Address]) -> Option<Diffe
     Some(Difference { what: "address".into(), expected: wanted.to_string(), found })
 }
 
-/// How long packets may be there is nothing that was promised: a plugin behind this one may say it.
+/// Clears route MTUs, which are not part of the CNI result and may be set by a chained plugin.
 fn without_mtu(routes: Vec<Route>) -> Vec<Route> {
     routes.into_iter().map(|route| Route { mtu: None, ..route }).collect()
 }
@@ -359,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn each_difference_of_a_link_is_named() {
+    fn link_differences_are_reported() {
         let link = Link {
             index: 2,
             name: "eth0".into(),
@@ -385,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn each_difference_of_an_address_is_named() {
+    fn address_differences_are_reported() {
         let ip = "fd00::5".parse().unwrap();
         let address = |text: &str, is_tentative| {
             vec![Address { index: 2, address: text.parse().unwrap(), is_tentative }]
@@ -398,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn each_difference_of_a_route_is_named() {
+    fn route_differences_are_reported() {
         let routes = wanted().routes(2, |_| false, |_| true);
         assert_eq!(routes.len(), 2);
         assert_eq!(compare_route(&routes[1], &routes), None);

@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::pod::{GSO_SIZE_MAX, mac_text, super_frame_segments};
+use super::pod::{GSO_SIZE_MAX, gso_max_segments, mac_text};
 use super::{Link, LinkError, Netlink, PodInterface};
 
 /// The contents of the alias, for example `weft 0a:58:0a:f4:01:05 1450 10.244.1.1`.
@@ -103,7 +103,7 @@ impl ExistingInterface {
         let index = self.link.index;
         if follows {
             self.netlink.set_mtu(index, wanted.mtu)?;
-            self.netlink.set_gso_max(index, GSO_SIZE_MAX, super_frame_segments(wanted.mtu))?;
+            self.netlink.set_gso_max(index, GSO_SIZE_MAX, gso_max_segments(wanted.mtu))?;
         }
         self.netlink.set_alias(index, Assignment::of(wanted).to_string())
     }

@@ -1,4 +1,4 @@
-//! Frames that arrive at one interface leave by another (tc-mirred(8)).
+//! Frame redirection between interfaces (tc-mirred(8)).
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{
@@ -11,17 +11,19 @@ use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use super::error::unless;
 use super::{LinkError, Netlink};
 
-/// The discipline for what arrives, `ffff:`.
+/// Handle of the ingress qdisc, `ffff:`.
 const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: 0 };
 
-/// The first entry of the first table, `800::800` (tc-u32(8)). Without a handle each call would add another.
+/// The first entry of the first table, `800::800` (tc-u32(8)). Without a fixed handle, each call
+/// would add another filter.
 const FILTER: TcHandle = TcHandle { major: 0x8000, minor: 0x0800 };
 
 /// Priority 1, for every protocol (`ETH_P_ALL`, linux/if_ether.h).
 const FIRST_FOR_ALL: TcHandle = TcHandle { major: 1, minor: 3_u16.to_be() };
 
 impl Netlink {
-    /// Has every frame that arrives at interface `from` sent by `to`, and by none that was named before.
+    /// Redirects all frames received on `from` to the egress of `to`, replacing any earlier
+    /// redirect.
     pub(super) fn redirect(&mut self, from: u32, to: u32) -> Result<(), LinkError> {
         let what = || {
             format!(
@@ -63,7 +65,7 @@ fn message(index: u32, parent: TcHandle, handle: TcHandle) -> TcMessage {
     message
 }
 
-/// One key, of whose bits none counts.
+/// Returns a match-all selector: one key with an empty mask.
 fn everything() -> TcU32Selector {
     let mut selector = TcU32Selector::default();
     selector.flags = TcU32SelectorFlags::Terminal;

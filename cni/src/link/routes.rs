@@ -1,5 +1,5 @@
-//! Routes: list, make, delete. But for those of an interface's own table, they are of the main one.
-// The kernel has many more kinds of everything than concern us.
+//! Netlink operations on routes, in the main table unless a table is specified.
+// Only a few variants of the netlink enums are relevant here.
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,41 +16,40 @@ use super::error::unless;
 use super::netlink::family;
 use super::{LinkError, Netlink};
 
-/// How far a route's destination is.
+/// The scope of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RouteScope {
-    /// Anywhere.
+    /// Global scope.
     Universe,
-    /// On the link itself.
+    /// Directly reachable on the link.
     Link,
-    /// Another, which we never make.
+    /// Any other scope. Weft does not create such routes.
     Other,
 }
 
 /// A route of the main table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    /// Where it leads; length 0 for the default route.
+    /// Destination prefix; length 0 for the default route.
     pub destination: IpNetwork,
     /// The next hop; without one, the destination is on the link.
     pub gateway: Option<IpAddr>,
     /// The interface's index.
     pub index: u32,
-    /// The source address that sockets use which have not chosen one.
+    /// Preferred source address for unbound sockets.
     pub source: Option<IpAddr>,
-    /// How far. IPv6 has no scopes: the kernel always says universe.
+    /// Route scope. Always universe for IPv6, which has no route scopes.
     pub scope: RouteScope,
-    /// The next hop is on the link although no route says so.
+    /// Whether the next hop is treated as on-link even without a route to it.
     pub onlink: bool,
-    /// Of several routes to one destination the lowest counts; 0 for what the family uses when nothing is
-    /// said.
+    /// Route priority, lowest first; 0 selects the family's default.
     pub metric: u32,
-    /// Longest packet in bytes, also if it is longer than the interface's; `None` for the interface's.
+    /// Route MTU in bytes, which may exceed the interface's; `None` uses the interface's.
     pub mtu: Option<u32>,
 }
 
 impl Route {
-    /// A destination that is on the link itself.
+    /// Creates a route to a directly reachable destination.
     pub fn on_link(destination: IpNetwork, index: u32) -> Self {
         let scope = if destination.is_ipv4() { RouteScope::Link } else { RouteScope::Universe };
         Self {
@@ -65,7 +64,7 @@ impl Route {
         }
     }
 
-    /// A destination behind a next hop.
+    /// Creates a route through a gateway.
     pub fn via(destination: IpNetwork, gateway: IpAddr, index: u32) -> Self {
         Self {
             destination,
@@ -83,7 +82,7 @@ impl Route {
 /// The number of the MTU among a route's metrics (linux/rtnetlink.h).
 const RTAX_MTU: u32 = 2;
 
-/// The metric of an IPv6 route that was made without one (linux/ipv6_route.h, `IP6_RT_PRIO_USER`).
+/// Default metric of IPv6 routes (linux/ipv6_route.h, `IP6_RT_PRIO_USER`).
 const IPV6_METRIC: u32 = 1024;
 
 /// The default destination of a family.
@@ -94,15 +93,15 @@ pub(super) fn default_destination(is_ipv4: bool) -> IpNetwork {
 }
 
 impl Netlink {
-    /// The unicast routes of the main table, without those that lead to several next hops.
+    /// Lists the unicast routes of the main table, except multipath routes.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn routes(&mut self) -> Result<Vec<Route>, LinkError> {
         self.routes_in(u32::from(RouteHeader::RT_TABLE_MAIN))
     }
 
-    /// The same of the table `table`.
+    /// Like [`Self::routes`], for the given table.
     pub(super) fn routes_in(&mut self, table: u32) -> Result<Vec<Route>, LinkError> {
         let mut routes = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
@@ -117,10 +116,10 @@ impl Netlink {
         Ok(routes)
     }
 
-    /// Whether the namespace takes packets to `address` for its own.
+    /// Returns whether `address` is routed locally in this namespace.
     ///
     /// # Errors
-    /// When the kernel does not say.
+    /// Fails if the netlink query fails.
     pub fn is_local(&mut self, address: IpAddr) -> Result<bool, LinkError> {
         Ok(self.look_up(address)?.is_some_and(|route| route.header.kind == RouteType::Local))
     }
@@ -152,15 +151,16 @@ impl Netlink {
         }
     }
 
-    /// Makes a route, instead of one with the same destination and metric if the same interface has one.
-    /// The list of routes, which may be long, is looked at only if there is one already.
+    /// Adds a route, replacing one with the same destination and metric on the same interface. The
+    /// routing table can be large, so it is dumped only on a conflict.
     ///
     /// # Errors
-    /// [`LinkError::RouteTaken`] when another interface has one, and whatever the kernel refuses.
+    /// Returns [`LinkError::RouteTaken`] if another interface has the route. Also fails if the
+    /// kernel rejects a request.
     pub fn set_route(&mut self, route: &Route) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::NewRoute(route_message(route));
         let made =
-            self.execute(message.clone(), NLM_F_CREATE | NLM_F_EXCL, || describe("make", route));
+            self.execute(message.clone(), NLM_F_CREATE | NLM_F_EXCL, || describe("add", route));
         match made {
             Err(error) if error.refusal() == Some(libc::EEXIST) => {}
             other => return other,
@@ -177,20 +177,20 @@ impl Netlink {
         if let Some(other) = routes.iter().find(rival) {
             return Err(self.taken(other)?);
         }
-        self.execute(message, NLM_F_CREATE | NLM_F_REPLACE, || describe("make", route))
+        self.execute(message, NLM_F_CREATE | NLM_F_REPLACE, || describe("add", route))
     }
 
-    /// Makes a route in the table `table`, of which nobody else has a part, in place of one with the same destination.
+    /// Adds or replaces a route in `table`, which Weft must own exclusively.
     pub(super) fn set_route_in(&mut self, table: u32, route: &Route) -> Result<(), LinkError> {
         let mut message = route_message(route);
-        // It does not fit the header.
+        // The table number does not fit the 8-bit header field.
         message.header.table = RouteHeader::RT_TABLE_UNSPEC;
         message.attributes.push(RouteAttribute::Table(table));
         let message = RouteNetlinkMessage::NewRoute(message);
-        self.execute(message, NLM_F_CREATE | NLM_F_REPLACE, || describe("make", route))
+        self.execute(message, NLM_F_CREATE | NLM_F_REPLACE, || describe("add", route))
     }
 
-    /// Tells that `other` is in the way.
+    /// Builds the error for a conflict with the route `other`.
     pub(super) fn taken(&mut self, other: &Route) -> Result<LinkError, LinkError> {
         let device = self.links()?.into_iter().find(|link| link.index == other.index);
         Ok(LinkError::RouteTaken {
@@ -199,10 +199,10 @@ impl Netlink {
         })
     }
 
-    /// Deletes a route. One that is gone already is not an error.
+    /// Deletes a route. Succeeds if it does not exist.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn delete_route(&mut self, route: &Route) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::DelRoute(route_message(route));
         unless(self.execute(message, 0, || describe("delete", route)), libc::ESRCH)
@@ -247,7 +247,7 @@ fn read_route(message: &RouteMessage, table: u32) -> Option<Route> {
                     _ => None,
                 });
             }
-            // A route that was cloned from a neighbour discovery exchange, not one that was made.
+            // Skip expiring routes, which come from neighbour discovery and not from configuration.
             RouteAttribute::Expires(_) => return None,
             _ => {}
         }
@@ -309,7 +309,8 @@ fn route_message(route: &Route) -> RouteMessage {
     }
     if let Some(mtu) = route.mtu {
         let mut metrics = vec![RouteMetric::Mtu(mtu)];
-        // Without this, IPv6 forwards by the interface's if that is less; with it, IPv4 would fragment what the node sends.
+        // Without the lock, IPv6 forwarding uses the interface MTU if that is lower. With it, IPv4
+        // would fragment locally generated packets.
         if !route.destination.is_ipv4() {
             metrics.push(RouteMetric::Lock(1 << RTAX_MTU));
         }

@@ -1,14 +1,15 @@
-//! A way of its own for an interface that does not have the default route: a table of routes, and rules that lead
-//! there what belongs to the interface.
+//! Policy routing for an interface without the default route: a dedicated table, and rules that
+//! select it for the interface's traffic.
 //!
 //! ```text
-//! ip rule   4096: from 10.244.1.7 lookup 4099     answers, and sockets that chose the address
-//!           4096: oif net1        lookup 4099     sockets that chose the interface
+//! ip rule   4096: from 10.244.1.7 lookup 4099     replies, and sockets bound to the address
+//!           4096: oif net1        lookup 4099     sockets bound to the interface
 //! table     4099: 10.244.1.1 dev net1, default via 10.244.1.1 dev net1
 //! ```
 //!
-//! The table goes with the interface. Rules do not, and are removed when the next one comes or goes.
-// The kernel has many more kinds of everything than concern us.
+//! The kernel removes the table's routes with the interface, but not the rules. Stale rules are
+//! deleted when another interface is added or removed.
+// Only a few variants of the netlink enums are relevant here.
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use std::collections::BTreeSet;
@@ -23,28 +24,29 @@ use super::error::unless;
 use super::netlink::family;
 use super::{LinkError, Netlink};
 
-/// The number of an interface's own table, and the metric of its routes in the main one: with its index added, no other
-/// interface has it. Above what the kernel and its usual tools choose. It is also where our rules stand.
+/// Priority of Weft's rules. Adding the interface index gives a unique table number and main-table
+/// metric, above those that the kernel and common tools choose.
 pub(super) const OWN: u32 = 4096;
 
-/// Most rules that are removed at a time: a pod that may make some can make very many, and others wait meanwhile.
+/// Maximum number of rules deleted per call. A privileged pod can create very many, which would
+/// delay other requests.
 const TIDIED_MAX: usize = 64;
 
-/// Which packets go by a table.
+/// The selector of a rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Matched {
-    /// Those from an address.
+    /// Packets from this source address.
     From(IpAddr),
-    /// Those of sockets that are bound to an interface.
+    /// Packets from sockets bound to an interface.
     Interface {
-        /// Its name.
+        /// The interface name.
         name: String,
-        /// A rule is of one family.
+        /// The rule's address family.
         is_ipv4: bool,
     },
 }
 
-/// One of our rules.
+/// A policy routing rule owned by Weft.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rule {
     pub(super) matched: Matched,
@@ -52,7 +54,7 @@ pub(super) struct Rule {
 }
 
 impl Rule {
-    /// What leads to the own table of the interface `ifname` with this address.
+    /// Returns the source and interface rules that select the table of `ifname`.
     pub(super) fn both(address: IpAddr, ifname: &str, index: u32) -> [Self; 2] {
         let table = OWN.saturating_add(index);
         let interface = Matched::Interface { name: ifname.to_owned(), is_ipv4: address.is_ipv4() };
@@ -78,7 +80,7 @@ impl Rule {
         message
     }
 
-    /// `None` when it is somebody else's.
+    /// Parses a rule, or returns `None` if Weft does not own it.
     fn read(message: &RuleMessage) -> Option<Self> {
         let is_ipv4 = message.header.family == AddressFamily::Inet;
         let (mut priority, mut table, mut matched) = (0, None, None);
@@ -111,7 +113,7 @@ impl std::fmt::Display for Rule {
 }
 
 impl Netlink {
-    /// Our rules.
+    /// Lists Weft's rules.
     pub(super) fn rules(&mut self) -> Result<BTreeSet<Rule>, LinkError> {
         let mut rules = BTreeSet::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
@@ -126,17 +128,17 @@ impl Netlink {
         Ok(rules)
     }
 
-    /// Makes a rule, unless it is there.
+    /// Adds a rule unless it exists.
     pub(super) fn set_rule(&mut self, rule: &Rule) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::NewRule(rule.message());
-        let what = || format!("make the rule `{rule}`");
+        let what = || format!("add the rule `{rule}`");
         unless(self.execute(message, NLM_F_CREATE | NLM_F_EXCL, what), libc::EEXIST)
     }
 
-    /// Removes our rules for interfaces that are gone.
+    /// Removes Weft's rules for interfaces that no longer exist.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the kernel rejects the request.
     pub fn tidy_rules(&mut self) -> Result<(), LinkError> {
         let rules = self.rules()?;
         if rules.is_empty() {
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_is_read_as_it_was_written_and_others_are_left_alone() {
+    fn rules_round_trip_and_foreign_rules_are_ignored() {
         for address in ["10.244.1.7", "fd00::7"] {
             for rule in Rule::both(address.parse().unwrap(), "net1", 3) {
                 let mut message = rule.message();

@@ -1,4 +1,4 @@
-//! Kernel settings of an interface. `/proc/sys/net` shows the namespace of the thread that looks.
+//! Network sysctls. `/proc/sys/net` reflects the calling thread's namespace.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,11 +42,11 @@ impl Sysctl<'_> {
     }
 }
 
-/// Sets a value, in the namespace of the calling thread. A value that is already there is not written,
-/// so that a read-only `/proc/sys` with the right values does no harm.
+/// Sets a sysctl in the calling thread's namespace. Skips the write if the value is already set, so
+/// a read-only `/proc/sys` with the right values works.
 ///
 /// # Errors
-/// When the kernel does not have the setting, or does not let us change it.
+/// Fails if the sysctl does not exist or cannot be written.
 pub fn set_sysctl(sysctl: Sysctl<'_>, value: &str) -> Result<(), LinkError> {
     let path = sysctl.path();
     let change = |path: &PathBuf| -> io::Result<()> {
@@ -58,8 +58,9 @@ pub fn set_sysctl(sysctl: Sysctl<'_>, value: &str) -> Result<(), LinkError> {
     change(&path).map_err(|cause| LinkError::Sysctl { path, value: value.to_owned(), cause })
 }
 
-/// Keeps the host's own stack from taking packets that arrive at an interface without addresses: they would pass by the
-/// switch and its policies. IPv4 cannot be switched off, but no source has its way back there (RFC 3704, 2.2).
+/// Stops the host stack from accepting packets on an unaddressed interface, which would bypass the
+/// switch and its policies. IPv4 cannot be disabled, so strict reverse path filtering drops it
+/// instead (RFC 3704, 2.2).
 ///
 /// # Errors
 /// As [`set_sysctl`].
@@ -75,7 +76,7 @@ pub fn is_host_off(ifname: &str) -> bool {
     settings.iter().all(|setting| setting.get().is_none_or(|value| value == "1"))
 }
 
-/// Switches IPv6 on an interface on or off; in a kernel without IPv6 there is nothing to do.
+/// Enables or disables IPv6 on an interface. Does nothing if the kernel lacks IPv6.
 ///
 /// # Errors
 /// As [`set_sysctl`].
@@ -86,9 +87,8 @@ pub fn set_ipv6(ifname: &str, on: bool) -> Result<(), LinkError> {
     set_sysctl(Sysctl::Ipv6 { ifname, key: "disable_ipv6" }, if on { "0" } else { "1" })
 }
 
-/// Makes an interface take its IPv6 configuration from us alone, and use addresses at once: no
-/// duplicate address detection (the daemon is the one that hands addresses out), no router
-/// advertisements. To be set while the interface is down.
+/// Enables IPv6 without router advertisements or duplicate address detection. The daemon allocates
+/// all addresses, so they can be used immediately. Call this while the interface is down.
 pub(super) fn prepare_ipv6(ifname: &str) -> Result<(), LinkError> {
     for (key, value) in [("disable_ipv6", "0"), ("accept_dad", "0"), ("accept_ra", "0")] {
         set_sysctl(Sysctl::Ipv6 { ifname, key }, value)?;
