@@ -1,4 +1,4 @@
-//! Which free address an attachment gets, and how addresses rest (pure).
+//! Address selection and the reuse delay (no I/O).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,47 +9,48 @@ use crate::pool::Pool;
 use crate::record::{Allocation, Attachment, Mac, Pod, Record};
 use crate::state::State;
 
-/// Most addresses that rest, or that are kept, at once. They bound the file; beyond, the oldest is forgotten.
-const RESTING_MAX: usize = 16_384;
+/// Limits on quarantined and sticky addresses, which bound the file size. The oldest entry is
+/// evicted first.
+const QUARANTINED_MAX: usize = 16_384;
 const KEPT_MAX: usize = 4096;
 
-/// An address that was chosen.
+/// A selected address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Chosen {
     pub(crate) address: IpAddr,
-    /// Whether it should have rested for longer.
-    pub(crate) had_rest_left: bool,
+    /// Whether its reuse delay was cut short.
+    pub(crate) is_early_reuse: bool,
 }
 
 impl State {
-    /// Chooses one of `pool`, or checks the one that is `wanted`.
+    /// Selects an address from `pool`, or validates the requested address `wanted`.
     pub(crate) fn choose(
         &self,
         pool: &Pool,
         wanted: Option<IpAddr>,
         attachment: &Attachment,
         record: &Record,
-        wish: &AddressRequest,
+        request: &AddressRequest,
         policy: &Policy,
     ) -> Result<Chosen, Error> {
         let now = record.created_unix_s;
-        let rested = |address| Chosen { address, had_rest_left: false };
+        let rested = |address| Chosen { address, is_early_reuse: false };
         if let Some(address) = wanted {
-            self.check_wanted(address, attachment, record, wish, policy)?;
+            self.check_wanted(address, attachment, record, request, policy)?;
             return Ok(rested(address));
         }
         let is_out = |address: IpAddr| {
             self.taken.contains(&address)
                 || self.lent.contains_key(&address)
                 || policy.excludes(address)
-                || wish.avoid.contains(&address)
+                || request.avoid.contains(&address)
         };
-        let rests = |address| self.rests_for(address, now, policy).is_some();
+        let rests = |address| self.remaining_delay_s(address, now, policy).is_some();
         let usable = |address: &IpAddr| pool.contains(*address) && !is_out(*address);
 
         let is_own = |kept: &Kept| is_same_pod(kept, attachment, record.pod.as_ref());
         let own = self.kept.iter().filter(|(address, kept)| is_own(kept) && usable(address));
-        // Nobody out there means another pod by it.
+        // No reuse delay is needed: stale references to this address mean the same pod.
         if let Some((address, _)) = own.max_by_key(|(_, kept)| kept.released_unix_s) {
             return Ok(rested(*address));
         }
@@ -66,7 +67,7 @@ impl State {
         }
         let resting = self.resting.iter().filter(|(address, _)| usable(address));
         match resting.min_by_key(|(_, resting)| resting.released_unix_s) {
-            Some((address, _)) => Ok(Chosen { address: *address, had_rest_left: true }),
+            Some((address, _)) => Ok(Chosen { address: *address, is_early_reuse: true }),
             None => Err(Error::Exhausted { prefix: pool.prefix(), used: self.used(pool) }),
         }
     }
@@ -76,13 +77,13 @@ impl State {
         address: IpAddr,
         attachment: &Attachment,
         record: &Record,
-        wish: &AddressRequest,
+        request: &AddressRequest,
         policy: &Policy,
     ) -> Result<(), Error> {
         if let Some(excluded) = policy.excluding(address) {
             return Err(Error::Excluded { address, excluded });
         }
-        if wish.avoid.contains(&address) {
+        if request.avoid.contains(&address) {
             let holder = "another interface of the same container".to_owned();
             return Err(Error::Taken { address, holder });
         }
@@ -93,7 +94,8 @@ impl State {
         if let Some(node) = self.lent.get(&address) {
             return Err(Error::Taken { address, holder: format!("a pod of node {node}") });
         }
-        let Some(ready_in_s) = self.rests_for(address, record.created_unix_s, policy) else {
+        let Some(ready_in_s) = self.remaining_delay_s(address, record.created_unix_s, policy)
+        else {
             return Ok(());
         };
         let resting = self.resting.get(&address).filter(|resting| {
@@ -101,7 +103,7 @@ impl State {
                 (Some(former), Some(pod)) => name_of(former) == name_of(pod),
                 (Some(_), None) | (None, Some(_)) | (None, None) => false,
             };
-            !wish.is_delegated && !same_name && resting.attachment != *attachment
+            !request.is_delegated && !same_name && resting.attachment != *attachment
         });
         match resting {
             Some(Quarantined { attachment: holder, .. }) => {
@@ -111,7 +113,7 @@ impl State {
         }
     }
 
-    /// The Ethernet address of an interface: the one that it has or is to have, or one that follows from its addresses.
+    /// Returns the requested MAC address if it is free, or derives one from the IP addresses.
     pub(crate) fn choose_mac(
         &self,
         wanted: Option<Mac>,
@@ -126,28 +128,28 @@ impl State {
             };
         }
         let mut mac = Mac::for_addresses(v4, v6);
-        // Somebody may have asked for it. There are far more than allocations.
+        // Another attachment may have requested it. Candidates far outnumber allocations.
         while holder(mac).is_some() {
             mac = mac.another();
         }
         Ok(mac)
     }
 
-    /// How long an address still rests, in seconds; `None` when it does not.
-    pub(crate) fn rests_for(
+    /// Returns the remaining reuse delay in seconds, or `None` if there is none.
+    pub(crate) fn remaining_delay_s(
         &self,
         address: IpAddr,
         now_unix_s: u64,
         policy: &Policy,
     ) -> Option<u64> {
         let resting = self.resting.get(&address)?;
-        // A clock that was set back must not keep it for longer than the delay.
+        // A backward clock step must not extend the delay.
         let rested_s = now_unix_s.saturating_sub(resting.released_unix_s.min(now_unix_s));
         policy.reuse_delay_s.checked_sub(rested_s).filter(|left_s| *left_s > 0)
     }
 
-    /// Lets an address rest that was given back, and keeps it for its pod.
-    pub(crate) fn rest(
+    /// Quarantines a released address and, with sticky addresses, reserves it for its pod.
+    pub(crate) fn quarantine(
         &mut self,
         address: IpAddr,
         former: &Allocation,
@@ -163,28 +165,28 @@ impl State {
                 ifname: ifname.clone(),
                 released_unix_s: now_unix_s,
             };
-            // One address of a family for a pod's interface: the last.
+            // Reserve only the latest address per family and pod interface.
             self.kept.retain(|address_of, other| {
                 address_of.is_ipv4() != address.is_ipv4()
                     || (&other.namespace, &other.name, &other.ifname)
                         != (&kept.namespace, &kept.name, &kept.ifname)
             });
-            forget_oldest(&mut self.kept, KEPT_MAX, |kept| kept.released_unix_s);
+            evict_oldest(&mut self.kept, KEPT_MAX, |kept| kept.released_unix_s);
             self.kept.insert(address, kept);
         }
         if policy.reuse_delay_s > 0 {
-            forget_oldest(&mut self.resting, RESTING_MAX, |resting| resting.released_unix_s);
+            evict_oldest(&mut self.resting, QUARANTINED_MAX, |resting| resting.released_unix_s);
             let attachment = former.attachment.clone();
             self.resting
                 .insert(address, Quarantined { attachment, pod, released_unix_s: now_unix_s });
         }
     }
 
-    /// Forgets the addresses that have rested for long enough.
-    pub(crate) fn forget_rested(&mut self, now_unix_s: u64, policy: &Policy) {
+    /// Removes quarantine entries whose reuse delay has expired.
+    pub(crate) fn expire_quarantine(&mut self, now_unix_s: u64, policy: &Policy) {
         let resting = std::mem::take(&mut self.resting);
         let left = resting.into_iter().map(|(address, resting)| {
-            // Seen from a clock that was set back, it was given back just now.
+            // After a backward clock step, treat the address as released now.
             let released_unix_s = resting.released_unix_s.min(now_unix_s);
             (address, Quarantined { released_unix_s, ..resting })
         });
@@ -203,8 +205,8 @@ fn name_of(pod: &Pod) -> (&String, &String) {
     (&pod.namespace, &pod.name)
 }
 
-/// Makes room for one more.
-fn forget_oldest<T>(map: &mut BTreeMap<IpAddr, T>, max: usize, age: impl Fn(&T) -> u64) {
+/// Evicts the oldest entries until one more fits.
+fn evict_oldest<T>(map: &mut BTreeMap<IpAddr, T>, max: usize, age: impl Fn(&T) -> u64) {
     while map.len() >= max {
         let oldest = map.iter().min_by_key(|(_, value)| age(value)).map(|(address, _)| *address);
         let Some(oldest) = oldest else { return };

@@ -1,4 +1,4 @@
-//! The content of the file, as it stands there.
+//! The serialized form of the allocation file.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,10 +13,10 @@ use crate::record::{Allocation, Attachment};
 use crate::state::{Cursor, Lease, State};
 use crate::store::StoreError;
 
-/// The layout of the file. A file with another number is refused.
+/// File format version. Other versions are rejected.
 pub(crate) const FORMAT: u32 = 1;
 
-/// The file as people see it.
+/// The JSON snapshot at the start of the file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Document {
     pub(crate) format: u32,
@@ -48,7 +48,7 @@ impl From<&State> for Document {
     }
 }
 
-/// What is different after a change: it stands behind the document.
+/// A journal entry, stored after the snapshot.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Change {
@@ -60,7 +60,7 @@ pub(crate) struct Change {
     allocated: Vec<Arc<Allocation>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     released: Vec<Attachment>,
-    /// Here and below, what is null is there no more.
+    /// In this map and the following ones, null marks a removed entry.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     lent: BTreeMap<IpAddr, Option<String>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -123,7 +123,7 @@ fn put<K: Ord, V>(map: &mut BTreeMap<K, V>, differences: BTreeMap<K, Option<V>>)
 }
 
 impl Document {
-    /// The state after all `changes`.
+    /// Applies `changes` and validates the resulting state.
     pub(crate) fn into_state(mut self, changes: Vec<Change>, path: &Path) -> Result<State, Error> {
         if self.format != FORMAT {
             return Err(Error::Format { path: path.to_owned(), found: self.format });
@@ -135,7 +135,7 @@ impl Document {
         for allocation in self.allocations {
             for address in allocation.addresses() {
                 if !state.taken.insert(address) {
-                    return Err(damaged(format!("{address} is held twice")));
+                    return Err(damaged(format!("{address} is allocated twice")));
                 }
             }
             let attachment = allocation.attachment.clone();
@@ -144,12 +144,14 @@ impl Document {
             }
         }
         if let Some(address) = self.lent.keys().find(|address| state.taken.contains(*address)) {
-            return Err(damaged(format!("{address} is held here and left to another node")));
+            return Err(damaged(format!(
+                "{address} is both allocated here and lent to another node"
+            )));
         }
         state.lent = self.lent;
         let rests = self.resting.keys().chain(self.kept.keys());
         if let Some(address) = rests.into_iter().find(|address| state.taken.contains(*address)) {
-            return Err(damaged(format!("{address} is held and free")));
+            return Err(damaged(format!("{address} is both allocated and released")));
         }
         state.resting = self.resting;
         state.kept = self.kept;

@@ -1,4 +1,4 @@
-//! Why addresses are not handed out.
+//! Address allocation errors.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -10,84 +10,85 @@ use crate::record::{Attachment, Mac};
 use crate::store::StoreError;
 use crate::{ALLOCATIONS_MAX, document};
 
-/// Why a call failed. Nothing has changed then, except as [`Store`](crate::store::Store) says.
+/// An IPAM error. The state is unchanged, except as documented for [`Store`](crate::store::Store).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Every address of a prefix is held.
+    /// The prefix has no free address.
     #[error("no free address in {prefix}: {used} in use")]
     Exhausted {
         /// The prefix without a free address.
         prefix: IpNetwork,
-        /// How many of its addresses are held.
+        /// The number of addresses in use.
         used: usize,
     },
     /// The node has no lease yet.
-    #[error("this node has no subnet yet, so there is no address to hand out; try again later")]
+    #[error("this node has no subnet yet, so it cannot allocate an address; try again later")]
     NoLease,
-    /// The address that was asked for is not one of this node's.
+    /// The requested address is outside this node's subnet.
     #[error(
-        "{address} was asked for and is not in this node's subnet ({leases}): ask for one that is, or let the pod run on the node that holds it"
+        "requested address {address} is not in this node's subnet ({leases}): request one in the \
+         subnet, or run the pod on the node that owns the address"
     )]
     NotInLease {
         /// The address.
         address: IpAddr,
-        /// What the node has.
+        /// The node's subnets.
         leases: String,
     },
-    /// The address that was asked for is never handed out.
-    #[error("{address} was asked for and lies in {excluded}, which is excluded under [ipam]")]
+    /// The requested address is in an excluded range.
+    #[error("requested address {address} is in {excluded}, which is excluded under [ipam]")]
     Excluded {
         /// The address.
         address: IpAddr,
-        /// The range that it lies in.
+        /// The excluded range.
         excluded: IpNetwork,
     },
-    /// The address that was asked for is somebody else's.
+    /// The requested address is in use.
     #[error(
-        "{address} was asked for and is held by {holder}: ask for another one, or remove that first"
+        "requested address {address} is held by {holder}: request another one, or release it first"
     )]
     Taken {
         /// The address.
         address: IpAddr,
-        /// Who holds it.
+        /// The current holder.
         holder: String,
     },
-    /// The address that was asked for was somebody else's until just now.
+    /// The requested address is in its reuse delay.
     #[error(
-        "{address} was asked for and was {holder}'s until just now: it is free in {ready_in_s} s"
+        "requested address {address} was recently released by {holder}: it is free in {ready_in_s} s"
     )]
     Rests {
         /// The address.
         address: IpAddr,
-        /// Who had it.
+        /// The previous holder.
         holder: Attachment,
-        /// How long it still rests, in seconds.
+        /// The remaining delay in seconds.
         ready_in_s: u64,
     },
-    /// More than one address of a family was asked for.
-    #[error("{0} and {1} were asked for, and an interface has one address of each family")]
+    /// More than one address of a family was requested.
+    #[error("cannot assign both {0} and {1}: an interface has one address of each family")]
     TwoOfAFamily(IpAddr, IpAddr),
-    /// The attachment has other addresses than it asks for now.
-    #[error("{attachment} holds {held} and asks for {wanted} now: remove it first (DEL)")]
+    /// The attachment already has addresses that differ from the request.
+    #[error("{attachment} holds {held} but now requests {wanted}: remove it first (DEL)")]
     Holds {
-        /// Whose it is.
+        /// The attachment.
         attachment: Attachment,
-        /// What it has.
+        /// The allocated addresses.
         held: String,
-        /// What it asks for.
+        /// The requested addresses.
         wanted: String,
     },
-    /// The Ethernet address that was asked for is somebody else's.
-    #[error("the MAC address {mac} was asked for and is held by {holder}: ask for another one")]
+    /// The requested MAC address is in use.
+    #[error("requested MAC address {mac} is held by {holder}: request another one")]
     MacTaken {
         /// The Ethernet address.
         mac: Mac,
-        /// Who holds it.
+        /// The current holder.
         holder: Attachment,
     },
     /// The limit on the number of allocations is reached.
-    #[error("this node already has {ALLOCATIONS_MAX} allocations, which is the most it keeps")]
+    #[error("this node has reached the limit of {ALLOCATIONS_MAX} allocations")]
     TooMany,
     /// The lease cannot be used.
     #[error(transparent)]
@@ -103,7 +104,7 @@ pub enum Error {
         /// The format found.
         found: u32,
     },
-    /// The file could not be read or written, or contradicts itself.
+    /// The file cannot be read or written, or is inconsistent.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

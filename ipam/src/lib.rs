@@ -1,17 +1,17 @@
-//! The addresses of one node's pods: which are free, who holds which, since when.
+//! IP address management for the pods of one node.
 //!
-//! The node's lease is a prefix per family. Each attachment (one interface of one container) holds at
-//! most one address of each. [`Ipam`] keeps the list in memory and in one file; a change is on disk
-//! before the call that made it returns, so that no address is given twice, whatever dies when.
+//! The node leases one prefix per family. Each attachment (one interface of one container) holds at
+//! most one address of each. [`Ipam`] keeps the allocations in memory and in one file. A change is
+//! on disk before the call returns, so a crash never causes a duplicate allocation.
 //!
-//! An address that was given back rests before somebody else gets it ([`Policy::reuse_delay_s`]): caches and
-//! connections out there still mean its former holder. The order in which free addresses are taken:
+//! A released address is quarantined for [`Policy::reuse_delay_s`], because remote caches and
+//! connections may still refer to its previous holder. Addresses are selected in this order:
 //!
-//! 1. the one that was asked for, or refuse
-//! 2. with [`Policy::sticky`]: the one that a pod of the same name had before
-//! 3. one that neither rests nor is kept for such a pod, the longest unused first
-//! 4. one that is kept for another pod's return, the longest unused first
-//! 5. one that still rests, the longest first: the delay is shortened, and that is counted
+//! 1. the requested address, or an error if it is unavailable
+//! 2. with [`Policy::sticky`], the previous address of a pod with the same name
+//! 3. the least recently used address that is neither quarantined nor reserved for such a pod
+//! 4. the least recently used address reserved for another pod
+//! 5. the address quarantined longest; this shortens its delay and increments a counter
 //!
 //! ```
 //! use ipam::{Attachment, Ipam, Netns, PortKind, Record, AddressRequest};
@@ -35,10 +35,10 @@
 //! };
 //! let allocation = ipam.allocate(&attachment, record.clone(), &AddressRequest::default())?;
 //! assert_eq!(allocation.v4, Some("10.244.1.2".parse()?));
-//! assert_eq!(ipam.allocate(&attachment, record, &AddressRequest::default())?, allocation, "the same again");
+//! assert_eq!(ipam.allocate(&attachment, record, &AddressRequest::default())?, allocation, "idempotent");
 //!
 //! ipam.release(&attachment, 1_800_000_060)?;
-//! ipam.release(&attachment, 1_800_000_061)?; // nothing left to do, which is not an error
+//! ipam.release(&attachment, 1_800_000_061)?; // releasing twice is not an error
 //! # Ok(())
 //! # }
 //! ```
@@ -77,8 +77,8 @@ pub use self::AddressRequest as Wish;
 #[doc(hidden)]
 pub use self::Quarantined as Resting;
 
-/// Most allocations on one node, far above what a kernel's interfaces allow in practice. It bounds the
-/// file and the memory; at the limit [`Ipam::allocate`] fails with [`Error::TooMany`].
+/// Maximum number of allocations per node, far above the practical number of interfaces. Bounds
+/// file size and memory. At the limit, [`Ipam::allocate`] fails with [`Error::TooMany`].
 pub const ALLOCATIONS_MAX: usize = 16_384;
 
 /// How much of a prefix is in use.
@@ -86,27 +86,29 @@ pub const ALLOCATIONS_MAX: usize = 16_384;
 pub struct Usage {
     /// The prefix.
     pub prefix: IpNetwork,
-    /// Addresses that can be handed out, without those that are excluded.
+    /// Allocatable addresses, not counting excluded ranges.
     pub capacity: u128,
-    /// Addresses held, or left to pods of other nodes.
+    /// Addresses allocated here or lent to pods on other nodes.
     pub used: usize,
-    /// Of the others: addresses that rest until they may be somebody else's.
+    /// Unused addresses in their reuse delay.
     pub resting: usize,
 }
 
 impl Usage {
-    /// Addresses that nobody has, also those that rest: under need they are given out.
+    /// Returns the number of unused addresses. Includes quarantined ones, which are allocated when
+    /// no others remain.
     pub fn free(&self) -> u128 {
         self.capacity.saturating_sub(self.used as u128)
     }
 
-    /// Whether so few are left that a person should do something: a tenth, or less than four.
+    /// Returns whether the prefix is nearly exhausted: less than a tenth, or fewer than four
+    /// addresses, are free. The threshold is capped at half the capacity.
     pub fn is_low(&self) -> bool {
         self.free() < (self.capacity / 10).max(LOW_MIN).min(self.capacity.div_ceil(2))
     }
 }
 
-/// Fewest free addresses that are not called few.
+/// Minimum threshold for [`Usage::is_low`].
 const LOW_MIN: u128 = 4;
 
 /// The allocations of one node.
@@ -124,7 +126,7 @@ impl Ipam {
     /// Opens the file, or starts empty when there is none.
     ///
     /// # Errors
-    /// When the file is held by another process, damaged, or of another format.
+    /// Fails if the file is locked by another process, is corrupt, or has another format version.
     pub fn open(path: &Path) -> Result<Self, Error> {
         let store = Store::open(path)?;
         let state = match store.read::<Document, Change>()? {
@@ -134,10 +136,10 @@ impl Ipam {
         Ok(Self { store, state, policy: Policy::default(), shortened: 0, is_dirty: false })
     }
 
-    /// Sets the rules by which addresses are handed out.
+    /// Sets the allocation policy.
     ///
     /// # Errors
-    /// When addresses were kept for pods' return, are not to be any more, and the file cannot be written.
+    /// Fails if disabling sticky addresses drops reservations and the file cannot be written.
     pub fn set_policy(&mut self, policy: Policy) -> Result<(), Error> {
         let mut next = self.state.clone();
         if !policy.sticky {
@@ -157,11 +159,11 @@ impl Ipam {
         self.policy = policy;
     }
 
-    /// Sets the prefixes that addresses come from. Allocations outside stay as they are and are marked;
-    /// those that a later lease contains again lose the mark.
+    /// Sets the prefixes to allocate from. Allocations outside them are kept and marked; the mark
+    /// is cleared if a later lease contains them again.
     ///
     /// # Errors
-    /// When a prefix has no room for a pod, or the file cannot be written.
+    /// Fails if a prefix is too small for a pod, or the file cannot be written.
     pub fn set_lease(
         &mut self,
         v4: Option<Ipv4Network>,
@@ -180,13 +182,15 @@ impl Ipam {
         self.commit(next)
     }
 
-    /// Leaves addresses of the lease to other nodes, whose pods had them before this node held it: they are not
-    /// handed out until another call leaves them out. `wanted` says to which node each address goes.
+    /// Lends addresses to other nodes whose pods had them before this node acquired the lease.
+    /// `wanted` maps each address to its node. A lent address is not allocated until a later call
+    /// omits it.
     ///
-    /// An address that an attachment here holds, or that is not in the lease, is not lent. Returns what is.
+    /// Skips addresses that are allocated here or are outside the lease. Returns the lent
+    /// addresses.
     ///
     /// # Errors
-    /// When the file cannot be written; then nothing has changed.
+    /// Fails without changing the state if the file cannot be written.
     pub fn lend(
         &mut self,
         wanted: &BTreeMap<IpAddr, String>,
@@ -202,54 +206,54 @@ impl Ipam {
         Ok(&self.state.lent)
     }
 
-    /// The addresses that are left to other nodes, and to which.
+    /// Returns the lent addresses and the nodes that use them.
     pub fn lent(&self) -> &BTreeMap<IpAddr, String> {
         &self.state.lent
     }
 
-    /// The prefixes that addresses come from.
+    /// Returns the leased prefixes.
     pub fn lease(&self) -> (Option<Ipv4Network>, Option<Ipv6Network>) {
         (self.state.lease.v4, self.state.lease.v6)
     }
 
-    /// Gives an attachment one address of each family of the lease, or says which it already has. Now is when
-    /// the record was created.
+    /// Allocates one address of each leased family, or returns the attachment's existing
+    /// allocation. The record's creation time is used as the current time.
     ///
-    /// A repeated call gives the same addresses. What the caller says about the attachment (its
-    /// namespace, say, if the runtime made a new one) replaces what was known.
+    /// A repeated call returns the same addresses and updates the stored record, for example with a
+    /// namespace that the runtime recreated.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] when a family has no free address: then neither is given. When what was asked for
-    /// cannot be given.
+    /// Returns [`Error::Exhausted`], and allocates nothing, if either family has no free address.
+    /// Also fails if the request cannot be satisfied.
     pub fn allocate(
         &mut self,
         attachment: &Attachment,
         record: Record,
-        wish: &AddressRequest,
+        request: &AddressRequest,
     ) -> Result<Allocation, Error> {
         let now = record.created_unix_s;
         let mut next = self.state.clone();
         let mut shortened = 0;
         let allocation = match next.allocations.get_mut(attachment) {
             Some(known) => {
-                wish.check_held(known)?;
+                request.check_held(known)?;
                 let known = Arc::make_mut(known);
                 let created_unix_s = known.record.created_unix_s;
                 known.record = Record { created_unix_s, ..record };
                 known.clone()
             }
-            None => next.add(attachment, record, wish, &self.policy, &mut shortened)?,
+            None => next.add(attachment, record, request, &self.policy, &mut shortened)?,
         };
-        next.forget_rested(now, &self.policy);
+        next.expire_quarantine(now, &self.policy);
         self.commit(next)?;
         self.shortened += shortened;
         Ok(allocation)
     }
 
-    /// Takes an attachment's addresses back and returns what it held, if anything.
+    /// Releases an attachment's addresses and returns its allocation, if any.
     ///
     /// # Errors
-    /// When the file cannot be written; the attachment then still holds its addresses.
+    /// Fails if the file cannot be written; the addresses then stay allocated.
     pub fn release(
         &mut self,
         attachment: &Attachment,
@@ -258,17 +262,16 @@ impl Ipam {
         let mut next = self.state.clone();
         let released = next.remove(attachment, now_unix_s, &self.policy);
         if released.is_some() {
-            next.forget_rested(now_unix_s, &self.policy);
+            next.expire_quarantine(now_unix_s, &self.policy);
         }
         self.commit(next)?;
         Ok(released)
     }
 
-    /// Ends an address's rest, and does not keep it for a pod's return any more. Whether there was anything of
-    /// the kind.
+    /// Ends an address's reuse delay and sticky reservation. Returns whether it had either.
     ///
     /// # Errors
-    /// When the file cannot be written; then nothing has changed.
+    /// Fails without changing the state if the file cannot be written.
     pub fn wake(&mut self, address: IpAddr) -> Result<bool, Error> {
         let mut next = self.state.clone();
         let rested = next.resting.remove(&address).is_some();
@@ -277,11 +280,11 @@ impl Ipam {
         Ok(rested || kept)
     }
 
-    /// Releases what is gone: the allocations of an earlier boot, and those for which `is_alive` says no.
+    /// Releases allocations from an earlier boot and those for which `is_alive` returns `false`.
     /// Returns them in the order of [`Ipam::iter`].
     ///
     /// # Errors
-    /// When the file cannot be written; then nothing is released.
+    /// Fails without releasing anything if the file cannot be written.
     pub fn reconcile(
         &mut self,
         boot_id: &str,
@@ -336,16 +339,16 @@ impl Ipam {
             .iter()
             .filter_map(|attachment| next.remove(attachment, now_unix_s, &self.policy))
             .collect();
-        next.forget_rested(now_unix_s, &self.policy);
+        next.expire_quarantine(now_unix_s, &self.policy);
         (next, released)
     }
 
-    /// What an attachment holds.
+    /// Returns an attachment's allocation.
     pub fn get(&self, attachment: &Attachment) -> Option<&Allocation> {
         self.state.allocations.get(attachment).map(AsRef::as_ref)
     }
 
-    /// Who holds an address.
+    /// Returns the allocation that contains `address`.
     pub fn holder(&self, address: IpAddr) -> Option<&Allocation> {
         self.iter().find(|allocation| allocation.addresses().any(|held| held == address))
     }
@@ -358,8 +361,9 @@ impl Ipam {
     /// How much of each of the lease's prefixes is in use, IPv4 first.
     pub fn usage(&self, now_unix_s: u64) -> Vec<Usage> {
         let pools = self.state.lease.pools().unwrap_or_default();
-        let rests =
-            |address: &&IpAddr| self.state.rests_for(**address, now_unix_s, &self.policy).is_some();
+        let rests = |address: &&IpAddr| {
+            self.state.remaining_delay_s(**address, now_unix_s, &self.policy).is_some()
+        };
         pools
             .iter()
             .flatten()
@@ -375,30 +379,31 @@ impl Ipam {
             .collect()
     }
 
-    /// The addresses that rest, each with how long it still does, in seconds.
+    /// Returns the quarantined addresses with their remaining delay in seconds.
     pub fn resting(&self, now_unix_s: u64) -> impl Iterator<Item = (IpAddr, &Quarantined, u64)> {
         self.state.resting.iter().filter_map(move |(address, resting)| {
-            let left_s = self.state.rests_for(*address, now_unix_s, &self.policy)?;
+            let left_s = self.state.remaining_delay_s(*address, now_unix_s, &self.policy)?;
             Some((*address, resting, left_s))
         })
     }
 
-    /// The addresses that are kept for pods' return.
+    /// Returns the sticky addresses reserved for returning pods.
     pub fn kept(&self) -> &BTreeMap<IpAddr, Kept> {
         &self.state.kept
     }
 
-    /// The rules.
+    /// Returns the allocation policy.
     pub fn policy(&self) -> &Policy {
         &self.policy
     }
 
-    /// How often since the start an address was given out that still rested, because no other was free.
+    /// Returns how often since startup a reuse delay was cut short because no other address was
+    /// free.
     pub fn shortened(&self) -> u64 {
         self.shortened
     }
 
-    /// Writes the new state, if it is one, and only then takes it over.
+    /// Persists `next` if it differs from the current state, then makes it current.
     fn commit(&mut self, next: State) -> Result<(), Error> {
         if next != self.state {
             // A change is recorded relative to the state in the file.

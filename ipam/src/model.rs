@@ -1,4 +1,4 @@
-//! Random histories with power cuts, against a model that is too simple to be wrong.
+//! Model-based tests: random operation sequences with simulated power failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,16 +17,16 @@ use crate::{
 #[derive(Debug, Clone)]
 enum Action {
     Allocate(u8),
-    /// With an address that is asked for: the so-manieth of the lease.
+    /// Requests the nth address of the lease.
     Ask(u8, u8),
     Release(u8),
-    /// Only these are valid still.
+    /// Garbage collection that keeps only the attachments in the bit mask.
     Collect {
         valid: u16,
     },
     /// Time passes, in seconds.
     Wait(u8),
-    /// An operator ends the rest of an address.
+    /// An operator ends an address's reuse delay.
     Wake(u8),
     SetLease(u8),
     /// The machine restarts with a new boot id.
@@ -35,7 +35,7 @@ enum Action {
     Restart {
         alive: u16,
     },
-    /// The power goes during the next change.
+    /// Power fails during the next change.
     Crash {
         after: Step,
         kept_percent: u8,
@@ -44,11 +44,11 @@ enum Action {
     },
 }
 
-/// Who was told to hold what.
+/// The allocations that were acknowledged.
 #[derive(Debug, Default)]
 struct Model {
     held: BTreeMap<Attachment, Vec<IpAddr>>,
-    /// Who had an address last, and when it was given back.
+    /// The last holder and release time of each address.
     released: BTreeMap<IpAddr, (Attachment, u64)>,
 }
 
@@ -105,7 +105,7 @@ fn number(who: &Attachment) -> u8 {
 fn record(id: u8, boot: u32, now: u64) -> Record {
     Record {
         network: "weft".into(),
-        // Two containers have one name, as a pod that is made anew.
+        // Pairs of containers share a name, like a recreated pod.
         pod: Some(Pod { namespace: "default".into(), name: format!("p{}", id / 2), uid: None }),
         labels: BTreeMap::new(),
         port: PortKind::AfPacket {
@@ -132,7 +132,7 @@ fn lease(ipam: &mut Ipam, choice: u8) -> Result<(), Error> {
     ipam.set_lease(v4.map(|v4| v4.parse().unwrap()), v6.map(|v6| v6.parse().unwrap()))
 }
 
-/// What the power cut may have left: the change is either wholly there or not at all.
+/// Checks that a change interrupted by a power failure was applied fully or not at all.
 fn survives(ipam: &Ipam, before: &[Allocation], after: &[Allocation]) -> bool {
     let found: Vec<_> = ipam.iter().cloned().collect();
     found == before || found == after
@@ -178,15 +178,15 @@ impl History {
         let who = attachment(id);
         let known = self.model.held.get(&who).cloned();
         let (usage, shortened) = (self.ipam.usage(self.now), self.ipam.shortened());
-        let wish =
+        let request =
             AddressRequest { addresses: asked.into_iter().collect(), ..AddressRequest::default() };
-        let answer = self.ipam.allocate(&who, record(id, self.boot, self.now), &wish);
+        let answer = self.ipam.allocate(&who, record(id, self.boot, self.now), &request);
         let holder = |address| self.model.held.iter().find(|(_, held)| held.contains(&address));
         match answer {
             Ok(allocation) => {
                 let addresses: Vec<_> = allocation.addresses().collect();
                 if let Some(known) = known {
-                    assert_eq!(addresses, known, "the same answer again");
+                    assert_eq!(addresses, known, "allocation is idempotent");
                     return;
                 }
                 assert!(asked.is_none_or(|asked| addresses.contains(&asked)), "{asked:?}");
@@ -198,7 +198,7 @@ impl History {
                     may && self.model.released.get(address).is_some_and(same_pod)
                 });
                 let early = early.len() as u64;
-                // A pod's own former address may also be the one that has rested longest.
+                // A pod's own previous address may also be the one quarantined longest.
                 let counted = early..=early + own.len() as u64;
                 let found = self.ipam.shortened() - shortened;
                 assert!(counted.contains(&found), "{addresses:?}: {found}");
@@ -288,7 +288,7 @@ impl History {
                     )
                     .is_ok()
                 {
-                    panic!("acknowledged although the power went");
+                    panic!("acknowledged despite the power failure");
                 }
                 let wrote = self.ipam.store.crash.take().is_none();
                 if *after == Step::Rename && *rename_lost && wrote {
@@ -299,7 +299,7 @@ impl History {
                 whole.extend(self.ipam.get(&newcomer).cloned());
                 whole.sort_by(|a, b| a.attachment.cmp(&b.attachment));
                 assert!(survives(&self.ipam, &before, &whole));
-                // The runtime was told nothing, so it deletes.
+                // The runtime got no response, so it sends DEL.
                 if let Some(held) = self.ipam.release(&newcomer, self.now).unwrap() {
                     self.model.held.insert(newcomer.clone(), held.addresses().collect());
                     self.model.release(&newcomer, self.now);
@@ -315,7 +315,7 @@ impl History {
             .iter()
             .map(|allocation| (allocation.attachment.clone(), allocation.addresses().collect()))
             .collect();
-        assert_eq!(found, self.model.held, "nothing lost, nothing invented");
+        assert_eq!(found, self.model.held, "allocations match the model");
         let mut seen = BTreeSet::new();
         for address in self.model.held.values().flatten() {
             assert!(seen.insert(*address), "{address} is held twice");
@@ -328,7 +328,7 @@ impl History {
             "fd00:10:244:1::",
             "fd00:10:244:1::1",
         ] {
-            assert!(!seen.contains(&reserved.parse().unwrap()), "{reserved} was handed out");
+            assert!(!seen.contains(&reserved.parse().unwrap()), "{reserved} was allocated");
         }
     }
 }
@@ -337,7 +337,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
-    fn histories_with_power_cuts_follow_the_model(actions in actions(), sticky: bool) {
+    fn crash_histories_match_model(actions in actions(), sticky: bool) {
         let mut history = History::new(sticky);
         for action in &actions {
             history = history.act(action);

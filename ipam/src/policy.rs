@@ -1,4 +1,4 @@
-//! By which rules addresses are handed out, and what can be asked for.
+//! Allocation policy and address requests.
 
 use std::net::IpAddr;
 
@@ -9,16 +9,16 @@ use crate::Error;
 use crate::pool::Pool;
 use crate::record::{Allocation, Attachment, Mac, Pod};
 
-/// The rules.
+/// The allocation policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// How long an address that was given back rests before somebody else gets it, in seconds. Default 60. Under
-    /// need it is shortened, for the address that has rested longest. 0 is no rest.
+    /// Delay in seconds before a released address is reused. Default 60; 0 disables it. If no other
+    /// address is free, the one quarantined longest is reused early.
     pub reuse_delay_s: u64,
-    /// Ranges of which nothing is handed out, also when asked for. Default none.
+    /// Ranges that are never allocated, even on request. Default none.
     pub excluded: Vec<IpNetwork>,
-    /// Whether a pod gets the address back that the last pod of its namespace and name had, as long as no other
-    /// pod needed it. Default no.
+    /// Whether a pod gets the previous address of a pod with the same namespace and name, unless
+    /// another pod needed it. Default `false`.
     pub sticky: bool,
 }
 
@@ -34,27 +34,28 @@ impl Policy {
         self.excluded.iter().copied().find(|range| range.contains(address))
     }
 
-    /// Whether `address` is never handed out.
+    /// Returns whether `address` is in an excluded range.
     pub(crate) fn excludes(&self, address: IpAddr) -> bool {
         self.excluding(address).is_some()
     }
 }
 
-/// What an attachment asks for.
+/// An attachment's address requirements.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AddressRequest {
-    /// These addresses and no others, at most one per family. A family that is not named gets any.
+    /// Required addresses, at most one per family. Other families get any free address.
     pub addresses: Vec<IpAddr>,
-    /// Whether somebody else decides who gets which address, so that none of them has to rest.
+    /// Whether an external allocator chose the addresses, which bypasses the reuse delay.
     pub is_delegated: bool,
-    /// This Ethernet address, unless the other end already has one.
+    /// Requested MAC address. Ignored if the port already has one.
     pub mac: Option<Mac>,
-    /// None of these, which the container has on other interfaces: two networks may have the same range.
+    /// Addresses to avoid because the container has them on other interfaces. Two networks may use
+    /// the same range.
     pub avoid: Vec<IpAddr>,
 }
 
 impl AddressRequest {
-    /// The address that is wanted out of each pool.
+    /// Returns the requested address for each pool.
     pub(crate) fn by_family(
         &self,
         pools: &[Option<Pool>; 2],
@@ -78,7 +79,7 @@ impl AddressRequest {
         Ok(wanted)
     }
 
-    /// Whether what is held already is what is asked for.
+    /// Checks that an existing allocation satisfies this request.
     pub(crate) fn check_held(&self, held: &Allocation) -> Result<(), Error> {
         let has = |wanted: &IpAddr| held.addresses().any(|address| address == *wanted);
         let other_mac = self.mac.filter(|mac| *mac != held.mac && held.record.port.mac().is_none());
@@ -98,20 +99,20 @@ impl AddressRequest {
     }
 }
 
-/// An address that was given back a short time ago.
+/// A released address in its reuse delay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Quarantined {
-    /// Who had it.
+    /// The previous holder.
     pub attachment: Attachment,
     /// The pod, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Pod>,
-    /// When it was given back, in seconds since 1970 (UTC).
+    /// Release time in seconds since the Unix epoch.
     pub released_unix_s: u64,
 }
 
-/// An address that is kept for the return of a pod.
+/// A sticky address reserved for a returning pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Kept {
@@ -121,6 +122,6 @@ pub struct Kept {
     pub name: String,
     /// The interface that had it.
     pub ifname: String,
-    /// When it was given back, in seconds since 1970 (UTC).
+    /// Release time in seconds since the Unix epoch.
     pub released_unix_s: u64,
 }

@@ -1,8 +1,7 @@
-//! Which addresses of a prefix can be handed out, and in what order (pure).
+//! The allocatable addresses of a prefix and their order (no I/O).
 //!
-//! A pool holds no state: who holds which address is the caller's, and so is the cursor. That keeps a
-//! /64 as cheap as a /24, and lets the same pool answer for addresses that are taken for other reasons
-//! than being in use.
+//! A pool is stateless: the caller tracks allocations and the cursor. A /64 therefore costs no more
+//! than a /24, and the caller can treat addresses as taken for any reason.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -10,8 +9,9 @@ use ipnetwork::IpNetwork;
 
 /// The addresses of one prefix.
 ///
-/// Never handed out: the network address (for IPv6 the subnet-router anycast address, RFC 4291 §2.6.1),
-/// the first address (the node's own, which is the pods' gateway), and for IPv4 the broadcast address.
+/// Reserved addresses: the network address (for IPv6 the subnet-router anycast address, RFC 4291
+/// §2.6.1), the first host address (the node's own, which is the pods' gateway), and the IPv4
+/// broadcast address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pool {
     prefix: IpNetwork,
@@ -25,16 +25,16 @@ pub struct Pool {
 pub struct PrefixTooSmall(pub IpNetwork);
 
 impl Pool {
-    /// Makes the pool of `prefix`. Host bits in the prefix are ignored.
+    /// Creates the pool for `prefix`, ignoring its host bits.
     ///
     /// # Errors
-    /// When nothing is left after the reserved addresses.
+    /// Fails if the prefix contains only reserved addresses.
     pub fn new(prefix: IpNetwork) -> Result<Self, PrefixTooSmall> {
         let (network, host_bits, reserved_at_end) = match prefix {
             IpNetwork::V4(v4) => (u128::from(u32::from(v4.network())), 32 - v4.prefix(), 1),
             IpNetwork::V6(v6) => (u128::from(v6.network()), 128 - v6.prefix(), 0),
         };
-        // Two reserved at the start, and for IPv4 one at the end: less than two bits leave nothing.
+        // Two addresses are reserved at the start, and one at the end for IPv4.
         if host_bits < 2 {
             return Err(PrefixTooSmall(prefix));
         }
@@ -52,19 +52,19 @@ impl Pool {
         self.address(self.first - 1)
     }
 
-    /// How many addresses can be handed out.
+    /// Returns the number of allocatable addresses.
     pub fn capacity(&self) -> u128 {
         self.last - self.first + 1
     }
 
-    /// Whether `address` is one that can be handed out.
+    /// Returns whether `address` is allocatable.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.number(address).is_some_and(|number| (self.first..=self.last).contains(&number))
     }
 
-    /// How many addresses can be handed out, without those in `excluded` ranges.
+    /// Returns the number of allocatable addresses outside the `excluded` ranges.
     pub fn capacity_without(&self, excluded: &[IpNetwork]) -> u128 {
-        // Ranges either nest or have nothing in common: the outermost count.
+        // Prefixes are either nested or disjoint, so count only the outermost.
         let outermost = excluded.iter().enumerate().filter(|(ix, range)| {
             let holds = |(other_ix, other): (usize, &IpNetwork)| {
                 other_ix != *ix
@@ -81,11 +81,11 @@ impl Pool {
         self.capacity() - out
     }
 
-    /// The next free address after `cursor`, wrapping round: an address that was given back is used
-    /// again as late as possible. Without a cursor, or with one outside, it starts at the beginning.
-    /// Addresses in `excluded` ranges are none; a range is passed over in one step, however large.
+    /// Returns the next free address after `cursor`, wrapping around so that released addresses are
+    /// reused as late as possible. Starts at the beginning if the cursor is absent or outside the
+    /// pool. Each `excluded` range is skipped in one step.
     ///
-    /// `is_taken` is asked at most once per address. `None` when every address is taken.
+    /// Calls `is_taken` at most once per address. Returns `None` if all addresses are taken.
     pub fn next_free(
         &self,
         cursor: Option<IpAddr>,
@@ -112,7 +112,7 @@ impl Pool {
         None
     }
 
-    /// The part of `range` that could be handed out, as numbers.
+    /// Returns the numeric bounds of the allocatable part of `range`.
     fn overlap(&self, range: &IpNetwork) -> Option<(u128, u128)> {
         let (first, last) = match range {
             IpNetwork::V4(v4) => (IpAddr::from(v4.network()), IpAddr::from(v4.broadcast())),
@@ -185,13 +185,13 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_address_family_does_not_overflow() {
+    fn zero_length_prefix_does_not_overflow() {
         assert_eq!(pool("0.0.0.0/0").capacity(), (1 << 32) - 3);
         assert_eq!(pool("::/0").capacity(), u128::MAX - 1);
     }
 
     #[test]
-    fn prefixes_without_room_are_refused() {
+    fn too_small_prefixes_are_rejected() {
         for prefix in ["10.0.0.0/31", "10.0.0.1/32", "fd00::/127", "fd00::1/128"] {
             assert!(Pool::new(prefix.parse().unwrap()).is_err(), "{prefix}");
         }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_round_and_ends_when_all_are_taken() {
+    fn search_wraps_and_ends_when_exhausted() {
         let pool = pool("10.0.0.0/29");
         let mut taken = BTreeSet::new();
         let mut cursor = None;
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_of_another_prefix_is_ignored() {
+    fn foreign_cursor_is_ignored() {
         let cursor = Some(address("10.9.9.9"));
         assert_eq!(
             pool("10.0.0.0/29").next_free(cursor, &[], |_| false),
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn excluded_ranges_are_passed_over_however_large() {
+    fn excluded_ranges_are_skipped() {
         let pool = pool("10.0.0.0/24");
         let range = |text: &str| text.parse::<IpNetwork>().unwrap();
         let excluded = [range("10.0.0.0/28"), range("10.0.0.4/30"), range("10.0.0.255/32")];

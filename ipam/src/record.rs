@@ -1,4 +1,4 @@
-//! What is remembered about one attachment.
+//! The persisted record of an attachment.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,11 +22,11 @@ impl fmt::Display for Attachment {
     }
 }
 
-/// A network namespace: where it was found, and which one it was.
+/// A network namespace's path and identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Netns {
-    /// The path that the runtime gave, `CNI_NETNS`.
+    /// The path from the runtime, `CNI_NETNS`.
     pub path: PathBuf,
     /// The device number of the namespace file system.
     pub device: u64,
@@ -34,7 +34,7 @@ pub struct Netns {
     pub inode: u64,
 }
 
-/// The pod to which a container belongs, when the runtime said so.
+/// The pod that a container belongs to, as reported by the runtime.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pod {
@@ -56,23 +56,23 @@ pub enum PortKind {
         /// The pod's namespace.
         netns: Netns,
     },
-    /// One end of a veth pair inside the pod's namespace, whose other end leads to a TAP on the host.
+    /// A veth pair with one end in the pod's namespace and the other connected to a host TAP.
     Pair {
         /// The pod's namespace.
         netns: Netns,
-        /// What the host's interfaces are named by.
+        /// The id from which the host-side interface names are derived.
         id: [u8; 5],
     },
     /// An existing device on the host, such as a VM's tap or one end of a veth pair.
     AfPacket {
         /// The host's device.
         device: String,
-        /// The Ethernet address of the interface behind it, which is not ours to choose.
+        /// The fixed MAC address of the interface behind the device.
         mac: Mac,
-        /// Whether the host spoke IPv6 on it before, and is to do so again afterwards.
+        /// Whether IPv6 was enabled on the device and must be restored on detach.
         had_ipv6: bool,
     },
-    /// An interface that another plugin made, which only asked for addresses.
+    /// An interface created by another plugin that uses Weft only for IPAM.
     Foreign {
         /// The namespace that it is in.
         netns: Netns,
@@ -80,7 +80,7 @@ pub enum PortKind {
 }
 
 impl PortKind {
-    /// The Ethernet address that the other end already has, if it is not ours to choose.
+    /// Returns the port's MAC address if it is fixed externally.
     pub fn mac(&self) -> Option<Mac> {
         match self {
             Self::Tap { .. } | Self::Pair { .. } | Self::Foreign { .. } => None,
@@ -97,7 +97,7 @@ impl PortKind {
     }
 }
 
-/// A request for an attachment's addresses: everything that the caller knows.
+/// Attachment metadata supplied by the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
@@ -106,54 +106,54 @@ pub struct Record {
     /// The pod, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Pod>,
-    /// The pod's labels, if the caller told them.
+    /// The pod's labels, if supplied.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// How it is connected.
     pub port: PortKind,
-    /// What it has beyond an interface.
+    /// Bandwidth limits and host ports.
     #[serde(default, skip_serializing_if = "Extras::is_none")]
     pub extras: Extras,
-    /// When the addresses were handed out, in seconds since 1970 (UTC).
+    /// Allocation time in seconds since the Unix epoch.
     pub created_unix_s: u64,
     /// The kernel's boot id (`/proc/sys/kernel/random/boot_id`). Namespaces do not outlive a boot.
     pub boot_id: String,
 }
 
-/// What an attachment has beyond an interface with addresses.
+/// Optional features of an attachment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Extras {
-    /// How fast it may send and receive.
+    /// Bandwidth limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<Bandwidth>,
-    /// Ports of the node that lead to it.
+    /// Host ports forwarded to the attachment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub host_ports: Vec<HostPort>,
 }
 
 impl Extras {
-    /// Whether there is nothing.
+    /// Returns whether no feature is set.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Limits in bits, and bits per second. 0 is none; a burst of 0 is what the switch chooses.
+/// Bandwidth limits. A rate of 0 is unlimited; a burst of 0 selects the switch's default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bandwidth {
-    /// To the pod.
+    /// Rate to the pod, in bits per second.
     pub ingress_rate_bps: u64,
-    /// At once, after a pause.
+    /// Burst size to the pod, in bits.
     pub ingress_burst_bits: u64,
-    /// From the pod.
+    /// Rate from the pod, in bits per second.
     pub egress_rate_bps: u64,
-    /// At once, after a pause.
+    /// Burst size from the pod, in bits.
     pub egress_burst_bits: u64,
 }
 
-/// A port of the node that leads to the attachment.
+/// A host port forwarded to the attachment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostPort {
@@ -163,16 +163,16 @@ pub struct HostPort {
     pub host_port: u16,
     /// The attachment's port.
     pub container_port: u16,
-    /// The node's address; absent: all.
+    /// The host address to match; `None` matches all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_ip: Option<IpAddr>,
 }
 
-/// What an attachment holds.
+/// The addresses allocated to an attachment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Allocation {
-    /// Whose it is.
+    /// The owning attachment.
     pub attachment: Attachment,
     /// Its IPv4 address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -182,11 +182,11 @@ pub struct Allocation {
     pub v6: Option<Ipv6Addr>,
     /// The interface's Ethernet address.
     pub mac: Mac,
-    /// The node's lease has changed since, and an address here is no longer part of it. It stays with
-    /// its pod until the pod goes.
+    /// Whether an address is outside the node's current lease. The pod keeps it until it is
+    /// deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outside_lease: bool,
-    /// What the caller said about it.
+    /// Metadata supplied by the caller.
     pub record: Record,
 }
 
@@ -202,9 +202,9 @@ impl Allocation {
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
-    /// The address that goes with a pod's addresses: `0a:58` and its IPv4 address, or for a pod that
-    /// has only IPv6, four bytes of a hash of that. It follows from the address alone, so neighbours'
-    /// caches stay right when an address moves to another pod.
+    /// Derives a MAC address: `0a:58` followed by the IPv4 address or, for an IPv6-only pod, a
+    /// 4-byte hash of the IPv6 address. It depends only on the IP address, so neighbour caches stay
+    /// valid when the address moves to another pod.
     pub fn for_addresses(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> Self {
         let [a, b, c, d] = match (v4, v6) {
             (Some(v4), _) => v4.octets(),
@@ -214,7 +214,7 @@ impl Mac {
         Self([0x0a, 0x58, a, b, c, d])
     }
 
-    /// The next one to try where that is somebody else's: `0a:59` and what comes after the last four bytes.
+    /// Returns the next candidate after a collision: `0a:59` and the last four bytes plus one.
     pub(crate) fn another(self) -> Self {
         let [_, _, a, b, c, d] = self.0;
         let [a, b, c, d] = u32::from_be_bytes([a, b, c, d]).wrapping_add(1).to_be_bytes();
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mac_follows_from_the_address() {
+    fn mac_is_derived_from_address() {
         let v4 = Some(Ipv4Addr::new(10, 244, 1, 5));
         let v6 = Some("fd00:10:244:1::5".parse().unwrap());
         assert_eq!(Mac::for_addresses(v4, v6).to_string(), "0a:58:0a:f4:01:05");
@@ -271,14 +271,14 @@ mod tests {
     }
 
     #[test]
-    fn hash_is_the_well_known_one() {
+    fn fnv1a_matches_test_vectors() {
         assert_eq!(fnv1a_32(b""), 0x811c_9dc5);
         assert_eq!(fnv1a_32(b"a"), 0xe40c_292c);
         assert_eq!(fnv1a_32(b"foobar"), 0xbf9c_f968);
     }
 
     #[test]
-    fn mac_is_text_in_the_file() {
+    fn mac_serializes_as_text() {
         let mac = Mac([0x0a, 0x58, 0x0a, 0xf4, 0x01, 0x05]);
         let text = serde_json::to_string(&mac).unwrap();
         assert_eq!(text, "\"0a:58:0a:f4:01:05\"");

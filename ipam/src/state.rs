@@ -1,4 +1,4 @@
-//! Who has which address, and what becomes of addresses that are given out and taken back (pure).
+//! In-memory allocation state and its transitions (no I/O).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,13 +19,13 @@ use crate::{ALLOCATIONS_MAX, Error};
 pub(crate) struct State {
     pub(crate) lease: Lease,
     pub(crate) cursor: Cursor,
-    /// Shared with the state before a change, which is compared with the one after it.
+    /// Values are shared with the previous state, against which each change is diffed.
     pub(crate) allocations: BTreeMap<Attachment, Arc<Allocation>>,
-    /// Addresses of the lease that pods of other nodes have, and the nodes. None is an allocation's.
+    /// Leased addresses used by pods on other nodes, with the node. Disjoint from `taken`.
     pub(crate) lent: BTreeMap<IpAddr, String>,
-    /// Addresses that were given back a short time ago. None is an allocation's.
+    /// Addresses in their reuse delay. Disjoint from `taken`.
     pub(crate) resting: BTreeMap<IpAddr, Quarantined>,
-    /// Addresses of pods that are expected to return. None is an allocation's.
+    /// Sticky addresses reserved for returning pods. Disjoint from `taken`.
     pub(crate) kept: BTreeMap<IpAddr, Kept>,
     /// Derived from `allocations`.
     pub(crate) taken: BTreeSet<IpAddr>,
@@ -39,7 +39,7 @@ pub(crate) struct Lease {
     pub(crate) v6: Option<Ipv6Network>,
 }
 
-/// The addresses handed out last, from which the search goes on.
+/// The most recently allocated addresses, after which the search resumes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Cursor {
@@ -48,12 +48,12 @@ pub(crate) struct Cursor {
 }
 
 impl State {
-    /// Gives an attachment its addresses, and notes in `shortened` how many of them should have rested for longer.
+    /// Allocates addresses and adds the number of reuse delays cut short to `shortened`.
     pub(crate) fn add(
         &mut self,
         attachment: &Attachment,
         record: Record,
-        wish: &AddressRequest,
+        request: &AddressRequest,
         policy: &Policy,
         shortened: &mut u64,
     ) -> Result<Allocation, Error> {
@@ -64,27 +64,27 @@ impl State {
         if pools.iter().all(Option::is_none) {
             return Err(Error::NoLease);
         }
-        let wanted = wish.by_family(&pools)?;
+        let wanted = request.by_family(&pools)?;
         let (mut v4, mut v6) = (None, None);
         for (pool, wanted) in pools.iter().zip(wanted) {
             let Some(pool) = pool else { continue };
-            let Chosen { address, had_rest_left } =
-                self.choose(pool, wanted, attachment, &record, wish, policy)?;
-            *shortened += u64::from(had_rest_left);
+            let Chosen { address, is_early_reuse } =
+                self.choose(pool, wanted, attachment, &record, request, policy)?;
+            *shortened += u64::from(is_early_reuse);
             self.resting.remove(&address);
             self.kept.remove(&address);
             match address {
                 IpAddr::V4(address) => v4 = Some(address),
                 IpAddr::V6(address) => v6 = Some(address),
             }
-            // What was asked for says nothing of the order of the others.
+            // Explicitly requested addresses do not move the cursor.
             match (wanted, address) {
                 (Some(_), _) => {}
                 (None, IpAddr::V4(_)) => self.cursor.v4 = Some(address),
                 (None, IpAddr::V6(_)) => self.cursor.v6 = Some(address),
             }
         }
-        let mac = self.choose_mac(record.port.mac().or(wish.mac), v4, v6)?;
+        let mac = self.choose_mac(record.port.mac().or(request.mac), v4, v6)?;
         let allocation = Allocation {
             attachment: attachment.clone(),
             v4,
@@ -98,7 +98,7 @@ impl State {
         Ok(allocation)
     }
 
-    /// Takes an attachment's addresses back; they rest from now on.
+    /// Releases an attachment's addresses and starts their reuse delay.
     pub(crate) fn remove(
         &mut self,
         attachment: &Attachment,
@@ -108,12 +108,12 @@ impl State {
         let allocation = self.allocations.remove(attachment)?;
         for address in allocation.addresses() {
             self.taken.remove(&address);
-            self.rest(address, &allocation, now_unix_s, policy);
+            self.quarantine(address, &allocation, now_unix_s, policy);
         }
         Some(Arc::unwrap_or_clone(allocation))
     }
 
-    /// How many addresses of a pool are held, or left to pods of other nodes.
+    /// Counts the pool's allocated and lent addresses.
     pub(crate) fn used(&self, pool: &Pool) -> usize {
         let unfree = self.taken.iter().chain(self.lent.keys());
         unfree.filter(|address| pool.contains(**address)).count()

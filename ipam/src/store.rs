@@ -1,26 +1,26 @@
-//! The file in which the state is kept: JSON for people, checksums for machines.
+//! Crash-safe storage: a checksummed JSON snapshot followed by a journal.
 //!
-//! A change is on disk before it is acknowledged, and whatever happens the file holds the state before it or after it.
-//! Most changes are written behind the state, into room that the file has for them, and take one write to the disk:
+//! A change is on disk before it is acknowledged, and after a crash the file holds either the old
+//! or the new state. Most changes take one disk write to the preallocated journal space:
 //!
 //! ```text
-//! {                             the state, as it was when the file was written
+//! {                             snapshot
 //!   ...
 //! }
-//! #crc32 xxxxxxxx room 16384    over every byte before; how many bytes follow
-//! {...} #crc32 xxxxxxxx         a change, with a checksum over it and the one before
-//!                               blanks
+//! #crc32 xxxxxxxx room 16384    checksum of the snapshot; journal size in bytes
+//! {...} #crc32 xxxxxxxx         a change; its checksum is chained to the previous one
+//!                               padding (spaces)
 //! ```
 //!
-//! The first change after a start, and one that there is no room for, writes the file anew:
+//! The file is rewritten on the first change after startup and when the journal is full:
 //!
 //! 1. the new text goes to `FILE.new`, mode 0600
 //! 2. that file is fsynced
 //! 3. it is renamed over `FILE`
 //! 4. the directory is fsynced
 //!
-//! A last change whose checksum is wrong is one that the power went away under: nobody was told of it, and it is left out.
-//! Anything else that is wrong is damage, and refused.
+//! A bad checksum on the last change indicates a torn write. That change was never acknowledged and
+//! is discarded. Any other mismatch is reported as corruption.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -31,27 +31,27 @@ use rustix::fs::FlockOperation;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Largest file that is read, in bytes. An allocation takes about 600; the limit keeps a wrong path
-/// (a device, a disk image) from filling the memory.
+/// Maximum file size to read, in bytes. An allocation takes about 600. The limit keeps a wrong path
+/// (a device, a disk image) from exhausting memory.
 const FILE_LEN_MAX: u64 = 64 << 20;
 
 const CHECKSUM_PREFIX: &str = "#crc32 ";
 
-/// Room for changes, in bytes. One takes about 600.
+/// Journal size in bytes. A change takes about 600.
 const ROOM: usize = 16 << 10;
 
-/// What can go wrong with the file. Each variant names it.
+/// A storage error. Each variant includes the path.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// A system call failed. Nothing was acknowledged.
     #[error("cannot {action} {}: {cause}", path.display())]
     Io {
-        /// What was being done.
+        /// The failed operation.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The kernel's answer.
+        /// The underlying I/O error.
         cause: io::Error,
     },
     /// Another process has the file open.
@@ -66,9 +66,9 @@ pub enum StoreError {
     },
     /// The file is torn, was changed by hand, or the disk has failed.
     #[error(
-        "{} is damaged ({why}). It says which addresses the pods of this node hold; starting without \
-         it could give an address twice. Restore it from a backup; or, when no pod of this node runs \
-         any more (for example after a reboot), move it away with `mv {} {}.damaged` and start again",
+        "{} is damaged ({why}). It records the pod addresses of this node; starting without it could \
+         allocate an address twice. Restore it from a backup; or, if no pods are running on this node \
+         (for example after a reboot), move it away with `mv {} {}.damaged` and start again",
         path.display(), path.display(), path.display()
     )]
     Damaged {
@@ -79,35 +79,35 @@ pub enum StoreError {
     },
 }
 
-/// One file, held by one process.
+/// A state file, locked exclusively by this process.
 #[derive(Debug)]
 pub struct Store {
     path: PathBuf,
     new_path: PathBuf,
     directory: PathBuf,
-    /// Where the next change goes; `None` when the whole has to be written first.
+    /// Free journal space; `None` if the next change must rewrite the file.
     room: Option<Room>,
-    /// Holds the lock as long as the store lives; the kernel lets go of it when the process dies.
+    /// Holds the lock for the store's lifetime. The kernel releases it when the process exits.
     _lock: File,
     #[cfg(test)]
     pub(crate) crash: Option<Crash>,
 }
 
-/// The part of the file that is free for changes.
+/// The unused part of the journal.
 #[derive(Debug)]
 struct Room {
     file: File,
     at: u64,
     len: usize,
-    /// The checksum before.
+    /// The checksum of the previous entry.
     checksum: u32,
 }
 
 impl Store {
-    /// Takes hold of `path`, which need not exist; its directory is created when missing.
+    /// Locks `path`, which need not exist, and creates its directory if missing.
     ///
     /// # Errors
-    /// When another process holds it, or the directory cannot be used.
+    /// Fails if another process holds the lock or the directory is unusable.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let directory = match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
@@ -150,10 +150,11 @@ impl Store {
         &self.path
     }
 
-    /// Reads the state and what has changed since, in order; `None` when there is no file yet.
+    /// Reads the snapshot and the journaled changes in order; `None` if the file does not exist.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] when the file is not what [`Store::write`] and [`Store::update`] left.
+    /// Returns [`StoreError::Damaged`] unless the file is a valid result of [`Store::write`] and
+    /// [`Store::update`].
     pub fn read<T: DeserializeOwned, C: DeserializeOwned>(
         &self,
     ) -> Result<Option<(T, Vec<C>)>, StoreError> {
@@ -168,22 +169,22 @@ impl Store {
         decode(&bytes).map(Some).map_err(|why| StoreError::Damaged { path: self.path.clone(), why })
     }
 
-    /// Writes a change, or the whole state that it leads to. When this returns, it is on disk.
+    /// Durably appends `change`, or rewrites the file with the resulting `state`.
     ///
     /// # Errors
-    /// When a step fails. The file then holds the state before the change or after it.
+    /// Fails on an I/O error. The file then holds either the old or the new state.
     pub fn update<T: Serialize, C: Serialize>(
         &mut self,
         change: &C,
         state: impl FnOnce() -> T,
     ) -> Result<(), StoreError> {
-        // Taken out: behind a change that failed there may be anything.
+        // A failed write leaves the journal undefined, so `room` is restored only on success.
         let Some(mut room) = self.room.take().filter(|room| self.is_in_place(room)) else {
             return self.write(&state());
         };
         let (line, checksum) =
             encode_change(change, room.checksum).map_err(during("encode", &self.path))?;
-        // The last byte ends the blanks.
+        // The last byte is the newline that ends the padding.
         if line.len() >= room.len {
             return self.write(&state());
         }
@@ -197,17 +198,18 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the file that has the room is still the one at the path: a person may have put another one there.
+    /// Returns whether the open file is still the one at the path. An operator may have replaced
+    /// it.
     fn is_in_place(&self, room: &Room) -> bool {
         let identity = |found: fs::Metadata| (found.dev(), found.ino());
         let here = fs::metadata(&self.path).map(identity);
         here.is_ok_and(|here| room.file.metadata().is_ok_and(|open| identity(open) == here))
     }
 
-    /// Writes the whole state. When this returns, it is on disk.
+    /// Durably rewrites the file with a snapshot of `state`.
     ///
     /// # Errors
-    /// When a step fails. The file is then the old one, or (if only the last step failed) the new one.
+    /// Fails on an I/O error. The old file remains, unless only the final directory sync failed.
     pub fn write<T: Serialize>(&mut self, state: &T) -> Result<(), StoreError> {
         self.room = None;
         let (bytes, checksum) = encode(state).map_err(during("encode", &self.path))?;
@@ -243,14 +245,14 @@ impl Store {
         }
     }
 
-    /// A place where a test can pull the plug.
+    /// Fault injection point for tests.
     #[cfg(not(test))]
     #[allow(clippy::unused_self, clippy::unnecessary_wraps)]
     fn step(&self, _done: Step, _file: &mut File, _bytes: &[u8]) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// The same for a change. What is not synced yet may have reached the disk in part.
+    /// Fault injection point for journal writes, where unsynced data may be partly on disk.
     #[cfg(not(test))]
     #[allow(clippy::unused_self, clippy::unnecessary_wraps)]
     fn step_in_room(&self, _room: &Room, _len: usize) -> Result<(), StoreError> {
@@ -290,11 +292,11 @@ pub(crate) enum Step {
     Write,
     /// It is synced.
     Sync,
-    /// It has taken the file's place.
+    /// It has been renamed over `FILE`.
     Rename,
 }
 
-/// A power cut that a test asks for.
+/// A simulated power failure.
 #[cfg(test)]
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Crash {
@@ -303,7 +305,7 @@ pub(crate) struct Crash {
     pub(crate) kept_percent: u8,
 }
 
-/// The file's text, with its room, and the checksum of the state.
+/// Returns the file content, including an empty journal, and the snapshot's checksum.
 fn encode<T: Serialize>(state: &T) -> io::Result<(Vec<u8>, u32)> {
     let mut bytes = serde_json::to_vec_pretty(state)?;
     bytes.push(b'\n');
@@ -314,7 +316,7 @@ fn encode<T: Serialize>(state: &T) -> io::Result<(Vec<u8>, u32)> {
     Ok((bytes, checksum))
 }
 
-/// A change as a line, and its checksum, which goes on from the one before.
+/// Returns the journal line for a change and its checksum, chained to `before`.
 fn encode_change<C: Serialize>(change: &C, before: u32) -> io::Result<(Vec<u8>, u32)> {
     let mut line = serde_json::to_vec(change)?;
     let checksum = crc32_append(before, &line);
@@ -329,18 +331,19 @@ fn decode<T: DeserializeOwned, C: DeserializeOwned>(bytes: &[u8]) -> Result<(T, 
     // No line of the JSON begins like this.
     let prefix = format!("\n{CHECKSUM_PREFIX}").into_bytes();
     let end = bytes.windows(prefix.len()).position(|window| window == prefix);
-    let missing = || format!("the checksum line is missing after {} bytes: cut off?", bytes.len());
+    let missing =
+        || format!("the checksum line is missing after {} bytes: truncated?", bytes.len());
     let (body, rest) = bytes.split_at(end.ok_or_else(missing)? + 1);
     let line_len = rest.iter().position(|byte| *byte == b'\n').ok_or_else(missing)?;
     let (line, room) = (&rest[CHECKSUM_PREFIX.len()..line_len], &rest[line_len + 1..]);
     let found = crc32fast::hash(body);
     let expected = format!("{found:08x} room {}", room.len());
-    // Files had no room for changes once, and are taken up as they are.
+    // Accept the older format, which has no journal.
     let is_old = room.is_empty() && line == format!("{found:08x}").as_bytes();
     if line != expected.as_bytes() && !is_old {
         let line = String::from_utf8_lossy(line);
         return Err(format!(
-            "it should say `{expected}`, and says `{line:.64}`: changed or cut off?"
+            "expected checksum line `{expected}`, found `{line:.64}`: modified or truncated?"
         ));
     }
     let state = serde_json::from_slice(body).map_err(|error| error.to_string())?;
@@ -360,20 +363,20 @@ fn decode_changes<C: DeserializeOwned>(room: &[u8], before: u32) -> Result<Vec<C
         changes.push(serde_json::from_slice(change).map_err(|error| error.to_string())?);
         (checksum, rest) = (next, &rest[len + 1..]);
     }
-    // The line that ends the blanks, and perhaps one that was being written.
+    // Only the padding line and at most one torn change may remain.
     let lines = rest.iter().filter(|byte| **byte == b'\n').count();
     let prefix = CHECKSUM_PREFIX.as_bytes();
     let checksums = rest.windows(prefix.len()).filter(|window| *window == prefix).count();
     if lines > 2 || checksums > 1 {
         return Err(format!(
-            "change {} behind the state is not the last, and wrong",
+            "journal entry {} is corrupt and is not the last entry",
             changes.len()
         ));
     }
     Ok(changes)
 }
 
-/// Goes on from the checksum of what is before `bytes`.
+/// Continues the checksum `before` over `bytes`.
 fn crc32_append(before: u32, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(before);
     hasher.update(bytes);
@@ -406,7 +409,7 @@ mod tests {
         (0..20).map(|key| (format!("key-{key}"), value)).collect()
     }
 
-    /// A state and the changes behind it, which are numbers here.
+    /// Reads the snapshot and the changes, which are numbers in these tests.
     fn read(store: &Store) -> Result<Option<(State, Vec<u32>)>, StoreError> {
         store.read()
     }
@@ -432,13 +435,13 @@ mod tests {
         drop(store);
         let mut store = Store::open(&path).unwrap();
         store.update(&9, || state(2)).unwrap();
-        assert_eq!(read(&store).unwrap(), Some((state(2), vec![])), "whole after a start");
+        assert_eq!(read(&store).unwrap(), Some((state(2), vec![])), "rewritten after startup");
         let empty = Store::open(&path.with_file_name("other.json")).unwrap();
         assert_eq!(read(&empty).unwrap(), None);
     }
 
     #[test]
-    fn changes_go_on_when_there_is_no_room_left() {
+    fn full_journal_triggers_rewrite() {
         let directory = tempfile::tempdir().unwrap();
         let (path, mut store) = written(&directory);
         let len = fs::metadata(&path).unwrap().len();
@@ -457,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_a_person_put_there_is_not_written_past() {
+    fn replaced_file_is_rewritten() {
         let directory = tempfile::tempdir().unwrap();
         let (path, mut store) = written(&directory);
         let copy = fs::read(&path).unwrap();
@@ -468,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_holder_is_refused_until_the_first_is_gone() {
+    fn lock_is_exclusive_until_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.json");
         let first = Store::open(&path).unwrap();
@@ -478,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_the_file_is_refused_and_says_what_to_do() {
+    fn truncated_file_is_rejected_with_advice() {
         let directory = tempfile::tempdir().unwrap();
         let (path, store) = written(&directory);
         let whole = fs::read(&path).unwrap();
@@ -491,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_room_is_taken_up() {
+    fn file_without_journal_is_loaded() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.json");
         let mut store = Store::open(&path).unwrap();
@@ -506,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_zeros_is_refused() {
+    fn zeroed_file_is_rejected() {
         // What some file systems leave after a power cut.
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.json");
@@ -517,7 +520,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_byte_is_refused_or_is_in_the_last_change(
+        fn bit_flip_is_rejected_unless_in_last_change(
             at in any::<prop::sample::Index>(),
             bit in 0_u8..8,
         ) {
@@ -541,7 +544,7 @@ mod tests {
         }
 
         #[test]
-        fn a_power_cut_leaves_the_old_or_the_new(
+        fn crash_during_rewrite_is_atomic(
             after in prop::sample::select(vec![Step::Create, Step::Write, Step::Sync, Step::Rename]),
             kept_percent in 0_u8..=100,
         ) {
@@ -560,7 +563,7 @@ mod tests {
         }
 
         #[test]
-        fn a_power_cut_during_a_change_leaves_it_out_or_in(
+        fn crash_during_append_is_atomic(
             after in prop::sample::select(vec![Step::Write, Step::Sync]),
             kept_percent in 0_u8..=100,
         ) {
@@ -572,7 +575,7 @@ mod tests {
             prop_assert_eq!(found, state(1));
             let is_in = after == Step::Sync || kept_percent == 100;
             prop_assert_eq!(changes, if is_in { vec![7, 8, 9] } else { vec![7, 8] });
-            // Nothing is written behind what may be there.
+            // After a failed append, the next change rewrites the file.
             store.update(&10, || state(3)).unwrap();
             prop_assert_eq!(read(&store).unwrap(), Some((state(3), vec![])));
         }

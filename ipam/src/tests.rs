@@ -37,7 +37,7 @@ fn dual_stack(directory: &tempfile::TempDir) -> Ipam {
 }
 
 #[test]
-fn addresses_go_round_and_the_cursor_survives_a_restart() {
+fn cursor_survives_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for id in 0..3 {
@@ -48,13 +48,13 @@ fn addresses_go_round_and_the_cursor_survives_a_restart() {
     drop(ipam);
     let mut ipam = Ipam::open(&directory.path().join("allocations.json")).unwrap();
     let next = ipam.allocate(&attachment(3), record("b"), &AddressRequest::default()).unwrap();
-    assert_eq!(next.v4, Some("10.244.1.5".parse().unwrap()), "not the one just given back");
+    assert_eq!(next.v4, Some("10.244.1.5".parse().unwrap()), "not the one just released");
     assert_eq!(next.v6, Some("fd00:10:244:1::5".parse().unwrap()));
     assert_eq!(next.mac.to_string(), "0a:58:0a:f4:01:05");
 }
 
 #[test]
-fn a_repeated_add_keeps_the_addresses_and_learns_the_new_namespace() {
+fn repeated_add_keeps_addresses_and_updates_netns() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     let first = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
@@ -69,7 +69,7 @@ fn a_repeated_add_keeps_the_addresses_and_learns_the_new_namespace() {
 }
 
 #[test]
-fn exhaustion_names_the_prefix_and_gives_nothing() {
+fn exhaustion_names_prefix_and_allocates_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for id in 0..5 {
@@ -85,7 +85,7 @@ fn exhaustion_names_the_prefix_and_gives_nothing() {
 }
 
 #[test]
-fn without_a_lease_there_is_no_address() {
+fn allocation_requires_lease() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = Ipam::open(&directory.path().join("allocations.json")).unwrap();
     assert!(matches!(
@@ -100,7 +100,7 @@ fn without_a_lease_there_is_no_address() {
 }
 
 #[test]
-fn a_changed_lease_keeps_and_marks_what_is_outside() {
+fn lease_change_marks_outside_allocations() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     let old = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
@@ -118,7 +118,7 @@ fn a_changed_lease_keeps_and_marks_what_is_outside() {
 }
 
 #[test]
-fn an_address_that_is_lent_is_not_handed_out_also_after_a_restart() {
+fn lent_addresses_stay_reserved_across_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     let held = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
@@ -147,7 +147,7 @@ fn an_address_that_is_lent_is_not_handed_out_also_after_a_restart() {
 }
 
 #[test]
-fn reconcile_releases_the_dead_and_those_of_an_earlier_boot() {
+fn reconcile_releases_dead_and_previous_boot_pods() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for (id, boot) in [(1, "old"), (2, "new"), (3, "new"), (4, "old")] {
@@ -164,7 +164,7 @@ fn reconcile_releases_the_dead_and_those_of_an_earlier_boot() {
 }
 
 #[test]
-fn the_holder_of_an_address_is_found() {
+fn holder_is_found_by_address() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     let held = ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
@@ -175,7 +175,7 @@ fn the_holder_of_an_address_is_found() {
 }
 
 #[test]
-fn a_file_cut_in_half_is_refused_and_left_alone() {
+fn truncated_file_is_rejected_and_preserved() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("allocations.json");
     let mut ipam = dual_stack(&directory);
@@ -185,13 +185,13 @@ fn a_file_cut_in_half_is_refused_and_left_alone() {
     let half = &whole[..whole.len() / 2];
     fs::write(&path, half).unwrap();
     let error = Ipam::open(&path).unwrap_err().to_string();
-    assert!(error.contains("allocations.json is damaged (it should say "), "{error}");
+    assert!(error.contains("allocations.json is damaged (expected checksum line "), "{error}");
     assert!(error.contains("Restore it from a backup"), "{error}");
     assert_eq!(fs::read(&path).unwrap(), half, "evidence is not touched");
 }
 
 #[test]
-fn a_contradictory_or_foreign_file_is_refused() {
+fn inconsistent_or_unknown_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("allocations.json");
     let held = dual_stack(&directory)
@@ -211,13 +211,13 @@ fn a_contradictory_or_foreign_file_is_refused() {
     let both = [held, twin].map(Arc::new).to_vec();
     Store::open(&path).unwrap().write(&document(FORMAT, both)).unwrap();
     let error = Ipam::open(&path).unwrap_err().to_string();
-    assert!(error.contains("10.244.1.2 is held twice"), "{error}");
+    assert!(error.contains("10.244.1.2 is allocated twice"), "{error}");
     Store::open(&path).unwrap().write(&document(2, vec![])).unwrap();
     assert!(matches!(Ipam::open(&path), Err(Error::Format { found: 2, .. })));
 }
 
 #[test]
-fn an_address_rests_before_somebody_else_gets_it_also_after_a_restart() {
+fn reuse_delay_survives_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     for id in 0..5 {
@@ -234,7 +234,7 @@ fn an_address_rests_before_somebody_else_gets_it_also_after_a_restart() {
     assert_eq!(resting[0], ("10.244.1.3".to_owned(), attachment(1), 59));
     assert_eq!(resting[1], ("10.244.1.6".to_owned(), attachment(4), 58));
     assert_eq!((ipam.usage(NOW + 3)[0].used, ipam.usage(NOW + 3)[0].resting), (3, 2));
-    // Nothing else is left: the one that has rested longest, and that is counted.
+    // With no other address free, the one quarantined longest is reused and counted.
     let at = |s| Record { created_unix_s: NOW + s, ..record("b") };
     let early = ipam.allocate(&attachment(7), at(10), &AddressRequest::default()).unwrap();
     assert_eq!(early.v4, Some("10.244.1.6".parse().unwrap()));
@@ -245,20 +245,20 @@ fn an_address_rests_before_somebody_else_gets_it_also_after_a_restart() {
 }
 
 #[test]
-fn a_clock_that_was_set_back_makes_no_rest_longer() {
+fn backward_clock_step_does_not_extend_reuse_delay() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
     ipam.release(&attachment(1), NOW + 86_400).unwrap();
     assert_eq!(ipam.resting(NOW).next().unwrap().2, 60);
-    // From the next change on, that is written down, too.
+    // The next change persists the corrected release time.
     ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(ipam.resting(NOW + 59).next().unwrap().2, 1);
     assert_eq!(ipam.resting(NOW + 60).count(), 0);
 }
 
 #[test]
-fn an_address_can_be_asked_for_and_refusals_say_why() {
+fn static_requests_succeed_or_explain_failure() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     let excluded = vec!["10.244.1.5/32".parse().unwrap()];
@@ -268,13 +268,13 @@ fn an_address_can_be_asked_for_and_refusals_say_why() {
         ..AddressRequest::default()
     };
     let mac = Some(Mac([2, 0, 0, 0, 0, 7]));
-    let wish = AddressRequest { mac, ..ask("10.244.1.4") };
-    let held = ipam.allocate(&attachment(1), record("b"), &wish).unwrap();
+    let request = AddressRequest { mac, ..ask("10.244.1.4") };
+    let held = ipam.allocate(&attachment(1), record("b"), &request).unwrap();
     assert_eq!((held.v4, Some(held.mac)), (Some("10.244.1.4".parse().unwrap()), mac));
-    assert_eq!(held.v6, Some("fd00:10:244:1::2".parse().unwrap()), "any, where none was asked for");
-    assert_eq!(ipam.allocate(&attachment(1), record("b"), &wish).unwrap(), held);
-    let mut why = |wish: &AddressRequest| {
-        let error = ipam.allocate(&attachment(2), record("b"), wish).unwrap_err();
+    assert_eq!(held.v6, Some("fd00:10:244:1::2".parse().unwrap()), "no IPv6 request");
+    assert_eq!(ipam.allocate(&attachment(1), record("b"), &request).unwrap(), held);
+    let mut why = |request: &AddressRequest| {
+        let error = ipam.allocate(&attachment(2), record("b"), request).unwrap_err();
         assert_eq!(ipam.get(&attachment(2)), None);
         error.to_string()
     };
@@ -285,7 +285,7 @@ fn an_address_can_be_asked_for_and_refusals_say_why() {
     }
     assert!(
         why(&AddressRequest { mac, ..AddressRequest::default() })
-            .contains("02:00:00:00:00:07 was asked for")
+            .contains("requested MAC address 02:00:00:00:00:07")
     );
     let two = ["10.244.1.2", "10.244.1.3"].map(|text| text.parse().unwrap()).to_vec();
     assert!(
@@ -293,12 +293,12 @@ fn an_address_can_be_asked_for_and_refusals_say_why() {
             .contains("each family")
     );
     let error = ipam.allocate(&attachment(1), record("b"), &ask("10.244.1.6")).unwrap_err();
-    assert!(error.to_string().contains("asks for 10.244.1.6 now"), "{error}");
+    assert!(error.to_string().contains("now requests 10.244.1.6"), "{error}");
 
     ipam.release(&attachment(1), NOW).unwrap();
     let stranger = Record { pod: None, ..record("b") };
     let error = ipam.allocate(&attachment(2), stranger.clone(), &ask("10.244.1.4"));
-    assert!(error.unwrap_err().to_string().contains("was c1/eth0's"));
+    assert!(error.unwrap_err().to_string().contains("released by c1/eth0"));
     let delegated = AddressRequest { is_delegated: true, ..ask("10.244.1.4") };
     ipam.allocate(&attachment(2), stranger, &delegated).unwrap();
     ipam.release(&attachment(2), NOW).unwrap();
@@ -308,21 +308,21 @@ fn an_address_can_be_asked_for_and_refusals_say_why() {
 }
 
 #[test]
-fn no_mac_address_is_held_twice() {
+fn mac_addresses_are_unique() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
-    // The one that goes with the address of the next.
+    // The MAC address that the next allocation would derive.
     let mac = Some(Mac([0x0a, 0x58, 10, 244, 1, 3]));
-    let wish = AddressRequest { mac, ..AddressRequest::default() };
-    ipam.allocate(&attachment(1), record("b"), &wish).unwrap();
+    let request = AddressRequest { mac, ..AddressRequest::default() };
+    ipam.allocate(&attachment(1), record("b"), &request).unwrap();
     let next = ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(next.v4, Some("10.244.1.3".parse().unwrap()));
     assert_eq!(next.mac.to_string(), "0a:59:0a:f4:01:04");
     let again = ipam.allocate(&attachment(2), record("b"), &AddressRequest::default()).unwrap();
     assert_eq!(again, next);
-    let wish = AddressRequest { mac: Some(next.mac), ..AddressRequest::default() };
-    ipam.allocate(&attachment(3), record("b"), &wish).unwrap_err();
-    // A device of the host has its own.
+    let request = AddressRequest { mac: Some(next.mac), ..AddressRequest::default() };
+    ipam.allocate(&attachment(3), record("b"), &request).unwrap_err();
+    // A host device has a fixed MAC address.
     let port = PortKind::AfPacket { device: "vnet3".into(), mac: next.mac, had_ipv6: true };
     let device = Record { port, ..record("b") };
     let error = ipam.allocate(&attachment(3), device, &AddressRequest::default()).unwrap_err();
@@ -330,7 +330,7 @@ fn no_mac_address_is_held_twice() {
 }
 
 #[test]
-fn a_pod_of_the_same_name_gets_its_addresses_back() {
+fn sticky_pod_gets_previous_addresses() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     ipam.set_policy(Policy { sticky: true, ..Policy::default() }).unwrap();
@@ -341,7 +341,7 @@ fn a_pod_of_the_same_name_gets_its_addresses_back() {
     let first =
         ipam.allocate(&attachment(1), named("pg-0", NOW), &AddressRequest::default()).unwrap();
     ipam.release(&attachment(1), NOW).unwrap();
-    // Others pass it by, also when it has rested.
+    // Other pods skip the address even after its reuse delay.
     let others: Vec<_> = (2..6)
         .map(|id| {
             ipam.allocate(
@@ -359,7 +359,7 @@ fn a_pod_of_the_same_name_gets_its_addresses_back() {
         .unwrap();
     assert_eq!((again.v4, again.v6, again.mac), (first.v4, first.v6, first.mac));
     ipam.release(&attachment(9), NOW + 502).unwrap();
-    // Under need it goes to another pod, after those that are kept for nobody.
+    // Once no unreserved address is left, another pod gets it.
     let next =
         ipam.allocate(&attachment(10), named("y", NOW + 600), &AddressRequest::default()).unwrap();
     assert_eq!(next.v4, Some("10.244.1.3".parse().unwrap()), "kept for x2, the longest unused");
@@ -371,7 +371,7 @@ fn a_pod_of_the_same_name_gets_its_addresses_back() {
 }
 
 #[test]
-fn few_free_addresses_are_known_before_there_are_none() {
+fn low_usage_thresholds() {
     let usage = |capacity, used| Usage {
         prefix: "10.244.1.0/24".parse().unwrap(),
         capacity,
@@ -385,7 +385,7 @@ fn few_free_addresses_are_known_before_there_are_none() {
 }
 
 #[test]
-fn a_failed_write_changes_nothing() {
+fn failed_write_leaves_state_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     let mut ipam = dual_stack(&directory);
     ipam.allocate(&attachment(1), record("b"), &AddressRequest::default()).unwrap();
