@@ -1,18 +1,17 @@
-//! How the gossip behaves at size: the shipped code, in virtual time, with many nodes in one process.
+//! Gossip scale benchmark: the production code in virtual time, with many nodes in one process.
 //!
 //! ```text
 //! cargo run --release --example gossip_scale                     100, 300 and 1000 nodes
 //! cargo run --release --example gossip_scale -- 1000:5 5000:0   nodes:pods per node
 //! ```
 //!
-//! Up to 300 nodes start one after the other, 50 a second. More of them begin as a cluster that has stood for long.
+//! Clusters of up to 300 nodes start at 50 nodes per second. Larger ones begin already converged.
 //!
-//! Printed is a table, as Markdown. Times are those until each single node knows: the median, the 99th
-//! percentile and the last of all nodes, over several changes. Bytes are of UDP payload, sent, on average
-//! over all nodes, and of the node that sends most. The network delays each datagram by 0.2 to 2 ms and
-//! loses one in a hundred.
+//! The output is a Markdown table. Times are per-node propagation delays over several changes:
+//! median, 99th percentile and maximum. Rates count UDP payload sent, as the average over all nodes
+//! and for the busiest node. The network delays each datagram by 0.2 to 2 ms and loses 1%.
 
-#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a program for people")]
+#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "command-line example")]
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,21 +21,21 @@ use overlay::gossip::sim::Network;
 use overlay::pods::{LocalPod, Pod};
 use overlay::subnet::{MemberState, SubnetMap};
 
-/// How often nodes are looked at while something spreads.
-const LOOK: Duration = Duration::from_millis(10);
+/// Polling interval while a change propagates.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How much is measured.
+/// The size of a measurement.
 struct Extent {
     /// How many changes of each kind.
     changes: usize,
-    /// How long what was said before is given to calm down.
+    /// Time allowed for earlier gossip to settle.
     pause: Duration,
-    /// How long rest and churn are.
+    /// Duration of the idle and churn measurements.
     measured: Duration,
 }
 
 impl Extent {
-    /// A second of the largest clusters takes many real ones.
+    /// Shortens runs for the largest clusters, which simulate much slower than real time.
     fn of(nodes: usize) -> Self {
         let (changes, pause, measured) = if nodes > 1000 { (2, 2, 3) } else { (6, 20, 10) };
         let [pause, measured] = [pause, measured].map(Duration::from_secs);
@@ -47,10 +46,10 @@ impl Extent {
 /// How many nodes are started per second of virtual time.
 const STARTS_PER_S: usize = 50;
 
-/// Larger clusters do not start before one's eyes.
+/// Larger clusters skip the startup phase.
 const STARTS_MAX: usize = 300;
 
-/// Each pod has an address of its own in its node's /24, also while others are replaced.
+/// Limit that keeps pod addresses unique within a node's /24 during replacement.
 const PODS_MAX: usize = 250;
 
 fn main() {
@@ -110,7 +109,7 @@ fn measure(nodes: usize, pods: usize) -> String {
     });
     let mut deployed = Deployed { pods, replaced: vec![0; nodes] };
     for ix in 0..nodes {
-        deployed.tell(&mut network, ix);
+        deployed.advertise(&mut network, ix);
         if ix % STARTS_PER_S == STARTS_PER_S - 1 && pods > 0 {
             network.run_for(Duration::from_millis(200));
             network.share_knowledge();
@@ -120,7 +119,7 @@ fn measure(nodes: usize, pods: usize) -> String {
     until(&mut network, 300, "all pods known", |network| {
         network.running().all(|ix| network.pods(ix).unwrap().len() == total)
     });
-    // What was said at the start is said no more.
+    // Let the startup gossip settle.
     network.run_for(extent.pause);
     network.share_knowledge();
     let rest = rate(&mut network, |network| network.run_for(extent.measured));
@@ -140,7 +139,7 @@ fn measure(nodes: usize, pods: usize) -> String {
     for _ in 0..extent.changes {
         let began = network.elapsed();
         let ix = network.add_node();
-        // Its own claim takes time by design; measured is how its result spreads.
+        // Claiming a subnet is slow by design, so measure only the propagation.
         let held = |network: &Network| !network.held(ix).is_empty();
         assert!(network.run_until(Duration::from_secs(30), held));
         let id = network.id(ix);
@@ -157,7 +156,7 @@ fn measure(nodes: usize, pods: usize) -> String {
         assert!(network.run_until(Duration::from_secs(60), all));
         learned.push(network.elapsed() - began);
     }
-    say(&format!("joined: {}; goodbyes", times(&mut joined)));
+    say(&format!("joined: {}; leaves", times(&mut joined)));
     let (mut left, mut died, mut memory) = (Vec::new(), Vec::new(), 0);
     let gone = |network: &Network, other: usize, ix: usize| {
         let member = network.map(other).unwrap().members.get(&network.id(ix));
@@ -169,7 +168,7 @@ fn measure(nodes: usize, pods: usize) -> String {
             network.leave(ix);
             spread(&mut network, ix, &mut left, |network, other| gone(network, other, ix));
         } else {
-            // It has learnt all by itself, so that it shares nothing with the others in this process.
+            // This node joined on its own, so it shares no memory with the other nodes.
             let before = allocated();
             network.kill(ix);
             memory = before - allocated();
@@ -191,7 +190,7 @@ fn measure(nodes: usize, pods: usize) -> String {
     )
 }
 
-/// What is sent while one pod of each node is replaced per minute.
+/// Measures the send rate while each node replaces one pod per minute.
 fn churn(network: &mut Network, deployed: &mut Deployed, extent: &Extent) -> String {
     network.run_for(extent.pause);
     let nodes = deployed.replaced.len();
@@ -210,21 +209,21 @@ fn churn(network: &mut Network, deployed: &mut Deployed, extent: &Extent) -> Str
 
 /// The pods of all nodes.
 struct Deployed {
-    /// How many each node has.
+    /// Pods per node.
     pods: usize,
-    /// How many of each node's were replaced so far.
+    /// Number of replacements so far, per node.
     replaced: Vec<usize>,
 }
 
 impl Deployed {
-    /// Puts a new pod in place of a node's oldest one, or makes its first. Returns the new one's name.
+    /// Replaces a node's oldest pod, or creates its first. Returns the new pod's name.
     fn replace_one(&mut self, network: &mut Network, ix: usize) -> String {
         self.replaced[ix] += 1;
-        self.tell(network, ix);
+        self.advertise(network, ix);
         format!("web-{ix}-{}", self.replaced[ix] + self.pods)
     }
 
-    fn tell(&self, network: &mut Network, ix: usize) {
+    fn advertise(&self, network: &mut Network, ix: usize) {
         let IpAddr::V4(base) = network.held(ix)[0].network() else { return };
         let [a, b, c, _] = base.octets();
         let last = self.replaced[ix] + self.pods;
@@ -251,7 +250,7 @@ impl Deployed {
     }
 }
 
-/// Notes for each other node after how long it knows.
+/// Records how long each other node takes to learn of a change.
 fn spread(
     network: &mut Network,
     source: usize,
@@ -261,12 +260,12 @@ fn spread(
     let began = network.elapsed();
     let mut missing: BTreeSet<usize> = network.running().filter(|ix| *ix != source).collect();
     while !missing.is_empty() {
-        network.run_for(LOOK);
+        network.run_for(POLL_INTERVAL);
         let now = network.elapsed() - began;
         assert!(now < Duration::from_secs(120), "{} nodes never learn", missing.len());
         missing.retain(|ix| {
             if network.gossip(*ix).is_none() {
-                // It was still saying goodbye.
+                // The node has finished leaving.
                 return false;
             }
             let known = knows(network, *ix);
@@ -289,7 +288,7 @@ fn until(network: &mut Network, seconds: u64, what: &str, goal: impl Fn(&Network
     say(&format!("{what} after {:?}", network.elapsed() - began));
 }
 
-/// Bytes per second and node while `work` is done: on average, and of the busiest.
+/// Returns the average and maximum per-node send rate during `work`.
 fn rate(network: &mut Network, work: impl FnOnce(&mut Network)) -> String {
     let sent = |network: &Network| -> Vec<(usize, u64)> {
         let nodes = network.running();
@@ -318,10 +317,10 @@ fn times(times: &mut [Duration]) -> String {
     format!("{:.2} / {:.2} / {:.2} s", at(50), at(99), at(100))
 }
 
-/// What is allocated, in bytes (mallinfo(3)).
-#[allow(unsafe_code, reason = "no safe call tells it")]
+/// Returns the allocated heap size in bytes (mallinfo(3)).
+#[allow(unsafe_code, reason = "mallinfo2 has no safe wrapper")]
 fn allocated() -> usize {
-    // SAFETY: it takes nothing, and returns numbers.
+    // SAFETY: the function takes no arguments and returns plain integers.
     let info = unsafe { libc::mallinfo2() };
     info.uordblks + info.hblkhd
 }

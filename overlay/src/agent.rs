@@ -1,8 +1,8 @@
-//! Gossip with a socket, a clock and a disk: the shell around [`Gossip`].
+//! The I/O driver for [`Gossip`]: socket, timers and state file.
 //!
-//! One task owns everything. It reads the socket empty before it looks at the clock, so that a process
-//! that stood still does not take unread answers for silence. It writes to the disk beside all that, so
-//! that a disk that is full or hangs silences nobody; what must be on disk first, [`Gossip`] holds back.
+//! One task owns all state. It drains the socket before handling timeouts, so that a stalled
+//! process does not treat unread responses as missing. Disk writes run in the background, so a full
+//! or hung disk does not stop gossip; [`Gossip`] holds back anything that must be persisted first.
 
 mod contact;
 mod handle;
@@ -23,10 +23,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub use self::handle::AgentHandle;
-use self::handle::Order;
+use self::handle::Command;
 use self::keys::{load_keys, watch_keys};
 pub use self::seeds::resolve;
-use self::seeds::{Resolved, resolve_for_ever};
+use self::seeds::{Resolved, spawn_resolver};
 use self::suspended::Suspended;
 use crate::error::Error;
 use crate::gossip::{
@@ -40,20 +40,20 @@ use crate::seal::{KeyRing, Secrets};
 use crate::state_file;
 use crate::subnet::SubnetMap;
 
-/// What an agent is started with.
+/// Agent configuration.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
     /// The network's settings.
     pub gossip: GossipConfig,
-    /// This node. Its memory and `has_seeds` are filled in by the agent.
+    /// The local node. The agent fills in `memory` and `has_seeds`.
     pub local: LocalNode,
-    /// The way into the cluster: `host`, `host:port`, `address` or `[address]:port`; without a port, the
-    /// node's own gossip port. Names are resolved again and again.
+    /// Seed nodes, as `host`, `host:port`, `address` or `[address]:port`. The port defaults to this
+    /// node's gossip port. Names are resolved periodically.
     pub seeds: Vec<String>,
-    /// Where to remember leases and counters; made if missing.
+    /// File that persists leases and counters; created if missing.
     pub state_file: PathBuf,
-    /// The file with the network's keys, looked at every second; see [`crate::seal::KeyFile`]. `None`: the gossip is in
-    /// clear, and whoever reaches its port may join.
+    /// The key file, polled every second; see [`crate::seal::KeyFile`]. With `None`, gossip is
+    /// plaintext and any host that can reach the port can join.
     pub key_file: Option<PathBuf>,
 }
 
@@ -67,7 +67,7 @@ pub struct Binding {
     pub device: Option<String>,
 }
 
-/// Starts agents.
+/// The gossip task.
 #[derive(Debug)]
 pub struct Agent {
     gossip: Gossip,
@@ -86,56 +86,56 @@ pub struct Agent {
     flushed: Vec<oneshot::Sender<()>>,
     map: watch::Sender<Arc<SubnetMap>>,
     pods: watch::Sender<Arc<PodMap>>,
-    /// This node's pods, until nobody can change them any more.
+    /// This node's pods; `None` once the sender is dropped.
     own_pods: Option<watch::Receiver<Vec<LocalPod>>>,
     lease: watch::Sender<LeaseState>,
     counters: watch::Sender<Counters>,
     storage: watch::Sender<Option<String>>,
-    /// What the key file holds; `None` without one.
+    /// The keys from the key file, if there is one.
     keys: Option<watch::Receiver<KeyRing>>,
     strangers: watch::Sender<Vec<UnauthenticatedPeer>>,
     renew_at: Instant,
-    /// What is being written.
+    /// The save in progress.
     saving: Option<JoinHandle<Result<(), Error>>>,
     events: mpsc::Sender<Event>,
     counted: Instant,
     suspended: Suspended,
 }
 
-/// Events that may wait to be read; further ones are dropped with a log line.
+/// Capacity of the event queue. Further events are logged and dropped.
 const EVENTS_MAX: usize = 1024;
 
-/// Orders that may wait.
-const ORDERS_MAX: usize = 16;
+/// Capacity of the command queue.
+const COMMANDS_MAX: usize = 16;
 
-/// Datagrams that are read before the clock is looked at.
+/// Maximum number of datagrams read before checking timers.
 const READS_MAX: usize = 256;
 
-/// How long a goodbye may take.
+/// Timeout for leaving the cluster.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
-/// How long to wait for room in the socket before something else is looked at.
+/// Maximum time to wait for send buffer space before handling other work.
 const TRANSMIT_MAX: Duration = Duration::from_millis(100);
 
-/// How often totals are published.
+/// Interval for publishing counters.
 const COUNT_PAUSE: Duration = Duration::from_secs(1);
 
-/// How often a new session is begun. A machine that goes on from a picture of its memory counts its
-/// datagrams a second time, and is heard again with the next session at the latest.
+/// Session renewal interval. A VM restored from a memory snapshot reuses datagram counters, so
+/// peers reject it until the next session at the latest.
 const SESSION_LIFE: Duration = Duration::from_secs(3600);
 
 /// How long to wait after the socket failed.
 const SOCKET_RETRY: Duration = Duration::from_secs(1);
 
 impl Agent {
-    /// Opens the socket at the underlay address, reads what was remembered, and starts gossiping.
+    /// Binds the socket to the underlay address, loads the saved state and starts gossiping.
     ///
     /// Must be called within a tokio runtime.
     ///
     /// # Errors
     ///
-    /// When the address cannot be bound, the state file cannot be read or is damaged, or there are
-    /// no keys. A failure to write the file is reported by [`AgentHandle::storage`].
+    /// Fails if the address cannot be bound, the state file is unreadable or corrupt, or the keys
+    /// cannot be loaded. A failure to write the file is reported by [`AgentHandle::storage`].
     pub async fn spawn(config: AgentConfig) -> Result<AgentHandle, Error> {
         Self::spawn_bound(config, &Binding::default()).await
     }
@@ -177,7 +177,7 @@ impl Agent {
         let (trouble_in, key_trouble) = watch::channel(None);
         let (events_in, events) = mpsc::channel(EVENTS_MAX);
         let (leave, leave_out) = mpsc::channel(1);
-        let (orders, orders_out) = mpsc::channel(ORDERS_MAX);
+        let (commands, commands_out) = mpsc::channel(COMMANDS_MAX);
         let mut agent = Self {
             gossip,
             socket,
@@ -187,7 +187,7 @@ impl Agent {
             started: Instant::now(),
             contact: contact_in,
             flushed: Vec::new(),
-            seeds: resolve_for_ever(seeds, advertised, address),
+            seeds: spawn_resolver(seeds, advertised, address),
             resolving: true,
             joined: BTreeSet::new(),
             map: map_in,
@@ -212,7 +212,7 @@ impl Agent {
             }
             agent.conclude_saving(saved);
         }
-        let task = tokio::spawn(agent.run(leave_out, orders_out));
+        let task = tokio::spawn(agent.run(leave_out, commands_out));
         let events = Some(events);
         Ok(AgentHandle {
             map,
@@ -226,7 +226,7 @@ impl Agent {
             contact,
             events,
             leave,
-            orders,
+            commands,
             task,
         })
     }
@@ -234,7 +234,7 @@ impl Agent {
     async fn run(
         mut self,
         mut leave: mpsc::Receiver<oneshot::Sender<()>>,
-        mut orders: mpsc::Receiver<Order>,
+        mut commands: mpsc::Receiver<Command>,
     ) {
         let mut buffer = vec![0; DATAGRAM_MAX + 1];
         let mut left = None;
@@ -246,7 +246,7 @@ impl Agent {
                     let _stopped_waiting = done.send(());
                 }
             }
-            // What finds no room stays where it is, and is tried again in the next round.
+            // On timeout, the remaining datagrams stay queued for the next iteration.
             let _in_time = tokio::time::timeout(TRANSMIT_MAX, self.transmit()).await;
             self.publish();
             let said = self.gossip.has_left() && self.saving.is_none();
@@ -256,17 +256,17 @@ impl Agent {
             let wake = [self.gossip.poll_timeout(), give_up].into_iter().flatten().min();
             let wake = wake.unwrap_or_else(|| Instant::now() + COUNT_PAUSE);
             tokio::select! {
-                // What comes seldom is looked at first, so that a flood of datagrams cannot hide it.
+                // Poll rare events first, so that a datagram flood cannot starve them.
                 biased;
                 asked = leave.recv(), if left.is_none() => {
-                    // Without anybody left to ask for it, the handle is gone: go as well.
+                    // `None` means that the handle was dropped, which also ends the agent.
                     left = Some(asked);
                     give_up = Some(Instant::now() + LEAVE_MAX);
                     self.gossip.remember_peers();
                     self.gossip.leave(Instant::now());
                     continue;
                 }
-                Some(order) = orders.recv() => self.obey(order),
+                Some(command) = commands.recv() => self.handle_command(command),
                 saved = finished(&mut self.saving) => self.conclude_saving(saved),
                 changed = self.seeds.changed(), if self.resolving => {
                     self.resolving = changed.is_ok();
@@ -290,26 +290,26 @@ impl Agent {
             }
         }
         if let Some(Some(done)) = left {
-            // Whoever asked may have stopped waiting.
+            // The caller may have stopped waiting.
             let _gone = done.send(());
         }
     }
 
-    fn obey(&mut self, order: Order) {
+    fn handle_command(&mut self, command: Command) {
         let now = Instant::now();
-        match order {
-            Order::Holdings(holdings) => self.gossip.set_holdings(holdings, now),
-            Order::Configure(lease) => self.gossip.configure(lease, now),
-            Order::Flush(done) => {
+        match command {
+            Command::Holdings(holdings) => self.gossip.set_holdings(holdings, now),
+            Command::Configure(lease) => self.gossip.configure(lease, now),
+            Command::Flush(done) => {
                 self.gossip.remember_peers();
                 self.flushed.push(done);
             }
         }
     }
 
-    /// Reads what has arrived, within reason.
+    /// Handles up to `READS_MAX` pending datagrams.
     fn receive(&mut self, buffer: &mut [u8]) {
-        // First: what has arrived is news to a machine that slept.
+        // Handle a suspend first, so that datagrams are processed with the gap known.
         if let Some(gap) = self.suspended.take() {
             self.gossip.handle_sleep(gap, Instant::now());
         }
@@ -319,13 +319,13 @@ impl Agent {
                     self.gossip.handle_datagram(from, &buffer[..len], Instant::now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                // An ICMP error about something that was sent earlier: the failure detector will see.
+                // An ICMP error for an earlier send. The failure detector handles the loss.
                 Err(error) => tracing::debug!(%error, "the gossip socket reports an error"),
             }
         }
     }
 
-    /// Begins to write what is to be saved, on a thread where that may take long.
+    /// Starts saving pending state on a blocking thread.
     fn start_saving(&mut self) {
         // A seed has no other way back to its peers, so they are saved as soon as they are known.
         if self.map.borrow().generation != self.gossip.map().generation {
@@ -349,9 +349,9 @@ impl Agent {
             Err(error) => {
                 self.gossip.handle_save_failed(now);
                 Some(format!(
-                    "{error}. This node takes no new subnet, and a restart may forget what it holds, \
-                     until that file can be written: make room on the disk, or its directory writable. \
-                     It is tried again every few seconds"
+                    "{error}. Until the file is writable, this node claims no new subnet and may \
+                     lose its lease on restart: free disk space or make the directory writable. \
+                     Retrying every few seconds"
                 ))
             }
         };
@@ -360,7 +360,7 @@ impl Agent {
             if changed {
                 match &trouble {
                     Some(trouble) => tracing::error!("{trouble}"),
-                    None => tracing::info!(path = %self.state_file.display(), "written again"),
+                    None => tracing::info!(path = %self.state_file.display(), "gossip state is writable again"),
                 }
                 *published = trouble;
             }
@@ -371,7 +371,7 @@ impl Agent {
     async fn transmit(&mut self) {
         while let Some((to, datagram)) = self.gossip.poll_transmit() {
             if let Err(error) = self.socket.send_to(&datagram, to).await {
-                tracing::debug!(%to, %error, "gossip was not sent");
+                tracing::debug!(%to, %error, "cannot send gossip datagram");
             }
         }
     }
@@ -415,22 +415,24 @@ impl Agent {
                 self.renew_session();
             }
             if let Err(mpsc::error::TrySendError::Full(event)) = self.events.try_send(event) {
-                tracing::warn!(?event, "nobody reads the events of gossip");
+                tracing::warn!(?event, "gossip event queue is full; dropping event");
             }
         }
     }
 
     fn set_pods(&mut self, pods: Vec<LocalPod>) {
         if let Err(error) = self.gossip.set_pods(pods, Instant::now()) {
-            tracing::error!(%error, "pods were given to gossip unchecked");
+            tracing::error!(%error, "cannot advertise invalid local pods");
         }
     }
 
-    /// Goes on in a session that no copy of this machine has.
+    /// Starts a new session, which no clone of this machine shares.
     fn renew_session(&mut self) {
         match Secrets::generate() {
             Ok(secrets) => self.gossip.renew_session(&secrets),
-            Err(error) => tracing::warn!(%error, "the gossip goes on in its former session"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot renew gossip session; keeping the current one")
+            }
         }
         self.renew_at = Instant::now() + SESSION_LIFE;
     }
@@ -444,14 +446,14 @@ impl Agent {
         for seed in &resolved.addresses {
             self.gossip.join(*seed, now);
         }
-        // A node that is its own only seed is the first one.
+        // A node whose only seed is itself bootstraps the cluster.
         self.expects_seeds = !resolved.complete || !resolved.addresses.is_empty();
         self.gossip.expect_seeds(self.expects_seeds);
         self.joined = resolved.addresses;
     }
 }
 
-/// The next set of this node's pods; never, once nobody can change it any more.
+/// Waits for the local pods to change. Never completes once the sender is dropped.
 async fn next_pods(own: &mut Option<watch::Receiver<Vec<LocalPod>>>) -> Vec<LocalPod> {
     if let Some(pods) = own
         && pods.changed().await.is_ok()
@@ -462,7 +464,7 @@ async fn next_pods(own: &mut Option<watch::Receiver<Vec<LocalPod>>>) -> Vec<Loca
     std::future::pending().await
 }
 
-/// The end of what is being written; never, if nothing is.
+/// Waits for the save in progress. Never completes if there is none.
 async fn finished(saving: &mut Option<JoinHandle<Result<(), Error>>>) -> Result<(), String> {
     let Some(task) = saving else { return std::future::pending().await };
     let result = task.await;
@@ -473,7 +475,7 @@ async fn finished(saving: &mut Option<JoinHandle<Result<(), Error>>>) -> Result<
     }
 }
 
-/// The keys, once they have changed; never, if there are none.
+/// Waits for the keys to change. Never completes without a key file.
 async fn new_keys(keys: &mut Option<watch::Receiver<KeyRing>>) -> KeyRing {
     if let Some(keys) = keys
         && keys.changed().await.is_ok()
@@ -504,7 +506,7 @@ fn load(path: &Path, node_id: NodeId) -> Result<PersistedState, Error> {
     if former == node_id {
         return Ok(memory);
     }
-    // The identity was given up on purpose; what belonged to it stays with it.
+    // The node id was reset deliberately, so do not inherit the old id's state.
     tracing::warn!(path = %path.display(), %former, "ignoring another node's state");
     Ok(PersistedState::default())
 }

@@ -1,7 +1,7 @@
-//! The kernel's memory for a tunnel's sockets: how much it granted, and what did not fit.
+//! Socket buffer sizes and kernel drop counters of the tunnel.
 //!
-//! The sockets are the workers'. [`Buffers`] only look at them, and never keep one open: a closed socket's
-//! port must be free at once.
+//! The workers own the sockets. [`Buffers`] holds only weak references, so that closing a socket
+//! frees its port immediately.
 
 // Socket options that neither the standard library nor socket2 or rustix have.
 #![allow(unsafe_code)]
@@ -17,10 +17,10 @@ use socket2::Socket;
 /// Kernel memory for received datagrams, 8 MiB: 5 ms at 10 Gbit/s, longer than a batch takes.
 pub const RECEIVE_BUFFER: usize = 8 << 20;
 
-/// Kernel memory for datagrams on their way out: as much as a batch can hold.
+/// Send buffer size, large enough for a full batch.
 pub const SEND_BUFFER: usize = 8 << 20;
 
-/// The buffers of a tunnel's sockets, as the control side sees them.
+/// The control plane's view of the tunnel's socket buffers.
 #[derive(Debug)]
 pub struct Buffers {
     receivers: Vec<Receiver>,
@@ -32,18 +32,18 @@ pub struct Buffers {
 #[derive(Debug)]
 struct Receiver {
     socket: Weak<Socket>,
-    /// Its drops that were told already.
-    told: AtomicU32,
+    /// The drop count at the last report.
+    reported: AtomicU32,
 }
 
 impl Buffers {
-    /// The buffers of these sockets, each granted that many bytes.
+    /// Tracks these sockets, given their granted receive and send buffer sizes in bytes.
     pub fn new(
         receivers: Vec<Weak<Socket>>,
         senders: Vec<Weak<Socket>>,
         (receive, send): (usize, usize),
     ) -> Self {
-        let watch = |socket| Receiver { socket, told: AtomicU32::new(0) };
+        let watch = |socket| Receiver { socket, reported: AtomicU32::new(0) };
         Self {
             receivers: receivers.into_iter().map(watch).collect(),
             senders,
@@ -52,17 +52,17 @@ impl Buffers {
         }
     }
 
-    /// Bytes that the kernel granted to each receiving socket; [`RECEIVE_BUFFER`] is what is asked for.
+    /// Returns the granted size of each receive buffer, out of [`RECEIVE_BUFFER`] bytes requested.
     pub fn receive(&self) -> usize {
         self.receive.load(Ordering::Relaxed)
     }
 
-    /// Bytes that the kernel granted to each sending socket; [`SEND_BUFFER`] is what is asked for.
+    /// Returns the granted size of each send buffer, out of [`SEND_BUFFER`] bytes requested.
     pub fn send(&self) -> usize {
         self.send.load(Ordering::Relaxed)
     }
 
-    /// Asks for the whole buffers again: somebody may have raised the system's limit since.
+    /// Requests the full sizes again, in case the system limits have been raised.
     pub fn grow(&self) {
         let receivers = self.receivers.iter().filter_map(|receiver| receiver.socket.upgrade());
         let granted = receivers.filter_map(|socket| grow_receive_buffer(&socket).ok()).min();
@@ -72,8 +72,8 @@ impl Buffers {
         self.send.store(granted.unwrap_or_else(|| self.send()), Ordering::Relaxed);
     }
 
-    /// Packets that the kernel dropped at the receiving sockets since the last call, because the buffer was
-    /// full or the outer checksum wrong. A datagram that the kernel itself merged counts as one.
+    /// Returns the packets dropped at the receive sockets since the last call, due to a full buffer
+    /// or a bad outer checksum. Datagrams coalesced by GRO count as one.
     pub fn take_drops(&self) -> u64 {
         self.receivers.iter().map(Receiver::take_drops).sum()
     }
@@ -81,15 +81,16 @@ impl Buffers {
 
 impl Receiver {
     fn take_drops(&self) -> u64 {
-        // A kernel that does not tell (before 4.12) is older than any that is supported.
+        // `SO_MEMINFO` needs Linux 4.12, which is older than any supported kernel.
         let Some(Ok(drops)) = self.socket.upgrade().map(|socket| drops(&socket)) else {
             return 0;
         };
-        drops.wrapping_sub(self.told.swap(drops, Ordering::Relaxed)).into()
+        drops.wrapping_sub(self.reported.swap(drops, Ordering::Relaxed)).into()
     }
 }
 
-/// Asks for the whole buffer as root may, else for what the system allows. Returns what was granted.
+/// Forces the full receive buffer size, or without the privilege requests up to the system limit.
+/// Returns the granted size.
 pub(crate) fn grow_receive_buffer(socket: &Socket) -> io::Result<usize> {
     if force(socket, libc::SO_RCVBUFFORCE, RECEIVE_BUFFER).is_err() {
         socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
@@ -97,7 +98,7 @@ pub(crate) fn grow_receive_buffer(socket: &Socket) -> io::Result<usize> {
     socket.recv_buffer_size().map(granted)
 }
 
-/// The same for what is sent.
+/// Like [`grow_receive_buffer`], for the send buffer.
 pub(crate) fn grow_send_buffer(socket: &Socket) -> io::Result<usize> {
     if force(socket, libc::SO_SNDBUFFORCE, SEND_BUFFER).is_err() {
         socket.set_send_buffer_size(SEND_BUFFER)?;
@@ -105,9 +106,9 @@ pub(crate) fn grow_send_buffer(socket: &Socket) -> io::Result<usize> {
     socket.send_buffer_size().map(granted)
 }
 
-/// The kernel doubles what it grants, for its own bookkeeping (socket(7)), and tells the double.
-fn granted(told: usize) -> usize {
-    told / 2
+/// The kernel reports twice the usable size, to allow for its bookkeeping (socket(7)).
+fn granted(reported: usize) -> usize {
+    reported / 2
 }
 
 fn force(socket: &Socket, option: c_int, size: usize) -> io::Result<()> {
@@ -119,14 +120,14 @@ fn force(socket: &Socket, option: c_int, size: usize) -> io::Result<()> {
     if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// What the socket has dropped since it was opened, modulo 2³².
+/// Returns the socket's drop count since it was opened, modulo 2³².
 fn drops(socket: &Socket) -> io::Result<u32> {
     // `SK_MEMINFO_DROPS`, the last of the values (`linux/sock_diag.h`).
     const DROPS: usize = 8;
     let mut values = [0_u32; DROPS + 1];
     let mut len = len_of::<[u32; DROPS + 1]>();
     // SAFETY: the values are live, and `len` is their true length; the kernel writes no more than that.
-    let told = unsafe {
+    let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),
             libc::SOL_SOCKET,
@@ -135,7 +136,7 @@ fn drops(socket: &Socket) -> io::Result<u32> {
             &raw mut len,
         )
     };
-    if told == 0 { Ok(values[DROPS]) } else { Err(io::Error::last_os_error()) }
+    if result == 0 { Ok(values[DROPS]) } else { Err(io::Error::last_os_error()) }
 }
 
 fn len_of<T>() -> socklen_t {
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_told_once() {
+    fn overflow_drops_are_reported_once() {
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
         socket.bind(&SockAddr::from(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))).unwrap();
         socket.set_recv_buffer_size(0).unwrap();
@@ -170,11 +171,11 @@ mod tests {
         assert!((1..100).contains(&dropped), "{dropped} of 100");
         assert_eq!(buffers.take_drops(), 0);
         drop(socket);
-        assert_eq!(buffers.take_drops(), 0, "a closed socket tells nothing");
+        assert_eq!(buffers.take_drops(), 0, "a closed socket reports no drops");
     }
 
     #[test]
-    fn buffers_are_asked_for_again() {
+    fn grow_updates_granted_sizes() {
         let socket = Arc::new(Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap());
         let sockets = || vec![Arc::downgrade(&socket)];
         let buffers = Buffers::new(sockets(), sockets(), (1, 1));

@@ -1,4 +1,4 @@
-//! What an operator can choose about the overlay.
+//! Overlay and lease configuration.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -14,52 +14,53 @@ pub struct Config {
     /// not equal to `gossip_port`. Nodes may differ: each announces its own.
     pub vxlan_port: u16,
 
-    /// VXLAN network identifier (RFC 7348 §5). Default 1; bounds 0 to 16 777 215. It must be the same on
-    /// every node: what arrives with another one is dropped and counted.
+    /// VXLAN network identifier (RFC 7348 §5). Default 1; bounds 0 to 16 777 215. Must be the same
+    /// on every node: datagrams with another VNI are dropped and counted.
     pub vni: u32,
 
     /// UDP port for gossip. Default 7946; bounds 1 to 65 535, not equal to `vxlan_port`. Nodes may
     /// differ: each announces its own.
     pub gossip_port: u16,
 
-    /// Most nodes that this one remembers, dead ones included. Default 5000; bounds 2 to 65 000. A record
-    /// costs about 300 bytes. At the bound records of further nodes are refused and counted.
+    /// Maximum number of known nodes, including dead ones. Default 5000; bounds 2 to 65 000. A
+    /// record takes about 300 bytes. Records beyond the limit are rejected and counted.
     pub nodes_max: u32,
 
-    /// The file with the keys that the gossip is sealed with, see [`crate::seal::KeyFile`]. Default
-    /// `/etc/weft/keys`; absolute. It may be a directory. All nodes of a network have the same keys.
+    /// Absolute path of the file or directory with the gossip encryption keys; see
+    /// [`crate::seal::KeyFile`]. Default `/etc/weft/keys`. All nodes of a network share the same
+    /// keys.
     pub key_file: PathBuf,
 
-    /// Whether the gossip is in clear: no key is needed, and whoever reaches the gossip port may join, lie
-    /// and listen. Default `false`. It must be the same on every node.
+    /// Whether gossip is plaintext. No key is needed, and any host that can reach the gossip port
+    /// can join, forge messages and read them. Default `false`. Must be the same on every node.
     pub insecure: bool,
 
-    /// Most pods that this one remembers, of all nodes together. Default 250 000; bounds 1000 to
-    /// 10 000 000. A pod costs about 600 bytes. At the bound pods of further nodes are refused and counted.
+    /// Maximum number of known pods across all nodes. Default 250 000; bounds 1000 to 10 000 000. A
+    /// pod takes about 600 bytes. At the limit, pods of further nodes are rejected and counted.
     pub pods_max: u32,
 
-    /// For how many nodes the clockwork of gossip is set. Default [`Preset::Auto`].
+    /// The cluster size that gossip timing is tuned for. Default [`Preset::Auto`].
     pub preset: Preset,
 
-    /// Most probes a second of the tunnel to nodes that no pod sends to. Default 25, which is 38 kB/s at an MTU of 1500;
-    /// bounds 1 to 4000. With more nodes than that they take turns.
+    /// Maximum tunnel probes per second to nodes without pod traffic. Default 25, which is 38 kB/s
+    /// at an MTU of 1500; bounds 1 to 4000. Additional nodes are probed in rotation.
     pub idle_probes_per_s: u32,
 }
 
-/// For how many nodes the clockwork of gossip is set. In a larger cluster news take more steps, and there
-/// are more of them: nodes probe each other more often, and news are gathered for longer before they are
-/// passed on. Nodes may differ.
+/// The cluster size that gossip timing is tuned for. Larger clusters have more updates that need
+/// more hops, so nodes probe each other more often and batch updates for longer. Nodes may use
+/// different presets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Preset {
-    /// By the number of live nodes, changing as that does.
+    /// Follows the number of live nodes.
     #[default]
     Auto,
     /// Up to 256 nodes.
     Small,
     /// Up to 1500 nodes.
     Medium,
-    /// More.
+    /// More than 1500 nodes.
     Large,
 }
 
@@ -80,45 +81,44 @@ impl Default for Config {
 }
 
 impl Config {
-    /// All that is wrong with these values, as (field, what and why).
+    /// Returns all validation errors as (field, message).
     pub fn validate(&self) -> Vec<(&'static str, String)> {
         let mut problems = Vec::new();
         if self.vxlan_port == 0 {
-            problems.push(("vxlan_port", "0 is not a port: write 1 to 65535".to_owned()));
+            problems.push(("vxlan_port", "0 is not a port: use 1 to 65535".to_owned()));
         }
         if self.gossip_port == 0 {
-            problems.push(("gossip_port", "0 is not a port: write 1 to 65535".to_owned()));
+            problems.push(("gossip_port", "0 is not a port: use 1 to 65535".to_owned()));
         }
         if self.gossip_port == self.vxlan_port {
-            let text = format!("{} is the vxlan_port too: choose another", self.gossip_port);
+            let text = format!("{} is also the vxlan_port: choose another", self.gossip_port);
             problems.push(("gossip_port", text));
         }
         if self.vni > 0xff_ffff {
-            let text = format!("{} does not fit 24 bits: write 0 to 16777215", self.vni);
+            let text = format!("{} does not fit 24 bits: use 0 to 16777215", self.vni);
             problems.push(("vni", text));
         }
         if !(2..=65_000).contains(&self.nodes_max) {
-            let text = format!("{} is out of bounds: write 2 to 65000", self.nodes_max);
+            let text = format!("{} is out of bounds: use 2 to 65000", self.nodes_max);
             problems.push(("nodes_max", text));
         }
         if !self.key_file.is_absolute() {
-            let text =
-                format!("{} is not absolute: write all of the path", self.key_file.display());
+            let text = format!("{} is not absolute: use the full path", self.key_file.display());
             problems.push(("key_file", text));
         }
         if !(1000..=10_000_000).contains(&self.pods_max) {
-            let text = format!("{} is out of bounds: write 1000 to 10000000", self.pods_max);
+            let text = format!("{} is out of bounds: use 1000 to 10000000", self.pods_max);
             problems.push(("pods_max", text));
         }
         if !(1..=4000).contains(&self.idle_probes_per_s) {
-            let text = format!("{} is out of bounds: write 1 to 4000", self.idle_probes_per_s);
+            let text = format!("{} is out of bounds: use 1 to 4000", self.idle_probes_per_s);
             problems.push(("idle_probes_per_s", text));
         }
         problems
     }
 }
 
-/// The `[lease]` section of `weft.toml`: how the cluster's addresses are dealt out to nodes.
+/// The `[lease]` section of `weft.toml`: subnet allocation to nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LeaseConfig {
@@ -127,36 +127,35 @@ pub struct LeaseConfig {
     /// node announces its own, and routes those of all; see `docs/gossip.md`.
     pub ranges: Vec<IpNetwork>,
 
-    /// Length in bits of this node's IPv4 lease, the next time that it claims one. Default 24 (253 pods);
-    /// bounds: the longest IPv4 range's own length to 30. Nodes may differ.
+    /// Prefix length of this node's next IPv4 lease. Default 24 (253 pods); bounds: the longest
+    /// IPv4 range prefix to 30. Nodes may differ.
     pub prefix_len_v4: u8,
 
-    /// Length in bits of this node's IPv6 lease, the next time that it claims one. Default 64; bounds:
-    /// the IPv6 range's own length to 126. Nodes may differ.
+    /// Prefix length of this node's next IPv6 lease. Default 64; bounds: the IPv6 range prefix to
+    /// 126. Nodes may differ.
     pub prefix_len_v6: u8,
 
-    /// The subnets that this node has, and no others: at most one per family, inside of the ranges, of
-    /// any length that a lease may have. Default none. Another node that holds a part of one gives it up,
-    /// unless it is fixed there, too.
+    /// Static subnets for this node: at most one per family, within the ranges, of any valid lease
+    /// length. Default none. A node with an overlapping lease releases it, unless that lease is
+    /// fixed too.
     pub fixed: Vec<IpNetwork>,
 
-    /// Subnets that no node chooses, unless they are fixed for it: at most 16. Default none. Every node
-    /// announces its own and keeps away from those of all. Who holds one already keeps it.
+    /// Subnets that nodes claim only through `fixed`: at most 16. Default none. Each node announces
+    /// its own list and avoids those of all nodes. Existing leases are kept.
     pub reserved: Vec<IpNetwork>,
 
-    /// How long the lease of a node that died or left stays reserved for its return, in seconds. Default
-    /// 86 400 (a day); bounds 0 to 31 536 000 (a year). When nothing else is free, the subnet that has
-    /// been without its holder for longest is given away earlier. After this time, and an hour at least,
-    /// the node is forgotten.
+    /// How long the lease of a dead or departed node stays reserved, in seconds. Default 86 400 (a
+    /// day); bounds 0 to 31 536 000 (a year). If no other subnet is free, the one abandoned longest
+    /// is reassigned early. The node's record expires after this time, but no sooner than an hour.
     pub hold_s: u32,
 
-    /// How long a node without a lease tries to reach a seed before it claims one on its own, in
-    /// milliseconds. Default 5000; bounds 100 to 600 000. Shorter starts lone nodes sooner; longer makes
-    /// it less likely that two nodes which cannot reach each other yet choose the same subnet.
+    /// How long a node without a lease tries to reach a seed before claiming a subnet alone, in
+    /// milliseconds. Default 5000; bounds 100 to 600 000. A shorter wait starts lone nodes sooner;
+    /// a longer one makes it less likely that two disconnected nodes claim the same subnet.
     pub claim_wait_ms: u32,
 
-    /// How long a claim must stand without contradiction before the subnet is used, in milliseconds.
-    /// Default 1500; bounds 100 to 60 000. It should be longer than news take to reach every node.
+    /// How long a claim must remain uncontested before the subnet is used, in milliseconds. Default
+    /// 1500; bounds 100 to 60 000. Should exceed the time an update takes to reach every node.
     pub claim_confirm_ms: u32,
 }
 
@@ -182,7 +181,7 @@ const DEFAULT_RANGE: ipnetwork::Ipv4Network =
     };
 
 impl LeaseConfig {
-    /// All that is wrong with these values, as (field, what and why).
+    /// Returns all validation errors as (field, message).
     pub fn validate(&self) -> Vec<(&'static str, String)> {
         let mut problems = Vec::new();
         self.validate_ranges(&mut problems);
@@ -196,7 +195,7 @@ impl LeaseConfig {
             let shortest = shortest.map(IpNetwork::prefix).max();
             if shortest.is_some_and(|shortest| length < shortest) || length > longest {
                 let shortest = shortest.unwrap_or_default();
-                let text = format!("{length} is out of bounds: write {shortest} to {longest}");
+                let text = format!("{length} is out of bounds: use {shortest} to {longest}");
                 problems.push((field, text));
             }
         }
@@ -206,8 +205,7 @@ impl LeaseConfig {
             ("claim_confirm_ms", self.claim_confirm_ms, 100, 60_000),
         ] {
             if !(least..=most).contains(&value) {
-                problems
-                    .push((field, format!("{value} is out of bounds: write {least} to {most}")));
+                problems.push((field, format!("{value} is out of bounds: use {least} to {most}")));
             }
         }
         problems
@@ -217,27 +215,27 @@ impl LeaseConfig {
         let mut complain = |text: String| problems.push(("ranges", text));
         if self.ranges.is_empty() {
             complain(
-                "no range: pods would have no addresses; write one, such as 10.244.0.0/16".into(),
+                "no range: pods would have no addresses; add one, such as 10.244.0.0/16".into(),
             );
         }
         if self.ranges.len() > RANGES_MAX {
-            complain(format!("{} ranges: at most 16 are possible", self.ranges.len()));
+            complain(format!("{} ranges: at most 16 are allowed", self.ranges.len()));
         }
         if self.ranges.iter().filter(|range| range.is_ipv6()).count() > 1 {
-            complain("more than one IPv6 range: write one".to_owned());
+            complain("more than one IPv6 range: keep one".to_owned());
         }
         for (ix, range) in self.ranges.iter().enumerate() {
             if range.ip() != range.network() {
                 let whole = IpNetwork::new(range.network(), range.prefix());
                 let whole = whole.map_or_else(|_| "its network".to_owned(), |net| net.to_string());
-                complain(format!("{range} has bits set behind its length: write {whole}"));
+                complain(format!("{range} has host bits set: use {whole}"));
             }
             if let Some(why) = unusable(*range) {
                 complain(format!("{range} cannot be used for pods: {why}"));
             }
             for earlier in self.ranges.iter().take(ix) {
                 if overlaps(*earlier, *range) {
-                    complain(format!("{range} and {earlier} overlap: write separate ones"));
+                    complain(format!("{range} and {earlier} overlap: use disjoint ranges"));
                 }
             }
         }
@@ -246,15 +244,16 @@ impl LeaseConfig {
     fn validate_fixed(&self, problems: &mut Vec<(&'static str, String)>) {
         for (ix, fixed) in self.fixed.iter().enumerate() {
             if !self.is_lease(*fixed) {
-                let text = format!(
-                    "{fixed} is no subnet of the ranges with 8 to 30 bits (IPv6: to 126): write one"
-                );
+                let text =
+                    format!("{fixed} must be a subnet of the ranges, /8 to /30 (IPv6: to /126)");
                 problems.push(("fixed", text));
             }
             let twice = self.fixed[..ix].iter().any(|other| other.is_ipv6() == fixed.is_ipv6());
             if twice {
-                problems
-                    .push(("fixed", format!("{fixed} is a second one of its family: keep one")));
+                problems.push((
+                    "fixed",
+                    format!("{fixed} is the second subnet of its family: keep one"),
+                ));
             }
         }
     }
@@ -262,11 +261,11 @@ impl LeaseConfig {
     fn validate_reserved(&self, problems: &mut Vec<(&'static str, String)>) {
         if self.reserved.len() > RESERVED_MAX {
             let text =
-                format!("{} entries: at most {RESERVED_MAX} are possible", self.reserved.len());
+                format!("{} entries: at most {RESERVED_MAX} are allowed", self.reserved.len());
             problems.push(("reserved", text));
         }
         for reserved in self.reserved.iter().filter(|prefix| prefix.ip() != prefix.network()) {
-            problems.push(("reserved", format!("{reserved} has bits set behind its length")));
+            problems.push(("reserved", format!("{reserved} has host bits set")));
         }
     }
 
@@ -275,17 +274,17 @@ impl LeaseConfig {
         is_subnet(prefix) && self.ranges.iter().any(|range| covers(*range, prefix))
     }
 
-    /// The subnet that this node must have of a family.
+    /// Returns this node's fixed subnet of a family, if configured.
     pub fn fixed(&self, v6: bool) -> Option<IpNetwork> {
         self.fixed.iter().copied().find(|prefix| prefix.is_ipv6() == v6)
     }
 }
 
-/// Most ranges, and most reserved subnets.
+/// Limits on the number of ranges and reserved subnets.
 pub(crate) const RANGES_MAX: usize = 16;
 pub(crate) const RESERVED_MAX: usize = 16;
 
-/// Whether `prefix` has the form of a lease: no bits behind its length, and room for a pod.
+/// Returns whether `prefix` can be a lease: it has no host bits set and has room for a pod.
 pub(crate) fn is_subnet(prefix: IpNetwork) -> bool {
     let lengths = if prefix.is_ipv6() { 8..=126 } else { 8..=30 };
     prefix.ip() == prefix.network() && lengths.contains(&prefix.prefix())
@@ -332,13 +331,13 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_right() {
+    fn defaults_are_valid() {
         assert_eq!(Config::default().validate(), vec![]);
         assert_eq!(LeaseConfig::default().validate(), vec![]);
     }
 
     #[test]
-    fn every_problem_is_told_at_once() {
+    fn validation_reports_all_errors() {
         let config = Config {
             vxlan_port: 0,
             vni: 1 << 24,
@@ -379,8 +378,7 @@ mod tests {
         };
         let problems = lease.validate();
         let text = format!("{problems:?}");
-        for part in ["10.1.0.0/16", "overlap", "multicast", "more than one IPv6", "write 20 to 30"]
-        {
+        for part in ["10.1.0.0/16", "overlap", "multicast", "more than one IPv6", "use 20 to 30"] {
             assert!(text.contains(part), "{part} in {text}");
         }
         for field in
@@ -407,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_refused() {
+    fn unknown_fields_are_rejected() {
         let json = r#"{"vxlan_prot": 1}"#;
         assert!(serde_json::from_str::<Config>(json).is_err());
         assert!(serde_json::from_str::<LeaseConfig>(r#"{"hold_s": 5}"#).is_ok());

@@ -1,13 +1,13 @@
-//! VXLAN datagrams into frames.
+//! VXLAN decapsulation.
 //!
-//! What arrives is believed step by step: the sender must be a live member, the header VXLAN with our VNI,
-//! and the packets inside are merged into super-frames and handed to the switch, which checks that the
-//! inner addresses belong to that sender. Nothing here can fail: a datagram becomes (part of) a frame, or
-//! is dropped with its reason counted.
+//! The sender must be a live member, and the header must be VXLAN with the configured VNI. Inner
+//! packets are coalesced into GSO frames and passed to the switch, which checks that their
+//! addresses belong to that sender. Decapsulation never fails: each datagram becomes (part of) a
+//! frame or is counted as a drop.
 //!
-//! Probes of the path are no packets: they wait aside until [`Decapsulator::answer_probes`] answers them.
+//! Path probes are queued separately for [`Decapsulator::answer_probes`].
 //!
-//! Who sent what is not acceptable is told to the control side as an [`RejectedDatagram`].
+//! Rejected datagrams are reported to the control plane as [`RejectedDatagram`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,19 +28,19 @@ use crate::vxlan::{self, HEADER_LEN, Vni};
 #[doc(hidden)]
 pub use self::RejectedDatagram as Offence;
 
-/// Offences that wait to be read. When there are more, they are counted as drops all the same.
+/// Capacity of the queue of rejected datagrams. Any beyond it are still counted as drops.
 pub const OFFENCES_MAX: usize = 256;
 
-/// A datagram that was not acceptable.
+/// A report of a rejected datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RejectedDatagram {
-    /// Who sent it.
+    /// The sender's address.
     pub from: SocketAddr,
     /// Why it was dropped.
     pub reason: Reason,
 }
 
-/// Takes VXLAN datagrams apart.
+/// Converts VXLAN datagrams to frames.
 #[derive(Debug)]
 pub struct Decapsulator {
     vni: Vni,
@@ -50,26 +50,26 @@ pub struct Decapsulator {
 }
 
 impl Decapsulator {
-    /// Makes one that accepts `vni`, and tells `offences`.
+    /// Creates a decapsulator that accepts `vni` and reports rejected datagrams to `offences`.
     ///
     /// `mtu` is the longest IP packet that pods send.
     pub fn new(vni: Vni, mtu: u16, offences: Arc<ArrayQueue<RejectedDatagram>>) -> Self {
-        // Every port takes merged datagrams, or cuts them when its device does not.
+        // Every port accepts UDP GSO frames, segmenting them if its device cannot.
         let options = Options { merge_udp: true, mtu };
         Self { vni, coalescer: Coalescer::new(options), offences, probes: Responder::default() }
     }
 
-    /// Makes one for another socket of the same tunnel.
+    /// Creates a decapsulator for another socket of the same tunnel.
     pub fn another(&self) -> Self {
         let Self { vni, coalescer, offences, probes } = self;
         let coalescer = Coalescer::new(coalescer.options());
         Self { vni: *vni, coalescer, offences: Arc::clone(offences), probes: probes.another() }
     }
 
-    /// Takes datagrams of `stride` bytes apart, which lie in `bytes` one behind the other (the last may be
-    /// shorter), and appends their frames to `batch`.
+    /// Decapsulates the consecutive datagrams of `stride` bytes in `bytes` (the last may be
+    /// shorter) and appends their frames to `batch`.
     ///
-    /// [`Decapsulator::finish`] must follow before the batch is handed on.
+    /// Call [`Decapsulator::finish`] before passing the batch on.
     pub fn push(
         &mut self,
         from: SocketAddr,
@@ -79,7 +79,7 @@ impl Decapsulator {
         batch: &mut Batch,
     ) {
         if bytes.is_empty() {
-            // A datagram without payload is one datagram; there is nothing to divide.
+            // An empty payload counts as one datagram.
             self.refuse(from, Reason::VxlanTruncated, 1, 0, context);
             return;
         }
@@ -97,7 +97,8 @@ impl Decapsulator {
         }
     }
 
-    /// Finishes the frames of the batch, all of which came from here, and counts them as received.
+    /// Finalizes the batch's frames and counts them as received. All must come from this
+    /// decapsulator.
     pub fn finish(&mut self, context: &Context<'_>, batch: &mut Batch) {
         self.coalescer.finish(batch);
         for frame in batch {
@@ -106,7 +107,7 @@ impl Decapsulator {
         }
     }
 
-    /// Where replies to probes go.
+    /// Returns the queue of received probe replies.
     pub fn replies(&self) -> &Arc<ReplyQueue> {
         self.probes.replies()
     }
@@ -116,8 +117,8 @@ impl Decapsulator {
         self.probes.is_waiting()
     }
 
-    /// Answers the probes of the batch, each by a datagram that `send` is given, and hands replies on. Must follow
-    /// before anybody reads the counters, if [`Decapsulator::has_probes`].
+    /// Answers the batch's probes through `send` and queues received replies. If
+    /// [`Decapsulator::has_probes`], this must run before the counters are read.
     pub fn answer_probes(
         &mut self,
         now: Instant,
@@ -146,11 +147,11 @@ impl Decapsulator {
         }
     }
 
-    /// Tells of a frame that the switch dropped because `node` may not send it. The port told is the one
-    /// that the node receives VXLAN on.
+    /// Reports a frame that the switch dropped because `node` may not send it. The reported port is
+    /// the node's VXLAN receive port.
     pub fn note_foreign(&self, tables: &Tables, node: NodeIx, reason: Reason) {
         if let Some(peer) = tables.peer(node) {
-            // When nobody reads them fast enough, the drop counter alone tells.
+            // If the queue is full, only the drop counter records this.
             let _full = self.offences.push(RejectedDatagram { from: peer.underlay, reason });
         }
     }
@@ -168,7 +169,7 @@ impl Decapsulator {
         }
     }
 
-    /// Counts a frame that is no packet. If it is a probe, it waits.
+    /// Counts a frame that the coalescer rejected, and queues it if it is a probe.
     #[cold]
     fn decline(&mut self, inner: &[u8], reason: Reason, sender: NodeIx, context: &Context<'_>) {
         context.counters.received.add(1);
@@ -195,7 +196,7 @@ impl Decapsulator {
         context.counters.received.add(datagrams);
         context.counters.received_bytes.add(inner_len);
         context.counters.count_drop(reason, datagrams);
-        // When nobody reads them fast enough, the drop counter alone tells.
+        // If the queue is full, only the drop counter records this.
         let _full = self.offences.push(RejectedDatagram { from, reason });
     }
 }
@@ -264,7 +265,7 @@ mod tests {
             self.decapsulator.push(from, stride, bytes, &mut context, &mut self.batch);
         }
 
-        /// Answers probes, and gives what was sent.
+        /// Answers probes and returns the datagrams sent.
         fn answer(&mut self) -> Vec<(SocketAddr, Vec<u8>)> {
             let counters = self.counters.worker(0);
             let context =
@@ -298,7 +299,7 @@ mod tests {
         }
     }
 
-    /// A datagram with a packet of another flow for every `port`.
+    /// Builds a datagram whose inner flow is determined by `port`.
     fn datagram(port: u16, payload: usize) -> Vec<u8> {
         let mut bytes = vxlan::encode(Vni::WEFT).to_vec();
         PacketBuilder::ethernet2([2, 0, 0, 0, 0, 2], [2, 0, 0, 0, 0, 1])
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_believed_and_merged() {
+    fn member_datagrams_are_coalesced() {
         let mut bench = Bench::new(8);
         let datagrams: Vec<u8> = (0..5).flat_map(|_| datagram(1, 100)).collect();
         bench.push(MEMBER, 150, &datagrams);
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_come_from_an_ipv4_address_in_ipv6() {
+    fn ipv4_mapped_sender_is_accepted() {
         let mut bench = Bench::new(8);
         let bytes = datagram(1, 100);
         bench.push("[::ffff:192.0.2.2]:50000", bytes.len(), &bytes);
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_refused_for_each_of_its_datagrams() {
+    fn non_member_drops_are_counted_per_datagram() {
         let mut bench = Bench::new(8);
         let datagrams: Vec<u8> = (0..5).flat_map(|_| datagram(1, 100)).collect();
         bench.push(STRANGER, 150, &datagrams);
@@ -341,11 +342,11 @@ mod tests {
         let offence =
             RejectedDatagram { from: STRANGER.parse().unwrap(), reason: Reason::VxlanNotMember };
         assert_eq!(bench.offences.pop(), Some(offence));
-        assert_eq!(bench.offences.pop(), None, "told once for a message");
+        assert_eq!(bench.offences.pop(), None, "one report per message");
     }
 
     #[test]
-    fn more_offences_than_are_read_are_counted_all_the_same() {
+    fn drops_are_counted_when_report_queue_is_full() {
         let mut bench = Bench::new(8);
         for _ in 0..OFFENCES_MAX + 10 {
             bench.push(STRANGER, 3, b"abc");
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_datagram_is_one() {
+    fn empty_datagram_counts_as_one_drop() {
         let mut bench = Bench::new(8);
         for from in [MEMBER, STRANGER] {
             bench.push(from, 0, &[]);
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_datagram_spoils_no_other() {
+    fn bad_datagram_does_not_affect_others() {
         let mut bench = Bench::new(8);
         let mut datagrams = [datagram(1, 100), datagram(2, 100), datagram(3, 100)].concat();
         datagrams[150] = 0;
@@ -376,26 +377,26 @@ mod tests {
         let totals = bench.counters.sum();
         assert_eq!((totals.dropped(Reason::VxlanFlag), totals.dropped_total()), (1, 2));
         assert_eq!(totals.dropped(Reason::VxlanTruncated), 1);
-        let told: Vec<_> = std::iter::from_fn(|| bench.offences.pop()).collect();
+        let reported: Vec<_> = std::iter::from_fn(|| bench.offences.pop()).collect();
         assert_eq!(
-            told.iter().map(|offence| offence.reason).collect::<Vec<_>>(),
+            reported.iter().map(|offence| offence.reason).collect::<Vec<_>>(),
             [Reason::VxlanFlag, Reason::VxlanTruncated]
         );
     }
 
     #[test]
-    fn what_is_damaged_inside_is_counted() {
+    fn bad_inner_checksum_is_counted() {
         let mut bench = Bench::new(8);
         let mut bytes = datagram(1, 100);
         bytes[120] ^= 1;
         bench.push(MEMBER, bytes.len(), &bytes);
         assert!(bench.finish().is_empty());
         bench.assert_dropped(Reason::BadChecksum, 1);
-        assert_eq!(bench.offences.pop(), None, "the network may have done it");
+        assert_eq!(bench.offences.pop(), None, "corruption is not blamed on the sender");
     }
 
     #[test]
-    fn without_buffers_datagrams_are_counted() {
+    fn empty_pool_drops_are_counted() {
         let mut bench = Bench::new(3);
         let ports = 1..=u16::try_from(MESSAGE_DATAGRAMS_MAX).unwrap();
         let datagrams: Vec<u8> = ports.flat_map(|port| datagram(port, 100)).collect();
@@ -415,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn a_members_probe_is_answered_by_less_and_never_reaches_the_switch() {
+    fn probe_is_answered_without_amplification() {
         let mut bench = Bench::new(8);
         for len in [60, 1464] {
             let bytes = probe(Kind::Probe, len);
@@ -436,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_handed_on_and_not_answered() {
+    fn reply_is_queued_and_not_answered() {
         let mut bench = Bench::new(8);
         let bytes = probe(Kind::Reply, 60);
         bench.push(MEMBER, bytes.len(), &bytes);
@@ -449,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn no_stranger_is_answered_and_no_flood() {
+    fn non_member_and_excess_probes_are_dropped() {
         let mut bench = Bench::new(8);
         let bytes = probe(Kind::Probe, 60);
         bench.push(STRANGER, bytes.len(), &bytes);
@@ -469,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_probe_is_dropped() {
+    fn malformed_probe_is_dropped() {
         let mut bench = Bench::new(8);
         let bytes = probe(Kind::Probe, 100);
         bench.push(MEMBER, bytes.len() - 1, &bytes[..bytes.len() - 1]);
@@ -484,7 +485,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_from_anybody_are_accounted_for(
+        fn arbitrary_input_is_accounted_for(
             messages in prop::collection::vec(
                 (
                     any::<bool>(),

@@ -1,13 +1,14 @@
-//! Frames into VXLAN datagrams, and datagrams into as few sends as possible.
+//! VXLAN encapsulation, with datagrams batched into as few sends as possible.
 //!
 //! ```text
-//!  super-frame ─► cut ─► │VXLAN│segment│VXLAN│segment│ … │VXLAN│last│ ─► one send (UDP_SEGMENT)
+//!  GSO frame ─► split ─► │VXLAN│segment│VXLAN│segment│ … │VXLAN│last│ ─► one send (UDP_SEGMENT)
 //!  small frames ───────► │VXLAN│frame  │VXLAN│frame  │ …
 //!                         └─ a run: one peer, one source port, equal lengths (the last may be shorter)
 //! ```
 //!
-//! [`Encapsulator`] copies into its one buffer, and hands it on when the next datagram does not continue
-//! the run, or at [`Encapsulator::flush`]. So order is kept, whatever goes where. It knows no socket.
+//! [`Encapsulator`] copies into a single buffer and emits it when the next datagram does not
+//! continue the run, or on [`Encapsulator::flush`]. This preserves order across all destinations.
+//! It performs no I/O.
 
 use std::net::SocketAddr;
 
@@ -20,18 +21,18 @@ use vswitch::wire::Headers;
 use crate::udp::PAYLOAD_MAX;
 use crate::vxlan::{self, HEADER_LEN, Vni};
 
-/// Datagrams on their way out: one send.
+/// The datagrams of one send call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transmit<'a> {
-    /// Where they go.
+    /// Destination address.
     pub to: SocketAddr,
-    /// Which source socket they take.
+    /// Index of the source socket.
     pub socket_ix: usize,
     /// The length of every datagram but the last, which may be shorter. Never zero.
     pub segment_len: usize,
     /// How many datagrams there are; at least one.
     pub datagrams: u64,
-    /// Their payloads, one behind the other.
+    /// The concatenated payloads.
     pub bytes: &'a [u8],
 }
 
@@ -44,7 +45,7 @@ pub struct Encapsulator {
     run: Option<Run>,
 }
 
-/// What the buffer holds.
+/// The datagrams currently in the buffer.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     to: SocketAddr,
@@ -57,7 +58,7 @@ struct Run {
 }
 
 impl Encapsulator {
-    /// Makes one whose sends hold at most `segments_max` datagrams.
+    /// Creates an encapsulator that batches at most `segments_max` datagrams per send.
     pub fn new(vni: Vni, segments_max: usize) -> Self {
         Self {
             header: vxlan::encode(vni),
@@ -67,11 +68,11 @@ impl Encapsulator {
         }
     }
 
-    /// Encapsulates `frame`, whose headers are `headers`, for `peer`. A super-frame is cut, and a partial
-    /// checksum is filled in. What cannot be collected further is handed to `transmit`.
+    /// Encapsulates `frame`, with its parsed `headers`, for `peer`. Segments GSO frames and
+    /// completes partial checksums. Finished runs are passed to `transmit`.
     ///
     /// # Errors
-    /// Why the frame, as a whole, is to be dropped.
+    /// Returns the reason for dropping the whole frame.
     pub fn push(
         &mut self,
         peer: &Peer,
@@ -81,7 +82,7 @@ impl Encapsulator {
         transmit: &mut impl FnMut(Transmit<'_>),
     ) -> Result<(), Reason> {
         let cut = Segmenter::new(frame, headers)?;
-        // The first segment is as long as any.
+        // No segment is longer than the first.
         if HEADER_LEN + cut.segment_len(0) > self.buffer.len() {
             return Err(Reason::TooBig);
         }
@@ -92,7 +93,7 @@ impl Encapsulator {
         Ok(())
     }
 
-    /// Hands on what is collected.
+    /// Passes the buffered datagrams to `transmit`.
     pub fn flush(&mut self, transmit: &mut impl FnMut(Transmit<'_>)) {
         let Some(run) = self.run.take() else {
             return;
@@ -106,7 +107,7 @@ impl Encapsulator {
         });
     }
 
-    /// Makes room for a datagram of `len` bytes behind the run, or begins a new one.
+    /// Reserves `len` bytes for a datagram in the current run, or starts a new run.
     fn reserve(
         &mut self,
         to: SocketAddr,
@@ -153,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// What was handed on: to whom, by which socket, and the datagrams' inner frames.
+    /// Recorded sends: destination, socket index and inner frames.
     type Sent = Vec<(SocketAddr, usize, Vec<Vec<u8>>)>;
 
     struct Bench {
@@ -188,7 +189,7 @@ mod tests {
         }
     }
 
-    /// Checks that a send keeps its promises.
+    /// Checks the invariants of a send and decodes it.
     fn take_apart(transmit: Transmit<'_>) -> (SocketAddr, usize, Vec<Vec<u8>>) {
         let Transmit { to, socket_ix, segment_len, datagrams, bytes } = transmit;
         assert!(segment_len > 0 && !bytes.is_empty() && bytes.len() <= PAYLOAD_MAX);
@@ -223,12 +224,12 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_equal_length_for_one_peer_go_together() {
+    fn equal_frames_for_one_peer_are_batched() {
         assert_eq!(Bench::new(64).runs(&[(1, 0, 100); 10]), [10]);
     }
 
     #[test]
-    fn nothing_is_handed_on_before_it_must_be_and_nothing_twice() {
+    fn flush_emits_buffered_frames_once() {
         let mut bench = Bench::new(64);
         bench.flush();
         bench.push(1, 0, &frame(100)).unwrap();
@@ -241,20 +242,20 @@ mod tests {
     }
 
     #[test]
-    fn a_run_ends_where_it_cannot_go_on() {
+    fn run_ends_at_incompatible_frame() {
         for (what, frames, runs) in [
             ("another peer", &[(1, 0, 100), (2, 0, 100), (1, 0, 100)][..], &[1, 1, 1][..]),
             ("another socket", &[(1, 0, 100), (1, 1, 100), (1, 1, 100)], &[1, 2]),
             ("a longer frame", &[(1, 0, 100), (1, 0, 101), (1, 0, 101)], &[1, 2]),
-            ("behind a shorter one", &[(1, 0, 100), (1, 0, 99), (1, 0, 99)], &[2, 1]),
-            ("behind a shorter one", &[(1, 0, 100), (1, 0, 99), (1, 0, 100)], &[2, 1]),
+            ("after a shorter one", &[(1, 0, 100), (1, 0, 99), (1, 0, 99)], &[2, 1]),
+            ("after a shorter one", &[(1, 0, 100), (1, 0, 99), (1, 0, 100)], &[2, 1]),
         ] {
             assert_eq!(Bench::new(64).runs(frames), runs, "{what}");
         }
     }
 
     #[test]
-    fn a_run_has_limits() {
+    fn run_respects_limits() {
         assert_eq!(Bench::new(64).runs(&[(1, 0, 100); 150]), [64, 64, 22]);
         assert_eq!(Bench::new(1).runs(&[(1, 0, 100); 3]), [1, 1, 1]);
         assert_eq!(Bench::new(0).runs(&[(1, 0, 100); 2]), [1, 1], "at least one");
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_datagram_can_hold_is_refused_and_leaves_the_run_alone() {
+    fn oversized_frame_is_rejected_and_run_continues() {
         let mut bench = Bench::new(64);
         bench.push(1, 0, &frame(100)).unwrap();
         let longest = PAYLOAD_MAX - HEADER_LEN;
@@ -274,7 +275,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_is_kept_and_nothing_is_lost_or_made(
+        fn frames_and_order_are_preserved(
             frames in prop::collection::vec((1_u8..4, 0_usize..3, 60_usize..70), 0..200),
             segments_max in 1_usize..130,
         ) {

@@ -1,4 +1,4 @@
-//! What can go wrong on the way to the other nodes.
+//! Overlay errors.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,14 +8,14 @@ use crate::seal::FileError;
 
 /// An operation of this crate failed.
 ///
-/// Each text is complete: it contains its cause, which is therefore no `source`.
+/// Messages include their cause, so `source` returns `None`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The kernel gave no random numbers.
+    /// The kernel's random number generator failed.
     #[error("cannot read random numbers from the kernel: {cause}")]
     Random {
-        /// What the kernel said.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 
@@ -24,7 +24,7 @@ pub enum Error {
     ReadState {
         /// The file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 
@@ -33,11 +33,11 @@ pub enum Error {
     WriteState {
         /// The file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 
-    /// The file with the node's identity holds something else.
+    /// The node id file is corrupt.
     #[error(
         "{} does not hold a node id (32 hexadecimal digits): restore it from a backup, or remove it, \
          and this node joins as a new one with a new lease",
@@ -48,10 +48,10 @@ pub enum Error {
         path: PathBuf,
     },
 
-    /// The file with what gossip remembers is damaged.
+    /// The gossip state file is corrupt.
     #[error(
-        "{} is damaged ({why}): restore it from a backup, or remove it, and this node asks the cluster \
-         for what it forgot",
+        "{} is damaged ({why}): restore it from a backup, or remove it, and this node recovers its state \
+         from the cluster",
         path.display()
     )]
     CorruptState {
@@ -70,7 +70,7 @@ pub enum Error {
     BindGossip {
         /// The address and port.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 
@@ -79,16 +79,16 @@ pub enum Error {
         "cannot choose the underlay address: {why}; tried {tried}; set it in the configuration"
     )]
     NoUnderlay {
-        /// What was looked for.
+        /// Why no address qualified.
         why: String,
-        /// What was tried, for people.
+        /// A human-readable list of the candidates.
         tried: String,
     },
 
     /// The interfaces of the machine could not be read.
     #[error("cannot read the network interfaces: {cause}")]
     ReadInterfaces {
-        /// What the kernel said.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn message_includes_cause_once() {
         let cause = || io::Error::from(io::ErrorKind::StorageFull);
         let errors = [
             Error::Random { cause: cause() },

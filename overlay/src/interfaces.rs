@@ -19,7 +19,7 @@ pub struct InterfaceAddress {
     pub interface: String,
     /// One of its addresses.
     pub address: IpAddr,
-    /// Longest IP packet that it takes; 65 535 if it takes longer ones.
+    /// The interface's MTU, capped at 65 535.
     pub mtu: u16,
     /// Whether it is up.
     pub is_up: bool,
@@ -29,7 +29,7 @@ pub struct InterfaceAddress {
 ///
 /// # Errors
 ///
-/// When the kernel does not tell.
+/// Fails if the interfaces cannot be listed.
 pub fn interfaces() -> Result<Vec<InterfaceAddress>, Error> {
     read().map_err(|cause| Error::ReadInterfaces { cause })
 }
@@ -62,7 +62,7 @@ fn mtu(socket: &UdpSocket, name: &str) -> io::Result<u16> {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     }
     for (to, from) in request.ifr_name.iter_mut().zip(name) {
-        // Signed here, and unsigned on other machines.
+        // The signedness of `c_char` depends on the architecture.
         *to = libc::c_char::from_ne_bytes([*from]);
     }
     // SAFETY: the descriptor is open, and `request` is an `ifreq` with a terminated name, which is what
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_loopback_interface_is_found_with_its_mtu() {
+    fn loopback_is_listed_with_mtu() {
         let all = interfaces().unwrap();
         let loopback = all.iter().find(|found| found.address == IpAddr::V4(Ipv4Addr::LOCALHOST));
         let loopback = loopback.expect("every machine has 127.0.0.1");

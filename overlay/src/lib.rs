@@ -1,16 +1,16 @@
-//! Other nodes: the VXLAN tunnel, gossip membership and the replicated subnet map.
+//! The overlay network: the VXLAN tunnel, gossip membership and the replicated subnet map.
 //!
-//! Two ways lead to other nodes, and they meet only in the switch's tables:
+//! The data plane and the control plane are connected only through the switch's tables:
 //!
-//! - **frames**: [`encap`] and [`decap`] turn frames into VXLAN datagrams ([`vxlan`]) and back; [`tunnel`] ties them
-//!   to the sockets of [`udp`] as a worker's uplink and source;
-//! - **knowledge**: [`gossip`] keeps a record of every node and decides on leases; [`agent`] gives it a socket, a
-//!   clock and a disk; what it knows is the [`subnet::SubnetMap`].
+//! - **Data plane**: [`encap`] and [`decap`] convert between frames and VXLAN datagrams
+//!   ([`vxlan`]). [`tunnel`] connects them to the [`udp`] sockets as a worker's uplink and source.
+//! - **Control plane**: [`gossip`] tracks nodes and negotiates leases, producing the
+//!   [`subnet::SubnetMap`]. [`agent`] provides its socket, timers and storage.
 //!
-//! [`seal`] keeps the gossip secret and strangers out: the cluster's keys, their file, the cipher.
+//! [`seal`] encrypts and authenticates gossip, and manages the cluster keys.
 //!
-//! [`underlay`] chooses the address that both use. What the kernel offers and grants to the tunnel, and loses before
-//! it, is looked at in [`send_offload`], [`buffers`] and [`path`].
+//! [`underlay`] selects the address that both planes use. [`send_offload`], [`buffers`] and
+//! [`path`] track UDP GSO support, socket buffers and drops, and path health and MTU.
 
 pub mod agent;
 pub mod buffers;

@@ -1,4 +1,4 @@
-//! The content of `gossip.json`: what gossip has to remember over a restart.
+//! The format of `gossip.json`, the gossip state that persists across restarts.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,11 +33,11 @@ struct LeaseLine {
     epoch: u64,
 }
 
-/// The file's content. `path` is for messages only.
+/// Serializes the state. `path` is used only in errors.
 ///
 /// # Errors
 ///
-/// When it cannot be put into JSON.
+/// Fails if JSON serialization fails.
 pub fn encode(path: &Path, node_id: NodeId, memory: &PersistedState) -> Result<Vec<u8>, Error> {
     let leases = memory.leases.iter();
     let state = State {
@@ -59,12 +59,12 @@ pub fn encode(path: &Path, node_id: NodeId, memory: &PersistedState) -> Result<V
     Ok(text)
 }
 
-/// Whose memory this is, and what it remembers. `path` is for messages only.
+/// Parses the file into its node id and state. `path` is used only in errors.
 ///
 /// # Errors
 ///
-/// When it is not what [`encode`] writes, or a counter is one that nobody gets to by counting: this node could
-/// not go above it.
+/// Fails if the text is not in the format of [`encode`], or a counter is implausibly large and
+/// would leave no room to increment it.
 pub fn decode(path: &Path, text: &[u8]) -> Result<(NodeId, PersistedState), Error> {
     let corrupt = |why: String| Error::CorruptState { path: path.to_owned(), why };
     let state: State = serde_json::from_slice(text).map_err(|error| corrupt(error.to_string()))?;
@@ -72,7 +72,7 @@ pub fn decode(path: &Path, text: &[u8]) -> Result<(NodeId, PersistedState), Erro
     let counters = [("counter", state.counter), ("clock", state.clock)];
     for (name, value) in counters.into_iter().chain(epochs) {
         if value >= COUNTER_MAX / 2 {
-            return Err(corrupt(format!("{name} {value} is out of bounds: below 2^47")));
+            return Err(corrupt(format!("{name} {value} is out of bounds: must be below 2^47")));
         }
     }
     let leases = state.leases.into_iter();
@@ -105,14 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn state_round_trips() {
         let (path, id) = (Path::new("gossip.json"), NodeId([3; 16]));
         let text = encode(path, id, &memory()).unwrap();
         assert_eq!(decode(path, &text).unwrap(), (id, memory()));
     }
 
     #[test]
-    fn counters_that_nobody_counts_to_are_refused_by_name() {
+    fn oversized_counters_are_rejected_by_name() {
         let (path, id) = (Path::new("gossip.json"), NodeId([3; 16]));
         type Spoil = fn(&mut PersistedState);
         let cases: [(&str, Spoil); 3] = [

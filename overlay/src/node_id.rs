@@ -1,7 +1,7 @@
-//! Who a node is: an identity that outlives its addresses.
+//! Stable node identity.
 //!
-//! An id is made once, kept in a file and never derived from an address: machines whose addresses
-//! change, or who all believe to be `10.0.2.15`, stay apart.
+//! An id is generated once and stored in a file. It is never derived from an address, because
+//! addresses change and several machines may share one, such as `10.0.2.15`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -29,7 +29,7 @@ impl NodeId {
     /// The highest id.
     pub const MAX: Self = Self([0xff; 16]);
 
-    /// Makes a new id from the kernel's random numbers.
+    /// Generates a random id.
     pub fn generate() -> Result<Self, Error> {
         let mut bytes = [0; 16];
         SysRng
@@ -38,14 +38,14 @@ impl NodeId {
         Ok(Self(bytes))
     }
 
-    /// Reads the id in the file at `path`, or makes one and writes it there when there is no file.
+    /// Loads the id from `path`, or generates and saves one if the file does not exist.
     ///
-    /// The file is written beside its place, synced and renamed, so a crash leaves a whole one or none.
+    /// The file is written atomically, so a crash leaves a complete file or none.
     ///
     /// # Errors
     ///
-    /// When the file can be neither read nor made, and when its content is not an id: a node must not
-    /// become somebody else because of a damaged disk, so that is for its operator to decide.
+    /// Fails if the file cannot be read or created, or does not contain an id. A corrupt file is
+    /// left to the operator, because disk damage must not change a node's identity.
     pub fn load_or_create(path: &Path) -> Result<Self, Error> {
         match fs::read_to_string(path) {
             Ok(text) => {
@@ -63,13 +63,13 @@ impl NodeId {
         }
     }
 
-    /// The address of the node's tunnel endpoint: locally administered, unicast, the same for ever.
+    /// Returns the node's VTEP MAC address: stable, locally administered and unicast.
     pub fn vtep_mac(self) -> Mac {
         let [a, b, c, d, e, f, ..] = self.0;
         Mac([(a & 0b1111_1100) | 0b10, b, c, d, e, f])
     }
 
-    /// The first eight digits: enough for people to tell nodes apart.
+    /// Returns the first eight digits, for display.
     pub fn short(self) -> String {
         let mut text = self.to_string();
         text.truncate(8);
@@ -77,7 +77,7 @@ impl NodeId {
     }
 }
 
-/// The order of the bytes, without a call of `memcmp` at each step through a map.
+/// Bytewise order, compared as integers to avoid a `memcmp` call per map step.
 impl Ord for NodeId {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
@@ -106,7 +106,7 @@ impl fmt::Debug for NodeId {
 
 /// The text was not 32 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a node id: write 32 hexadecimal digits")]
+#[error("`{0}` is not a node id: expected 32 hexadecimal digits")]
 pub struct InvalidNodeId(String);
 
 impl FromStr for NodeId {
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_round_trips_and_wrong_text_is_refused() {
+    fn text_round_trips_and_invalid_text_is_rejected() {
         let id: NodeId = "00112233445566778899aabbccddeeff".parse().unwrap();
         assert_eq!(id.to_string(), "00112233445566778899aabbccddeeff");
         assert_eq!(id.short(), "00112233");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tunnel_address_is_local_unicast_and_stable() {
+    fn vtep_mac_is_local_unicast_and_stable() {
         let id = NodeId([0xff; 16]);
         assert_eq!(id.vtep_mac(), Mac([0xfe, 0xff, 0xff, 0xff, 0xff, 0xff]));
         for _ in 0..64 {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_made_once_and_kept() {
+    fn id_is_generated_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node-id");
         let first = NodeId::load_or_create(&path).unwrap();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_and_left_alone() {
+    fn corrupt_file_is_rejected_and_preserved() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node-id");
         for damage in [&b""[..], b"0011", b"\xff\xfe\x00", b"00112233445566778899aabbccddeeff00"] {

@@ -1,13 +1,14 @@
-//! Whether datagrams to a destination are sent as one (`UDP_SEGMENT`), and the way back where they are not.
+//! Per-destination UDP GSO (`UDP_SEGMENT`) state, with fallback and retry.
 //!
-//! Which device the route takes decides: one that cannot fill in checksums refuses on kernels before 6.11,
-//! and so does every route with an IPsec policy (EIO, `udp_send_skb`, `net/ipv4/udp.c`). Routes and devices
-//! change. So a refusal counts for one destination and for a time: 10 s, doubled with each trial that fails,
-//! up to 10 min. Peers behind other devices are not slowed, and a trial costs one system call.
+//! Support depends on the route. Before Linux 6.11, devices without checksum offload reject GSO
+//! sends, as does every route with an IPsec policy (EIO, `udp_send_skb`, `net/ipv4/udp.c`). Routes
+//! and devices change, so a rejection disables GSO for one destination only, with exponential
+//! backoff from 10 s to 10 min. Peers behind other devices are unaffected, and a retry costs one
+//! system call.
 //!
-//! Each worker has a [`SendOffload`] of its own, and learns for itself. While nothing is lost, a send
-//! looks at nothing but an empty map's length, and the clock is read only for a destination that is lost.
-//! [`Fallbacks`] tell the control side; they are written when something changes.
+//! Each worker has its own [`SendOffload`]. Without fallbacks, a send only checks that a map is
+//! empty; the clock is read only for destinations in fallback. [`Fallbacks`] publishes changes to
+//! the control plane.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -20,20 +21,20 @@ use foldhash::fast::FixedState;
 
 use crate::udp::Capabilities;
 
-/// How long a destination is sent datagrams singly after the first refusal.
+/// Initial backoff after a rejected GSO send.
 pub const PAUSE_MIN: Duration = Duration::from_secs(10);
 
-/// The same, after many.
+/// Maximum backoff.
 pub const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// Destinations that are remembered, more than the nodes that gossip takes unless told otherwise. With one
-/// more, all are forgotten, and each costs a trial.
+/// Maximum number of tracked destinations, above the default node limit of gossip. On overflow the
+/// map is cleared, which costs one retry per destination.
 const LOST_MAX: usize = 8192;
 
-/// What one worker knows about sending merged.
+/// One worker's UDP GSO state.
 #[derive(Debug)]
 pub struct SendOffload {
-    /// The kernel has it at all.
+    /// Whether the kernel supports UDP GSO.
     available: bool,
     lost: HashMap<SocketAddr, Pause, FixedState>,
     fallbacks: Arc<Fallbacks>,
@@ -45,28 +46,28 @@ struct Pause {
     until: Instant,
 }
 
-/// What one worker tells the control side about sending merged.
+/// One worker's GSO fallbacks, shared with the control plane.
 #[derive(Debug, Default)]
 pub struct Fallbacks {
     count: AtomicU64,
     lost: Mutex<BTreeMap<SocketAddr, Fallback>>,
 }
 
-/// A destination that datagrams go to singly for the time being.
+/// A destination for which GSO is temporarily disabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fallback {
     /// The destination.
     pub to: SocketAddr,
-    /// What the kernel said to the last trial.
+    /// The error from the last attempt.
     pub why: String,
-    /// When the first was refused.
+    /// Time of the first rejection.
     pub since: Instant,
-    /// The first send from then on is a trial.
+    /// Earliest time of the next GSO attempt.
     pub next_try: Instant,
 }
 
 impl SendOffload {
-    /// Starts as `capabilities` say.
+    /// Creates the initial state from the probed `capabilities`.
     pub fn new(capabilities: &Capabilities) -> Self {
         Self {
             available: capabilities.send_offload.is_ok(),
@@ -75,12 +76,12 @@ impl SendOffload {
         }
     }
 
-    /// What it tells the control side.
+    /// Returns the fallback status for the control plane.
     pub fn fallbacks(&self) -> Arc<Fallbacks> {
         Arc::clone(&self.fallbacks)
     }
 
-    /// Whether the next send to `to` is to be merged, if only for a trial.
+    /// Returns whether the next send to `to` should use GSO, possibly as a retry.
     pub fn may_merge(&self, to: SocketAddr, now: impl FnOnce() -> Instant) -> bool {
         if self.lost.is_empty() {
             return self.available;
@@ -88,14 +89,14 @@ impl SendOffload {
         self.available && self.lost.get(&to).is_none_or(|pause| now() >= pause.until)
     }
 
-    /// Notes that the kernel has taken a merged send to `to`.
+    /// Records a successful GSO send to `to`.
     pub fn regain(&mut self, to: SocketAddr) {
         if !self.lost.is_empty() && self.lost.remove(&to).is_some() {
             self.fallbacks.lock().remove(&to);
         }
     }
 
-    /// Notes that the kernel takes datagrams to `to` singly, and merged it does not.
+    /// Records that the kernel rejected a GSO send to `to` but accepted the individual datagrams.
     pub fn lose(&mut self, to: SocketAddr, error: &io::Error, now: Instant) {
         if self.lost.len() >= LOST_MAX && !self.lost.contains_key(&to) {
             self.lost.clear();
@@ -109,25 +110,25 @@ impl SendOffload {
         self.lost.insert(to, Pause { len, until });
 
         self.fallbacks.count.fetch_add(1, Ordering::Relaxed);
-        let mut told = self.fallbacks.lock();
-        let since = told.get(&to).map_or(now, |fallback| fallback.since);
-        told.insert(to, Fallback { to, why: error.to_string(), since, next_try: until });
+        let mut reported = self.fallbacks.lock();
+        let since = reported.get(&to).map_or(now, |fallback| fallback.since);
+        reported.insert(to, Fallback { to, why: error.to_string(), since, next_try: until });
     }
 }
 
 impl Fallbacks {
-    /// How often a merged send was refused, trials included.
+    /// Returns the number of rejected GSO sends, including retries.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// The destinations that datagrams go to singly, in the order of their addresses.
+    /// Returns the destinations in fallback, ordered by address.
     pub fn lost(&self) -> Vec<Fallback> {
         self.lock().values().cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Fallback>> {
-        // Every change is one call, so that a panic elsewhere leaves nothing half done.
+        // Each update is a single call, so the map is consistent even if the lock is poisoned.
         self.lost.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -156,27 +157,27 @@ mod tests {
     }
 
     #[test]
-    fn no_clock_is_read_while_nothing_is_lost() {
+    fn clock_is_not_read_without_fallbacks() {
         assert!(offload(true).may_merge(to(1), || unreachable!()));
         assert!(!offload(false).may_merge(to(1), || unreachable!()));
     }
 
     #[test]
-    fn a_refusal_is_about_one_destination_and_ends_with_a_trial_that_works() {
+    fn fallback_is_per_destination_and_ends_on_success() {
         let mut offload = offload(true);
         let start = Instant::now();
         offload.lose(to(1), &refused(), start);
         assert!(offload.may_merge(to(2), || unreachable!()));
         assert!(!offload.may_merge(to(1), || start + PAUSE_MIN - Duration::from_nanos(1)));
         assert!(offload.may_merge(to(1), || start + PAUSE_MIN));
-        let told = offload.fallbacks().lost();
+        let reported = offload.fallbacks().lost();
         let expected = Fallback {
             to: to(1),
             why: refused().to_string(),
             since: start,
             next_try: start + PAUSE_MIN,
         };
-        assert_eq!(told, [expected]);
+        assert_eq!(reported, [expected]);
 
         offload.regain(to(1));
         assert!(offload.may_merge(to(1), || unreachable!()));
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn trials_that_fail_become_rarer_and_never_end() {
+    fn retries_back_off_up_to_maximum() {
         let mut offload = offload(true);
         let start = Instant::now();
         let mut now = start;
@@ -199,11 +200,11 @@ mod tests {
         assert!(offload.may_merge(to(1), || now));
         offload.regain(to(1));
         offload.lose(to(1), &refused(), now);
-        assert!(offload.may_merge(to(1), || now + PAUSE_MIN), "the next loss is a new one");
+        assert!(offload.may_merge(to(1), || now + PAUSE_MIN), "success resets the backoff");
     }
 
     #[test]
-    fn what_is_remembered_has_a_limit() {
+    fn fallback_map_is_bounded() {
         let mut offload = offload(true);
         let now = Instant::now();
         for number in 0..=u16::try_from(LOST_MAX).unwrap() {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-/// All addresses of a prefix, as numbers. The two families' numbers are not told apart.
+/// The numeric address range of a prefix. Does not distinguish IPv4 from IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Span {
     pub(crate) first: u128,
@@ -18,7 +18,7 @@ impl Span {
             IpNetwork::V6(v6) => (128, u32::from(v6.prefix())),
         };
         let first = first(prefix);
-        // A shift by the whole width is no shift in Rust.
+        // A shift by 128 would overflow.
         let others = 1_u128.checked_shl(width - len).map_or(u128::MAX, |count| count - 1);
         Self { first, last: first + others }
     }
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_has_all_addresses_of_its_prefix() {
+    fn span_covers_prefix() {
         assert_eq!(span("10.0.0.0/24").last - span("10.0.0.0/24").first, 255);
         assert_eq!(span("0.0.0.0/0"), Span { first: 0, last: u128::from(u32::MAX) });
         assert_eq!(span("::/0"), Span { first: 0, last: u128::MAX });

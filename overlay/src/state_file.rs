@@ -1,4 +1,4 @@
-//! Files that are whole or absent, whenever the power fails.
+//! Atomic, crash-safe file replacement.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -8,18 +8,19 @@ use std::path::{Path, PathBuf};
 
 use crate::error::Error;
 
-/// Replaces the file at `path`: written beside it, synced, renamed over it, and the directory synced.
+/// Replaces the file at `path`: writes and syncs a temporary file, renames it, and syncs the
+/// directory.
 ///
 /// # Errors
-/// When a step fails. The file is then the old one, or (if only the last step failed) the new one.
+/// Fails on an I/O error. The old file remains, unless only the final directory sync failed.
 pub fn write(path: &Path, content: &[u8]) -> Result<(), Error> {
     write_with_mode(path, content, 0o666)
 }
 
-/// The same, with other permissions than the usual ones. They hold before anything is in the file.
+/// Like [`write()`], with permissions `mode`, which apply before any content is written.
 ///
 /// # Errors
-/// As of [`write()`].
+/// See [`write()`].
 pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
     replace(path, content, mode).map_err(|cause| Error::WriteState { path: path.to_owned(), cause })
 }
@@ -31,7 +32,7 @@ fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     };
     fs::create_dir_all(directory)?;
     let beside = beside(path);
-    // What an interrupted write has left there may have other permissions.
+    // A leftover from an interrupted write may have other permissions.
     match fs::remove_file(&beside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_whole_and_nothing_is_left_beside_it() {
+    fn replace_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/state");
         write(&path, b"one").unwrap();

@@ -1,8 +1,7 @@
-//! The tunnel as the workers see it: [`Source`]s of frames from other nodes, and an [`Uplink`] per worker
-//! to send frames to them.
+//! The workers' interface to the tunnel: [`Source`]s of frames from other nodes, and one [`Uplink`]
+//! per worker for sending.
 //!
-//! [`Encapsulator`] and [`Decapsulator`] decide what is sent and what is believed; here they are tied to
-//! [`crate::udp`]'s sockets.
+//! This module connects [`Encapsulator`] and [`Decapsulator`] to the [`crate::udp`] sockets.
 
 use std::hash::BuildHasher;
 use std::io;
@@ -28,21 +27,21 @@ use crate::send_offload::{Fallbacks, SendOffload};
 use crate::udp::{self, Capabilities, ProbeSocket, ReceiveSocket, SendSocket, Sent};
 use crate::vxlan::Vni;
 
-/// Source sockets per worker: enough that a few flows rarely share a queue on the way, and few enough
-/// that runs of small datagrams stay long.
+/// Source sockets per worker: enough that flows rarely share a network queue, and few enough that
+/// runs of small datagrams stay long.
 const SOURCES: usize = 8;
 
-/// Receiving sockets. A flow waits for what came before it to the same socket, so with more of them it waits
-/// less often for a larger one; but each costs system calls of its own.
+/// Number of receive sockets. More sockets reduce head-of-line blocking behind large flows, but
+/// each needs its own system calls.
 const RECEIVERS: usize = 8;
 
-/// Bytes that one batch takes before it is handed on; see the like limit of ports.
+/// Maximum bytes per batch, like the corresponding limit for ports.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
-/// Reports of narrow paths that the control side has not taken yet; more of them are not kept.
+/// Capacity of the queue of path MTU errors for the control plane. Further reports are dropped.
 const NARROW_MAX: usize = 64;
 
-/// What a tunnel needs to know.
+/// Tunnel configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelConfig {
     /// This node's address on the underlay.
@@ -66,7 +65,7 @@ pub enum TunnelError {
     Probe {
         /// The address.
         underlay: IpAddr,
-        /// What the kernel said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The receive socket could not be bound.
@@ -74,7 +73,7 @@ pub enum TunnelError {
     Bind {
         /// The address and port.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A send socket could not be bound.
@@ -82,7 +81,7 @@ pub enum TunnelError {
     BindSource {
         /// The address.
         underlay: IpAddr,
-        /// What the kernel said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
@@ -97,25 +96,25 @@ fn address_hint(source: &io::Error) -> &'static str {
 
 fn port_hint(source: &io::Error) -> &'static str {
     if source.kind() == io::ErrorKind::AddrInUse {
-        " (another program, or a kernel vxlan device, has this UDP port: `ss -ulnp` and `ip -d link show \
-         type vxlan` tell which; remove it, or set another `vxlan_port` on this node)"
+        " (another program, or a kernel vxlan device, has this UDP port: find it with `ss -ulnp` \
+         or `ip -d link show type vxlan` and remove it, or set another `vxlan_port` on this node)"
     } else {
         address_hint(source)
     }
 }
 
-/// An open tunnel, in parts.
+/// The parts of an open tunnel.
 #[derive(Debug)]
 pub struct Tunnel {
     /// The receiving halves.
     pub sources: Vec<TunnelSource>,
     /// The sending halves, one per worker.
     pub uplinks: Vec<TunnelUplink>,
-    /// What it tells the control side.
+    /// Status for the control plane.
     pub status: TunnelStatus,
 }
 
-/// What a tunnel tells the control side. Cheap to clone.
+/// Tunnel status for the control plane. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct TunnelStatus {
     opened: Instant,
@@ -130,7 +129,7 @@ impl Tunnel {
     /// Opens the sockets in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// [`TunnelError`], whose text says what to do where that is known.
+    /// Returns a [`TunnelError`], which includes advice for known causes.
     pub fn open(config: &TunnelConfig) -> Result<Self, TunnelError> {
         Self::open_on(config, None)
     }
@@ -147,7 +146,7 @@ impl Tunnel {
         Self::open_sockets(config, capabilities, device)
     }
 
-    /// The same, with no more of the kernel's offers than `capabilities` has.
+    /// Like [`Tunnel::open`], but uses `capabilities` instead of probing the kernel.
     ///
     /// # Errors
     /// As [`Tunnel::open`].
@@ -226,7 +225,7 @@ impl Tunnel {
 }
 
 impl TunnelStatus {
-    /// What the kernel offered when the tunnel was opened.
+    /// Returns the kernel capabilities probed when the tunnel was opened.
     pub fn capabilities(&self) -> &Capabilities {
         &self.capabilities
     }
@@ -236,7 +235,7 @@ impl TunnelStatus {
         self.opened
     }
 
-    /// Where sends are not merged although the kernel can, per worker.
+    /// Returns each worker's UDP GSO fallbacks.
     pub fn fallbacks(&self) -> &[Arc<Fallbacks>] {
         &self.fallbacks
     }
@@ -246,12 +245,12 @@ impl TunnelStatus {
         &self.buffers
     }
 
-    /// What probes use of the tunnel.
+    /// Returns the resources used for path probing.
     pub fn probes(&self) -> &ProbePort {
         &self.probes
     }
 
-    /// The next datagram that was not acceptable.
+    /// Takes the next report of a rejected datagram.
     pub fn take_offence(&self) -> Option<RejectedDatagram> {
         self.offences.pop()
     }
@@ -262,7 +261,7 @@ impl TunnelStatus {
 pub struct TunnelSource {
     socket: ReceiveSocket,
     decapsulator: Decapsulator,
-    /// For replies to probes, in turn.
+    /// Sockets for probe replies, used round-robin.
     sockets: Arc<[ProbeSocket]>,
     next_socket: usize,
 }
@@ -274,7 +273,7 @@ impl Source for TunnelSource {
 
     fn receive(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()> {
         let received = self.receive_batch(context, batch);
-        // Also what came before an error is to be finished and counted.
+        // Frames received before an error must still be finished and counted.
         self.decapsulator.finish(context, batch);
         if self.decapsulator.has_probes() {
             self.answer_probes(context);
@@ -298,7 +297,7 @@ impl TunnelSource {
         decapsulator.answer_probes(Instant::now(), context, |to, datagram| {
             *next_socket = next_socket.wrapping_add(1);
             let socket = sockets.get(*next_socket % sockets.len().max(1));
-            // The workers' sockets are closed, then so is this one.
+            // The workers' sockets are gone only while the tunnel is closing.
             let refused = Sent { refused: 1, ..Sent::default() };
             socket.and_then(|socket| socket.send(to, datagram)).unwrap_or(refused)
         });
@@ -333,7 +332,7 @@ pub struct TunnelUplink {
     activity: Arc<Activity>,
 }
 
-/// The sockets of one worker, and what it has learnt from them.
+/// One worker's send sockets and GSO state.
 #[derive(Debug)]
 struct Sender {
     sockets: Vec<SendSocket>,
@@ -380,14 +379,14 @@ impl Sender {
         let sent = sockets[socket_ix].send(offload, to, segment_len, bytes, Instant::now);
         sent.count(context.counters);
         if sent.too_long > 0 {
-            // Where the queue is full, the control side has enough to look at, and the next loss tells.
-            let _told_with_the_next = narrow.push(to);
+            // If the queue is full, the next oversized send reports the path again.
+            let _queue_full = narrow.push(to);
         }
     }
 }
 
-/// Chooses the source socket by the flow, so that a flow's packets take one way and keep their order.
-/// Fragments have ports in the first only, so for all of them the addresses decide.
+/// Selects the source socket by flow hash, so that a flow's packets take one path and stay in
+/// order. Only the first fragment has ports, so fragments are hashed without them.
 pub fn source_of(headers: &Headers, sockets: usize) -> usize {
     let Network::Ip(ip) = headers.network else {
         return 0;

@@ -1,22 +1,22 @@
 //! The underlay's UDP sockets, with the kernel's offloads where they exist.
 //!
-//! Unconnected [`ReceiveSocket`]s take VXLAN from everybody (a kernel VTEP's source port is a flow hash, so
-//! connecting would lock it out). They are several on one port, so that flows do not all wait in one queue
-//! behind the largest of them; the kernel chooses by addresses and ports (`SO_REUSEPORT`, socket(7)), so a
-//! flow has one. [`SendSocket`]s are several, because a UDP socket has one source port, and the source port
-//! is what spreads flows over links and queues (RFC 7348 §5).
+//! [`ReceiveSocket`]s are unconnected, because a kernel VTEP's source port is a flow hash. Several
+//! share one port so that small flows do not queue behind a large one; the kernel assigns each flow
+//! to one socket by addresses and ports (`SO_REUSEPORT`, socket(7)). There are also several
+//! [`SendSocket`]s, because each has one source port and the source port spreads flows over links
+//! and queues (RFC 7348 §5).
 //!
-//! **Fragmentation.** Don't Fragment is always set (`IP_PMTUDISC_DO`). VTEPs must not fragment (RFC 7348
-//! §4.3), and pods' MTUs are chosen so that nothing needs to be. `DO` rather than `PROBE`, because the
-//! kernel then heeds "fragmentation needed" from the path, and refuses what would be lost on it: the loss
-//! becomes an error here, with a counter, instead of silence.
+//! **Fragmentation.** Don't Fragment is always set (`IP_PMTUDISC_DO`). VTEPs must not fragment (RFC
+//! 7348 §4.3), and pod MTUs are chosen to avoid the need. Unlike `PROBE`, `DO` makes the kernel
+//! honour "fragmentation needed" and reject oversized sends, which turns a silent loss into a
+//! counted error.
 //!
-//! **Checksums.** The outer UDP checksum is real. Without one the other side's `UDP_GRO` does nothing, and
-//! `UDP_SEGMENT` refuses to send. Zero is accepted on receipt, as RFC 7348 §5 demands (RFC 6935 for IPv6).
+//! **Checksums.** The outer UDP checksum is always computed, because `UDP_SEGMENT` and the peer's
+//! `UDP_GRO` require it. Zero is accepted on receipt, as RFC 7348 §5 requires (RFC 6935 for IPv6).
 //!
-//! **Type of service.** The outer one is always 0; the inner one's ECN bits are not copied (RFC 6040).
+//! **Type of service.** The outer field is always 0; the inner ECN bits are not copied (RFC 6040).
 
-// `recvmmsg`, `sendmmsg` and control messages: neither the standard library nor rustix has them all.
+// Neither std nor rustix covers all of `recvmmsg`, `sendmmsg` and control messages.
 #![allow(unsafe_code)]
 
 use std::hash::{BuildHasher, RandomState};
@@ -40,24 +40,24 @@ use crate::vxlan;
 /// The longest UDP payload over IPv4 (RFC 768, RFC 791: 65 535 − 20 − 8).
 pub const PAYLOAD_MAX: usize = 65_507;
 
-/// Source ports are taken from here on, to 65 535 (RFC 7348 §5).
+/// Start of the source port range, which ends at 65 535 (RFC 7348 §5).
 pub const SOURCE_PORT_MIN: u16 = 49_152;
 
 /// `UDP_MAX_SEGMENTS` of kernels before 6.9, and of later ones (`linux/udp.h`).
 pub const SEGMENTS_MAX: [usize; 2] = [64, 128];
 
-/// Most datagrams in one received message: as many as one send can hold, where it crosses the network
-/// uncut. What `UDP_GRO` merges itself is less (`UDP_GRO_CNT_MAX`, `net/ipv4/udp_offload.c`).
+/// Maximum datagrams per received message: a full GSO send that arrives unsegmented. `UDP_GRO`
+/// itself coalesces fewer (`UDP_GRO_CNT_MAX`, `net/ipv4/udp_offload.c`).
 pub const MESSAGE_DATAGRAMS_MAX: usize = SEGMENTS_MAX[1];
 
-/// Datagrams, each perhaps an aggregate of many, taken by one system call while they are short.
+/// Messages, each possibly coalesced, read per system call while they are small.
 const RECEIVE_MESSAGES: libc::c_uint = 8;
 const RECEIVE_BATCH: usize = RECEIVE_MESSAGES as usize;
 
-/// The same while they are long, as what is copied at once keeps others waiting.
+/// Messages read per call while they are large, because long copies delay other traffic.
 const RECEIVE_LONG_MESSAGES: libc::c_uint = 2;
 
-/// Bytes of one call from which on the next takes fewer messages: half a long one.
+/// Bytes per call at which the next call reads fewer messages: half a maximum-size message.
 const RECEIVE_LONG: usize = 32_768;
 
 /// The kernel merges up to 64 KiB of datagrams.
@@ -66,21 +66,22 @@ const RECEIVE_LEN: usize = 65_536;
 /// Datagrams sent by one system call where `UDP_SEGMENT` does not work.
 const SEND_BATCH: usize = 32;
 
-/// How often a send is made again that an earlier datagram's fate has failed. A few such reports may wait,
-/// but some policies (SELinux) answer every send in the same way, and must not hold the worker.
+/// Maximum retries of a send that failed with a pending error from an earlier datagram. A few such
+/// errors can be pending, but some policies (SELinux) fail every send the same way and must not
+/// stall the worker.
 const RETRIES_MAX: usize = 4;
 
 /// `UDP_NO_CHECK6_RX` (`linux/udp.h`): accept zero checksums over IPv6.
 const UDP_NO_CHECK6_RX: c_int = 102;
 
-/// What the kernel offers. Probed when the sockets are opened.
+/// Kernel UDP capabilities, probed when the sockets are opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Capabilities {
-    /// Received datagrams come merged (`UDP_GRO`, Linux 5.0); else one by one, at a multiple of the cost.
+    /// UDP GRO support (`UDP_GRO`, Linux 5.0). Receiving costs several times more without it.
     pub receive_offload: Result<(), String>,
-    /// Many datagrams are sent as one (`UDP_SEGMENT`, Linux 4.18); else one by one.
+    /// UDP GSO support (`UDP_SEGMENT`, Linux 4.18). Datagrams are sent individually without it.
     pub send_offload: Result<(), String>,
-    /// Most datagrams in one send.
+    /// Maximum datagrams per send.
     pub segments_max: usize,
     /// Bytes of the receive buffer that the kernel granted, of [`crate::buffers::RECEIVE_BUFFER`].
     pub receive_buffer: usize,
@@ -88,10 +89,10 @@ pub struct Capabilities {
     pub send_buffer: usize,
 }
 
-/// Probes what the kernel offers to sockets on `address`.
+/// Probes the kernel's capabilities for sockets on `address`.
 ///
 /// # Errors
-/// When no socket can be opened on `address` at all.
+/// Fails if no socket can be opened on `address`.
 pub fn probe(address: IpAddr) -> io::Result<Capabilities> {
     let socket = open(address)?;
     socket.bind(&SockAddr::from(SocketAddr::new(address, 0)))?;
@@ -109,8 +110,8 @@ pub fn probe(address: IpAddr) -> io::Result<Capabilities> {
     })
 }
 
-/// Sends the socket, which is the only one that hears it, more one-byte segments than old kernels take.
-/// Those refuse. If anything else is in the way, what old kernels take is right everywhere.
+/// Detects the segment limit by sending the socket itself more one-byte segments than old kernels
+/// accept. Any failure selects the old limit, which is safe everywhere.
 fn probe_segments(socket: &Socket) -> io::Result<usize> {
     let [old, new] = SEGMENTS_MAX;
     let bytes = [0; SEGMENTS_MAX[1]];
@@ -125,27 +126,27 @@ fn probe_segments(socket: &Socket) -> io::Result<usize> {
 pub struct ReceiveSocket {
     socket: Arc<Socket>,
     buffers: Box<[u8]>,
-    /// What the last system call brought, in order of arrival.
+    /// Messages from the last system call, in order of arrival.
     messages: [Message; RECEIVE_BATCH],
-    /// The messages from here on have not been taken yet.
+    /// Index of the next message to return.
     next: usize,
-    /// There are messages up to here.
+    /// Number of valid messages.
     end: usize,
-    /// How many messages the next system call is to bring.
+    /// Number of messages to request in the next system call.
     wanted: libc::c_uint,
-    /// The last one brought all that there was.
+    /// Whether the last system call emptied the socket.
     is_drained: bool,
 }
 
-/// One datagram, or several merged by the kernel.
+/// One datagram, or several coalesced by GRO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Received<'a> {
-    /// Who sent it.
+    /// The sender's address.
     pub from: SocketAddr,
     /// The length of every datagram in `bytes` but the last, which may be shorter. Zero only if `bytes`
     /// is empty.
     pub stride: usize,
-    /// The datagrams' payloads, one behind the other.
+    /// The concatenated payloads.
     pub bytes: &'a [u8],
 }
 
@@ -157,14 +158,15 @@ struct Message {
 }
 
 impl ReceiveSocket {
-    /// Opens `count` sockets on `address`, in the network namespace of the calling thread. Each flow comes to
-    /// one of them.
+    /// Opens `count` sockets on `address` in the calling thread's network namespace. Each flow is
+    /// delivered to one of them.
     ///
     /// # Errors
     /// As [`ReceiveSocket::bind`].
     pub fn bind_group(address: SocketAddr, count: usize) -> io::Result<Vec<Self>> {
         let first = Self::bind_to(address, false)?;
-        // Only now: it was to fail where anybody else has the port, another weftd included.
+        // Set after binding, so that the bind fails if any process, even another weftd, has the
+        // port.
         first.socket.set_reuse_port(true)?;
         let address = first.socket.local_addr()?.as_socket().unwrap_or(address);
         let mut group = vec![first];
@@ -177,7 +179,7 @@ impl ReceiveSocket {
     /// Opens a socket on `address`, in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// `AddrInUse` when something else has the port; whatever else the kernel says.
+    /// Returns `AddrInUse` if the port is taken, or any other socket error.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         Self::bind_to(address, false)
     }
@@ -188,8 +190,8 @@ impl ReceiveSocket {
         if address.is_ipv6() {
             set_option(&socket, libc::SOL_UDP, UDP_NO_CHECK6_RX, 1)?;
         }
-        // Where the option does not exist, datagrams come one by one; `probe` has told.
-        let _told_by_probe = set_option(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
+        // Without GRO, datagrams arrive individually. `probe` reports that.
+        let _reported_by_probe = set_option(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
         socket.set_reuse_port(is_shared)?;
         socket.bind(&SockAddr::from(address))?;
         Ok(Self {
@@ -208,7 +210,7 @@ impl ReceiveSocket {
         self.socket.as_fd()
     }
 
-    /// The socket, for whoever looks at its buffer.
+    /// Returns a weak reference for monitoring the socket's buffer.
     pub fn watch(&self) -> Weak<Socket> {
         Arc::downgrade(&self.socket)
     }
@@ -218,16 +220,16 @@ impl ReceiveSocket {
         self.next < self.end
     }
 
-    /// Whether the last [`ReceiveSocket::receive`] most likely returned the last datagrams that there are: asking
-    /// for more would cost a system call.
+    /// Returns whether the last [`ReceiveSocket::receive`] probably emptied the socket, so that the
+    /// caller can skip a system call.
     pub fn is_drained(&self) -> bool {
         self.is_drained && !self.pending()
     }
 
-    /// Returns the next datagrams; `None` when nothing waits.
+    /// Returns the next message, or `None` if none is pending.
     ///
     /// # Errors
-    /// When the socket is of no use any more. What has merely gone wrong on the way is no error.
+    /// Fails only if the socket is permanently unusable. Network errors are ignored.
     pub fn receive(&mut self) -> io::Result<Option<Received<'_>>> {
         loop {
             if !self.pending() {
@@ -247,7 +249,7 @@ impl ReceiveSocket {
         }
     }
 
-    /// Reads what waits, up to eight messages.
+    /// Reads up to eight pending messages.
     fn read(&mut self) -> io::Result<()> {
         let mut names = [const { MaybeUninit::<libc::sockaddr_storage>::zeroed() }; RECEIVE_BATCH];
         let mut controls = [[0_u64; CONTROL_WORDS]; RECEIVE_BATCH];
@@ -304,7 +306,7 @@ pub struct SendSocket {
     source_port: u16,
 }
 
-/// A way to send through a [`SendSocket`] from elsewhere, as long as that is open.
+/// A weak handle for sending through a [`SendSocket`] while it is open.
 #[derive(Debug, Clone)]
 pub struct ProbeSocket(Weak<Socket>);
 
@@ -316,18 +318,18 @@ impl ProbeSocket {
     }
 }
 
-/// What became of the datagrams of one send.
+/// The outcome of one send, in datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sent {
-    /// The kernel has taken them.
+    /// Accepted by the kernel.
     pub taken: u64,
-    /// Bytes of the payloads that the kernel has taken.
+    /// Payload bytes accepted by the kernel.
     pub bytes: u64,
-    /// The send buffer was full.
+    /// Dropped because the send buffer was full.
     pub full: u64,
-    /// They were longer than the path carries, as far as the kernel knows it.
+    /// Dropped for exceeding the kernel's path MTU.
     pub too_long: u64,
-    /// The kernel refused them for another reason: no route, forbidden.
+    /// Rejected for another reason, such as a missing route or a firewall rule.
     pub refused: u64,
 }
 
@@ -336,13 +338,13 @@ impl SendSocket {
     /// of the calling thread.
     ///
     /// # Errors
-    /// `AddrInUse` when all those ports are taken; whatever else the kernel says.
+    /// Returns `AddrInUse` if all those ports are taken, or any other socket error.
     pub fn bind(address: IpAddr) -> io::Result<Self> {
         let socket = open(address)?;
         grow_send_buffer(&socket)?;
-        // Nobody reads what is sent to it, so little of that is to be kept (the kernel has a minimum).
+        // The socket is never read, so use the kernel's minimum receive buffer.
         socket.set_recv_buffer_size(0)?;
-        // A random start, so that a restarted node does not meet its own old flows' state on the way.
+        // Start at random, so that a restarted node avoids stale flow state in middleboxes.
         let start = RandomState::new().hash_one(address);
         let ports = u64::from(u16::MAX - SOURCE_PORT_MIN) + 1;
         for offset in 0..ports {
@@ -367,18 +369,18 @@ impl SendSocket {
         self.source_port
     }
 
-    /// The socket, for whoever looks at its buffer.
+    /// Returns a weak reference for monitoring the socket's buffer.
     pub fn watch(&self) -> Weak<Socket> {
         Arc::downgrade(&self.socket)
     }
 
-    /// A way to send through it for probes.
+    /// Returns a handle for sending probes through this socket.
     pub fn probe_socket(&self) -> ProbeSocket {
         ProbeSocket(self.watch())
     }
 
-    /// Sends `bytes` as datagrams of `segment_len` bytes, the last of which may be shorter: by one call if
-    /// `offload` has it so. The clock is read only where that does not work.
+    /// Sends `bytes` as datagrams of `segment_len` bytes, the last of which may be shorter. Uses
+    /// one GSO send if `offload` allows it. `clock` is called only for destinations in fallback.
     ///
     /// `bytes` must not be empty, and hold at most [`PAYLOAD_MAX`] bytes and
     /// [`Capabilities::segments_max`] datagrams.
@@ -404,8 +406,8 @@ impl SendSocket {
                 offload.regain(destination);
                 Sent::taken(datagrams, bytes.len())
             }
-            // EIO: the route's device cannot do it. EINVAL: some kernels say so when a segment is too
-            // long for the path, too. Which it is shows when the same datagrams go singly.
+            // EIO: the route's device does not support GSO. Some kernels also return EINVAL for a
+            // segment above the path MTU. Sending individually distinguishes the two cases.
             Err(error) if matches!(error.raw_os_error(), Some(libc::EIO | libc::EINVAL)) => {
                 let sent = self.send_singly(&to, segment_len, bytes);
                 if sent.taken > 0 && sent.too_long == 0 && sent.refused == 0 {
@@ -413,7 +415,7 @@ impl SendSocket {
                 }
                 sent
             }
-            // The long ones do not fit the path; a shorter last one may.
+            // Full-size segments exceed the path MTU, but a shorter last one may fit.
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
                 self.send_singly(&to, segment_len, bytes)
             }
@@ -429,8 +431,8 @@ impl SendSocket {
         sent
     }
 
-    /// Sends up to [`SEND_BATCH`] datagrams by one call. Those behind one that fails share its fate, unless
-    /// it was only too long.
+    /// Sends up to [`SEND_BATCH`] datagrams with `sendmmsg`. A failure other than `EMSGSIZE` also
+    /// drops the remaining datagrams.
     fn send_chunk(&self, to: &SockAddr, segment_len: usize, bytes: &[u8]) -> Sent {
         let mut vectors = [EMPTY_VECTOR; SEND_BATCH];
         // SAFETY: `mmsghdr` is plain integers and pointers, for which all zeroes are valid.
@@ -494,7 +496,7 @@ impl Sent {
         counters.count_drop(Reason::UnderlayError, self.refused);
     }
 
-    /// One datagram that was sent, or not.
+    /// Returns the outcome of sending a single datagram.
     fn of(result: io::Result<()>, bytes: &[u8]) -> Self {
         match result {
             Ok(()) => Self::taken(1, bytes.len()),
@@ -502,7 +504,7 @@ impl Sent {
         }
     }
 
-    /// So many datagrams, with so many bytes together, that the kernel has taken.
+    /// Returns the outcome for `datagrams` accepted datagrams totalling `bytes`.
     pub fn taken(datagrams: u64, bytes: usize) -> Self {
         Self { taken: datagrams, bytes: bytes as u64, ..Self::default() }
     }
@@ -526,7 +528,7 @@ impl Sent {
     }
 }
 
-/// Sends one message, cut by the kernel every `segment` bytes if that is given.
+/// Sends one message, with GSO if a `segment` size is given.
 fn send_message(
     socket: &Socket,
     to: &SockAddr,
@@ -572,20 +574,20 @@ fn send_message(
     }
 }
 
-/// Whether a socket that cannot be received from will never be again. All other errors are about the
-/// network or about memory; the call has consumed them, or they pass.
+/// Returns whether a receive error is permanent. Other errors concern the network or memory, and
+/// are either consumed by the call or temporary.
 fn is_broken(error: &io::Error) -> bool {
     let broken = [libc::EBADF, libc::ENOTSOCK, libc::EINVAL, libc::EFAULT, libc::EOPNOTSUPP];
     error.raw_os_error().is_none_or(|error| broken.contains(&error))
 }
 
-/// Whether the call is to be made again: a signal came, or the answer to an earlier datagram is reported,
-/// which the call consumes.
+/// Returns whether to retry: the call was interrupted, or it consumed a pending ICMP error for an
+/// earlier datagram.
 fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::ECONNREFUSED))
 }
 
-/// Finds the length of the datagrams that were merged (`UDP_GRO`, `linux/udp.h`).
+/// Returns the segment size of a coalesced message (`UDP_GRO`, `linux/udp.h`).
 fn gro_size(header: &libc::msghdr) -> Option<usize> {
     // SAFETY: the kernel has filled `msg_control` with well-formed messages up to `msg_controllen`, and
     // both still describe the buffer that the header was set up with.
@@ -697,7 +699,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_arrive_as_datagrams_with_and_without_the_offload() {
+    fn segments_arrive_with_and_without_gso() {
         let (mut receiver, to, sender) = sockets();
         let mut offload = SendOffload::new(&probe(LOOPBACK).unwrap());
         assert!(sender.source_port() >= SOURCE_PORT_MIN);
@@ -713,14 +715,14 @@ mod tests {
         send(&mut offload, start);
         offload.lose(to, &io::Error::from_raw_os_error(libc::EIO), start);
         send(&mut offload, start);
-        assert_eq!(offload.fallbacks().lost().len(), 1, "too early for a trial");
+        assert_eq!(offload.fallbacks().lost().len(), 1, "too early for a retry");
         send(&mut offload, start + PAUSE_MIN);
-        assert_eq!(offload.fallbacks().lost(), [], "the trial has worked");
+        assert_eq!(offload.fallbacks().lost(), [], "the retry succeeded");
     }
 
-    /// Without an outer checksum the kernel refuses merged datagrams, and takes the same ones singly.
+    /// Without an outer checksum, the kernel rejects GSO sends but accepts individual datagrams.
     #[test]
-    fn what_the_kernel_refuses_merged_goes_singly_until_a_trial_works() {
+    fn rejected_gso_falls_back_until_retry_succeeds() {
         let (mut receiver, to, sender) = sockets();
         let mut offload = SendOffload::new(&probe(LOOPBACK).unwrap());
         let start = Instant::now();
@@ -736,17 +738,17 @@ mod tests {
         };
         without_checksum(1);
         assert_eq!(send(&mut offload, start), 1);
-        assert_eq!(send(&mut offload, start), 1, "the kernel is not asked");
-        assert_eq!(send(&mut offload, start + PAUSE_MIN), 2, "it is asked, and refuses again");
+        assert_eq!(send(&mut offload, start), 1, "no retry during backoff");
+        assert_eq!(send(&mut offload, start + PAUSE_MIN), 2, "the retry fails");
         without_checksum(0);
         let next_try = start + 3 * PAUSE_MIN;
         assert_eq!(offload.fallbacks().lost()[0].next_try, next_try);
         assert_eq!(send(&mut offload, next_try), 2);
-        assert_eq!(offload.fallbacks().lost(), [], "it takes them again");
+        assert_eq!(offload.fallbacks().lost(), [], "GSO is restored");
     }
 
     #[test]
-    fn a_flow_comes_to_one_socket_of_a_group_and_many_flows_to_several() {
+    fn socket_group_distributes_by_flow() {
         const FLOWS: usize = 32;
         let mut group = ReceiveSocket::bind_group(SocketAddr::new(LOOPBACK, 0), 8).unwrap();
         let to = group[0].socket.local_addr().unwrap().as_socket().unwrap();
@@ -776,7 +778,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_shares_its_port_with_nobody_else() {
+    fn socket_group_port_is_exclusive() {
         let group = ReceiveSocket::bind_group(SocketAddr::new(LOOPBACK, 0), 4).unwrap();
         let address = group[0].socket.local_addr().unwrap().as_socket().unwrap();
         let second = ReceiveSocket::bind_group(address, 4).unwrap_err();
@@ -784,7 +786,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_payload_goes_as_one() {
+    fn maximum_payload_is_one_datagram() {
         let mut offload = SendOffload::new(&probe(LOOPBACK).unwrap());
         let (mut receiver, to, sender) = sockets();
         let bytes = payload(PAYLOAD_MAX);
@@ -794,18 +796,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_told() {
+    fn oversized_datagram_is_counted() {
         let mut offload = SendOffload::new(&probe(LOOPBACK).unwrap());
         let sender = SendSocket::bind(LOOPBACK).unwrap();
         let to = SocketAddr::new(LOOPBACK, 9);
         let bytes = payload(PAYLOAD_MAX + 1);
         let sent = sender.send(&mut offload, to, bytes.len(), &bytes, Instant::now);
         assert_eq!(sent, Sent { too_long: 1, ..Sent::default() });
-        assert_eq!(offload.fallbacks().count(), 0, "this says nothing about the offload");
+        assert_eq!(offload.fallbacks().count(), 0, "GSO stays enabled");
     }
 
     #[test]
-    fn a_port_in_use_is_an_error() {
+    fn busy_port_is_an_error() {
         let first = ReceiveSocket::bind(SocketAddr::new(LOOPBACK, 0)).unwrap();
         let address = first.socket.local_addr().unwrap().as_socket().unwrap();
         let second = ReceiveSocket::bind(address).unwrap_err();

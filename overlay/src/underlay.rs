@@ -1,7 +1,7 @@
-//! Which of its addresses a node uses towards the others.
+//! Selection of the node's underlay address.
 //!
-//! The address is the one from which the seeds are reached: not the first one of the machine, which on
-//! virtual machines is often an address that all of them have.
+//! The default is the source address of the route to the seeds. The host's first address would be a
+//! poor choice, because virtual machines often all share it.
 
 use std::fmt;
 use std::io;
@@ -28,14 +28,14 @@ pub enum UnderlaySelector {
     Cidr(IpNetwork),
 }
 
-/// What was chosen.
+/// The selected underlay address and interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Underlay {
     /// The node's address on the underlay.
     pub address: IpAddr,
     /// The interface that has it.
     pub interface: String,
-    /// Longest IP packet that the interface takes.
+    /// The interface's MTU.
     pub mtu: u16,
 }
 
@@ -43,12 +43,12 @@ pub struct Underlay {
 ///
 /// # Errors
 ///
-/// When there is none that fits; the error names what was tried.
+/// Fails if no address matches. The error lists the candidates.
 pub fn choose(selector: &UnderlaySelector, seeds: &[SocketAddr]) -> Result<Underlay, Error> {
     select(selector, seeds, &interfaces()?, source_towards)
 }
 
-/// Chooses among `interfaces`, where `source` tells from which address a target is reached.
+/// Selects among `interfaces`. `source` returns the source address for a target.
 pub fn select(
     selector: &UnderlaySelector,
     seeds: &[SocketAddr],
@@ -97,7 +97,7 @@ fn reach(
     Err(Error::NoUnderlay { why: why.to_owned(), tried: tried.join("; ") })
 }
 
-/// Addresses that nobody has (RFC 5737, RFC 3849): the way to them is the default route.
+/// Documentation addresses (RFC 5737, RFC 3849), used to look up the default route.
 const DEFAULT_ROUTE_TARGETS: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
@@ -149,11 +149,9 @@ impl fmt::Display for UnderlaySelector {
     }
 }
 
-/// The text is no way to choose the underlay address.
+/// An invalid underlay selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{why}: write auto, an address, a network such as 10.0.0.0/24, or the name of an interface"
-)]
+#[error("{why}: use auto, an address, a network such as 10.0.0.0/24, or the name of an interface")]
 pub struct InvalidSelector {
     why: &'static str,
 }
@@ -178,7 +176,7 @@ impl FromStr for UnderlaySelector {
             return network.map_err(|_| InvalidSelector { why: "it is not a network" });
         }
         if text.contains(':') || text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
-            return Err(InvalidSelector { why: "it looks like an IP address, but is none" });
+            return Err(InvalidSelector { why: "it is not a valid IP address" });
         }
         // linux/if.h: names are up to 15 bytes, without slash, colon or space.
         let fit = text.bytes().all(|byte| byte.is_ascii_graphic() && !b"/:".contains(&byte));
@@ -238,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_is_the_one_that_reaches_the_seeds() {
+    fn auto_selects_route_to_seeds() {
         let right = "eth1 192.168.56.11 9000".to_owned();
         assert_eq!(chosen("auto", &["192.168.56.10:7946"]), Ok(right.clone()));
         assert_eq!(
@@ -250,14 +248,14 @@ mod tests {
     }
 
     #[test]
-    fn it_can_be_named() {
+    fn explicit_selectors_match() {
         assert_eq!(chosen("eth1", &[]), Ok("eth1 192.168.56.11 9000".to_owned()));
         assert_eq!(chosen("192.168.56.11", &[]), Ok("eth1 192.168.56.11 9000".to_owned()));
         assert_eq!(chosen("2001:db8:1::/64", &[]), Ok("eth1 2001:db8:1::11 9000".to_owned()));
     }
 
     #[test]
-    fn failure_names_what_was_tried() {
+    fn failure_lists_candidates() {
         let error = chosen("auto", &["[2001:db8::9]:7946", "127.0.0.5:7946"]).unwrap_err();
         assert!(error.contains("[2001:db8::9]:7946") && error.contains("127.0.0.1"), "{error}");
         for wrong in ["eth2", "lo", "10.9.9.9"] {
@@ -267,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn text_round_trips_and_wrong_text_is_refused() {
+    fn text_round_trips_and_invalid_text_is_rejected() {
         for text in ["auto", "10.0.0.1", "2001:db8::1", "10.0.0.0/24", "eth0", "br-lan.7"] {
             let selector: UnderlaySelector = text.parse().unwrap();
             assert_eq!(selector.to_string(), text);
@@ -280,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_asked() {
+    fn source_address_comes_from_kernel() {
         let loopback = source_towards("127.0.0.1:9".parse().unwrap()).unwrap();
         assert_eq!(loopback, IpAddr::V4(Ipv4Addr::LOCALHOST));
     }

@@ -27,10 +27,10 @@ const FLAG_I: u8 = 0x08;
 pub struct Vni(u32);
 
 impl Vni {
-    /// The one that Weft uses, as flannel does.
+    /// The default VNI, the same as flannel's.
     pub const WEFT: Self = Self(1);
 
-    /// Takes a number below 2²⁴.
+    /// Returns `None` unless `vni` is below 2²⁴.
     pub fn new(vni: u32) -> Option<Self> {
         (vni < 1 << 24).then_some(Self(vni))
     }
@@ -41,7 +41,7 @@ impl Vni {
     }
 }
 
-/// Makes the header for `vni`.
+/// Encodes the header for `vni`.
 pub fn encode(vni: Vni) -> [u8; HEADER_LEN] {
     let [_, high, middle, low] = vni.0.to_be_bytes();
     [FLAG_I, 0, 0, 0, high, middle, low, 0]
@@ -81,14 +81,14 @@ mod tests {
     }
 
     #[test]
-    fn the_header_is_the_one_of_the_rfc() {
+    fn header_matches_rfc() {
         assert_eq!(encode(Vni::WEFT), [8, 0, 0, 0, 0, 0, 1, 0]);
         assert_eq!(encode(Vni::new(0x0012_3456).unwrap()), [8, 0, 0, 0, 0x12, 0x34, 0x56, 0]);
         assert_eq!(Vni::new(1 << 24), None);
     }
 
     #[test]
-    fn what_is_not_ours_has_its_reason() {
+    fn invalid_headers_have_drop_reasons() {
         let decode = |header| decode(&datagram(header), Vni::WEFT).map(<[u8]>::len);
         assert_eq!(decode([8, 0, 0, 0, 0, 0, 1, 0]), Ok(14));
         assert_eq!(decode([0xff, 1, 2, 3, 0, 0, 1, 0xff]), Ok(14), "reserved bits are ignored");
@@ -99,7 +99,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_decoded_or_refused(
+        fn arbitrary_input_is_decoded_or_rejected(
             bytes in proptest::collection::vec(any::<u8>(), 0..64),
         ) {
             match decode(&bytes, Vni::WEFT) {
@@ -112,7 +112,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_encoded_is_decoded(vni in 0_u32..1 << 24) {
+        fn header_round_trips(vni in 0_u32..1 << 24) {
             let vni = Vni::new(vni).unwrap();
             let datagram = datagram(encode(vni));
             prop_assert_eq!(decode(&datagram, vni), Ok(&INNER[..]));

@@ -1,5 +1,5 @@
-//! What is measured of the tunnel: from frames to what the sockets are given, and back. See
-//! `vswitch/benches/support` for the idea.
+//! Tunnel workloads: encapsulation and decapsulation without socket I/O. See
+//! `vswitch/benches/support` for the harness.
 
 #![allow(dead_code, unreachable_pub, reason = "each benchmark uses a part")]
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot be set up must stop")]
@@ -28,16 +28,16 @@ use super::support::{Round, Workload};
 /// Payload of a small datagram.
 const SMALL: usize = 64;
 
-/// Other nodes.
+/// Number of peer nodes.
 const NODES: u16 = 10;
 
-/// Most datagrams in one send, as kernels take them.
+/// Maximum datagrams per send that all supported kernels accept.
 const DATAGRAMS_MAX: usize = 64;
 
 /// Source sockets.
 const SOCKETS: usize = 4;
 
-/// The node that is spoken to.
+/// The peer that traffic is exchanged with.
 const PEER: NodeIx = NodeIx(3);
 
 pub fn workloads() -> Vec<Workload> {
@@ -49,7 +49,7 @@ pub fn workloads() -> Vec<Workload> {
             all.push(Workload::new(format!("encapsulate/{name}"), units, move || {
                 Encapsulating::new(traffic.frames(&node::to_node(family, 0, PEER)))
             }));
-            // However they were sent, the packets of one flow arrive alike.
+            // One TCP flow looks the same on receipt whether or not it was sent with GSO.
             if !matches!(traffic, Traffic::FullSegments) {
                 all.push(Workload::new(format!("decapsulate/{name}"), units, move || {
                     let frames = traffic.frames(&node::from_node(family, PEER, 0));
@@ -64,12 +64,12 @@ pub fn workloads() -> Vec<Workload> {
 
 #[derive(Debug, Clone, Copy)]
 enum Traffic {
-    /// One TCP flow, handed over as one.
+    /// One TCP flow as a single GSO frame.
     SuperFrame,
     /// One TCP flow, packet by packet.
     FullSegments,
     OneSmallFlow,
-    /// A datagram of each of many flows.
+    /// One datagram from each of many flows.
     SmallFlows,
 }
 
@@ -112,12 +112,12 @@ impl Traffic {
     }
 }
 
-/// Frames for one node, until they are handed to the sockets.
+/// Encapsulation of frames for one node, up to the socket call.
 struct Encapsulating {
     tables: Tables,
     encapsulator: Encapsulator,
     frames: Vec<Frame>,
-    /// How many datagrams must come of them.
+    /// Expected number of datagrams.
     datagrams: u64,
 }
 
@@ -152,7 +152,7 @@ impl Round for Encapsulating {
     }
 }
 
-/// What the socket has received from one node, until it is for the switch.
+/// Decapsulation of datagrams from one node, up to the switch.
 struct Decapsulating {
     tables: Tables,
     decapsulator: Decapsulator,
@@ -160,18 +160,18 @@ struct Decapsulating {
     counters: Arc<CachePadded<WorkerCounters>>,
     messages: Vec<Message>,
     batch: Batch,
-    /// How many frames must come of them.
+    /// Expected number of frames.
     frames: usize,
 }
 
-/// What one receive returns: datagrams of `stride` bytes, which the kernel merged.
+/// The result of one receive call: datagrams of `stride` bytes, coalesced by UDP GRO.
 struct Message {
     stride: usize,
     bytes: Vec<u8>,
 }
 
 impl Decapsulating {
-    /// Datagrams of one flow arrive merged, those of several do not.
+    /// Datagrams arrive coalesced only if they belong to one flow.
     fn new(packets: &[Vec<u8>], is_one_flow: bool) -> Self {
         let merged = if is_one_flow { packets.len() } else { 1 };
         let messages = packets.chunks(merged).map(|packets| Message {

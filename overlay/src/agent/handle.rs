@@ -1,4 +1,4 @@
-//! What a running agent is asked and told.
+//! The handle for querying and controlling a running agent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::gossip::{Counters, Event, Holdings, LeaseState, UnauthenticatedPeer, 
 use crate::pods::{LocalPod, PodError, PodMap};
 use crate::subnet::SubnetMap;
 
-/// After how long the agent ends whatever it is doing, once it was told to leave.
+/// Time after a leave request at which the agent is aborted.
 const END_MAX: Duration = Duration::from_millis(1500);
 
 /// A running agent.
@@ -28,63 +28,63 @@ pub struct AgentHandle {
     pub(super) contact: watch::Receiver<Vec<String>>,
     pub(super) events: Option<mpsc::Receiver<Event>>,
     pub(super) leave: mpsc::Sender<oneshot::Sender<()>>,
-    pub(super) orders: mpsc::Sender<Order>,
+    pub(super) commands: mpsc::Sender<Command>,
     pub(super) task: JoinHandle<()>,
 }
 
-/// What an agent is told while it runs.
+/// A command for a running agent.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum Command {
     Holdings(Holdings),
     Configure(LeaseConfig),
     Flush(oneshot::Sender<()>),
 }
 
 impl AgentHandle {
-    /// The subnet map, and whether it has changed.
+    /// Subscribes to the subnet map.
     pub fn map(&self) -> watch::Receiver<Arc<SubnetMap>> {
         self.map.clone()
     }
 
-    /// The pods of all nodes, and whether they have changed.
+    /// Subscribes to the pods of all nodes.
     pub fn pods(&self) -> watch::Receiver<Arc<PodMap>> {
         self.pods.clone()
     }
 
-    /// Sets the pods of this node, all of them, as others are to know them. What stays as it was costs
-    /// nothing. A new agent knows of none: whoever starts one sets them again.
+    /// Replaces the set of local pods to advertise. Unchanged pods cause no traffic. A new agent
+    /// starts with none, so the caller must set them after each start.
     ///
     /// # Errors
-    /// The first pod that cannot be told to others, and why. Nothing has changed then.
+    /// Returns the first pod that cannot be advertised, and changes nothing.
     pub fn set_pods(&self, pods: Vec<LocalPod>) -> Result<(), PodError> {
         check_pods(&pods)?;
         self.own_pods.send_replace(pods);
         Ok(())
     }
 
-    /// The own leases, and whether they have changed.
+    /// Subscribes to this node's lease state.
     pub fn lease(&self) -> watch::Receiver<LeaseState> {
         self.lease.clone()
     }
 
-    /// Totals, a second old at most.
+    /// Returns the counters, at most one second old.
     pub fn counters(&self) -> Counters {
         self.counters.borrow().clone()
     }
 
-    /// Why the state file cannot be written, and what to do; `None` while it can.
+    /// Subscribes to the state file's write error, including advice; `None` while it is writable.
     pub fn storage(&self) -> watch::Receiver<Option<String>> {
         self.storage.clone()
     }
 
-    /// Why the key file cannot be used as it is now, and what to do; `None` while it can. The keys that were
-    /// read last stay in use.
+    /// Subscribes to the key file's load error, including advice; `None` while it is valid. The
+    /// last valid keys stay in use.
     pub fn key_trouble(&self) -> watch::Receiver<Option<String>> {
         self.key_trouble.clone()
     }
 
-    /// Who has spoken within the last minute with a wrong seal or none, the latest first; a second old at
-    /// most.
+    /// Returns the peers that sent unauthenticated datagrams in the last minute, most recent first.
+    /// At most one second old.
     pub fn strangers(&self) -> Vec<UnauthenticatedPeer> {
         self.strangers.borrow().clone()
     }
@@ -98,50 +98,50 @@ impl AgentHandle {
     /// Waits until the known peers are saved, or saving has failed.
     pub async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
-        self.order(Order::Flush(done)).await;
+        self.command(Command::Flush(done)).await;
         // An agent that has ended has nothing left to save.
         let _ended = flushed.await;
     }
 
-    /// The stream of events; `None` if somebody has taken it already.
+    /// Takes the event stream; `None` if it was already taken.
     pub fn take_events(&mut self) -> Option<mpsc::Receiver<Event>> {
         self.events.take()
     }
 
-    /// Tells which addresses this node's pods have, and which of its leases' it leaves to others.
+    /// Reports the addresses of this node's pods, and the leased addresses lent to other nodes.
     pub async fn set_holdings(&self, holdings: Holdings) {
-        self.order(Order::Holdings(holdings)).await;
+        self.command(Command::Holdings(holdings)).await;
     }
 
-    /// Takes up another lease configuration, without a restart.
+    /// Applies a new lease configuration without a restart.
     pub async fn configure(&self, lease: LeaseConfig) {
-        self.order(Order::Configure(lease)).await;
+        self.command(Command::Configure(lease)).await;
     }
 
-    async fn order(&self, order: Order) {
-        // An agent that has ended is noticed by whoever reads its map.
-        let _ended = self.orders.send(order).await;
+    async fn command(&self, command: Command) {
+        // Callers detect a stopped agent through the map channel.
+        let _ended = self.commands.send(command).await;
     }
 
-    /// Says goodbye to the cluster and ends the agent: within about a second, and within two whatever
-    /// happens.
+    /// Announces that this node is leaving and stops the agent. Takes about one second, at most
+    /// two.
     pub async fn leave(self) {
         let Self { leave, mut task, .. } = self;
-        let goodbye = async {
+        let shutdown = async {
             let (done, finished) = oneshot::channel();
             if leave.send(done).await.is_ok() {
-                // An agent that ended without an answer has ended, too.
+                // A dropped sender also means that the agent has stopped.
                 let _ended = finished.await;
             }
             let _ended = (&mut task).await;
         };
-        if tokio::time::timeout(END_MAX, goodbye).await.is_err() {
-            tracing::warn!("gossip did not end in time, perhaps without a goodbye");
+        if tokio::time::timeout(END_MAX, shutdown).await.is_err() {
+            tracing::warn!("gossip shutdown timed out; the leave message may not have been sent");
             task.abort();
         }
     }
 
-    /// Ends the agent as if the machine had failed: nobody is told.
+    /// Stops the agent without notifying peers, as in a crash.
     pub fn abort(self) {
         self.task.abort();
     }

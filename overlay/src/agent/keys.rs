@@ -1,4 +1,4 @@
-//! The key file, followed while the agent runs.
+//! Key file reloading.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,10 +7,10 @@ use tokio::sync::watch;
 
 use crate::seal::{FileError, KeyFile, KeyRing};
 
-/// How often the key file is looked at.
+/// Polling interval for the key file.
 const KEYS_PAUSE: Duration = Duration::from_secs(1);
 
-/// Looks at the key file for ever, in a task of its own, so that a disk that hangs silences nobody.
+/// Polls the key file in a separate task, so that a hung disk does not block gossip.
 pub(super) fn watch_keys(
     path: PathBuf,
     keys: KeyRing,
@@ -35,9 +35,7 @@ pub(super) fn watch_keys(
                     });
                     None
                 }
-                Ok(Err(error)) => {
-                    Some(format!("{error}. The keys that were read before stay in use"))
-                }
+                Ok(Err(error)) => Some(format!("{error}. The previously loaded keys stay in use")),
                 Err(error) => Some(format!("reading the keys was interrupted: {error}")),
             };
             trouble.send_if_modified(|known| {

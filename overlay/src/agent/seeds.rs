@@ -1,4 +1,4 @@
-//! Where the seeds' names lead to.
+//! Seed name resolution.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// How often names are resolved, while some cannot be and afterwards.
+/// Resolution intervals: while some name is unresolved, and afterwards.
 const RESOLVE_RETRY: Duration = Duration::from_secs(2);
 const RESOLVE_PAUSE: Duration = Duration::from_secs(30);
 
-/// What the seeds' names lead to.
+/// The resolved seed addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Resolved {
     pub(super) addresses: BTreeSet<SocketAddr>,
@@ -19,9 +19,9 @@ pub(super) struct Resolved {
     pub(super) complete: bool,
 }
 
-/// Resolves the seeds' names in a task of its own, so that a slow name server holds up nothing.
-/// This node's advertised address `own` and its socket's address `bound` are left out.
-pub(super) fn resolve_for_ever(
+/// Resolves seed names periodically in a separate task, so that slow DNS does not block gossip.
+/// Omits this node's advertised address `own` and its socket's address `bound`.
+pub(super) fn spawn_resolver(
     seeds: Vec<String>,
     own: SocketAddr,
     bound: SocketAddr,
@@ -61,7 +61,7 @@ pub(super) fn resolve_for_ever(
 ///
 /// # Errors
 ///
-/// When the name cannot be resolved, or the port is none.
+/// Fails if the name cannot be resolved or the port is invalid.
 pub async fn resolve(seed: &str, default_port: u16) -> io::Result<Vec<SocketAddr>> {
     let bare = seed.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(seed);
     if let Ok(address) = bare.parse() {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn seeds_are_written_in_any_usual_way() {
+    async fn all_seed_formats_resolve() {
         let resolved = async |seed| resolve(seed, 7946).await.unwrap()[0].to_string();
         assert_eq!(resolved("192.0.2.1").await, "192.0.2.1:7946");
         assert_eq!(resolved("192.0.2.1:7").await, "192.0.2.1:7");

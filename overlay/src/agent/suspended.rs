@@ -1,14 +1,15 @@
-//! Notices that the machine was suspended. [`Instant`](std::time::Instant) stands still then, and what others do meanwhile
-//! would seem to happen at once (`CLOCK_MONOTONIC` and `CLOCK_BOOTTIME` in clock_gettime(2)).
+//! Detection of system suspend. [`Instant`](std::time::Instant) does not advance during suspend, so
+//! remote changes would appear instantaneous (`CLOCK_MONOTONIC` and `CLOCK_BOOTTIME` in
+//! clock_gettime(2)).
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// What two clocks that are read one after the other may differ by.
+/// Tolerance for reading the two clocks at different moments.
 const NOISE: Duration = Duration::from_secs(1);
 
-/// How long the machine was suspended since its boot, as far as that was told.
+/// The total suspend time since boot that has already been reported.
 #[derive(Debug)]
 pub(super) struct Suspended(Duration);
 
@@ -17,12 +18,12 @@ impl Suspended {
         Self(since_boot())
     }
 
-    /// How long it was suspended since the last time, if it was.
+    /// Returns the time spent suspended since the last report, if any.
     pub(super) fn take(&mut self) -> Option<Duration> {
-        self.take_up(since_boot())
+        self.update(since_boot())
     }
 
-    fn take_up(&mut self, since_boot: Duration) -> Option<Duration> {
+    fn update(&mut self, since_boot: Duration) -> Option<Duration> {
         let gap = since_boot.saturating_sub(self.0);
         (gap > NOISE).then(|| {
             self.0 = since_boot;
@@ -42,15 +43,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_suspension_is_told_once() {
+    fn each_suspend_is_reported_once() {
         let mut suspended = Suspended(Duration::from_secs(40));
         assert_eq!(
-            suspended.take_up(Duration::from_millis(40_020)),
+            suspended.update(Duration::from_millis(40_020)),
             None,
-            "two clocks, two moments"
+            "within the clock tolerance"
         );
-        assert_eq!(suspended.take_up(Duration::from_secs(3640)), Some(Duration::from_secs(3600)));
-        assert_eq!(suspended.take_up(Duration::from_secs(3640)), None);
+        assert_eq!(suspended.update(Duration::from_secs(3640)), Some(Duration::from_secs(3600)));
+        assert_eq!(suspended.update(Duration::from_secs(3640)), None);
         assert_eq!(Suspended::new().take(), None, "this machine is awake");
     }
 }

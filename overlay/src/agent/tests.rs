@@ -43,7 +43,7 @@ async fn until<T>(receiver: &mut watch::Receiver<T>, goal: impl FnMut(&T) -> boo
 }
 
 #[tokio::test]
-async fn agents_find_each_other_keep_their_leases_and_say_goodbye() {
+async fn agents_join_keep_leases_and_leave() {
     let dir = tempfile::tempdir().unwrap();
     let first = Agent::spawn(agent(dir.path(), 1, &["127.77.3.1"])).await.unwrap();
     let second = Agent::spawn(agent(dir.path(), 2, &["127.77.3.1:7946"])).await.unwrap();
@@ -62,7 +62,7 @@ async fn agents_find_each_other_keep_their_leases_and_say_goodbye() {
     until(&mut first.pods(), |pods| pods.by_name("default", "web").count() == 1).await;
     pod.name.clear();
     let error = second.set_pods(vec![LocalPod { pod, age: Duration::ZERO }]).unwrap_err();
-    assert!(error.to_string().starts_with("pod default/ cannot be told"), "{error}");
+    assert!(error.to_string().starts_with("cannot advertise pod default/:"), "{error}");
 
     second.leave().await;
     until(&mut first.map(), |map| {
@@ -84,7 +84,7 @@ async fn agents_find_each_other_keep_their_leases_and_say_goodbye() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_and_silences_nobody() {
+async fn write_failure_is_reported_and_gossip_continues() {
     let dir = tempfile::tempdir().unwrap();
     let first = Agent::spawn(agent(dir.path(), 11, &[])).await.unwrap();
     until(&mut first.lease(), |lease| lease.held().len() == 1).await;
@@ -93,13 +93,13 @@ async fn a_full_disk_is_told_and_silences_nobody() {
     fs::rename(&place, dir.path().join("away")).unwrap();
     fs::write(&place, "").unwrap();
 
-    // The first neighbour is worth remembering, and cannot be.
+    // The first peer triggers a save, which fails.
     let second = Agent::spawn(agent(dir.path(), 12, &["127.77.3.11"])).await.unwrap();
     let file = place.join("gossip.json").display().to_string();
-    let told = |trouble: &Option<String>| {
+    let reported = |trouble: &Option<String>| {
         trouble.as_ref().is_some_and(|text| text.starts_with(&format!("cannot write {file}")))
     };
-    until(&mut first.storage(), told).await;
+    until(&mut first.storage(), reported).await;
     until(&mut second.map(), |map| {
         let first = map.members.get(&NodeId([11; 16]));
         first.is_some_and(|first| first.state.is_active() && first.routes().count() == 1)
@@ -114,7 +114,7 @@ async fn a_full_disk_is_told_and_silences_nobody() {
 }
 
 #[tokio::test]
-async fn a_seed_saves_its_first_peer_before_it_leaves_or_hands_over() {
+async fn seed_saves_first_peer_before_leave_or_handover() {
     for (last, hands_over) in [(31, false), (33, true)] {
         let dir = tempfile::tempdir().unwrap();
         let mut config = agent(dir.path(), last, &[]);
@@ -138,7 +138,7 @@ async fn a_seed_saves_its_first_peer_before_it_leaves_or_hands_over() {
 }
 
 #[tokio::test]
-async fn agents_follow_their_key_files_without_a_restart() {
+async fn key_file_changes_apply_without_restart() {
     let dir = tempfile::tempdir().unwrap();
     let first = Agent::spawn(agent(dir.path(), 21, &[])).await.unwrap();
     let second = Agent::spawn(agent(dir.path(), 22, &["127.77.3.21"])).await.unwrap();
@@ -164,21 +164,21 @@ async fn agents_follow_their_key_files_without_a_restart() {
     let refused = second.counters().refused;
     assert!(refused.is_empty(), "{refused:?}");
 
-    // What cannot be used is told, and the keys that were read stay.
+    // An invalid file is reported and the loaded keys stay in use.
     fs::write(
         &path, "use 12
 ",
     )
     .unwrap();
-    let told = |trouble: &Option<String>| {
+    let reported = |trouble: &Option<String>| {
         trouble.as_ref().is_some_and(|text| text.contains("keys:1: a key is 64"))
     };
-    until(&mut first.key_trouble(), told).await;
+    until(&mut first.key_trouble(), reported).await;
     assert_eq!(first.map().borrow().members[&NodeId([22; 16])].keys, [new]);
     file.save(&path).unwrap();
     until(&mut first.key_trouble(), Option::is_none).await;
 
-    // Without a key nobody gets in, and is named.
+    // A node without a key is rejected and reported.
     let mut stranger = agent(dir.path(), 23, &["127.77.3.21"]);
     stranger.key_file = None;
     let stranger = Agent::spawn(stranger).await.unwrap();
@@ -187,7 +187,7 @@ async fn agents_follow_their_key_files_without_a_restart() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), named).await.expect("it is told");
+    tokio::time::timeout(Duration::from_secs(20), named).await.expect("the peer is reported");
     assert_eq!(first.strangers()[0].reason, Refused::Unsealed);
     assert_eq!(first.map().borrow().members.len(), 2);
     first.abort();
@@ -196,7 +196,7 @@ async fn agents_follow_their_key_files_without_a_restart() {
 }
 
 #[tokio::test]
-async fn an_agent_without_its_keys_does_not_start() {
+async fn missing_key_file_prevents_start() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = agent(dir.path(), 24, &[]);
     config.key_file = Some(dir.path().join("none"));
@@ -205,7 +205,7 @@ async fn an_agent_without_its_keys_does_not_start() {
 }
 
 #[tokio::test]
-async fn an_agent_leaves_in_time_under_a_flood() {
+async fn leave_completes_under_flood() {
     let dir = tempfile::tempdir().unwrap();
     let agent = Agent::spawn(agent(dir.path(), 13, &[])).await.unwrap();
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
@@ -215,13 +215,13 @@ async fn an_agent_leaves_in_time_under_a_flood() {
             let socket = std::net::UdpSocket::bind("127.77.3.14:7946").unwrap();
             let mut sent = 0_u64;
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
-                // A full receiver is what this is about.
+                // Send errors are expected when the receiver is overloaded.
                 sent += u64::from(socket.send_to(&[0; 1200], "127.77.3.13:7946").is_ok());
             }
             sent
         }
     });
-    // Until the flood has arrived.
+    // Wait for the flood to arrive.
     let arrived = async {
         while agent.counters().received < 1000 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -237,7 +237,7 @@ async fn an_agent_leaves_in_time_under_a_flood() {
 }
 
 #[tokio::test]
-async fn an_agent_that_hangs_is_ended() {
+async fn hung_agent_is_aborted() {
     let dir = tempfile::tempdir().unwrap();
     let mut agent = Agent::spawn(agent(dir.path(), 15, &[])).await.unwrap();
     agent.task.abort();
@@ -251,7 +251,7 @@ async fn an_agent_that_hangs_is_ended() {
 }
 
 #[tokio::test]
-async fn a_damaged_state_file_and_a_taken_port_are_told() {
+async fn corrupt_state_and_busy_port_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let config = agent(dir.path(), 9, &[]);
     fs::create_dir_all(config.state_file.parent().unwrap()).unwrap();
@@ -266,7 +266,7 @@ async fn a_damaged_state_file_and_a_taken_port_are_told() {
 }
 
 #[test]
-fn what_is_saved_is_loaded_by_the_same_node_only() {
+fn saved_state_loads_only_for_same_node() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("gossip.json");
     let id = NodeId([1; 16]);

@@ -1,13 +1,13 @@
-//! Which nodes are sent to: told by the workers, asked by who probes.
+//! Per-node traffic flags, set by the workers and read by the path monitor.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use vswitch::port::NodeIx;
 
-/// As many as there are [`NodeIx`].
+/// The number of possible [`NodeIx`] values.
 const NODES: usize = 1 << 16;
 
-/// A mark for each node. Shared by all workers: as long as it is set nobody writes to it.
+/// One flag per node, shared by all workers. A flag that is already set is not written again.
 #[derive(Debug)]
 pub struct Activity {
     marks: Box<[AtomicBool; NODES]>,
@@ -16,13 +16,13 @@ pub struct Activity {
 impl Default for Activity {
     fn default() -> Self {
         let marks: Box<[AtomicBool]> = (0..NODES).map(|_| AtomicBool::new(false)).collect();
-        Self { marks: marks.try_into().expect("there are as many as were made") }
+        Self { marks: marks.try_into().expect("the slice has NODES elements") }
     }
 }
 
 impl Activity {
-    /// Notes that something is sent to `node`, by its number in the tables of that moment. When they have just been
-    /// replaced, another node may get the mark; that one is then looked at more closely for a while.
+    /// Records traffic to `node`, an index into the current tables. If the tables were just
+    /// replaced, another node may be marked, which only makes it probed more often for a while.
     pub fn mark(&self, node: NodeIx) {
         let mark = &self.marks[node.ix()];
         if !mark.load(Ordering::Relaxed) {
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_taken_once() {
+    fn take_clears_mark() {
         let activity = Activity::default();
         activity.mark(NodeIx(u16::MAX));
         activity.mark(NodeIx(u16::MAX));

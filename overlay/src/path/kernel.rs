@@ -1,4 +1,4 @@
-//! What the kernel knows of the path to an address.
+//! The kernel's path MTU cache.
 
 // Neither the standard library nor socket2 or rustix have these socket options.
 #![allow(unsafe_code)]
@@ -9,12 +9,12 @@ use std::os::fd::AsRawFd;
 
 use libc::{c_int, socklen_t};
 
-/// The longest IP packet that goes from `from` to `to` as far as the kernel knows: the MTU of the route, or
-/// less if a router on the path has said so (RFC 1191, RFC 8201). The kernel forgets that after ten minutes
-/// (`net.ipv4.route.mtu_expires`, `net.ipv6.route.mtu_expires`). Nothing is sent.
+/// Returns the kernel's path MTU from `from` to `to`: the route MTU, or a lower value reported by a
+/// router (RFC 1191, RFC 8201). Reported values expire after ten minutes
+/// (`net.ipv4.route.mtu_expires`, `net.ipv6.route.mtu_expires`). Sends no packets.
 ///
 /// # Errors
-/// When there is no route, or `from` is no address of this network namespace.
+/// Fails if there is no route or `from` is not an address in this network namespace.
 pub fn path_mtu(from: IpAddr, to: SocketAddr) -> io::Result<u16> {
     let socket = UdpSocket::bind((from, 0))?;
     socket.connect(to)?;
@@ -24,11 +24,12 @@ pub fn path_mtu(from: IpAddr, to: SocketAddr) -> io::Result<u16> {
     };
     let mut mtu: c_int = 0;
     let mut len = socklen_t::try_from(size_of::<c_int>()).unwrap_or_default();
-    // SAFETY: the value is a live `c_int`, and `len` is its length; the kernel writes no more than that.
-    let told = unsafe {
+    // SAFETY: the value is a live `c_int`, and `len` is its length; the kernel writes no more than
+    // that.
+    let result = unsafe {
         libc::getsockopt(socket.as_raw_fd(), level, option, (&raw mut mtu).cast(), &raw mut len)
     };
-    if told != 0 {
+    if result != 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(u16::try_from(mtu).unwrap_or(u16::MAX))
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_path_to_oneself_is_that_of_the_loopback_interface() {
+    fn local_path_has_loopback_mtu() {
         let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, 9));
         assert!(path_mtu(v4.ip(), v4).unwrap() > 1500);
         let v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, 9));

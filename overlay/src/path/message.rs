@@ -7,23 +7,27 @@
 //!  +-------+-------+-------+--------+----+----+--------+-----+-----+---------+--- … ---+
 //! ```
 //!
-//! The addresses are the nodes' VTEP addresses, so the frame is for the tunnel endpoint itself: a kernel `vxlan` device
-//! or OVS hands it to its own host, which knows nobody for *Local Experimental EtherType 1* (IEEE 802, 88-B5) and drops
-//! it; nothing floods it, and a learning one learns what is true. *kind* is 0 for a probe and 1 for a reply. The *nonce*
-//! is chosen by chance by who probes, and repeated in the reply, so nobody can answer who has not seen the probe. *mtu*
-//! is the longest IP packet that the frame's sender sends to its receiver. *len* is the length of the probe as it was
-//! sent, also in the reply. Numbers are big-endian.
+//! The addresses are the nodes' VTEP MAC addresses, so the frame terminates at the tunnel endpoint.
+//! A kernel `vxlan` device or OVS delivers it to the host, which has no handler for *Local
+//! Experimental EtherType 1* (IEEE 802, 88-B5) and drops it. The frame is never flooded, and a
+//! learning device learns a correct entry.
 //!
-//! A reply has [`REPLY_LEN`] bytes, and no probe has less: nobody can be made to send more than was sent to it.
+//! - *kind* is 0 for a probe and 1 for a reply.
+//! - *nonce* is random and echoed in the reply, so a reply cannot be forged without the probe.
+//! - *mtu* is the largest IP packet that the frame's sender sends to its receiver.
+//! - *len* is the length of the probe as sent, also in the reply.
+//!
+//! Numbers are big-endian. A reply has [`REPLY_LEN`] bytes and no probe is shorter, which prevents
+//! amplification.
 
 use vswitch::mac::Mac;
 use vswitch::verdict::Reason;
 use vswitch::wire::ETHERNET_LEN;
 
-/// Length of a reply, and of the shortest probe: the shortest frame of Ethernet.
+/// Length of a reply and of the shortest probe: the minimum Ethernet frame size.
 pub const REPLY_LEN: usize = 60;
 
-/// Longest probe: an inner frame that one datagram holds on every underlay.
+/// Maximum probe length, which fits in one datagram on any underlay.
 pub const PROBE_LEN_MAX: usize = 65_400;
 
 /// IEEE 802, Local Experimental EtherType 1.
@@ -36,21 +40,21 @@ const VERSION: u8 = 1;
 /// Bytes before the padding.
 const HEADER_LEN: usize = 32;
 
-/// What a frame is.
+/// The message type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// It asks for a reply.
+    /// A request for a reply.
     Probe,
-    /// It is one.
+    /// A response to a probe.
     Reply,
 }
 
 /// A probe or a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Message {
-    /// Which of the two.
+    /// The message type.
     pub kind: Kind,
-    /// Chosen by who probes.
+    /// Random value chosen by the probe's sender.
     pub nonce: u64,
     /// Longest IP packet that the sender of this frame sends to its receiver.
     pub mtu: u16,
@@ -66,8 +70,8 @@ pub fn is_probe(frame: &[u8]) -> bool {
 /// Reads a frame for which [`is_probe`] holds: destination, source and message.
 ///
 /// # Errors
-/// [`Reason::EtherType`] when it is somebody else's experiment or of a later version, [`Reason::Malformed`] when it is
-/// ours and contradicts itself.
+/// Returns [`Reason::EtherType`] for another protocol or version, and [`Reason::Malformed`] for an
+/// inconsistent message.
 pub fn read(frame: &[u8]) -> Result<(Mac, Mac, Message), Reason> {
     let (ethernet, rest) = frame.split_at_checked(ETHERNET_LEN).ok_or(Reason::Malformed)?;
     let body = rest.first_chunk::<{ HEADER_LEN - ETHERNET_LEN }>().ok_or(Reason::Malformed)?;
@@ -89,7 +93,8 @@ pub fn read(frame: &[u8]) -> Result<(Mac, Mac, Message), Reason> {
     Ok((mac(destination), mac(source), message))
 }
 
-/// Writes a frame over all of `frame`: of a reply [`REPLY_LEN`] bytes, of a probe as many as [`Message::len`] says.
+/// Fills `frame`, which should have [`REPLY_LEN`] bytes for a reply and [`Message::len`] for a
+/// probe.
 ///
 /// # Panics
 /// If `frame` is shorter than [`REPLY_LEN`].
@@ -130,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_is_written_byte_by_byte() {
+    fn probe_has_expected_wire_format() {
         let mut expected = vec![
             2, 0, 0, 0, 0, 2, 2, 0, 0, 0, 0, 1, 0x88, 0xb5, b'w', b'e', b'f', b't', 1, 0, 1, 2, 3,
             4, 5, 6, 7, 8, 0x05, 0xaa, 0, 60,
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn messages_round_trip() {
         for (message, len) in [
             (message(Kind::Probe, 60), 60),
             (message(Kind::Probe, 1464), 1464),
@@ -153,9 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused() {
+    fn inconsistent_messages_are_rejected() {
         let probe = written(&message(Kind::Probe, 100), 100);
-        assert_eq!(read(&probe[..99]), Err(Reason::Malformed), "cut on its way");
+        assert_eq!(read(&probe[..99]), Err(Reason::Malformed), "truncated in transit");
         assert_eq!(read(&written(&message(Kind::Probe, 59), 59)), Err(Reason::Malformed));
         assert_eq!(read(&written(&message(Kind::Reply, 59), 60)), Err(Reason::Malformed));
         for (at, value, reason) in
@@ -173,7 +178,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             let _whatever = read(&bytes);
         }
     }

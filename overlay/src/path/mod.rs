@@ -1,7 +1,8 @@
-//! Whether the tunnel carries what is sent to each node, and how long packets may be.
+//! Tunnel reachability and path MTU discovery for each node.
 //!
-//! Gossip tells who is alive; it says nothing of the tunnel. A firewall may let gossip through and not VXLAN, and a
-//! link may swallow long packets without a word. So each node asks the others, through the tunnel itself:
+//! Gossip liveness does not prove that the tunnel works: a firewall may allow gossip but block
+//! VXLAN, and a link may silently drop large packets. Each node therefore probes its peers through
+//! the tunnel itself:
 //!
 //! ```text
 //!  this node                                                                other node
@@ -10,15 +11,17 @@
 //!     └──── the workers' own sending sockets ─────────────────────────────► Decapsulator ─► Responder
 //!                                                                                │
 //!  Decapsulator ◄───────────── reply, always 96 bytes, to UDP 4789 ──────────────┘
-//!     └─ ReplyQueue ──► monitor ──► reports, findings ──► control
+//!     └─ ReplyQueue ──► monitor ──► reports, events ──► control
 //! ```
 //!
-//! - [`message`] is the format; [`responder`] answers, within limits; [`probe`] is the state machine of one path (RFC
-//!   8899); [`peers`] lets the paths take turns; [`kernel`] is what the kernel knows. All of that but the last is pure.
-//! - [`monitor`] gives it sockets, a clock and a task.
+//! - [`message`] defines the format, [`responder`] answers probes under a rate limit, [`probe`] is
+//!   the state machine of one path (RFC 8899), and [`peers`] schedules all paths. None of them
+//!   performs I/O.
+//! - [`kernel`] reads the kernel's path MTU.
+//! - [`monitor`] provides the sockets, timers and task.
 //!
-//! A reply is short whatever the probe was, so each node measures its own direction, and tells the other what it
-//! found: a reply and a probe both carry the MTU that their sender keeps to.
+//! Replies are always short, so each node measures only its outbound direction. Probes and replies
+//! both carry their sender's current MTU to inform the peer.
 
 pub mod activity;
 pub mod kernel;

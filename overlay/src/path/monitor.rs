@@ -1,6 +1,7 @@
-//! The task that probes: [`Paths`] with the tunnel's sockets, a clock and the kernel.
+//! The probing task, which drives [`Paths`] with the tunnel's sockets and timers.
 //!
-//! It shares no lock with the workers, and with the control side only one that is held for the length of one turn.
+//! It shares no lock with the workers. The one lock shared with the control plane is held for a
+//! single iteration.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,23 +26,23 @@ use crate::node_id::NodeId;
 use crate::udp::{ProbeSocket, Sent};
 use crate::vxlan::{self, HEADER_LEN, Vni};
 
-/// Least pause between two turns, so that replies that come together are taken together.
+/// Minimum interval between iterations, so that replies are processed in batches.
 const TURN_PAUSE: Duration = Duration::from_millis(20);
 
-/// How often the kernel is asked again about paths that it said are narrow.
+/// Polling interval for paths whose MTU the kernel has reduced.
 const KERNEL_PAUSE: Duration = Duration::from_secs(1);
 
-/// Findings that wait to be read.
+/// Capacity of the event queue.
 const FINDINGS_MAX: usize = 1024;
 
-/// What probes use of an open tunnel. Once that is closed, nothing can be sent any more.
+/// The tunnel resources used for probing. Sends fail once the tunnel is closed.
 #[derive(Debug, Clone)]
 pub struct ProbePort {
     /// This node's address on the underlay.
     pub underlay: IpAddr,
     /// The VXLAN network identifier.
     pub vni: Vni,
-    /// The sockets that the workers send pods' traffic with; probes take them in turn.
+    /// The workers' send sockets, which probes use round-robin.
     pub sockets: Arc<[ProbeSocket]>,
     /// Replies that the workers received.
     pub replies: Arc<ReplyQueue>,
@@ -59,7 +60,7 @@ pub struct PathMonitor {
 
 struct Shared {
     state: Mutex<State>,
-    /// There are other nodes, or another tunnel.
+    /// Signals a change of targets or tunnel.
     changed: Notify,
     findings: mpsc::Sender<(NodeId, PathEvent)>,
 }
@@ -81,8 +82,9 @@ impl fmt::Debug for PathMonitor {
 }
 
 impl PathMonitor {
-    /// Makes one for the tunnel endpoint `own_mac`, and gives what it will find out. It counts what it sends in
-    /// `counters`, of which nobody else is a writer; for the rest see [`Paths::new`]. [`PathMonitor::run`] does the work.
+    /// Creates a monitor for the VTEP `own_mac`, and the receiver of its events. The monitor must
+    /// be the only writer of `counters`, where it counts sent probes. See [`Paths::new`] for the
+    /// other arguments. Call [`PathMonitor::run`] to start probing.
     pub fn new(
         own_mac: Mac,
         counters: Arc<CachePadded<WorkerCounters>>,
@@ -104,34 +106,34 @@ impl PathMonitor {
         (Self { shared: Arc::new(shared) }, found)
     }
 
-    /// Takes up all nodes that can be sent to, in the order in which the switch's tables have them.
+    /// Sets the nodes to probe, in the order of the switch's tables.
     pub fn set_targets(&self, targets: Vec<PathTarget>) {
         self.lock().paths.set_targets(targets, Instant::now());
         self.shared.changed.notify_one();
     }
 
-    /// Takes up an open tunnel, or that there is none.
+    /// Sets the open tunnel, or `None` if it is closed.
     pub fn set_port(&self, port: Option<ProbePort>) {
         self.lock().port = port;
         self.shared.changed.notify_one();
     }
 
-    /// Longest outer IP packet towards the node; `None` if it is none that can be sent to.
+    /// Returns the outer path MTU to a node; `None` if the node is not a target.
     pub fn mtu(&self, id: NodeId) -> Option<u16> {
         self.lock().paths.mtu(id)
     }
 
-    /// What is known of the path to each node.
+    /// Returns the path status of each node.
     pub fn reports(&self) -> BTreeMap<NodeId, PathReport> {
         self.lock().paths.reports()
     }
 
-    /// What probes have come to.
+    /// Returns the probe counters.
     pub fn counters(&self) -> ProbeCounters {
         self.lock().paths.counters()
     }
 
-    /// Probes for ever.
+    /// Runs the probe loop forever.
     pub async fn run(self) {
         loop {
             let (next, replies) = self.turn();
@@ -152,7 +154,7 @@ impl PathMonitor {
         }
     }
 
-    /// Does what there is to do, and returns when there will be more, and who tells if that is sooner.
+    /// Runs one iteration. Returns the next deadline and the queue that can trigger an earlier one.
     fn turn(&self) -> (Option<Instant>, Option<Arc<ReplyQueue>>) {
         let mut state = self.lock();
         let Some(port) = state.port.clone() else {
@@ -161,7 +163,7 @@ impl PathMonitor {
         state.turn(&port, Instant::now());
         while let Some(finding) = state.paths.poll_finding() {
             if let Err(error) = self.shared.findings.try_send(finding) {
-                tracing::debug!(%error, "nobody takes what was found out about paths");
+                tracing::debug!(%error, "cannot queue path event");
             }
         }
         (state.paths.poll_timeout(), Some(port.replies))
@@ -178,13 +180,13 @@ impl State {
             self.paths.handle_reply(&reply);
         }
         while let Some(to) = port.narrow.pop() {
-            self.ask_kernel(port, to, now);
+            self.query_kernel(port, to, now);
         }
         if self.next_kernel <= now {
             self.next_kernel = now + KERNEL_PAUSE;
             let narrow: Vec<_> = self.paths.narrow_by_kernel().collect();
             for to in narrow {
-                self.ask_kernel(port, to, now);
+                self.query_kernel(port, to, now);
             }
         }
         let Self { paths, own_mac, counters, buffer, next_socket, .. } = self;
@@ -194,7 +196,7 @@ impl State {
             let datagram = write(buffer, port.vni, *own_mac, target, message);
             *next_socket = next_socket.wrapping_add(1);
             let socket = port.sockets.get(*next_socket % port.sockets.len().max(1));
-            // A tunnel that is just being closed has no room.
+            // Treat a closing tunnel like a full send buffer.
             let full = Sent { full: 1, ..Sent::default() };
             let sent = socket.and_then(|socket| socket.send(target.to, datagram)).unwrap_or(full);
             counters.originated.add(1);
@@ -205,12 +207,12 @@ impl State {
             if sent.full > 0 { Outcome::NoRoom } else { Outcome::Sent }
         });
         for to in refused {
-            self.ask_kernel(port, to, now);
+            self.query_kernel(port, to, now);
         }
     }
 
-    /// Takes up what the kernel knows of a path. When there is no way at the moment, nothing is known.
-    fn ask_kernel(&mut self, port: &ProbePort, to: SocketAddr, now: Instant) {
+    /// Applies the kernel's path MTU. Does nothing while there is no route.
+    fn query_kernel(&mut self, port: &ProbePort, to: SocketAddr, now: Instant) {
         if let Ok(mtu) = path_mtu(port.underlay, to) {
             self.paths.handle_kernel(to.ip(), mtu, now);
         }

@@ -1,5 +1,5 @@
-//! The paths to all nodes, taking turns: a node that is sent to is looked at twice a second. The others share out a fixed
-//! number of probes, so that a thousand of them cost no more than a few.
+//! Probe scheduling for all nodes. Nodes with traffic are probed twice a second. Idle nodes share a
+//! fixed probe budget, so their cost does not grow with the cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -17,33 +17,33 @@ use super::responder::Reply;
 use crate::node_id::NodeId;
 use crate::subnet::inner_mtu;
 
-/// Pause between two probes of a node that nothing is sent to, in a small cluster: what happens to its path is noticed
-/// within three seconds there, too.
+/// Probe interval for an idle node in a small cluster, short enough to detect a path change within
+/// three seconds.
 pub const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// At most this many probes go each second to nodes that are sent to, apart from searches: with more than 250 of them
-/// the pause grows. Where more is allowed for nodes that are not sent to, as much is for these.
+/// Probe budget per second for active nodes, excluding MTU searches. Beyond 250 active nodes the
+/// interval grows. The idle budget applies instead if it is larger.
 pub const ACTIVE_PER_S: u32 = 500;
 
-/// How long a node counts as sent to.
+/// How long a node stays active after traffic to it.
 const ACTIVE_FOR: Duration = Duration::from_secs(3);
 
-/// How often is looked which nodes are sent to.
+/// Polling interval for the traffic flags.
 const SWEEP: Duration = Duration::from_millis(500);
 
-/// A new node is left in peace for this long: it may not know this one yet, and would refuse what comes from a stranger.
+/// Delay before the first probe of a new node, which rejects probes until it knows this node.
 pub const FIRST: Duration = Duration::from_secs(3);
 
 /// Pause between the first probes of nodes that became known at once.
 const STAGGER: Duration = Duration::from_millis(5);
 
-/// Findings that wait to be read. What they say can also be seen in the reports.
+/// Capacity of the event queue. The reports still reflect dropped events.
 const FINDINGS_MAX: usize = 1024;
 
-/// A node, as probes see it.
+/// A node to probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathTarget {
-    /// Who it is.
+    /// The node's id.
     pub id: NodeId,
     /// Where it receives VXLAN.
     pub to: SocketAddr,
@@ -51,36 +51,36 @@ pub struct PathTarget {
     pub vtep_mac: Mac,
     /// The lesser MTU of both ends' interfaces.
     pub max: u16,
-    /// Whether a Weft daemon is there, which answers.
+    /// Whether the node runs a Weft daemon, which answers probes.
     pub answers: bool,
 }
 
-/// What became of a probe that was to be sent.
+/// The result of sending a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is on its way, or lost already.
+    /// The probe was sent, or was dropped for a reason other than a full buffer.
     Sent,
-    /// There was no room for it.
+    /// The send buffer was full.
     NoRoom,
 }
 
-/// What probes have come to, since the daemon was started.
+/// Probe totals since the daemon started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProbeCounters {
     /// Probes that were sent.
     pub sent: u64,
     /// Replies to them.
     pub replies: u64,
-    /// Replies that nobody had asked for, or that came too late.
+    /// Unsolicited or late replies.
     pub unasked: u64,
 }
 
-/// The paths.
+/// The probe state of all paths.
 #[derive(Debug)]
 pub struct Paths {
     idle_per_s: u32,
     rng: StdRng,
-    /// As the switch's tables number them.
+    /// Node ids, indexed as in the switch's tables.
     order: Vec<NodeId>,
     paths: BTreeMap<NodeId, Path>,
     by_address: BTreeMap<IpAddr, NodeId>,
@@ -97,8 +97,8 @@ struct Path {
 }
 
 impl Paths {
-    /// No paths yet. At most `idle_per_s` nodes that nothing is sent to are probed each second, and at least one: with more
-    /// nodes the pause grows. `seed` decides on every nonce.
+    /// Creates an empty set. `idle_per_s` (at least 1) limits probes per second to idle nodes, so
+    /// the interval grows with their number. `seed` determines all nonces.
     pub fn new(idle_per_s: u32, seed: u64, now: Instant) -> Self {
         Self {
             idle_per_s: idle_per_s.max(1),
@@ -112,8 +112,8 @@ impl Paths {
         }
     }
 
-    /// Takes up all nodes that can be sent to, in the order in which the switch's tables have them. What is known of
-    /// those that stay, stays.
+    /// Sets the nodes to probe, in the order of the switch's tables. Existing paths keep their
+    /// state.
     pub fn set_targets(&mut self, targets: Vec<PathTarget>, now: Instant) {
         let nodes = u32::try_from(targets.len()).unwrap_or(u32::MAX);
         let idle = IDLE_PAUSE.max(Duration::from_secs(1) * nodes / self.idle_per_s);
@@ -146,8 +146,8 @@ impl Paths {
         }
     }
 
-    /// Does what time has come for: looks which nodes are sent to (`is_active`, once for each), and hands every probe
-    /// that is due to `send`, with the length of its frame.
+    /// Runs due work: polls `is_active` once per node and passes each due probe, with its frame
+    /// length, to `send`.
     pub fn turn(
         &mut self,
         now: Instant,
@@ -186,13 +186,13 @@ impl Paths {
         }
     }
 
-    /// When [`Paths::turn`] has to be called at the latest. `None` when there is no node to look at.
+    /// Returns the deadline for the next [`Paths::turn`]; `None` if there is no node to probe.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let next = self.paths.values().filter_map(|path| path.probe.poll_timeout()).min()?;
         Some(next.min(self.next_sweep))
     }
 
-    /// Takes a reply.
+    /// Handles a probe reply.
     pub fn handle_reply(&mut self, reply: &Reply) {
         let path = self.by_address.get(&reply.from).and_then(|id| self.paths.get_mut(id));
         let asked =
@@ -204,35 +204,36 @@ impl Paths {
         }
     }
 
-    /// Takes up what the kernel knows of the path to this address.
+    /// Applies the kernel's path MTU for an address.
     pub fn handle_kernel(&mut self, to: IpAddr, mtu: u16, now: Instant) {
         if let Some(path) = self.by_address.get(&to).and_then(|id| self.paths.get_mut(id)) {
             path.probe.handle_kernel(mtu, now);
         }
     }
 
-    /// The paths of which the kernel has said that they carry less: it forgets that without telling.
+    /// Returns the paths whose MTU the kernel has reduced. They need polling, because the kernel's
+    /// entries expire silently.
     pub fn narrow_by_kernel(&self) -> impl Iterator<Item = SocketAddr> {
         let narrow = self.paths.values().filter(|path| path.probe.is_narrow_by_kernel());
         narrow.map(|path| path.target.to)
     }
 
-    /// What has been found out since the last call, the oldest first.
+    /// Returns the oldest pending event.
     pub fn poll_finding(&mut self) -> Option<(NodeId, PathEvent)> {
         self.findings.pop_front()
     }
 
-    /// Longest outer IP packet towards the node; `None` if it is none that can be sent to.
+    /// Returns the outer path MTU to a node; `None` if the node is not a target.
     pub fn mtu(&self, id: NodeId) -> Option<u16> {
         self.paths.get(&id).map(|path| path.probe.mtu())
     }
 
-    /// What is known of the path to each node.
+    /// Returns the path status of each node.
     pub fn reports(&self) -> BTreeMap<NodeId, PathReport> {
         self.paths.iter().map(|(id, path)| (*id, path.probe.report())).collect()
     }
 
-    /// What probes have come to.
+    /// Returns the probe counters.
     pub fn counters(&self) -> ProbeCounters {
         self.counters
     }
@@ -290,12 +291,12 @@ mod tests {
         }
     }
 
-    /// Runs for a time in which `active` nodes are sent to and every probe is answered. Returns probes and their bytes.
+    /// Simulates `time` with traffic to `active` nodes and no loss. Returns probes and bytes sent.
     fn run(paths: &mut Paths, now: &mut Instant, time: Duration, active: u16) -> (u64, u64) {
         run_narrow(paths, now, time, active, |_| 1500)
     }
 
-    /// The same where only packets get to a node that are no longer than its path `carries`.
+    /// Like `run`, but drops probes larger than the path MTU given by `carries`.
     fn run_narrow(
         paths: &mut Paths,
         now: &mut Instant,
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_nodes_take_turns_so_that_many_cost_no_more_than_few() {
+    fn idle_probe_rate_is_bounded() {
         for (nodes, pause_s) in [(2, 1), (25, 1), (100, 4), (500, 20)] {
             let mut now = Instant::now();
             let mut paths = Paths::new(IDLE_PER_S, 1, now);
@@ -345,9 +346,9 @@ mod tests {
         }
     }
 
-    /// A firewall, a dead switch: whatever stops all of a node's traffic, some turn comes upon it at once.
+    /// If a firewall or failed switch blocks all paths, the next probe to any node detects it.
     #[test]
-    fn a_node_that_is_cut_off_notices_within_three_seconds_in_a_cluster_of_any_size() {
+    fn isolation_is_detected_within_three_seconds() {
         for nodes in [2, 25, 100, 1000, 5000] {
             let mut now = Instant::now();
             let mut paths = Paths::new(IDLE_PER_S, 1, now);
@@ -368,13 +369,13 @@ mod tests {
     }
 
     #[test]
-    fn with_a_probe_a_second_for_each_of_a_thousand_nodes_any_path_is_known_within_three() {
+    fn large_budget_detects_any_path_change_within_three_seconds() {
         for active in [0, 1000] {
             let mut now = Instant::now();
             let mut paths = Paths::new(1000, 1, now);
             paths.set_targets((0..1000).map(target).collect(), now);
             run(&mut paths, &mut now, Duration::from_secs(15), active);
-            // Of each ten paths one carries nothing from now on, and one less than before.
+            // One path in ten now fails, and another gets a lower MTU.
             let carries =
                 |id: NodeId| [0, 1400].get(usize::from(id.0[1] % 10)).map_or(1500, |mtu| *mtu);
             run_narrow(&mut paths, &mut now, Duration::from_secs(3), active, carries);
@@ -386,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_sent_to_are_looked_at_twice_a_second_within_limits() {
+    fn active_nodes_are_probed_twice_a_second_within_budget() {
         for (active, per_s) in [(1, 2), (100, 200), (250, 500), (1000, 500)] {
             let mut now = Instant::now();
             let mut paths = Paths::new(IDLE_PER_S, 1, now);
@@ -403,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_stays_with_who_stays() {
+    fn retained_targets_keep_their_state() {
         let mut now = Instant::now();
         let mut paths = Paths::new(IDLE_PER_S, 1, now);
         paths.set_targets((0..3).map(target).collect(), now);
@@ -421,14 +422,14 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_answer_is_not_asked_and_held_to_what_the_kernel_knows() {
+    fn non_weft_peer_uses_kernel_mtu_without_probes() {
         let mut now = Instant::now();
         let mut paths = Paths::new(IDLE_PER_S, 1, now);
         paths.set_targets(vec![PathTarget { answers: false, ..target(1) }], now);
         assert_eq!(paths.poll_timeout(), None);
         for _ in 0..100 {
             now += Duration::from_millis(500);
-            paths.turn(now, |_| true, |_, _| panic!("asked"));
+            paths.turn(now, |_| true, |_, _| panic!("unexpected probe"));
         }
         let id = target(1).id;
         paths.handle_kernel(target(1).to.ip(), 1400, now);
@@ -438,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_those_of_the_outer_packet() {
+    fn outer_and_frame_lengths_convert() {
         let (v4, v6) = (IpAddr::from([192, 0, 2, 1]), "fd00::1".parse().unwrap());
         assert_eq!((frame_len(1500, v4), frame_len(1500, v6)), (1464, 1444));
         assert_eq!((outer_len(REPLY_LEN, v4), outer_len(REPLY_LEN, v6)), (96, 116));

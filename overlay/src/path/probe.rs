@@ -1,5 +1,5 @@
-//! The path to one node: does the tunnel carry anything, how long does it take, how long may packets be. Packetization
-//! layer path MTU discovery (RFC 8899) for a tunnel, as a state machine without socket and clock.
+//! Reachability, round-trip time and MTU of the path to one node: packetization layer path MTU
+//! discovery (RFC 8899) for a tunnel, as a state machine without I/O.
 //!
 //! ```text
 //!                 a beat is lost                     nothing comes back for 1.5 s
@@ -7,22 +7,24 @@
 //!   │ steady │                       │  searching  │                            │  down  │
 //!   │ (beats)│ ◄──────────────────── │  (rounds)   │ ◄───────────────────────── │(beats) │
 //!   └────────┘  the longest is found └─────────────┘      a beat is answered    └────────┘
-//!        └────── time to look higher ────────▲
+//!        └────── time to try higher  ────────▲
 //! ```
 //!
-//! A **beat** is one probe: of full length as long as anything passes, so that it finds out about long packets, too. A
-//! **round** of a search sends probes of ten lengths at once, each up to three times, and leaves a tenth of the lengths
-//! that were in question; three or four rounds find the last byte. The length that failed first is tried in each
-//! round again, so that losses by chance alone make no path narrow. Of anything that is answered, also late, it is
-//! known that it passes.
+//! A **beat** is a single periodic probe. While the path is up it has full size, so it also detects
+//! MTU black holes. A search **round** sends ten sizes at once, each up to three times, and narrows
+//! the range to about a tenth; three or four rounds find the exact MTU. Every round retries the
+//! size that failed first, so random loss alone does not lower the MTU. Any reply, even a late one,
+//! confirms its probe's size.
 //!
-//! What differs from RFC 8899, and why: the search starts at the top and not at `BASE_PLPMTU`, because both
-//! interfaces' MTUs are known, nearly every path carries them, and a pod remembers each smaller number that it is told
-//! for ten minutes. Several probes are under way at once, and timers follow the round-trip time (RFC 6298) down to 100 ms
-//! where the RFC asks for seconds, because a black hole is to be noticed within three; they are few bytes in a network
-//! between the nodes of one cluster.
+//! Deviations from RFC 8899:
 //!
-//! Lengths are of the outer IP packet, as an MTU is.
+//! - The search starts at the maximum instead of `BASE_PLPMTU`. Both interface MTUs are known,
+//!   nearly every path supports them, and a pod caches any lower MTU for ten minutes.
+//! - Several probes are in flight at once, and timers follow the round-trip time (RFC 6298) down to
+//!   100 ms instead of seconds, to detect a black hole within three seconds. The extra traffic is
+//!   small for a cluster network.
+//!
+//! All sizes refer to the outer IP packet.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -32,18 +34,17 @@ use crate::gossip::UNDERLAY_MTU_MIN;
 #[doc(hidden)]
 pub use self::PathEvent as Finding;
 
-/// Pause between beats where there is traffic.
+/// Beat interval on a path with traffic.
 pub const BEAT: Duration = Duration::from_millis(500);
 
-/// Pause between beats of a path that is down and has no traffic.
+/// Beat interval on an idle path that is down.
 const DOWN_BEAT: Duration = Duration::from_secs(2);
 
-/// Without any answer for this long a path is down. A daemon that is restarted, or stands still for a moment, is back
-/// sooner.
+/// Time without a reply after which a path is down. A daemon restart or brief stall is shorter.
 pub const DOWN_AFTER: Duration = Duration::from_millis(1500);
 
-/// First and longest pause before a path that is narrower than both ends is tried with longer packets again: the longest
-/// is the `PMTU_RAISE_TIMER` of RFC 8899 §5.1.1. Each trial that fails doubles it.
+/// Initial and maximum delay before probing a reduced-MTU path with larger packets. Each failure
+/// doubles the delay. The maximum is the `PMTU_RAISE_TIMER` of RFC 8899 §5.1.1.
 pub const RAISE_MIN: Duration = Duration::from_secs(10);
 /// See [`RAISE_MIN`].
 pub const RAISE_MAX: Duration = Duration::from_secs(600);
@@ -51,30 +52,30 @@ pub const RAISE_MAX: Duration = Duration::from_secs(600);
 /// How often each length is tried in a round: `MAX_PROBES` of RFC 8899 §5.1.2.
 const ATTEMPTS: u8 = 3;
 
-/// Lengths between the bounds that are tried at once.
-const WAYS: u32 = 8;
+/// Number of intermediate sizes probed per round.
+const SPLITS: u32 = 8;
 
-/// How long to wait for an answer: before the first one came, and at least and at most afterwards.
+/// Reply timeout before the first RTT sample, and its bounds afterwards.
 const TIMEOUT_FIRST: Duration = Duration::from_millis(300);
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
-/// How late an answer may come and still be believed.
+/// Maximum age of a probe whose reply is still accepted.
 const LATE_MAX: Duration = Duration::from_secs(5);
 
-/// Probes under way that are remembered: ten lengths, three times, in four rounds.
+/// Maximum number of tracked probes: ten sizes, three attempts, four rounds.
 const SENT_MAX: usize = 128;
 
-/// When there was no room to send, it is tried again after this.
+/// Retry delay after the send buffer was full.
 const UNSENT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Whether a path carries anything.
+/// Reachability of a path.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum PathState {
-    /// No probe has been answered yet, and it is too early to say more.
+    /// No probe has been answered or timed out for long enough yet.
     Untested,
     /// Probes are answered.
     Up,
@@ -96,52 +97,52 @@ impl PathState {
     }
 }
 
-/// Who said that a path carries no more.
+/// The source of a path MTU change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// Probes: longer packets vanish.
+    /// Probe results.
     Probes,
-    /// The kernel: a router said so, or a route.
+    /// The kernel, from an ICMP error or a route MTU.
     Kernel,
 }
 
-/// Something was found out.
+/// A change in a path's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PathEvent {
-    /// Something passes; after how long a time in which nothing did, if it ever did before.
+    /// The path became reachable.
     Up {
-        /// `None` for the first time.
+        /// Duration of the outage; `None` on first contact.
         after: Option<Duration>,
     },
-    /// Nothing passes any more.
+    /// The path became unreachable.
     Down,
-    /// The path carries more or less than it did.
+    /// The path MTU changed.
     Mtu {
-        /// What it carried.
+        /// The previous MTU.
         from: u16,
-        /// What it carries.
+        /// The new MTU.
         to: u16,
-        /// Who said so.
+        /// The source of the change.
         cause: Cause,
     },
 }
 
-/// What is known of a path.
+/// The status of a path.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PathReport {
-    /// Whether it carries anything.
+    /// Reachability.
     pub state: PathState,
-    /// Since when.
+    /// Time of the last state change.
     pub since: Instant,
     /// Smoothed round-trip time.
     pub rtt: Option<Duration>,
-    /// Lost beats among the last, at most 32: 0.0 to 1.0.
+    /// Loss ratio over the last 32 beats or fewer, from 0.0 to 1.0.
     pub loss: Option<f32>,
     /// Longest outer IP packet towards the node.
     pub mtu: u16,
     /// The lesser MTU of both ends' interfaces.
     pub max: u16,
-    /// Longest inner IP packet that the node sends to this one, as it told.
+    /// The inner MTU of the reverse direction, as reported by the peer.
     pub back: Option<u16>,
 }
 
@@ -151,7 +152,7 @@ pub struct PathProbe {
     /// Length of the shortest probe.
     small: u16,
     max: u16,
-    /// What the kernel knows, if it is less.
+    /// The kernel's path MTU, if below `max`.
     kernel: Option<u16>,
     mtu: u16,
     state: PathState,
@@ -161,7 +162,7 @@ pub struct PathProbe {
     idle_pause: Duration,
     /// Whether a probe was ever sent.
     has_begun: bool,
-    /// `None` for a node that does not answer: it is not asked.
+    /// `None` for a node that does not support probes.
     next_beat: Option<Instant>,
     beat: Option<Sent>,
     search: Option<Search>,
@@ -190,10 +191,10 @@ struct Sent {
     at: Instant,
 }
 
-/// What lengths pass: more than `low` is not known, `lost` did not.
+/// An MTU search. `low` is the largest confirmed size and `lost` the smallest failed one.
 #[derive(Debug)]
 struct Search {
-    /// Since when nothing was heard, as long as that is so.
+    /// Start of the current period without replies.
     silent_since: Instant,
     low: Option<u16>,
     lost: u32,
@@ -201,8 +202,8 @@ struct Search {
     candidates: Vec<Candidate>,
     attempt: u8,
     next_at: Instant,
-    /// Some probe of this round was not sent, so that its loss says nothing.
-    is_spoiled: bool,
+    /// Set if a probe of this round could not be sent, which makes losses inconclusive.
+    is_inconclusive: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -212,8 +213,9 @@ struct Candidate {
 }
 
 impl PathProbe {
-    /// A path of which nothing is known but the lesser MTU of both ends. It is taken to carry that much until something
-    /// else is found out. `small` is the length of the shortest probe; the first one goes at `first`, or never.
+    /// Creates an untested path whose MTU is assumed to be `max`, the lower of both interface MTUs.
+    /// `small` is the minimum probe size. The first probe is sent at `first`; `None` disables
+    /// probing.
     pub fn new(
         small: u16,
         max: u16,
@@ -246,7 +248,7 @@ impl PathProbe {
         }
     }
 
-    /// What is known.
+    /// Returns the path's status.
     pub fn report(&self) -> PathReport {
         PathReport {
             state: self.state,
@@ -264,12 +266,13 @@ impl PathProbe {
         self.mtu
     }
 
-    /// Whether the kernel knows that the path carries less than both ends. It forgets that without telling.
+    /// Returns whether the kernel's path MTU is below both interface MTUs. The kernel's entry
+    /// expires silently.
     pub fn is_narrow_by_kernel(&self) -> bool {
         self.kernel.is_some()
     }
 
-    /// Takes up another lesser MTU of both ends.
+    /// Updates the lower of both interface MTUs.
     pub fn set_max(&mut self, max: u16, now: Instant) {
         if max == self.max {
             return;
@@ -283,7 +286,7 @@ impl PathProbe {
         self.restart(now);
     }
 
-    /// Takes up whether there is traffic on this path.
+    /// Sets whether the path has traffic.
     pub fn set_active(&mut self, is_active: bool, now: Instant) {
         if is_active && !self.is_active && self.has_begun {
             self.beat_by(now);
@@ -291,17 +294,17 @@ impl PathProbe {
         self.is_active = is_active;
     }
 
-    /// Takes up how long to pause where there is traffic: [`BEAT`], or longer where there are very many such paths.
+    /// Sets the beat interval with traffic: [`BEAT`], or longer if very many paths are active.
     pub fn set_active_pause(&mut self, active_pause: Duration) {
         self.active_pause = active_pause;
     }
 
-    /// Takes up how long to pause where there is no traffic.
+    /// Sets the beat interval without traffic.
     pub fn set_idle_pause(&mut self, idle_pause: Duration) {
         self.idle_pause = idle_pause;
     }
 
-    /// Takes up what the kernel knows of the path: the MTU of the route, or less if a router has said so.
+    /// Applies the kernel's path MTU: the route MTU, or a lower value reported by a router.
     pub fn handle_kernel(&mut self, mtu: u16, now: Instant) {
         let kernel = (mtu < self.max).then_some(mtu.max(UNDERLAY_MTU_MIN));
         if kernel == self.kernel {
@@ -315,7 +318,7 @@ impl PathProbe {
         self.restart(now);
     }
 
-    /// Looks anew: at what the path carries now, or at more than that.
+    /// Restarts probing, at the current MTU or above it.
     fn restart(&mut self, now: Instant) {
         self.search = None;
         self.beat = None;
@@ -327,14 +330,14 @@ impl PathProbe {
         self.raise_at = (self.mtu < self.ceiling()).then_some(now);
     }
 
-    /// Does what time has come for.
+    /// Handles expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         while self.sent.front().is_some_and(|sent| sent.at + LATE_MAX <= now) {
             self.sent.pop_front();
         }
         if let Some(search) = &self.search {
             if search.next_at <= now {
-                self.go_on_searching(now);
+                self.continue_search(now);
             }
         } else if let Some(beat) = self.beat {
             if beat.at + self.rtt.timeout() <= now {
@@ -348,7 +351,7 @@ impl PathProbe {
         }
     }
 
-    /// When [`PathProbe::handle_timeout`] has to be called at the latest.
+    /// Returns the deadline for the next [`PathProbe::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
         if let Some(search) = &self.search {
             return Some(search.next_at);
@@ -360,7 +363,7 @@ impl PathProbe {
         raise_at.into_iter().chain(self.next_beat).min()
     }
 
-    /// The length of the next probe that is to be sent now. `nonce` gives it its nonce.
+    /// Returns the size of the next probe to send, and calls `nonce` for its nonce.
     pub fn poll_transmit(&mut self, nonce: impl FnOnce() -> u64, now: Instant) -> Option<u16> {
         let Outgoing { size, is_beat } = self.outbox.pop_front()?;
         let sent = Sent { nonce: nonce(), size, at: now };
@@ -371,7 +374,7 @@ impl PathProbe {
         if is_beat {
             let mut pause = self.beat_pause();
             if !self.has_begun {
-                // Nodes that became known together are not to be probed together for ever.
+                // Jitter keeps nodes discovered together from being probed in lockstep.
                 let part = u16::try_from(sent.nonce >> 48).unwrap_or(u16::MAX);
                 pause = pause * u32::from(part) / u32::from(u16::MAX);
             }
@@ -382,7 +385,7 @@ impl PathProbe {
         Some(size)
     }
 
-    /// The probe with this nonce found no room, so nothing can be said about it.
+    /// Records that a probe could not be sent, so that it does not count as lost.
     pub fn handle_unsent(&mut self, nonce: u64, now: Instant) {
         self.sent.retain(|sent| sent.nonce != nonce);
         if self.beat.is_some_and(|beat| beat.nonce == nonce) {
@@ -390,11 +393,12 @@ impl PathProbe {
             self.next_beat = Some(now + UNSENT_PAUSE);
         }
         if let Some(search) = &mut self.search {
-            search.is_spoiled = true;
+            search.is_inconclusive = true;
         }
     }
 
-    /// A reply came `at` this time, from a node that sends at most `back` bytes. Returns whether it was asked for.
+    /// Handles a reply received `at` from a peer whose MTU is `back`. Returns whether it matches an
+    /// outstanding probe.
     pub fn handle_reply(&mut self, nonce: u64, back: u16, at: Instant) -> bool {
         let Some(ix) = self.sent.iter().position(|sent| sent.nonce == nonce) else {
             return false;
@@ -423,14 +427,14 @@ impl PathProbe {
             self.next_beat = Some(at + self.beat_pause());
             self.search(Some(size), self.ceiling(), at);
         } else if size > self.mtu && size <= self.ceiling() {
-            // Late, but it passed.
+            // A late reply still confirms this size.
             self.set_mtu(size, Cause::Probes);
             self.raise_at = (size < self.ceiling()).then_some(at);
         }
         true
     }
 
-    /// What has been found out since the last call, the oldest first.
+    /// Returns the oldest pending event.
     pub fn poll_finding(&mut self) -> Option<PathEvent> {
         self.findings.pop_front()
     }
@@ -470,7 +474,7 @@ impl PathProbe {
         }
     }
 
-    /// Begins to look for the longest that passes, up to `top`. `low` is known to pass.
+    /// Starts an MTU search up to `top`. `low` is an already confirmed size.
     fn search(&mut self, low: Option<u16>, top: u16, now: Instant) {
         if low.is_some_and(|low| low >= top) {
             return self.finish(top, now);
@@ -483,7 +487,7 @@ impl PathProbe {
             candidates: Vec::new(),
             attempt: 0,
             next_at: now,
-            is_spoiled: false,
+            is_inconclusive: false,
         });
         self.open_round(now);
     }
@@ -492,12 +496,12 @@ impl PathProbe {
         if let Some(search) = &mut self.search {
             search.candidates = search.lengths(self.small);
             search.attempt = 0;
-            search.is_spoiled = false;
+            search.is_inconclusive = false;
         }
         self.attempt(now);
     }
 
-    /// Sends what of the round has not been answered.
+    /// Queues the round's unanswered probes.
     fn attempt(&mut self, now: Instant) {
         let timeout = self.rtt.timeout();
         let Some(search) = &mut self.search else { return };
@@ -508,7 +512,7 @@ impl PathProbe {
         self.outbox.extend(open.map(|candidate| Outgoing { size: candidate.size, is_beat: false }));
     }
 
-    fn go_on_searching(&mut self, now: Instant) {
+    fn continue_search(&mut self, now: Instant) {
         let Some(search) = &mut self.search else { return };
         if search.attempt < ATTEMPTS {
             return self.attempt(now);
@@ -516,7 +520,7 @@ impl PathProbe {
         let answered = search.candidates.iter().filter(|candidate| candidate.is_answered);
         let Some(best) = answered.map(|candidate| candidate.size).max() else {
             if search.low.take().is_some() {
-                // Not even that passes any more: from the beginning.
+                // Even the confirmed size now fails, so restart the search.
                 search.lost = u32::from(search.top) + 1;
                 search.silent_since = now;
             } else if now.saturating_duration_since(search.silent_since) >= DOWN_AFTER {
@@ -526,7 +530,7 @@ impl PathProbe {
         };
         let low = search.low.map_or(best, |low| low.max(best));
         search.low = Some(low);
-        if !search.is_spoiled {
+        if !search.is_inconclusive {
             let lost = search.candidates.iter().map(|candidate| candidate.size);
             let lost = lost.filter(|size| *size > low).min();
             search.lost = lost.map_or(search.lost, |lost| search.lost.min(lost.into()));
@@ -540,7 +544,7 @@ impl PathProbe {
         }
     }
 
-    /// A probe of this length passed, so shorter ones do, too.
+    /// Confirms `size` and all smaller sizes.
     fn note_answer(&mut self, size: u16, at: Instant) {
         let Some(search) = &mut self.search else { return };
         for candidate in &mut search.candidates {
@@ -553,7 +557,7 @@ impl PathProbe {
         }
     }
 
-    /// Ends the search: the path carries `size`.
+    /// Ends the search with `size` as the path MTU.
     fn finish(&mut self, size: u16, now: Instant) {
         let was = self.mtu;
         let looked_higher = self.search.take().is_none_or(|search| search.top > was);
@@ -594,13 +598,13 @@ impl PathProbe {
 }
 
 impl Search {
-    /// The lengths of the next round: one that is known to pass, or the shortest; evenly many between what passes and
-    /// what does not; and the top.
+    /// Returns the sizes for the next round: the confirmed or minimum size, evenly spaced sizes up
+    /// to the smallest failed one, and `top`.
     fn lengths(&self, small: u16) -> Vec<Candidate> {
         let floor = UNDERLAY_MTU_MIN.min(self.top);
         let low = self.low.unwrap_or(0).max(floor);
         let gap = self.lost.saturating_sub(low.into());
-        let between = (1..=WAYS).map(|way| u32::from(low) + gap * way / (WAYS + 1));
+        let between = (1..=SPLITS).map(|way| u32::from(low) + gap * way / (SPLITS + 1));
         let between = between.filter(|size| *size > low.into() && *size < self.lost);
         let between = between.filter_map(|size| u16::try_from(size).ok());
         let floor = self.low.is_none_or(|low| low < floor).then_some(floor);
@@ -641,7 +645,7 @@ impl Rtt {
     }
 }
 
-/// What became of the last beats: a bit for each, set if it was lost.
+/// History of recent beats, with a set bit for each loss.
 #[derive(Debug, Default)]
 struct Losses {
     bits: u32,

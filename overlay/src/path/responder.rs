@@ -1,5 +1,6 @@
-//! What becomes of probes and replies that arrive: a probe is answered, a reply is handed on, and of either only so
-//! many per second, so that no member can keep this node busy, nor keep another's probes from being answered.
+//! Handling of received probes and replies. Probes are answered and replies are queued for the
+//! monitor. Both are rate limited, so that one member cannot overload this node or starve other
+//! members' probes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -15,39 +16,39 @@ use vswitch::verdict::Reason;
 
 use super::message::{self, Kind, Message};
 
-/// Probes and replies of one node that are taken each second. A node that looks for the MTU sends about a hundred.
+/// Per-node limit on probes and replies per second. An MTU search sends about a hundred.
 pub const PER_NODE_S: u32 = 200;
 
-/// Probes and replies of all nodes together that are taken each second.
+/// Total limit on probes and replies per second.
 pub const PER_S: u32 = 5000;
 
-/// Nodes share the limits of so many places, by chance.
-const PLACES: usize = 1024;
+/// Number of rate limit buckets, to which nodes are assigned by a randomly keyed hash.
+const BUCKETS: usize = 1024;
 
-/// Probes that wait for the end of the batch.
+/// Maximum number of probes queued until the end of a batch.
 const WAITING_MAX: usize = 64;
 
-/// Replies that wait to be taken; more than the workers let through in the time that a task may take to run.
+/// Capacity of the reply queue; more than the workers admit during a task's scheduling delay.
 const REPLIES_MAX: usize = 1024;
 
 /// A reply to a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reply {
-    /// Who replied.
+    /// The sender's address.
     pub from: IpAddr,
     /// The probe's nonce.
     pub nonce: u64,
     /// Longest IP packet that the other node sends to this one.
     pub mtu: u16,
-    /// When the worker had it.
+    /// When the worker received it.
     pub at: Instant,
 }
 
-/// Replies on their way from the workers to who probes.
+/// The queue of replies from the workers to the monitor.
 #[derive(Debug)]
 pub struct ReplyQueue {
     replies: ArrayQueue<Reply>,
-    /// Told with each reply, and whenever else there may be something to do.
+    /// Notified for each reply and any other pending work.
     pub notify: Notify,
 }
 
@@ -56,7 +57,7 @@ impl ReplyQueue {
         Self { replies: ArrayQueue::new(REPLIES_MAX), notify: Notify::new() }
     }
 
-    /// The next one.
+    /// Removes the oldest reply.
     pub fn pop(&self) -> Option<Reply> {
         self.replies.pop()
     }
@@ -65,34 +66,34 @@ impl ReplyQueue {
 /// A probe that is to be answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Asked {
-    /// The node that asked.
+    /// The sending node.
     pub node: NodeIx,
-    /// What it sent.
+    /// The received message.
     pub message: Message,
 }
 
-/// Takes probes and replies out of the tunnel.
+/// Validates and rate limits the probes and replies received from the tunnel.
 #[derive(Debug)]
 pub struct Responder {
-    /// Those of this batch, not looked at yet.
+    /// Unprocessed messages of the current batch.
     waiting: Vec<Asked>,
-    /// Shared by all who receive, and locked only for a probe or a reply.
+    /// Shared by all receivers, and locked only for a probe or reply.
     limits: Arc<Mutex<Limits>>,
     replies: Arc<ReplyQueue>,
 }
 
-/// How many are taken.
+/// The total and per-node rate limits.
 #[derive(Debug)]
 struct Limits {
     all: Option<RateLimit>,
-    places: Box<[Option<RateLimit>]>,
+    buckets: Box<[Option<RateLimit>]>,
     hasher: RandomState,
 }
 
 impl Default for Responder {
     fn default() -> Self {
-        let places = (0..PLACES).map(|_| None).collect();
-        let limits = Limits { all: None, places, hasher: RandomState::default() };
+        let buckets = (0..BUCKETS).map(|_| None).collect();
+        let limits = Limits { all: None, buckets, hasher: RandomState::default() };
         Self::new(Arc::new(Mutex::new(limits)), Arc::new(ReplyQueue::new()))
     }
 }
@@ -102,21 +103,22 @@ impl Responder {
         Self { waiting: Vec::with_capacity(WAITING_MAX), limits, replies }
     }
 
-    /// Makes one for another socket of the same tunnel: the limits are for both together.
+    /// Creates a responder for another socket of the same tunnel, sharing the rate limits.
     pub fn another(&self) -> Self {
         Self::new(Arc::clone(&self.limits), Arc::clone(&self.replies))
     }
 
-    /// Where replies go.
+    /// Returns the queue of received replies.
     pub fn replies(&self) -> &Arc<ReplyQueue> {
         &self.replies
     }
 
-    /// Looks at a frame with the EtherType of probes, which `node` sent. It then waits for [`Responder::take`].
+    /// Validates a frame with the probe EtherType from `node` and queues it for
+    /// [`Responder::take`].
     ///
     /// # Errors
-    /// Why it is to be dropped: it is not for this node's tunnel endpoint, not from that of `node`, or damaged, or too
-    /// many wait.
+    /// Returns the drop reason if the frame is malformed, is not from the VTEP of `node` to this
+    /// node's, or the queue is full.
     pub fn push(&mut self, frame: &[u8], node: NodeIx, tables: &Tables) -> Result<(), Reason> {
         let (destination, source, message) = message::read(frame)?;
         if destination != tables.node.vtep_mac {
@@ -132,20 +134,20 @@ impl Responder {
         Ok(())
     }
 
-    /// Whether something waits.
+    /// Returns whether messages are queued.
     pub fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Decides about the next that waits: a probe that is to be answered, a reply that was handed on (`Ok(None)`), or
-    /// why it is dropped. `None` when nothing waits.
+    /// Processes the next queued message. Returns a probe to answer, `Ok(None)` for a forwarded
+    /// reply, or a drop reason. Returns `None` if the queue is empty.
     pub fn take(&mut self, now: Instant, tables: &Tables) -> Option<Result<Option<Asked>, Reason>> {
         let asked = self.waiting.pop()?;
         let Some(peer) = tables.peer(asked.node) else {
             return Some(Err(Reason::NodeGone));
         };
         let from = peer.underlay.ip();
-        // Every change of the limits is whole, whoever panicked.
+        // The limits stay consistent even if the lock is poisoned.
         let may_take =
             self.limits.lock().unwrap_or_else(PoisonError::into_inner).may_take(from, now);
         if !may_take {
@@ -167,9 +169,9 @@ impl Responder {
 
 impl Limits {
     fn may_take(&mut self, from: IpAddr, now: Instant) -> bool {
-        let ix = usize::try_from(self.hasher.hash_one(from) % PLACES as u64).unwrap_or(0);
-        let place = self.places[ix].get_or_insert_with(|| RateLimit::new(PER_NODE_S, now));
-        place.take(now) && self.all.get_or_insert_with(|| RateLimit::new(PER_S, now)).take(now)
+        let ix = usize::try_from(self.hasher.hash_one(from) % BUCKETS as u64).unwrap_or(0);
+        let bucket = self.buckets[ix].get_or_insert_with(|| RateLimit::new(PER_NODE_S, now));
+        bucket.take(now) && self.all.get_or_insert_with(|| RateLimit::new(PER_S, now)).take(now)
     }
 }
 
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_is_answered_and_a_reply_handed_on() {
+    fn probe_is_answered_and_reply_is_queued() {
         let (tables, mut responder) = (tables(2), Responder::default());
         let now = Instant::now();
         for kind in [Kind::Probe, Kind::Reply] {
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_node_sends_itself_to_this_one_is_taken() {
+    fn wrong_vtep_addresses_are_rejected() {
         let (tables, mut responder) = (tables(2), Responder::default());
         let mut push = |to, from| responder.push(&frame(Kind::Probe, to, from), NodeIx(1), &tables);
         assert_eq!(push(peer_mac(0), peer_mac(1)), Err(Reason::VxlanVtep));
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_bounded_and_leaves_room_for_others() {
+    fn flood_is_limited_per_node() {
         let (tables, mut responder) = (tables(2), Responder::default());
         let now = Instant::now();
         let flood = frame(Kind::Probe, OWN, peer_mac(0));
@@ -258,14 +260,14 @@ mod tests {
             }
         }
         assert_eq!(answered, PER_NODE_S);
-        // Two of 1024 places are the same by chance, but seldom; the next second is everybody's.
+        // The two nodes may share a bucket, so wait for it to refill.
         let later = now + Duration::from_secs(1);
         responder.push(&frame(Kind::Probe, OWN, peer_mac(1)), NodeIx(1), &tables).unwrap();
         assert!(matches!(responder.take(later, &tables), Some(Ok(Some(_)))));
     }
 
     #[test]
-    fn all_nodes_together_are_bounded() {
+    fn total_rate_is_limited() {
         let (tables, mut responder) = (tables(200), Responder::default());
         let now = Instant::now();
         let mut answered = 0;
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_reaches_several_sockets_has_no_more() {
+    fn limit_is_shared_across_sockets() {
         let (tables, first) = (tables(2), Responder::default());
         let mut sockets = [first.another(), first.another(), first];
         let (now, flood) = (Instant::now(), frame(Kind::Probe, OWN, peer_mac(1)));
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_that_nobody_takes_are_dropped() {
+    fn replies_are_dropped_when_queue_is_full() {
         let (tables, mut responder) = (tables(100), Responder::default());
         let now = Instant::now();
         let mut dropped = 0;

@@ -1,4 +1,4 @@
-//! The snapshot of all pods, and how the next one is made of it.
+//! The pod snapshot and its incremental updates.
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -13,33 +13,32 @@ use crate::node_id::NodeId;
 
 /// All pods of all live nodes that this node knows of, itself included.
 ///
-/// Pods of dead and departed nodes are not in it, and neither are those whose addresses are not their
-/// node's to give.
+/// Excludes pods of dead or departed nodes, and pods with addresses that their node does not own.
 #[derive(Debug, Clone)]
 pub struct PodMap {
-    /// Counts snapshots of this process; a later one has a larger number.
+    /// Snapshot sequence number, increasing within this process.
     pub generation: u64,
-    /// How many pods are kept out, because an address of theirs does not belong to their node.
+    /// Number of pods excluded because an address does not belong to their node.
     pub kept_out: usize,
     pods: RedBlackTreeMapSync<(NodeId, u64), Arc<PodEntry>>,
     by_address: RedBlackTreeMapSync<IpAddr, Arc<PodEntry>>,
     by_name: RedBlackTreeSetSync<ByName>,
 }
 
-/// A pod and where it is.
+/// A pod and its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodEntry {
     /// Its node.
     pub node: NodeId,
-    /// Its number there, which no other pod of that node ever has in one life of its daemon.
+    /// A key that is unique on that node for the lifetime of its daemon.
     pub key: u64,
     /// The pod.
     pub pod: Arc<Pod>,
-    /// Since when there has been one, on this node's clock; the time that the news travelled is missing.
+    /// Creation time on this node's clock, not corrected for propagation delay.
     pub since: Instant,
 }
 
-/// An entry in the order of namespace and name.
+/// An entry ordered by namespace and name.
 #[derive(Debug, Clone)]
 struct ByName(Arc<PodEntry>);
 
@@ -88,18 +87,17 @@ impl PodMap {
         self.pods.size()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no pods.
     pub fn is_empty(&self) -> bool {
         self.pods.is_empty()
     }
 
-    /// The pod that has this address. Pods in their node's network have none of their own, and are not
-    /// found.
+    /// Looks up a pod by address. Host-network pods are not indexed.
     pub fn by_address(&self, address: IpAddr) -> Option<&Arc<PodEntry>> {
         self.by_address.get(&address)
     }
 
-    /// The pods of this namespace and name. There may be two for a moment, when a pod was made anew on
+    /// Looks up pods by namespace and name. There may briefly be two after a pod is recreated on
     /// another node.
     pub fn by_name(&self, namespace: &str, name: &str) -> impl Iterator<Item = &Arc<PodEntry>> {
         let from = |node, key| {
@@ -126,12 +124,12 @@ impl PodMap {
         self.by_name.iter().map(|entry| &entry.0)
     }
 
-    /// The pods of one node, in the order in which it told of them.
+    /// Returns a node's pods in the order it advertised them.
     pub fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<PodEntry>> {
         self.pods.range((node, u64::MIN)..=(node, u64::MAX)).map(|(_, entry)| entry)
     }
 
-    /// Puts `pods` in place of all that this node had. Tells whether that changed anything.
+    /// Replaces all pods of `node`. Returns whether anything changed.
     pub(crate) fn set_node(&mut self, node: NodeId, pods: &[PodEntry]) -> bool {
         let former: Vec<_> = self.of_node(node).cloned().collect();
         let mut gone = former.iter().peekable();
@@ -162,7 +160,7 @@ impl PodMap {
             if self.by_address.contains_key(address) {
                 continue;
             }
-            // Another pod of the node may have claimed the same address in vain.
+            // Another pod on the node may have the same address.
             let heir = pods.iter().find(|entry| entry.is_found_at(*address));
             if let Some(heir) = heir.and_then(|heir| self.pods.get(&(node, heir.key)).cloned()) {
                 self.by_address.insert_mut(*address, heir);
@@ -236,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_claimed_twice_is_found_until_both_are_gone() {
+    fn duplicate_address_resolves_until_both_pods_are_gone() {
         let mut map = PodMap::default();
         let (node, address) = (NodeId([1; 16]), "10.1.0.1".parse().unwrap());
         let (first, second) = (entry(1, 1, "a", "10.1.0.1"), entry(1, 2, "b", "10.1.0.1"));
@@ -250,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_in_its_nodes_network_has_no_address_of_its_own() {
+    fn host_network_pod_is_not_indexed_by_address() {
         let mut map = PodMap::default();
         let mut entry = entry(1, 1, "proxy", "192.0.2.1");
         Arc::make_mut(&mut entry.pod).host_network = true;

@@ -1,8 +1,8 @@
-//! The pods of all nodes, as gossip tells them: who they are, and which node has them.
+//! The cluster's pods and their nodes, as learned through gossip.
 //!
-//! Each node tells of its own pods. A [`PodMap`] is what one node knows of all of them at one moment: an
-//! immutable snapshot, like [`SubnetMap`](crate::subnet::SubnetMap), but one that shares all that did not
-//! change with the snapshot before it, so that one pod more among 30 000 costs microseconds.
+//! Each node advertises its own pods. A [`PodMap`] is an immutable snapshot of all known pods, like
+//! [`SubnetMap`](crate::subnet::SubnetMap). It shares unchanged data with the previous snapshot, so
+//! adding one pod to 30 000 takes microseconds.
 
 mod map;
 
@@ -15,18 +15,18 @@ use serde::{Deserialize, Serialize};
 pub use self::map::{PodEntry, PodMap};
 use crate::gossip::pod_len;
 
-/// Most pods of one node that are told to others. As `[switch] ports_max` is at most 65 535, a node may
-/// have more; those beyond are refused by name.
+/// Maximum number of pods that a node advertises. `[switch] ports_max` allows up to 65 535, so a
+/// node may have more; those are rejected with an error that names them.
 pub const PODS_PER_NODE_MAX: usize = 1024;
 
-/// Most addresses of one pod: one per family and interface, for up to four interfaces.
+/// Maximum addresses per pod: one per family and interface, for up to four interfaces.
 pub const ADDRESSES_MAX: usize = 8;
 
-/// Most labels of one pod.
+/// Maximum labels per pod.
 pub const LABELS_MAX: usize = 32;
 
-/// Longest pod in bytes, as it is encoded for other nodes: names, addresses and labels together. One pod
-/// always fits one datagram.
+/// Maximum encoded size of a pod in bytes, including names, addresses and labels. A pod always fits
+/// in one datagram.
 pub const POD_LEN_MAX: usize = 960;
 
 /// Longest namespace and label value: a DNS label (RFC 1123 §2.1).
@@ -38,44 +38,44 @@ const NAME_LEN_MAX: usize = 253;
 /// Longest unique id of a pod. Kubernetes' have 36 characters.
 const UID_LEN_MAX: usize = 64;
 
-/// A pod, as its node tells others about it.
+/// A pod as advertised to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Pod {
-    /// Its Kubernetes namespace; empty if the runtime did not tell.
+    /// Its Kubernetes namespace; empty if the runtime supplied none.
     pub namespace: String,
-    /// Its name; if the runtime did not tell, its container's id, or the name of a device of the host.
+    /// Its name, or else its container id or host device name.
     pub name: String,
-    /// Its unique id, if the runtime told.
+    /// Its UID, if the runtime supplied one.
     pub uid: Option<String>,
     /// Its addresses.
     pub addresses: Vec<IpAddr>,
     /// Its labels, with Kubernetes' rules for keys and values.
     pub labels: BTreeMap<String, String>,
-    /// Whether it has no network of its own, but its node's: its address is then the node's, too.
+    /// Whether it uses the host network, and so shares the node's address.
     pub host_network: bool,
 }
 
-/// A pod of this node, to be told to others.
+/// A local pod to advertise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalPod {
     /// The pod.
     pub pod: Pod,
-    /// How long there has been one.
+    /// Time since the pod was created.
     pub age: Duration,
 }
 
-/// Why a pod cannot be told to other nodes.
+/// The reason that a pod cannot be advertised.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("pod {pod} cannot be told to other nodes: {why}")]
+#[error("cannot advertise pod {pod}: {why}")]
 pub struct PodError {
     /// Its namespace and name.
     pub pod: String,
-    /// What is wrong, and what would be right.
+    /// The violation and the expected value.
     pub why: String,
 }
 
 impl Pod {
-    /// Namespace and name, as people write them.
+    /// Returns `namespace/name`, or only the name if there is no namespace.
     pub fn title(&self) -> String {
         let name: String = self.name.chars().take(NAME_LEN_MAX).collect();
         if self.namespace.is_empty() { name } else { format!("{}/{name}", self.namespace) }
@@ -84,7 +84,7 @@ impl Pod {
     /// Checks names, labels and lengths.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// Returns the first violation.
     pub fn check(&self) -> Result<(), PodError> {
         self.find_fault().map_or(Ok(()), |why| Err(PodError { pod: self.title(), why }))
     }
@@ -93,22 +93,24 @@ impl Pod {
         let Self { namespace, name, uid, addresses, labels, host_network: _ } = self;
         if !namespace.is_empty() && !is_dns_label(namespace) {
             return Some(format!(
-                "its namespace {namespace:.80?} is no DNS label: 1 to 63 lower-case letters, digits and `-`"
+                "its namespace {namespace:.80?} is not a DNS label: expected 1 to 63 lower-case letters, digits and `-`"
             ));
         }
         if !is_object_name(name) {
             return Some(format!(
-                "its name {name:.80?} is none: 1 to 253 letters, digits, `-`, `_` and `.`"
+                "its name {name:.80?} is invalid: expected 1 to 253 letters, digits, `-`, `_` and `.`"
             ));
         }
         if let Some(uid) = uid
             && (uid.len() > UID_LEN_MAX || !is_object_name(uid))
         {
-            return Some(format!("its uid {uid:.80?} is none: 1 to 64 letters, digits and `-`"));
+            return Some(format!(
+                "its uid {uid:.80?} is invalid: expected 1 to 64 letters, digits and `-`"
+            ));
         }
         if addresses.len() > ADDRESSES_MAX {
             return Some(format!(
-                "it has {} addresses, and {ADDRESSES_MAX} are told",
+                "it has {} addresses; the limit is {ADDRESSES_MAX}",
                 addresses.len()
             ));
         }
@@ -116,21 +118,20 @@ impl Pod {
             return Some(format!("{address} cannot be a pod's address"));
         }
         if labels.len() > LABELS_MAX {
-            return Some(format!("it has {} labels, and {LABELS_MAX} are told", labels.len()));
+            return Some(format!("it has {} labels; the limit is {LABELS_MAX}", labels.len()));
         }
         if let Some(why) = labels.iter().find_map(|(key, value)| label_fault(key, value)) {
             return Some(why);
         }
         let len = pod_len(self);
         (len > POD_LEN_MAX).then(|| {
-            format!(
-                "it takes {len} bytes, and {POD_LEN_MAX} are told: give it fewer or shorter labels"
-            )
+            format!("it takes {len} bytes; the limit is {POD_LEN_MAX}: use fewer or shorter labels")
         })
     }
 }
 
-/// What is wrong with a label, by Kubernetes' rules ("Labels and Selectors", syntax and character set).
+/// Validates a label against the Kubernetes rules ("Labels and Selectors", syntax and character
+/// set) and returns the violation, if any.
 pub fn label_fault(key: &str, value: &str) -> Option<String> {
     let (prefix, name) = match key.split_once('/') {
         Some((prefix, name)) => (Some(prefix), name),
@@ -138,14 +139,14 @@ pub fn label_fault(key: &str, value: &str) -> Option<String> {
     };
     if prefix.is_some_and(|prefix| !is_dns_name(prefix)) || !is_label_text(name) {
         return Some(format!(
-            "label key {key:.80?} is none: 1 to 63 letters, digits, `-`, `_` and `.`, letters or digits at both \
-             ends, perhaps with a DNS name and `/` before it"
+            "label key {key:.80?} is invalid: expected 1 to 63 letters, digits, `-`, `_` and `.`, \
+             alphanumeric at both ends, with an optional DNS name and `/` as prefix"
         ));
     }
     (!value.is_empty() && !is_label_text(value)).then(|| {
         format!(
-            "label {key:.80} has the value {value:.80?}: write nothing, or 1 to 63 letters, digits, `-`, `_` and \
-             `.`, letters or digits at both ends"
+            "label {key:.80} has the value {value:.80?}: expected up to 63 letters, digits, `-`, \
+             `_` and `.`, alphanumeric at both ends"
         )
     })
 }
@@ -158,7 +159,7 @@ fn is_label_text(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// A DNS label as Kubernetes has it (RFC 1123 §2.1, in lower case).
+/// Returns whether `text` is a Kubernetes DNS label (RFC 1123 §2.1, in lower case).
 fn is_dns_label(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     (1..=LABEL_LEN_MAX).contains(&text.len())
@@ -171,7 +172,7 @@ fn is_dns_name(text: &str) -> bool {
     text.len() <= NAME_LEN_MAX && text.split('.').all(is_dns_label)
 }
 
-/// What pods, containers and devices are called: DNS names in Kubernetes, ids elsewhere.
+/// Returns whether `text` can name a pod, container or device: a DNS name or an id.
 fn is_object_name(text: &str) -> bool {
     (1..=NAME_LEN_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte))
@@ -198,7 +199,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_kubernetes_takes_is_told() {
+    fn valid_kubernetes_pods_are_accepted() {
         let mut web = pod("web-7d4b9c-x2x", "10.244.1.2");
         assert_eq!(web.check(), Ok(()));
         for (key, value) in [
@@ -211,13 +212,13 @@ pub(crate) mod tests {
             web.labels.insert(key.to_owned(), value.to_owned());
         }
         assert_eq!(web.check(), Ok(()));
-        // Without names from the runtime: a container's id.
+        // Without a name from the runtime, the container id is used.
         let bare = Pod { namespace: String::new(), name: "f".repeat(64), ..web };
         assert_eq!(bare.check(), Ok(()));
     }
 
     #[test]
-    fn what_cannot_be_told_is_refused_by_name() {
+    fn invalid_pods_are_rejected_by_name() {
         type Spoil = fn(&mut Pod);
         let cases: [(&str, Spoil); 12] = [
             ("namespace", |pod| pod.namespace = "Default".to_owned()),

@@ -1,22 +1,22 @@
-//! One sealed datagram.
+//! Authenticated encryption of gossip datagrams.
 //!
 //! ```text
 //!  0        1      2           10        14                30         38
 //!  +--------+------+-----------+---------+-----------------+----------+-----------------------+-----+
-//!  | version| form | key id    | network | session's salt  | counter  | sealed                | tag |
+//!  | version| form | key id    | network | session's salt  | counter  | ciphertext            | tag |
 //!  | 3      | 1    | 8 bytes   | 4 bytes | 16 bytes        | 8 bytes  | AES-256-GCM-SIV       | 16  |
 //!  +--------+------+-----------+---------+-----------------+----------+-----------------------+-----+
-//!  |<------------------- in clear, authenticated ------------------->|
+//!  |<------------------- plaintext, authenticated ------------------>|
 //! ```
 //!
-//! A session is what one process sends with one salt. Its key is derived (HKDF, RFC 5869) from the
-//! cluster's key, the salt and the network's name. The salt is random and new at every start, so no two
-//! sessions have one key, whatever disk they were started from; within a session the counter is the nonce
-//! and only ever grows. Should a machine be copied while it runs, and two processes send under one key and
-//! counter, then GCM-SIV (RFC 8452) gives away no more than whether two messages were equal.
+//! A session covers what one process sends with one salt. Its key is derived (HKDF, RFC 5869) from
+//! the cluster key, the salt and the network name. The salt is random at every start, so session
+//! keys are unique even across cloned disks. Within a session, the strictly increasing counter is
+//! the nonce. If a running machine is cloned and two processes reuse a key and counter, GCM-SIV
+//! (RFC 8452) reveals only whether the two messages were equal.
 //!
-//! The network's tag, too, is derived from key and name: who has the key can tell that a datagram is of
-//! another network, and nobody else learns which one.
+//! The network tag is also derived from the key and the name. Key holders can recognize a datagram
+//! from another network, and other observers cannot identify the network.
 
 use std::fmt;
 
@@ -24,13 +24,13 @@ use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
 
 use super::key::{ClusterKey, KeyId};
 
-/// Bytes before what is sealed.
+/// Length of the plaintext header.
 pub(crate) const HEADER_LEN: usize = 38;
 
-/// Bytes behind it.
+/// Length of the authentication tag.
 pub(crate) const TAG_LEN: usize = 16;
 
-/// What a session's key is derived with: random, and different for every life of every node.
+/// The random salt of a session key, unique to each incarnation of each node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Salt(pub(crate) [u8; 16]);
 
@@ -40,7 +40,7 @@ impl fmt::Debug for Salt {
     }
 }
 
-/// What a sealed datagram says in clear.
+/// The plaintext header of an encrypted datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) key: KeyId,
@@ -50,7 +50,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Writes the header, behind the two bytes of `prefix` that say what follows.
+    /// Writes the two-byte `prefix` (version and form), followed by the header.
     pub(crate) fn write(&self, prefix: [u8; 2], datagram: &mut Vec<u8>) {
         datagram.extend_from_slice(&prefix);
         datagram.extend_from_slice(&self.key.0);
@@ -59,7 +59,7 @@ impl Header {
         datagram.extend_from_slice(&self.counter.to_be_bytes());
     }
 
-    /// Reads the header; `None` if there is none, or nothing sealed behind it.
+    /// Parses the header; `None` if the datagram is too short for a header and a tag.
     pub(crate) fn read(datagram: &[u8]) -> Option<Self> {
         let (_prefix, rest) = datagram.split_first_chunk::<2>()?;
         let (key, rest) = rest.split_first_chunk()?;
@@ -75,7 +75,7 @@ impl Header {
     }
 }
 
-/// A cluster key at work in one network.
+/// A cluster key bound to a network name.
 pub(crate) struct NetworkKey {
     key: ClusterKey,
     pub(crate) id: KeyId,
@@ -104,10 +104,10 @@ impl fmt::Debug for NetworkKey {
     }
 }
 
-/// Seals and opens what is sent in one session.
+/// The encryption key of one session.
 ///
-/// The cipher is set up anew for each datagram: that takes a fraction of a microsecond, and would take 600 bytes for each of
-/// thousands of sessions otherwise.
+/// The cipher is initialized per datagram. That takes a fraction of a microsecond, whereas caching
+/// it would take 600 bytes for each of thousands of sessions.
 pub(crate) struct SessionKey([u8; 32]);
 
 impl fmt::Debug for SessionKey {
@@ -118,11 +118,11 @@ impl fmt::Debug for SessionKey {
 
 impl SessionKey {
     fn cipher(&self) -> LessSafeKey {
-        let key = UnboundKey::new(&AES_256_GCM_SIV, &self.0).expect("32 bytes are what it takes");
+        let key = UnboundKey::new(&AES_256_GCM_SIV, &self.0).expect("AES-256 keys are 32 bytes");
         LessSafeKey::new(key)
     }
 
-    /// Seals what stands behind the header in `datagram`, and adds the tag.
+    /// Encrypts the payload after the header in place and appends the tag.
     pub(crate) fn seal(&self, counter: u64, datagram: &mut Vec<u8>) {
         let (header, body) = datagram.split_at_mut(HEADER_LEN);
         let tag = self
@@ -132,7 +132,7 @@ impl SessionKey {
         datagram.extend_from_slice(tag.as_ref());
     }
 
-    /// What stands behind the header, if it is genuine.
+    /// Decrypts the payload; `None` if authentication fails.
     pub(crate) fn open(&self, counter: u64, datagram: &[u8]) -> Option<Vec<u8>> {
         let (header, sealed) = datagram.split_at_checked(HEADER_LEN)?;
         let mut body = sealed.to_vec();
@@ -169,7 +169,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_what_was_sealed_is_opened(
+        fn round_trips_and_rejects_tampering(
             body in proptest::collection::vec(any::<u8>(), 0..300),
             counter in any::<u64>(),
             place in any::<prop::sample::Index>(),
@@ -183,19 +183,19 @@ mod tests {
             let session = key.session(header.session);
             prop_assert_eq!(session.open(counter, &datagram), Some(body));
 
-            // One bit anywhere, header and tag included.
+            // Flip one bit anywhere, including the header and tag.
             let mut changed = datagram.clone();
             changed[place.index(datagram.len())] ^= 1 << bit;
             let opened = Header::read(&changed)
                 .and_then(|header| key.session(header.session).open(header.counter, &changed));
             prop_assert_eq!(opened, None);
-            // Any other length.
+            // Truncate to any shorter length.
             prop_assert_eq!(session.open(counter, &datagram[..place.index(datagram.len())]), None);
         }
     }
 
     #[test]
-    fn another_key_network_session_or_counter_opens_nothing() {
+    fn wrong_key_network_session_or_counter_fails() {
         let key = NetworkKey::new(&ClusterKey::from_bytes([7; 32]), "prod");
         let datagram = sealed(&key, header(&key, 9), b"hello");
         assert_eq!(key.session(Salt([5; 16])).open(9, &datagram).unwrap(), b"hello");

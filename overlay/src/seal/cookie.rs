@@ -1,8 +1,8 @@
-//! Proof that a session lives now: what a node asks to be told back, without remembering that it asked.
+//! Stateless challenge cookies, which a peer echoes to prove that its session is live.
 //!
-//! A cookie is the time when it was made and a code over that time, the session that it was made for and
-//! the address that it was sent to. The code's key is made at the start of the process and never leaves it,
-//! so nobody can make one, and none outlives the process that made it.
+//! A cookie consists of a timestamp and an HMAC over that timestamp, the peer's session and the
+//! peer's address. The HMAC key is generated at startup and never leaves the process, so cookies
+//! cannot be forged and do not survive a restart.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,34 +13,34 @@ use super::cipher::Salt;
 use super::key::random;
 use crate::error::Error;
 
-/// The clock of cookies, in milliseconds per tick: 32 bits last for 13 years.
+/// Timestamp resolution in milliseconds; 32 bits last for 13 years.
 const TICK_MS: u64 = 100;
 
-/// For how many ticks a cookie may be told back: longer than any round trip.
+/// Cookie lifetime in ticks, longer than any round trip.
 const LIFE: u32 = 50;
 
-/// Length of the code: nobody guesses 96 bits while a cookie lives.
+/// Length of the truncated HMAC. 96 bits cannot be guessed within a cookie's lifetime.
 const CODE_LEN: usize = 12;
 
-/// What a process must have from the kernel, and must not share with any other life of the node.
+/// Random per-process secrets, which must not be shared with another incarnation of the node.
 #[derive(Clone)]
 pub struct Secrets {
-    /// What the keys of its session are derived with.
+    /// The salt for session key derivation.
     pub(crate) salt: Salt,
     cookie: [u8; 32],
 }
 
 impl Secrets {
-    /// Makes secrets from the kernel's random numbers.
+    /// Generates random secrets.
     ///
     /// # Errors
     ///
-    /// When the kernel gives none.
+    /// Fails if the kernel's random number generator fails.
     pub fn generate() -> Result<Self, Error> {
         Ok(Self::from_bytes(random()?, random()?))
     }
 
-    /// Makes secrets of these bytes, as a simulation does. `salt` must never have been used before.
+    /// Creates secrets from fixed bytes, for simulations. `salt` must never have been used before.
     pub fn from_bytes(salt: [u8; 16], cookie: [u8; 32]) -> Self {
         Self { salt: Salt(salt), cookie }
     }
@@ -52,7 +52,7 @@ impl fmt::Debug for Secrets {
     }
 }
 
-/// What is to be told back: when it was made, and the code.
+/// A timestamp and its HMAC, to be echoed by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cookie(pub(crate) [u8; Self::LEN]);
 
@@ -60,11 +60,11 @@ impl Cookie {
     pub(crate) const LEN: usize = 4 + CODE_LEN;
 }
 
-/// Makes cookies and knows them again.
+/// Issues and verifies cookies.
 #[derive(Debug)]
 pub(crate) struct CookieSigner {
     key: hmac::Key,
-    /// Cookies made earlier are worth nothing any more.
+    /// Cookies issued before this tick are revoked.
     from: u32,
 }
 
@@ -81,8 +81,8 @@ impl CookieSigner {
         Cookie(cookie)
     }
 
-    /// Since when the cookie may have been made, in milliseconds, if it is one that was made here, lately,
-    /// for this session at this address.
+    /// Verifies that this signer recently issued the cookie for this session and address. Returns
+    /// the issue time in milliseconds, rounded down to a tick.
     pub(crate) fn check(
         &self,
         cookie: &Cookie,
@@ -99,7 +99,7 @@ impl CookieSigner {
         good.then(|| u64::from(made) * TICK_MS)
     }
 
-    /// Devalues all cookies made so far.
+    /// Revokes all cookies issued so far.
     pub(crate) fn revoke(&mut self, now_ms: u64) {
         self.from = tick(now_ms).saturating_add(1);
     }
@@ -131,27 +131,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_is_for_one_session_at_one_address_for_a_while() {
+    fn cookie_is_bound_to_session_address_and_time() {
         let secrets = Secrets::generate().unwrap();
-        let mut baker = CookieSigner::new(&secrets);
+        let mut signer = CookieSigner::new(&secrets);
         let (session, address) = (Salt([1; 16]), "192.0.2.1:7946".parse().unwrap());
-        let cookie = baker.bake(session, address, 1000);
-        assert_eq!(baker.check(&cookie, session, address, 1000), Some(1000));
-        assert_eq!(baker.check(&cookie, session, address, 6099), Some(1000));
-        assert_eq!(baker.check(&cookie, session, address, 6100), None, "too old");
-        assert_eq!(baker.check(&cookie, session, address, 999), None, "from the future");
-        assert_eq!(baker.check(&cookie, Salt([2; 16]), address, 1000), None);
+        let cookie = signer.bake(session, address, 1000);
+        assert_eq!(signer.check(&cookie, session, address, 1000), Some(1000));
+        assert_eq!(signer.check(&cookie, session, address, 6099), Some(1000));
+        assert_eq!(signer.check(&cookie, session, address, 6100), None, "too old");
+        assert_eq!(signer.check(&cookie, session, address, 999), None, "from the future");
+        assert_eq!(signer.check(&cookie, Salt([2; 16]), address, 1000), None);
         for other in ["192.0.2.1:7947", "192.0.2.2:7946", "[2001:db8::1]:7946"] {
-            assert_eq!(baker.check(&cookie, session, other.parse().unwrap(), 1000), None);
+            assert_eq!(signer.check(&cookie, session, other.parse().unwrap(), 1000), None);
         }
         let mut later = cookie;
         later.0[3] += 1;
-        assert_eq!(baker.check(&later, session, address, 1100), None, "changed");
+        assert_eq!(signer.check(&later, session, address, 1100), None, "changed");
         let restarted = CookieSigner::new(&Secrets::generate().unwrap());
         assert_eq!(restarted.check(&cookie, session, address, 1000), None);
-        baker.revoke(1000);
-        assert_eq!(baker.check(&cookie, session, address, 1000), None);
-        let fresh = baker.bake(session, address, 1170);
-        assert_eq!(baker.check(&fresh, session, address, 1250), Some(1100));
+        signer.revoke(1000);
+        assert_eq!(signer.check(&cookie, session, address, 1000), None);
+        let fresh = signer.bake(session, address, 1170);
+        assert_eq!(signer.check(&fresh, session, address, 1250), Some(1100));
     }
 }

@@ -1,4 +1,4 @@
-//! The file with the keys: one line for each, comments stay.
+//! The key file: one key per line, with comments preserved across edits.
 //!
 //! ```text
 //! # The keys of the network prod. The same on all nodes.
@@ -6,8 +6,8 @@
 //! accept 90ab…64 digits…  # the former one, until all nodes use the new
 //! ```
 //!
-//! Where a directory is in its place, it is a mounted Secret of a Kubernetes cluster: the file is `keys` in it. Until somebody makes
-//! that one, all nodes use the key that follows from `token`, which the cluster has made.
+//! If the path is a directory, it is a mounted Kubernetes Secret and the file is `keys` inside it.
+//! Until that file exists, all nodes derive their key from the cluster-generated `token`.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -18,17 +18,17 @@ use super::key::{ClusterKey, KEYS_MAX, KeyId, KeyRing};
 use crate::error::Error;
 use crate::state_file;
 
-/// Longer files are refused.
+/// Maximum file size in bytes.
 const FILE_LEN_MAX: u64 = 64 * 1024;
 
 /// Only the owner may read or write the file.
 pub const MODE: u32 = 0o600;
 
-/// In a directory, the file with the keys, and what one follows from where there is none.
+/// File names in a key directory: the key file, and the token used if it is absent.
 const KEYS: &str = "keys";
 const TOKEN: &str = "token";
 
-/// What stands at the top of a new file.
+/// The header comment of a new file.
 const HEADING: &str = "\
 # The keys of this network: secret, and the same on all its nodes (`weft key list --secret`).
 # Messages are sealed with the key after `use`; those after `accept` open what others sealed.
@@ -46,48 +46,49 @@ pub struct KeyFile {
 pub struct KeyLine {
     /// The key.
     pub key: ClusterKey,
-    /// Whether messages are sealed with it.
+    /// Whether outgoing messages are encrypted with this key.
     pub used: bool,
-    /// What stands behind `#` on its line.
+    /// The trailing comment, without `#`.
     pub comment: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Line {
-    /// A comment, or an empty line, as it is but for spaces at its end.
+    /// A comment or blank line, without trailing whitespace.
     Text(String),
     Key(KeyLine),
 }
 
-/// What is wrong with a key file, or with what is to be done to it.
+/// An error loading, parsing or saving a key file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
     /// There is no such file.
     #[error(
-        "{}: there is no key file. Make the first node's with `weft key generate`, and take it to the others: \
-         `weft key list --secret | ssh NODE weft key add`. Or write `insecure = true` under [overlay], if \
-         everybody who can reach this node's gossip port may join, lie and listen",
+        "{}: there is no key file. Run `weft key generate` on the first node and copy the key to \
+         the others with `weft key list --secret | ssh NODE weft key add`. Alternatively, set \
+         `insecure = true` under [overlay], which lets any host that can reach the gossip port \
+         join, forge messages and read them",
         path.display()
     )]
     Missing {
-        /// Where it should be.
+        /// The expected path.
         path: PathBuf,
     },
 
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("{}: cannot be read: {cause}", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 
-    /// Others than its owner may read or write it.
+    /// The file is accessible to group or others.
     #[error(
-        "{}: others may read or write it (mode {mode:04o}): `chmod 600 {}`, and make a new key if somebody \
-         could have read this one",
+        "{}: accessible to other users (mode {mode:04o}): run `chmod 600 {}`, and rotate the key \
+         if it may have been exposed",
         path.display(), path.display()
     )]
     Mode {
@@ -97,44 +98,44 @@ pub enum FileError {
         mode: u32,
     },
 
-    /// It belongs to another user.
-    #[error("{}: belongs to the user {owner}: `chown {expected} {}`", path.display(), path.display())]
+    /// The file is owned by another user.
+    #[error("{}: owned by user {owner}: run `chown {expected} {}`", path.display(), path.display())]
     Owner {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The owner's uid.
         owner: u32,
-        /// Whose it must be.
+        /// The required uid.
         expected: u32,
     },
 
-    /// A line of it is wrong.
+    /// A line is invalid.
     #[error("{}:{line}: {why}", path.display())]
     Line {
         /// The file.
         path: PathBuf,
         /// The number of the line, from 1.
         line: usize,
-        /// What is wrong, and what to write.
+        /// The problem and its fix.
         why: String,
     },
 
-    /// All of it is wrong.
+    /// The file as a whole is invalid.
     #[error("{}: {why}", path.display())]
     Whole {
         /// The file.
         path: PathBuf,
-        /// What is wrong, and what to do.
+        /// The problem and its fix.
         why: String,
     },
 
-    /// It cannot be written.
+    /// The file cannot be written.
     #[error(transparent)]
     Write(#[from] Error),
 }
 
 impl FileError {
-    /// Whether nothing is known of the file's content: there is none, or another user may see it.
+    /// Returns whether the content is unknown because the file is missing or access is denied.
     pub fn is_out_of_sight(&self) -> bool {
         match self {
             Self::Missing { .. } => true,
@@ -156,11 +157,11 @@ impl KeyFile {
         Self { lines: text.chain([key]).collect() }
     }
 
-    /// Reads the file at `path`, which only its owner may read, or what stands for it in a directory.
+    /// Loads the key file or key directory at `path`. Only the owner may have access to the file.
     ///
     /// # Errors
     ///
-    /// When there is none, it cannot be read, others may read it, or its content is wrong.
+    /// Fails if the file is missing, unreadable, accessible to other users, or invalid.
     pub fn load(path: &Path) -> Result<Self, FileError> {
         if !path.is_dir() {
             return Self::parse(path, &read(path)?);
@@ -176,13 +177,13 @@ impl KeyFile {
         }
     }
 
-    /// Writes the file: beside its place, synced and renamed. Only its owner may read it.
+    /// Replaces the file atomically, with mode 0600.
     ///
     /// # Errors
     ///
-    /// When it cannot be written.
+    /// Fails if the file cannot be written.
     pub fn save(&self, path: &Path) -> Result<(), FileError> {
-        // A link, as configuration management makes them, stays one.
+        // Preserve symlinks, such as those created by configuration management.
         let path = if path.is_dir() { path.join(KEYS) } else { path.to_owned() };
         let place = fs::canonicalize(&path).unwrap_or(path);
         Ok(state_file::write_with_mode(&place, self.text().as_bytes(), MODE)?)
@@ -192,7 +193,8 @@ impl KeyFile {
     ///
     /// # Errors
     ///
-    /// When a line is wrong, there are too many keys or one twice, or not exactly one is in use.
+    /// Fails on an invalid line, a duplicate key or too many keys, or unless exactly one key is in
+    /// use.
     pub fn parse(path: &Path, text: &str) -> Result<Self, FileError> {
         let file = Self::parse_lines(path, text)?;
         let used: Vec<_> = file.numbered().filter(|(_, line)| line.used).map(|(n, _)| n).collect();
@@ -200,7 +202,7 @@ impl KeyFile {
             [_] => Ok(file),
             [] => {
                 let why = match file.keys().next() {
-                    None => "no key in it: make one with `weft key generate`",
+                    None => "no key in it: create one with `weft key generate`",
                     Some(_) => {
                         "no key is in use: write `use` instead of `accept` before one of them"
                     }
@@ -217,11 +219,11 @@ impl KeyFile {
         }
     }
 
-    /// Reads lines of a key file, of which none need be in use: what `weft key add` is given.
+    /// Parses key lines without requiring a key in use, as for the input of `weft key add`.
     ///
     /// # Errors
     ///
-    /// When a line is wrong, or there are too many keys or one twice.
+    /// Fails on an invalid line, a duplicate key or too many keys.
     pub fn parse_lines(path: &Path, text: &str) -> Result<Self, FileError> {
         let mut file = Self { lines: Vec::new() };
         for (ix, line) in text.lines().enumerate() {
@@ -276,17 +278,17 @@ impl KeyFile {
         let used = self.keys().find(|line| line.used)?;
         let mut ring = KeyRing::new(used.key.clone());
         for line in self.keys() {
-            // There are no more keys than a ring takes.
+            // The file has at most `KEYS_MAX` keys, so this succeeds.
             ring.accept(line.key.clone());
         }
         Some(ring)
     }
 
-    /// Adds a key behind the others, accepted and not in use; `false` if it is there already.
+    /// Appends a key as accepted but not in use. Returns `false` if it is already present.
     ///
     /// # Errors
     ///
-    /// When there are [`KEYS_MAX`] keys.
+    /// Fails if the file already has [`KEYS_MAX`] keys.
     pub fn add(&mut self, key: ClusterKey, comment: &str) -> Result<bool, TooManyKeys> {
         if self.keys().any(|line| line.key == key) {
             return Ok(false);
@@ -300,7 +302,7 @@ impl KeyFile {
         Ok(true)
     }
 
-    /// Puts the key called `id` in use, instead of the one that is; `false` if there is none.
+    /// Makes `id` the key in use. Returns `false` if there is no such key.
     pub fn put_in_use(&mut self, id: KeyId) -> bool {
         let known = self.keys().any(|line| line.key.id() == id);
         if known {
@@ -337,7 +339,7 @@ impl KeyFile {
 }
 
 impl KeyLine {
-    /// The line as it stands in a file.
+    /// Formats the line for the file.
     pub fn text(&self) -> String {
         let word = if self.used { "use   " } else { "accept" };
         let comment =
@@ -369,13 +371,13 @@ fn read(path: &Path) -> Result<String, FileError> {
     let mut text = String::new();
     let read = file.take(FILE_LEN_MAX + 1).read_to_string(&mut text);
     if read.map_err(failed)? as u64 > FILE_LEN_MAX {
-        let why = format!("longer than {FILE_LEN_MAX} bytes: this is no key file");
+        let why = format!("longer than {FILE_LEN_MAX} bytes: not a key file");
         return Err(FileError::Whole { path: path.to_owned(), why });
     }
     Ok(text)
 }
 
-/// The file has as many keys as it may have.
+/// The file already has the maximum number of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("there are {KEYS_MAX} keys already: remove those that no node uses any more")]
 pub struct TooManyKeys;
@@ -397,12 +399,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_keeps_its_comments_through_every_change() {
+    fn edits_preserve_comments() {
         let (a, b) = (key(1), key(2));
         let text = format!("# ours\n\nuse    {}  # first\n# between\n", a.reveal());
         let foreign = text.replace('\n', "\r\r\n") + "\r";
         let mut file = KeyFile::parse(Path::new("x"), &foreign).unwrap();
-        assert_eq!(file.text().trim_end(), text.trim_end(), "ends of lines are ours");
+        assert_eq!(file.text().trim_end(), text.trim_end(), "line endings are normalized");
         file = KeyFile::parse(Path::new("x"), &text).unwrap();
         assert_eq!(file.text(), text);
         assert_eq!(file.add(b.clone(), "second"), Ok(true));
@@ -425,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_line() {
+    fn errors_include_line_number() {
         let (a, b) = (key(1).reveal(), key(2).reveal());
         assert!(error("").contains("/etc/weft/keys: no key in it"));
         assert!(error(&format!("accept {a}\n")).contains("no key is in use"));
@@ -444,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_owner_may_read_the_file() {
+    fn file_must_be_private() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keys");
         let missing = KeyFile::load(&path).unwrap_err().to_string();
@@ -456,13 +458,13 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
         let mode = KeyFile::load(&path).unwrap_err().to_string();
         assert!(mode.contains("mode 0640") && mode.contains("chmod 600"), "{mode}");
-        // Saving mends it.
+        // Saving restores the mode.
         file.save(&path).unwrap();
         assert_eq!(KeyFile::load(&path).unwrap(), file);
     }
 
     #[test]
-    fn a_mounted_secret_has_a_key_before_anybody_makes_one() {
+    fn mounted_secret_falls_back_to_token() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             let path = dir.path().join(name);
@@ -472,7 +474,7 @@ mod tests {
         assert!(matches!(KeyFile::load(dir.path()), Err(FileError::Missing { .. })));
         write("token", "no token");
         let wrong = KeyFile::load(dir.path()).unwrap_err().to_string();
-        assert!(wrong.contains("/token: this is no token"), "{wrong}");
+        assert!(wrong.contains("/token: not a service account token"), "{wrong}");
         fs::remove_file(dir.path().join("token")).unwrap();
         write("token", &format!("e30.e30.{}", "x".repeat(342)));
         let mut file = KeyFile::load(dir.path()).unwrap();
@@ -489,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_stays_a_link() {
+    fn save_preserves_symlink() {
         let dir = tempfile::tempdir().unwrap();
         let (target, link) = (dir.path().join("real"), dir.path().join("keys"));
         KeyFile::new(key(1), "").save(&target).unwrap();

@@ -1,4 +1,4 @@
-//! The keys that make a node a member.
+//! Cluster keys, which authenticate nodes as members.
 
 use std::fmt;
 use std::io;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::Error;
 
-/// Most keys in a ring. A rotation needs two; more are left over from rotations that were not ended.
+/// Maximum number of keys in a ring. A rotation needs two; the rest allow for unfinished rotations.
 pub const KEYS_MAX: usize = 8;
 
 /// Length of a key, in bytes.
@@ -22,32 +22,32 @@ const SIGNATURE_LEN_MIN: usize = 86;
 
 /// A key of the cluster: 32 random bytes, written as 64 hexadecimal digits.
 ///
-/// Whoever has it is a member, may say everything and read everything. It never appears in logs, and is
-/// never sent.
+/// Any holder is a full member and can send and read all gossip. The key is never logged or
+/// transmitted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; KEY_LEN]);
 
 impl ClusterKey {
-    /// Makes a key of these bytes, which must be as random as the kernel's.
+    /// Creates a key from `bytes`, which must be cryptographically random.
     pub fn from_bytes(bytes: [u8; KEY_LEN]) -> Self {
         Self(bytes)
     }
 
-    /// Makes a new key from the kernel's random numbers.
+    /// Generates a random key.
     ///
     /// # Errors
     ///
-    /// When the kernel gives none.
+    /// Fails if the kernel's random number generator fails.
     pub fn generate() -> Result<Self, Error> {
         random().map(Self)
     }
 
-    /// The key that follows from a token which a Kubernetes cluster has made for a service account and keeps in a Secret
-    /// (`kubernetes.io/service-account-token`). Nobody else can make the same: it is signed.
+    /// Derives a key from a Kubernetes service account token stored in a Secret
+    /// (`kubernetes.io/service-account-token`). The token's signature makes the key unpredictable.
     ///
     /// # Errors
     ///
-    /// When the text has not the form of such a token (RFC 7515 §7.1).
+    /// Fails if the text is not a JWS in compact form (RFC 7515 §7.1).
     pub fn from_token(token: &str) -> Result<Self, InvalidKey> {
         let token = token.trim();
         let parts: Vec<&str> = token.split('.').collect();
@@ -71,19 +71,19 @@ impl ClusterKey {
         }
     }
 
-    /// What the key is called. It does not lead back to the key.
+    /// Returns the key's id, from which the key cannot be recovered.
     pub fn id(&self) -> KeyId {
         let mut id = [0; KeyId::LEN];
         self.derive(&[], &[b"weft gossip: key id"], &mut id);
         KeyId(id)
     }
 
-    /// The key as it stands in a file: only for where a key belongs.
+    /// Returns the secret in hexadecimal, as in the key file. Never log it.
     pub fn reveal(&self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Fills `out` with what HKDF (RFC 5869, with SHA-256) makes of the key.
+    /// Fills `out` with key material derived by HKDF-SHA-256 (RFC 5869).
     pub(crate) fn derive(&self, salt: &[u8], info: &[&[u8]], out: &mut [u8]) {
         extract_and_expand(&self.0, salt, info, out);
     }
@@ -94,7 +94,7 @@ fn extract_and_expand(secret: &[u8], salt: &[u8], info: &[&[u8]], out: &mut [u8]
         .extract(secret)
         .expand(info, Length(out.len()))
         .and_then(|output| output.fill(out))
-        .expect("no more is asked of HKDF than it gives: 255 times 32 bytes");
+        .expect("output is within the HKDF limit of 255 * 32 bytes");
 }
 
 impl fmt::Debug for ClusterKey {
@@ -103,19 +103,19 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// The text is no key.
+/// An invalid key or token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
-    /// It has another form.
-    #[error("a key is 64 hexadecimal digits, as `weft key generate` makes them")]
+    /// The text is not 64 hexadecimal digits.
+    #[error("a key is 64 hexadecimal digits, as created by `weft key generate`")]
     Form,
     /// All its bytes are the same.
-    #[error("this is no random key: make one with `weft key generate`")]
+    #[error("the key is not random: create one with `weft key generate`")]
     NotRandom,
-    /// No key follows from it.
+    /// The text is not a service account token.
     #[error(
-        "this is no token of a service account: mount that of a Secret of type kubernetes.io/service-account-token, or a \
-         file `keys` beside it"
+        "not a service account token: mount a Secret of type kubernetes.io/service-account-token, \
+         or add a file `keys` to the directory"
     )]
     Token,
 }
@@ -132,7 +132,7 @@ impl FromStr for ClusterKey {
     }
 }
 
-/// The name of a key: 8 bytes derived from it, written as 16 hexadecimal digits. It is no secret.
+/// A public key identifier: 8 bytes derived from the key, written as 16 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub [u8; 8]);
 
@@ -154,7 +154,7 @@ impl fmt::Debug for KeyId {
 
 /// The text was not 16 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not the name of a key: write 16 hexadecimal digits")]
+#[error("`{0}` is not a key id: expected 16 hexadecimal digits")]
 pub struct InvalidKeyId(String);
 
 impl FromStr for KeyId {
@@ -185,7 +185,7 @@ impl<'de> Deserialize<'de> for KeyId {
     }
 }
 
-/// The keys of a node: one that it seals with, and all that it opens with.
+/// A node's keys: one for encryption, and all that are accepted for decryption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyRing {
     /// The first is the one in use; no two are the same.
@@ -210,7 +210,7 @@ impl KeyRing {
         room
     }
 
-    /// Puts the key called `id` in use; `false` if there is none.
+    /// Makes `id` the key in use. Returns `false` if there is no such key.
     pub fn put_in_use(&mut self, id: KeyId) -> bool {
         let place = self.keys.iter().position(|key| key.id() == id);
         if let Some(ix) = place {
@@ -219,13 +219,13 @@ impl KeyRing {
         place.is_some()
     }
 
-    /// Removes a key; `false` if there is none of this name, or it is in use.
+    /// Removes a key. Returns `false` if there is no such key or it is in use.
     pub fn remove(&mut self, id: KeyId) -> bool {
         let place = self.keys.iter().position(|key| key.id() == id).filter(|ix| *ix > 0);
         place.map(|ix| self.keys.remove(ix)).is_some()
     }
 
-    /// The names of all keys, the one in use first.
+    /// Returns the ids of all keys, the one in use first.
     pub fn ids(&self) -> Vec<KeyId> {
         self.keys.iter().map(ClusterKey::id).collect()
     }
@@ -252,7 +252,7 @@ fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
     bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
 }
 
-/// How much HKDF is to give.
+/// An HKDF output length.
 struct Length(usize);
 
 impl hkdf::KeyType for Length {
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_round_trips_as_text_and_says_nothing_else() {
+    fn key_round_trips_and_debug_is_redacted() {
         let key = ClusterKey::generate().unwrap();
         assert_eq!(key.reveal().parse::<ClusterKey>().unwrap(), key);
         assert!(!format!("{key:?}").contains(&key.reveal()[..16]));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn derived_keys_are_those_of_rfc_5869() {
+    fn derivation_matches_rfc_5869() {
         // Computed from the RFC's definition with Python's hmac and hashlib.
         let key = ClusterKey::from_bytes(std::array::from_fn(|ix| u8::try_from(ix).unwrap()));
         let mut out = [0; 8];
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_follows_from_a_token_and_from_nothing_less() {
+    fn key_is_derived_only_from_valid_token() {
         let token = |claims: &str| format!("eyJhbGciOiJSUzI1NiJ9.{claims}.{}", "s-_9".repeat(86));
         let key = ClusterKey::from_token(&token("eyJpc3MiOiJ4In0")).unwrap();
         assert_eq!(
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_of_a_ring_is_in_use_and_stays() {
+    fn key_in_use_cannot_be_removed() {
         let [a, b, c] = [1, 2, 3].map(|byte| ClusterKey::from_bytes([byte; 32]));
         let mut ring = KeyRing::new(a.clone());
         assert!(ring.accept(b.clone()) && ring.accept(c.clone()) && ring.accept(b.clone()));

@@ -1,9 +1,9 @@
-//! Keys of the cluster, and what is done with them: messages sealed, and opened by nobody else.
+//! Cluster keys and authenticated encryption of gossip.
 //!
-//! [`key`] has the keys themselves and the ring of those that a node accepts; [`file`](mod@file) reads and
-//! changes the file that they are kept in; [`cipher`] seals and opens single datagrams; [`window`] and
-//! [`cookie`] keep out what was sent before. How two nodes come to trust each other's datagrams is in
-//! `gossip/session.rs`, and described in `docs/gossip.md`.
+//! [`key`] defines the keys and a node's key ring, and [`file`](mod@file) reads and edits the key
+//! file. [`cipher`] encrypts and decrypts datagrams. [`window`] and [`cookie`] provide replay
+//! protection. The session handshake is in `gossip/session.rs` and is described in
+//! `docs/gossip.md`.
 
 pub(crate) mod cipher;
 pub(crate) mod cookie;

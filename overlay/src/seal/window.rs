@@ -1,43 +1,43 @@
-//! Which counters of a session have been seen: each is accepted once, in about any order.
+//! The anti-replay window: each counter of a session is accepted once, with limited reordering.
 
-/// How far behind the highest counter one may be. A sender counts over all its receivers, so this is how
-/// many datagrams it may send to anybody while one is on its way: two seconds at a thousand per second.
+/// Maximum distance behind the highest counter. A sender uses one counter for all receivers, so
+/// this is how many datagrams it can send while one is in flight: two seconds at 1000 per second.
 pub(crate) const WINDOW: u64 = 2048;
 
-/// A sliding window over the counters of one session. Most sessions are heard of seldom: only the words with something
-/// seen in them are kept.
+/// A sliding window over one session's counters. Most sessions send rarely, so the bitmap is sparse
+/// and stores only non-zero words.
 #[derive(Debug, Clone)]
 pub(crate) struct Window {
     /// Lower counters are too old.
     floor: u64,
     /// One more than the highest counter seen.
     next: u64,
-    /// Numbers of words of 64 counters, in ascending order, each with a bit for every counter that was seen.
+    /// Word index (counter / 64) and bitmap of seen counters, in ascending order.
     seen: Vec<(u64, u64)>,
 }
 
-/// What is to be thought of a counter.
+/// The classification of a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is new.
+    /// Not seen before.
     Fresh,
-    /// It was seen already.
+    /// A replay.
     Seen,
-    /// It is too old to tell.
+    /// Behind the window.
     Old,
-    /// It is from before the session has proven to live.
+    /// Sent before the session was proven live.
     Early,
 }
 
 impl Window {
-    /// A window that takes nothing below `floor`.
+    /// Creates a window that rejects counters below `floor`.
     pub(crate) fn new(floor: u64) -> Self {
         Self { floor, next: floor, seen: Vec::new() }
     }
 
-    /// Looks at a counter, before its datagram has proven to be genuine.
+    /// Classifies a counter without recording it, before its datagram is authenticated.
     pub(crate) fn judge(&self, counter: u64) -> Verdict {
-        // Nobody gets to the last counter by counting, and there is none after it.
+        // A real sender never reaches `u64::MAX`, and `mark` would overflow on it.
         if counter == u64::MAX || counter.saturating_add(WINDOW) < self.next {
             Verdict::Old
         } else if counter < self.floor {
@@ -64,7 +64,7 @@ impl Window {
         }
     }
 
-    /// Takes nothing below `floor` from now on.
+    /// Rejects counters below `floor` from now on.
     pub(crate) fn raise(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
     }
@@ -73,7 +73,7 @@ impl Window {
         self.place(counter).is_ok_and(|ix| self.seen[ix].1 >> (counter % 64) & 1 == 1)
     }
 
-    /// Where the word of a counter is, or would be.
+    /// Returns the index of a counter's word, or its insertion point.
     fn place(&self, counter: u64) -> Result<usize, usize> {
         self.seen.binary_search_by_key(&(counter / 64), |(word, _)| *word)
     }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_edges_are_where_they_should_be() {
+    fn window_boundaries() {
         let mut window = Window::new(10);
         assert_eq!(window.judge(9), Verdict::Early);
         assert_eq!(window.judge(10), Verdict::Fresh);
@@ -106,9 +106,9 @@ mod tests {
     }
 
     proptest! {
-        /// Against a set of all counters that were ever accepted.
+        /// Compares the window with a set of all accepted counters.
         #[test]
-        fn nothing_is_accepted_twice_and_nothing_recent_is_refused(
+        fn replays_are_rejected_and_recent_counters_accepted(
             steps in proptest::collection::vec((0_u64..6, 0_u64..3000), 1..400),
         ) {
             let mut window = Window::new(5);

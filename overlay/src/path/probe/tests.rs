@@ -1,4 +1,4 @@
-//! Paths under virtual time: what is found out of a wire that loses, and how soon.
+//! Path probing tests over a simulated lossy link in virtual time.
 
 use proptest::prelude::*;
 
@@ -8,17 +8,17 @@ const SMALL: u16 = 96;
 const MAX: u16 = 1500;
 const IDLE: Duration = Duration::from_secs(1);
 
-/// How soon everything must be noticed, with traffic and without.
+/// Deadline for detecting any change, with or without traffic.
 const NOTICED: Duration = Duration::from_secs(3);
 
-/// A path, the wire below it, and the time.
+/// A path, its simulated link and the clock.
 struct Bench {
     probe: PathProbe,
     start: Instant,
     now: Instant,
     /// Longest packet that passes; 0 passes nothing.
     wire: u16,
-    /// Of so many probes one is lost.
+    /// Loses one in this many probes.
     lose_one_in: Option<u64>,
     rtt: Duration,
     replies: Vec<(Instant, u64)>,
@@ -46,7 +46,7 @@ impl Bench {
         }
     }
 
-    /// A path over a wire that carries all, with traffic or without.
+    /// Creates a path over a lossless link, with or without traffic.
     fn good(is_active: bool) -> Self {
         let mut bench = Self::with(MAX, MAX, Duration::from_millis(1));
         bench.probe.set_active(is_active, bench.now);
@@ -63,7 +63,7 @@ impl Bench {
             self.turn();
             let next = self.replies.iter().map(|(at, _)| *at).min();
             let next = next.into_iter().chain(self.probe.poll_timeout()).min().unwrap();
-            // A monitor looks at its clock a little late.
+            // The real monitor wakes up slightly late.
             let next = next.max(self.now + Duration::from_micros(100));
             if next > end {
                 self.now = end;
@@ -78,7 +78,7 @@ impl Bench {
         let (arrived, later): (Vec<_>, _) = self.replies.iter().partition(|(at, _)| *at <= now);
         self.replies = later;
         for (at, nonce) in arrived {
-            // Of very many under way the oldest are forgotten.
+            // The oldest probes are untracked if too many are in flight.
             let _known = self.probe.handle_reply(nonce, 1450, at);
         }
         self.probe.handle_timeout(now);
@@ -111,7 +111,7 @@ impl Bench {
 }
 
 #[test]
-fn a_path_that_carries_all_is_up_at_once_and_costs_little() {
+fn healthy_path_comes_up_with_few_probes() {
     let mut bench = Bench::with(MAX, MAX, Duration::from_millis(2));
     bench.seconds(59);
     assert_eq!(bench.take(), [PathEvent::Up { after: None }]);
@@ -124,7 +124,7 @@ fn a_path_that_carries_all_is_up_at_once_and_costs_little() {
 }
 
 #[test]
-fn a_path_with_traffic_is_looked_at_twice_a_second_in_full_length() {
+fn active_path_gets_two_full_size_probes_per_second() {
     let mut bench = Bench::active();
     bench.seconds(10);
     assert!((19..=21).contains(&bench.sent), "{}", bench.sent);
@@ -132,7 +132,7 @@ fn a_path_with_traffic_is_looked_at_twice_a_second_in_full_length() {
 }
 
 #[test]
-fn a_path_that_dies_is_noticed_and_so_is_its_return() {
+fn failure_and_recovery_are_detected() {
     for (at_ms, is_active) in (0..2000).step_by(70).flat_map(|at| [(at, true), (at, false)]) {
         let mut bench = Bench::good(is_active);
         bench.run(Duration::from_millis(5000 + at_ms));
@@ -141,7 +141,7 @@ fn a_path_that_dies_is_noticed_and_so_is_its_return() {
         bench.run(NOTICED);
         assert_eq!(bench.take(), [PathEvent::Down], "cut at {at_ms} ms");
         assert_eq!(bench.probe.report().state, PathState::Down);
-        assert_eq!(bench.probe.mtu(), MAX, "of which nothing is known");
+        assert_eq!(bench.probe.mtu(), MAX, "an outage does not change the MTU");
         bench.seconds(70);
         assert_eq!(bench.take(), []);
         assert_eq!(bench.probe.report().loss, Some(1.0));
@@ -153,7 +153,7 @@ fn a_path_that_dies_is_noticed_and_so_is_its_return() {
 }
 
 #[test]
-fn a_path_that_never_answered_is_down() {
+fn unanswered_path_is_down() {
     let mut bench = Bench::with(MAX, 0, Duration::from_millis(1));
     bench.run(NOTICED);
     assert_eq!(bench.take(), [PathEvent::Down]);
@@ -163,7 +163,7 @@ fn a_path_that_never_answered_is_down() {
 }
 
 #[test]
-fn a_black_hole_for_long_packets_is_found_to_the_byte() {
+fn black_hole_mtu_is_found_exactly() {
     for wire in (UNDERLAY_MTU_MIN..MAX).step_by(37).chain([577, 1280, 1400, 1419, 1498, 1499]) {
         for (rtt_ms, is_active) in
             [0, 1, 20, 50].into_iter().flat_map(|ms| [(ms, true), (ms, false)])
@@ -181,7 +181,7 @@ fn a_black_hole_for_long_packets_is_found_to_the_byte() {
 }
 
 #[test]
-fn long_frames_on_a_path_that_became_short() {
+fn jumbo_path_mtu_reduction_is_detected() {
     let mut bench = Bench::with(9000, 9000, Duration::from_millis(1));
     bench.probe.set_active(true, bench.now);
     bench.seconds(5);
@@ -195,7 +195,7 @@ fn long_frames_on_a_path_that_became_short() {
 }
 
 #[test]
-fn what_is_less_than_every_host_takes_is_no_mtu() {
+fn mtu_is_clamped_to_minimum() {
     let mut bench = Bench::active();
     bench.seconds(5);
     bench.wire = 300;
@@ -204,7 +204,7 @@ fn what_is_less_than_every_host_takes_is_no_mtu() {
 }
 
 #[test]
-fn a_narrow_path_is_tried_again_soon_then_seldom_and_grows_back() {
+fn reduced_mtu_is_retried_with_backoff() {
     let mut bench = Bench::active();
     bench.wire = 1400;
     bench.seconds(5);
@@ -234,7 +234,7 @@ fn a_narrow_path_is_tried_again_soon_then_seldom_and_grows_back() {
 }
 
 #[test]
-fn losses_by_chance_are_told_and_make_no_path_narrow_or_dead() {
+fn random_loss_changes_neither_mtu_nor_state() {
     for one_in in [3, 5, 10, 50] {
         let mut bench = Bench::active();
         bench.lose_one_in = Some(one_in);
@@ -247,7 +247,7 @@ fn losses_by_chance_are_told_and_make_no_path_narrow_or_dead() {
 }
 
 #[test]
-fn a_narrow_path_with_losses_is_found_and_grows_back() {
+fn lossy_path_mtu_converges_and_recovers() {
     let mut bench = Bench::active();
     bench.lose_one_in = Some(20);
     bench.seconds(5);
@@ -256,18 +256,18 @@ fn a_narrow_path_with_losses_is_found_and_grows_back() {
     let mtu = bench.probe.mtu();
     assert!((1350..=1400).contains(&mtu), "{mtu}");
     bench.seconds(60);
-    assert_eq!(bench.probe.mtu(), 1400, "what chance took away comes back");
+    assert_eq!(bench.probe.mtu(), 1400, "the MTU recovers from random loss");
     bench.wire = MAX;
     bench.seconds(120);
     assert_eq!(bench.probe.mtu(), MAX);
 }
 
 #[test]
-fn answers_that_come_late_are_believed() {
+fn late_replies_are_accepted() {
     let mut bench = Bench::active();
     bench.seconds(5);
     bench.take();
-    // Longer than any round takes, at once: as if both daemons had stood still.
+    // A sudden delay longer than any round, as if both daemons had stalled.
     bench.rtt = Duration::from_millis(900);
     bench.seconds(2);
     bench.rtt = Duration::from_millis(1);
@@ -277,7 +277,7 @@ fn answers_that_come_late_are_believed() {
 }
 
 #[test]
-fn what_the_kernel_knows_counts_at_once_and_until_it_forgets() {
+fn kernel_mtu_applies_until_it_expires() {
     let mut bench = Bench::active();
     bench.seconds(5);
     bench.take();
@@ -286,8 +286,8 @@ fn what_the_kernel_knows_counts_at_once_and_until_it_forgets() {
     bench.probe.handle_kernel(wire, now);
     assert!(bench.probe.is_narrow_by_kernel());
     bench.run(Duration::ZERO);
-    let told = PathEvent::Mtu { from: MAX, to: wire, cause: Cause::Kernel };
-    assert_eq!(bench.take(), [told]);
+    let reported = PathEvent::Mtu { from: MAX, to: wire, cause: Cause::Kernel };
+    assert_eq!(bench.take(), [reported]);
     bench.wire = MAX;
     bench.seconds(300);
     assert_eq!(bench.take(), [], "the kernel would refuse longer ones");
@@ -298,7 +298,7 @@ fn what_the_kernel_knows_counts_at_once_and_until_it_forgets() {
 }
 
 #[test]
-fn another_mtu_of_the_interfaces_is_taken_up() {
+fn interface_mtu_change_is_applied() {
     let mut bench = Bench::active();
     bench.seconds(5);
     bench.probe.set_max(1400, bench.now);
@@ -310,13 +310,13 @@ fn another_mtu_of_the_interfaces_is_taken_up() {
     bench.wire = 1500;
     bench.run(NOTICED);
     assert_eq!(bench.probe.mtu(), 1500);
-    // Narrow for another reason than the interfaces: not believed to have grown with them.
+    // The path is the bottleneck, so an interface change does not raise the MTU.
     bench.probe.set_max(8000, bench.now);
     assert_eq!(bench.probe.mtu(), 1500);
 }
 
 #[test]
-fn what_finds_no_room_is_no_loss() {
+fn unsent_probe_is_not_a_loss() {
     let start = Instant::now();
     let mut probe = PathProbe::new(SMALL, MAX, IDLE, start, Some(start));
     let mut now = start;
@@ -333,7 +333,7 @@ fn what_finds_no_room_is_no_loss() {
 }
 
 #[test]
-fn nobody_answers_without_having_been_asked() {
+fn unsolicited_replies_are_ignored() {
     let mut bench = Bench::active();
     assert!(!bench.probe.handle_reply(77, 1450, bench.now));
     bench.seconds(5);
@@ -342,9 +342,9 @@ fn nobody_answers_without_having_been_asked() {
 }
 
 proptest! {
-    /// Whatever happens to the wire: what it carries at the end is known in the end, and no work piles up.
+    /// After any sequence of link changes, the MTU converges and the probe count stays bounded.
     #[test]
-    fn the_truth_is_found_in_the_end(
+    fn mtu_converges_after_arbitrary_changes(
         changes in prop::collection::vec(
             (0_u16..1600, 1_u64..6000, 0_u64..200, prop::option::of(4_u64..30), any::<bool>()),
             0..12,
