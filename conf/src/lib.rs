@@ -1,15 +1,19 @@
-//! What people declare: the node file `weft.toml`, checked with `file:line` errors.
+//! Weft's configuration file, the cluster model, and the sources that populate the model.
 //!
-//! A file goes through four steps, each in a file of its own:
+//! - [`Settings`] is the validated form of `weft.toml`.
+//! - [`cluster`] models Kubernetes objects such as Services and network policies.
+//! - [`source`] reads those objects from a manifest directory or an API server.
 //!
-//! 1. [`load`] reads it; `document` parses it into values that know their line.
-//! 2. `document` walks the values along [`schema`], the one table of all fields: unknown names, wrong
-//!    types, values out of bounds. A field with an error is taken out, and the walk goes on.
-//! 3. What is left becomes a [`NodeConfig`]; `relations` looks for contradictions between its fields.
-//! 4. All errors come out together, in the order of their lines, as [`Errors`].
+//! The configuration file is loaded in four steps:
 //!
-//! The same table makes `docs/configuration.md` and `conf/examples/full.toml` ([mod@reference]), so the
-//! documentation cannot differ from what is accepted.
+//! 1. [`load`] reads the file, and `document` parses it into values with line numbers.
+//! 2. `document` checks the values against [`schema`] for unknown keys, wrong types and
+//!    out-of-range values. An invalid field is removed and validation continues.
+//! 3. The remaining fields become a [`NodeConfig`], which `relations` checks for conflicts.
+//! 4. All errors are returned together as [`Errors`], in line order.
+//!
+//! [mod@reference] generates `docs/configuration.md` and `conf/examples/full.toml` from the same
+//! schema, which keeps the documentation in sync with the parser.
 
 pub mod cluster;
 mod error;
@@ -29,11 +33,11 @@ pub use node::{
 };
 pub use node::{reference, schema};
 
-/// Where the daemon looks for its file when it is told nothing else.
+/// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/weft/weft.toml";
 
-/// Most bytes of a node file. A file with every field set and commented is below 20 kB; what is larger
-/// is some other file.
+/// Maximum size of the configuration file, in bytes. A file with every field set and commented is
+/// below 20 kB.
 pub const FILE_LEN_MAX: u64 = 1 << 20;
 
 /// Reads and validates a configuration file.
@@ -76,7 +80,7 @@ fn read(path: &Path) -> Result<String, Problem> {
         let fix = if error.kind() == ErrorKind::NotFound {
             format!("create it; {}", schema::TWO_LINES)
         } else if error.kind() == ErrorKind::PermissionDenied {
-            "run as root, or let this user read it".into()
+            "run as root, or grant this user read access".into()
         } else {
             "give the path of a readable file with --config".into()
         };
@@ -84,12 +88,12 @@ fn read(path: &Path) -> Result<String, Problem> {
     };
     let file = std::fs::File::open(path).map_err(unreadable)?;
     let mut bytes = Vec::new();
-    // The limit also holds for devices and pipes, whose length is not known beforehand.
+    // `take` also limits devices and pipes, whose length is not known in advance.
     file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > FILE_LEN_MAX {
         return Err(Problem::of_file(
             "is too long",
-            format!("a node file has at most {FILE_LEN_MAX} bytes"),
+            format!("the size limit is {FILE_LEN_MAX} bytes"),
             "check that this is the right file",
         ));
     }
@@ -102,7 +106,7 @@ fn read(path: &Path) -> Result<String, Problem> {
         Problem::at(
             line,
             "is not UTF-8",
-            "TOML is UTF-8 text, and this line has other bytes",
+            "TOML requires UTF-8 and this line contains invalid bytes",
             "save the file as UTF-8",
         )
     })
@@ -121,27 +125,27 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_file_is_answered_with_the_two_lines_that_suffice() {
+    fn missing_file_suggests_minimal_config() {
         let text = load(Path::new("/nonexistent/weft.toml")).unwrap_err().to_string();
         assert!(text.starts_with("/nonexistent/weft.toml: cannot be read, No such file"), "{text}");
         assert!(text.contains("network = \"prod\""), "{text}");
     }
 
     #[test]
-    fn a_directory_is_not_a_file() {
+    fn rejects_directory() {
         let folder = tempfile::tempdir().unwrap();
         let text = load(folder.path()).unwrap_err().to_string();
         assert!(text.contains("cannot be read, Is a directory"), "{text}");
     }
 
     #[test]
-    fn bytes_that_are_not_utf8_are_found_by_line() {
+    fn invalid_utf8_reports_line() {
         let text = error_of(b"network = \"prod\"\nseeds = []\n# caf\xe9\n");
         assert!(text.starts_with("/weft.toml:3: is not UTF-8"), "{text}");
     }
 
     #[test]
-    fn an_endless_file_is_refused() {
+    fn rejects_oversized_file() {
         let text = error_of(&vec![b'#'; usize::try_from(FILE_LEN_MAX).unwrap() + 1]);
         assert!(text.starts_with("/weft.toml: is too long"), "{text}");
         let text = load(Path::new("/dev/zero")).unwrap_err().to_string();
@@ -149,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn two_lines_are_enough() {
+    fn parses_minimal_config() {
         let text = "network = \"prod\"\nseeds = [\"192.168.10.11\"]\n";
         let config = parse(Path::new("weft.toml"), text).unwrap();
         assert_eq!(config.network, "prod");

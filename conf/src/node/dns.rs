@@ -1,4 +1,4 @@
-//! The `[dns]` section as types that cannot hold a wrong value.
+//! Validated types for the `[dns]` section.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -11,35 +11,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::as_text;
 
-/// The `[dns]` section: the name server that pods ask.
+/// The `[dns]` section, which configures the node-local cluster DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct DnsConfig {
-    /// Whether there is one on this node.
+    /// Whether this node runs the DNS server.
     pub enabled: bool,
     /// The cluster's domain.
     pub domain: DomainName,
-    /// Where pods find it: at most one address per family.
+    /// Addresses that pods send queries to, at most one per IP family.
     pub addresses: Vec<IpAddr>,
-    /// How long pods may keep names of the cluster, in seconds.
+    /// TTL of cluster records, in seconds.
     pub ttl_s: u32,
-    /// Which names made of pods' addresses exist.
+    /// Which IP-based pod records are served.
     pub pods: PodRecords,
-    /// Whether the server walks a pod's search path itself.
+    /// Whether the server expands the pod's search path itself.
     pub autopath: bool,
-    /// Who is asked for all other names; empty stands for those in `resolv_conf`.
+    /// Upstream resolvers for all other names. Empty uses those in `resolv_conf`.
     pub upstreams: Vec<Upstream>,
-    /// Where the node's own name servers and search domains are.
+    /// The file with the node's resolvers and search domains.
     pub resolv_conf: PathBuf,
-    /// Zones that other servers are asked for.
+    /// Zones that are forwarded to specific resolvers.
     pub stubs: Vec<Stub>,
-    /// Zones that this server has alone: what is not in `records` does not exist.
+    /// Authoritative zones. Names that are not in `records` get NXDOMAIN.
     pub zones: Vec<DomainName>,
-    /// Records of its own.
+    /// Static records.
     pub records: Vec<StaticRecord>,
-    /// Most answers of other servers that are kept.
+    /// Maximum number of cached upstream responses.
     pub cache_entries: u32,
-    /// For how long an answer that has ended is told when no server answers, in seconds.
+    /// How long an expired response is served while no upstream responds, in seconds.
     pub serve_stale_s: u32,
 }
 
@@ -69,21 +69,21 @@ impl Default for DnsConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PodRecords {
-    /// None.
+    /// No pod records.
     Disabled,
-    /// Those of all addresses, in namespaces that exist.
+    /// Any address in an existing namespace.
     Insecure,
-    /// Those of pods that exist.
+    /// Only addresses of existing pods.
     Verified,
 }
 
-/// A domain's name, without or with the dot at its end.
+/// A domain name, with or without the trailing dot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DomainName(Name);
 
 impl DomainName {
-    /// The name, absolute.
+    /// Returns the fully qualified name.
     pub fn name(&self) -> &Name {
         &self.0
     }
@@ -111,13 +111,13 @@ impl fmt::Display for DomainName {
     }
 }
 
-/// A name server: `address`, `address:port` or `[v6]:port`; without a port it is 53.
+/// An upstream resolver: `address`, `address:port` or `[v6]:port`. The default port is 53.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Upstream(SocketAddr);
 
 impl Upstream {
-    /// Where it listens.
+    /// Returns the resolver's socket address.
     pub fn address(self) -> SocketAddr {
         self.0
     }
@@ -130,10 +130,10 @@ impl FromStr for Upstream {
         let plain = text.parse().map(|ip: IpAddr| SocketAddr::new(ip, 53));
         let address = match plain {
             Ok(address) => address,
-            Err(_) => text.parse().map_err(|_| "a name server is an address or address:port")?,
+            Err(_) => text.parse().map_err(|_| "expected an IP address or address:port")?,
         };
         if address.port() == 0 || address.ip().is_unspecified() || address.ip().is_multicast() {
-            return Err("nothing can be asked there".into());
+            return Err("a resolver needs a unicast address and a non-zero port".into());
         }
         Ok(Self(address))
     }
@@ -148,7 +148,7 @@ impl fmt::Display for Upstream {
     }
 }
 
-/// A zone and the servers that are asked for it: `corp.example=10.0.0.53,10.0.0.54:5353`.
+/// A stub zone and its resolvers: `corp.example=10.0.0.53,10.0.0.54:5353`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Stub {
@@ -175,8 +175,8 @@ impl fmt::Display for Stub {
     }
 }
 
-/// A record as a line of a zone file (RFC 1035 §5.1): `NAME [TTL] TYPE DATA`, the name being absolute with or
-/// without the dot at its end.
+/// A record in zone file syntax (RFC 1035 §5.1): `NAME [TTL] TYPE DATA`. The name is absolute, with
+/// or without the trailing dot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct StaticRecord {
@@ -199,21 +199,21 @@ impl PartialEq for StaticRecord {
 
 impl Eq for StaticRecord {}
 
-/// TTL of a record that has none of its own, in seconds.
+/// Default TTL of a static record, in seconds.
 const RECORD_TTL: u32 = 60;
 
 impl FromStr for StaticRecord {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // Directives could make it read files.
+        // Reject directives: `$INCLUDE` would make the parser read files.
         if text.starts_with(['$', ' ', '\t']) || text.contains(['\n', '\r']) {
             return Err("a record is one line: NAME [TTL] TYPE DATA".into());
         }
         let zone = format!("$TTL {RECORD_TTL}\n{text}\n");
         let (_, sets) = Parser::new(zone, None, Some(Name::root()))
             .parse()
-            .map_err(|error| format!("it is no record, NAME [TTL] TYPE DATA: {error}"))?;
+            .map_err(|error| format!("invalid record: {error}"))?;
         let mut records = sets.values().flat_map(|set| set.records_without_rrsigs());
         match (records.next(), records.next()) {
             (Some(record), None) => Ok(Self { text: text.into(), record: record.clone() }),
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_what_is_read() {
+    fn parses_stubs_and_records() {
         let stub: Stub = "Corp.Example. = 10.0.0.53, [fd00::53]:5353".parse().unwrap();
         assert_eq!(stub.to_string(), "corp.example=10.0.0.53,[fd00::53]:5353");
         assert_eq!(stub.to_string().parse::<Stub>().unwrap(), stub);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn rejects_invalid_values() {
         for text in ["", "a", "=10.0.0.1", "a=", "a=b", "a=10.0.0.1:0", "a b=10.0.0.1"] {
             assert!(text.parse::<Stub>().is_err(), "{text}");
         }

@@ -1,4 +1,4 @@
-//! From text to [`Settings`], gathering every problem on the way.
+//! Parser that turns TOML text into [`Settings`] and collects all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,15 +13,15 @@ use crate::node::schema::{Check, Default, Field, Kind, SECTIONS, Section, TWO_LI
 use crate::node::settings::Settings;
 use crate::suggest::nearest;
 
-/// Most problems that are told. A file with more is the wrong file.
+/// Maximum number of problems to report. More usually means that the wrong file was given.
 const PROBLEMS_MAX: usize = 100;
 
-/// Checks a text and builds the configuration.
+/// Validates `text` and builds the configuration.
 pub(crate) fn parse(text: &str) -> Result<Settings, Vec<Problem>> {
     let lines = Lines::of(text);
     let (mut document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
-        // What the parser guessed after a syntax error would only lead to misleading problems.
+        // Validating the parser's recovered document would produce misleading errors.
         return Err(errors.iter().take(PROBLEMS_MAX).map(|error| syntax(&lines, error)).collect());
     }
     let mut findings = Findings::new(lines);
@@ -34,20 +34,20 @@ pub(crate) fn parse(text: &str) -> Result<Settings, Vec<Problem>> {
         }
     };
     if config.secondary {
-        config.node.set_apart(|path| findings.is_set(path));
+        config.node.apply_secondary_defaults(|path| findings.is_set(path));
     }
     relations::check(&config, &mut findings);
     if findings.problems.is_empty() { Ok(config) } else { Err(findings.into_problems()) }
 }
 
-/// What the walk has found so far, and where.
+/// The problems and field locations collected during validation.
 #[derive(Debug)]
 pub(crate) struct Findings {
     lines: Lines,
     problems: Vec<Problem>,
-    /// Line of each field, and of each list's entry as `field[ix]`, that the file has.
+    /// Line number of each field in the file, and of each list entry as `field[ix]`.
     places: BTreeMap<String, usize>,
-    /// Fields with a problem. Their values are not in the configuration.
+    /// Invalid fields. Their values are left out of the configuration.
     wrong: BTreeSet<String>,
 }
 
@@ -61,8 +61,8 @@ impl Findings {
         self.places.contains_key(path)
     }
 
-    /// Reports that fields contradict each other, on the line of the first one that the file sets. Does
-    /// nothing when one of them already has a problem: what it would say is a consequence of that.
+    /// Reports a conflict between fields, on the line of the first one that the file sets. Does
+    /// nothing if one of them is already invalid, to avoid follow-on errors.
     pub(crate) fn contradiction(
         &mut self,
         paths: &[&str],
@@ -156,7 +156,7 @@ fn check_fields(section: &Section, table: &mut DeTable<'_>, findings: &mut Findi
                     Problem::of_file(format!("{path} is missing"), "it has no default", fix);
                 findings.problems.push(problem);
             }
-            // A stand-in, so that the rest of the file can still be checked.
+            // Insert a placeholder so that the rest of the file can still be validated.
             if let Ok(value) = DeValue::parse(example) {
                 table.insert(Spanned::new(0..0, field.name.into()), value);
             }
@@ -170,21 +170,21 @@ fn unknown(section: &Section, name: &str, span: Range<usize>, findings: &mut Fin
     } else {
         format!("{}.{}", section.name, shorten(name))
     };
-    let home = SECTIONS.iter().find(|other| other.field(name).is_some());
+    let owner = SECTIONS.iter().find(|other| other.field(name).is_some());
     let here = section.fields.iter().map(|field| field.name);
     let sections = SECTIONS.iter().map(|section| section.name).filter(|_| section.name.is_empty());
     let fix = if let Some(guess) = nearest(name, here.chain(sections)) {
         format!("did you mean {guess}?")
-    } else if let Some(home) = home {
-        let place = if home.name.is_empty() {
+    } else if let Some(owner) = owner {
+        let place = if owner.name.is_empty() {
             "to the top, before the first section".into()
         } else {
-            format!("below [{}]", home.name)
+            format!("below [{}]", owner.name)
         };
         format!("move it {place}")
     } else {
         let known: Vec<&str> = section.fields.iter().map(|field| field.name).collect();
-        format!("remove it; known here: {}", known.join(", "))
+        format!("remove it; valid fields: {}", known.join(", "))
     };
     let why = if section.name.is_empty() {
         "there is no such field or section".into()
@@ -213,8 +213,8 @@ fn check_value(path: &str, field: &Field, value: &Spanned<DeValue<'_>>, findings
                 findings.wrong(
                     span,
                     format!("{path} has {} entries", items.len()),
-                    format!("it takes {count_min} to {count_max}"),
-                    "add or remove some".into(),
+                    format!("expected {count_min} to {count_max}"),
+                    "add or remove entries".into(),
                 );
             }
         }
@@ -251,8 +251,8 @@ fn check_whole(
     findings.wrong(
         span,
         format!("{path} = {} is out of bounds", shorten(&number.to_string())),
-        format!("it takes {min} to {max}{blank}{unit}"),
-        format!("the nearest possible is {nearest}"),
+        format!("expected {min} to {max}{blank}{unit}"),
+        format!("the nearest valid value is {nearest}"),
     );
 }
 
@@ -270,7 +270,7 @@ fn check_choice(
         Some(guess) => format!("did you mean \"{guess}\"?"),
         None => "choose one of them".into(),
     };
-    let why = format!("it takes {}", words.join(", "));
+    let why = format!("expected one of {}", words.join(", "));
     findings.wrong(span, format!("{path} = {}", quote(text)), why, fix);
 }
 
@@ -282,7 +282,7 @@ fn check_list(path: &str, items: &DeArray<'_>, form: &str, check: Check, finding
         } else {
             let what = format!("{entry} is {}", article(item.get_ref()));
             let fix = format!("write {form}, in quotes");
-            findings.wrong(item.span(), what, "the entries are strings".into(), fix);
+            findings.wrong(item.span(), what, "entries must be strings".into(), fix);
         }
         let line = findings.lines.line_of(item.span().start);
         findings.places.insert(entry, line);
@@ -296,15 +296,15 @@ fn wrong_type(
     span: Range<usize>,
     findings: &mut Findings,
 ) {
-    let (takes, fix) = match (kind, value) {
+    let (expected, fix) = match (kind, value) {
         (Kind::Text { .. }, DeValue::Integer(number)) => {
             ("a string", format!("put it in quotes: \"{}\"", shorten(number.as_str())))
         }
         (Kind::Text { form, .. }, _) => ("a string", format!("write {form}, in quotes")),
         (Kind::Whole { .. }, DeValue::String(text)) if text.parse::<u64>().is_ok() => {
-            ("a whole number", format!("remove the quotes: {text}"))
+            ("an integer", format!("remove the quotes: {text}"))
         }
-        (Kind::Whole { min, max, .. }, _) => ("a whole number", format!("write {min} to {max}")),
+        (Kind::Whole { min, max, .. }, _) => ("an integer", format!("write {min} to {max}")),
         (Kind::Switch, _) => ("true or false", "write true or false, without quotes".into()),
         (Kind::Choice(words), _) => ("a string", format!("write one of {}", words.join(", "))),
         (Kind::List { .. }, DeValue::String(text)) => {
@@ -312,15 +312,20 @@ fn wrong_type(
         }
         (Kind::List { form, .. }, _) => ("a list", format!("write {form}, in quotes and brackets")),
     };
-    findings.wrong(span, format!("{path} is {}", article(value)), format!("it takes {takes}"), fix);
+    findings.wrong(
+        span,
+        format!("{path} is {}", article(value)),
+        format!("expected {expected}"),
+        fix,
+    );
 }
 
 fn article(value: &DeValue<'_>) -> String {
     match value {
         DeValue::String(_) => "a string",
-        DeValue::Integer(_) => "a whole number",
-        DeValue::Float(_) => "a fraction",
-        DeValue::Boolean(_) => "true or false",
+        DeValue::Integer(_) => "an integer",
+        DeValue::Float(_) => "a float",
+        DeValue::Boolean(_) => "a boolean",
         DeValue::Datetime(_) => "a date",
         DeValue::Array(_) => "a list",
         DeValue::Table(_) => "a section",
@@ -331,17 +336,22 @@ fn article(value: &DeValue<'_>) -> String {
 fn syntax(lines: &Lines, error: &toml::de::Error) -> Problem {
     let line = lines.line_of(error.span().map_or(usize::MAX, |span| span.start));
     let what = "this is not TOML";
-    Problem::at(line, what, shorten(error.message()), "see https://toml.io/en/v1.0.0 for its rules")
+    Problem::at(
+        line,
+        what,
+        shorten(error.message()),
+        "see https://toml.io/en/v1.0.0 for the syntax",
+    )
 }
 
-/// Longest piece of the file that a message repeats, in characters.
+/// Maximum length of an excerpt quoted in a message, in characters.
 const QUOTE_LEN_MAX: usize = 80;
 
 fn quote(text: &str) -> String {
     shorten(&format!("{text:?}"))
 }
 
-/// The text without control characters, and with the middle left out when it is long.
+/// Replaces control characters and elides the middle of long text.
 fn shorten(text: &str) -> String {
     let clean: Vec<char> =
         text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
@@ -353,7 +363,7 @@ fn shorten(text: &str) -> String {
     head.chain(['…'].iter()).chain(tail).collect()
 }
 
-/// Where the lines of a text begin.
+/// Byte offsets of the line starts in a text.
 #[derive(Debug)]
 struct Lines(Vec<usize>);
 
@@ -363,7 +373,7 @@ impl Lines {
         Self(std::iter::once(0).chain(ends.map(|(at, _)| at + 1)).collect())
     }
 
-    /// The line, from 1, of a byte. What is behind the end belongs to the last line.
+    /// Returns the 1-based line of a byte offset. Offsets past the end map to the last line.
     fn line_of(&self, offset: usize) -> usize {
         self.0.partition_point(|start| *start <= offset)
     }
@@ -377,11 +387,11 @@ mod tests {
 
     const START: &str = "network = \"prod\"\nseeds = []\n";
 
-    fn told(rest: &str) -> Vec<String> {
-        told_all(&format!("{START}{rest}"))
+    fn errors(rest: &str) -> Vec<String> {
+        errors_in(&format!("{START}{rest}"))
     }
 
-    fn told_all(text: &str) -> Vec<String> {
+    fn errors_in(text: &str) -> Vec<String> {
         let problems = parse(text).expect_err("the text has problems");
         crate::Errors::new(std::path::Path::new("w"), problems)
             .to_string()
@@ -391,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn all_problems_are_told_at_once_and_in_order() {
+    fn reports_all_problems_in_line_order() {
         let text = "network = \"Prod\"\n\
                     sedes = [\"a\"]\n\
                     [overlay]\n\
@@ -405,24 +415,24 @@ mod tests {
         let expected = [
             "w: seeds is missing, it has no default, add seeds = [\"192.168.10.11\"]; two lines are enough: \
              network = \"prod\" and seeds = [\"192.168.10.11\"]",
-            "w:1: network = \"Prod\", a network's name is 1 to 63 lower-case letters, digits and -, write 1 \
+            "w:1: network = \"Prod\", a name must be 1 to 63 lower-case letters, digits and -, write 1 \
              to 63 lower-case letters, digits and -",
             "w:2: sedes is unknown, there is no such field or section, did you mean seeds?",
-            "w:4: overlay.vni = 16777216 is out of bounds, it takes 0 to 16777215, the nearest possible is \
+            "w:4: overlay.vni = 16777216 is out of bounds, expected 0 to 16777215, the nearest valid value is \
              16777215",
-            "w:5: overlay.vxlan_port is a string, it takes a whole number, remove the quotes: 4789",
-            "w:8: lease.ranges[1] = \"10.1.2.3/16\", its first address is 10.1.0.0/16, write ranges like \
+            "w:5: overlay.vxlan_port is a string, expected an integer, remove the quotes: 4789",
+            "w:8: lease.ranges[1] = \"10.1.2.3/16\", host bits are set (the network is 10.1.0.0/16), write ranges like \
              10.244.0.0/16 or fd00:10:244::/56",
-            "w:8: lease.ranges[2] is a whole number, the entries are strings, write ranges like \
+            "w:8: lease.ranges[2] is an integer, entries must be strings, write ranges like \
              10.244.0.0/16 or fd00:10:244::/56, in quotes",
-            "w:10: log.level = \"inf\", it takes error, warn, info, debug, trace, did you mean \"info\"?",
+            "w:10: log.level = \"inf\", expected one of error, warn, info, debug, trace, did you mean \"info\"?",
             "w:11: hots is unknown, there is no such field or section, did you mean host?",
         ];
-        assert_eq!(told_all(text), expected);
+        assert_eq!(errors_in(text), expected);
     }
 
     #[test]
-    fn every_kind_of_value_refuses_every_other() {
+    fn rejects_wrong_value_types() {
         let fields = ["log.level", "overlay.vni", "host.masquerade", "lease.ranges", "paths.run"];
         for field in fields {
             for value in ["1", "1.5", "true", "\"x\"", "[1]", "{ a = 1 }", "1979-05-27", "nan"] {
@@ -438,69 +448,73 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_in_every_notation_and_never_wrap() {
+    fn integers_parse_in_any_radix_without_wrapping() {
         for (text, vni) in [("0x10", 16), ("0b11", 3), ("0o17", 15), ("1_000", 1000), ("+5", 5)] {
             let config = parse(&format!("{START}overlay.vni = {text}\n")).unwrap();
             assert_eq!(config.overlay.vni, vni, "{text}");
         }
         for text in ["-1", "99999999999999999999999999", "0xffffffffffffffffffffffffffffffffffff"] {
-            let told = told(&format!("overlay.vni = {text}\n"));
-            assert!(told[0].contains("out of bounds"), "{told:?}");
+            let reported = errors(&format!("overlay.vni = {text}\n"));
+            assert!(reported[0].contains("out of bounds"), "{reported:?}");
         }
     }
 
     #[test]
-    fn fields_in_the_wrong_place_are_sent_home() {
-        assert!(told("vni = 1\n")[0].ends_with("move it below [overlay]"));
+    fn misplaced_field_suggests_its_section() {
+        assert!(errors("vni = 1\n")[0].ends_with("move it below [overlay]"));
         assert!(
-            told("[overlay]\nseeds = []\n")[0]
+            errors("[overlay]\nseeds = []\n")[0]
                 .ends_with("move it to the top, before the first section")
         );
         assert!(
-            told("[overlay]\nnothing_like_it = 1\n")[0]
-                .contains("remove it; known here: vxlan_port,")
+            errors("[overlay]\nnothing_like_it = 1\n")[0]
+                .contains("remove it; valid fields: vxlan_port,")
         );
-        assert!(told("overlay = 5\n")[0].contains("write [overlay] on a line of its own"));
-        assert!(told("[[overlay]]\nvni = 1\n")[0].contains("overlay is a list"));
-        assert!(told("[overlay.vni]\nx = 1\n")[0].contains("overlay.vni is a section"));
-        assert!(told("\"\" = 5\n")[0].contains("is unknown"));
+        assert!(errors("overlay = 5\n")[0].contains("write [overlay] on a line of its own"));
+        assert!(errors("[[overlay]]\nvni = 1\n")[0].contains("overlay is a list"));
+        assert!(errors("[overlay.vni]\nx = 1\n")[0].contains("overlay.vni is a section"));
+        assert!(errors("\"\" = 5\n")[0].contains("is unknown"));
     }
 
     #[test]
-    fn syntax_errors_are_told_by_line() {
-        let told = told("a = tru\n[overlay]\nvni = 1 2\n");
-        assert!(told[0].starts_with("w:3: this is not TOML"), "{told:?}");
-        assert!(told.iter().any(|line| line.starts_with("w:5: this is not TOML")), "{told:?}");
+    fn syntax_errors_have_line_numbers() {
+        let reported = errors("a = tru\n[overlay]\nvni = 1 2\n");
+        assert!(reported[0].starts_with("w:3: this is not TOML"), "{reported:?}");
+        assert!(
+            reported.iter().any(|line| line.starts_with("w:5: this is not TOML")),
+            "{reported:?}"
+        );
         for text in ["a = [", "a = \"", "a = 1\na = 2\n", "\u{0}", "= 1", "[a]\n[a]\n"] {
-            assert!(told_all(text)[0].contains("this is not TOML"), "{text}");
+            assert!(errors_in(text)[0].contains("this is not TOML"), "{text}");
         }
     }
 
     #[test]
-    fn a_foreign_file_does_not_flood_the_terminal() {
+    fn error_output_is_bounded() {
         let text: String = (0..5000).map(|ix| format!("field_{ix} = 1\n")).collect();
-        let told = told(&text);
-        assert_eq!(told.len(), PROBLEMS_MAX + 1);
-        assert!(told[0].contains("has 4900 more problems"), "{}", told[0]);
-        let told = told_all(&format!("{START}{} = \"\\u001b[2J{}\"\n", "name", "x".repeat(5000)));
-        assert!(told[0].len() < 400 && !told[0].contains('\u{1b}'), "{told:?}");
+        let reported = errors(&text);
+        assert_eq!(reported.len(), PROBLEMS_MAX + 1);
+        assert!(reported[0].contains("has 4900 more problems"), "{}", reported[0]);
+        let reported =
+            errors_in(&format!("{START}{} = \"\\u001b[2J{}\"\n", "name", "x".repeat(5000)));
+        assert!(reported[0].len() < 400 && !reported[0].contains('\u{1b}'), "{reported:?}");
     }
 
     #[test]
-    fn what_follows_from_a_wrong_value_is_not_told_again() {
-        let told = told("[lease]\nranges = [\"10.244.0.0\"]\nprefix_len_v6 = 64\n");
-        assert_eq!(told.len(), 1, "{told:?}");
+    fn follow_on_errors_are_suppressed() {
+        let reported = errors("[lease]\nranges = [\"10.244.0.0\"]\nprefix_len_v6 = 64\n");
+        assert_eq!(reported.len(), 1, "{reported:?}");
     }
 
     proptest! {
         #[test]
-        fn no_text_makes_it_panic(text in "\\PC{0,200}") {
+        fn arbitrary_text_never_panics(text in "\\PC{0,200}") {
             let _either = parse(&text);
         }
 
-        /// Takes the full example apart and puts other things into the holes.
+        /// Replaces random spans of the full example with random text.
         #[test]
-        fn no_mutation_of_a_good_file_makes_it_panic(
+        fn mutated_example_never_panics(
             cuts in prop::collection::vec((any::<prop::sample::Index>(), 0_usize..30, "[\\[\\]{}=\"'.,#a-z0-9 \n-]{0,8}"), 1..8),
         ) {
             let mut text: Vec<char> = crate::node::reference::full_example().chars().collect();

@@ -1,4 +1,4 @@
-//! The node file as types that cannot hold a wrong value.
+//! Validated types for the configuration file, `weft.toml`.
 
 pub(crate) mod dns;
 pub(crate) mod document;
@@ -20,63 +20,63 @@ use vswitch::policy::Established;
 use crate::cluster::{Authority, ServiceConfig};
 use crate::node::dns::DnsConfig;
 
-/// `weft.toml`. The meaning, default and bounds of each field are in [`crate::node::schema`].
+/// The core sections of `weft.toml`. [`crate::node::schema`] documents each field and its bounds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// Name of the network; nodes with another name are not talked to.
+    /// Name of the network. Gossip from other networks is dropped.
     pub network: String,
-    /// Nodes that are asked first. Empty only on the very first node.
+    /// Nodes to contact when joining. Empty only on the first node.
     pub seeds: Vec<Seed>,
     /// The node's name; [`NodeConfig::node_name`] fills in the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<NodeName>,
-    /// Whether it is a network for further interfaces of pods, beside the node's own.
+    /// Whether this is a secondary network, which provides additional pod interfaces.
     #[serde(default)]
     pub secondary: bool,
-    /// The network below.
+    /// The underlay network.
     #[serde(default)]
     pub underlay: UnderlayConfig,
-    /// The tunnel and the gossip.
+    /// VXLAN and gossip settings.
     #[serde(default)]
     pub overlay: overlay::config::Config,
-    /// The cluster's address ranges and the node's share of them.
+    /// Pod address ranges and subnet leasing.
     #[serde(default)]
     pub lease: overlay::config::LeaseConfig,
-    /// How addresses are handed out.
+    /// Pod IP allocation.
     #[serde(default)]
     pub ipam: IpamConfig,
-    /// The switch.
+    /// Switch limits.
     #[serde(default)]
     pub switch: vswitch::config::Config,
     /// The node's own interface.
     #[serde(default)]
     pub host: HostConfig,
-    /// Where the objects of the cluster are.
+    /// The source of cluster objects.
     #[serde(default)]
     pub objects: ObjectsConfig,
-    /// What Services are given.
+    /// Service address allocation and load balancing.
     #[serde(default)]
     pub services: ServicesConfig,
-    /// What network policies do.
+    /// Network policy enforcement.
     #[serde(default)]
     pub policy: PolicyConfig,
-    /// The name server.
+    /// Cluster DNS.
     #[serde(default)]
     pub dns: DnsConfig,
-    /// Where files go.
+    /// State and runtime directories.
     #[serde(default)]
     pub paths: PathsConfig,
     /// Metrics and health.
     #[serde(default)]
     pub metrics: MetricsConfig,
-    /// The log.
+    /// Logging.
     #[serde(default)]
     pub log: LogConfig,
 }
 
 impl NodeConfig {
-    /// A file with only its two required fields: everything else has its default.
+    /// Creates a configuration from the two required fields, with defaults for all others.
     pub fn new(network: impl Into<String>, seeds: Vec<Seed>) -> Self {
         Self {
             network: network.into(),
@@ -99,13 +99,13 @@ impl NodeConfig {
         }
     }
 
-    /// Gives a secondary network what it cannot share with the other networks of a node, but for the fields that the
-    /// file `has`.
-    pub(crate) fn set_apart(&mut self, has: impl Fn(&str) -> bool) {
-        // Below node ports, and those that the kernel gives to clients.
+    /// Derives ports and paths that do not collide with the node's other networks. Fields for which
+    /// `has` returns true are set in the file and are left unchanged.
+    pub(crate) fn apply_secondary_defaults(&mut self, has: impl Fn(&str) -> bool) {
+        // Below the NodePort and ephemeral port ranges.
         const FIRST_PORT: u16 = 20_000;
         const PAIRS: u32 = 5000;
-        let pair = u16::try_from(self.overlay.vni % PAIRS).expect("it is below 5000");
+        let pair = u16::try_from(self.overlay.vni % PAIRS).expect("the remainder is below 5000");
         let port = FIRST_PORT + 2 * pair;
         if !has("overlay.vxlan_port") {
             self.overlay.vxlan_port = port;
@@ -126,22 +126,22 @@ impl NodeConfig {
         if !has("objects.dir") {
             self.objects.dir = format!("/etc/weft/manifests-{}", self.network).into();
         }
-        // There is no interface of the node at which it could answer.
+        // A secondary network has no host interface for the DNS server to listen on.
         self.dns.enabled = false;
     }
 
-    /// The seeds as host and port, to be resolved each time they are tried.
+    /// Returns the host and port of each seed. Callers resolve the host on every attempt.
     pub fn seed_endpoints(&self) -> impl Iterator<Item = (&str, u16)> {
         self.seeds
             .iter()
             .map(|seed| (seed.host.as_str(), seed.port.unwrap_or(self.overlay.gossip_port)))
     }
 
-    /// How Services are given their addresses and ports: the same on all nodes, whether this one has a name
-    /// server or not.
+    /// Returns the settings for allocating Service addresses and ports. They do not depend on
+    /// `dns.enabled`, so that all nodes allocate identically.
     pub fn allocation(&self) -> ServiceConfig {
         let ServicesConfig { ranges, node_ports, load_balancer_pool, .. } = &self.services;
-        // Where clusters have their DNS, by habit and by configuration.
+        // Reserve the conventional cluster DNS address and the configured ones.
         let mut reserved: Vec<IpAddr> =
             ranges.iter().filter_map(|range| nth_address(range, 10)).collect();
         let own = self.dns.addresses.iter().filter(|address| !reserved.contains(address));
@@ -159,36 +159,36 @@ impl NodeConfig {
         }
     }
 
-    /// The node's name: the one in the file, else the host's.
+    /// Returns the configured node name, or the hostname if none is set.
     ///
     /// # Errors
-    /// When the host's name cannot be read, or cannot name a node.
+    /// Fails if the hostname cannot be read or is not a valid node name.
     pub fn node_name(&self) -> Result<NodeName, String> {
         if let Some(name) = &self.name {
             return Ok(name.clone());
         }
         let file = "/proc/sys/kernel/hostname";
         let text = std::fs::read_to_string(file)
-            .map_err(|error| format!("the host's name cannot be read from {file}: {error}"))?;
+            .map_err(|error| format!("cannot read the hostname from {file}: {error}"))?;
         let text = text.trim();
         text.parse().map_err(|why| {
-            format!("the host's name {text:?} cannot name a node: {why}; set name in weft.toml")
+            format!("hostname {text:?} is not a valid node name: {why}; set name in weft.toml")
         })
     }
 }
 
-/// A node that is asked first: `host`, `host:port`, `[v6]:port`, or a bare IPv6 address.
+/// A node to contact when joining: `host`, `host:port`, `[v6]:port`, or a bare IPv6 address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Seed {
-    /// An address or a DNS name; an IPv6 address is without brackets.
+    /// An IP address (without brackets) or a DNS name.
     pub host: String,
-    /// The gossip port there; `None` is the node's own gossip port.
+    /// The seed's gossip port. `None` uses the local gossip port.
     pub port: Option<u16>,
 }
 
 impl Seed {
-    /// The address, when the seed is one.
+    /// Returns the IP address, or `None` if the seed is a DNS name.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
@@ -202,12 +202,12 @@ impl FromStr for Seed {
             return Ok(Self { host: text.into(), port: None });
         }
         if let Some(rest) = text.strip_prefix('[') {
-            let (host, rest) = rest.split_once(']').ok_or("the bracket is not closed")?;
-            host.parse::<Ipv6Addr>().map_err(|_| "only an IPv6 address stands in brackets")?;
+            let (host, rest) = rest.split_once(']').ok_or("missing closing bracket")?;
+            host.parse::<Ipv6Addr>().map_err(|_| "brackets must contain an IPv6 address")?;
             let port = match rest.strip_prefix(':') {
                 Some(port) => Some(port_of(port)?),
                 None if rest.is_empty() => None,
-                None => return Err("after the bracket comes :port or nothing".into()),
+                None => return Err("only :port may follow the closing bracket".into()),
             };
             return Ok(Self { host: host.into(), port });
         }
@@ -230,8 +230,8 @@ impl fmt::Display for Seed {
     }
 }
 
-/// A node's name, as people and metrics see it: 1 to 63 letters, digits, `-`, `_` and `.`, with a letter
-/// or digit at both ends. It is not the node's identity, which is generated once and kept.
+/// A node's display name: 1 to 63 letters, digits, `-`, `_` and `.`, with a letter or digit at both
+/// ends. It is separate from the node ID, which is generated once and persisted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(String);
@@ -272,9 +272,9 @@ impl fmt::Display for NodeName {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct UnderlayConfig {
-    /// Which of the host's addresses other nodes send to.
+    /// Selects the host address that other nodes send to.
     pub address: UnderlaySelector,
-    /// MTU of the network below, in bytes. `None` is that of the interface which holds the address.
+    /// Underlay MTU in bytes. `None` uses the MTU of the interface with the underlay address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
 }
@@ -283,11 +283,11 @@ pub struct UnderlayConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct IpamConfig {
-    /// How long an address that was given back rests before somebody else gets it, in seconds.
+    /// Delay before a released address is allocated to another pod, in seconds.
     pub reuse_delay_s: u32,
-    /// Ranges of which nothing is handed out.
+    /// Ranges that are never allocated.
     pub exclude: Vec<IpNetwork>,
-    /// Whether a pod gets the addresses back that the last pod of its namespace and name had.
+    /// Whether a pod reuses the addresses of the last pod with the same namespace and name.
     pub sticky: bool,
 }
 
@@ -301,9 +301,9 @@ impl Default for IpamConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HostConfig {
-    /// Name of the node's own interface into the switch.
+    /// Name of the interface that connects the host to the switch.
     pub interface: String,
-    /// Whether what pods send to the world outside gets the node's address.
+    /// Whether pod traffic that leaves the cluster is masqueraded to the node's address.
     pub masquerade: bool,
 }
 
@@ -317,19 +317,19 @@ impl Default for HostConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ObjectsConfig {
-    /// Where objects come from.
+    /// The source of cluster objects.
     pub source: ObjectSource,
     /// The directory of manifests.
     pub dir: PathBuf,
-    /// How to reach the API server; `None` within a pod.
+    /// Path of the kubeconfig. `None` uses the in-cluster service account.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubeconfig: Option<PathBuf>,
-    /// API servers to be asked instead of the one that is told to pods, or in the kubeconfig.
+    /// API servers that override the in-cluster or kubeconfig address.
     pub api_servers: Vec<ApiServer>,
-    /// The kubelet's kubeconfig, whose server is asked when `api_servers` names none.
+    /// The kubelet's kubeconfig, whose server is used when `api_servers` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubelet_kubeconfig: Option<PathBuf>,
-    /// Who chooses the nodes' subnets.
+    /// How node subnets are assigned.
     pub pod_cidrs: PodCidrs,
 }
 
@@ -346,7 +346,7 @@ impl Default for ObjectsConfig {
     }
 }
 
-/// Where objects come from.
+/// The source of cluster objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ObjectSource {
@@ -357,16 +357,16 @@ pub enum ObjectSource {
     Kubernetes,
 }
 
-/// Who chooses the nodes' subnets in a Kubernetes cluster.
+/// How node subnets are assigned in a Kubernetes cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PodCidrs {
-    /// The control plane, where it does: then nodes have `spec.podCIDRs`.
+    /// Like `Node` if any Node object has `spec.podCIDRs`, otherwise like `Claim`.
     #[default]
     Auto,
-    /// The control plane; until it has, the node has no subnet.
+    /// Use `spec.podCIDRs`. The node has no subnet until the control plane sets it.
     Node,
-    /// The nodes among themselves, whatever the control plane says.
+    /// Nodes claim subnets through gossip and ignore `spec.podCIDRs`.
     Claim,
 }
 
@@ -380,11 +380,11 @@ impl FromStr for ApiServer {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-        let host = rest.ok_or("it begins with https://")?;
-        // One form of a host and port is that of seeds.
+        let host = rest.ok_or("the URL must start with https://")?;
+        // The host and port have the same syntax as a seed.
         let seed: Seed = host.strip_suffix('/').unwrap_or(host).parse()?;
         if seed.host.contains(':') && !host.starts_with('[') {
-            return Err("an IPv6 address stands in brackets".into());
+            return Err("an IPv6 address must be in brackets".into());
         }
         Ok(Self(text.into()))
     }
@@ -400,11 +400,11 @@ impl fmt::Display for ApiServer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PolicyConfig {
-    /// What becomes of flows that there are when policies change.
+    /// How established flows are handled when policies change.
     pub established: Established,
-    /// Whether what policies deny is only counted.
+    /// Whether denials are only counted and not enforced.
     pub audit: bool,
-    /// Namespaces for whose pods what is denied is only counted.
+    /// Namespaces in which denials are only counted and not enforced.
     pub audit_namespaces: Vec<String>,
 }
 
@@ -412,13 +412,13 @@ pub struct PolicyConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServicesConfig {
-    /// Where cluster-wide addresses are taken from: at most one range of each family.
+    /// ClusterIP ranges, at most one per IP family.
     pub ranges: Vec<IpNetwork>,
-    /// Where node ports are taken from.
+    /// The NodePort range.
     pub node_ports: PortRange,
-    /// Where addresses for Services of type LoadBalancer are taken from.
+    /// Ranges for LoadBalancer IPs.
     pub load_balancer_pool: Vec<IpNetwork>,
-    /// How an endpoint is chosen.
+    /// The load-balancing algorithm.
     pub balancing: Balancing,
 }
 
@@ -434,7 +434,7 @@ impl Default for ServicesConfig {
     }
 }
 
-/// The address so many after a range's first one.
+/// Returns the address at offset `n` in `range`, if the range is large enough.
 fn nth_address(range: &IpNetwork, n: u8) -> Option<IpAddr> {
     let address: IpAddr = match range {
         IpNetwork::V4(v4) => Ipv4Addr::from_bits(v4.network().to_bits() | u32::from(n)).into(),
@@ -443,13 +443,13 @@ fn nth_address(range: &IpNetwork, n: u8) -> Option<IpAddr> {
     range.contains(address).then_some(address)
 }
 
-/// Ports from one to another, both included.
+/// An inclusive range of ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PortRange {
-    /// The lowest.
+    /// The lowest port.
     pub first: u16,
-    /// The highest.
+    /// The highest port.
     pub last: u16,
 }
 
@@ -457,10 +457,10 @@ impl FromStr for PortRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (first, last) = text.split_once('-').ok_or("a range of ports is like 30000-32767")?;
+        let (first, last) = text.split_once('-').ok_or("expected FIRST-LAST")?;
         let (first, last) = (port_of(first)?, port_of(last)?);
         if first > last {
-            return Err("its first port is larger than its last".into());
+            return Err("the first port is greater than the last".into());
         }
         Ok(Self { first, last })
     }
@@ -472,35 +472,35 @@ impl fmt::Display for PortRange {
     }
 }
 
-/// How an endpoint of a Service is chosen for a new connection.
+/// The algorithm that selects a Service endpoint for a new connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Balancing {
-    /// By a hash that is the same on all nodes, and that moves few connections when endpoints change.
+    /// Consistent hashing: identical on all nodes, and endpoint changes remap few connections.
     #[default]
     Maglev,
-    /// By chance.
+    /// A random endpoint.
     Random,
-    /// The one with the fewest connections, of two taken by chance.
+    /// The less loaded of two random endpoints, by connection count.
     LeastConnections,
 }
 
-/// The `[paths]` section. All are absolute.
+/// The `[paths]` section. All paths are absolute.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PathsConfig {
-    /// What must survive a reboot: the node's identity, its lease, the pods' addresses.
+    /// Directory for persistent state: the node ID, subnet lease and pod IP allocations.
     pub state: PathBuf,
-    /// What must not: the daemon's socket, and a copy of the flows.
+    /// Directory for files that must not survive a reboot: the admin socket and saved flows.
     pub run: PathBuf,
 }
 
 impl PathsConfig {
-    /// Those of the secondary network `network`, unless its file says otherwise.
+    /// Returns the default paths of the secondary network `network`.
     pub fn of_secondary(network: &str) -> Self {
         let Self { state, run } = Self::default();
-        let apart = |path: PathBuf| format!("{}-{network}", path.display()).into();
-        Self { state: apart(state), run: apart(run) }
+        let suffixed = |path: PathBuf| format!("{}-{network}", path.display()).into();
+        Self { state: suffixed(state), run: suffixed(run) }
     }
 
     /// The daemon's Unix socket.
@@ -519,17 +519,17 @@ impl Default for PathsConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetricsConfig {
-    /// Where metrics and health are served.
+    /// Listen address of the metrics and health endpoints.
     pub listen: MetricsListen,
 }
 
-/// Where metrics and health are served.
+/// Listen address of the metrics and health endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum MetricsListen {
-    /// Nowhere.
+    /// Disabled.
     Off,
-    /// Over HTTP on this address and TCP port.
+    /// Serve HTTP on this address and TCP port.
     At(SocketAddr),
 }
 
@@ -548,8 +548,8 @@ impl FromStr for MetricsListen {
         }
         match text.parse::<SocketAddr>() {
             Ok(at) if at.port() != 0 => Ok(Self::At(at)),
-            Ok(_) => Err("port 0 would be another one at each start".into()),
-            Err(_) => Err("it is neither \"off\" nor address:port".into()),
+            Ok(_) => Err("port 0 would select a different port on every start".into()),
+            Err(_) => Err("expected \"off\" or address:port".into()),
         }
     }
 }
@@ -567,29 +567,29 @@ impl fmt::Display for MetricsListen {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// The least important lines that are written.
+    /// The minimum level to log.
     pub level: LogLevel,
 }
 
-/// How important a log line must be to be written.
+/// Log verbosity. Each level includes the preceding ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogLevel {
-    /// What does not work.
+    /// Failures.
     Error,
-    /// And what works less well than it could.
+    /// Degraded operation.
     Warn,
-    /// And what changes: nodes, pods, leases.
+    /// Changes to nodes, pods and leases.
     #[default]
     Info,
-    /// And why decisions were made.
+    /// The reasons for decisions.
     Debug,
-    /// And every message.
+    /// Every message.
     Trace,
 }
 
 impl LogLevel {
-    /// The level's name, as a filter takes it.
+    /// Returns the level's name in log filter syntax.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Error => "error",
@@ -601,34 +601,34 @@ impl LogLevel {
     }
 }
 
-/// What can be a Linux interface name (`dev_valid_name` in net/core/dev.c): 1 to 15 bytes, neither `.` nor
-/// `..`, without `/`, `:` and white space.
+/// Validates a Linux interface name (`dev_valid_name` in net/core/dev.c): 1 to 15 bytes, neither
+/// `.` nor `..`, without `/`, `:` or whitespace.
 pub(crate) fn check_interface(name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > 15 || name == "." || name == ".." {
-        return Err("an interface's name is 1 to 15 bytes long".into());
+        return Err("an interface name must be 1 to 15 bytes long".into());
     }
     if name.chars().any(|c| c == '/' || c == ':' || c.is_whitespace() || c.is_control()) {
-        return Err("an interface's name has no / : or white space".into());
+        return Err("an interface name must not contain /, : or whitespace".into());
     }
     Ok(())
 }
 
-/// What can be a network's name.
+/// Validates a network name.
 pub(crate) fn check_network(name: &str) -> Result<(), String> {
     let good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if (1..=63).contains(&name.len()) && name.bytes().all(good) {
         return Ok(());
     }
-    Err("a network's name is 1 to 63 lower-case letters, digits and -".into())
+    Err("a name must be 1 to 63 lower-case letters, digits and -".into())
 }
 
-/// An IPv4 address or a DNS name (RFC 1123 §2.1).
+/// Validates an IPv4 address or a DNS name (RFC 1123 §2.1).
 fn check_host(host: &str) -> Result<(), String> {
     if host.parse::<IpAddr>().is_ok() {
         return Ok(());
     }
     if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
-        return Err("looks like an IPv4 address, but is none".into());
+        return Err("invalid IPv4 address".into());
     }
     let good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(good);
@@ -636,7 +636,7 @@ fn check_host(host: &str) -> Result<(), String> {
     if name.len() <= 253 && name.split('.').all(label) {
         return Ok(());
     }
-    Err("it is neither an address nor a host name".into())
+    Err("expected an IP address or a hostname".into())
 }
 
 fn port_of(text: &str) -> Result<u16, String> {
@@ -646,7 +646,7 @@ fn port_of(text: &str) -> Result<u16, String> {
     }
 }
 
-/// Text in the file, checked type in the program: both ways through `FromStr` and `Display`.
+/// Implements the `String` conversions that serde needs in terms of `FromStr` and `Display`.
 macro_rules! as_text {
     ($($type:ty),*) => {$(
         impl TryFrom<String> for $type {
@@ -674,7 +674,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_in_all_their_forms() {
+    fn parses_seeds() {
         for (text, host, port) in [
             ("192.168.10.11", "192.168.10.11", None),
             ("192.168.10.11:7000", "192.168.10.11", Some(7000)),
@@ -720,7 +720,7 @@ mod tests {
     }
 
     #[test]
-    fn the_control_plane_decides_where_there_is_one() {
+    fn object_source_selects_allocation_authority() {
         let mut config = NodeConfig::new("prod", vec![]);
         assert_eq!(config.allocation().authority, Authority::Weft);
         config.objects.source = ObjectSource::Kubernetes;
@@ -728,7 +728,7 @@ mod tests {
     }
 
     #[test]
-    fn port_ranges_in_their_one_form() {
+    fn parses_port_ranges() {
         let range = PortRange { first: 30_000, last: 32_767 };
         assert_eq!("30000-32767".parse(), Ok(range));
         assert_eq!(range.to_string(), "30000-32767");
@@ -738,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_the_dns_is_left_to_it() {
+    fn dns_addresses_are_reserved() {
         let mut config = NodeConfig::new("prod", vec![]);
         assert_eq!(config.allocation(), ServiceConfig::default());
         config.services.ranges =
@@ -750,7 +750,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_listen_in_both_forms() {
+    fn parses_metrics_listen() {
         let parse = |text: &str| text.parse::<MetricsListen>();
         assert_eq!(parse("off"), Ok(MetricsListen::Off));
         assert_eq!(parse("127.0.0.1:9144"), Ok(MetricsListen::default()));
@@ -761,7 +761,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_named_by_the_file_or_by_its_host() {
+    fn node_name_defaults_to_hostname() {
         let mut config = NodeConfig::new("prod", vec![]);
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         assert_eq!(config.node_name().unwrap().as_str(), host.trim());

@@ -1,4 +1,4 @@
-//! The documents that are made from the table of fields, so that they cannot differ from it.
+//! Generators for the configuration reference and the full example, both driven by the schema.
 
 use std::fmt::Write as _;
 
@@ -6,28 +6,28 @@ use crate::node::NodeConfig;
 use crate::node::schema::{Default, Field, Kind, SECTIONS, Section, TWO_LINES};
 use crate::node::settings::Settings;
 
-/// `docs/configuration.md`.
+/// Renders `docs/configuration.md`.
 pub fn markdown() -> String {
     let mut out = String::from(
-        "# The node file\n\n\
-         <!-- Made from conf/src/node/schema.rs. To change it, change that table, then run\n     \
+        "# Configuration\n\n\
+         <!-- Generated from conf/src/node/schema.rs. Edit that file, then run\n     \
          WEFT_WRITE_DOCS=1 cargo test -p conf --test reference -->\n\n\
-         `weftd --config FILE` reads one TOML file, by default `/etc/weft/weft.toml`. Two lines are enough \
-         on a real host:\n\n\
+         `weftd --config FILE` reads one TOML file, by default `/etc/weft/weft.toml`. Only two fields \
+         are required:\n\n\
          ```toml\n\
          network = \"prod\"\n\
          seeds = [\"192.168.10.11\"]\n\
          ```\n\n\
-         Everything else has a default that is right for most. `weftd --check --config FILE` reads the \
-         file, tells everything that is wrong with it as `file:line: what, why, fix`, all at once, and \
-         starts nothing. A field that does not exist is an error, and so is a value out of its bounds. The \
-         file is read at start: restart the daemon after a change (pods keep their traffic).\n\n\
-         Samples are in `conf/examples/`; `full.toml` there has every field with its default.\n",
+         All other fields have defaults. `weftd --check --config FILE` validates the file without \
+         starting the daemon and reports every error as `file:line: what, why, fix`. Unknown fields \
+         and out-of-range values are errors. Restart the daemon to apply a change, except in \
+         `[lease]`, which is reloaded at run time. Pods keep their connections across a restart.\n\n\
+         Examples are in `conf/examples/`, where `full.toml` lists every field with its default.\n",
     );
     let defaults = defaults();
     for section in SECTIONS {
         let title = match section.name {
-            "" => "At the top".into(),
+            "" => "Top level".into(),
             name => format!("`[{name}]`"),
         };
         let _infallible = write!(out, "\n## {title}\n\n{}\n", section.doc);
@@ -36,12 +36,12 @@ pub fn markdown() -> String {
             let default = match default_of(&defaults, section, field) {
                 Shown::Value(value) => format!("`{value}`"),
                 Shown::Words(words) => words.into(),
-                Shown::Required(example) => format!("none: required, for example `{example}`"),
+                Shown::Required(example) => format!("none (required), for example `{example}`"),
             };
-            let takes = takes(kind);
+            let values = accepted_values(kind);
             let _infallible = write!(
                 out,
-                "\n### `{}`\n\n{doc}\n\n- Takes: {takes}\n- Default: {default}\n",
+                "\n### `{}`\n\n{doc}\n\n- Values: {values}\n- Default: {default}\n",
                 section.path(name)
             );
         }
@@ -49,12 +49,13 @@ pub fn markdown() -> String {
     out
 }
 
-/// `conf/examples/full.toml`: every field with its default. What has none, or is found out at start,
-/// stands as a comment or as an example.
+/// Renders `conf/examples/full.toml`, which lists every field with its default.
+///
+/// Required fields get an example value. Fields determined at startup appear as comments.
 pub fn full_example() -> String {
     let mut out = format!(
-        "# Every field of weft.toml with its default. A real file has only what differs;\n# {TWO_LINES}.\n\
-         # What each means: docs/configuration.md.\n"
+        "# Every field of weft.toml with its default. Set only the fields that you need to change;\n# {TWO_LINES}.\n\
+         # Reference: docs/configuration.md.\n"
     );
     let defaults = defaults();
     for section in SECTIONS {
@@ -67,7 +68,7 @@ pub fn full_example() -> String {
             let name = field.name;
             let _infallible = match default_of(&defaults, section, field) {
                 Shown::Value(value) => {
-                    // Without an IPv6 range its prefix length is refused, because it would mean nothing.
+                    // Setting the IPv6 prefix length without an IPv6 range is an error.
                     let hash = if name == "prefix_len_v6" { "# " } else { "" };
                     writeln!(out, "{hash}{name} = {value}")
                 }
@@ -85,10 +86,10 @@ enum Shown {
     Required(&'static str),
 }
 
-/// The defaults as they are in the program.
+/// Serializes the default settings.
 fn defaults() -> toml::Table {
     toml::Table::try_from(Settings::from(NodeConfig::new("", Vec::new())))
-        .expect("a configuration without a value that TOML lacks")
+        .expect("the default settings are representable in TOML")
 }
 
 fn default_of(defaults: &toml::Table, section: &Section, field: &Field) -> Shown {
@@ -101,15 +102,15 @@ fn default_of(defaults: &toml::Table, section: &Section, field: &Field) -> Shown
                 name => defaults.get(name).and_then(toml::Value::as_table),
             };
             let value = table.and_then(|table| table.get(field.name));
-            Shown::Value(value.expect("a field of the table is a field of NodeConfig").clone())
+            Shown::Value(value.expect("every schema field exists in Settings").clone())
         }
     }
 }
 
-fn takes(kind: &Kind) -> String {
+fn accepted_values(kind: &Kind) -> String {
     match kind {
         Kind::Text { form, .. } => format!("a string: {form}"),
-        Kind::Whole { min, max, unit } => format!("a whole number from {min} to {max} {unit}"),
+        Kind::Whole { min, max, unit } => format!("an integer from {min} to {max} {unit}"),
         Kind::Switch => "`true` or `false`".into(),
         Kind::Choice(words) => format!("one of \"{}\"", words.join("\", \"")),
         Kind::List { form, count_min, count_max, .. } => {
@@ -124,9 +125,9 @@ fn takes(kind: &Kind) -> String {
 mod tests {
     use super::*;
 
-    /// The table and the types have the same fields, and the table accepts every default.
+    /// The schema and the types have the same fields, and the schema accepts every default.
     #[test]
-    fn the_table_and_the_types_agree() {
+    fn schema_matches_types() {
         let defaults = defaults();
         for (name, value) in &defaults {
             let Some(section) = Section::find(name) else {
@@ -134,7 +135,7 @@ mod tests {
                 continue;
             };
             for field in value.as_table().unwrap().keys() {
-                assert!(section.field(field).is_some(), "{name}.{field} is not in the table");
+                assert!(section.field(field).is_some(), "{name}.{field} is not in the schema");
             }
         }
         for section in SECTIONS {
@@ -152,15 +153,15 @@ mod tests {
         }
     }
 
-    /// Every bound in the table is accepted by the types, and one further is refused.
+    /// Each bound is accepted, and the next value beyond it is rejected.
     #[test]
-    fn the_bounds_are_the_types_bounds() {
+    fn integer_bounds_are_enforced() {
         let ranges = "lease.ranges = [\"11.0.0.0/8\", \"fd00::/8\"]\n";
         for section in SECTIONS {
             for field in section.fields {
                 let Kind::Whole { min, max, .. } = field.kind else { continue };
                 let path = section.path(field.name);
-                // An IPv6 range needs a larger MTU than the smallest.
+                // The minimum MTU is too small for an IPv6 range.
                 let ranges = if path == "underlay.mtu" { "" } else { ranges };
                 let parse = |value: u64| {
                     crate::node::document::parse(&format!(

@@ -1,4 +1,4 @@
-//! Contradictions between fields that are right each by itself.
+//! Cross-field validation: conflicts between fields that are individually valid.
 
 use std::net::IpAddr;
 
@@ -24,7 +24,7 @@ pub(crate) fn check(config: &Settings, findings: &mut Findings) {
     if config.secondary {
         secondary(config, findings);
     }
-    // What a part refuses and nothing above has told: its own word is the last.
+    // Finally, report anything else that the components' own validation rejects.
     for (section, problems) in
         [("overlay", config.overlay.validate()), ("lease", config.lease.validate())]
     {
@@ -61,14 +61,14 @@ fn advertise(config: &Settings, findings: &mut Findings) {
     }
 }
 
-/// A secondary network has no part in the node itself, nor in a cluster's own network.
+/// A secondary network has no host interface and cannot use the Kubernetes API as its source.
 fn secondary(config: &NodeConfig, findings: &mut Findings) {
     if !findings.is_set("overlay.vni") {
         findings.contradiction(
             &["secondary", "overlay.vni"],
             "overlay.vni is missing in the file of a secondary network",
-            "it tells the network from the others, and its ports come from it",
-            "write a number that no other network has, such as overlay.vni = 2",
+            "the VNI identifies the network and determines its default ports",
+            "set a VNI that no other network uses, such as overlay.vni = 2",
         );
     }
     let of_host = ["host", "firewall", "dns"].into_iter().filter_map(Section::find);
@@ -80,7 +80,7 @@ fn secondary(config: &NodeConfig, findings: &mut Findings) {
             findings.contradiction(
                 &[&path],
                 format!("{path} is set in the file of a secondary network"),
-                "such a network has no interface on the node, so nothing would come of it",
+                "a secondary network has no host interface, so the setting has no effect",
                 "remove it",
             );
         }
@@ -89,8 +89,8 @@ fn secondary(config: &NodeConfig, findings: &mut Findings) {
         findings.contradiction(
             &["objects.source"],
             "objects.source is \"kubernetes\" in the file of a secondary network",
-            "what the API server tells is about the addresses of pods in the cluster's own network",
-            "remove it, and declare what is of this network in files",
+            "the API server only reports pod addresses in the primary network",
+            "remove it and declare this network's objects in manifest files",
         );
     }
 }
@@ -103,7 +103,7 @@ fn dns(config: &NodeConfig, findings: &mut Findings) {
             findings.contradiction(
                 &[&entry("dns.addresses", ix)],
                 format!("dns.addresses[{ix}] = {address} is of the same family as {other}"),
-                "the name server has one address per family",
+                "the DNS server has one address per family",
                 "keep one of them",
             );
         }
@@ -111,7 +111,7 @@ fn dns(config: &NodeConfig, findings: &mut Findings) {
             findings.contradiction(
                 &[&entry("dns.addresses", ix)],
                 format!("dns.addresses[{ix}] = {address} is in {range}"),
-                "that range is dealt out to pods",
+                "that range is allocated to pods",
                 "choose an address of the service range, such as 10.96.0.10",
             );
         }
@@ -126,7 +126,7 @@ fn ports(config: &NodeConfig, findings: &mut Findings) {
                 "overlay.gossip_port and overlay.vxlan_port are both {}",
                 config.overlay.vxlan_port
             ),
-            "one UDP port serves one protocol",
+            "gossip and VXLAN cannot share a UDP port",
             "change one of them",
         );
     }
@@ -139,7 +139,7 @@ fn ranges(config: &NodeConfig, findings: &mut Findings) {
         findings.contradiction(
             &[&entry("lease.ranges", ix)],
             format!("lease.ranges[{ix}] = {range} is a second IPv6 range"),
-            "a node leases from one",
+            "only one IPv6 range is supported",
             "keep one of them",
         );
     }
@@ -160,7 +160,7 @@ fn ranges(config: &NodeConfig, findings: &mut Findings) {
         findings.contradiction(
             &["underlay.address", "lease.ranges"],
             format!("underlay.address = {address} lies in the range {range} of the pods"),
-            "the tunnel would have to go through itself",
+            "tunnel traffic would be routed into the tunnel",
             "choose a range that the underlay does not use",
         );
     }
@@ -176,7 +176,7 @@ fn ranges(config: &NodeConfig, findings: &mut Findings) {
     }
 }
 
-/// Addresses of Services are nobody else's.
+/// Checks that Service ranges do not overlap each other, the pod ranges or the underlay address.
 fn services(config: &NodeConfig, findings: &mut Findings) {
     let ranges = &config.services.ranges;
     if let [first, second] = ranges[..]
@@ -185,7 +185,7 @@ fn services(config: &NodeConfig, findings: &mut Findings) {
         findings.contradiction(
             &["services.ranges[1]"],
             format!("services.ranges[1] = {second} is a second range of the same family"),
-            "a Service has one address of each",
+            "a Service has one ClusterIP per family",
             "keep one of them",
         );
     }
@@ -210,7 +210,7 @@ fn services(config: &NodeConfig, findings: &mut Findings) {
             findings.contradiction(
                 &[path],
                 format!("{path} = {range} overlaps with {other_path} = {other}"),
-                "an address would be given away twice",
+                "an address could be allocated twice",
                 "choose another range",
             );
         }
@@ -220,7 +220,7 @@ fn services(config: &NodeConfig, findings: &mut Findings) {
             findings.contradiction(
                 &[path, "underlay.address"],
                 format!("{path} = {range} holds the underlay address {address}"),
-                "a node would be a Service",
+                "the node's address could be allocated to a Service",
                 "choose another range",
             );
         }
@@ -246,17 +246,17 @@ fn leases(config: &NodeConfig, findings: &mut Findings) {
             findings.contradiction(
                 &[path, "lease.ranges"],
                 format!("{path} = {len} is larger than the range {range}"),
-                "a node's subnet is a part of the range",
+                "a node's subnet must fit inside the range",
                 format!("write {range_len} or more, or a larger range"),
             );
         }
     }
 }
 
-/// RFC 8200 §5: every IPv6 link carries 1280 bytes.
+/// Minimum MTU of an IPv6 link (RFC 8200 §5).
 const IPV6_MTU_MIN: u16 = 1280;
 
-/// What VXLAN takes: inner Ethernet 14, VXLAN 8, UDP 8, and 20 for IPv4 or 40 for IPv6 (RFC 7348 §5).
+/// VXLAN overhead: inner Ethernet 14, VXLAN 8, UDP 8, and 20 for IPv4 or 40 for IPv6 (RFC 7348 §5).
 const OVERHEAD_V4: u16 = 50;
 const OVERHEAD_V6: u16 = 70;
 
@@ -272,7 +272,7 @@ fn mtu(config: &NodeConfig, findings: &mut Findings) {
         findings.contradiction(
             &["underlay.mtu", "underlay.address"],
             format!("underlay.mtu = {mtu} is too small for an IPv6 underlay"),
-            format!("every IPv6 link carries {IPV6_MTU_MIN} bytes"),
+            format!("IPv6 requires an MTU of at least {IPV6_MTU_MIN} bytes"),
             format!("write {IPV6_MTU_MIN} or more"),
         );
     }
@@ -292,8 +292,8 @@ fn interface(config: &NodeConfig, findings: &mut Findings) {
         findings.contradiction(
             &["underlay.address", "host.interface"],
             format!("underlay.address and host.interface are both {}", config.host.interface),
-            "the tunnel would have to go through itself",
-            "name the interface that leads to the other nodes",
+            "tunnel traffic would be routed into the tunnel",
+            "set underlay.address to the interface that reaches the other nodes",
         );
     }
 }
@@ -315,7 +315,7 @@ fn entry(path: &str, ix: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    /// The line and the text of the only problem.
+    /// Returns the line and text of the single expected problem.
     #[track_caller]
     fn only(text: &str) -> (Option<usize>, String) {
         let problems = crate::node::document::parse(text).unwrap_err();
@@ -324,34 +324,34 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_told(rest: &str, line: usize, what: &str) {
+    fn assert_problem(rest: &str, line: usize, what: &str) {
         let text = format!("network = \"prod\"\nseeds = [\n  \"10.0.0.1\" ]\n{rest}");
         assert_eq!(only(&text), (Some(line), what.into()));
     }
 
     #[test]
-    fn one_port_for_two_protocols() {
+    fn rejects_shared_port() {
         let what = "overlay.gossip_port and overlay.vxlan_port are both 4789";
-        assert_told("overlay.gossip_port = 4789\n", 4, what);
+        assert_problem("overlay.gossip_port = 4789\n", 4, what);
         let what = "overlay.gossip_port and overlay.vxlan_port are both 7946";
-        assert_told("overlay.vxlan_port = 7946\n", 4, what);
+        assert_problem("overlay.vxlan_port = 7946\n", 4, what);
     }
 
     #[test]
-    fn ranges_that_meet() {
+    fn rejects_conflicting_pod_ranges() {
         let ranges = "[lease]\nranges = [ \"10.244.0.0/16\",\n \"10.244.9.0/24\" ]\n";
-        assert_told(ranges, 6, "lease.ranges[1] = 10.244.9.0/24 overlaps with 10.244.0.0/16");
+        assert_problem(ranges, 6, "lease.ranges[1] = 10.244.9.0/24 overlaps with 10.244.0.0/16");
         let ranges = "[lease]\nranges = [ \"fd00::/56\",\n \"fd01::/56\" ]\n";
-        assert_told(ranges, 6, "lease.ranges[1] = fd01::/56 is a second IPv6 range");
+        assert_problem(ranges, 6, "lease.ranges[1] = fd01::/56 is a second IPv6 range");
         let text = "lease.ranges = [\"10.0.0.0/16\"]\n";
-        assert_told(text, 3, "seeds[0] = 10.0.0.1 lies in the range 10.0.0.0/16 of the pods");
+        assert_problem(text, 3, "seeds[0] = 10.0.0.1 lies in the range 10.0.0.0/16 of the pods");
         let text = "underlay.address = \"10.244.0.9\"\n";
         let what = "underlay.address = 10.244.0.9 lies in the range 10.244.0.0/16 of the pods";
-        assert_told(text, 4, what);
+        assert_problem(text, 4, what);
     }
 
     #[test]
-    fn ranges_of_services_that_meet_others() {
+    fn rejects_conflicting_service_ranges() {
         for (text, what) in [
             (
                 "services.ranges = [\"10.96.0.0/12\", \"10.0.0.0/12\"]\n",
@@ -370,37 +370,37 @@ mod tests {
                 "services.load_balancer_pool[0] = 192.0.2.0/28 holds the underlay address 192.0.2.1",
             ),
         ] {
-            assert_told(text, 4, what);
+            assert_problem(text, 4, what);
         }
     }
 
     #[test]
-    fn subnets_that_do_not_fit() {
+    fn rejects_prefix_length_without_matching_range() {
         let text = "lease.prefix_len_v4 = 15\n";
-        assert_told(text, 4, "lease.prefix_len_v4 = 15 is larger than the range 10.244.0.0/16");
+        assert_problem(text, 4, "lease.prefix_len_v4 = 15 is larger than the range 10.244.0.0/16");
         let text = "lease.ranges = [\"10.244.0.0/25\"]\n";
-        assert_told(text, 4, "lease.prefix_len_v4 = 24 is larger than the range 10.244.0.0/25");
+        assert_problem(text, 4, "lease.prefix_len_v4 = 24 is larger than the range 10.244.0.0/25");
         let text = "lease.prefix_len_v6 = 64\n";
-        assert_told(text, 4, "lease.prefix_len_v6 is set without an IPv6 range");
+        assert_problem(text, 4, "lease.prefix_len_v6 is set without an IPv6 range");
         let text = "lease.ranges = [\"fd00::/56\"]\nlease.prefix_len_v4 = 24\n";
-        assert_told(text, 5, "lease.prefix_len_v4 is set without an IPv4 range");
+        assert_problem(text, 5, "lease.prefix_len_v4 is set without an IPv4 range");
     }
 
     #[test]
-    fn packets_that_do_not_fit() {
+    fn rejects_mtu_too_small_for_ipv6() {
         let v6 = "lease.ranges = [\"fd00::/56\"]\n";
         let text = format!("{v6}underlay.mtu = 1329\n");
-        assert_told(&text, 5, "underlay.mtu = 1329 leaves pods 1279 bytes");
+        assert_problem(&text, 5, "underlay.mtu = 1329 leaves pods 1279 bytes");
         let text = format!("{v6}underlay.mtu = 1349\nunderlay.address = \"2001:db8::1\"\n");
-        assert_told(&text, 5, "underlay.mtu = 1349 leaves pods 1279 bytes");
+        assert_problem(&text, 5, "underlay.mtu = 1349 leaves pods 1279 bytes");
         let text = "underlay.mtu = 1279\nunderlay.address = \"2001:db8::/64\"\n";
-        assert_told(text, 4, "underlay.mtu = 1279 is too small for an IPv6 underlay");
+        assert_problem(text, 4, "underlay.mtu = 1279 is too small for an IPv6 underlay");
         let right = format!("network = \"a\"\nseeds = []\n{v6}underlay.mtu = 1330\n");
         assert!(crate::node::document::parse(&right).is_ok());
     }
 
     #[test]
-    fn a_secondary_network_shares_nothing_with_others_and_has_no_part_in_the_node() {
+    fn secondary_network_has_own_defaults_and_no_host_settings() {
         let start = "network = \"blue\"\nsecondary = true\nseeds = []\n";
         let parse = |rest: &str| crate::node::document::parse(&format!("{start}{rest}"));
         let blue = parse("overlay.vni = 7\n").unwrap();
@@ -410,12 +410,13 @@ mod tests {
         assert_eq!(blue.paths.state.to_str(), Some("/var/lib/weft-blue"));
         assert_eq!(blue.objects.dir.to_str(), Some("/etc/weft/manifests-blue"));
         assert!(!blue.dns.enabled);
-        let said = "overlay = { vni = 16777215, vxlan_port = 4790 }\nmetrics.listen = \"off\"\n";
-        let said = parse(said).unwrap();
-        assert_eq!((said.overlay.vxlan_port, said.overlay.gossip_port), (4790, 24_431));
-        assert_eq!(said.metrics.listen, "off".parse().unwrap());
+        let explicit =
+            "overlay = { vni = 16777215, vxlan_port = 4790 }\nmetrics.listen = \"off\"\n";
+        let explicit = parse(explicit).unwrap();
+        assert_eq!((explicit.overlay.vxlan_port, explicit.overlay.gossip_port), (4790, 24_431));
+        assert_eq!(explicit.metrics.listen, "off".parse().unwrap());
 
-        let told = |rest: &str| only(&format!("{start}overlay.vni = 7\n{rest}"));
+        let problem = |rest: &str| only(&format!("{start}overlay.vni = 7\n{rest}"));
         assert_eq!(only(start).1, "overlay.vni is missing in the file of a secondary network");
         for (path, value) in [
             ("host.interface", "\"weft1\""),
@@ -423,16 +424,16 @@ mod tests {
             ("services.load_balancer_pool", "[]"),
         ] {
             let what = format!("{path} is set in the file of a secondary network");
-            assert_eq!(told(&format!("{path} = {value}\n")), (Some(5), what));
+            assert_eq!(problem(&format!("{path} = {value}\n")), (Some(5), what));
         }
-        assert!(told("objects.source = \"kubernetes\"\n").1.starts_with("objects.source is"));
+        assert!(problem("objects.source = \"kubernetes\"\n").1.starts_with("objects.source is"));
     }
 
     #[test]
-    fn one_name_for_two_things() {
+    fn rejects_shared_interface_or_directory() {
         let text = "underlay.address = \"weft0\"\n";
-        assert_told(text, 4, "underlay.address and host.interface are both weft0");
+        assert_problem(text, 4, "underlay.address and host.interface are both weft0");
         let text = "paths.run = \"/var/lib/weft/\"\n";
-        assert_told(text, 4, "paths.run and paths.state are both /var/lib/weft/");
+        assert_problem(text, 4, "paths.run and paths.state are both /var/lib/weft/");
     }
 }

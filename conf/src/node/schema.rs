@@ -1,7 +1,7 @@
-//! The one table of all fields of `weft.toml`: what each means and which values it takes.
+//! Schema of `weft.toml`: the description and accepted values of every field.
 //!
-//! The checks, `docs/configuration.md` and `conf/examples/full.toml` all come from it. Defaults are not
-//! here: they are read from [`crate::NodeConfig`], so there is one place for each.
+//! Validation, `docs/configuration.md` and `conf/examples/full.toml` are all driven by this table.
+//! Default values are defined only in [`crate::NodeConfig`] and are read from there.
 
 mod check;
 
@@ -15,45 +15,45 @@ use self::check::{
 use crate::node::dns::{DomainName, StaticRecord, Stub, Upstream};
 use crate::node::{self, ApiServer, MetricsListen, NodeName, PortRange, Seed};
 
-/// The smallest file, as the fix for a missing one.
+/// The minimal configuration, suggested when the file or a required field is missing.
 pub const TWO_LINES: &str =
     "two lines are enough: network = \"prod\" and seeds = [\"192.168.10.11\"]";
 
-/// A part of the file.
+/// A section of the configuration file.
 #[derive(Debug)]
 pub struct Section {
-    /// The name in brackets; empty for what stands before the first bracket.
+    /// The TOML table name, or empty for the top level.
     pub name: &'static str,
-    /// What the section is about.
+    /// Description for the reference page.
     pub doc: &'static str,
-    /// The fields, in reading order.
+    /// The fields, in documentation order.
     pub fields: &'static [Field],
 }
 
 /// A field of a section.
 #[derive(Debug)]
 pub struct Field {
-    /// The name before `=`.
+    /// The TOML key.
     pub name: &'static str,
-    /// Which values it takes.
+    /// The accepted values.
     pub kind: Kind,
-    /// What it is when the file does not say.
+    /// The value used when the key is omitted.
     pub default: Default,
-    /// Meaning, and what happens at the bounds.
+    /// Description for the reference page, including the behaviour at the limits.
     pub doc: &'static str,
 }
 
-/// Which values a field takes.
+/// The type and constraints of a field.
 #[derive(Debug)]
 pub enum Kind {
-    /// A string that passes the check; `form` says in words which do.
+    /// A string that passes `check`.
     Text {
-        /// Completes "takes …".
+        /// Description of the accepted format.
         form: &'static str,
-        /// Says what is wrong with a value.
+        /// Validates the value.
         check: Check,
     },
-    /// A whole number.
+    /// An integer.
     Whole {
         /// Smallest value.
         min: u64,
@@ -64,32 +64,32 @@ pub enum Kind {
     },
     /// `true` or `false`.
     Switch,
-    /// One of these words.
+    /// One of a fixed set of strings.
     Choice(&'static [&'static str]),
     /// A list of strings that pass the check.
     List {
-        /// Completes "a list of …".
+        /// Description of the accepted entries.
         form: &'static str,
-        /// Says what is wrong with an entry.
+        /// Validates one entry.
         check: Check,
-        /// Fewest entries.
+        /// Minimum number of entries.
         count_min: usize,
-        /// Most entries.
+        /// Maximum number of entries.
         count_max: usize,
     },
 }
 
-/// Says what is wrong with a value.
+/// A validator that returns the reason a value is invalid.
 pub type Check = fn(&str) -> Result<(), String>;
 
-/// What a field is when the file does not say.
+/// The source of a field's value when the key is omitted.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Default {
-    /// The file must say; the example is a valid value in TOML.
+    /// The key is required. Holds an example value in TOML syntax.
     Required(&'static str),
     /// The value in [`crate::NodeConfig::new`].
     Fixed,
-    /// Found out at start, as these words say.
+    /// Determined at startup. Holds a description of the value.
     Found(&'static str),
 }
 
@@ -101,7 +101,7 @@ pub static SECTIONS: &[Section] = &[
 
 const TOP: Section = Section {
     name: "",
-    doc: "These stand at the top of the file, before the first section.",
+    doc: "These fields go at the top of the file, before the first section.",
     fields: &[
         Field {
             name: "network",
@@ -110,8 +110,8 @@ const TOP: Section = Section {
                 check: node::check_network,
             },
             default: Default::Required("\"prod\""),
-            doc: "Name of the network. All its nodes have the same; gossip with another name is dropped \
-                  and counted, so two networks on one underlay do not mix.",
+            doc: "Name of the network, which must be the same on all of its nodes. Gossip with a \
+                  different name is dropped and counted, so two networks can share an underlay.",
         },
         Field {
             name: "seeds",
@@ -122,10 +122,11 @@ const TOP: Section = Section {
                 count_max: 64,
             },
             default: Default::Required("[\"192.168.10.11\"]"),
-            doc: "Nodes that are asked first; two or three are enough, and a node's own address does no \
-                  harm, so every node can have the same list. It may be empty only on the very first \
-                  node. Without a port, it is `gossip_port`. Names are resolved again at each attempt. \
-                  While no seed answers, the daemon keeps trying and serves its own pods.",
+            doc: "Nodes to contact when joining the cluster. Two or three are enough. A node may \
+                  list itself, so all nodes can share one list. The list may be empty only on the \
+                  first node. The port defaults to `gossip_port`, and hostnames are resolved on \
+                  every attempt. While no seed responds, the daemon keeps retrying and serves its \
+                  local pods.",
         },
         Field {
             name: "name",
@@ -133,49 +134,51 @@ const TOP: Section = Section {
                 form: "1 to 63 letters, digits, - _ and ., with a letter or digit at both ends",
                 check: parses::<NodeName>,
             },
-            default: Default::Found("the host's name"),
-            doc: "The node's name in tables, logs and metrics. It is not the node's identity, which is \
-                  generated once and kept in `paths.state`.",
+            default: Default::Found("the hostname"),
+            doc: "Name of the node in command output, logs and metrics. It is separate from the \
+                  node ID, which is generated once and stored in `paths.state`.",
         },
         Field {
             name: "secondary",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Whether this is a further network beside the node's own, for pods alone: see \
-                  [several networks](cni.md#several-networks). It has a daemon, a file and a `vni` of its own, and no \
-                  interface on the node, so [host], [dns] and `load_balancer_pool` are refused. Of the network NAME, what \
-                  the file does not say is then `/var/lib/weft-NAME` (`state`), `/run/weft-NAME` (`run`), \
-                  `/etc/weft/manifests-NAME` (`dir`), 20000 + 2 · `vni` (`vxlan_port`; from 5000 on, it begins again at \
-                  20000), one more (`gossip_port`), and that number on 127.0.0.1 (`listen`). All nodes must have the same.",
+            doc: "Run this network as a secondary, pod-only network; see [several \
+                  networks](cni.md#several-networks). A secondary network has its own daemon, \
+                  configuration file and `vni`. It has no host interface, so `[host]`, \
+                  `[firewall]`, `[dns]` and `load_balancer_pool` are rejected. For a network named \
+                  NAME, the defaults change: `state` is `/var/lib/weft-NAME`, `run` is \
+                  `/run/weft-NAME`, `dir` is `/etc/weft/manifests-NAME`, `vxlan_port` is 20000 + 2 \
+                  × (`vni` mod 5000), `gossip_port` is the next port, and `listen` is that port on \
+                  127.0.0.1. Must be the same on all nodes.",
         },
     ],
 };
 
 const UNDERLAY: Section = Section {
     name: "underlay",
-    doc: "The network below, which carries the tunnel between nodes.",
+    doc: "The network that carries the tunnel between nodes.",
     fields: &[
         Field {
             name: "address",
             kind: Kind::Text {
-                form: "\"auto\", an IP address, an interface's name, or a range like 10.0.0.0/8",
+                form: "\"auto\", an IP address, an interface name, or a range like 10.0.0.0/8",
                 check: parses::<UnderlaySelector>,
             },
             default: Default::Fixed,
-            doc: "Which of the host's addresses other nodes send to. `auto` is the one that the host's \
-                  own routing uses towards the seeds; an interface or a range stands for the first \
-                  global address that it holds. Once the node has joined a cluster, `auto` stays on \
-                  that interface, also across restarts; to move, name the new interface here. \
-                  Two nodes with one address is an error that both report.",
+            doc: "Host address that other nodes send to. `auto` selects the source address of the \
+                  host's route to the seeds. An interface or a range selects its first global \
+                  address. After the node has joined a cluster, `auto` stays on the same \
+                  interface, even across restarts; to move it, name the new interface here. If two \
+                  nodes use the same address, both report an error.",
         },
         Field {
             name: "mtu",
             kind: Kind::Whole { min: 626, max: 65_535, unit: "bytes" },
             default: Default::Found("the MTU of the interface that holds the underlay address"),
-            doc: "Largest IP packet that the network below carries. Pods get 50 bytes less over IPv4 and \
-                  70 bytes less over IPv6, which is what VXLAN takes. Set it where a link on the way \
-                  carries less than the node's own interface. Below 626 an IPv4 pod would have less than \
-                  the 576 bytes that every host must take; with IPv6 ranges, pods need 1280.",
+            doc: "MTU of the underlay. The pod MTU is smaller by the VXLAN overhead: 50 bytes over \
+                  IPv4, 70 bytes over IPv6. Set it if a link on the path has a smaller MTU than \
+                  the node's interface. The minimum of 626 leaves pods the 576 bytes that IPv4 \
+                  requires. With an IPv6 range, pods need 1280.",
         },
     ],
 };
@@ -199,85 +202,93 @@ const ADVERTISE: Section = Section {
 
 const OVERLAY: Section = Section {
     name: "overlay",
-    doc: "How nodes talk to each other. Nodes may have different ports: each announces its own.",
+    doc: "Communication between nodes. Each node advertises its own ports, so they may differ \
+          between nodes.",
     fields: &[
         Field {
             name: "vxlan_port",
             kind: Kind::Whole { min: 1, max: 65_535, unit: "" },
             default: Default::Fixed,
-            doc: "UDP port of the tunnel (RFC 7348). Linux' own vxlan devices take 8472 when told \
-                  nothing. When something else on the host has the port, the daemon does not start and \
-                  says what to look for. Pods cannot send to it.",
+            doc: "UDP port of the VXLAN tunnel (RFC 7348). Linux vxlan devices default to 8472. If \
+                  the port is in use, the daemon fails to start and suggests what to check. Pods \
+                  cannot send to this port.",
         },
         Field {
             name: "vni",
             kind: Kind::Whole { min: 0, max: 16_777_215, unit: "" },
             default: Default::Fixed,
-            doc: "VXLAN network identifier, 24 bits (RFC 7348 §5). It must be the same on every node: what \
-                  arrives with another one is dropped and counted.",
+            doc: "24-bit VXLAN network identifier (RFC 7348 §5). Must be the same on all nodes. \
+                  Packets with a different VNI are dropped and counted.",
         },
         Field {
             name: "gossip_port",
             kind: Kind::Whole { min: 1, max: 65_535, unit: "" },
             default: Default::Fixed,
-            doc: "UDP port of membership and the subnet map. Pods cannot send to it.",
+            doc: "UDP port for gossip, which carries membership and the subnet map. Pods cannot \
+                  send to this port.",
         },
         Field {
             name: "nodes_max",
             kind: Kind::Whole { min: 2, max: 65_000, unit: "nodes" },
             default: Default::Fixed,
-            doc: "Most nodes that this one remembers, dead ones included, at about 300 bytes each. At the \
-                  bound, further nodes are refused and counted.",
+            doc: "Maximum number of nodes to track, including dead ones. Each uses about 300 \
+                  bytes. At the limit, additional nodes are rejected and counted.",
         },
         Field {
             name: "key_file",
             kind: PATH,
             default: Default::Fixed,
-            doc: "The file with the keys that gossip is sealed with; all nodes have the same keys. `weft key` \
-                  makes and changes it, and the daemon follows it without a restart. Only its owner may \
-                  read it (mode 0600). Without it the daemon does not start, unless `insecure` is set. It may be \
-                  a directory that a Secret of a Kubernetes cluster is mounted at: the file is `keys` in it, and \
-                  until there is one, the key follows from `token`, a service account's.",
+            doc: "File with the keys that encrypt and authenticate gossip. All nodes need the same \
+                  keys. Create and rotate them with `weft key`; the daemon reloads the file \
+                  without a restart. The file must be readable only by its owner (mode 0600). The \
+                  daemon does not start without it unless `insecure` is set. The path may also be \
+                  a directory where a Kubernetes Secret is mounted. Weft then reads `keys` in that \
+                  directory or, until that file exists, derives the key from the service account \
+                  `token`.",
         },
         Field {
             name: "insecure",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Gossip in clear, without a key. Whoever reaches the gossip port may then join, lie about \
-                  subnets and read everything, and the daemon says so in its log, in `weft status` and in its \
-                  metrics. Nodes with and without it do not talk to each other.",
+            doc: "Send gossip in plaintext, without a key. Anyone who can reach the gossip port \
+                  can then join the cluster, advertise false subnets and read all gossip. The \
+                  daemon warns about this in its log, `weft status` and metrics. Secure and \
+                  insecure nodes cannot communicate.",
         },
         Field {
             name: "pods_max",
             kind: Kind::Whole { min: 1000, max: 10_000_000, unit: "pods" },
             default: Default::Fixed,
-            doc: "Most pods that this node remembers, of all nodes together, at about 1800 bytes each. At the \
-                  bound, pods of further nodes are refused and counted.",
+            doc: "Maximum number of pods to track across all nodes. Each uses about 1800 bytes. At \
+                  the limit, the pods of additional nodes are rejected and counted.",
         },
         Field {
             name: "preset",
             kind: Kind::Choice(&["auto", "small", "medium", "large"]),
             default: Default::Fixed,
-            doc: "For how many nodes the clockwork of gossip is set: `small` up to 256, `medium` up to 1500, \
-                  `large` beyond. `auto` follows the number of live nodes. In larger clusters nodes probe each \
-                  other more often, and news are gathered for longer before they are passed on. With `large` a \
-                  suspected node has 5 s to contradict, not 3 s. Nodes may differ.",
+            doc: "Gossip timing for the cluster size: `small` for up to 256 nodes, `medium` for up \
+                  to 1500, and `large` above that. `auto` selects by the number of live nodes. \
+                  Larger presets probe more often and batch updates for longer. With `large`, a \
+                  suspected node has 5 s instead of 3 s to refute the suspicion. May differ \
+                  between nodes.",
         },
         Field {
             name: "idle_probes_per_s",
-            kind: Kind::Whole { min: 1, max: 4000, unit: "probes a second" },
+            kind: Kind::Whole { min: 1, max: 4000, unit: "probes per second" },
             default: Default::Fixed,
-            doc: "Most probes of the tunnel to nodes that no pod here sends to; each is as long as the MTU. With at \
-                  least as many as there are other nodes, every path that breaks or shrinks is noticed within \
-                  3 s. With fewer, unused paths take turns, and are looked at as soon as a pod sends.",
+            doc: "Maximum rate of tunnel probes to nodes that no local pod is sending to. Each \
+                  probe is MTU-sized. If the rate is at least the number of other nodes, a broken \
+                  path or reduced path MTU is detected within 3 s. At lower rates, idle paths are \
+                  probed in turn, and immediately when a pod starts sending.",
         },
     ],
 };
 
 const LEASE: Section = Section {
     name: "lease",
-    doc: "The cluster's address ranges, of which each node leases one subnet per family. This section is read \
-          again while the daemon runs, see [Change](operations.md#change-restart-remove).",
+    doc: "The cluster's pod address ranges. Each node leases one subnet per IP family. This \
+          section is reloaded while the daemon runs; see \
+          [Change](operations.md#change-restart-remove).",
     fields: &[
         Field {
             name: "ranges",
@@ -288,25 +299,27 @@ const LEASE: Section = Section {
                 count_max: 16,
             },
             default: Default::Fixed,
-            doc: "The ranges that pods' addresses come from, at most one of them IPv6. A node leases one \
-                  subnet per family, and routes the leases of others also out of ranges that only they have. \
-                  The ranges must not overlap with the underlay or anything else that pods should reach. \
-                  When all subnets of a range are leased, a further node gets none, says so, and adding \
-                  a pod there fails with a clear error.",
+            doc: "Ranges for pod addresses, of which at most one may be IPv6. A node leases one \
+                  subnet per family. It also routes to other nodes' subnets in ranges that only \
+                  those nodes have configured. The ranges must not overlap the underlay or any \
+                  other network that pods need to reach. When all subnets are leased, a new node \
+                  reports that it has none, and adding a pod on it fails.",
         },
         Field {
             name: "prefix_len_v4",
             kind: Kind::Whole { min: 8, max: 30, unit: "bits" },
             default: Default::Fixed,
-            doc: "Length of this node's IPv4 subnet; nodes may differ. A change is taken up with the next claim. 24 leaves 253 pods: the network and broadcast \
-                  addresses are not used, and the first is the node's. When all are in use, adding a pod \
-                  fails with a clear error.",
+            doc: "Prefix length of this node's IPv4 subnet. May differ between nodes. A change \
+                  applies to the next claim. A /24 holds 253 pods, because the network and \
+                  broadcast addresses are unused and the first address belongs to the node. When \
+                  the subnet is full, adding a pod fails.",
         },
         Field {
             name: "prefix_len_v6",
             kind: Kind::Whole { min: 8, max: 126, unit: "bits" },
             default: Default::Fixed,
-            doc: "Length of this node's IPv6 subnet; nodes may differ. Set it only with an IPv6 range.",
+            doc: "Prefix length of this node's IPv6 subnet. May differ between nodes. Requires an \
+                  IPv6 range.",
         },
         Field {
             name: "fixed",
@@ -317,10 +330,11 @@ const LEASE: Section = Section {
                 count_max: 2,
             },
             default: Default::Fixed,
-            doc: "The subnet that this node has, whatever others hold: one per family at most, inside of `ranges`, \
-                  of any length that a lease may have. Another node that has chosen a part of it moves to another \
-                  subnet; its pods keep their addresses until they end. When it is fixed for two nodes, the second \
-                  gets none and says so.",
+            doc: "Static subnets for this node, at most one per family. Each must be inside \
+                  `ranges` and may have any valid lease length. A node that dynamically claimed an \
+                  overlapping subnet moves to another one; its existing pods keep their addresses. \
+                  If two nodes have the same fixed subnet, the second gets none and reports the \
+                  conflict.",
         },
         Field {
             name: "reserved",
@@ -331,48 +345,49 @@ const LEASE: Section = Section {
                 count_max: 16,
             },
             default: Default::Fixed,
-            doc: "Subnets that no node chooses by itself: for those that are `fixed`, or for other uses. It is enough \
-                  that one live node has it in its file. Who holds one already keeps it.",
+            doc: "Subnets that nodes never claim automatically, for use with `fixed` or for other \
+                  purposes. A reservation applies to the whole cluster as long as one live node \
+                  configures it. Existing leases are kept.",
         },
         Field {
             name: "hold_s",
             kind: Kind::Whole { min: 0, max: 31_536_000, unit: "seconds" },
             default: Default::Fixed,
-            doc: "How long the subnet of a node that died or left is kept for its return. When nothing \
-                  else is free, the one that has been without its holder for longest is given away \
-                  earlier.",
+            doc: "How long the subnet of a dead or departed node stays reserved for it. If no \
+                  other subnet is free, the one that has been vacant longest is reassigned early.",
         },
         Field {
             name: "claim_wait_ms",
             kind: Kind::Whole { min: 100, max: 600_000, unit: "milliseconds" },
             default: Default::Fixed,
-            doc: "How long a node without a subnet tries to reach a seed before it claims one on its own; \
-                  a quarter of that if all that answered were just started, too. \
-                  Shorter starts lone nodes sooner; longer makes it less likely that two nodes which \
-                  cannot reach each other yet choose the same.",
+            doc: "How long a node without a subnet tries to reach a seed before it claims a subnet \
+                  alone. The wait is a quarter as long if all responding nodes have also just \
+                  started. A lower value starts isolated nodes sooner. A higher value reduces the \
+                  risk that two nodes claim the same subnet before they can reach each other.",
         },
         Field {
             name: "claim_confirm_ms",
             kind: Kind::Whole { min: 100, max: 60_000, unit: "milliseconds" },
             default: Default::Fixed,
-            doc: "How long a claim must stand without contradiction before the subnet is used. It should \
-                  be longer than news take to reach every node.",
+            doc: "How long a claim must be uncontested before the subnet is used. Set it higher \
+                  than the time gossip takes to reach every node.",
         },
     ],
 };
 
 const IPAM: Section = Section {
     name: "ipam",
-    doc: "How the addresses of the node's subnet are handed out. `weft ipam` shows who has which, and which rest.",
+    doc: "Allocation of pod IPs from the node's subnet. `weft ipam` shows allocations and \
+          addresses waiting for reuse.",
     fields: &[
         Field {
             name: "reuse_delay_s",
             kind: Kind::Whole { min: 0, max: 86_400, unit: "seconds" },
             default: Default::Fixed,
-            doc: "How long an address that was given back rests before another pod gets it: caches and connections \
-                  elsewhere still mean the former one. The rest is written down, and goes on after a restart. When \
-                  nothing else is free, the address that has rested longest is given out earlier, which \
-                  `weft_ipam_reuse_delay_shortened_total` counts. With 0 there is no rest.",
+            doc: "Delay before a released address is allocated to another pod, so that stale \
+                  caches and connections can expire. The delay persists across restarts. If no \
+                  other address is free, the one released longest ago is reused early and \
+                  `weft_ipam_reuse_delay_shortened_total` is incremented. 0 disables the delay.",
         },
         Field {
             name: "exclude",
@@ -383,16 +398,18 @@ const IPAM: Section = Section {
                 count_max: 64,
             },
             default: Default::Fixed,
-            doc: "Ranges of which nothing is handed out, also when a pod asks for it. They may lie outside of the \
-                  node's subnet, so that every node can have the same list. Who holds such an address keeps it.",
+            doc: "Ranges that are never allocated, even if a pod requests an address in them. They \
+                  may be outside the node's subnet, so all nodes can share one list. Existing \
+                  allocations are kept.",
         },
         Field {
             name: "sticky",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Whether a pod gets the addresses back that the last pod of its namespace, name and interface had on \
-                  this node, as one of a StatefulSet expects. Other pods get such addresses only when no other is \
-                  free, the longest unused first. At most 4096 are kept.",
+            doc: "Give a pod the addresses of the last pod on this node with the same namespace, \
+                  name and interface, which suits StatefulSets. Other pods get these addresses \
+                  only when no others are free, least recently used first. At most 4096 are \
+                  remembered.",
         },
     ],
 };
@@ -405,63 +422,67 @@ const SWITCH: Section = Section {
             name: "workers",
             kind: Kind::Whole { min: 1, max: 64, unit: "threads" },
             default: Default::Fixed,
-            doc: "Threads that carry frames. The last one reads the underlay, the others share the pods' \
-                  ports. With 1, a single thread does both. More than the host's CPUs is slower.",
+            doc: "Number of forwarding threads. The last one reads from the underlay and the \
+                  others share the pod ports. With 1, a single thread does both. More workers than \
+                  CPUs reduces performance.",
         },
         Field {
             name: "ports_max",
             kind: Kind::Whole { min: 2, max: 65_535, unit: "ports" },
             default: Default::Fixed,
-            doc: "Most local ports, the node's own included. A port costs a few hundred bytes of \
-                  counters per worker. At the bound, adding a pod fails with a clear error.",
+            doc: "Maximum number of local ports, including the host port. Each port uses a few \
+                  hundred bytes of counters per worker. At the limit, adding a pod fails.",
         },
         Field {
             name: "buffers",
             kind: Kind::Whole { min: 128, max: 65_535, unit: "buffers" },
             default: Default::Fixed,
-            doc: "Buffers per worker, of 66 kB each, used as traffic demands. When all are in use the \
-                  worker stops reading, and the kernel's queues fill.",
+            doc: "Maximum number of 66 kB packet buffers per worker, used on demand. When all are \
+                  in use, the worker stops reading and packets queue in the kernel.",
         },
         Field {
             name: "icmp_errors_per_s",
             kind: Kind::Whole { min: 1, max: 1_000_000, unit: "packets per second" },
             default: Default::Fixed,
-            doc: "Most ICMP and ICMPv6 errors per second and worker (RFC 1812 §4.3.2.8, RFC 4443 §2.4 f). \
-                  Above it errors are not sent; the drops are still counted.",
+            doc: "Rate limit for ICMP and ICMPv6 errors, per worker (RFC 1812 §4.3.2.8, RFC 4443 \
+                  §2.4 f). Errors above the limit are not sent, but the drops are still counted.",
         },
         Field {
             name: "flows_max",
             kind: Kind::Whole { min: 1024, max: 4_194_304, unit: "flows" },
             default: Default::Fixed,
-            doc: "Most flows at a time: those to Services, and those of pods with policies. Each takes up to 330 bytes, of which the kernel gives \
-                  those that are used. At the bound an unanswered flow gives way, or one of a client with many more than \
-                  the new one's; otherwise the new one is dropped and counted as `flows_full`.",
+            doc: "Maximum number of tracked connections (conntrack entries). Connections to \
+                  Services and those of pods with policies are tracked. Each uses up to 330 bytes, \
+                  committed on demand. At the limit, Weft evicts an unanswered flow, or a flow of \
+                  a client that has many more than the new flow's client. Otherwise the new flow \
+                  is dropped and counted as `flows_full`.",
         },
     ],
 };
 
 const HOST: Section = Section {
     name: "host",
-    doc: "The node itself, as a host on the network of pods.",
+    doc: "The host's connection to the pod network.",
     fields: &[
         Field {
             name: "interface",
             kind: Kind::Text {
-                form: "an interface's name: 1 to 15 bytes without / : and white space",
+                form: "an interface name of 1 to 15 bytes without /, : or whitespace",
                 check: node::check_interface,
             },
             default: Default::Fixed,
-            doc: "Name of the node's own interface into the switch. It is made at start, holds the first \
-                  address of the node's lease, and is removed by `weft uninstall`.",
+            doc: "Name of the interface that connects the host to the switch. It is created at \
+                  startup, has the first address of the node's subnet, and is removed by `weft \
+                  uninstall`.",
         },
         Field {
             name: "masquerade",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Whether what pods send to addresses outside the cluster gets the node's address, by a \
-                  small nftables table of our own. Needs the program `nft`; without it everything else \
-                  works and the daemon says that this does not. With `false`, the network outside must \
-                  have routes back to the pods.",
+            doc: "Masquerade (SNAT) pod traffic that leaves the cluster to the node's address, \
+                  using a dedicated nftables table. Requires `nft`; if it is missing, the daemon \
+                  reports the problem and runs without masquerading. With `false`, the external \
+                  network needs routes back to the pods.",
         },
     ],
 };
@@ -482,33 +503,36 @@ const FIREWALL: Section = Section {
 
 const OBJECTS: Section = Section {
     name: "objects",
-    doc: "Where the objects of the cluster are declared: Services and what belongs to them. They must be the \
-          same on every node; docs/services.md says which there are.",
+    doc: "The source of Services and related cluster objects. All nodes must see the same objects. \
+          See [services.md](services.md) for the supported kinds.",
     fields: &[
         Field {
             name: "source",
             kind: Kind::Choice(&["manifests", "kubernetes"]),
             default: Default::Fixed,
-            doc: "Where they come from: files in the directory `dir`, or the API server of a Kubernetes cluster, see \
-                  [kubernetes.md](kubernetes.md). With `kubernetes` the control plane gives Services their addresses \
-                  and ports, and endpoints come from EndpointSlices only. All nodes must have the same.",
+            doc: "Read objects from the manifest files in `dir`, or from a Kubernetes API server \
+                  (see [kubernetes.md](kubernetes.md)). With `kubernetes`, the control plane \
+                  allocates Service addresses and ports, and endpoints come only from \
+                  EndpointSlices. Must be the same on all nodes.",
         },
         Field {
             name: "dir",
             kind: PATH,
             default: Default::Fixed,
-            doc: "Directory of Kubernetes manifests: all files in it and below that end with `.yaml`, `.yml` or \
-                  `.json`. It is watched, and changes are in force within a second. What cannot be honoured is \
-                  refused by itself and shown by `weft objects`; the rest of its file is taken up, and a change that \
-                  is refused leaves the object as it was. While the directory does not exist there are no objects. Not used with `source = \"kubernetes\"`.",
+            doc: "Directory that is searched recursively for `.yaml`, `.yml` and `.json` \
+                  manifests. Changes are applied within a second. An invalid or unsupported object \
+                  is rejected and listed by `weft objects`, while the rest of its file is loaded. \
+                  A rejected update leaves the previous version active. A missing directory is \
+                  treated as empty. Ignored with `source = \"kubernetes\"`.",
         },
         Field {
             name: "kubeconfig",
             kind: PATH,
-            default: Default::Found("the service account of the pod that the daemon runs in"),
-            doc: "File that says where the API server is and who this node is to it, as for `kubectl`; only with \
-                  `source = \"kubernetes\"`. Its current context counts. It is read again when the server refuses \
-                  who this is, so certificates may be renewed while the daemon runs.",
+            default: Default::Found("the service account of the daemon's pod"),
+            doc: "Kubeconfig with the API server address and this node's credentials, for `source \
+                  = \"kubernetes\"`. The current context is used. The file is reloaded when the \
+                  server rejects the credentials, so certificates can be renewed without a \
+                  restart.",
         },
         Field {
             name: "api_servers",
@@ -519,35 +543,37 @@ const OBJECTS: Section = Section {
                 count_max: 16,
             },
             default: Default::Fixed,
-            doc: "API servers, asked in this order: when one does not answer, the next one is. Empty is the one of \
-                  the kubeconfig, or that pods are told (`KUBERNETES_SERVICE_HOST`), which is the address of a \
-                  Service: without another proxy on the node nobody leads there before the daemon knows that \
-                  Service, so the real addresses must stand here then, or in what `kubelet_kubeconfig` names.",
+            doc: "API servers to use, in failover order. If empty, Weft uses the server from the \
+                  kubeconfig or `KUBERNETES_SERVICE_HOST`. The latter is a ClusterIP, which is \
+                  unreachable before the daemon has synced unless the node runs another Service \
+                  proxy. Without such a proxy, list the real addresses here or set \
+                  `kubelet_kubeconfig`.",
         },
         Field {
             name: "kubelet_kubeconfig",
             kind: PATH,
-            default: Default::Found("the kubelet is not asked"),
-            doc: "The kubeconfig of this node's kubelet, of which only the server counts: it is asked when \
-                  `api_servers` is empty, so that nobody has to write it down. While the file is not there it is as \
-                  if it were not named.",
+            default: Default::Found("not set"),
+            doc: "The kubelet's kubeconfig. When `api_servers` is empty, Weft reads the API server \
+                  address, and nothing else, from this file. Ignored while the file does not \
+                  exist.",
         },
         Field {
             name: "pod_cidrs",
             kind: Kind::Choice(&["auto", "node", "claim"]),
             default: Default::Fixed,
-            doc: "Who chooses the nodes' subnets with `source = \"kubernetes\"`. `node`: the controller manager, in \
-                  `spec.podCIDRs` of the Node object, which this node then claims as if it were `fixed` under \
-                  [lease]; until it is there, the node has none. `claim`: the nodes among themselves. `auto`: `node` \
-                  where any Node object has one, otherwise `claim`. A subnet in use is never changed.",
+            doc: "How node subnets are assigned with `source = \"kubernetes\"`. `node` treats the \
+                  Node's `spec.podCIDRs` like `lease.fixed`; the node has no subnet until the \
+                  controller manager sets that field. `claim` lets nodes claim subnets through \
+                  gossip. `auto` selects `node` if any Node has a pod CIDR, and `claim` otherwise. \
+                  A subnet that is in use is never changed.",
         },
     ],
 };
 
 const SERVICES: Section = Section {
     name: "services",
-    doc: "What Services are given that do not ask for anything particular. All nodes of a network must have the \
-          same, for they hand it out alike without talking about it.",
+    doc: "Service address allocation and load balancing. These settings must be the same on all \
+          nodes, because each node computes the allocations independently.",
     fields: &[
         Field {
             name: "ranges",
@@ -558,9 +584,10 @@ const SERVICES: Section = Section {
                 count_max: 2,
             },
             default: Default::Fixed,
-            doc: "The ranges that cluster-wide addresses come from, at most one of each family. The first one's \
-                  family is that of Services which do not say. They must not overlap with anything that \
-                  pods should reach. Where the API server of a Kubernetes cluster has ServiceCIDRs, these say it.",
+            doc: "ClusterIP ranges, at most one per IP family. The first range sets the default \
+                  family for Services. The ranges must not overlap any network that pods need to \
+                  reach. If the Kubernetes API server has ServiceCIDR objects, those take \
+                  precedence.",
         },
         Field {
             name: "node_ports",
@@ -569,9 +596,9 @@ const SERVICES: Section = Section {
                 check: parses::<PortRange>,
             },
             default: Default::Fixed,
-            doc: "The ports of every node that Services of the types NodePort and LoadBalancer come from. \
-                  Choose them outside of the ports that the kernel gives to clients \
-                  (`net.ipv4.ip_local_port_range`) and of what else runs on the nodes.",
+            doc: "Port range for NodePort and LoadBalancer Services. Avoid the ephemeral port \
+                  range (`net.ipv4.ip_local_port_range`) and ports that other programs on the \
+                  nodes use.",
         },
         Field {
             name: "load_balancer_pool",
@@ -582,73 +609,75 @@ const SERVICES: Section = Section {
                 count_max: 16,
             },
             default: Default::Fixed,
-            doc: "The addresses that Services of type LoadBalancer are given, all of each range. They must be \
-                  free in the network of the nodes: one node each announces them on the link of its underlay \
-                  interface. Without any, such Services have no address for the world, but those that their \
-                  status says.",
+            doc: "Ranges for LoadBalancer IPs. Every address in a range can be allocated and must \
+                  be unused on the node network. Each IP is announced by one node on its underlay \
+                  interface. Without a pool, a LoadBalancer Service has only the IPs listed in its \
+                  status.",
         },
         Field {
             name: "balancing",
             kind: Kind::Choice(&["maglev", "random", "least-connections"]),
             default: Default::Fixed,
-            doc: "How an endpoint is chosen for a new connection. `maglev` hashes it: all nodes choose alike, and \
-                  few connections change their endpoint when others come and go. `random` takes any, \
-                  `least-connections` the one of two random ones that has fewer connections through this \
-                  node.",
+            doc: "Algorithm that selects the endpoint for a new connection. `maglev` uses \
+                  consistent hashing: all nodes make the same choice, and endpoint changes remap \
+                  few connections. `random` picks a random endpoint. `least-connections` picks two \
+                  at random and uses the one with fewer connections through this node.",
         },
     ],
 };
 
 const POLICY: Section = Section {
     name: "policy",
-    doc: "What network policies do on this node. See [policy.md](policy.md).",
+    doc: "Network policy enforcement on this node. See [policy.md](policy.md).",
     fields: &[
         Field {
             name: "established",
             kind: Kind::Choice(&["recheck", "keep"]),
             default: Default::Fixed,
-            doc: "What becomes of flows that there are when policies change. With \"recheck\" the next packet of \
-                  each is judged anew, in whichever direction it goes: what is not allowed any more stops. With \
-                  \"keep\" a flow that was admitted once goes on until it is over.",
+            doc: "How established connections are handled when policies change. `recheck` \
+                  re-evaluates each connection on its next packet in either direction and blocks \
+                  it if it is no longer allowed. `keep` lets an allowed connection continue until \
+                  it ends.",
         },
         Field {
             name: "audit",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Deny nothing: what policies would deny is counted and told as an event, and passes.",
+            doc: "Audit mode: traffic that policies would deny is allowed, counted and reported as \
+                  an event.",
         },
         Field {
             name: "audit_namespaces",
             kind: Kind::List {
-                form: "names of namespaces",
+                form: "namespace names",
                 check: node::check_network,
                 count_min: 0,
                 count_max: 1000,
             },
             default: Default::Fixed,
-            doc: "The same for these namespaces: what policies would deny their pods to send, or to be sent, \
-                  passes.",
+            doc: "Enable audit mode only for the ingress and egress of pods in these namespaces.",
         },
     ],
 };
 
 const DNS: Section = Section {
     name: "dns",
-    doc: "The name server on each node, which pods ask: names of the cluster from its state, all others from \
-          the node's own name servers. See [dns.md](dns.md).",
+    doc: "The node-local DNS server for pods. It answers cluster names from the cluster state and \
+          forwards other queries to upstream resolvers. See [dns.md](dns.md).",
     fields: &[
         Field {
             name: "enabled",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Whether there is one. Set it to `false` where another name server, such as CoreDNS behind \
-                  kube-proxy, has these addresses.",
+            doc: "Run the DNS server. Set to `false` if another server, such as CoreDNS behind \
+                  kube-proxy, serves `addresses`.",
         },
         Field {
             name: "domain",
             kind: Kind::Text { form: "a domain like cluster.local", check: parses::<DomainName> },
             default: Default::Fixed,
-            doc: "The cluster's domain. It must be the same on every node, and in pods' search paths.",
+            doc: "The cluster domain. Must be the same on all nodes and match the search path of \
+                  pods.",
         },
         Field {
             name: "addresses",
@@ -659,30 +688,31 @@ const DNS: Section = Section {
                 count_max: 2,
             },
             default: Default::Fixed,
-            doc: "Where pods find it, at most one address per family. Each node answers there itself: no \
-                  question leaves it. They must be outside of the pods' ranges. Where there is a Service \
-                  `kube-system/kube-dns`, it is found at the cluster IPs of that.",
+            doc: "Addresses that pods send queries to, at most one per IP family. Each node \
+                  answers on them locally. They must be outside the pod ranges. If the Service \
+                  `kube-system/kube-dns` exists, the server uses its ClusterIPs.",
         },
         Field {
             name: "ttl_s",
             kind: Kind::Whole { min: 0, max: 3600, unit: "seconds" },
             default: Default::Fixed,
-            doc: "How long pods may keep names of the cluster, and that one does not exist. The server itself \
-                  keeps nothing: its answers change with the state.",
+            doc: "TTL of cluster records and of negative responses for cluster names. The server \
+                  does not cache these, so its responses always reflect the current state.",
         },
         Field {
             name: "pods",
             kind: Kind::Choice(&["disabled", "insecure", "verified"]),
             default: Default::Fixed,
-            doc: "Which names of the form `10-244-1-7.NAMESPACE.pod.DOMAIN` exist: none, all in namespaces that \
-                  exist, or only those of pods that exist.",
+            doc: "Which names of the form `10-244-1-7.NAMESPACE.pod.DOMAIN` resolve: none \
+                  (`disabled`), any address in an existing namespace (`insecure`), or only \
+                  addresses of existing pods (`verified`).",
         },
         Field {
             name: "autopath",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Whether the server walks the search path of the pod that asks, so that a name outside of \
-                  the cluster costs one question instead of five.",
+            doc: "Expand the querying pod's search path on the server, so that resolving an \
+                  external name takes one query instead of five.",
         },
         Field {
             name: "upstreams",
@@ -693,15 +723,16 @@ const DNS: Section = Section {
                 count_max: 15,
             },
             default: Default::Fixed,
-            doc: "Name servers for all other names, asked in this order while they are well. With none, it is \
-                  those in `resolv_conf`.",
+            doc: "Upstream resolvers for all other names. Healthy resolvers are tried in this \
+                  order. If empty, the resolvers in `resolv_conf` are used.",
         },
         Field {
             name: "resolv_conf",
             kind: PATH,
             default: Default::Fixed,
-            doc: "Where the node's own name servers and search domains are; read again when it changes. With \
-                  systemd-resolved, `/run/systemd/resolve/resolv.conf` has the real servers.",
+            doc: "File with the node's resolvers and search domains, reloaded when it changes. \
+                  With systemd-resolved, `/run/systemd/resolve/resolv.conf` lists the real \
+                  resolvers.",
         },
         Field {
             name: "stubs",
@@ -712,8 +743,8 @@ const DNS: Section = Section {
                 count_max: 64,
             },
             default: Default::Fixed,
-            doc: "Zones that other servers are asked for, such as `corp.example=10.0.0.53`. The longest zone \
-                  that fits decides.",
+            doc: "Zones to forward to specific resolvers, such as `corp.example=10.0.0.53`. The \
+                  longest matching zone is used.",
         },
         Field {
             name: "zones",
@@ -724,7 +755,8 @@ const DNS: Section = Section {
                 count_max: 64,
             },
             default: Default::Fixed,
-            doc: "Zones that this server has alone: a name in them that is not in `records` does not exist.",
+            doc: "Zones for which this server is authoritative. Names in them that are not in \
+                  `records` get NXDOMAIN.",
         },
         Field {
             name: "records",
@@ -735,84 +767,87 @@ const DNS: Section = Section {
                 count_max: 10_000,
             },
             default: Default::Fixed,
-            doc: "Records of its own, as lines of a zone file, such as `db.lab.example A 192.0.2.7`. A TTL of \
-                  60 seconds is taken where there is none; `*` as the first label stands for all names \
-                  that do not exist otherwise.",
+            doc: "Static records in zone file syntax, such as `db.lab.example A 192.0.2.7`. The \
+                  default TTL is 60 seconds. A first label of `*` is a wildcard for names that do \
+                  not otherwise exist.",
         },
         Field {
             name: "cache_entries",
-            kind: Kind::Whole { min: 0, max: 1_000_000, unit: "answers" },
+            kind: Kind::Whole { min: 0, max: 1_000_000, unit: "responses" },
             default: Default::Fixed,
-            doc: "Most answers of other servers that are kept, at about 500 bytes each. Those that nobody asks \
-                  for go first. Names of the cluster are not among them.",
+            doc: "Maximum number of cached upstream responses. Each uses about 500 bytes. Unused \
+                  entries are evicted first. Cluster names are not cached.",
         },
         Field {
             name: "serve_stale_s",
             kind: Kind::Whole { min: 0, max: 86_400, unit: "seconds" },
             default: Default::Fixed,
-            doc: "For how long an answer that has ended is told while no server answers (RFC 8767).",
+            doc: "How long an expired response may be served while no upstream resolver responds \
+                  (RFC 8767).",
         },
     ],
 };
 
 const PATHS: Section = Section {
     name: "paths",
-    doc: "Where files are. All paths are absolute.",
+    doc: "State and runtime directories. All paths must be absolute.",
     fields: &[
         Field {
             name: "state",
             kind: PATH,
             default: Default::Fixed,
-            doc: "What must survive a reboot: the node's identity, its lease, the pods' addresses. Must \
-                  be on a disk of the node's own: a copy on two nodes is an error that both report.",
+            doc: "Directory for state that must survive a reboot: the node ID, subnet lease and \
+                  pod IP allocations. It must be on the node's own disk. If two nodes have copies \
+                  of the same state, both report an error.",
         },
         Field {
             name: "run",
             kind: PATH,
             default: Default::Fixed,
-            doc: "The daemon's socket `weftd.sock` and a copy of its flows, for root only. Best on a tmpfs.",
+            doc: "Directory for the admin socket `weftd.sock` and the saved flow table, accessible \
+                  only to root. A tmpfs is recommended.",
         },
     ],
 };
 
 const METRICS: Section = Section {
     name: "metrics",
-    doc: "For the monitoring.",
+    doc: "The metrics and health endpoints.",
     fields: &[Field {
         name: "listen",
         kind: Kind::Text { form: "address:port, or \"off\"", check: parses::<MetricsListen> },
         default: Default::Fixed,
-        doc: "TCP address that serves `/metrics` (Prometheus) and `/healthz`. They are read-only, and \
-              whoever reaches them can read them.",
+        doc: "TCP address for `/metrics` (Prometheus) and `/healthz`. Both are read-only and \
+              unauthenticated.",
     }],
 };
 
 const LOG: Section = Section {
     name: "log",
-    doc: "What the daemon writes to standard error, which systemd keeps in the journal.",
+    doc: "Logging. The daemon logs to standard error, which systemd sends to the journal.",
     fields: &[Field {
         name: "level",
         kind: Kind::Choice(&["error", "warn", "info", "debug", "trace"]),
         default: Default::Fixed,
-        doc: "The least important lines that are written. No level logs frames one by one; counters and \
-              captures are for that.",
+        doc: "Minimum level to log. No level logs individual frames; use counters and packet \
+              captures for those.",
     }],
 };
 
 const PATH: Kind = Kind::Text { form: "an absolute path", check: check_path };
 
 impl Section {
-    /// The section with this name.
+    /// Looks up a section by name.
     pub fn find(name: &str) -> Option<&'static Self> {
         SECTIONS.iter().find(|section| section.name == name)
     }
 
-    /// The field with this name.
+    /// Looks up a field by name.
     pub fn field(&self, name: &str) -> Option<&'static Field> {
         self.fields.iter().find(|field| field.name == name)
     }
 
-    /// A field's full name, as messages and relations use it.
+    /// Returns the dotted path of a field, as used in error messages and cross-field checks.
     pub fn path(&self, field: &str) -> String {
         if self.name.is_empty() { field.into() } else { format!("{}.{field}", self.name) }
     }

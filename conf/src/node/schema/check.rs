@@ -1,4 +1,4 @@
-//! What is wrong with the value of a field, in words.
+//! Validators for individual field values.
 
 use std::net::IpAddr;
 
@@ -15,34 +15,34 @@ const PATH_LEN_MAX: usize = 90;
 
 pub(super) fn check_path(text: &str) -> Result<(), String> {
     if !text.starts_with('/') {
-        return Err("it does not start with /".into());
+        return Err("the path must start with /".into());
     }
     if text.len() > PATH_LEN_MAX || text.contains('\0') {
-        return Err(format!("it has more than {PATH_LEN_MAX} bytes, or a zero byte"));
+        return Err(format!("the path is longer than {PATH_LEN_MAX} bytes or contains a NUL byte"));
     }
     if text.split('/').any(|part| part == "..") {
-        return Err("it goes upwards with ..".into());
+        return Err("the path must not contain a .. component".into());
     }
     Ok(())
 }
 
 pub(super) fn check_reserved(text: &str) -> Result<(), String> {
     let prefix = parse_prefix(text)?;
-    if prefix.prefix() < 8 { Err("its prefix has 8 bits or more".into()) } else { Ok(()) }
+    if prefix.prefix() < 8 { Err("the prefix length must be at least 8".into()) } else { Ok(()) }
 }
 
-/// A range of Services' addresses.
+/// Validates a ClusterIP range.
 pub(super) fn check_service_range(text: &str) -> Result<(), String> {
     check_range(text)?;
     let range = parse_prefix(text)?;
     let len = if range.is_ipv4() { 32 } else { 128 } - range.prefix();
     if len < 4 {
-        return Err(format!("{range} is too small: it has less than 16 addresses"));
+        return Err(format!("{range} is too small: it has fewer than 16 addresses"));
     }
     Ok(())
 }
 
-/// A range of which every address can be given away.
+/// Validates a LoadBalancer pool, in which every address is allocatable.
 pub(super) fn check_pool(text: &str) -> Result<(), String> {
     let range = parse_prefix(text)?;
     reachable_address(&range.ip().to_string()).map(|_| ())
@@ -52,7 +52,7 @@ pub(super) fn check_range(text: &str) -> Result<(), String> {
     let range = parse_prefix(text)?;
     let bounds = if range.is_ipv4() { 8..=30 } else { 8..=126 };
     if !bounds.contains(&range.prefix()) {
-        return Err(format!("its prefix has {} to {} bits", bounds.start(), bounds.end()));
+        return Err(format!("the prefix length must be {} to {}", bounds.start(), bounds.end()));
     }
     let special = match range.ip() {
         IpAddr::V4(ip) => {
@@ -66,7 +66,7 @@ pub(super) fn check_range(text: &str) -> Result<(), String> {
         }
     };
     if special || range.ip().is_ipv4() && range.ip() >= IpAddr::from([240, 0, 0, 0]) {
-        return Err("such addresses cannot be routed".into());
+        return Err("the range is not routable".into());
     }
     Ok(())
 }
@@ -74,12 +74,12 @@ pub(super) fn check_range(text: &str) -> Result<(), String> {
 fn parse_prefix(text: &str) -> Result<IpNetwork, String> {
     let range: IpNetwork = match (text.contains('/'), text.parse()) {
         (true, Ok(range)) => range,
-        (true, Err(error)) => return Err(format!("it is not a range: {error}")),
-        (false, _) => return Err("a range ends with / and the length of its prefix".into()),
+        (true, Err(error)) => return Err(format!("invalid CIDR: {error}")),
+        (false, _) => return Err("the prefix length is missing".into()),
     };
     if range.ip() != range.network() {
         let network = range.network();
-        return Err(format!("its first address is {network}/{}", range.prefix()));
+        return Err(format!("host bits are set (the network is {network}/{})", range.prefix()));
     }
     Ok(range)
 }
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_that_can_be_routed() {
+    fn accepts_only_routable_ranges() {
         for text in ["10.244.0.0/16", "fd00:10:244::/56", "100.64.0.0/10", "2001:db8::/32"] {
             assert_eq!(check_range(text), Ok(()), "{text}");
         }
@@ -111,7 +111,10 @@ mod tests {
         ] {
             assert!(check_range(text).is_err(), "{text}");
         }
-        assert_eq!(check_range("10.244.1.0/16"), Err("its first address is 10.244.0.0/16".into()));
+        assert_eq!(
+            check_range("10.244.1.0/16"),
+            Err("host bits are set (the network is 10.244.0.0/16)".into())
+        );
     }
 
     #[test]
