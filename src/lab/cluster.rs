@@ -1,4 +1,4 @@
-//! The lab itself: what stands, and everything that can be done to it.
+//! Lab lifecycle and operations on its nodes, pods and links.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,53 +24,53 @@ use crate::admin::client::Admin;
 /// Name of the namespace with the bridge between the nodes.
 pub const UNDERLAY: &str = "underlay";
 
-/// Name of the namespace that stands for the world outside.
+/// Name of the namespace that represents the external network.
 pub const WORLD: &str = "world";
 
-/// The bridge of those nodes that were divided from the others.
+/// The bridge for partitioned nodes.
 const SECOND_BRIDGE: &str = "divided";
 
 /// The bridge in the underlay.
 const BRIDGE: &str = "br0";
 
-/// A node's link to the underlay, in the node.
+/// Name of the underlay interface inside a node.
 const NODE_LINK: &str = "eth0";
 
-/// Longest path that a Unix socket can have (`sun_path`, unix(7)), without its final zero.
+/// Maximum length of a Unix socket path (`sun_path`, unix(7)), without the trailing NUL.
 const SOCKET_PATH_LEN_MAX: usize = 107;
 
-/// How long a daemon may take until pods can be attached.
+/// Timeout for a daemon to become ready for pods.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long a daemon may take to stop before it is killed.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a killed process may take to end.
+/// Timeout for a killed process to exit.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
 
 /// A running lab.
 ///
-/// One that is not to be kept is removed when this is dropped; better is [`Lab::down`], which tells what
-/// went wrong. Daemons of such a lab also end with the thread that started them, so all daemons should be
-/// started by a thread that lives as long as the lab.
+/// Unless the lab is kept, dropping this value removes it. Prefer [`Lab::down`], which returns
+/// errors. The daemons of such a lab are also killed when the thread that started them exits, so
+/// start them from a thread that outlives the lab.
 #[derive(Debug)]
 pub struct Lab {
     state: LabState,
     dir: PathBuf,
     interrupt: Interrupt,
-    /// Daemons that this process started, to collect when they end.
+    /// Daemons started by this process, which must be reaped.
     children: BTreeMap<String, Child>,
     remove_on_drop: bool,
     /// Held for its lock.
     _lock: File,
 }
 
-/// Making and finding.
+/// Creation and lookup.
 impl Lab {
-    /// Makes a whole lab: the network between the nodes, the nodes with their daemons, the pods.
+    /// Creates a complete lab: the underlay, the nodes with their daemons, and the pods.
     ///
     /// # Errors
-    /// When any part fails; all of it is removed then.
+    /// Fails if any step fails, after removing the partial lab.
     pub fn up(labs: &Labs, config: LabConfig) -> Result<Self> {
         let (nodes, pods_per_node) = (config.nodes, config.pods_per_node);
         let mut lab = Self::create(labs, config, Interrupt::default(), None)?;
@@ -85,14 +85,13 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Makes a lab without nodes: only the network between them. `holder` is the process that keeps the
-    /// namespaces which this process is in, if they are not the machine's own. What waits ends when
-    /// `interrupt` is set.
+    /// Creates a lab with an underlay but no nodes. `holder` is the process that keeps the caller's
+    /// namespaces alive, unless they are the host's. Setting `interrupt` aborts all waits.
     ///
-    /// Until [`Lab::finish_up`], the lab is removed when this is dropped, also one that is to be kept.
+    /// Until [`Lab::finish_up`] is called, dropping the value removes the lab, even a kept one.
     ///
     /// # Errors
-    /// When there is a lab of that name, or the network cannot be made.
+    /// Fails if the lab already exists or the underlay cannot be created.
     pub fn create(
         labs: &Labs,
         config: LabConfig,
@@ -106,8 +105,8 @@ impl Lab {
         let longest = daemon::socket(&labs.dir(&config.name), &format!("n{NODES_MAX}"));
         ensure!(
             longest.as_os_str().len() <= SOCKET_PATH_LEN_MAX,
-            "{} is too long for the path of a socket: give the lab a shorter name, or set WEFT_LAB_DIR \
-             to a shorter directory",
+            "socket path {} is too long: use a shorter lab name, or set WEFT_LAB_DIR to a shorter \
+             directory",
             longest.display()
         );
         let owner = if config.keep { None } else { Some(ProcessId::own()?) };
@@ -122,22 +121,22 @@ impl Lab {
             _lock: lock,
         };
         fs::create_dir(lab.manifests())
-            .with_context(|| format!("cannot make {}", lab.manifests().display()))?;
+            .with_context(|| format!("cannot create {}", lab.manifests().display()))?;
         lab.save()?;
         lab.lay_out()?;
         Ok(lab)
     }
 
-    /// Opens a lab that another process made. It stays when this is dropped.
+    /// Opens a lab created by another process. Dropping the value does not remove the lab.
     ///
     /// # Errors
-    /// When there is none of that name.
+    /// Fails if the lab does not exist.
     pub fn open(labs: &Labs, name: &str) -> Result<Self> {
         labs.read(name)?;
         let dir = labs.dir(name);
         let lock = state::lock(&dir)?;
         Ok(Self {
-            // Read again: another command may have changed it before it gave up the lock.
+            // Re-read under the lock, because another command may have changed the state.
             state: labs.read(name)?,
             dir,
             interrupt: Interrupt::default(),
@@ -147,10 +146,10 @@ impl Lab {
         })
     }
 
-    /// Removes the lab `name`, also one whose state cannot be read.
+    /// Removes the lab `name`, even if its state is unreadable.
     ///
     /// # Errors
-    /// When there is none, or a part of it cannot be removed; the rest is.
+    /// Fails if the lab does not exist or a part cannot be removed. Other parts are still removed.
     pub fn remove(labs: &Labs, name: &str) -> Result<()> {
         let dir = labs.dir(name);
         if labs.read(name).is_ok() || !dir.is_dir() {
@@ -173,7 +172,7 @@ impl Lab {
         lab.down()
     }
 
-    /// Ends the making: from here on, a lab that is to be kept stays.
+    /// Completes setup. From now on, a kept lab survives dropping this value.
     ///
     /// # Errors
     /// When the state cannot be written.
@@ -185,7 +184,7 @@ impl Lab {
         Ok(())
     }
 
-    /// The bridge, the router on it, and the world behind it.
+    /// Creates the lab's files, the underlay bridge and router, and the external network.
     fn lay_out(&self) -> Result<()> {
         for name in ["ns", "bin", "nodes"] {
             fs::create_dir(self.dir.join(name))?;
@@ -194,13 +193,14 @@ impl Lab {
         KeyFile::new(key, "made for this lab").save(&self.dir.join(daemon::KEYS))?;
         let program = match &self.state.config.program {
             Some(program) => program.clone(),
-            None => std::env::current_exe().context("looking for the own program")?,
+            None => std::env::current_exe().context("locating the current executable")?,
         };
         for name in ["weft", "weftd", "weft-cni"] {
             symlink(&program, self.dir.join("bin").join(name))?;
         }
         hosts::write_resolv_conf(&self.dir).context("writing pods' resolv.conf")?;
-        namespace::make_private(&self.dir.join("ns")).context("making a place for namespaces")?;
+        namespace::make_private(&self.dir.join("ns"))
+            .context("mounting the namespace directory")?;
         let mtu = self.state.config.underlay_mtu;
         let underlay = self.make_namespace(UNDERLAY)?;
         netlink::enable_forwarding(&underlay)?;
@@ -220,26 +220,26 @@ impl Lab {
 
     fn make_namespace(&self, name: &str) -> Result<Namespace> {
         let namespace = Namespace::create(self.dir.join("ns").join(name))
-            .with_context(|| format!("making namespace {name}"))?;
+            .with_context(|| format!("creating namespace {name}"))?;
         netlink::prepare(&namespace)?;
         Ok(namespace)
     }
 
-    /// The protocols that the kernel has.
+    /// Returns the IP families that the kernel supports.
     fn families() -> Result<impl Iterator<Item = Family>> {
         let has_v6 = fs::exists("/proc/sys/net/ipv6")?;
         Ok(Family::ALL.into_iter().filter(move |family| *family == Family::V4 || has_v6))
     }
 }
 
-/// Looking at it.
+/// Inspection.
 impl Lab {
-    /// What stands.
+    /// Returns the lab's current state.
     pub fn state(&self) -> &LabState {
         &self.state
     }
 
-    /// Its directory.
+    /// Returns the lab's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -257,7 +257,7 @@ impl Lab {
     /// The namespace of a node or a pod, [`UNDERLAY`] or [`WORLD`].
     ///
     /// # Errors
-    /// When there is none of that name.
+    /// Fails if there is no such namespace.
     pub fn namespace(&self, name: &str) -> Result<Namespace> {
         namespace_in(&self.dir, &self.state, name)
     }
@@ -271,8 +271,8 @@ impl Lab {
         Ok(Admin::new(daemon::socket(&self.dir, node)))
     }
 
-    /// A command that will run in the namespace `name`; in a pod, with the name servers and search path that
-    /// a kubelet gives to pods.
+    /// Builds a command that runs in the namespace `name`. In a pod, it gets the `resolv.conf` that
+    /// a kubelet would provide.
     ///
     /// # Errors
     /// When there is no such namespace.
@@ -285,13 +285,13 @@ impl Lab {
         Ok(command)
     }
 
-    /// The file with the keys of a node. It is there once the node was started; new nodes get those of the
-    /// file `keys` in the lab's directory.
+    /// Returns the path of a node's key file. On the node's first start, it is copied from `keys`
+    /// in the lab directory.
     pub fn key_file(&self, node: &str) -> PathBuf {
         daemon::key_file(&self.dir, node)
     }
 
-    /// The log of a node's daemon, all starts of it.
+    /// Returns the path of a daemon's log, which is appended to across restarts.
     pub fn log_path(&self, node: &str) -> PathBuf {
         daemon::dir(&self.dir, node).join("weftd.log")
     }
@@ -299,7 +299,7 @@ impl Lab {
     /// Waits until every running daemon sees exactly the nodes `alive` alive.
     ///
     /// # Errors
-    /// When that is not so within `limit`.
+    /// Fails if the nodes do not converge within `limit`.
     pub fn wait_for_map(&self, alive: &[&str], limit: Duration) -> Result<Duration> {
         let start = Instant::now();
         let running = self.state.nodes.iter().filter(|node| node.daemon.is_some() && !node.cut);
@@ -329,7 +329,7 @@ impl Lab {
         Ok(start.elapsed())
     }
 
-    /// Fails with the end of its log if a daemon that should run does not.
+    /// Fails with the log tail if the node's daemon is not running.
     fn check_daemon(&self, node: &NodeState) -> Result<()> {
         if node.daemon.is_some_and(ProcessId::is_alive) {
             return Ok(());
@@ -345,23 +345,23 @@ impl Lab {
 /// The namespace called `name` in the lab with `state` in `dir`.
 ///
 /// # Errors
-/// When there is none.
+/// Fails if there is no such namespace.
 pub fn namespace_in(dir: &Path, state: &LabState, name: &str) -> Result<Namespace> {
     let mut names: Vec<&str> = vec![UNDERLAY, WORLD];
     names.extend(state.nodes.iter().map(|node| node.name.as_str()));
     names.extend(state.pods().map(|(_, pod)| pod.name.as_str()));
     if !names.contains(&name) {
-        bail!("lab `{}` has no `{name}`, but {}", state.config.name, names.join(", "));
+        bail!("lab `{}` has no `{name}`; available: {}", state.config.name, names.join(", "));
     }
     Ok(Namespace::at(dir.join("ns").join(name)))
 }
 
-/// Changing it.
+/// Modification.
 impl Lab {
-    /// Adds `count` nodes and waits until all their daemons take pods.
+    /// Adds `count` nodes and waits until their daemons are ready for pods.
     ///
     /// # Errors
-    /// When a node cannot be made or its daemon does not get ready.
+    /// Fails if a node cannot be created or its daemon does not become ready.
     pub fn add_nodes(&mut self, count: u8) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for _ in 0..count {
@@ -379,26 +379,26 @@ impl Lab {
     /// Adds one node; see [`Lab::add_nodes`].
     ///
     /// # Errors
-    /// As there.
+    /// See [`Lab::add_nodes`].
     pub fn add_node(&mut self) -> Result<String> {
         let names = self.add_nodes(1)?;
         names.into_iter().next().context("no node was added")
     }
 
-    /// Adds a machine on the underlay on which no daemon runs: for what is not Weft. [`Lab::start`] makes
-    /// a node like the others of it.
+    /// Adds an underlay host without a daemon, for running other software. [`Lab::start`] turns it
+    /// into a regular node.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// Fails if the node cannot be created.
     pub fn add_idle_node(&mut self) -> Result<String> {
         self.add_node_link()
     }
 
-    /// Makes a node without starting its daemon.
+    /// Creates a node without starting its daemon.
     fn add_node_link(&mut self) -> Result<String> {
         let number = self.state.next_number;
         if number > NODES_MAX {
-            bail!("this lab has given out all its {NODES_MAX} node numbers");
+            bail!("cannot add a node: this lab has used all {NODES_MAX} node numbers");
         }
         self.interrupt.check()?;
         let name = format!("n{number}");
@@ -430,10 +430,10 @@ impl Lab {
         Ok(name)
     }
 
-    /// Removes a node with its pods, as when its machine is switched off.
+    /// Removes a node and its pods abruptly, as in a power failure.
     ///
     /// # Errors
-    /// When there is no such node, or a part of it cannot be removed; the rest is.
+    /// Fails if there is no such node or a part cannot be removed. Other parts are still removed.
     pub fn remove_node(&mut self, name: &str) -> Result<()> {
         let node = self.state.node(name)?.clone();
         let mut errors = Errors::default();
@@ -452,12 +452,12 @@ impl Lab {
     /// Adds a pod on `node` through the CNI plugin.
     ///
     /// # Errors
-    /// When there is no such node, or the plugin refuses; nothing is left of the pod then.
+    /// Fails if there is no such node or the plugin fails. The pod is cleaned up.
     pub fn add_pod(&mut self, node: &str) -> Result<String> {
         self.add_pod_as(node, plugin::NAMESPACE, BTreeMap::new())
     }
 
-    /// Adds a pod of a Kubernetes namespace, with labels beside those of every pod.
+    /// Adds a pod in the Kubernetes `namespace`, with `labels` in addition to the default ones.
     ///
     /// # Errors
     /// As [`Lab::add_pod`].
@@ -483,22 +483,22 @@ impl Lab {
         self.state.node_mut(node)?.pods.push(pod.clone());
         self.save()?;
 
-        let given = match self.attach(node, &pod) {
-            Ok(given) => given,
+        let attachment = match self.attach(node, &pod) {
+            Ok(attachment) => attachment,
             Err(error) => return Err(self.undo_pod(node, &pod, error)),
         };
         let pods = &mut self.state.node_mut(node)?.pods;
         if let Some(pod) = pods.iter_mut().find(|pod| pod.name == name) {
-            (pod.addresses, pod.mac) = (given.addresses, given.mac);
+            (pod.addresses, pod.mac) = (attachment.addresses, attachment.mac);
         }
         self.save()?;
         Ok(name)
     }
 
-    /// Removes what is left of a pod that could not be attached, as a runtime does; gives `error` with what
-    /// else failed.
+    /// Cleans up after a failed ADD, as a runtime does. Returns `error` with any cleanup errors
+    /// appended.
     fn undo_pod(&mut self, node: &str, pod: &PodState, error: anyhow::Error) -> anyhow::Error {
-        // What made ADD fail mostly makes DEL fail too, and need not be told twice.
+        // DEL usually fails for the same reason as ADD, so its error is not repeated.
         let detached =
             self.detach(node, pod).map_err(|_| "DEL after that failed as well".to_owned());
         let dropped = self.drop_pod(node, &pod.name).map_err(|error| format!("{error:#}"));
@@ -506,7 +506,7 @@ impl Lab {
         if failed.is_empty() { error } else { anyhow!("{error:#}; {}", failed.join("; ")) }
     }
 
-    fn attach(&self, node: &str, pod: &PodState) -> Result<plugin::Given> {
+    fn attach(&self, node: &str, pod: &PodState) -> Result<plugin::Attachment> {
         let namespace = self.make_namespace(&pod.name)?;
         let call = plugin::Call::new(&self.dir, self.namespace(node)?, node, pod, &namespace);
         call.add().with_context(|| format!("attaching pod {}", pod.name))
@@ -515,7 +515,7 @@ impl Lab {
     /// Removes a pod through the CNI plugin.
     ///
     /// # Errors
-    /// When there is no such pod, or a part cannot be removed; the rest is.
+    /// Fails if there is no such pod or a part cannot be removed. Other parts are still removed.
     pub fn remove_pod(&mut self, name: &str) -> Result<()> {
         let (node, pod) = self.state.pod(name)?;
         let (node, pod) = (node.name.clone(), pod.clone());
@@ -531,7 +531,7 @@ impl Lab {
         call.del().with_context(|| format!("detaching pod {}", pod.name))
     }
 
-    /// Removes a pod's namespace and forgets the pod.
+    /// Removes a pod's namespace and its entry in the state.
     fn drop_pod(&mut self, node: &str, name: &str) -> Result<()> {
         let mut errors = Errors::default();
         errors.note(self.tear_down_namespace(name));
@@ -543,7 +543,7 @@ impl Lab {
     /// Calls the plugin's CHECK for a pod.
     ///
     /// # Errors
-    /// When there is no such pod, or the plugin finds something amiss.
+    /// Fails if there is no such pod or the check fails.
     pub fn check_pod(&self, name: &str) -> Result<()> {
         let (node, pod) = self.state.pod(name)?;
         let namespace = self.namespace(name)?;
@@ -551,7 +551,7 @@ impl Lab {
         plugin::Call::new(&self.dir, of_node, &node.name, pod, &namespace).check()
     }
 
-    /// Cuts a node's link to the underlay: the carrier is gone on both ends.
+    /// Disconnects a node from the underlay. Both ends of the link lose carrier.
     ///
     /// # Errors
     /// When there is no such node.
@@ -559,7 +559,7 @@ impl Lab {
         self.set_cut(node, true)
     }
 
-    /// Heals a link that was cut.
+    /// Restores a link after [`Lab::cut`].
     ///
     /// # Errors
     /// When there is no such node.
@@ -573,18 +573,18 @@ impl Lab {
         self.save()
     }
 
-    /// Divides the underlay: `nodes` still reach each other, and neither the other nodes nor the router. Their
-    /// links stay up.
+    /// Partitions the underlay: `nodes` reach each other, but not the other nodes or the router.
+    /// Their links stay up.
     ///
     /// # Errors
-    /// When there is no such node, or the underlay is divided already.
+    /// Fails if there is no such node or the underlay is already partitioned.
     pub fn divide(&self, nodes: &[&str]) -> Result<()> {
         let underlay = self.namespace(UNDERLAY)?;
         netlink::add_bridge(&underlay, SECOND_BRIDGE, self.state.config.underlay_mtu)?;
         self.move_to(&underlay, nodes, SECOND_BRIDGE)
     }
 
-    /// Makes a divided underlay one again.
+    /// Ends a partition created by [`Lab::divide`].
     ///
     /// # Errors
     /// When a link cannot be moved.
@@ -604,7 +604,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Sets the MTU of a node's link, on both ends. The router's and the other nodes' stay.
+    /// Sets the MTU on both ends of a node's link. The router and other nodes are unaffected.
     ///
     /// # Errors
     /// When there is no such node, or the kernel refuses the MTU.
@@ -613,12 +613,12 @@ impl Lab {
         netlink::set_mtu(&self.namespace(node)?, NODE_LINK, mtu)?;
         let underlay = self.namespace(UNDERLAY)?;
         netlink::set_mtu(&underlay, node, mtu)?;
-        // A bridge takes the smallest of its ports' until it has been given one.
+        // Unless set explicitly, a bridge's MTU follows the smallest port MTU.
         netlink::set_mtu(&underlay, BRIDGE, self.state.config.underlay_mtu)?;
         self.save()
     }
 
-    /// Kills a node's daemon: it has no chance to say goodbye.
+    /// Kills a node's daemon with SIGKILL, so it sends no leave message.
     ///
     /// # Errors
     /// When there is no such node.
@@ -626,7 +626,7 @@ impl Lab {
         self.end_daemon(node, Signal::KILL, KILL_LIMIT)
     }
 
-    /// Stops a node's daemon in order.
+    /// Stops a node's daemon gracefully.
     ///
     /// # Errors
     /// When there is no such node, or the daemon does not stop and has to be killed.
@@ -649,10 +649,10 @@ impl Lab {
         self.save()
     }
 
-    /// Starts a node's daemon and waits until it takes pods. It is no error if it runs.
+    /// Starts a node's daemon, unless it is running, and waits until it is ready for pods.
     ///
     /// # Errors
-    /// When there is no such node, or the daemon does not get ready.
+    /// Fails if there is no such node or the daemon does not become ready.
     pub fn start(&mut self, node: &str) -> Result<()> {
         if self.state.node(node)?.daemon.is_none_or(|daemon| !daemon.is_alive()) {
             self.launch(node)?;
@@ -660,7 +660,7 @@ impl Lab {
         self.wait_until_ready(node)
     }
 
-    /// Starts a node's daemon without waiting for anything.
+    /// Starts a node's daemon without waiting for readiness.
     ///
     /// # Errors
     /// When there is no such node, or the program cannot be started.
@@ -673,10 +673,10 @@ impl Lab {
         self.save()
     }
 
-    /// Waits until a node's daemon takes pods.
+    /// Waits until a node's daemon is ready for pods.
     ///
     /// # Errors
-    /// When it ends, with the end of its log, or takes too long.
+    /// Fails with the log tail if the daemon exits or times out.
     pub fn wait_until_ready(&self, node: &str) -> Result<()> {
         let state = self.state.node(node)?;
         let admin = self.admin(node)?;
@@ -698,23 +698,23 @@ impl Lab {
             }
             let tail = daemon::log_tail(&self.log_path(node));
             error.context(format!(
-                "the daemon of {node} does not get ready; its log ends with\n{tail}"
+                "the daemon of {node} did not become ready; its log ends with\n{tail}"
             ))
         })
     }
 
     fn save(&self) -> Result<()> {
         self.state.write(&self.dir)?;
-        hosts::write(&self.dir, &self.state).context("writing the names of nodes and pods")
+        hosts::write(&self.dir, &self.state).context("writing the lab's hosts file")
     }
 }
 
-/// Removing it.
+/// Teardown.
 impl Lab {
     /// Removes everything: processes, namespaces, mounts, files.
     ///
     /// # Errors
-    /// All that went wrong; what could be removed is.
+    /// Continues past failures and returns all of them.
     pub fn down(mut self) -> Result<()> {
         self.remove_on_drop = false;
         self.tear_down()
@@ -728,7 +728,7 @@ impl Lab {
         }
         let deadline = Instant::now() + STOP_LIMIT;
         for daemon in &daemons {
-            // One that does not stop is killed with everything else below.
+            // A daemon that does not stop is killed below with all other processes.
             let _ = daemon.wait_for_end(deadline.saturating_duration_since(Instant::now()));
         }
         let names = fs::read_dir(self.dir.join("ns")).into_iter().flatten().flatten();
@@ -736,7 +736,7 @@ impl Lab {
         let namespaces: Vec<_> = paths.into_iter().map(Namespace::at).collect();
         errors.note(kill_all_in(&namespaces));
         for child in self.children.values_mut() {
-            errors.note(child.wait().map(drop).context("collecting a daemon"));
+            errors.note(child.wait().map(drop).context("reaping a daemon"));
         }
         for namespace in &namespaces {
             let context = || format!("removing namespace {}", namespace.path().display());
@@ -748,7 +748,7 @@ impl Lab {
         errors.note(fs::remove_dir_all(&self.dir).with_context(context));
         errors.note(state::remove_base_if_empty(&self.dir));
         if let Some(holder) = self.state.holder {
-            errors.note(holder.signal(Signal::KILL).context("ending the holder of the namespaces"));
+            errors.note(holder.signal(Signal::KILL).context("killing the namespace holder"));
         }
         errors.into_result()
     }
@@ -774,7 +774,7 @@ impl Drop for Lab {
     }
 }
 
-/// Kills every process in these namespaces and waits for their ends.
+/// Kills every process in these namespaces and waits for them to exit.
 fn kill_all_in(namespaces: &[Namespace]) -> Result<()> {
     let inodes: Vec<u64> = namespaces.iter().filter_map(|ns| ns.inode().ok()).collect();
     let mut errors = Errors::default();
@@ -789,7 +789,7 @@ fn kill_all_in(namespaces: &[Namespace]) -> Result<()> {
     errors.into_result()
 }
 
-/// Collects what goes wrong in work that goes on regardless.
+/// Collects errors from steps that continue after a failure.
 #[derive(Debug, Default)]
 struct Errors(Vec<anyhow::Error>);
 
@@ -807,7 +807,7 @@ impl Errors {
     }
 }
 
-/// The first of `addresses` with the family of `like`, or any family when `like` is none.
+/// Returns the first of `addresses` in `family`.
 pub fn address_of(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {
     addresses.iter().copied().find(|address| address.is_ipv4() == (family == Family::V4))
 }

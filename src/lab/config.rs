@@ -1,4 +1,4 @@
-//! How a lab is asked for.
+//! Lab configuration and address plan.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,10 +8,10 @@ use anyhow::{Result, ensure};
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-/// Most nodes in a lab: each has one byte in its underlay address, and a few are taken.
+/// Maximum number of nodes. The node number is one byte of its address, with some values reserved.
 pub const NODES_MAX: u8 = 200;
 
-/// The protocol between nodes.
+/// An IP family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default)]
 #[serde(rename_all = "lowercase")]
 pub enum Family {
@@ -27,7 +27,7 @@ impl Family {
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 }
 
-/// A lab that is to be made.
+/// Parameters for creating a lab.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabConfig {
     /// Its name: 1 to 32 lower-case letters, digits and `-`.
@@ -40,26 +40,28 @@ pub struct LabConfig {
     pub ipv6: bool,
     /// MTU of the network between the nodes.
     pub underlay_mtu: u16,
-    /// Protocol between the nodes. Both are configured; it is the one that daemons use.
+    /// The IP family that the daemons use. The underlay has addresses of both.
     pub underlay: Family,
     /// The content of every node's `[lease]`. Absent: `10.244.0.0/16`, with `ipv6` also
     /// `fd00:10:244::/56`.
     #[serde(default)]
     pub lease: Option<String>,
-    /// The content of every node's `[objects]`. Absent: a directory of manifests that all nodes share.
+    /// The content of every node's `[objects]`. Absent: a directory of manifests that all nodes
+    /// share.
     #[serde(default)]
     pub objects: Option<String>,
-    /// Text for every node's `weft.toml`: whole sections other than `underlay`, `lease`, `objects`,
-    /// `paths`, `metrics` and `log`. Where it has an `[overlay]` that says nothing about keys, the lab adds the file
-    /// with the node's.
+    /// Text appended to every node's `weft.toml`: complete sections other than `underlay`, `lease`,
+    /// `objects`, `paths`, `metrics` and `log`. The lab adds the node's `key_file` to `[overlay]`
+    /// unless that section sets `key_file` or `insecure`.
     pub extra: String,
-    /// The same for single nodes, by name.
+    /// Like `extra`, for individual nodes by name.
     pub extra_of_node: BTreeMap<String, String>,
     /// Level of the daemons' logs.
     pub log: String,
-    /// Whether it outlives the process that makes it.
+    /// Whether the lab outlives the process that creates it.
     pub keep: bool,
-    /// The program that is `weft`, `weftd` and `weft-cni`, by the name it is called by. Absent: this one.
+    /// The multi-call binary for `weft`, `weftd` and `weft-cni`. `None` uses the current
+    /// executable.
     pub program: Option<PathBuf>,
 }
 
@@ -88,7 +90,7 @@ impl LabConfig {
         let letters = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         ensure!(
             (1..=32).contains(&self.name.len()) && self.name.bytes().all(letters),
-            "a lab's name is 1 to 32 lower-case letters, digits and `-`: `{}` is not",
+            "invalid lab name `{}`: use 1 to 32 lower-case letters, digits and `-`",
             self.name
         );
         ensure!(self.nodes <= NODES_MAX, "a lab has at most {NODES_MAX} nodes");
@@ -108,9 +110,9 @@ impl LabConfig {
 
 /// The addresses of a lab's networks.
 ///
-/// Nodes are `192.168.77.N` and `fd00:77::N`; the underlay routes to the world, which knows the way back
-/// to the nodes and not to pods. The world's addresses are for documentation (RFC 5737, RFC 3849), so that
-/// nobody takes them for real ones.
+/// Nodes are `192.168.77.N` and `fd00:77::N`. The underlay routes to an external network that has
+/// routes to the nodes but not to pods. It uses documentation addresses (RFC 5737, RFC 3849), which
+/// cannot be mistaken for real ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan;
 
@@ -123,12 +125,12 @@ impl Plan {
         }
     }
 
-    /// The router between the nodes and the world, seen from the nodes.
+    /// The router's address on the underlay.
     pub fn router(family: Family) -> IpNetwork {
         Self::node(family, 254)
     }
 
-    /// The same router, seen from the world.
+    /// The router's address on the external network.
     pub fn world_router(family: Family) -> IpNetwork {
         match family {
             Family::V4 => network(IpAddr::from([203, 0, 113, 1]), 24),
@@ -136,7 +138,7 @@ impl Plan {
         }
     }
 
-    /// Everywhere.
+    /// The destination of the default route.
     pub fn anywhere(family: Family) -> IpNetwork {
         match family {
             Family::V4 => network(IpAddr::from([0; 4]), 0),
@@ -144,7 +146,7 @@ impl Plan {
         }
     }
 
-    /// A host in the world.
+    /// The external host's address.
     pub fn world(family: Family) -> IpNetwork {
         match family {
             Family::V4 => network(IpAddr::from([203, 0, 113, 10]), 24),

@@ -1,4 +1,4 @@
-//! A node's daemon: its file, its process, its log.
+//! Configuration, startup and logs of a lab node's daemon.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -14,13 +14,13 @@ use super::config::{Family, Plan};
 use super::namespace::Namespace;
 use super::state::{LabState, NodeState};
 
-/// The file with the keys that new nodes are given, in the lab's directory.
+/// Name of the key file in the lab directory that is copied to new nodes.
 pub(super) const KEYS: &str = "keys";
 
-/// How much of a log is shown when its daemon fails.
+/// Number of log lines shown when a daemon fails.
 const TAIL_LINES: usize = 25;
 
-/// Starts the daemon of `node`. One of a lab that is not kept ends with the calling thread.
+/// Starts the daemon of `node`. Unless the lab is kept, it is killed when the calling thread exits.
 pub(super) fn launch(
     lab: &Path,
     state: &LabState,
@@ -44,9 +44,9 @@ pub(super) fn launch(
         .stdout(log.try_clone()?)
         .stderr(log)
         .env_remove("NOTIFY_SOCKET")
-        // Cargo's, in which programs that the daemon runs would look for their libraries.
+        // Cargo sets this, and it would affect library lookup in programs that the daemon runs.
         .env_remove("LD_LIBRARY_PATH")
-        // Ctrl-C in the terminal is for the command that made the lab, which then stops the daemons.
+        // Ctrl-C must reach only the lab command, which then stops the daemons.
         .process_group(0);
     namespace.start_inside(&mut command, !state.config.keep)?;
     Ok(command.spawn()?)
@@ -116,32 +116,32 @@ fn config_text(lab: &Path, state: &LabState, node: &NodeState) -> String {
     let of_node = config.extra_of_node.get(&node.name).map_or("", String::as_str);
     let extra = format!("{}\n{of_node}", config.extra);
     if !extra.lines().any(|line| line.trim() == "[dns]") {
-        // The machine's own name servers cannot be reached from a lab.
+        // The host's resolvers are unreachable from a lab.
         text.push_str("[dns]\nresolv_conf = \"/dev/null\"\n\n");
     }
     text.push_str(&with_keys(&extra, &key_file(lab, &node.name)));
     text
 }
 
-/// The file with the keys of a node.
+/// Returns the path of a node's key file.
 pub fn key_file(lab: &Path, node: &str) -> PathBuf {
     dir(lab, node).join("keys")
 }
 
-/// Names the node's key file in `extra`, unless that says something about keys itself.
+/// Adds `key_file` to `extra`, unless it already sets `key_file` or `insecure`.
 fn with_keys(extra: &str, key_file: &Path) -> String {
     let line = format!("[overlay]\nkey_file = {}", quote_path(key_file));
     if !extra.lines().any(|line| line.trim() == "[overlay]") {
         return format!("{line}\n\n{extra}");
     }
-    let says = |line: &str| ["key_file", "insecure"].iter().any(|name| line.starts_with(name));
-    if extra.lines().any(|line| says(line.trim())) {
+    let sets_keys = |line: &str| ["key_file", "insecure"].iter().any(|name| line.starts_with(name));
+    if extra.lines().any(|line| sets_keys(line.trim())) {
         return extra.to_owned();
     }
     extra.replacen("[overlay]", &line, 1)
 }
 
-/// Gives a new node the keys of the lab; one that was there before keeps what it has.
+/// Copies the lab's keys to a new node. An existing node keeps its key file.
 fn give_keys(lab: &Path, node: &NodeState) -> Result<()> {
     let own = key_file(lab, &node.name);
     if !own.exists() {
@@ -150,8 +150,8 @@ fn give_keys(lab: &Path, node: &NodeState) -> Result<()> {
     Ok(())
 }
 
-/// The two oldest other nodes. The first node of several is pointed to the second before that exists, so
-/// that it finds back after a restart.
+/// Returns the two oldest other nodes. The first node of a multi-node lab gets the second node's
+/// address before that node exists, so that it can rejoin after a restart.
 fn seeds(state: &LabState, node: &NodeState) -> Vec<String> {
     let others = state.nodes.iter().filter(|other| other.name != node.name);
     let mut seeds: Vec<String> = others.take(2).map(|other| other.underlay.to_string()).collect();
@@ -162,7 +162,7 @@ fn seeds(state: &LabState, node: &NodeState) -> Vec<String> {
     seeds
 }
 
-/// A TOML basic string: what a JSON string is, TOML reads alike.
+/// Quotes `text` as a TOML basic string. JSON string syntax is compatible.
 fn quote(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
@@ -177,7 +177,7 @@ mod tests {
     use crate::lab::config::LabConfig;
 
     #[test]
-    fn the_file_is_valid_and_seeds_are_others() {
+    fn config_is_valid_and_seeds_exclude_self() {
         let node = |number: u8| NodeState {
             name: format!("n{number}"),
             number,
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_named_unless_the_text_does() {
+    fn key_file_is_added_unless_configured() {
         let keys = |extra| with_keys(extra, Path::new("/k"));
         assert_eq!(keys("[host]\n"), "[overlay]\nkey_file = \"/k\"\n\n[host]\n");
         assert_eq!(keys("[overlay]\nvni = 7\n"), "[overlay]\nkey_file = \"/k\"\nvni = 7\n");
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_is_the_end() {
+    fn log_tail_returns_last_lines() {
         let path = std::env::temp_dir().join(format!("weft-tail-{}", std::process::id()));
         assert!(log_tail(&path).contains("nothing"));
         let lines: Vec<String> = (0..100).map(|ix| format!("line {ix}")).collect();

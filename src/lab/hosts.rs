@@ -1,5 +1,4 @@
-//! Names in a lab: the `/etc/hosts` that commands in its namespaces see, and the `/etc/resolv.conf` of those
-//! in pods.
+//! The `/etc/hosts` for commands in a lab and the `/etc/resolv.conf` for its pods.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,12 +13,12 @@ use super::config::{Family, Plan};
 use super::plugin::NAMESPACE;
 use super::state::LabState;
 
-/// Where the file of the lab in `dir` is.
+/// Returns the path of the hosts file of the lab in `dir`.
 pub fn hosts(dir: &Path) -> PathBuf {
     dir.join("hosts")
 }
 
-/// Where pods' `resolv.conf` of the lab in `dir` is.
+/// Returns the path of the pods' `resolv.conf` of the lab in `dir`.
 pub fn resolv_conf(dir: &Path) -> PathBuf {
     dir.join("resolv.conf")
 }
@@ -37,7 +36,7 @@ pub(super) fn write_resolv_conf(dir: &Path) -> io::Result<()> {
     fs::write(resolv_conf(dir), text)
 }
 
-/// Writes the file, in place: it is mounted where commands run, and they are to see the change.
+/// Rewrites the hosts file in place, so that existing bind mounts see the change.
 pub(super) fn write(dir: &Path, state: &LabState) -> io::Result<()> {
     fs::write(hosts(dir), text(state))
 }

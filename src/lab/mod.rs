@@ -1,7 +1,7 @@
-//! A cluster on one machine: for `weft demo`, `weft lab`, and tests.
+//! A single-machine cluster for `weft demo`, `weft lab` and tests.
 //!
 //! ```text
-//!                 world  203.0.113.10, knows no pod addresses
+//!                 world  203.0.113.10, external host without routes to pods
 //!                   │
 //!             underlay: router and bridge  192.168.77.254, fd00:77::fe
 //!          ┌────────┼────────┐
@@ -10,8 +10,8 @@
 //!    n1-p1 n1-p2  …   …    …   …    pods, attached by the real CNI plugin
 //! ```
 //!
-//! Each box is a network namespace; the machine's own gets nothing. Links are made through rtnetlink, and
-//! what is measured is measured by [`probe`]: no program besides this one is needed.
+//! Each box is a network namespace, and the host's own namespace is not modified. Links are created
+//! through rtnetlink and measured with [`probe`], so no external programs are needed.
 //!
 //! ```no_run
 //! use weft::lab::{Lab, LabConfig, Labs, probe::Ping};

@@ -1,10 +1,11 @@
-//! Network namespaces that have a path.
+//! Network namespaces pinned to a path.
 //!
-//! A namespace lives as long as something refers to it. Here that is a bind mount of its file under
-//! `/proc` onto a file in the lab's directory: the form in which container runtimes hand namespaces to CNI
-//! plugins, and which `nsenter --net=PATH` takes.
+//! A namespace exists as long as it is referenced. Here the reference is a bind mount of its
+//! `/proc` file into the lab directory. Container runtimes pass namespaces to CNI plugins in this
+//! form, and `nsenter --net=PATH` accepts it.
 
-// `pre_exec`, by which a program starts in a namespace, has no safe form: it runs between fork and exec.
+// Starting a program in a namespace needs `pre_exec`, which is unsafe: it runs between fork and
+// exec.
 #![allow(unsafe_code)]
 
 use std::ffi::CString;
@@ -28,10 +29,10 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Makes a new namespace and binds it to `path`, which must not exist.
+    /// Creates a namespace and bind-mounts it at `path`, which must not exist.
     ///
     /// # Errors
-    /// When the kernel refuses the namespace or the mount; nothing is left behind then.
+    /// Fails if the namespace or the mount cannot be created. Nothing is left behind.
     pub fn create(path: impl Into<PathBuf>) -> Result<Self, NetnsError> {
         let namespace = Self { path: path.into() };
         Netns::create()?.pin(&namespace.path)?;
@@ -43,13 +44,13 @@ impl Namespace {
         Self { path: path.into() }
     }
 
-    /// Where it is bound.
+    /// Returns the path of the bind mount.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Runs `work` inside, on a thread of its own. Sockets opened there stay in the namespace and can be
-    /// used from any thread afterwards.
+    /// Runs `work` in the namespace on a dedicated thread. Sockets opened there stay in the
+    /// namespace and can be used from any thread afterwards.
     ///
     /// # Errors
     /// When the namespace cannot be entered.
@@ -60,11 +61,11 @@ impl Namespace {
         netns::run_in(&self.path, work).map_err(io::Error::other)
     }
 
-    /// Makes `command` start inside. With `die_with_parent`, it is killed when the thread that starts it
-    /// ends, however that happens.
+    /// Configures `command` to start in the namespace. With `die_with_parent`, the process is
+    /// killed when the spawning thread exits for any reason.
     ///
     /// # Errors
-    /// When the path is gone.
+    /// Fails if the path no longer exists.
     pub fn start_inside(
         &self,
         command: &mut Command,
@@ -78,70 +79,70 @@ impl Namespace {
             move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
             Ok(())
         };
-        // SAFETY: between fork and exec only async-signal-safe functions may run; the closure makes two
-        // system calls, and neither allocates nor locks.
+        // SAFETY: between fork and exec only async-signal-safe functions may run; the closure makes
+        // two system calls, and neither allocates nor locks.
         unsafe { command.pre_exec(enter) };
         Ok(())
     }
 
-    /// Makes `command` see `file` as its `/etc/resolv.conf`, as in a container; nothing else sees it there.
+    /// Mounts `file` at `/etc/resolv.conf` for `command` only, as in a container.
     ///
     /// # Errors
-    /// When the path has a zero byte.
+    /// Fails if the path contains a NUL byte.
     pub fn show_resolv_conf(command: &mut Command, file: &Path) -> io::Result<()> {
         let file = CString::new(file.as_os_str().as_bytes())?;
         let show = move || {
-            // SAFETY: the child has one thread, and shares its directories with nobody.
+            // SAFETY: the child is single-threaded and does not share its filesystem attributes.
             unsafe { unshare_unsafe(UnshareFlags::NEWNS)? };
             mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
             mount_bind(file.as_c_str(), c"/etc/resolv.conf")?;
             Ok(())
         };
-        // SAFETY: between fork and exec only async-signal-safe functions may run; the closure makes three
-        // system calls, and neither allocates nor locks.
+        // SAFETY: between fork and exec only async-signal-safe functions may run; the closure makes
+        // three system calls, and neither allocates nor locks.
         unsafe { command.pre_exec(show) };
         Ok(())
     }
 
-    /// A number that no other namespace of the running kernel has.
+    /// Returns the inode number, which uniquely identifies a live namespace.
     ///
     /// # Errors
-    /// When the path is gone.
+    /// Fails if the path no longer exists.
     pub fn inode(&self) -> Result<u64, NetnsError> {
         Ok(netns::identity(&self.path)?.inode)
     }
 
-    /// Unbinds it. The kernel frees it once the last process in it has ended. It is no error if it is
-    /// not there.
+    /// Removes the bind mount, if it exists. The kernel frees the namespace after its last process
+    /// exits.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if the mount or its file cannot be removed.
     pub fn remove(&self) -> io::Result<()> {
         match netns::unpin(&self.path) {
             Ok(()) => Ok(()),
-            // An ordinary user whose mount namespace is gone, and with it the mount. If it is not, then
-            // removing the file fails and says so.
+            // For an unprivileged user, the mount disappeared with its mount namespace. If it is
+            // still mounted, removing the file reports the error.
             Err(NetnsError::NotPermitted { .. }) => fs::remove_file(&self.path),
             Err(error) => Err(io::Error::other(error)),
         }
     }
 }
 
-/// Makes `dir` a mount of its own from which mounts do not spread: where `/` is shared, as systemd makes
-/// it, every other mount namespace would hold the lab's namespaces alive.
+/// Turns `dir` into a private mount. If `/` is shared, as under systemd, the lab's mounts would
+/// otherwise propagate to other mount namespaces and keep its network namespaces alive.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// Fails if a mount call fails.
 pub(super) fn make_private(dir: &Path) -> io::Result<()> {
     mount_bind(dir, dir)?;
     mount_change(dir, MountPropagationFlags::PRIVATE)?;
     Ok(())
 }
 
-/// Undoes [`make_private`]. It is no error if it was not done.
+/// Undoes [`make_private`]. Succeeds if `dir` is not mounted.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// Fails if unmounting fails.
 pub(super) fn unmake_private(dir: &Path) -> io::Result<()> {
     match unmount(dir, UnmountFlags::DETACH) {
         Ok(())

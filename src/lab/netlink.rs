@@ -1,4 +1,4 @@
-//! The lab's links: bridges, veth pairs, addresses and routes, each made in the namespace where it is.
+//! Netlink helpers for the lab's bridges, veth pairs, addresses and routes.
 
 use std::fs;
 use std::net::IpAddr;
@@ -10,8 +10,8 @@ use ipnetwork::IpNetwork;
 
 use super::namespace::Namespace;
 
-/// Makes a namespace ready for links: loopback is up, and IPv6 addresses are usable at once instead of
-/// after a second of duplicate address detection (RFC 4862 §5.4).
+/// Brings up loopback and disables duplicate address detection (RFC 4862 §5.4), which would delay
+/// every IPv6 address by a second.
 pub(super) fn prepare(namespace: &Namespace) -> Result<()> {
     for group in ["all", "default"] {
         write_setting(namespace, &format!("/proc/sys/net/ipv6/conf/{group}/accept_dad"), "0")?;
@@ -19,13 +19,13 @@ pub(super) fn prepare(namespace: &Namespace) -> Result<()> {
     set_up(namespace, "lo", true)
 }
 
-/// Lets `namespace` forward packets.
+/// Enables IP forwarding in `namespace`.
 pub(super) fn enable_forwarding(namespace: &Namespace) -> Result<()> {
     write_setting(namespace, "/proc/sys/net/ipv4/ip_forward", "1")?;
     write_setting(namespace, "/proc/sys/net/ipv6/conf/all/forwarding", "1")
 }
 
-/// Does nothing where the kernel has no such setting: one without IPv6.
+/// Writes a sysctl. Does nothing if it does not exist, as on kernels without IPv6.
 fn write_setting(namespace: &Namespace, path: &str, value: &str) -> Result<()> {
     if !fs::exists(path)? {
         return Ok(());
@@ -33,7 +33,7 @@ fn write_setting(namespace: &Namespace, path: &str, value: &str) -> Result<()> {
     namespace.run(|| fs::write(path, value))?.with_context(|| format!("writing {value} to {path}"))
 }
 
-/// Makes a bridge that is up.
+/// Creates a bridge and brings it up.
 pub(super) fn add_bridge(namespace: &Namespace, name: &str, mtu: u16) -> Result<()> {
     let mut netlink = open(namespace)?;
     netlink.create_bridge(name)?;
@@ -44,13 +44,13 @@ pub(super) fn add_bridge(namespace: &Namespace, name: &str, mtu: u16) -> Result<
 /// One end of a veth pair.
 #[derive(Debug)]
 pub(super) struct End<'a> {
-    /// Where it is.
+    /// The namespace of this end.
     pub(super) namespace: &'a Namespace,
-    /// Its name there.
+    /// The interface name.
     pub(super) name: &'a str,
 }
 
-/// Makes a veth pair, both ends up.
+/// Creates a veth pair and brings both ends up.
 pub(super) fn add_veth(near: &End<'_>, far: &End<'_>, mtu: u16) -> Result<()> {
     let far_netns = Netns::open(far.namespace.path())?;
     open(near.namespace)?.create_veth(near.name, far.name, Some(&far_netns))?;
@@ -61,7 +61,7 @@ pub(super) fn add_veth(near: &End<'_>, far: &End<'_>, mtu: u16) -> Result<()> {
     Ok(())
 }
 
-/// Removes a link; with one end of a veth pair goes the other. It is no error if it is gone.
+/// Removes a link, if it exists. Removing one end of a veth pair also removes the other.
 pub(super) fn remove_link(namespace: &Namespace, name: &str) -> Result<()> {
     let mut netlink = open(namespace)?;
     match netlink.find_link(name)? {

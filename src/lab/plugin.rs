@@ -1,4 +1,4 @@
-//! Attaches pods as a container runtime does: by running the CNI plugin.
+//! CNI plugin invocation for lab pods, mimicking a container runtime.
 
 use std::fs;
 use std::io::Write;
@@ -19,29 +19,29 @@ use super::state::PodState;
 /// The interface in every pod.
 const INTERFACE: &str = "eth0";
 
-/// The Kubernetes namespace of pods, unless another one is asked for.
+/// The default Kubernetes namespace of lab pods.
 pub(super) const NAMESPACE: &str = "lab";
 
-/// Version of the CNI specification that is spoken.
+/// The CNI specification version to use.
 const CNI_VERSION: &str = "1.0.0";
 
-/// A pod that the plugin is called for.
+/// The parameters of a plugin call for one pod.
 #[derive(Debug)]
 pub(super) struct Call<'a> {
     lab: &'a Path,
-    /// The node's namespace: where runtimes run plugins.
+    /// The node's network namespace, in which the plugin runs.
     on: Namespace,
     node: &'a str,
     pod: &'a PodState,
     namespace: &'a Namespace,
 }
 
-/// What a pod was given.
+/// The result of ADD.
 #[derive(Debug)]
-pub(super) struct Given {
+pub(super) struct Attachment {
     pub(super) addresses: Vec<IpAddr>,
     pub(super) mac: Option<Mac>,
-    /// The plugin's whole answer, to hand it back for CHECK.
+    /// The complete CNI result, passed back as `prevResult`.
     raw: Value,
 }
 
@@ -56,22 +56,22 @@ impl<'a> Call<'a> {
         Self { lab, on, node, pod, namespace }
     }
 
-    /// ADD. Checks that the answer is what the specification asks for.
-    pub(super) fn add(&self) -> Result<Given> {
+    /// Runs ADD and validates the result against the specification.
+    pub(super) fn add(&self) -> Result<Attachment> {
         let text = self.run("ADD", &Value::Null)?;
-        let given = parse(&text, &self.namespace.path().to_string_lossy())
-            .with_context(|| format!("the plugin's answer is not as it should be: {text}"))?;
-        fs::write(self.cache_path(), given.raw.to_string())?;
-        Ok(given)
+        let attachment = parse(&text, &self.namespace.path().to_string_lossy())
+            .with_context(|| format!("invalid CNI result: {text}"))?;
+        fs::write(self.cache_path(), attachment.raw.to_string())?;
+        Ok(attachment)
     }
 
-    /// CHECK, against the answer to ADD.
+    /// Runs CHECK with the cached result of ADD.
     pub(super) fn check(&self) -> Result<()> {
-        let cached = fs::read(self.cache_path()).context("reading the answer to ADD")?;
+        let cached = fs::read(self.cache_path()).context("reading the cached ADD result")?;
         self.run("CHECK", &serde_json::from_slice(&cached)?).map(drop)
     }
 
-    /// DEL.
+    /// Runs DEL and removes the cached result.
     pub(super) fn del(&self) -> Result<()> {
         let cached = match fs::read(self.cache_path()) {
             Ok(bytes) => serde_json::from_slice(&bytes)?,
@@ -120,12 +120,12 @@ impl<'a> Call<'a> {
         Ok(text)
     }
 
-    /// What a runtime makes for the plugin from the node's configuration list: the plugin's own part, with
-    /// the list's name and version.
+    /// Derives the plugin's configuration from the node's conflist, as a runtime does: the plugin's
+    /// entry plus the list's name and version.
     fn config(&self, previous: &Value) -> Result<Value> {
         let list = match fs::read(self.list_path()) {
             Ok(bytes) => serde_json::from_slice(&bytes)
-                .with_context(|| format!("{} is no JSON", self.list_path().display()))?,
+                .with_context(|| format!("{} is not valid JSON", self.list_path().display()))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => json!({
                 "cniVersion": CNI_VERSION,
                 "name": "weft",
@@ -162,13 +162,13 @@ impl<'a> Call<'a> {
 
 /// The parts of a CNI result (specification 1.0.0, section 5) that a runtime relies on.
 #[derive(Debug, Deserialize)]
-struct Answer {
-    interfaces: Vec<AnswerInterface>,
-    ips: Vec<AnswerIp>,
+struct CniResult {
+    interfaces: Vec<ResultInterface>,
+    ips: Vec<ResultIp>,
 }
 
 #[derive(Debug, Deserialize)]
-struct AnswerInterface {
+struct ResultInterface {
     name: String,
     #[serde(default)]
     mac: Option<String>,
@@ -177,27 +177,27 @@ struct AnswerInterface {
 }
 
 #[derive(Debug, Deserialize)]
-struct AnswerIp {
+struct ResultIp {
     address: IpNetwork,
     interface: Option<usize>,
 }
 
-fn parse(text: &str, sandbox: &str) -> Result<Given> {
+fn parse(text: &str, sandbox: &str) -> Result<Attachment> {
     let raw: Value = serde_json::from_str(text)?;
-    let answer: Answer = serde_json::from_value(raw.clone())?;
-    let ix = answer.interfaces.iter().position(|interface| {
+    let result: CniResult = serde_json::from_value(raw.clone())?;
+    let ix = result.interfaces.iter().position(|interface| {
         interface.name == INTERFACE && interface.sandbox.as_deref() == Some(sandbox)
     });
     let ix = ix.with_context(|| format!("no interface {INTERFACE} in {sandbox}"))?;
-    ensure!(!answer.ips.is_empty(), "no address");
+    ensure!(!result.ips.is_empty(), "no address");
     ensure!(
-        answer.ips.iter().all(|ip| ip.interface == Some(ix)),
+        result.ips.iter().all(|ip| ip.interface == Some(ix)),
         "an address is not on interface {INTERFACE}"
     );
-    let mac = answer.interfaces[ix].mac.as_deref().map(str::parse).transpose();
-    Ok(Given {
-        addresses: answer.ips.iter().map(|ip| ip.address.ip()).collect(),
-        mac: mac.map_err(|_| anyhow::anyhow!("the MAC address is none"))?,
+    let mac = result.interfaces[ix].mac.as_deref().map(str::parse).transpose();
+    Ok(Attachment {
+        addresses: result.ips.iter().map(|ip| ip.address.ip()).collect(),
+        mac: mac.map_err(|_| anyhow::anyhow!("invalid MAC address"))?,
         raw,
     })
 }
@@ -218,13 +218,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_taken_only_when_it_is_about_this_pod() {
+    fn result_must_describe_this_pod() {
         let text = r#"{"cniVersion":"1.0.0",
             "interfaces":[{"name":"eth0","mac":"0a:58:0a:f4:01:02","sandbox":"/ns/a"}],
             "ips":[{"address":"10.244.1.2/32","gateway":"10.244.1.1","interface":0}]}"#;
-        let given = parse(text, "/ns/a").unwrap();
-        assert_eq!(given.addresses, [IpAddr::from([10, 244, 1, 2])]);
-        assert_eq!(given.mac.unwrap().to_string(), "0a:58:0a:f4:01:02");
+        let attachment = parse(text, "/ns/a").unwrap();
+        assert_eq!(attachment.addresses, [IpAddr::from([10, 244, 1, 2])]);
+        assert_eq!(attachment.mac.unwrap().to_string(), "0a:58:0a:f4:01:02");
         assert!(parse(text, "/ns/b").is_err());
         assert!(parse(&text.replace("\"interface\":0", "\"interface\":1"), "/ns/a").is_err());
         assert!(parse(r#"{"interfaces":[],"ips":[]}"#, "/ns/a").is_err());
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_one_line() {
+    fn error_is_formatted_as_one_line() {
         let text =
             r#"{"cniVersion":"1.0.0","code":101,"msg":"no address is free","details":"254 used"}"#;
         assert_eq!(explain(text, ""), "no address is free: 254 used (code 101)");

@@ -1,4 +1,4 @@
-//! Processes of a lab: found again by later commands, and never mistaken for others.
+//! Process handles that can be persisted and are safe against PID reuse.
 
 use std::fs;
 use std::io;
@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 
 use super::wait::{Interrupt, Wait};
 
-/// A process that is recognised even when its number has been used again: by the moment of its start.
+/// A PID and start time, which together identify a process even if the PID is reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
-    /// Process number.
+    /// The process ID.
     pub pid: i32,
     /// When it started, in clock ticks since boot.
     pub start_time: u64,
 }
 
 impl ProcessId {
-    /// The running process with the number `pid`.
+    /// Looks up the running process `pid`.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is no such process.
     pub fn of(pid: u32) -> io::Result<Self> {
         let pid = i32::try_from(pid).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
         let (_, start_time) = stat(pid)?;
@@ -37,18 +37,18 @@ impl ProcessId {
         Self::of(std::process::id())
     }
 
-    /// Whether any of its threads still runs. When none does, all its files are closed and the locks on
-    /// them are free; it may still wait to be collected.
+    /// Whether any thread of the process is still running. If none is, its files are closed and
+    /// its locks released, although it may not have been reaped yet.
     pub fn is_alive(self) -> bool {
         stat(self.pid).is_ok_and(|(state, start_time)| {
             start_time == self.start_time && !has_ended(state, || threads(self.pid))
         })
     }
 
-    /// Sends a signal. It is no error if the process has ended.
+    /// Sends a signal. Succeeds if the process has already exited.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if `kill` fails.
     pub fn signal(self, signal: Signal) -> io::Result<()> {
         let Some(pid) = Pid::from_raw(self.pid).filter(|_| self.is_alive()) else { return Ok(()) };
         match rustix::process::kill_process(pid, signal) {
@@ -57,21 +57,21 @@ impl ProcessId {
         }
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// When it has not ended within `limit`.
+    /// Fails if it is still running after `limit`.
     pub fn wait_for_end(self, limit: Duration) -> anyhow::Result<()> {
         Interrupt::default().wait_for(limit, || {
             Ok(match self.is_alive() {
                 false => Wait::Done(()),
-                true => Wait::NotYet(format!("process {} runs", self.pid)),
+                true => Wait::NotYet(format!("process {} is still running", self.pid)),
             })
         })
     }
 }
 
-/// Processes in any of the network namespaces with these inode numbers, this one excepted.
+/// Lists all other processes in the network namespaces with these inode numbers.
 pub(super) fn inside(inodes: &[u64]) -> Vec<ProcessId> {
     let own = std::process::id();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
@@ -88,13 +88,13 @@ pub(super) fn inside(inodes: &[u64]) -> Vec<ProcessId> {
         .collect()
 }
 
-/// Whether a process has ended whose first thread is in `state`. That thread of a killed process is often
-/// the first to end, and then waits for the `threads`, which still hold the files open.
+/// Whether a process whose main thread is in `state` has exited. The main thread of a killed
+/// process often becomes a zombie while other `threads` still hold its files open.
 fn has_ended(state: char, threads: impl FnOnce() -> usize) -> bool {
     matches!(state, 'Z' | 'X') && threads() <= 1
 }
 
-/// How many threads a process has, an ended first one included.
+/// Counts the threads of a process, including a zombie main thread.
 fn threads(pid: i32) -> usize {
     fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count)
 }
@@ -102,7 +102,7 @@ fn threads(pid: i32) -> usize {
 /// State and start time of a process: fields 3 and 22 of `/proc/PID/stat` (proc_pid_stat(5)).
 fn stat(pid: i32) -> io::Result<(char, u64)> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    parse_stat(&text).ok_or_else(|| io::Error::other(format!("/proc/{pid}/stat is not understood")))
+    parse_stat(&text).ok_or_else(|| io::Error::other(format!("cannot parse /proc/{pid}/stat")))
 }
 
 /// The second field, the program's name, may contain anything; it ends at the last `)`.
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_alive_until_it_ends_and_a_reused_number_is_not_it() {
+    fn liveness_detects_exit_and_pid_reuse() {
         let mut child =
             std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
         let id = ProcessId::of(child.id()).unwrap();
@@ -133,11 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn a_process_has_ended_with_its_last_thread_not_with_its_first() {
+    fn process_ends_with_its_last_thread() {
         assert!(!has_ended('S', || 1));
         assert!(!has_ended('Z', || 2), "another thread still holds its files");
         assert!(has_ended('Z', || 1));
-        assert!(has_ended('Z', || 0), "collected meanwhile");
+        assert!(has_ended('Z', || 0), "already reaped");
         let own = i32::try_from(std::process::id()).unwrap();
         let before = threads(own);
         let (stop, stopped) = std::sync::mpsc::channel::<()>();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_brackets_and_spaces_does_not_confuse() {
+    fn parses_stat_with_parentheses_in_name() {
         let text = "7 (a) b) S 1 7 7 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 4242 10 20";
         assert_eq!(parse_stat(text), Some(('S', 4242)));
         assert_eq!(parse_stat("7 (short) S 1"), None);

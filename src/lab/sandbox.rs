@@ -1,7 +1,8 @@
-//! The right to make namespaces: root has it; everybody else gets it in a user namespace of their own.
+//! Privileges for creating namespaces. Unprivileged users gain them in a new user namespace.
 //!
-//! All functions here that enter namespaces do so for the whole process, and must run before it starts a
-//! second thread: the kernel refuses user namespaces to processes with several (user_namespaces(7)).
+//! The functions that enter namespaces affect the whole process and must run before it starts a
+//! second thread, because a multithreaded process cannot enter a user namespace
+//! (user_namespaces(7)).
 
 // `unshare` has no safe form; see namespace.rs.
 #![allow(unsafe_code)]
@@ -18,10 +19,10 @@ use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_sp
 
 use super::process::ProcessId;
 
-/// The line by which a holder says that its namespaces stand.
+/// The line that a holder prints once its namespaces exist.
 const READY: &str = "ready";
 
-/// Whether this process may make and enter namespaces as it is.
+/// Whether this process can create and enter namespaces without a user namespace.
 pub fn is_privileged() -> bool {
     // CAP_NET_ADMIN and CAP_SYS_ADMIN, include/uapi/linux/capability.h.
     const NEEDED: u64 = 1 << 12 | 1 << 21;
@@ -31,26 +32,27 @@ pub fn is_privileged() -> bool {
     geteuid().is_root() && effective.is_some_and(|effective| effective & NEEDED == NEEDED)
 }
 
-/// Moves this process into namespaces of its own, which vanish with it and its children: as root a mount
-/// namespace, as an ordinary user a user, a mount and a network namespace.
+/// Moves this process into new namespaces that disappear with it and its children: a mount
+/// namespace for root, and user, mount and network namespaces for other users.
 ///
 /// # Errors
-/// When the machine does not permit it; the text says what to change.
+/// Fails with advice if the system does not permit it.
 pub fn enter_own() -> Result<()> {
     if is_privileged() {
-        unshare(UnshareFlags::NEWNS).context("making a mount namespace")?;
+        unshare(UnshareFlags::NEWNS).context("creating a mount namespace")?;
     } else {
         let (user, group) = (geteuid(), getegid());
         unshare(UnshareFlags::NEWUSER | UnshareFlags::NEWNS | UnshareFlags::NEWNET)
             .map_err(|error| anyhow!(advise_user_namespaces(&error)))?;
-        // user_namespaces(7): an unprivileged process must give up setgroups(2) before it may map a group.
+        // user_namespaces(7): an unprivileged process must give up setgroups(2) before it may map a
+        // group.
         let files = [
             ("/proc/self/setgroups", "deny".to_owned()),
             ("/proc/self/uid_map", format!("0 {user} 1")),
             ("/proc/self/gid_map", format!("0 {group} 1")),
         ];
         for (file, content) in files {
-            // With the AppArmor restriction the namespace is granted, and what it is for is refused.
+            // Under the AppArmor restriction, `unshare` succeeds and these writes fail.
             fs::write(file, content).map_err(|error| anyhow!(advise_user_namespaces(&error)))?;
         }
     }
@@ -59,33 +61,33 @@ pub fn enter_own() -> Result<()> {
     check_tun()
 }
 
-/// Fails with advice if pods' interfaces cannot be made here.
+/// Checks that TAP devices can be created for pods.
 ///
 /// # Errors
-/// When `/dev/net/tun` is missing or closed to this user.
+/// Fails with advice if `/dev/net/tun` is missing or inaccessible.
 pub fn check_tun() -> Result<()> {
     let path = "/dev/net/tun";
     let Err(error) = File::options().read(true).write(true).open(path) else { return Ok(()) };
     let advice = if error.kind() == io::ErrorKind::PermissionDenied {
-        "Open it to everybody, as most systems have it (that alone gives no rights over the machine's \
+        "Make it accessible to all users, as on most systems (this grants no control over the host's \
          network):\n  sudo chmod 666 /dev/net/tun\nor run this as root."
     } else {
-        "Load the driver:\n  sudo modprobe tun\nIn a container, start that with `--device /dev/net/tun`."
+        "Load the driver:\n  sudo modprobe tun\nIf this is a container, start it with `--device /dev/net/tun`."
     };
     bail!("{path} cannot be opened: {error}\n{advice}")
 }
 
-/// Starts a process that keeps namespaces of its own alive, for labs that outlast the command which made
-/// them. `program` must call [`hold`] for `arguments`.
+/// Starts a holder: a process that keeps namespaces alive for a lab that outlives its command.
+/// `program` must call [`hold`] when run with `arguments`.
 ///
 /// # Errors
-/// When it cannot be started, or the machine does not permit it.
+/// Fails if the holder cannot be started or cannot create its namespaces.
 pub fn start_holder(program: &Path, arguments: &[&str]) -> Result<ProcessId> {
     let mut child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        // Not ours: it would keep a terminal or a pipe open for as long as the lab stands.
+        // An inherited stderr would keep a terminal or pipe open for the lifetime of the lab.
         .stderr(Stdio::piped())
         .spawn()
         .context("starting the process that holds the namespaces")?;
@@ -102,10 +104,10 @@ pub fn start_holder(program: &Path, arguments: &[&str]) -> Result<ProcessId> {
     bail!("{}", why.trim().trim_start_matches("weft: "))
 }
 
-/// What the holder does: namespaces of its own, then nothing, until it is killed.
+/// Runs the holder: enters new namespaces and sleeps until killed.
 ///
 /// # Errors
-/// When the machine does not permit it.
+/// Fails if the system does not permit it.
 pub fn hold() -> Result<()> {
     enter_own()?;
     rustix::process::setsid().context("leaving the terminal")?;
@@ -121,12 +123,12 @@ pub fn hold() -> Result<()> {
 /// Moves this process into the namespaces of `holder`.
 ///
 /// # Errors
-/// When it has ended or the kernel refuses.
+/// Fails if the holder has exited or its namespaces cannot be entered.
 pub fn join(holder: ProcessId) -> Result<()> {
     let gone = || format!("process {}, which holds the lab's namespaces, is gone", holder.pid);
     let pid = Pid::from_raw(holder.pid).with_context(gone)?;
     let fd = pidfd_open(pid, PidfdFlags::empty()).with_context(gone)?;
-    // Looked at with the descriptor in hand, the number can no longer change its owner.
+    // Checking after opening the pidfd rules out PID reuse.
     if !holder.is_alive() {
         bail!(gone());
     }
@@ -135,22 +137,22 @@ pub fn join(holder: ProcessId) -> Result<()> {
         ThreadNameSpaceType::USER | ThreadNameSpaceType::MOUNT | ThreadNameSpaceType::NETWORK;
     move_into_thread_name_spaces(rustix::fd::AsFd::as_fd(&fd), types)
         .with_context(|| format!("entering the namespaces of process {}", holder.pid))?;
-    // Entering a mount namespace leads to its root directory.
+    // Entering a mount namespace resets the working directory.
     if let Ok(directory) = directory {
         std::env::set_current_dir(directory)?;
     }
     Ok(())
 }
 
-/// Shows `hosts` as `/etc/hosts` to this process and its children, and to nobody else.
+/// Mounts `hosts` at `/etc/hosts` for this process and its children only.
 ///
 /// # Errors
-/// When the machine does not permit it.
+/// Fails if the system does not permit it.
 pub fn mount_hosts(hosts: &Path) -> Result<()> {
-    unshare(UnshareFlags::NEWNS).context("making a mount namespace")?;
-    // What is mounted outside later still arrives here, and nothing goes the other way.
+    unshare(UnshareFlags::NEWNS).context("creating a mount namespace")?;
+    // Mounts propagate into this namespace but not out of it.
     let receive = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
-    mount_change("/", receive).context("separating the mounts")?;
+    mount_change("/", receive).context("changing mount propagation")?;
     mount_bind(hosts, "/etc/hosts")
         .with_context(|| format!("mounting {} on /etc/hosts", hosts.display()))
 }
@@ -161,7 +163,7 @@ fn unshare(flags: UnshareFlags) -> io::Result<()> {
     Ok(())
 }
 
-/// Why user namespaces are not to be had here, and what to do.
+/// Explains why user namespaces are unavailable and how to enable them.
 fn advise_user_namespaces(error: &io::Error) -> String {
     let setting = |key: &str| {
         fs::read_to_string(Path::new("/proc/sys").join(key.replace('.', "/")))
@@ -169,8 +171,8 @@ fn advise_user_namespaces(error: &io::Error) -> String {
             .and_then(|text| text.trim().parse::<u64>().ok())
     };
     let mut text = format!(
-        "this machine does not let an ordinary user make a network of its own: {error}\nEither run this \
-         as root, or permit it:"
+        "cannot create namespaces as an ordinary user: {error}\nRun this as root, or allow \
+         unprivileged user namespaces:"
     );
     let mut found = false;
     let mut advise = |key: &str, blocks: fn(u64) -> bool, value: u64| {

@@ -1,4 +1,4 @@
-//! What is kept about a lab on disk, so that later commands find it, and where.
+//! On-disk state of labs, shared between commands.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -18,33 +18,33 @@ use super::process::ProcessId;
 
 /// The directory of all labs of a user.
 ///
-/// Must be made before the process enters a user namespace: there everybody is root.
+/// Create it before entering a user namespace, where the process always appears to be root.
 #[derive(Debug, Clone)]
 pub struct Labs {
     base: PathBuf,
 }
 
-/// A lab as it stands in `lab.json`.
+/// The contents of `lab.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LabState {
-    /// How it was asked for.
+    /// The configuration that the lab was created with.
     pub config: LabConfig,
-    /// The process that will remove it; absent for one that stays until `weft lab down`.
+    /// The process that removes the lab on exit. `None` if the lab stays until `weft lab down`.
     pub owner: Option<ProcessId>,
-    /// The process that holds its namespaces; absent when they are the machine's own.
+    /// The process that keeps the lab's namespaces alive. `None` if they are the host's.
     pub holder: Option<ProcessId>,
-    /// The number of the next node: none is given out twice, so that no node is taken for one that left.
+    /// The next node number. Numbers are not reused, so a new node never resembles a removed one.
     pub next_number: u8,
-    /// Its nodes.
+    /// The lab's nodes.
     pub nodes: Vec<NodeState>,
 }
 
 /// A node of a lab.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {
-    /// Its name, `n1` and so on; also its namespace's.
+    /// Name of the node and of its network namespace, such as `n1`.
     pub name: String,
-    /// Its number, from 1.
+    /// The node number, starting at 1.
     pub number: u8,
     /// Underlay address that its daemon uses.
     pub underlay: IpAddr,
@@ -63,19 +63,19 @@ pub struct NodeState {
 /// A pod of a lab.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodState {
-    /// Its name, `n1-p1` and so on; also its namespace's.
+    /// Name of the pod and of its network namespace, such as `n1-p1`.
     pub name: String,
     /// Its Kubernetes namespace.
     #[serde(default = "lab_namespace")]
     pub namespace: String,
-    /// Labels that it has beside those of every pod.
+    /// Labels in addition to the default ones.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// Its container id.
     pub container_id: String,
-    /// Its addresses, as the plugin gave them.
+    /// The addresses from the CNI result.
     pub addresses: Vec<IpAddr>,
-    /// Its MAC address, as the plugin gave it.
+    /// The MAC address from the CNI result.
     pub mac: Option<Mac>,
 }
 
@@ -84,7 +84,7 @@ fn lab_namespace() -> String {
 }
 
 impl Labs {
-    /// The usual place: `/run/weft-lab` for root, `$XDG_RUNTIME_DIR/weft-lab` for others, else
+    /// Uses the default: `/run/weft-lab` for root, `$XDG_RUNTIME_DIR/weft-lab` for others, else
     /// `/tmp/weft-lab-UID`. `$WEFT_LAB_DIR` overrides it.
     pub fn of_user() -> Self {
         let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
@@ -113,13 +113,13 @@ impl Labs {
     /// Reads the state of the lab `name`.
     ///
     /// # Errors
-    /// When there is none of that name, or its file cannot be read.
+    /// Fails if the lab does not exist or its state is unreadable.
     pub fn read(&self, name: &str) -> Result<LabState> {
         let path = self.dir(name).join("lab.json");
         let text = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 bail!(
-                    "there is no lab `{name}` (see `weft lab list`, or make it: `weft lab up --lab {name}`)"
+                    "there is no lab `{name}` (see `weft lab list`, or create it with `weft lab up --lab {name}`)"
                 )
             }
             read => read.with_context(|| format!("reading {}", path.display()))?,
@@ -147,39 +147,42 @@ impl Labs {
         Ok(names)
     }
 
-    /// Makes the directory of the lab `name`.
+    /// Creates the directory of the lab `name`.
     pub(super) fn create(&self, name: &str) -> Result<PathBuf> {
         loop {
             self.create_base()?;
             let dir = self.dir(name);
             match DirBuilder::new().mode(0o700).create(&dir) {
                 Ok(()) => return Ok(dir),
-                // The end of another lab has just removed the directory of all, which was empty.
+                // Another lab's teardown just removed the empty base directory. Retry.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     bail!(
                         "there is a lab `{name}` already: remove it with `weft lab down --lab {name}`"
                     )
                 }
-                made => made.with_context(|| format!("making {}", dir.display()))?,
+                result => result.with_context(|| format!("creating {}", dir.display()))?,
             }
         }
     }
 
     fn create_base(&self) -> Result<()> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.base);
-        made.with_context(|| format!("making {}", self.base.display()))?;
-        // In /tmp somebody else could have made it first, and would own every file below.
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.base);
+        created.with_context(|| format!("creating {}", self.base.display()))?;
+        // In /tmp, another user could have created it first and would control all files below it.
         let metadata = fs::symlink_metadata(&self.base)?;
         if metadata.uid() != geteuid().as_raw() || !metadata.is_dir() {
-            bail!("{} belongs to somebody else", self.base.display());
+            bail!(
+                "{} is not a directory owned by this user; set WEFT_LAB_DIR to one",
+                self.base.display()
+            );
         }
         Ok(())
     }
 }
 
 impl LabState {
-    /// Writes it to `dir`, whole or not at all.
+    /// Writes the state to `dir` atomically.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
         let (path, temporary) = (dir.join("lab.json"), dir.join("lab.json.new"));
         let context = || format!("writing {}", path.display());
@@ -189,7 +192,7 @@ impl LabState {
         fs::rename(&temporary, &path).with_context(context)
     }
 
-    /// Whether its maker was to remove it and is gone.
+    /// Whether the owning process exited without removing the lab.
     pub fn is_abandoned(&self) -> bool {
         self.owner.is_some_and(|owner| !owner.is_alive())
     }
@@ -197,7 +200,7 @@ impl LabState {
     /// The node called `name`.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is no such node.
     pub fn node(&self, name: &str) -> Result<&NodeState> {
         let node = self.nodes.iter().find(|node| node.name == name);
         node.with_context(|| self.unknown("node", name))
@@ -211,7 +214,7 @@ impl LabState {
     /// The pod called `name`, and its node.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is no such pod.
     pub fn pod(&self, name: &str) -> Result<(&NodeState, &PodState)> {
         self.pods().find(|(_, pod)| pod.name == name).with_context(|| self.unknown("pod", name))
     }
@@ -226,17 +229,21 @@ impl LabState {
             "pod" => self.pods().map(|(_, pod)| pod.name.as_str()).collect(),
             _ => self.nodes.iter().map(|node| node.name.as_str()).collect(),
         };
-        format!("lab `{}` has no {kind} `{name}`, but {}", self.config.name, names.join(", "))
+        format!(
+            "lab `{}` has no {kind} `{name}`; available: {}",
+            self.config.name,
+            names.join(", ")
+        )
     }
 }
 
-/// Removes the directory of all labs with the last of them, whose own was `dir`.
+/// Removes the parent of the lab directory `dir` if no labs remain in it.
 pub(super) fn remove_base_if_empty(dir: &Path) -> Result<()> {
     let Some(base) = dir.parent() else { return Ok(()) };
     match fs::remove_dir(base) {
         Ok(()) => Ok(()),
-        // Other labs are in it, or the end of another has removed it; or it was made by somebody else,
-        // where this user may remove nothing, or is a mount.
+        // The directory holds other labs, is already gone, is not ours to remove, or is a mount
+        // point.
         Err(error)
             if matches!(
                 error.kind(),
@@ -252,7 +259,7 @@ pub(super) fn remove_base_if_empty(dir: &Path) -> Result<()> {
     }
 }
 
-/// Keeps other commands from changing the lab in `dir` until it is dropped.
+/// Locks the lab in `dir` against other commands until the returned file is dropped.
 pub(super) fn lock(dir: &Path) -> Result<File> {
     let file = File::create(dir.join("lock"))
         .with_context(|| format!("opening the lock of {}", dir.display()))?;
@@ -266,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lab_is_found_again_and_a_stranger_is_named() {
+    fn state_round_trips_and_unknown_names_fail() {
         let labs =
             Labs::under(std::env::temp_dir().join(format!("weft-state-{}", std::process::id())));
         assert!(labs.names().unwrap().is_empty());
@@ -293,7 +300,9 @@ mod tests {
         assert_eq!(labs.read("a").unwrap(), state);
         assert_eq!(labs.names().unwrap(), ["a"]);
         assert!(labs.create("a").unwrap_err().to_string().contains("already"));
-        assert!(state.node("n2").unwrap_err().to_string().ends_with("has no node `n2`, but n1"));
+        assert!(
+            state.node("n2").unwrap_err().to_string().ends_with("has no node `n2`; available: n1")
+        );
 
         fs::write(dir.join("lab.json"), "{").unwrap();
         assert!(labs.read("a").unwrap_err().to_string().contains("damaged"));

@@ -1,18 +1,18 @@
-//! Waiting for something to become so.
+//! Interruptible polling with a deadline.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How often a condition is looked at.
+/// Interval between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Tells everything that waits to give up; set by ctrl-C.
+/// A cancellation flag that aborts all waits. Set by Ctrl-C.
 #[derive(Debug, Clone, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Sets it. There is no way back.
+    /// Sets the flag permanently.
     pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -30,23 +30,22 @@ impl Interrupt {
         if self.is_set() { Err(Interrupted) } else { Ok(()) }
     }
 
-    /// Asks `look` until it answers, and gives the answer. After `limit` gives what `describe` says was
-    /// still amiss.
+    /// Calls `poll` until it returns [`Wait::Done`], and returns the value.
     ///
     /// # Errors
-    /// When time is up, when interrupted, and at once when `look` fails.
+    /// Fails if `poll` fails, if interrupted, or after `limit` with the last pending reason.
     pub fn wait_for<T>(
         &self,
         limit: Duration,
-        mut look: impl FnMut() -> anyhow::Result<Wait<T>>,
+        mut poll: impl FnMut() -> anyhow::Result<Wait<T>>,
     ) -> anyhow::Result<T> {
         let start = Instant::now();
         loop {
             self.check()?;
-            match look()? {
+            match poll()? {
                 Wait::Done(value) => return Ok(value),
                 Wait::NotYet(why) if start.elapsed() >= limit => {
-                    anyhow::bail!("after {:.1} s still: {why}", limit.as_secs_f64())
+                    anyhow::bail!("timed out after {:.1} s: {why}", limit.as_secs_f64())
                 }
                 Wait::NotYet(_) => pause(),
             }
@@ -54,12 +53,12 @@ impl Interrupt {
     }
 }
 
-/// What a look at a condition gives.
+/// The result of polling a condition.
 #[derive(Debug)]
 pub enum Wait<T> {
-    /// It is so.
+    /// The condition holds.
     Done(T),
-    /// It is not so, and why.
+    /// The condition does not hold yet, for the given reason.
     NotYet(String),
 }
 
@@ -68,7 +67,7 @@ pub enum Wait<T> {
 #[error("interrupted")]
 pub struct Interrupted;
 
-/// Other processes' state cannot be waited for without looking again and again.
+/// Sleeps between polls. The state of other processes offers no event to wait on.
 #[allow(clippy::disallowed_methods)]
 fn pause() {
     std::thread::sleep(POLL_INTERVAL);
@@ -79,18 +78,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_ends_with_the_value_the_reason_or_the_interrupt() {
+    fn wait_returns_value_timeout_or_interrupt() {
         let interrupt = Interrupt::default();
-        let mut looks = 0;
+        let mut polls = 0;
         let third = interrupt.wait_for(Duration::from_secs(5), || {
-            looks += 1;
-            Ok(if looks == 3 { Wait::Done(looks) } else { Wait::NotYet("too early".to_owned()) })
+            polls += 1;
+            Ok(if polls == 3 { Wait::Done(polls) } else { Wait::NotYet("too early".to_owned()) })
         });
         assert_eq!(third.unwrap(), 3);
 
         let never: anyhow::Result<()> =
             interrupt.wait_for(Duration::ZERO, || Ok(Wait::NotYet("no lease".to_owned())));
-        assert_eq!(never.unwrap_err().to_string(), "after 0.0 s still: no lease");
+        assert_eq!(never.unwrap_err().to_string(), "timed out after 0.0 s: no lease");
 
         interrupt.set();
         let interrupted = interrupt.wait_for(Duration::from_secs(5), || Ok(Wait::Done(())));

@@ -1,4 +1,4 @@
-//! An echo server that says whom it sees, over TCP and UDP: shows whether an address was rewritten.
+//! A TCP and UDP echo server that reports the client address it sees, to detect NAT.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -13,7 +13,7 @@ use super::SILENCE_MAX;
 use crate::lab::namespace::Namespace;
 use crate::lab::wait::Interrupt;
 
-/// How often the server looks whether it is to stop.
+/// Interval between checks of the server's stop flag.
 const STOP_CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 /// How long a client waits before it sends a datagram again.
@@ -25,21 +25,21 @@ const DATAGRAM_LEN_MAX: usize = 65_507;
 /// Both sides' view of the client's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SeenAs {
-    /// What the client calls itself.
+    /// The client's local address.
     pub own: SocketAddr,
-    /// What the server saw.
+    /// The source address that the server saw.
     pub seen: SocketAddr,
 }
 
 impl SeenAs {
-    /// Whether somebody between the two changed address or port.
+    /// Whether the address or port was translated in transit.
     pub fn is_rewritten(&self) -> bool {
         self.own.ip() != self.seen.ip() || self.own.port() != self.seen.port()
     }
 }
 
-/// Answers each TCP connection and each datagram with the address that it came from. A datagram's own
-/// content follows. Stops when dropped.
+/// A server that replies to each TCP connection and datagram with its source address. UDP replies
+/// also echo the payload. Stops when dropped.
 #[derive(Debug)]
 pub struct EchoServer {
     port: u16,
@@ -51,7 +51,7 @@ impl EchoServer {
     /// Starts a server on `address`, the same free port for TCP and UDP.
     ///
     /// # Errors
-    /// When the address is not the namespace's.
+    /// Fails if the address is not local to the namespace.
     pub fn start(namespace: &Namespace, address: IpAddr) -> io::Result<Self> {
         let (listener, socket) = namespace.run(|| {
             let listener = TcpListener::bind((address, 0))?;
@@ -71,7 +71,7 @@ impl EchoServer {
         Ok(Self { port, stop, threads })
     }
 
-    /// Its port.
+    /// Returns the listening port.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -87,10 +87,10 @@ impl Drop for EchoServer {
     }
 }
 
-/// Connects from `namespace` and asks the server who it sees.
+/// Connects from `namespace` and returns the source address that the server saw.
 ///
 /// # Errors
-/// When the connection fails or falls silent.
+/// Fails if the connection fails or times out.
 pub fn tcp_seen_as(namespace: &Namespace, server: SocketAddr) -> io::Result<SeenAs> {
     namespace.run(|| {
         let mut stream = TcpStream::connect_timeout(&server, SILENCE_MAX)?;
@@ -102,11 +102,10 @@ pub fn tcp_seen_as(namespace: &Namespace, server: SocketAddr) -> io::Result<Seen
     })?
 }
 
-/// Sends a datagram with `len` bytes from `namespace`, and checks that they come back. A lost datagram is
-/// sent again a few times.
+/// Sends a datagram of `len` bytes from `namespace` and verifies the echo. Retries on loss.
 ///
 /// # Errors
-/// When no answer comes, or a wrong one.
+/// Fails if there is no reply or the reply is wrong.
 pub fn udp_seen_as(namespace: &Namespace, server: SocketAddr, len: usize) -> io::Result<SeenAs> {
     let socket = namespace.run(|| {
         let any: IpAddr = match server {
@@ -131,7 +130,7 @@ pub fn udp_seen_as(namespace: &Namespace, server: SocketAddr, len: usize) -> io:
         let line_len = answer[..len].iter().position(|byte| *byte == b'\n').unwrap_or(len);
         let seen = parse(&String::from_utf8_lossy(&answer[..line_len]))?;
         if answer[..len].get(line_len + 1..) != Some(&request[..]) {
-            return Err(io::Error::other("the datagram came back changed"));
+            return Err(io::Error::other("the echoed payload differs from the request"));
         }
         return Ok(SeenAs { own: socket.local_addr()?, seen });
     }
@@ -140,7 +139,7 @@ pub fn udp_seen_as(namespace: &Namespace, server: SocketAddr, len: usize) -> io:
 
 fn serve_tcp(listener: &TcpListener, stop: &Interrupt) {
     while wait_readable(listener.as_fd(), stop) {
-        // A client that is gone before its answer will report that itself.
+        // If the client has disconnected, it reports the failure itself.
         let Ok((mut stream, peer)) = listener.accept() else { continue };
         drop(writeln!(stream, "{peer}"));
     }
@@ -152,12 +151,12 @@ fn serve_udp(socket: &UdpSocket, stop: &Interrupt) {
         let Ok((len, peer)) = socket.recv_from(&mut datagram) else { continue };
         let mut answer = format!("{peer}\n").into_bytes();
         answer.extend_from_slice(&datagram[..len]);
-        // As above: the client notices.
+        // The client detects a missing reply.
         drop(socket.send_to(&answer, peer));
     }
 }
 
-/// False once the server is to stop.
+/// Waits until `fd` is readable. Returns false if the server should stop.
 fn wait_readable(fd: BorrowedFd<'_>, stop: &Interrupt) -> bool {
     loop {
         if stop.is_set() {

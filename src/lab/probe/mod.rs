@@ -1,7 +1,7 @@
-//! Measuring tools that need no program on the machine: ping, echo and bulk transfer between namespaces.
+//! Built-in ping, echo, reachability and bulk transfer probes between namespaces.
 //!
-//! Each opens its sockets inside a [`Namespace`](super::namespace::Namespace) and is otherwise ordinary
-//! code of this process, so a test can hold both ends of a connection.
+//! Each probe opens its sockets inside a [`Namespace`](super::namespace::Namespace) but runs in
+//! this process, so a test can hold both ends of a connection.
 
 mod echo;
 mod ping;

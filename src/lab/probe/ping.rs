@@ -14,21 +14,21 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::lab::namespace::Namespace;
 
-/// Largest answer that is read; longer ones are cut, which does not matter here.
+/// Receive buffer size. Longer replies are truncated, which is harmless: only headers are parsed.
 const ANSWER_LEN_MAX: usize = 2048;
 
 /// The header of an echo message.
 const HEADER_LEN: usize = 8;
 
-/// Tells the replies of this process's pings apart; raw sockets receive those of all.
+/// Distinguishes concurrent pings, because a raw socket receives every reply.
 static NEXT_IDENTIFIER: AtomicU16 = AtomicU16::new(1);
 
 /// Echo requests to one address.
 #[derive(Debug, Clone, Copy)]
 pub struct Ping {
-    /// Whom to ask.
+    /// The destination address.
     pub target: IpAddr,
-    /// Under which own address; absent: the one that the namespace chooses.
+    /// The source address. `None` lets the kernel choose.
     pub source: Option<IpAddr>,
     /// Requests to send.
     pub count: u16,
@@ -38,9 +38,9 @@ pub struct Ping {
     pub patience: Duration,
     /// Bytes after the ICMP header.
     pub payload_len: usize,
-    /// Forbids fragmentation on the way.
+    /// Whether to forbid fragmentation.
     pub dont_fragment: bool,
-    /// TTL or hop limit; absent: the namespace's own.
+    /// TTL or hop limit. `None` uses the namespace's default.
     pub hop_limit: Option<u8>,
 }
 
@@ -60,7 +60,7 @@ impl Ping {
     }
 }
 
-/// What came back.
+/// Ping statistics.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct PingReport {
     /// Requests sent.
@@ -75,7 +75,7 @@ pub struct PingReport {
     pub rtt_us_max: u64,
     /// Longest run of requests in a row without a reply.
     pub gap_max: u16,
-    /// The last error that a router or the own kernel reported, such as `too big: mtu 1450`.
+    /// The last error from a router or the local kernel, such as `too big: mtu 1450`.
     pub error: Option<String>,
 }
 
@@ -95,7 +95,7 @@ impl Ping {
     /// Sends the requests from `namespace` and collects the replies.
     ///
     /// # Errors
-    /// When the socket cannot be made. What goes wrong on the way stands in the report.
+    /// Fails if the socket cannot be opened. Network errors are recorded in the report.
     pub fn run(&self, namespace: &Namespace) -> io::Result<PingReport> {
         let socket = namespace.run(|| self.open())??;
         let identifier = NEXT_IDENTIFIER.fetch_add(1, Ordering::Relaxed);
@@ -150,7 +150,7 @@ impl Ping {
         for (ix, byte) in message[HEADER_LEN..].iter_mut().enumerate() {
             *byte = u8::try_from(ix % 256).unwrap_or(0);
         }
-        // For ICMPv6 the kernel fills it in (RFC 3542 §3.1): it covers addresses not known here.
+        // The kernel computes the ICMPv6 checksum (RFC 3542 §3.1), which covers the addresses.
         if self.target.is_ipv4() {
             let checksum = internet_checksum(&message);
             message[2..4].copy_from_slice(&checksum.to_be_bytes());
@@ -158,7 +158,7 @@ impl Ping {
         message
     }
 
-    /// Takes what comes until `until`, or until every request that was sent is answered or refused.
+    /// Receives until `until`, or until every request has a reply or an ICMP error.
     fn collect(
         &self,
         socket: &Socket,
@@ -174,14 +174,14 @@ impl Ping {
             if left.is_zero() || (waits_for_all && all_back) {
                 return Ok(());
             }
-            // A timeout of zero would mean none at all.
+            // A zero timeout would block forever.
             socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
             let mut bytes = [0; ANSWER_LEN_MAX];
             let received = rustix::net::recvfrom(socket, &mut bytes, RecvFlags::empty());
             let Ok((len, _, from)) = received else { continue };
             let now = Instant::now();
             let message = match self.target {
-                // A raw IPv4 socket gives the IP header, too (raw(7)).
+                // A raw IPv4 socket includes the IP header (raw(7)).
                 IpAddr::V4(_) => skip_ipv4_header(&bytes[..len]),
                 IpAddr::V6(_) => Some(&bytes[..len]),
             };
@@ -208,7 +208,7 @@ impl Ping {
     }
 }
 
-/// One request on its way.
+/// The state of one request.
 #[derive(Debug, Clone, Copy, Default)]
 struct Flight {
     sent: Option<Instant>,
@@ -221,7 +221,7 @@ enum Message {
     Error(u16, String),
 }
 
-/// What a message says about the request with `identifier`; `None` if it is about another.
+/// Parses a reply or error for `identifier`. Returns `None` for unrelated messages.
 fn parse(message: &[u8], is_v4: bool, identifier: u16) -> Option<Message> {
     let (kind, code) = (*message.first()?, *message.get(1)?);
     let reply = if is_v4 { 0 } else { 129 };

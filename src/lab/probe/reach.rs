@@ -1,4 +1,4 @@
-//! Who reaches whom: hundreds of connections at a time, many of which are not meant to be answered.
+//! Concurrent reachability checks for hundreds of connections, many of which are expected to fail.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,10 +17,10 @@ use vswitch::service::Protocol;
 use crate::lab::namespace::Namespace;
 use crate::lab::wait::Interrupt;
 
-/// How often servers look whether they are to stop, and clients whether to ask again.
-const TURN: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+/// Poll timeout, after which servers check their stop flag and UDP clients retransmit.
+const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
-/// Connections that wait for a server.
+/// The listen backlog.
 const BACKLOG: i32 = 128;
 
 /// The protocols that this kernel has sockets for.
@@ -41,22 +41,23 @@ impl ReachServer {
     /// Starts a server in `namespace` at each address and port of each protocol.
     ///
     /// # Errors
-    /// When an address is not the namespace's, or a port is taken.
+    /// Fails if an address is not local to the namespace or a port is in use.
     pub fn start(
         namespace: &Namespace,
         addresses: &[IpAddr],
         ports: &[u16],
         protocols: &[Protocol],
     ) -> io::Result<Self> {
-        let mut places = Vec::new();
+        let mut endpoints = Vec::new();
         for protocol in protocols {
             for address in addresses {
-                places
+                endpoints
                     .extend(ports.iter().map(|port| (*protocol, SocketAddr::new(*address, *port))));
             }
         }
         let sockets = namespace.run(move || {
-            let open = places.into_iter().map(|(protocol, place)| serve_at(protocol, place));
+            let open =
+                endpoints.into_iter().map(|(protocol, endpoint)| serve_at(protocol, endpoint));
             open.collect::<io::Result<Vec<_>>>()
         })??;
         let stop = Interrupt::default();
@@ -76,28 +77,28 @@ impl Drop for ReachServer {
     }
 }
 
-/// A question: does the server at `to` answer somebody in `from`?
+/// A reachability check from a namespace to a server.
 #[derive(Debug, Clone)]
 pub struct Reach<'n> {
-    /// Who asks.
+    /// The client's namespace.
     pub from: &'n Namespace,
-    /// Who is asked.
+    /// The server's address.
     pub to: SocketAddr,
-    /// How.
+    /// The transport protocol.
     pub protocol: Protocol,
 }
 
-/// Asks all at a time. Who has not answered after `wait` is not reached.
+/// Runs all checks concurrently. A server that does not reply within `wait` is unreachable.
 ///
 /// # Errors
 /// When a namespace is gone, or a socket cannot be opened.
-pub fn reach(questions: &[Reach<'_>], wait: Duration) -> io::Result<Vec<bool>> {
-    let mut clients: Vec<Option<OwnedFd>> = Vec::with_capacity(questions.len());
-    for of_one in questions.chunk_by(|a, b| a.from == b.from) {
+pub fn reach(checks: &[Reach<'_>], wait: Duration) -> io::Result<Vec<bool>> {
+    let mut clients: Vec<Option<OwnedFd>> = Vec::with_capacity(checks.len());
+    for of_one in checks.chunk_by(|a, b| a.from == b.from) {
         let Some(first) = of_one.first() else { continue };
-        let places: Vec<_> = of_one.iter().map(|asked| (asked.protocol, asked.to)).collect();
+        let endpoints: Vec<_> = of_one.iter().map(|asked| (asked.protocol, asked.to)).collect();
         let opened = first.from.run(move || {
-            places
+            endpoints
                 .into_iter()
                 .map(|(protocol, to)| ask(protocol, to))
                 .collect::<io::Result<Vec<_>>>()
@@ -105,14 +106,14 @@ pub fn reach(questions: &[Reach<'_>], wait: Duration) -> io::Result<Vec<bool>> {
         clients.extend(opened);
     }
     let deadline = Instant::now() + wait;
-    let mut answered = vec![false; questions.len()];
+    let mut answered = vec![false; checks.len()];
     while Instant::now() < deadline && clients.iter().any(Option::is_some) {
         let waiting: Vec<usize> = (0..clients.len()).filter(|ix| clients[*ix].is_some()).collect();
         let sockets: Vec<&OwnedFd> =
             waiting.iter().filter_map(|ix| clients[*ix].as_ref()).collect();
         let mut fds: Vec<_> =
             sockets.iter().map(|socket| PollFd::new(*socket, PollFlags::IN)).collect();
-        let ready = match poll(&mut fds, Some(&TURN)) {
+        let ready = match poll(&mut fds, Some(&POLL_TIMEOUT)) {
             Ok(ready) => ready,
             Err(Errno::INTR) => continue,
             Err(error) => return Err(error.into()),
@@ -122,7 +123,7 @@ pub fn reach(questions: &[Reach<'_>], wait: Duration) -> io::Result<Vec<bool>> {
             let Some(socket) = &clients[ix] else { continue };
             if events.is_empty() {
                 // A datagram may be lost for other reasons.
-                if ready == 0 && questions[ix].protocol == Protocol::Udp {
+                if ready == 0 && checks[ix].protocol == Protocol::Udp {
                     let _lost = send(socket, b"?", SendFlags::DONTWAIT);
                 }
                 continue;
@@ -141,8 +142,8 @@ pub fn reach(questions: &[Reach<'_>], wait: Duration) -> io::Result<Vec<bool>> {
     Ok(answered)
 }
 
-fn open(protocol: Protocol, place: SocketAddr) -> io::Result<OwnedFd> {
-    let family = if place.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+fn open(protocol: Protocol, endpoint: SocketAddr) -> io::Result<OwnedFd> {
+    let family = if endpoint.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let (kind, number) = match protocol {
         Protocol::Tcp => (SocketType::STREAM, rustix::net::ipproto::TCP),
         Protocol::Udp => (SocketType::DGRAM, rustix::net::ipproto::UDP),
@@ -152,17 +153,17 @@ fn open(protocol: Protocol, place: SocketAddr) -> io::Result<OwnedFd> {
     Ok(socket_with(family, kind, flags, Some(number))?)
 }
 
-fn serve_at(protocol: Protocol, place: SocketAddr) -> io::Result<(Protocol, OwnedFd)> {
-    let socket = open(protocol, place)?;
+fn serve_at(protocol: Protocol, endpoint: SocketAddr) -> io::Result<(Protocol, OwnedFd)> {
+    let socket = open(protocol, endpoint)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
-    bind(&socket, &place)?;
+    bind(&socket, &endpoint)?;
     if protocol != Protocol::Udp {
         listen(&socket, BACKLOG)?;
     }
     Ok((protocol, socket))
 }
 
-/// `None` if it is known at once that nobody will answer.
+/// Starts a connection. Returns `None` if it fails immediately.
 fn ask(protocol: Protocol, to: SocketAddr) -> io::Result<Option<OwnedFd>> {
     let socket = open(protocol, to)?;
     match connect(&socket, &to) {
@@ -173,7 +174,7 @@ fn ask(protocol: Protocol, to: SocketAddr) -> io::Result<Option<OwnedFd>> {
         Err(error) => return Err(error.into()),
     }
     if protocol == Protocol::Udp {
-        // If it is lost, it is sent again.
+        // The poll loop retransmits on loss.
         let _lost = send(&socket, b"?", SendFlags::DONTWAIT);
     }
     Ok(Some(socket))
@@ -185,7 +186,7 @@ fn serve(sockets: &[(Protocol, OwnedFd)], stop: &Interrupt) {
             .iter()
             .map(|(_, socket)| PollFd::from_borrowed_fd(socket.as_fd(), PollFlags::IN))
             .collect();
-        match poll(&mut fds, Some(&TURN)) {
+        match poll(&mut fds, Some(&POLL_TIMEOUT)) {
             Ok(0) | Err(Errno::INTR) => continue,
             Ok(_) => {}
             Err(_) => return,
@@ -198,7 +199,7 @@ fn serve(sockets: &[(Protocol, OwnedFd)], stop: &Interrupt) {
     }
 }
 
-/// Answers whoever waits at a socket. One who is gone notices that itself.
+/// Replies to all pending clients. Send errors are ignored: the client detects a missing reply.
 fn answer(protocol: Protocol, socket: &OwnedFd) {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     match protocol {

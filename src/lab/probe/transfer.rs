@@ -1,4 +1,4 @@
-//! Bulk transfer over TCP, with every byte checked where asked.
+//! Bulk TCP transfer with optional payload verification.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -10,16 +10,16 @@ use crate::lab::namespace::Namespace;
 /// Bytes per read and write.
 const CHUNK_LEN: usize = 256 * 1024;
 
-/// Length of the pattern that repeats. A prime, so that a lost or doubled piece of any common size (a
-/// segment, a page, a super-frame) shifts the rest against it.
+/// Length of the repeating pattern. It is prime, so that losing or duplicating a block of any
+/// common size (a segment, page or GSO frame) misaligns the rest of the stream.
 const PATTERN_LEN: usize = 1_000_003;
 
 /// When a transfer ends.
 #[derive(Debug, Clone, Copy)]
 pub enum Amount {
-    /// After so many bytes.
+    /// After this many bytes.
     Bytes(u64),
-    /// After so much time.
+    /// After this duration.
     For(Duration),
 }
 
@@ -32,7 +32,7 @@ pub struct Transfer {
     pub verify: bool,
 }
 
-/// What was measured, at the receiver.
+/// Measurements taken at the receiver.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TransferReport {
     /// Bytes received.
@@ -55,7 +55,7 @@ impl Transfer {
     /// Sends from `source` to `address` in `target`.
     ///
     /// # Errors
-    /// When the connection fails or falls silent, or content differs.
+    /// Fails if the connection fails or stalls, or if the content differs.
     pub fn run(
         &self,
         source: &Namespace,
@@ -69,7 +69,7 @@ impl Transfer {
             let receiver = scope.spawn(|| receive(&listener, self.verify.then_some(&pattern[..])));
             let sent = self.send(source, server, &pattern);
             if sent.is_err() {
-                // The receiver may still wait for a connection; this one ends at once.
+                // Unblock the receiver in case it is still in `accept`.
                 drop(target.run(|| TcpStream::connect_timeout(&server, SILENCE_MAX)));
             }
             let received = receiver.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -147,7 +147,7 @@ fn chunk_at(pattern: &[u8], offset: u64) -> &[u8] {
     &pattern[start..pattern.len().min(start + CHUNK_LEN)]
 }
 
-/// Bytes in which no short piece comes twice: the generator of Marsaglia, "Xorshift RNGs" (2003).
+/// Generates a pseudorandom pattern with Marsaglia's generator ("Xorshift RNGs", 2003).
 fn pattern() -> Vec<u8> {
     let mut state: u64 = 0x9e37_79b9_7f4a_7c15;
     let next = || {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_lost_or_doubled_piece_is_noticed() {
+    fn detects_corrupted_lost_or_duplicated_data() {
         let pattern = pattern();
         let stream: Vec<u8> = pattern.iter().chain(&pattern).copied().collect();
         assert!(compare(&pattern, 0, &stream).is_ok());
