@@ -1,11 +1,13 @@
-//! Who announces which address, and what it says on the link. Pure: frames and `now` in, frames out.
+//! Election of the node that announces each LoadBalancer IP. Performs no I/O.
 //!
-//! Every node ranks the nodes that may announce an address by a hash of both, so all agree without talking. The first
-//! that is alive announces. The two behind it ask it again and again, as any host would, whether it has the address:
-//! when it falls silent, the next in rank has it a second later, long before the cluster takes the node for dead.
+//! Every node ranks the candidates by a hash of the address and node ID, so all nodes agree without
+//! coordination. The first live candidate announces the address. The next two probe it with
+//! ordinary ARP requests or neighbor solicitations. If it stops replying, the next in rank takes
+//! over about a second later, well before gossip declares the node dead.
 //!
-//! Nobody gives an address up before the next has it: a node that comes back is taken for silent until it answers. It asks
-//! the link first. What nobody has, it announces again at once; what another one has, when it has been there for a while.
+//! A node keeps an address until its successor has claimed it: a returning node counts as silent
+//! until it replies. A returning node probes the link first. It announces an unclaimed address
+//! immediately, and takes over a claimed one only after its startup period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,32 +17,33 @@ use overlay::node_id::NodeId;
 use vswitch::mac::Mac;
 use vswitch::service::stable_hash;
 
-use super::frames::{self, Said, Speaker};
+use super::frames::{self, Message, Speaker};
 
-/// How often who announces is asked.
-pub(super) const ASK: Duration = Duration::from_millis(200);
+/// Interval between probes of the announcing node.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How many questions in a row without an answer mean that it is silent.
+/// Number of consecutive unanswered probes after which a node counts as silent.
 const MISSED_MAX: u32 = 4;
 
-/// How often a silent node that ranks higher is asked whether it is there again, and a node for its Ethernet address.
-const ASK_SILENT: Duration = Duration::from_secs(1);
+/// Interval for probing silent higher-ranked nodes and for resolving nodes' MAC addresses.
+const SILENT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many nodes behind the one that announces watch it.
+/// Number of standby nodes that probe the announcing node.
 const WATCHERS: usize = 2;
 
-/// How long a node that has started hears of other nodes, leases and pods, one after the other. Meanwhile it may take itself for
-/// the only one that can announce.
+/// Startup period in which a node is still learning about other nodes, leases and pods, and may
+/// wrongly consider itself the only candidate.
 const LEARN: Duration = Duration::from_secs(5);
 
-/// How long it asks then who has an address, before it announces it. Less than it takes others to find it silent, so that an
-/// update moves no address.
+/// How long a starting node probes for a current holder before it announces an address. Shorter
+/// than the failure detection time, so that an upgrade does not move addresses.
 const HOLD: Duration = Duration::from_millis(250);
 
-/// How long it leaves an address to one that says that it has it, each time. So it notices when that one dies meanwhile.
-const LEFT: Duration = Duration::from_secs(1);
+/// How long a starting node defers after each reply from a current holder. Deferring in short steps
+/// lets it detect that the holder has died.
+const DEFER: Duration = Duration::from_secs(1);
 
-/// When an address is claimed after it has come here: hosts may miss one claim.
+/// Schedule of announcements after acquiring an address. They repeat because hosts may miss one.
 const CLAIMS: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(250),
@@ -49,19 +52,20 @@ const CLAIMS: [Duration; 5] = [
     Duration::from_secs(4),
 ];
 
-/// When an address is claimed again because somebody else claims it, too; no sooner than that after another claim.
+/// Delay before re-announcing an address that another host claims, and the minimum time since the
+/// last announcement.
 const CONTESTED: Duration = Duration::from_secs(1);
 
-/// What is to be announced, and by whom.
+/// The addresses to announce and their candidate nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// The nodes that are alive with their underlay addresses, this one included.
+    /// The live nodes, including this one, with their underlay addresses.
     pub nodes: BTreeMap<NodeId, IpAddr>,
     /// The addresses, each with the nodes that may announce it.
     pub addresses: BTreeMap<IpAddr, BTreeSet<NodeId>>,
 }
 
-/// The order in which nodes announce `address`.
+/// Returns the candidates for announcing `address`, in order of preference.
 pub fn rank(address: IpAddr, candidates: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let words = |bytes: &[u8]| -> Vec<u64> {
         let word = |chunk: &[u8]| chunk.iter().fold(0, |word, byte| (word << 8) | u64::from(*byte));
@@ -77,35 +81,35 @@ pub fn rank(address: IpAddr, candidates: &BTreeSet<NodeId>) -> Vec<NodeId> {
     ranked
 }
 
-/// One node's part in announcing.
+/// The election state of one node.
 #[derive(Debug)]
 pub(super) struct Core {
     me: NodeId,
     speaker: Speaker,
-    /// Until when this node may not know all others.
+    /// End of the startup period, during which other nodes may still be unknown.
     learns_until: Instant,
     nodes: BTreeMap<NodeId, IpAddr>,
-    /// What is known of other nodes' Ethernet addresses.
+    /// The learned MAC addresses of other nodes.
     macs: BTreeMap<NodeId, Mac>,
     guards: BTreeMap<IpAddr, Guard>,
     next_resolve: Instant,
 }
 
-/// What is known of one address.
+/// The election state of one address.
 #[derive(Debug)]
 struct Guard {
     rank: Vec<NodeId>,
     /// Nodes that do not answer for it.
     silent: BTreeSet<NodeId>,
     is_mine: bool,
-    /// Before this it is not claimed.
+    /// Earliest time at which this node may claim the address.
     not_before: Instant,
-    /// When it is to be claimed.
+    /// Times of the pending announcements.
     claims: Vec<Instant>,
     last_claim: Option<Instant>,
     next_ask: Instant,
     next_ask_silent: Instant,
-    /// Who was asked last, and how often in a row it has not answered.
+    /// The last probed node and its count of consecutive missed probes.
     asked: Option<(NodeId, u32)>,
 }
 
@@ -122,7 +126,7 @@ impl Core {
         }
     }
 
-    /// Who announces each address, as far as this node knows: `None` when nobody may.
+    /// Returns this node's view of each address's announcer, or `None` if no node is eligible.
     pub(super) fn holders(&self) -> BTreeMap<IpAddr, Option<NodeId>> {
         self.guards.iter().map(|(address, guard)| (*address, guard.holder())).collect()
     }
@@ -141,7 +145,7 @@ impl Core {
         }
     }
 
-    /// Takes up what is to be announced.
+    /// Applies a new set of nodes and addresses.
     pub(super) fn set(&mut self, wanted: &Wanted, now: Instant) {
         if wanted.nodes.contains_key(&self.me) && !self.nodes.contains_key(&self.me) {
             self.learns_until = now + LEARN;
@@ -157,30 +161,30 @@ impl Core {
         }
     }
 
-    /// When this node may claim an address that falls to it now.
+    /// Returns the earliest time at which this node may claim an address assigned to it now.
     fn not_before(&self, now: Instant) -> Instant {
         if now < self.learns_until { now + HOLD } else { now }
     }
 
-    /// Takes up a frame from the link. What is to be sent is added to `out`.
-    pub(super) fn take(&mut self, frame: &[u8], now: Instant, out: &mut Vec<Vec<u8>>) {
+    /// Handles a received frame. Frames to send are added to `out`.
+    pub(super) fn handle_frame(&mut self, frame: &[u8], now: Instant, out: &mut Vec<Vec<u8>>) {
         match frames::read(frame) {
-            Some(Said::Asks { target, asker }) => {
+            Some(Message::Request { target, asker }) => {
                 self.learn(asker.1, asker.0);
                 if self.guards.get(&target).is_some_and(|guard| guard.is_mine) {
                     out.extend(frames::answer(&self.speaker, target, asker));
                 }
             }
-            Some(Said::Has { address, mac }) => {
+            Some(Message::Claim { address, mac }) => {
                 self.learn(address, mac);
                 let claimant = self.macs.iter().find(|(_, known)| **known == mac);
                 let claimant = claimant.map(|(id, _)| *id);
                 if let Some(guard) = self.guards.get_mut(&address)
                     && mac != self.speaker.mac
                 {
-                    guard.hear(claimant, self.me, now);
+                    guard.handle_claim(claimant, self.me, now);
                     if now < self.learns_until && !guard.is_mine {
-                        guard.not_before = self.learns_until.min(now + LEFT);
+                        guard.not_before = self.learns_until.min(now + DEFER);
                     }
                 }
             }
@@ -195,7 +199,8 @@ impl Core {
         }
     }
 
-    /// Does what is due. To be called a few times within [`ASK`]. What is to be sent is added to `out`.
+    /// Runs the timers. Call it several times per [`PROBE_INTERVAL`]. Frames to send are added to
+    /// `out`.
     pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Vec<u8>>) {
         let not_before = self.not_before(now);
         let Self { me, speaker, nodes, macs, guards, next_resolve, .. } = self;
@@ -206,7 +211,7 @@ impl Core {
                 out.extend(frames::ask(speaker, None, *address));
             }
             for id in guard.watched(*me, now) {
-                // Nobody can be missed who was never heard.
+                // A node with an unknown MAC address cannot be probed, so it misses no probes.
                 if let Some(mac) = macs.get(&id) {
                     guard.note_asked(id, now, not_before);
                     out.extend(frames::ask(speaker, Some(*mac), *address));
@@ -227,7 +232,7 @@ impl Core {
             }
         }
         if resolves {
-            *next_resolve = now + ASK_SILENT;
+            *next_resolve = now + SILENT_PROBE_INTERVAL;
             let underlays = unknown.iter().filter_map(|id| nodes.get(id));
             out.extend(underlays.filter_map(|address| frames::ask(speaker, None, *address)));
         }
@@ -249,7 +254,7 @@ impl Guard {
         }
     }
 
-    /// Takes up who may announce it. If `me` may from now on, it does `not_before` that.
+    /// Applies a new ranking. If `me` becomes a candidate, it waits until `not_before` to claim.
     fn set_rank(&mut self, rank: Vec<NodeId>, me: NodeId, not_before: Instant) {
         if rank == self.rank {
             return;
@@ -269,16 +274,16 @@ impl Guard {
         self.rank.iter().copied().find(|id| !self.silent.contains(id))
     }
 
-    /// Whether all on the link are to be asked now who has it, before this node claims it.
+    /// Whether to probe the whole link for a current holder now, before claiming the address.
     fn asks_first(&mut self, me: NodeId, now: Instant) -> bool {
         let asks = now < self.not_before && now >= self.next_ask && self.holder() == Some(me);
         if asks {
-            self.next_ask = now + ASK;
+            self.next_ask = now + PROBE_INTERVAL;
         }
         asks
     }
 
-    /// Who is to be asked now.
+    /// Returns the nodes that are due for a probe.
     fn watched(&mut self, me: NodeId, now: Instant) -> Vec<NodeId> {
         let holder = self.holder();
         let place = |id: NodeId| self.rank.iter().position(|other| *other == id);
@@ -287,12 +292,12 @@ impl Guard {
         };
         let mut watched = Vec::new();
         if now >= self.next_ask_silent {
-            self.next_ask_silent = now + ASK_SILENT;
+            self.next_ask_silent = now + SILENT_PROBE_INTERVAL;
             let before = self.rank.iter().take(own);
             watched.extend(before.filter(|id| self.silent.contains(id)).copied());
         }
         if first < own && own - first <= WATCHERS && now >= self.next_ask {
-            self.next_ask = now + ASK;
+            self.next_ask = now + PROBE_INTERVAL;
             watched.extend(holder);
         }
         watched
@@ -314,15 +319,15 @@ impl Guard {
         }
     }
 
-    /// Somebody says that it has the address.
-    fn hear(&mut self, claimant: Option<NodeId>, me: NodeId, now: Instant) {
+    /// Handles another host's claim to the address.
+    fn handle_claim(&mut self, claimant: Option<NodeId>, me: NodeId, now: Instant) {
         if let Some(id) = claimant {
             self.silent.remove(&id);
             let place = |id: NodeId| self.rank.iter().position(|other| *other == id);
             if let (Some(theirs), Some(own)) = (place(id), place(me))
                 && theirs < own
             {
-                // It found those before it silent. They are asked again, too.
+                // The claimant found all higher-ranked nodes silent. Probe those as well.
                 self.silent.extend(self.rank.iter().take(theirs).copied());
             }
             if self.asked.is_some_and(|(asked, _)| asked == id) {
@@ -335,7 +340,7 @@ impl Guard {
         }
     }
 
-    /// Whether the address is this node's, from now on.
+    /// Updates whether this node holds the address, and schedules announcements on acquiring it.
     fn decide(&mut self, me: NodeId, now: Instant) {
         let is_mine = self.holder() == Some(me) && now >= self.not_before;
         if is_mine && !self.is_mine {
@@ -362,7 +367,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// Nodes on one link, where every frame reaches all others at once.
+    /// A simulated link that delivers every frame to all other nodes instantly.
     struct Link {
         now: Instant,
         nodes: BTreeMap<u8, Core>,
@@ -395,7 +400,7 @@ mod tests {
             self.nodes.insert(number, Core::new(id(number), speaker, self.now));
         }
 
-        /// What all nodes take up: these are alive, and any may announce.
+        /// Makes `alive` the set of live candidates on every node.
         fn set(&mut self, alive: &[u8]) {
             let nodes: BTreeMap<_, _> =
                 alive.iter().map(|n| (id(*n), IpAddr::from([192, 0, 2, *n]))).collect();
@@ -422,32 +427,32 @@ mod tests {
 
         fn send(&mut self, from: u8, frames: Vec<Vec<u8>>) {
             for frame in frames {
-                let said = frames::read(&frame).unwrap();
-                if frame[..6] == [0xff; 6] && matches!(said, Said::Has { .. }) {
+                let message = frames::read(&frame).unwrap();
+                if frame[..6] == [0xff; 6] && matches!(message, Message::Claim { .. }) {
                     self.claims.push((from, self.now - self.start));
                 }
-                // The kernels answer for the nodes' own addresses, dead daemons or not.
-                if let Said::Asks { target: IpAddr::V4(target), asker } = said
+                // The kernel replies for a node's own address even if its daemon is dead.
+                if let Message::Request { target: IpAddr::V4(target), asker } = message
                     && let Some(number @ 1..200) = Some(target.octets()[3])
                 {
                     let mac = Mac([2, 0, 0, 0, 0, number]);
                     let speaker = Speaker { mac, v4: None, v6: None };
                     let reply = frames::answer(&speaker, target.into(), asker).unwrap();
                     let core = self.nodes.get_mut(&from).unwrap();
-                    core.take(&reply, self.now, &mut Vec::new());
+                    core.handle_frame(&reply, self.now, &mut Vec::new());
                 }
                 for to in self.nodes.keys().copied().collect::<Vec<_>>() {
                     if to == from || self.dead.contains(&to) {
                         continue;
                     }
                     let mut out = Vec::new();
-                    self.nodes.get_mut(&to).unwrap().take(&frame, self.now, &mut out);
+                    self.nodes.get_mut(&to).unwrap().handle_frame(&frame, self.now, &mut out);
                     self.send(to, out);
                 }
             }
         }
 
-        /// Who answers for the address now.
+        /// Returns the live nodes that currently hold the address.
         fn holders(&self) -> Vec<u8> {
             let alive = self.nodes.iter().filter(|(number, _)| !self.dead.contains(number));
             let mine = alive.filter(|(_, core)| core.guards.values().any(|guard| guard.is_mine));
@@ -461,21 +466,21 @@ mod tests {
     }
 
     #[test]
-    fn one_of_three_announces_and_says_so() {
+    fn highest_ranked_node_announces() {
         let mut link = Link::new(3);
         link.run(HOLD - Duration::from_millis(100));
         assert!(link.holders().is_empty());
         link.run(Duration::from_secs(5));
         let first = link.ranked()[0];
         assert_eq!(link.holders(), [first]);
-        // Five times a request and a reply, and no more.
+        // Each announcement is one ARP request and one reply.
         assert!(link.claims.iter().all(|(from, _)| *from == first));
         assert_eq!(link.claims.len(), 2 * CLAIMS.len());
     }
 
     #[test]
-    fn the_next_has_it_within_a_second_and_a_quarter_and_the_one_behind_it_too() {
-        // Also while all have just started.
+    fn successive_failovers_take_at_most_1250_ms() {
+        // Age 1 is within the startup period.
         for age in [1, 12] {
             let mut link = Link::new(5);
             link.run(Duration::from_secs(age));
@@ -499,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn both_die_at_once() {
+    fn fails_over_when_two_nodes_die_together() {
         let mut link = Link::new(4);
         link.run(Duration::from_secs(12));
         let ranked = link.ranked();
@@ -509,13 +514,13 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_gets_it_without_a_moment_between() {
+    fn returning_node_takes_over_without_gap() {
         let mut link = Link::new(3);
         link.run(Duration::from_secs(12));
         let [first, second, third] = link.ranked()[..] else { panic!("three nodes") };
         link.dead.insert(first);
         link.run(Duration::from_secs(2));
-        // The cluster takes it for dead, and later for alive again.
+        // Gossip declares it dead, and later alive again.
         link.set(&[second, third]);
         link.run(Duration::from_secs(3));
         link.dead.remove(&first);
@@ -529,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_does_not_wait_for_one_that_dies_then() {
+    fn returning_node_takes_over_early_if_holder_dies() {
         let mut link = Link::new(2);
         link.run(Duration::from_secs(12));
         let [first, second] = link.ranked()[..] else { panic!("two nodes") };
@@ -542,16 +547,16 @@ mod tests {
         link.run(Duration::from_secs(2));
         assert_eq!(link.holders(), [second]);
         link.dead.insert(second);
-        link.run(LEFT + HOLD);
+        link.run(DEFER + HOLD);
         assert_eq!(link.holders(), [first]);
     }
 
     #[test]
-    fn who_knows_nobody_yet_leaves_an_address_to_the_one_that_has_it() {
+    fn starting_node_defers_to_current_holder() {
         let mut link = Link::new(3);
         link.run(Duration::from_secs(12));
         let [first, second, _] = link.ranked()[..] else { panic!("three nodes") };
-        // It is restarted, and may announce before it hears of the others.
+        // A restarted node is a candidate before it learns about the other nodes.
         let alone = |link: &mut Link, number: u8| {
             link.add(number);
             let nodes: BTreeMap<_, _> = [(id(number), IpAddr::from([192, 0, 2, number]))].into();
@@ -565,21 +570,21 @@ mod tests {
         link.run(Duration::from_secs(12));
         assert_eq!(link.holders(), [first]);
 
-        // Nobody else has what it had itself, and pods' clients wait.
+        // A restarted holder reclaims its address promptly, because no other node holds it.
         alone(&mut link, first);
         link.run(HOLD + Duration::from_millis(100));
         assert_eq!(link.holders(), [first]);
     }
 
     #[test]
-    fn a_claim_by_a_stranger_is_answered_and_not_for_ever() {
+    fn foreign_claims_are_contested_at_limited_rate() {
         let mut link = Link::new(1);
         link.run(Duration::from_secs(12));
         link.claims.clear();
-        let stranger = Speaker { mac: Mac([2, 0, 0, 0, 9, 9]), v4: None, v6: None };
+        let foreign = Speaker { mac: Mac([2, 0, 0, 0, 9, 9]), v4: None, v6: None };
         for _ in 0..100 {
-            let frame = &frames::claim(&stranger, ip(VIP))[0];
-            link.nodes.get_mut(&1).unwrap().take(frame, link.now, &mut Vec::new());
+            let frame = &frames::claim(&foreign, ip(VIP))[0];
+            link.nodes.get_mut(&1).unwrap().handle_frame(frame, link.now, &mut Vec::new());
             link.run(Duration::from_millis(50));
         }
         assert!((2..=2 * 5).contains(&link.claims.len()), "{:?}", link.claims);

@@ -1,40 +1,41 @@
-//! What says, on a link, who has an address: ARP (RFC 826) and neighbor discovery (RFC 4861). Bytes in, bytes out.
+//! Parsing and construction of ARP (RFC 826) and neighbor discovery (RFC 4861) frames.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use vswitch::mac::Mac;
 use vswitch::wire::{ETHERNET_LEN, arp, checksum, ethernet, icmp, ipv6};
 
-/// What somebody says about an address.
+/// An ARP or neighbor discovery message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Said {
-    /// Who has `target`?
-    Asks {
-        /// What is asked for.
+pub(super) enum Message {
+    /// An ARP request or neighbor solicitation.
+    Request {
+        /// The address to resolve.
         target: IpAddr,
-        /// Who asks. Its address is unspecified when it has none yet.
+        /// The sender. Its IP address is unspecified if it has none yet.
         asker: (Mac, IpAddr),
     },
-    /// "I have this address."
-    Has {
+    /// An ARP reply, gratuitous ARP or neighbor advertisement.
+    Claim {
         /// The address.
         address: IpAddr,
-        /// Who has it.
+        /// The MAC address of its holder.
         mac: Mac,
     },
 }
 
-/// Who speaks: the link's Ethernet address, and those of this node on it.
+/// This node's MAC and IP addresses on the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Speaker {
     pub(super) mac: Mac,
     pub(super) v4: Option<Ipv4Addr>,
-    /// Link-local, as RFC 4861 §4.3 wants it where there is one.
+    /// The link-local address, if any (RFC 4861 §4.3).
     pub(super) v6: Option<Ipv6Addr>,
 }
 
-/// Reads a frame, which may be anything. `None` when it says nothing of the kind.
-pub(super) fn read(frame: &[u8]) -> Option<Said> {
+/// Parses an untrusted frame. Returns `None` unless it is a valid ARP or neighbor discovery
+/// message.
+pub(super) fn read(frame: &[u8]) -> Option<Message> {
     let (header, body) = ethernet::read(frame).ok()?;
     match header.ethertype.get() {
         ethernet::ARP => read_arp(body),
@@ -43,23 +44,23 @@ pub(super) fn read(frame: &[u8]) -> Option<Said> {
     }
 }
 
-fn read_arp(body: &[u8]) -> Option<Said> {
+fn read_arp(body: &[u8]) -> Option<Message> {
     let packet = arp::read(body).ok()?;
     let (sender, target) = (Ipv4Addr::from(packet.sender), Ipv4Addr::from(packet.target));
     let mac = Mac(packet.sender_mac);
     match packet.operation.get() {
         arp::REQUEST if sender != target => {
-            Some(Said::Asks { target: target.into(), asker: (mac, sender.into()) })
+            Some(Message::Request { target: target.into(), asker: (mac, sender.into()) })
         }
         arp::REQUEST | arp::REPLY if !sender.is_unspecified() => {
-            Some(Said::Has { address: sender.into(), mac })
+            Some(Message::Claim { address: sender.into(), mac })
         }
         _ => None,
     }
 }
 
 /// RFC 4861 §7.1: hop limit 255, code 0, no extension headers in front.
-fn read_discovery(source_mac: Mac, packet: &[u8]) -> Option<Said> {
+fn read_discovery(source_mac: Mac, packet: &[u8]) -> Option<Message> {
     let (header, message) = packet.split_at_checked(ipv6::HEADER_LEN)?;
     let len = usize::from(u16::from_be_bytes([*header.get(4)?, *header.get(5)?]));
     let message = message.get(..len)?;
@@ -76,11 +77,11 @@ fn read_discovery(source_mac: Mac, packet: &[u8]) -> Option<Said> {
     match *message.first()? {
         SOLICITATION => {
             let mac = option(SOURCE_LINK_ADDRESS).unwrap_or(source_mac);
-            Some(Said::Asks { target: target.into(), asker: (mac, source.into()) })
+            Some(Message::Request { target: target.into(), asker: (mac, source.into()) })
         }
         ADVERTISEMENT => {
             let mac = option(TARGET_LINK_ADDRESS).unwrap_or(source_mac);
-            Some(Said::Has { address: target.into(), mac })
+            Some(Message::Claim { address: target.into(), mac })
         }
         _ => None,
     }
@@ -104,7 +105,8 @@ fn link_address(options: &[u8]) -> impl Fn(u8) -> Option<Mac> + '_ {
     }
 }
 
-/// "Who has `target`?", to one host or to all. `None` when the speaker has no address of that family.
+/// Builds a request for `target`, sent to `to` or to the whole link. Returns `None` if the speaker
+/// has no address of that family.
 pub(super) fn ask(speaker: &Speaker, to: Option<Mac>, target: IpAddr) -> Option<Vec<u8>> {
     match target {
         IpAddr::V4(target) => {
@@ -131,14 +133,14 @@ pub(super) fn ask(speaker: &Speaker, to: Option<Mac>, target: IpAddr) -> Option<
     }
 }
 
-/// "I have `target`", to who asked.
+/// Builds the reply to a request for `target`.
 pub(super) fn answer(speaker: &Speaker, target: IpAddr, asker: (Mac, IpAddr)) -> Option<Vec<u8>> {
     match (target, asker) {
         (IpAddr::V4(target), (mac, IpAddr::V4(address))) => {
             Some(arp_frame(mac, arp::REPLY, (speaker.mac, target), (mac, address)))
         }
         (IpAddr::V6(target), (mac, IpAddr::V6(address))) => {
-            // Who has no address yet cannot be sent to (RFC 4861 §7.2.4).
+            // A sender without an address gets a multicast reply (RFC 4861 §7.2.4).
             let is_probe = address.is_unspecified();
             let to = if is_probe { (group_mac(ALL_NODES), ALL_NODES) } else { (mac, address) };
             let solicited = if is_probe { 0 } else { FLAG_SOLICITED };
@@ -148,8 +150,9 @@ pub(super) fn answer(speaker: &Speaker, target: IpAddr, asker: (Mac, IpAddr)) ->
     }
 }
 
-/// "I have `address` from now on", to all: a request and a reply, as some hosts take up only one (RFC 5944 §4.6), or
-/// an unsolicited advertisement (RFC 4861 §7.2.6).
+/// Builds the frames that announce `address`: a gratuitous ARP request and reply, because some
+/// hosts accept only one of them (RFC 5944 §4.6), or an unsolicited advertisement (RFC 4861
+/// §7.2.6).
 pub(super) fn claim(speaker: &Speaker, address: IpAddr) -> Vec<Vec<u8>> {
     match address {
         IpAddr::V4(address) => {
@@ -180,7 +183,7 @@ fn arp_frame(to: Mac, operation: u16, sender: (Mac, Ipv4Addr), target: (Mac, Ipv
 
 fn advertisement(speaker: &Speaker, to: (Mac, Ipv6Addr), target: Ipv6Addr, flags: u8) -> Vec<u8> {
     let head = [ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0];
-    // From the address itself: it is the one that every stack looks up.
+    // Use the target as the source address, because every stack looks that one up.
     discovery_frame(to, (speaker.mac, target), head, target, (TARGET_LINK_ADDRESS, speaker.mac))
 }
 
@@ -254,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_literal_claim() {
+    fn gratuitous_arp_matches_wire_format() {
         let [request, reply] = &claim(&speaker(), ip("192.0.2.9"))[..] else {
             panic!("two frames")
         };
@@ -269,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_literal_advertisement() {
+    fn advertisement_matches_wire_format() {
         let asker = (OTHER, ip("2001:db8::7"));
         let frame = answer(&speaker(), ip("2001:db8::9"), asker).unwrap();
         #[rustfmt::skip]
@@ -286,12 +289,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn messages_round_trip() {
         for target in ["192.0.2.9", "2001:db8::9"] {
             let target = ip(target);
             for to in [None, Some(OTHER)] {
                 let frame = ask(&speaker(), to, target).unwrap();
-                let Some(Said::Asks { target: read_target, asker }) = read(&frame) else {
+                let Some(Message::Request { target: read_target, asker }) = read(&frame) else {
                     panic!("{frame:x?}")
                 };
                 assert_eq!((read_target, asker.0), (target, OWN));
@@ -299,19 +302,19 @@ mod tests {
                 other.mac = OTHER;
                 let answer = answer(&other, target, asker).unwrap();
                 assert_eq!(&answer[..6], OWN.0);
-                assert_eq!(read(&answer), Some(Said::Has { address: target, mac: OTHER }));
+                assert_eq!(read(&answer), Some(Message::Claim { address: target, mac: OTHER }));
             }
             for frame in claim(&speaker(), target) {
-                assert_eq!(read(&frame), Some(Said::Has { address: target, mac: OWN }));
+                assert_eq!(read(&frame), Some(Message::Claim { address: target, mac: OWN }));
             }
         }
         let probe = (OTHER, ip("::"));
         let frame = answer(&speaker(), ip("2001:db8::9"), probe).unwrap();
-        assert_eq!(&frame[..6], [0x33, 0x33, 0, 0, 0, 1], "told to all");
+        assert_eq!(&frame[..6], [0x33, 0x33, 0, 0, 0, 1], "sent to the all-nodes group");
     }
 
     #[test]
-    fn a_wrong_sum_or_hop_limit_says_nothing() {
+    fn rejects_bad_checksum_or_hop_limit() {
         let frame = ask(&speaker(), None, ip("2001:db8::9")).unwrap();
         for ix in [21, 56, 70] {
             let mut wrong = frame.clone();
@@ -322,7 +325,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn anything_can_be_read(frame in proptest::collection::vec(any::<u8>(), 0..120)) {
+        fn arbitrary_frames_never_panic(frame in proptest::collection::vec(any::<u8>(), 0..120)) {
             let _ = read(&frame);
         }
     }

@@ -1,5 +1,5 @@
-//! Announces the addresses of load balancers on the link of the underlay: hosts there, routers first of all, learn by
-//! ARP and neighbor discovery that this node has them.
+//! Layer 2 announcement of LoadBalancer IPs. Routers and other hosts on the underlay link learn
+//! through ARP and neighbor discovery which node holds each address.
 //!
 //! ```text
 //!   Control ── Plan ──► run ── frames, now ──► Core (pure) ── frames ──► the link
@@ -29,34 +29,34 @@ pub use self::election::{Wanted, rank};
 use self::frames::Speaker;
 use self::socket::PacketSocket;
 
-/// How often time is looked at while there is something to announce.
+/// Timer resolution while there are addresses to announce.
 const TICK: Duration = Duration::from_millis(50);
 
-/// How long after a failure the link is opened again.
+/// Delay before reopening the link after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 
 /// Interval between checks of the link's index and IP addresses.
 const LINK_CHECK: Duration = Duration::from_secs(2);
 
-/// What is to be announced, and where.
+/// The addresses to announce and the interface to use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The interface of the underlay, once it is known.
     pub interface: Option<String>,
-    /// What is to be announced there.
+    /// The addresses and their candidate nodes.
     pub wanted: Wanted,
 }
 
-/// How announcing goes.
+/// The announcer's status.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Who announces each address, as far as this node knows: `None` when no node may.
+    /// This node's view of each address's announcer, or `None` if no node is eligible.
     pub holders: BTreeMap<IpAddr, Option<NodeId>>,
-    /// Why nothing can be announced.
+    /// The error that prevents announcing, if any.
     pub problem: Option<String>,
 }
 
-/// Announces what `plan` says, for the node `me`, as long as somebody makes plans and takes reports.
+/// Runs the announcer for the node `me` until the `plan` or `report` channel closes.
 pub async fn run(me: NodeId, mut plan: watch::Receiver<Arc<Plan>>, report: watch::Sender<Report>) {
     let mut core: Option<Core> = None;
     plan.mark_changed();
@@ -79,9 +79,8 @@ pub async fn run(me: NodeId, mut plan: watch::Receiver<Arc<Plan>>, report: watch
             Ok(Next::Reopen) => {}
             Ok(Next::Stop) => return,
             Err(error) => {
-                let problem = format!(
-                    "addresses of load balancers cannot be announced on {interface}: {error}. It is tried again"
-                );
+                let problem =
+                    format!("cannot announce LoadBalancer IPs on {interface}: {error}; retrying");
                 let holders = report.borrow().holders.clone();
                 report.send_if_modified(|old| {
                     replace(old, Report { holders, problem: Some(problem) })
@@ -92,14 +91,14 @@ pub async fn run(me: NodeId, mut plan: watch::Receiver<Arc<Plan>>, report: watch
     }
 }
 
-/// Why a link is given up.
+/// The action to take after [`serve`] returns.
 enum Next {
-    /// For another one, or the same with other groups.
+    /// The interface or its multicast groups changed.
     Reopen,
     Stop,
 }
 
-/// Announces on one link until it has to be opened anew.
+/// Announces on one link until it must be reopened.
 async fn serve(
     me: NodeId,
     link: &Link,
@@ -107,7 +106,7 @@ async fn serve(
     plan: &mut watch::Receiver<Arc<Plan>>,
     report: &watch::Sender<Report>,
 ) -> Result<Next, String> {
-    // A node that has been here for a while need not wait again.
+    // Keep the election state across reopens, so that the startup period does not repeat.
     let core = core.get_or_insert_with(|| Core::new(me, link.speaker, Instant::now()));
     let mut out = Vec::new();
     core.set_speaker(link.speaker, Instant::now(), &mut out);
@@ -137,7 +136,7 @@ async fn serve(
             }
             frame = link.receive() => {
                 let frame = frame.map_err(|error| error.to_string())?;
-                core.take(&frame, Instant::now(), &mut out);
+                core.handle_frame(&frame, Instant::now(), &mut out);
             }
         }
         // One frame with an outdated MAC address would poison the neighbors' entry for this host.
@@ -168,9 +167,9 @@ struct Link {
     index: u32,
     speaker: Speaker,
     arp: PacketSocket,
-    /// Only while there are IPv6 addresses, or nodes that are known by one.
+    /// Open only while an announced address or a node's underlay address is IPv6.
     discovery: Option<PacketSocket>,
-    /// The groups that solicitations go to are listened to as long as these are there.
+    /// Sockets that hold the solicited-node multicast memberships.
     groups: BTreeMap<Ipv6Addr, UdpSocket>,
 }
 
@@ -180,7 +179,7 @@ enum LinkFault {
     Link(#[from] LinkError),
     #[error(transparent)]
     Interfaces(#[from] overlay::error::Error),
-    #[error("it is not of the Ethernet kind")]
+    #[error("not an Ethernet interface")]
     NoEthernet,
     #[error(transparent)]
     Socket(#[from] io::Error),
@@ -208,7 +207,7 @@ impl Link {
         })
     }
 
-    /// Whether it does for this plan, too.
+    /// Whether the open sockets also match `plan`.
     fn fits(&self, plan: &Plan) -> bool {
         let groups = v6_addresses(&plan.wanted).map(frames::solicited_node_group);
         let groups: std::collections::BTreeSet<Ipv6Addr> = groups.collect();
@@ -228,7 +227,7 @@ impl Link {
     }
 
     fn send(&self, frame: &[u8]) -> io::Result<()> {
-        // Any packet socket of the interface sends any frame.
+        // A packet socket can send frames of any EtherType.
         self.arp.send(frame)
     }
 }

@@ -1,6 +1,6 @@
-//! The link that addresses are announced on: frames of ARP and neighbor discovery, through AF_PACKET.
+//! AF_PACKET sockets for ARP and neighbor discovery frames.
 
-// Packet sockets and their filters: rustix has neither.
+// rustix supports neither packet sockets nor socket filters.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -15,28 +15,28 @@ use vswitch::wire::ethernet;
 /// `linux/if_packet.h`
 const PACKET_IGNORE_OUTGOING: c_int = 23;
 
-/// Longest frame that concerns us; what is longer is cut, and then says nothing.
+/// Receive buffer size. Longer frames are truncated and then ignored.
 const FRAME_LEN_MAX: usize = 256;
 
-/// A packet socket on one interface, for frames of one kind.
+/// A packet socket bound to one interface and EtherType.
 #[derive(Debug)]
 pub(super) struct PacketSocket {
     fd: AsyncFd<OwnedFd>,
 }
 
 impl PacketSocket {
-    /// Opens it for ARP on the interface with this index.
+    /// Opens a socket for ARP on the interface `ifindex`.
     ///
     /// # Errors
-    /// When the kernel refuses: it takes CAP_NET_RAW.
+    /// Fails if the socket cannot be opened, which requires CAP_NET_RAW.
     pub(super) fn arp(ifindex: u32) -> io::Result<Self> {
         Self::open(ifindex, ethernet::ARP, None)
     }
 
-    /// Opens it for neighbor solicitations and advertisements. All other IPv6 packets stay in the kernel.
+    /// Opens a socket for neighbor solicitations and advertisements, filtered in the kernel.
     ///
     /// # Errors
-    /// When the kernel refuses: it takes CAP_NET_RAW.
+    /// Fails if the socket cannot be opened, which requires CAP_NET_RAW.
     pub(super) fn discovery(ifindex: u32) -> io::Result<Self> {
         Self::open(ifindex, ethernet::IPV6, Some(&DISCOVERY))
     }
@@ -47,10 +47,10 @@ impl PacketSocket {
         filter: Option<&[libc::sock_filter]>,
     ) -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-        // SAFETY: takes numbers only. Protocol 0: nothing is received until it is bound below.
+        // SAFETY: no pointer arguments. With protocol 0, nothing is received until `bind` below.
         let fd = unsafe { libc::socket(libc::AF_PACKET, kind, 0) };
         check(fd)?;
-        // SAFETY: the descriptor is new, and nobody else knows it.
+        // SAFETY: the descriptor was just created and has no other owner.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         set_option(&fd, libc::SOL_PACKET, PACKET_IGNORE_OUTGOING, &1)?;
         if let Some(filter) = filter {
@@ -69,12 +69,13 @@ impl PacketSocket {
         let len = len_of::<libc::sockaddr_ll>();
         // SAFETY: the address is live, and its length is given.
         check(unsafe { libc::bind(fd.as_raw_fd(), (&raw const address).cast(), len) })?;
-        // SAFETY: the descriptor is open, and is neither replaced nor closed while `AsyncFd` has it.
+        // SAFETY: the descriptor is open, and is neither replaced nor closed while `AsyncFd` has
+        // it.
         let fd = unsafe { AsyncFd::register(fd)? };
         Ok(Self { fd })
     }
 
-    /// Waits for a frame. Of one that is longer than what concerns us only the beginning is given.
+    /// Receives a frame, truncated to [`FRAME_LEN_MAX`] bytes.
     ///
     /// # Errors
     /// When the interface is gone, or down.
@@ -100,7 +101,7 @@ impl PacketSocket {
         Ok(bytes.and_then(|bytes| bytes.try_into().ok()).map(Mac))
     }
 
-    /// Sends a frame. One that the interface has no room for is lost, as on any link.
+    /// Sends a frame. The frame is dropped if the interface queue is full.
     ///
     /// # Errors
     /// When the interface is gone, or down.
@@ -112,18 +113,19 @@ impl PacketSocket {
     }
 }
 
-/// Makes the interface, and switches that look at group membership (RFC 4541), pass on what is for `group`, for as
-/// long as the socket is there.
+/// Joins `group`, so that the interface and MLD-snooping switches (RFC 4541) deliver its traffic
+/// while the returned socket is open.
 ///
 /// # Errors
-/// When the kernel refuses, as it does where the interface has no IPv6.
+/// Fails if the group cannot be joined, for example if the interface has no IPv6.
 pub(super) fn join(group: Ipv6Addr, ifindex: u32) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
     socket.join_multicast_v6(&group, ifindex)?;
     Ok(socket)
 }
 
-/// Lets ICMPv6 of types 135 and 136 pass: next header at 20, type at 54 (`linux/filter.h`, RFC 8200 §3).
+/// BPF filter that accepts ICMPv6 types 135 and 136. The next header is at offset 20 and the type
+/// at 54 (`linux/filter.h`, RFC 8200 §3).
 const DISCOVERY: [libc::sock_filter; 7] = [
     statement(LOAD_BYTE, 20),
     jump(JUMP_IF_EQUAL, 58, 0, 4),
@@ -152,13 +154,13 @@ const fn jump(code: u16, k: u32, jt: u8, jf: u8) -> libc::sock_filter {
 fn set_option<T>(fd: &OwnedFd, level: c_int, name: c_int, value: &T) -> io::Result<()> {
     let pointer = std::ptr::from_ref(value).cast();
     let fd: RawFd = fd.as_raw_fd();
-    // SAFETY: the value is live and its length is given, and so is what a `sock_fprog` points to; the kernel only
-    // reads both.
+    // SAFETY: the value is live and its length is given, and so is what a `sock_fprog` points to;
+    // the kernel only reads both.
     check(unsafe { libc::setsockopt(fd, level, name, pointer, len_of::<T>()) })
 }
 
 fn len_of<T>() -> socklen_t {
-    socklen_t::try_from(size_of::<T>()).expect("what the kernel takes is short")
+    socklen_t::try_from(size_of::<T>()).expect("socket structures fit in socklen_t")
 }
 
 fn check(result: c_int) -> io::Result<()> {
