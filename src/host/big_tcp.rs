@@ -1,19 +1,20 @@
-//! Whether the kernel takes super-frames that are longer than an IP packet can say ("BIG TCP"): found out by
-//! trying, because a kernel that does not take them drops them without a word.
+//! Probe for kernel support of BIG TCP: GSO frames longer than the IP length field can express.
+//! A kernel without support drops them silently, so the probe sends one.
 //!
 //! ```text
-//!  a network namespace of its own
+//!  temporary network namespace
 //!  ┌───────────────────────────────────┐
-//!  │  TCP, and nobody who listens      │
+//!  │  TCP stack without a listener     │
 //!  │       TAP, 192.0.2.1, 2001:db8::1 │
 //!  └────────▲──────────────│───────────┘
 //!           │ a chain      │ RST
 //!           │ a byte       ▼ RST
 //! ```
 //!
-//! A segment without ACK that nobody listens for is answered by a reset that acknowledges its whole length (RFC
-//! 9293 §3.10.7.1), so the answer tells what has arrived. The kernel answers in order: once the byte behind the
-//! long super-frame is answered, that one was answered before, or never will be. No time is lost by waiting.
+//! A segment without ACK to a closed port triggers a reset that acknowledges its full length (RFC
+//! 9293 §3.10.7.1), which shows how much arrived. The probe sends a single byte after the long
+//! frame. Resets come in order, so a reset for that byte alone proves that the frame was dropped,
+//! without waiting for a timeout.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -46,29 +47,28 @@ use vswitch::wire::{self, ETHERNET_LEN, Network, checksum, tcp};
 /// The TAP's name in the namespace.
 const INTERFACE: &str = "probe";
 
-/// How long an answer is waited for that comes at once, on any kernel, unless something is wrong.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// Timeout for a reset, which normally arrives immediately on any kernel.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How long the daemon waits for all of it.
-const LONGEST: Duration = Duration::from_secs(2);
+/// Timeout for the whole probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often is asked until the interface answers at all.
-const AGAIN: Duration = Duration::from_millis(10);
+/// Retry interval until the interface first responds.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Payload of the packets that a super-frame stands for, and their number.
+/// Segment size and segment count of one GSO frame.
 const SIZE: u16 = 1448;
 const SEGMENTS: u16 = 45;
 
-/// Payload of one super-frame, and of all in a chain: the longest that a port may write.
-const SUPER_LEN: usize = SIZE as usize * SEGMENTS as usize;
-const CHAIN_LEN: usize = CHAIN_MAX * SUPER_LEN;
+/// Payload of one GSO frame, and of the longest chain of them that a port may write.
+const GSO_LEN: usize = SIZE as usize * SEGMENTS as usize;
+const CHAIN_LEN: usize = CHAIN_MAX * GSO_LEN;
 
-/// Sequence numbers of the single bytes: the first one, and the one behind the chain, whose bytes are
-/// numbered from 0.
+/// Sequence numbers of the single bytes sent before and after the chain, which starts at 0.
 const FIRST: u32 = 0x4000_0000;
 const BEHIND: u32 = 0x5000_0000;
 
-/// What was found out, per protocol; else why not.
+/// The probe result for each IP family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probed {
     /// TCP over IPv4.
@@ -77,36 +77,36 @@ pub struct Probed {
     pub tcp6: Result<(), NotTaken>,
 }
 
-/// Why there are no long super-frames.
+/// The reason that BIG TCP is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotTaken {
-    /// The TAP refuses them.
+    /// The TAP device rejected the write.
     #[error(
-        "the kernel refused to take a TCP packet of {kilobytes} kB over {over} from a TAP in one write \
+        "the kernel rejected a TAP write of a {kilobytes} kB TCP packet over {over} \
          (EINVAL, EMSGSIZE or ENOBUFS)"
     )]
     Refused {
         /// IPv4 or IPv6.
         over: Family,
-        /// How long it was.
+        /// The packet size.
         kilobytes: usize,
     },
-    /// The protocol stack does not take them.
+    /// The network stack dropped the packet.
     #[error(
-        "the kernel dropped a TCP packet of {kilobytes} kB over {over}; Linux {release} and later take them"
+        "the kernel dropped a TCP packet of {kilobytes} kB over {over}; Linux {release} or later is required for BIG TCP"
     )]
     Dropped {
         /// IPv4 or IPv6.
         over: Family,
-        /// How long it was.
+        /// The packet size.
         kilobytes: usize,
-        /// Since when they are taken.
+        /// The first Linux release with support.
         release: &'static str,
     },
-    /// The protocol stack takes less than all of it.
+    /// The network stack truncated the packet.
     #[error(
-        "the kernel took {taken} of the {whole} bytes of a TCP packet over {over}, where Linux 6.6 takes all"
+        "the kernel accepted only {taken} of {whole} bytes of a TCP packet over {over}; Linux 6.6 accepts all of it"
     )]
     CutShort {
         /// IPv4 or IPv6.
@@ -116,8 +116,8 @@ pub enum NotTaken {
         /// How many were written.
         whole: usize,
     },
-    /// It could not be tried.
-    #[error("whether the kernel takes them over {over} could not be found out: {why}")]
+    /// The probe could not run.
+    #[error("cannot probe for BIG TCP over {over}: {why}")]
     Untried {
         /// IPv4 or IPv6.
         over: Family,
@@ -136,7 +136,7 @@ pub enum Family {
 }
 
 impl Family {
-    /// The first Linux that takes long packets of this family.
+    /// Returns the first Linux release that supports BIG TCP for this family.
     fn release(self) -> &'static str {
         match self {
             Self::V4 => "6.3",
@@ -155,7 +155,7 @@ impl fmt::Display for Family {
 }
 
 impl Probed {
-    /// What ports may use.
+    /// Returns the families for which ports may use BIG TCP.
     pub fn allowed(&self) -> LongFrames {
         LongFrames { tcp4: self.tcp4.is_ok(), tcp6: self.tcp6.is_ok() }
     }
@@ -166,57 +166,57 @@ impl Probed {
     }
 }
 
-/// Finds out, in a network namespace that is made for it and goes afterwards.
+/// Runs the probe in a temporary network namespace.
 pub fn probe() -> Probed {
     probe_on_own_thread(Netns::create)
 }
 
-/// The same in `netns`, where nothing else may be.
+/// Runs the probe in `netns`, which must be otherwise unused.
 pub fn probe_in(netns: Netns) -> Probed {
     probe_on_own_thread(|| Ok(netns))
 }
 
-/// The thread is not waited for: when the answer is there, the kernel still needs some ten milliseconds to
-/// remove an interface.
+/// Does not join the thread, because the kernel needs tens of milliseconds to remove the interface
+/// after the result is known.
 fn probe_on_own_thread(
     netns: impl FnOnce() -> Result<Netns, NetnsError> + Send + 'static,
 ) -> Probed {
     let began = Instant::now();
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let work = move || {
-        let failed = match netns().and_then(|netns| netns.run(|| try_both(&tell))) {
+        let failed = match netns().and_then(|netns| netns.run(|| try_both(&sender))) {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error,
             Err(error) => error.into(),
         };
-        send(&tell, Err(failed));
+        send(&sender, Err(failed));
     };
     let tried = match thread::Builder::new().name("long-frames".into()).spawn(work) {
-        Ok(_) => told.recv_timeout(LONGEST).unwrap_or_else(|error| {
+        Ok(_) => receiver.recv_timeout(PROBE_TIMEOUT).unwrap_or_else(|error| {
             Err(match error {
-                RecvTimeoutError::Timeout => anyhow!("it took longer than {LONGEST:?}"),
-                RecvTimeoutError::Disconnected => anyhow!("the attempt panicked"),
+                RecvTimeoutError::Timeout => anyhow!("timed out after {PROBE_TIMEOUT:?}"),
+                RecvTimeoutError::Disconnected => anyhow!("the probe thread panicked"),
             })
         }),
-        Err(error) => Err(anyhow!("no thread can be started: {error}")),
+        Err(error) => Err(anyhow!("cannot start the probe thread: {error}")),
     };
     let probed = tried.unwrap_or_else(|error| Probed::untried(&format!("{error:#}")));
-    tracing::debug!(?probed, took = ?began.elapsed(), "tried super-frames longer than 64 kB");
+    tracing::debug!(?probed, took = ?began.elapsed(), "probed BIG TCP support");
     probed
 }
 
-fn try_both(tell: &Sender<anyhow::Result<Probed>>) -> anyhow::Result<()> {
+fn try_both(sender: &Sender<anyhow::Result<Probed>>) -> anyhow::Result<()> {
     let tap = Tap::open(INTERFACE)?;
-    send(tell, try_over(&tap));
+    send(sender, try_over(&tap));
     if let Err(error) = tap.delete() {
-        tracing::debug!(%error, "the interface goes with its namespace");
+        tracing::debug!(%error, "cannot delete the probe interface; it is removed with its namespace");
     }
     Ok(())
 }
 
-fn send(tell: &Sender<anyhow::Result<Probed>>, tried: anyhow::Result<Probed>) {
-    if tell.send(tried).is_err() {
-        tracing::debug!("what was found out about long super-frames came too late");
+fn send(sender: &Sender<anyhow::Result<Probed>>, tried: anyhow::Result<Probed>) {
+    if sender.send(tried).is_err() {
+        tracing::debug!("the BIG TCP probe finished after its timeout");
     }
 }
 
@@ -239,7 +239,7 @@ fn try_over(tap: &Tap) -> anyhow::Result<Probed> {
     Ok(Probed { tcp4: try_one(Family::V4), tcp6: try_one(Family::V6) })
 }
 
-/// Who speaks with whom: addresses that are never used elsewhere (RFC 5737, RFC 3849).
+/// The probe's endpoints, which use documentation addresses (RFC 5737, RFC 3849).
 struct Ends {
     family: Family,
     mac: Mac,
@@ -261,7 +261,7 @@ impl Ends {
         Self { family, mac, ours: address(2), kernel: address(1), prefix }
     }
 
-    /// A TCP segment without ACK, as the switch would hand it to the port.
+    /// Writes a TCP segment without ACK into `frame`, as the switch would pass it to a port.
     fn fill(&self, frame: &mut Frame, sequence: u32, payload: &[u8]) {
         let tcp = TcpRepr {
             src_port: 40_000,
@@ -306,11 +306,11 @@ impl Ends {
             Family::V4 => GsoKind::Tcp4,
             Family::V6 => GsoKind::Tcp6,
         };
-        let is_super = payload.len() > usize::from(SIZE);
-        frame.meta.gso = is_super.then_some(Gso { kind, size: SIZE, segments: SEGMENTS });
+        let is_gso = payload.len() > usize::from(SIZE);
+        frame.meta.gso = is_gso.then_some(Gso { kind, size: SIZE, segments: SEGMENTS });
     }
 
-    /// What `frame` acknowledges, if it is a reset of the kernel's.
+    /// Returns the acknowledgment number if `frame` is a reset from the kernel.
     fn answer(&self, frame: &Frame) -> Option<u32> {
         let Network::Ip(ip) = wire::parse(frame.data()).ok()?.network else {
             return None;
@@ -322,7 +322,7 @@ impl Ends {
     }
 }
 
-/// The TAP as a port of a switch, and who is asked over it.
+/// The TAP device wrapped as a switch port, with the probe's endpoints.
 struct Wire {
     ends: Ends,
     source: Box<dyn Source>,
@@ -330,7 +330,7 @@ struct Wire {
     tables: Tables,
     pool: Pool,
     counters: WorkerCounters,
-    /// What resets acknowledged that have come and were not looked at yet.
+    /// Acknowledgment numbers of received resets that are not yet processed.
     answers: VecDeque<u32>,
 }
 
@@ -355,7 +355,7 @@ impl Wire {
         }
     }
 
-    /// Tries the longest super-frame. An error if that does not tell anything.
+    /// Sends the longest chain. The outer error means that the probe was inconclusive.
     fn try_long(&mut self, tap: &Tap) -> anyhow::Result<Result<(), NotTaken>> {
         self.await_first()?;
         let (over, kilobytes) = (self.ends.family, CHAIN_LEN / 1000);
@@ -364,10 +364,10 @@ impl Wire {
             return Ok(Err(NotTaken::Refused { over, kilobytes }));
         }
         self.send(BEHIND, &[0])?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REPLY_TIMEOUT;
         let answer = loop {
             match self.await_answer(deadline)? {
-                // Asked more than once.
+                // A late reset for a retry of the first byte.
                 Some(answer) if answer == FIRST + 1 => {}
                 other => break other,
             }
@@ -382,17 +382,17 @@ impl Wire {
         })
     }
 
-    /// Waits until the interface answers at all.
+    /// Waits for the interface's first response.
     fn await_first(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REPLY_TIMEOUT;
         while Instant::now() < deadline {
             self.send(FIRST, &[0])?;
-            let until = deadline.min(Instant::now() + AGAIN);
+            let until = deadline.min(Instant::now() + RETRY_INTERVAL);
             if self.await_answer(until)?.is_some() {
                 return Ok(());
             }
         }
-        anyhow::bail!("the kernel did not answer one byte within {} ms", PATIENCE.as_millis())
+        anyhow::bail!("the kernel did not answer one byte within {} ms", REPLY_TIMEOUT.as_millis())
     }
 
     /// Sends `bytes` in as few frames, and as few writes, as the port can.
@@ -401,7 +401,7 @@ impl Wire {
         let mut packets = 0;
         let mut context =
             Context { tables: &self.tables, pool: &mut self.pool, counters: &self.counters };
-        for part in bytes.chunks(SUPER_LEN) {
+        for part in bytes.chunks(GSO_LEN) {
             let mut frame = context.pool.take().context("no buffer is free")?;
             self.ends.fill(&mut frame, sequence, part);
             packets += frame.packets();
@@ -410,14 +410,14 @@ impl Wire {
         }
         self.sink.flush(&mut context);
         let taken = self.counters.delivered.get() - before;
-        anyhow::ensure!(taken == packets, "the interface took {taken} of {packets} packets");
+        anyhow::ensure!(taken == packets, "the interface accepted {taken} of {packets} packets");
         Ok(())
     }
 
-    /// What the next reset acknowledges; `None` if none comes until `until`.
+    /// Returns the next reset's acknowledgment number, or `None` if none arrives before `until`.
     fn await_answer(&mut self, until: Instant) -> anyhow::Result<Option<u32>> {
         loop {
-            // Looked for before the clock is: this thread may be the one that is late.
+            // Always receive once more after the deadline: this thread may have been descheduled.
             let left = until.saturating_duration_since(Instant::now());
             self.receive()?;
             if !self.answers.is_empty() || left.is_zero() {

@@ -1,4 +1,4 @@
-//! The node's own place in the network: `weft0`, its addresses and routes, and masquerading.
+//! Host network configuration: the `weft0` interface, its addresses and routes, and masquerading.
 
 pub mod big_tcp;
 mod command;
@@ -33,7 +33,7 @@ use self::tx_drops::TxDrops;
 #[doc(hidden)]
 pub use self::{big_tcp as long_frames, steering as ways};
 
-/// The node's own interface.
+/// The TAP interface that connects the host to the switch.
 #[derive(Debug)]
 pub struct Host {
     tap: Tap,
@@ -41,11 +41,11 @@ pub struct Host {
     drops: Option<TxDrops>,
 }
 
-/// Why the node's own interface could not be set up or removed.
+/// An error in setting up or removing the host interface.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HostError {
-    /// The interface could not be made.
+    /// The interface could not be created.
     #[error(transparent)]
     Tap(#[from] TapError),
     /// Addresses or routes could not be set, or the interface could not be removed.
@@ -54,10 +54,10 @@ pub enum HostError {
 }
 
 impl Host {
-    /// Makes the interface, or takes up the one that an earlier run left.
+    /// Creates the interface, or reattaches to the one from a previous run.
     ///
     /// # Errors
-    /// When the kernel refuses the device.
+    /// Fails if the TAP device cannot be opened.
     pub fn open(interface: &str) -> Result<Self, HostError> {
         let tap = Tap::open(interface)?;
         let drops = tx_drops::found(interface, TxDrops::open(interface));
@@ -83,45 +83,48 @@ impl Host {
     pub fn port(&self, workers: usize) -> Port {
         Port {
             source: Box::new(self.tap.source(PortIx::HOST)),
-            // What the node sends on may leave by any device of its own.
+            // No BIG TCP: the host may forward these packets through any of its devices.
             sinks: (0..workers)
                 .map(|_| Box::new(self.tap.sink(PortIx::HOST, LongFrames::NONE)) as _)
                 .collect(),
         }
     }
 
-    /// Gives the interface its addresses, MTU and routes. May be repeated with others. The first address of
-    /// each family is the node's own, which it speaks from. `has_ways` says whether there is the table that leads to the
-    /// [`steering`] addresses, and keeps others out of them. Routes to single addresses are left as they are.
+    /// Sets the interface's addresses, MTU and routes. May be called again with new values.
+    ///
+    /// The first address of each family is the node's source address. `has_steering` indicates that
+    /// the nftables table exists, which steers packets to the [`steering`] addresses and blocks
+    /// other traffic to them. Routes to single addresses are left unchanged.
     ///
     /// # Errors
-    /// When the kernel refuses, or somebody else has a route to the cluster range.
+    /// Fails if a netlink request fails or a foreign route to the cluster range exists.
     pub fn configure(
         &self,
         addresses: &[IpAddr],
         ranges: &[IpNetwork],
-        has_ways: bool,
+        has_steering: bool,
         mtu: u16,
     ) -> Result<(), HostError> {
-        let wanted = Self::interface(addresses, ranges, has_ways, mtu);
+        let wanted = Self::interface(addresses, ranges, has_steering, mtu);
         Ok(link::configure_host(None, self.tap.name(), &wanted)?)
     }
 
     fn interface(
         addresses: &[IpAddr],
         ranges: &[IpNetwork],
-        has_ways: bool,
+        has_steering: bool,
         mtu: u16,
     ) -> HostInterface {
-        let is_spoken =
-            |way: &IpNetwork| addresses.iter().any(|own| own.is_ipv4() == way.is_ipv4());
-        let ways = steering::ranges().into_iter().filter(|way| has_ways && is_spoken(way));
+        let has_family =
+            |range: &IpNetwork| addresses.iter().any(|own| own.is_ipv4() == range.is_ipv4());
+        let steered =
+            steering::ranges().into_iter().filter(|range| has_steering && has_family(range));
         HostInterface {
             mac: Mac::HOST.0,
             mtu: u32::from(mtu),
             addresses: addresses.to_vec(),
             ranges: ranges.to_vec(),
-            ways: ways.collect(),
+            ways: steered.collect(),
             routers: vec![ROUTER_V4.into(), ROUTER_V6.into()],
         }
     }
@@ -131,14 +134,14 @@ impl Host {
         self.tap.delete()
     }
 
-    /// Routes these single addresses to the switch, and no others. Goes on past errors and returns all of them.
-    /// `sources` are the addresses that the node speaks from.
+    /// Replaces the single-address routes to the switch with `addresses`. `sources` are the node's
+    /// source addresses. Continues past errors and returns all of them.
     pub fn route_only(&self, addresses: &[IpAddr], sources: &[IpAddr]) -> Vec<LinkError> {
         link::set_single_routes(self.tap.name(), &Self::single_routes(sources), addresses, None)
     }
 
-    /// Routes the addresses in `added` to the switch, and those in `removed` no more. Goes on past errors and
-    /// returns all of them.
+    /// Adds routes to the switch for `added` and deletes those for `removed`. Continues past errors
+    /// and returns all of them.
     pub fn change_routes(
         &self,
         added: &[IpAddr],
@@ -161,17 +164,17 @@ impl Host {
     }
 }
 
-/// Removes every trace of the network from the node itself: interface, routes and table. Goes on past errors and returns
-/// all of them.
+/// Removes the network's interface, routes and firewall rules from the host. Continues past errors
+/// and returns all of them.
 pub fn remove(config: &NodeConfig) -> Vec<String> {
     let link = match config.secondary {
-        // What has that name is another network's.
+        // An interface with that name belongs to the primary network.
         true => Ok(()),
         false => link::unconfigure_host(None, &config.host.interface),
     };
     let link = link.map_err(|error| error.to_string());
     let table = match nft::remove(&nft::table_of(config)) {
-        // Without `nft` there never was a table.
+        // Without `nft`, the table was never created.
         Err(nft::Error::Missing) => Ok(()),
         other => other.map_err(|error| error.to_string()),
     };

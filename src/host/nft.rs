@@ -1,9 +1,12 @@
-//! The one nftables table that a network owns: pods' traffic to the world leaves under the node's address, and what is
-//! for a Service finds its way to the switch ([`super::steering`]). The tunnel's own datagrams and questions to the name
-//! server are not tracked, since nothing is ever decided by their connections.
+//! The nftables table of a network.
 //!
-//! What is not tracked is not masqueraded, either. So nothing that the node sends on for others gets its address on the
-//! way to another node's tunnel, which would believe it: pods of another network could speak in this one's name.
+//! The table masquerades pod traffic that leaves the cluster and steers Service traffic to the
+//! switch ([`super::steering`]). Tunnel and DNS packets bypass conntrack, because no rule depends
+//! on their connection state.
+//!
+//! Untracked packets are never masqueraded. A forwarded packet for another node's tunnel port thus
+//! cannot acquire this node's source address, which the peer trusts. Otherwise, pods of another
+//! network could inject traffic into this one.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -17,13 +20,13 @@ use ipnetwork::IpNetwork;
 use super::command;
 use super::steering::SteeringRules;
 
-/// Name of the table of the node's own network, family `inet`.
+/// Name of the primary network's table, in the `inet` family.
 pub const TABLE: &str = "weft";
 
 /// Deadline of one `nft` run, well below the 30 s after which the watchdog ends the daemon.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Name of the table of a network: each has its own.
+/// Returns the table name of a network. Each network has its own table.
 pub fn table_of(config: &NodeConfig) -> String {
     match config.secondary {
         true => format!("{TABLE}-{}", config.network),
@@ -31,93 +34,94 @@ pub fn table_of(config: &NodeConfig) -> String {
     }
 }
 
-/// What kept the table from being set.
+/// An error from running `nft`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// There is no `nft`.
+    /// `nft` is not installed.
     #[error(
-        "the program `nft` was not found: pods reach each other and the nodes, but not the world outside, and \
-         node ports, host ports and external IPs are served to pods alone. Install the package nftables, or set `masquerade = false` under [host] and do without those ports"
+        "the program `nft` was not found: pods can reach pods and nodes but not external hosts, and \
+         node ports, host ports and external IPs are reachable only from pods. Install the nftables \
+         package, or set `masquerade = false` under [host] to run without these features"
     )]
     Missing,
     /// `nft` did not run.
     #[error("running `nft` failed: {cause}")]
     Run {
-        /// What the kernel said.
+        /// The underlying I/O error.
         cause: std::io::Error,
     },
-    /// `nft` refused.
+    /// `nft` exited with an error.
     #[error("`nft` refused table `inet {table}`: {why}")]
     Refused {
         /// The table's name.
         table: String,
-        /// What it said.
+        /// The error output of `nft`.
         why: String,
     },
 }
 
-/// What the table is made from.
+/// The inputs for generating the table.
 #[derive(Debug, Clone, Copy)]
 pub struct Ruleset<'a> {
     /// Name of the table.
     pub table: &'a str,
-    /// UDP ports of the network itself, which are not tracked: the tunnel's, at least.
+    /// The network's UDP ports that bypass conntrack. Includes at least the tunnel port.
     pub untracked: &'a [u16],
-    /// What has to do with the node's own interface; `None` for a secondary network, which has none.
+    /// Rules for the host interface. `None` for a secondary network, which has no such interface.
     pub host: Option<HostRules<'a>>,
 }
 
-/// What the table has for the node's own interface.
+/// The inputs for the host interface's rules.
 #[derive(Debug, Clone, Copy)]
 pub struct HostRules<'a> {
     /// The interface.
     pub interface: &'a str,
-    /// The node's subnets, whose traffic to the world is masqueraded; empty for none.
+    /// The node's subnets whose external traffic is masqueraded. Empty disables masquerading.
     pub masqueraded: &'a [IpNetwork],
     /// The cluster ranges.
     pub ranges: &'a [IpNetwork],
-    /// Where the name server answers.
+    /// The addresses of the DNS server.
     pub dns: &'a [IpAddr],
     /// The node's addresses on its own interface.
     pub gateways: &'a [IpAddr],
-    /// What is for Services.
+    /// The steering rules for Services.
     pub ways: &'a SteeringRules,
 }
 
-/// Sets the table in one transaction: whatever was in it before is gone.
+/// Replaces the table in one transaction.
 ///
 /// # Errors
-/// When `nft` is missing or refuses.
+/// Fails if `nft` is missing or rejects the ruleset.
 pub fn apply(ruleset: &Ruleset<'_>) -> Result<(), Error> {
     run(ruleset.table, &ruleset.text())
 }
 
-/// Changes what a script of [`SteeringRules`] says, in one transaction.
+/// Applies an update script from [`SteeringRules`] in one transaction.
 ///
 /// # Errors
-/// When `nft` is missing or refuses. Nothing is changed then.
+/// Fails if `nft` is missing or rejects the script. The table is then unchanged.
 pub fn change(script: &str) -> Result<(), Error> {
     run(TABLE, script)
 }
 
-/// Whether there is a table of the node's own network, perhaps of an earlier run.
+/// Whether the primary network's table exists, possibly from a previous run.
 pub fn stands() -> bool {
     run(TABLE, &format!("list table inet {TABLE}\n")).is_ok()
 }
 
-/// Looks whether the table has what a script of [`SteeringRules`] asks for.
+/// Runs a query script from [`SteeringRules`] against the table.
 ///
 /// # Errors
-/// When it lacks any of it, or `nft` is missing or refuses.
+/// Fails if an element is absent, or if `nft` is missing or fails.
 pub fn look(script: &str) -> Result<(), Error> {
     run(TABLE, script)
 }
 
-/// Removes the table. It is no error if there is none.
+/// Removes the table, if it exists.
 ///
 /// # Errors
-/// When `nft` is missing or refuses.
+/// Fails if `nft` is missing or fails.
 pub fn remove(table: &str) -> Result<(), Error> {
     run(table, &format!("table inet {table}\ndelete table inet {table}\n"))
 }
@@ -142,7 +146,8 @@ impl Ruleset<'_> {
                 "\tchain {chain} {{\n\
                  \t\ttype filter hook {hook} priority raw; policy accept;\n"
             );
-            // A pod's broadcasts are shown to the host's end of its pair, too, and `rp_filter` lets those from 0.0.0.0 in.
+            // A pod's broadcasts also reach the host end of its veth pair, and `rp_filter` accepts
+            // those from 0.0.0.0.
             if hook == "prerouting" {
                 let _ = writeln!(text, "\t\tiifname \"{}*\" counter drop", Pair::VETH_PREFIX);
             }
@@ -156,15 +161,17 @@ impl Ruleset<'_> {
                     "\t\t{family} {dns_end}addr {address} udp {dns_end}port {} notrack",
                     crate::dns::PORT
                 );
-                // Every node has this address, and names it to its SCTP peers among its own. The one that is asked there knows
-                // nothing of another's association, and would end it.
+                // Every node has this address and lists it in its multihomed SCTP associations. A
+                // peer's packet to it would reach the wrong node, which would abort the
+                // association.
                 if hook == "prerouting" {
                     let _ = writeln!(
                         text,
                         "\t\t{family} daddr {address} meta l4proto sctp counter drop"
                     );
                 } else {
-                    // Between two daemons nobody listens. The node's own resolvers ask again, unless they are told so.
+                    // Nothing listens during a daemon restart. Local resolvers retry on a timeout
+                    // but give up on port unreachable.
                     let icmp = if address.is_ipv4() { "icmp" } else { "icmpv6" };
                     let _ = writeln!(
                         text,
@@ -235,8 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_traffic_from_the_lease_to_outside_is_masqueraded_and_tunnel_and_names_are_not_tracked()
-    {
+    fn masquerades_egress_and_untracks_tunnel_and_dns() {
         let leases = ["10.244.1.0/24".parse().unwrap(), "fd00:10:244:1::/64".parse().unwrap()];
         let ranges = ["10.244.0.0/16".parse().unwrap(), "fd00:10:244::/56".parse().unwrap()];
         let dns = ["10.96.0.10".parse().unwrap(), "fd00:10:96::a".parse().unwrap()];
@@ -290,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secondary_network_only_keeps_its_own_datagrams_out_of_the_nodes_hands() {
+    fn secondary_network_has_only_raw_chains() {
         let ruleset = Ruleset { table: "weft-blue", untracked: &[20_004, 20_005], host: None };
         assert_eq!(
             ruleset.text(),

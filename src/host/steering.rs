@@ -1,22 +1,23 @@
-//! How packets for Services get to the switch, as nftables sets and maps. Pure.
+//! Generation of the nftables sets, maps and chains that steer Service traffic to the switch.
 //!
-//! A node port is a port of an address that is the host's own, whose other ports have to stay the host's; and an
-//! external IP's other ports are somebody else's. So the host routes such packets by port: before it routes, it gives
-//! them a destination that leads to `weft0`, the *way* of the address that they are for; behind that, it gives them
-//! back the destination that they had. The switch sees them as their sender wrote them.
+//! A NodePort or external IP shares its address with ports that do not belong to Weft, so the host
+//! must route these packets by port. Before routing, it rewrites the destination to a *steering
+//! address*, which is routed to `weft0`. After routing, it restores the original destination, so
+//! the switch sees the packet unmodified.
 //!
 //! ```text
 //!            mangle prerouting          route          mangle postrouting
 //!   192.168.77.1:30080 ──► 240.119.0.1:30080 ──► weft0 ──► 192.168.77.1:30080
 //! ```
 //!
-//! Nothing about a packet depends on one before it: ports that come or go are right for the next packet. Connection
-//! tracking, where somebody uses it, sees the packets with their true addresses.
+//! The rewrite is stateless, so port changes apply to the next packet. Conntrack, if in use, sees
+//! the original addresses.
 //!
-//! The loopback address is the exception: a kernel takes no packet that has it from an interface. So the switch sees
-//! one that stands for it ([`LOOPBACKS`]), and the host takes that back from the replies: before connections are tracked, so that a
-//! firewall knows them, and once more behind the routing, which it has to pass in between. The node's own connections over loopback
-//! are many, and their replies are to ports of any number: those are left alone, by the direction that connection tracking tells.
+//! Loopback is a special case, because the kernel rejects loopback addresses on other interfaces.
+//! The switch sees a substitute address ([`LOOPBACKS`]). The host restores the loopback address in
+//! replies twice: before conntrack, so that a firewall recognizes them, and again after routing,
+//! which needs the substitute. Replies of ordinary loopback connections can have any destination
+//! port, so they are excluded by their conntrack direction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -31,42 +32,42 @@ use crate::compile::exposure::Exposed;
 #[doc(hidden)]
 pub use self::SteeringRules as Ways;
 
-/// Where ways are, IPv4: a part of the range that nobody uses on a network (RFC 1112 §4, "Class E"). No packet leaves
-/// the host with such an address.
-const WAYS_V4: Ipv4Addr = Ipv4Addr::new(240, 119, 0, 0);
+/// Base of the IPv4 steering addresses, in the reserved Class E range (RFC 1112 §4). These
+/// addresses never leave the host.
+const STEERING_V4: Ipv4Addr = Ipv4Addr::new(240, 119, 0, 0);
 
-/// Where ways are, IPv6: a part of the range for what is to be thrown away (RFC 6666).
-const WAYS_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0x7765, 0x6674, 0, 0);
+/// Base of the IPv6 steering addresses, in the discard prefix (RFC 6666).
+const STEERING_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0x7765, 0x6674, 0, 0);
 
-/// Most addresses whose ports are Services': of this node and external IPs.
-const WAYS_MAX: u16 = 60_000;
+/// Maximum number of steered addresses, counting node addresses and external IPs.
+const STEERING_MAX: u16 = 60_000;
 
-/// Where ways are, to be routed to the switch.
+/// Returns the steering address ranges, which must be routed to the switch.
 pub fn ranges() -> [IpNetwork; 2] {
     [
-        IpNetwork::V4(Ipv4Network::new(WAYS_V4, 16).expect("16 is a prefix length")),
-        IpNetwork::V6(Ipv6Network::new(WAYS_V6, 112).expect("112 is a prefix length")),
+        IpNetwork::V4(Ipv4Network::new(STEERING_V4, 16).expect("16 is a prefix length")),
+        IpNetwork::V6(Ipv6Network::new(STEERING_V6, 112).expect("112 is a prefix length")),
     ]
 }
 
-/// What the sets and maps hold.
+/// The contents of the steering sets and maps.
 #[derive(Debug, Default)]
 pub struct SteeringRules {
     nodes: BTreeSet<IpAddr>,
     items: BTreeSet<Exposed>,
-    /// The number of each address's way, and how many items need it; a node's address counts as one.
-    ways: BTreeMap<IpAddr, (u16, usize)>,
+    /// Steering index and reference count of each address. Being a node address is one reference.
+    slots: BTreeMap<IpAddr, (u16, usize)>,
     free: BTreeSet<u16>,
-    /// The lowest number that was never given.
+    /// The highest steering index allocated so far.
     next: u16,
 }
 
-/// An element of a set or map: the name, and what stands between the braces.
+/// A set or map element: the name of the set, and the element in nft syntax.
 type Element = (&'static str, String);
 
 impl SteeringRules {
-    /// Takes up the addresses of the node that have node ports. Returns a script that changes the table alike;
-    /// an empty one when nothing changes.
+    /// Sets the node addresses that serve NodePorts. Returns the script that updates the table,
+    /// which is empty if nothing changed.
     pub fn set_nodes(&mut self, nodes: &[IpAddr]) -> String {
         // The loopback address has rules of its own.
         let new: BTreeSet<IpAddr> =
@@ -75,17 +76,17 @@ impl SteeringRules {
         let mut script = Script::default();
         for gone in old.difference(&new) {
             script.delete.push((name("nodes", *gone), gone.to_string()));
-            self.leave(*gone, &mut script);
+            self.release(*gone, &mut script);
         }
         for fresh in new.difference(&old) {
-            self.take(*fresh, &mut script);
+            self.acquire(*fresh, &mut script);
             script.add.push((name("nodes", *fresh), fresh.to_string()));
         }
         script.text()
     }
 
-    /// Takes up whether each of these is exposed. Returns a script that changes the table alike; an empty one
-    /// when nothing changes.
+    /// Adds or removes exposed items. Returns the script that updates the table, which is empty if
+    /// nothing changed.
     pub fn update(&mut self, changes: impl IntoIterator<Item = (Exposed, bool)>) -> String {
         let mut script = Script::default();
         for (item, is_exposed) in changes {
@@ -95,7 +96,7 @@ impl SteeringRules {
             if is_exposed {
                 if let Exposed::Port(address, ..) = item
                     && !address.is_loopback()
-                    && !self.take(address, &mut script)
+                    && !self.acquire(address, &mut script)
                 {
                     continue;
                 }
@@ -105,15 +106,16 @@ impl SteeringRules {
                 self.items.remove(&item);
                 script.delete.extend(element(item));
                 if let Exposed::Port(address, ..) = item {
-                    // The loopback address has none.
-                    self.leave(address, &mut script);
+                    // Does nothing for loopback, which has no steering address.
+                    self.release(address, &mut script);
                 }
             }
         }
         script.text()
     }
 
-    /// A script that fails when the table lacks one of these; an empty one when none of them needs the table.
+    /// Returns a script that fails if the table lacks one of `items`. It is empty if none of them
+    /// needs the table.
     pub fn query(&self, items: &[Exposed]) -> String {
         let mut script = Script::default();
         script.get.extend(items.iter().filter_map(|item| element(*item)));
@@ -134,44 +136,43 @@ impl SteeringRules {
         self.items.iter().all(|item| matches!(item, Exposed::Address(_)))
     }
 
-    fn take(&mut self, address: IpAddr, script: &mut Script) -> bool {
-        if let Some((_, count)) = self.ways.get_mut(&address) {
+    fn acquire(&mut self, address: IpAddr, script: &mut Script) -> bool {
+        if let Some((_, count)) = self.slots.get_mut(&address) {
             *count += 1;
             return true;
         }
         let number = match self.free.pop_first() {
             Some(number) => number,
-            None if self.next < WAYS_MAX => {
+            None if self.next < STEERING_MAX => {
                 self.next += 1;
                 self.next
             }
             None => {
-                tracing::error!(%address, "more than {WAYS_MAX} addresses have ports of Services: not served");
+                tracing::error!(%address, "cannot serve Service ports on this address: the limit of {STEERING_MAX} addresses is reached");
                 return false;
             }
         };
-        self.ways.insert(address, (number, 1));
-        script.add.extend(way_elements(address, number));
+        self.slots.insert(address, (number, 1));
+        script.add.extend(map_elements(address, number));
         true
     }
 
-    fn leave(&mut self, address: IpAddr, script: &mut Script) {
-        let Some((number, count)) = self.ways.get_mut(&address) else { return };
+    fn release(&mut self, address: IpAddr, script: &mut Script) {
+        let Some((number, count)) = self.slots.get_mut(&address) else { return };
         *count -= 1;
         if *count == 0 {
-            script.delete.extend(way_elements(address, *number));
+            script.delete.extend(map_elements(address, *number));
             self.free.insert(*number);
-            self.ways.remove(&address);
+            self.slots.remove(&address);
         }
     }
 
-    /// The part of the table that is for Services: all sets, maps and chains, for packets that go out by `interface`.
-    /// `gateways` are the node's addresses there, and `tunnel` are the UDP ports of what has nothing to do with it and is to
-    /// pass quickly.
+    /// Renders the sets, maps and chains that steer Service traffic to `interface`. `gateways` are
+    /// the node's addresses on it. Traffic to the UDP ports in `tunnel` is accepted early.
     pub(super) fn ruleset(&self, interface: &str, gateways: &[IpAddr], tunnel: &[u16]) -> String {
         let mut elements: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         let nodes = self.nodes.iter().map(|node| (name("nodes", *node), node.to_string()));
-        let ways = self.ways.iter().flat_map(|(address, (ix, _))| way_elements(*address, *ix));
+        let ways = self.slots.iter().flat_map(|(address, (ix, _))| map_elements(*address, *ix));
         let items = self.items.iter().filter_map(|item| element(*item));
         for (set, text) in nodes.chain(ways).chain(items) {
             elements.entry(set).or_default().push(text);
@@ -211,7 +212,7 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
             "icmpv6 type { destination-unreachable, packet-too-big, time-exceeded, parameter-problem }",
         ),
     ] {
-        // Errors about what went back to a client are addressed to the node, too.
+        // ICMP errors about replies to a client are also addressed to the node.
         let _ = write!(
             divert,
             "\t\t{ip} daddr . meta l4proto . th dport @ports{digit} goto way{digit}\n\
@@ -255,7 +256,7 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
     )
 }
 
-/// What the node sends to itself over its loopback address.
+/// Renders the chains for connections from the node to its loopback address.
 fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
     let (mut own, mut ways, mut restored) = (String::new(), String::new(), String::new());
     let mut routed = String::new();
@@ -311,7 +312,8 @@ struct Script {
 }
 
 impl Script {
-    /// One statement for each set and verb. What goes comes first: a way that is free may be another's now.
+    /// Renders one statement per set and verb. Deletions come first, because a released steering
+    /// address may have been reallocated.
     fn text(&self) -> String {
         let mut text = String::new();
         for (verb, list) in [("delete", &self.delete), ("add", &self.add), ("get", &self.get)] {
@@ -342,15 +344,15 @@ fn element(item: Exposed) -> Option<Element> {
         Exposed::Port(address, protocol, port) => {
             Some((name("ports", address), format!("{address} . {} . {port}", word(protocol))))
         }
-        // It has a route.
+        // Handled by a route instead.
         Exposed::Address(_) => None,
     }
 }
 
-fn way_elements(address: IpAddr, number: u16) -> [Element; 2] {
+fn map_elements(address: IpAddr, number: u16) -> [Element; 2] {
     let way: IpAddr = match address {
-        IpAddr::V4(_) => Ipv4Addr::from_bits(WAYS_V4.to_bits() | u32::from(number)).into(),
-        IpAddr::V6(_) => Ipv6Addr::from_bits(WAYS_V6.to_bits() | u128::from(number)).into(),
+        IpAddr::V4(_) => Ipv4Addr::from_bits(STEERING_V4.to_bits() | u32::from(number)).into(),
+        IpAddr::V6(_) => Ipv6Addr::from_bits(STEERING_V6.to_bits() | u128::from(number)).into(),
     };
     [
         (name("ways", address), format!("{address} : {way}")),
@@ -390,10 +392,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changes_is_changed() {
-        let mut ways = SteeringRules::default();
+    fn updates_are_incremental() {
+        let mut rules = SteeringRules::default();
         assert_eq!(
-            ways.set_nodes(&[ip("192.168.77.1"), ip("fd00:77::1")]),
+            rules.set_nodes(&[ip("192.168.77.1"), ip("fd00:77::1")]),
             "add element inet weft back4 { 240.119.0.1 : 192.168.77.1 }\n\
              add element inet weft back6 { 100::7765:6674:0:2 : fd00:77::1 }\n\
              add element inet weft nodes4 { 192.168.77.1 }\n\
@@ -403,34 +405,38 @@ mod tests {
         );
         let node_port = |port| Exposed::NodePort(Family::V4, Protocol::Tcp, port);
         let external = |port| Exposed::Port(ip("192.0.2.1"), Protocol::Udp, port);
-        assert!(ways.is_empty());
+        assert!(rules.is_empty());
         assert_eq!(
-            ways.update([(node_port(30080), true), (node_port(30081), true), (external(53), true)]),
+            rules.update([
+                (node_port(30080), true),
+                (node_port(30081), true),
+                (external(53), true)
+            ]),
             "add element inet weft back4 { 240.119.0.3 : 192.0.2.1 }\n\
              add element inet weft node_ports4 { tcp . 30080, tcp . 30081 }\n\
              add element inet weft ports4 { 192.0.2.1 . udp . 53 }\n\
              add element inet weft ways4 { 192.0.2.1 : 240.119.0.3 }\n"
         );
-        assert_eq!(ways.update([(node_port(30080), true), (external(54), false)]), "");
+        assert_eq!(rules.update([(node_port(30080), true), (external(54), false)]), "");
         assert_eq!(
-            ways.update([(external(54), true)]),
+            rules.update([(external(54), true)]),
             "add element inet weft ports4 { 192.0.2.1 . udp . 54 }\n",
-            "its way is there"
+            "the steering address already exists"
         );
         assert_eq!(
-            ways.update([(external(53), false), (external(54), false), (node_port(30081), false)]),
+            rules.update([(external(53), false), (external(54), false), (node_port(30081), false)]),
             "delete element inet weft back4 { 240.119.0.3 : 192.0.2.1 }\n\
              delete element inet weft node_ports4 { tcp . 30081 }\n\
              delete element inet weft ports4 { 192.0.2.1 . udp . 53, 192.0.2.1 . udp . 54 }\n\
              delete element inet weft ways4 { 192.0.2.1 : 240.119.0.3 }\n"
         );
-        // The number is given again.
-        let script = ways.update([(Exposed::Port(ip("192.0.2.2"), Protocol::Tcp, 80), true)]);
+        // The steering index is reused.
+        let script = rules.update([(Exposed::Port(ip("192.0.2.2"), Protocol::Tcp, 80), true)]);
         assert!(script.contains("240.119.0.3 : 192.0.2.2"), "{script}");
     }
 
     #[test]
-    fn what_stands_for_a_loopback_address_is_nobodys_way() {
+    fn loopback_substitutes_are_never_allocated() {
         for one in &LOOPBACKS {
             for address in [one.for_others, one.for_itself] {
                 assert!(ranges().iter().any(|range| range.contains(address)), "{address}");
@@ -438,22 +444,22 @@ mod tests {
                     IpAddr::V4(v4) => v4.to_bits() & 0xffff,
                     IpAddr::V6(v6) => u32::from(v6.segments()[7]),
                 };
-                assert!(number > u32::from(WAYS_MAX), "{address}");
+                assert!(number > u32::from(STEERING_MAX), "{address}");
             }
         }
     }
 
     #[test]
-    fn an_external_ip_may_be_the_node_s_own() {
-        let mut ways = SteeringRules::default();
-        ways.set_nodes(&[ip("192.168.77.1")]);
+    fn external_ip_may_be_a_node_address() {
+        let mut rules = SteeringRules::default();
+        rules.set_nodes(&[ip("192.168.77.1")]);
         let own = Exposed::Port(ip("192.168.77.1"), Protocol::Tcp, 80);
         assert_eq!(
-            ways.update([(own, true)]),
+            rules.update([(own, true)]),
             "add element inet weft ports4 { 192.168.77.1 . tcp . 80 }\n"
         );
-        assert_eq!(ways.set_nodes(&[]), "delete element inet weft nodes4 { 192.168.77.1 }\n");
-        let script = ways.update([(own, false)]);
+        assert_eq!(rules.set_nodes(&[]), "delete element inet weft nodes4 { 192.168.77.1 }\n");
+        let script = rules.update([(own, false)]);
         assert!(script.contains("ways4 { 192.168.77.1 : 240.119.0.1 }"), "{script}");
     }
 }

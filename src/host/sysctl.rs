@@ -1,4 +1,4 @@
-//! The few kernel settings that a node needs, each with its reason.
+//! The sysctls that a node requires.
 
 use std::fs;
 
@@ -12,16 +12,16 @@ pub struct SettingError {
     consequence: &'static str,
 }
 
-/// Lets the node forward between pods and the world.
+/// Enables IP forwarding between pods and external networks.
 ///
-/// For IPv6, forwarding makes the kernel ignore router advertisements on interfaces that listened to them
-/// (`accept_ra` 1, Documentation/networking/ip-sysctl.rst); those are switched to 2 first, so that the node
-/// keeps its own default route.
+/// IPv6 forwarding makes the kernel ignore router advertisements on interfaces with `accept_ra` 1
+/// (Documentation/networking/ip-sysctl.rst). Those are set to 2 first, so that the node keeps its
+/// default route.
 ///
 /// # Errors
-/// When a setting can neither be found right nor be set.
+/// Fails if a setting has the wrong value and cannot be written.
 pub fn enable_forwarding(ipv6: bool) -> Result<(), SettingError> {
-    let consequence = "pods cannot reach the world outside through this node";
+    let consequence = "pods cannot reach external hosts through this node";
     set(Sysctl::Ipv4Forward, "1", consequence)?;
     let forwards = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding");
     if !ipv6 || forwards.is_ok_and(|value| value.trim() != "0") {
@@ -38,23 +38,23 @@ pub fn enable_forwarding(ipv6: bool) -> Result<(), SettingError> {
     set(Sysctl::Ipv6 { ifname: "all", key: "forwarding" }, "1", consequence)
 }
 
-/// Accepts on `interface` packets whose source would be answered through another one: a node may reach
-/// this node's pods from its underlay address (RFC 3704 §2.4, loose mode).
+/// Sets loose reverse path filtering (RFC 3704 §2.4) on `interface`. Another node may send to local
+/// pods from its underlay address, whose return route uses a different interface.
 ///
 /// # Errors
-/// When the setting can neither be found right nor be set.
+/// Fails if the setting has the wrong value and cannot be written.
 pub fn loosen_reverse_path_filter(interface: &str) -> Result<(), SettingError> {
-    let consequence = "other nodes cannot reach this node under its pod-network address";
+    let consequence = "other nodes cannot reach this node at its pod network address";
     set(Sysctl::Ipv4 { ifname: interface, key: "rp_filter" }, "2", consequence)
 }
 
-/// Accepts on `interface` packets from the node's own addresses: what answers to a node port comes from the switch,
-/// from the address that was asked. IPv6 has no such setting, and needs none.
+/// Accepts packets with a local source address on `interface`, because NodePort replies arrive from
+/// the switch with the node's address as their source. IPv6 needs no such setting.
 ///
 /// # Errors
-/// When the setting can neither be found right nor be set.
+/// Fails if the setting has the wrong value and cannot be written.
 pub fn accept_own_addresses(interface: &str) -> Result<(), SettingError> {
-    let consequence = "this node does not reach node ports and external IPs under its own address";
+    let consequence = "this node cannot reach node ports and external IPs at its own address";
     set(Sysctl::Ipv4 { ifname: interface, key: "accept_local" }, "1", consequence)
 }
 

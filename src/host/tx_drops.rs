@@ -5,44 +5,44 @@ use std::io::{self, Read as _, Seek as _};
 
 use cni::link::Netlink;
 
-/// Longest list of interfaces that is read. A pod can have many more than its own.
+/// Maximum number of bytes read from `net/dev`. A pod can create any number of interfaces.
 const LIST_MAX: u64 = 64 << 10;
 
-/// The packets that the kernel behind a TAP had for it, and did not queue: the switch read too slowly.
+/// The count of packets that the kernel dropped at a TAP device because the switch read too slowly.
 ///
-/// They are counted in the interface's network namespace. Of all that tells the counter there, an open
-/// `net/dev` of proc(5) costs the least: neither a thread to enter the namespace nor the lock of rtnetlink.
+/// The counter lives in the interface's network namespace. An open `net/dev` (proc(5)) is the
+/// cheapest way to read it, because it needs neither a thread in the namespace nor the RTNL lock.
 #[derive(Debug)]
 pub(crate) struct TxDrops {
     counter: Counter,
     interface: String,
-    told: u64,
+    reported: u64,
 }
 
-/// Who tells the counter.
+/// The source of the counter.
 #[derive(Debug)]
 enum Counter {
     List(File),
-    /// On the host, whose list has three interfaces for each pod with a veth pair.
+    /// Used on the host, where `net/dev` lists three interfaces for each pod with a veth pair.
     Netlink(Netlink),
 }
 
 impl TxDrops {
-    /// Begins to count for `interface` of the network namespace of the calling thread.
+    /// Starts counting for `interface` in the calling thread's network namespace.
     ///
     /// # Errors
-    /// When /proc does not tell.
+    /// Fails if `/proc` cannot be read.
     pub(crate) fn open(interface: &str) -> io::Result<Self> {
         Self::begin(Counter::List(File::open("/proc/thread-self/net/dev")?), interface)
     }
 
-    /// The same, for one of the host's many.
+    /// Like [`Self::open`], but uses netlink, for the host namespace with its many interfaces.
     pub(crate) fn of_host(interface: &str) -> io::Result<Self> {
         Self::begin(Counter::Netlink(Netlink::open().map_err(io::Error::other)?), interface)
     }
 
     fn begin(counter: Counter, interface: &str) -> io::Result<Self> {
-        let mut drops = Self { counter, interface: interface.to_owned(), told: 0 };
+        let mut drops = Self { counter, interface: interface.to_owned(), reported: 0 };
         drops.take()?;
         Ok(drops)
     }
@@ -50,7 +50,7 @@ impl TxDrops {
     /// Packets dropped since the last call.
     ///
     /// # Errors
-    /// When /proc does not tell.
+    /// Fails if the counter cannot be read.
     pub(crate) fn take(&mut self) -> io::Result<u64> {
         let count = match &mut self.counter {
             Counter::List(list) => {
@@ -63,10 +63,10 @@ impl TxDrops {
                 netlink.tx_dropped(&self.interface).map_err(io::Error::other)?
             }
         };
-        // Whoever owns the namespace may have renamed the interface, or made it anew: then nothing is known.
+        // The namespace's owner may have renamed or recreated the interface.
         let Some(count) = count else { return Ok(0) };
-        let new = count.checked_sub(self.told).unwrap_or(count);
-        self.told = count;
+        let new = count.checked_sub(self.reported).unwrap_or(count);
+        self.reported = count;
         Ok(new)
     }
 }
@@ -91,7 +91,7 @@ pub(crate) fn found(interface: &str, drops: io::Result<TxDrops>) -> Option<TxDro
         .ok()
 }
 
-/// The drops of an interface; one that vanishes has no more of them, and its port tells that.
+/// Returns the drop count, or 0 on error. The port reports a removed interface separately.
 pub(crate) fn counted(interface: &str, drops: Option<io::Result<u64>>) -> u64 {
     let counted = drops.unwrap_or(Ok(0));
     counted.unwrap_or_else(|error| {
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_drops_of_one_interface_are_found() {
+    fn parses_tx_drops_of_one_interface() {
         let list = "\
 Inter-|   Receive                                                |  Transmit
  face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop fifo colls carrier compressed
@@ -121,11 +121,11 @@ Inter-|   Receive                                                |  Transmit
     }
 
     #[test]
-    fn drops_are_told_once_and_an_unknown_interface_has_none() {
+    fn handles_counter_reset_and_unknown_interface() {
         let mut drops = TxDrops::open("lo").unwrap();
         assert_eq!(drops.take().unwrap(), 0);
-        drops.told = u64::MAX;
-        assert_eq!(drops.take().unwrap(), drops.told, "it was made anew, and counts from 0");
+        drops.reported = u64::MAX;
+        assert_eq!(drops.take().unwrap(), drops.reported, "a recreated interface counts from 0");
         assert_eq!(TxDrops::open("nowhere").unwrap().take().unwrap(), 0);
     }
 }
