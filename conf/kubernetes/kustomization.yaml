@@ -1,5 +1,5 @@
 # kubectl apply -k conf/kubernetes
-# An overlay of one's own changes the ConfigMap, the image, or the DNS Service's address; see docs/kubernetes.md.
+# Use an overlay to change the ConfigMap, the image or the DNS Service IP; see docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,5 @@
-# Takes the place of the daemon on all nodes, and removes what it has made there: docs/kubernetes.md#remove
+# Replaces the Weft DaemonSet with one that uninstalls Weft from every node:
+# docs/kubernetes.md#remove
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -23,7 +24,7 @@ spec:
         - operator: Exists
       terminationGracePeriodSeconds: 1
       initContainers:
-        # It fails as long as the daemon runs, and is tried again.
+        # Fails while the daemon is still running; the kubelet retries it.
         - name: remove
           image: ghcr.io/weft-net/weft:0.1.0
           command:
@@ -34,7 +35,7 @@ spec:
               rm -f /host/net.d/10-weft.conflist
               weftd --uninstall --files --config /etc/weft/weft.toml
               rm -f /host/bin/weft-cni
-          # As the daemon's.
+          # The same privileges as the daemon.
           securityContext: {privileged: true}
           volumeMounts:
             - {name: config, mountPath: /etc/weft, readOnly: true}
@@ -50,7 +51,8 @@ spec:
       volumes:
         - name: config
           configMap: {name: weft}
-        # Where its directories are, since a mounted one cannot be removed. One that the node itself has mounted stays, empty.
+        # Mount the parent directories, because a mount point cannot be removed. A directory that
+        # is a mount point on the host is emptied but remains.
         - name: state
           hostPath: {path: /var/lib}
         - name: run

@@ -1,5 +1,5 @@
-# Weft on a Kubernetes cluster: one daemon on each node instead of flannel, kube-proxy and CoreDNS.
-# docs/kubernetes.md says what to look at first; most clusters change the ConfigMap and nothing else.
+# Weft for Kubernetes: one daemon per node replaces flannel, kube-proxy and CoreDNS.
+# See docs/kubernetes.md for the prerequisites. Most clusters only need to edit the ConfigMap.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -7,7 +7,7 @@ metadata:
   namespace: kube-system
   labels: {app.kubernetes.io/name: weft}
 ---
-# The key that seals the nodes' gossip follows from a token that the cluster makes for this account, which may do nothing.
+# The gossip encryption key is derived from this account's token. The account has no permissions.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -25,7 +25,7 @@ metadata:
   annotations: {kubernetes.io/service-account.name: weft-token}
 type: kubernetes.io/service-account-token
 ---
-# All that a node asks for. A test compares it with the requests that are made.
+# The permissions that a node needs. A test compares them with the requests that the daemon makes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -41,15 +41,15 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies, servicecidrs]
     verbs: [list, watch]
-  # Where somebody has installed them.
+  # Used only if these CRDs are installed.
   - apiGroups: [policy.networking.k8s.io]
     resources: [clusternetworkpolicies, adminnetworkpolicies, baselineadminnetworkpolicies]
     verbs: [list, watch]
-  # That the node's network is up; addresses of load balancers.
+  # For the node's network condition and for LoadBalancer IPs.
   - apiGroups: [""]
     resources: [nodes/status, services/status]
     verbs: [patch]
-  # Of objects that cannot be honoured, and of addresses that two have.
+  # For reporting rejected objects and address conflicts.
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create]
@@ -63,7 +63,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft}
 subjects:
   - {kind: ServiceAccount, name: weft, namespace: kube-system}
 ---
-# Who of the nodes writes what all know alike.
+# Leader election: one node writes the status that all nodes compute identically.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -89,7 +89,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft}
 subjects:
   - {kind: ServiceAccount, name: weft, namespace: kube-system}
 ---
-# Keeps the address of the DNS for it. No pod stands behind it: the daemon of each node answers there.
+# Reserves the cluster DNS address. It has no endpoints: the daemon on each node answers queries.
 apiVersion: v1
 kind: Service
 metadata:
@@ -109,35 +109,35 @@ metadata:
   namespace: kube-system
   labels: {app.kubernetes.io/name: weft}
 data:
-  # docs/configuration.md has every field.
+  # See docs/configuration.md for all fields.
   weft.toml: |
     network = "kubernetes"
-    # Nodes find each other by their Node objects.
+    # Nodes discover each other through Node objects.
     seeds = []
 
     [overlay]
-    # The Secrets weft-token and weft-keys.
+    # Mount point of the Secrets weft-token and weft-keys.
     key_file = "/etc/weft-keys"
 
     [lease]
-    # As --cluster-cidr of the controller manager.
+    # Must match the controller manager's --cluster-cidr.
     ranges = ["10.244.0.0/16"]
 
     [objects]
     source = "kubernetes"
-    # Without kube-proxy, nobody leads to the API server's Service before the daemon knows it. So the server is
-    # asked that the kubelet asks, where kubeadm says which; elsewhere write it here, such as
+    # Without kube-proxy, the API server's ClusterIP is unreachable until the daemon has synced.
+    # On kubeadm clusters, Weft uses the kubelet's API server. Otherwise list it here, for example
     # ["https://192.168.10.11:6443"].
     api_servers = []
     kubelet_kubeconfig = "/etc/kubernetes/kubelet.conf"
 
     [services]
-    # As --service-cluster-ip-range of the API server. From 1.33 on it tells that itself, by ServiceCIDRs, and
-    # nobody looks here.
+    # Must match the API server's --service-cluster-ip-range. Ignored from Kubernetes 1.33 on,
+    # where ServiceCIDR objects provide the ranges.
     ranges = ["10.96.0.0/12"]
 
     [dns]
-    # As clusterDNS of the kubelets. Where there is a Service kube-dns, as above, its address counts.
+    # Must match the kubelet's clusterDNS. The ClusterIP of the kube-dns Service takes precedence.
     addresses = ["10.96.0.10"]
 ---
 apiVersion: apps/v1
@@ -151,10 +151,10 @@ spec:
     matchLabels: {app.kubernetes.io/name: weft}
   updateStrategy:
     type: RollingUpdate
-    # The next daemon is started beside the former one and takes over from it: pods are without network for a fraction of a
-    # second. If it fails, the former one goes on, and no further node is updated.
+    # The new daemon starts alongside the old one and takes over, which interrupts pod traffic for a
+    # fraction of a second. If it fails, the old daemon keeps running and the rollout stops.
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
-  # Longer than it takes a daemon that hangs to be ended, and its pod not to be ready (but not one that is frozen as a whole).
+  # Long enough for a hung daemon to exit and its pod to become unready (unless it is fully frozen).
   # Nodes are updated one by one; in a large cluster, raise maxSurge.
   minReadySeconds: 45
   template:
@@ -164,14 +164,14 @@ spec:
       serviceAccountName: weft
       priorityClassName: system-node-critical
       hostNetwork: true
-      # The node's own name servers: the daemon asks them for what is not of the cluster.
+      # The daemon forwards external names to the node's own resolvers.
       dnsPolicy: Default
       nodeSelector: {kubernetes.io/os: linux}
-      # Without it nothing else runs on a node, whatever is wrong with that.
+      # Tolerate every taint: other pods on the node depend on this one.
       tolerations:
         - operator: Exists
       terminationGracePeriodSeconds: 15
-      # None of them is an init container: the daemon would begin seconds later, with every start.
+      # No init containers: they would delay every daemon start by seconds.
       containers:
         - name: weftd
           image: ghcr.io/weft-net/weft:0.1.0
@@ -184,28 +184,29 @@ spec:
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-          # No ports are named: the next pod would find them taken, and not be sent to the node. Nor is anything asked there:
-          # during an update two pods would have the answers of one daemon.
+          # No ports are declared, because the surge pod would conflict and not be scheduled. The
+          # probes avoid HTTP, because during an update one daemon would answer for both pods.
           readinessProbe:
             exec: {command: [grep, -qx, -e, ready, -e, standby, /run/weft-pod/health]}
             periodSeconds: 5
             timeoutSeconds: 5
-          # A daemon that hangs ends itself, unless it is frozen as a whole. Then the date of this file is old. A disk that hangs holds
-          # up the probe, too, and not the pods' traffic: so it has the five minutes after which Kubernetes gives up a node.
+          # A hung daemon exits by itself unless the whole process is frozen, which leaves this file
+          # stale. A hung disk also blocks the probe but not pod traffic, so the probe allows five
+          # minutes, the time after which Kubernetes gives up on a node.
           livenessProbe:
             exec: {command: [/bin/sh, -c, 'find /run/weft-pod/alive -mmin -1 | grep -q .']}
             periodSeconds: 30
             timeoutSeconds: 15
             failureThreshold: 10
           resources:
-            # All traffic of the node's pods passes here. Beside busy pods the kernel shares the CPU by these numbers, and
-            # the workers' priority counts within this pod alone. The memory is what 30 000 pods and 10 000 Services
-            # take, and a quarter more. There are no limits: one of the CPU would stop all pods' traffic for parts of
-            # each second.
+            # All pod traffic on the node passes through this container. Under contention the kernel
+            # shares CPU by request; worker priority applies only within this pod. The memory covers
+            # 30,000 pods and 10,000 Services plus 25%. There are no limits: CPU throttling would
+            # stall all pod traffic.
             requests: {cpu: 500m, memory: 256Mi}
           securityContext:
-            # Pods' interfaces are made through /dev/net/tun, which only a privileged container may open, and
-            # forwarding is switched on under /proc/sys.
+            # Required to open /dev/net/tun for pod interfaces and to enable forwarding in
+            # /proc/sys.
             privileged: true
           volumeMounts:
             - {name: config, mountPath: /etc/weft, readOnly: true}
@@ -215,25 +216,26 @@ spec:
             - {name: pod, mountPath: /run/weft-pod}
             - {name: tun, mountPath: /dev/net/tun}
             - {name: kubelet, mountPath: /etc/kubernetes/kubelet.conf, readOnly: true}
-            # Namespaces of pods that are made while the daemon runs.
+            # Propagation exposes pod namespaces that are created after the daemon starts.
             - {name: netns, mountPath: /run/netns, mountPropagation: HostToContainer}
-        # The runtime gets the plugin, and its configuration when pods get a network, and not before: until then the
-        # node is not ready, and no pod is sent there.
+        # Installs the CNI plugin and conflist once the daemon is ready. Until then the node stays
+        # NotReady and no pods are scheduled on it.
         - name: cni
           image: ghcr.io/weft-net/weft:0.1.0
           command:
             - /bin/sh
             - -c
             - |
-              # Without it, the first process of a container ignores the signal, and each update would wait for the
-              # end of the grace period.
+              # PID 1 ignores signals without a handler, so every update would otherwise wait
+              # for the full grace period.
               trap 'exit 0' TERM INT
               set -e
-              # To another name first, and then in one step: the runtime may look at any time.
+              # Copy, then rename atomically: the runtime may read the file at any time.
               put() { cp "$1" "$2/.weft.new"; mv "$2/.weft.new" "$2/${1##*/}"; }
               cd /run/weft-pod
               while :; do
-                # Also when the daemon has the node again: a version that has failed may have left its own.
+                # Reinstall when the daemon becomes active again: a failed upgrade may have left its
+                # files.
                 if grep -sqx ready health && ! [ installed -nt health ]; then
                   put /usr/local/bin/weft-cni /host/bin
                   put /usr/local/share/weft/10-weft.conflist /host/net.d
@@ -241,7 +243,7 @@ spec:
                 fi
                 sleep 1 & wait $!
               done
-          # The pod is ready when the runtime has its configuration, and not before.
+          # The pod is ready only after the conflist is installed.
           readinessProbe:
             exec: {command: [test, -e, /run/weft-pod/installed]}
             periodSeconds: 5
@@ -250,7 +252,7 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL], add: [DAC_OVERRIDE]}
-            # Where SELinux enforces, files of the host are no container's otherwise.
+            # Required to write host files when SELinux is enforcing.
             seLinuxOptions: {type: spc_t}
           volumeMounts:
             - {name: pod, mountPath: /run/weft-pod}
@@ -261,18 +263,18 @@ spec:
           configMap: {name: weft}
         - name: keys
           projected:
-            # 0400, which not every reader of YAML takes for an octal number.
+            # 0400 in decimal, because not every YAML parser reads octal.
             defaultMode: 256
             sources:
-              # The pod waits for it.
+              # Required: the pod does not start until the token exists.
               - secret: {name: weft-token, items: [{key: token, path: token}]}
-              # Where somebody has made keys: docs/kubernetes.md#another-key
+              # Optional operator-provided keys: docs/kubernetes.md#another-key
               - secret: {name: weft-keys, items: [{key: keys, path: keys}], optional: true}
         - name: state
           hostPath: {path: /var/lib/weft, type: DirectoryOrCreate}
         - name: run
           hostPath: {path: /run/weft, type: DirectoryOrCreate}
-        # What the containers of one pod tell each other.
+        # Status files shared between the containers of this pod.
         - name: pod
           emptyDir: {medium: Memory}
         - name: cni-bin
@@ -281,7 +283,7 @@ spec:
           hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}
         - name: tun
           hostPath: {path: /dev/net/tun, type: CharDevice}
-        # Not of a certain type: where there is none, the daemon goes on without.
+        # No type is set, so the daemon also starts on nodes without this file.
         - name: kubelet
           hostPath: {path: /etc/kubernetes/kubelet.conf}
         - name: netns
