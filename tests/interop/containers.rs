@@ -144,7 +144,7 @@ fn podman_containers_get_requested_addresses() {
     let refused = podman.run(&[&again[..], &["--rootfs", &rootfs, "/bin/true"]].concat());
     assert!(!refused.status.success());
     let why = text(&refused.stderr);
-    assert!(why.contains(&format!("{wanted} was asked for and is held by")), "{why}");
+    assert!(why.contains(&format!("requested address {wanted} is held by")), "{why}");
 
     // Each stop and start creates a new attachment and removes the old one.
     podman.ok(&["stop", "-t", "0", "asked"]);

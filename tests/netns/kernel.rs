@@ -108,7 +108,7 @@ fn big_tcp_failure_is_reported_per_family() {
         big_tcp::probe().tcp6.is_ok(),
         "the families are probed independently"
     );
-    assert!(text(tcp4).contains("over IPv4 could not be found out: the kernel did not answer"));
+    assert!(text(tcp4).contains("BIG TCP over IPv4: the kernel did not answer"));
 
     let without = Netns::create().unwrap();
     let off = || fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
@@ -116,7 +116,7 @@ fn big_tcp_failure_is_reported_per_family() {
     let Probed { tcp4, tcp6 } = big_tcp::probe_in(without);
     assert_eq!(tcp4.is_ok(), kernel() >= (6, 6), "{tcp4:?}");
     let told = text(tcp6);
-    assert!(told.contains("over IPv6 could not be found out: cannot give interface"), "{told}");
+    assert!(told.contains("BIG TCP over IPv6: cannot add address"), "{told}");
 }
 
 /// BIG TCP is disabled for both families, and other capabilities are unaffected.
@@ -198,7 +198,7 @@ fn reduced_path_mtu_is_reported_applied_and_cleared() {
     assert_eq!(lab.dropped("n1", Reason::UnderlayError), 0);
     eventually("the reduced MTU is reported", || path_problem(&lab).is_some());
     let problem = path_problem(&lab).unwrap();
-    assert!(problem.contains(&format!("to node n2 ({far}) carries only 1400 bytes")), "{problem}");
+    assert!(problem.contains(&format!("to node n2 ({far}) is 1400 bytes")), "{problem}");
 
     let told = full(INNER_MTU).run(&here.namespace).unwrap();
     let error = told.error.unwrap();

@@ -124,7 +124,7 @@ fn node_without_key_is_excluded() {
     eventually("members report the unauthenticated peer", || {
         let problems = lab.admin("n1").unwrap().status().unwrap().problems;
         problems.iter().any(|problem| {
-            problem.text.contains(&format!("without a seal from {eavesdropper}:{GOSSIP_PORT}"))
+            problem.text.contains(&format!("without encryption from {eavesdropper}:{GOSSIP_PORT}"))
         })
     });
     lab.wait_for_map(&["n1", "n2"], LIMIT).unwrap();

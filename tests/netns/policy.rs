@@ -588,7 +588,7 @@ fn invalid_policy_fails_closed_after_restart() {
         let told = refused(&world.lab);
         assert!(told.iter().any(|one| one.reason.contains("all pods in namespace x")), "{told:?}");
         let problems = world.lab.admin(node).unwrap().status().unwrap().problems;
-        let is_told = problems.iter().any(|one| one.text.contains("shut their pods"));
+        let is_told = problems.iter().any(|one| one.text.contains("deny traffic for their pods"));
         assert!(is_told, "{problems:?}");
     }
     world.expect("the last valid version is lost", shut);

@@ -210,17 +210,17 @@ fn failed_update_rolls_back() {
     eventually("the new daemon has taken over", is_ready);
     failing.kill().unwrap();
     failing.wait().unwrap();
-    eventually("the old daemon starts", || said_by_former("weftd starts") == 3);
+    eventually("the old daemon starts", || said_by_former("weftd is starting") == 3);
     let next = take_over();
     eventually("the restarted daemon is ready", is_ready);
     daemon::stop(next);
-    eventually("the old daemon resumes again", || said_by_former("weftd starts") == 4);
+    eventually("the old daemon resumes again", || said_by_former("weftd is starting") == 4);
     lab.wait_until_ready("n1").unwrap();
 
     // A daemon that is still waiting to take over exits immediately.
     let waiting = daemon::start(&lab, "n1", &["--stand-by"], |text| text);
     let said = || fs::read_to_string(daemon::log(&lab, "n1")).unwrap();
-    eventually("it stands by", || said().contains("stands by"));
+    eventually("it stands by", || said().contains("standing by"));
     daemon::stop(waiting);
     assert_eq!(events("daemon-stopping"), 0);
     connections.iter_mut().for_each(Connection::exchange);

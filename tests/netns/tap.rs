@@ -106,7 +106,7 @@ fn vm_on_tap_works_like_a_pod() {
     assert!(!again.addresses.is_empty());
     let refused = weft(&lab, &["port", "add", DEVICE, "52:54:00:00:00:01"]);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("already is a port"));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("is already a port"));
 }
 
 /// Creates the TAP without a virtio-net header, and therefore without offloads.

@@ -439,7 +439,7 @@ mod tests {
         };
         assert!(text(0).0.contains("dropped a TCP packet of 260 kB over IPv4"), "{:?}", text(0));
         assert!(text(0).1.contains("Linux 6.6"), "{:?}", text(0));
-        assert!(text(1).0.contains("over IPv6 could not be found out: no such device"));
+        assert!(text(1).0.contains("cannot probe for BIG TCP over IPv6: no such device"));
         assert!(text(1).1.contains("restart weftd"), "{:?}", text(1));
     }
 

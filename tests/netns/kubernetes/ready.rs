@@ -47,11 +47,11 @@ fn node_accepts_pods_after_services_sync() {
     });
     assert!(!admin.status().unwrap().ready);
     let refused = format!("{:#}", cluster.lab.add_pod(&node).unwrap_err());
-    assert!(refused.contains("not known yet") && refused.contains("(code 11)"), "{refused}");
+    assert!(refused.contains("not loaded yet") && refused.contains("(code 11)"), "{refused}");
     let runtime = Container::new(&cluster.lab, &node, "status");
     let status = runtime.call("STATUS", &runtime.config()).unwrap_err();
     assert_eq!(status["code"], 50, "{status}");
-    assert!(status["details"].as_str().unwrap().contains("not known yet"), "{status}");
+    assert!(status["details"].as_str().unwrap().contains("not loaded yet"), "{status}");
     drop(runtime);
 
     store.hold(&[]);

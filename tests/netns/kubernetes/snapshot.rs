@@ -180,7 +180,7 @@ fn node_starts_from_snapshot_without_api_server() {
     let policies = setting.cluster.lab.admin("n1").unwrap().policies().unwrap();
     assert_eq!(policies.enforcement, PolicyEnforcement::Pending);
     let log = fs::read_to_string(setting.cluster.lab.log_path("n1")).unwrap();
-    assert!(log.contains("kubernetes-objects.json is left aside: corrupt data"), "{log}");
+    assert!(log.contains("kubernetes-objects.json: corrupt data"), "{log}");
     setting.cluster.start_server();
     setting.cluster.lab.wait_until_ready("n1").unwrap();
     assert!(setting.cluster.api("n1").synced);
