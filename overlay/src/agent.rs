@@ -431,7 +431,7 @@ impl Agent {
         match Secrets::generate() {
             Ok(secrets) => self.gossip.renew_session(&secrets),
             Err(error) => {
-                tracing::warn!(%error, "cannot renew gossip session; keeping the current one")
+                tracing::warn!(%error, "cannot renew gossip session; keeping the current one");
             }
         }
         self.renew_at = Instant::now() + SESSION_LIFE;
