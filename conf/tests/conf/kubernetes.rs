@@ -11,6 +11,7 @@ mod apiserver;
 mod certificates;
 
 mod access;
+mod failover;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -538,6 +539,23 @@ fn missing_required_kind_is_reported() {
         assert!(!reader.source.objects().health().complete);
         store.set_absent(&[]);
         reader.until("it is there", |reader| reader.source.objects().health().complete).await;
+    });
+}
+
+#[test]
+fn policy_crd_installed_after_startup_is_read() {
+    runtime().block_on(async {
+        let store = Store::new(1);
+        store.set_absent(&["clusternetworkpolicies"]);
+        let folder = tempfile::tempdir().unwrap();
+        let server =
+            ApiServer::start(store.clone(), SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let mut reader = Reader::start(&server, folder.path(), Timing::default()).await;
+        reader.until("synced", |reader| reader.source.objects().health().complete).await;
+        store.set_absent(&[]);
+        store.set("clusternetworkpolicies", &written("clusternetworkpolicies", 0, 0));
+        reader.until("it is read", |reader| reader.state.cluster_policies().count() == 1).await;
+        assert_eq!(lists(&store), WATCHED.len() + 1);
     });
 }
 

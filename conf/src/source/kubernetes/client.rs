@@ -2,7 +2,11 @@
 //!
 //! `kube_client` reloads token and CA files every minute. The rest of the kubeconfig is reloaded
 //! when the server rejects the credentials or is unreachable.
+//!
+//! The client fails over to the next server after a connection error, a 5xx status or a stall. The
+//! failed request returns its error, and the caller's retry goes to the next server.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +19,8 @@ use http_body_util::BodyExt as _;
 use kube_client::client::Body;
 use kube_client::config::{KubeConfigOptions, Kubeconfig};
 use kube_client::{Client, Config};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::reflector::Failure;
 use super::wire;
@@ -24,6 +30,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Response timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a request may make no progress if there is another server to try. The timeout doubles
+/// for a resource after each stall, so that a slow list still completes if all servers are slow.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum number of resources with a raised stall timeout.
+const SLOW_PATHS_MAX: usize = 64;
 
 /// Idle timeout of a watch. Servers send a bookmark every minute, so a longer silence means that
 /// the server or the network path is down.
@@ -64,6 +77,8 @@ impl Default for Access {
 pub struct Api {
     access: Arc<Access>,
     current: Arc<Mutex<Current>>,
+    /// The index of the server that stalled last. Its open watches are closed.
+    stalled: watch::Sender<usize>,
 }
 
 struct Current {
@@ -71,6 +86,20 @@ struct Current {
     ix: usize,
     made: Instant,
     renewing: bool,
+    /// Raised stall timeouts, by [`Attempt::key`].
+    slow_paths: BTreeMap<String, Duration>,
+}
+
+/// The server and stall timeout of one request.
+struct Attempt<'p> {
+    ix: usize,
+    client: Client,
+    method: Method,
+    path: &'p str,
+    /// The method and the path without its query.
+    key: String,
+    started: Instant,
+    stall_timeout: Duration,
 }
 
 impl fmt::Debug for Current {
@@ -87,8 +116,10 @@ impl Api {
     /// Returns a message if the configuration cannot be loaded.
     pub async fn new(access: Access) -> Result<Self, String> {
         let clients = clients(&access).await?;
-        let current = Current { clients, ix: 0, made: Instant::now(), renewing: false };
-        Ok(Self { access: Arc::new(access), current: Arc::new(Mutex::new(current)) })
+        let (made, slow_paths) = (Instant::now(), BTreeMap::new());
+        let current = Current { clients, ix: 0, made, renewing: false, slow_paths };
+        let (current, stalled) = (Arc::new(Mutex::new(current)), watch::Sender::new(0));
+        Ok(Self { access: Arc::new(access), current, stalled })
     }
 
     /// Returns the URL of the current server.
@@ -129,17 +160,15 @@ impl Api {
         path: &str,
         body: Option<(&'static str, Vec<u8>)>,
     ) -> Result<Vec<u8>, Failure> {
+        let attempt = self.attempt(method, path);
         let answer = async {
-            let response = self.open(method, path, body).await?;
-            collect(response).await
+            let response = self.open(&attempt, body).await?;
+            self.collect(&attempt, response).await
         };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
-            Ok(answer) => answer,
-            Err(_elapsed) => Err(Failure::Unreachable(format!(
-                "no response within {} s",
-                RESPONSE_TIMEOUT.as_secs()
-            ))),
-        }
+        let answer = timeout(RESPONSE_TIMEOUT, answer).await;
+        let body = answer.map_err(|_elapsed| self.on_stall(&attempt, RESPONSE_TIMEOUT))??;
+        self.on_success(&attempt);
+        Ok(body)
     }
 
     /// Opens a watch.
@@ -147,27 +176,39 @@ impl Api {
     /// # Errors
     /// Fails if the server is unreachable or returns an error status.
     pub async fn watch(&self, path: &str) -> Result<Lines, Failure> {
-        let opened = self.open(Method::GET, path, None);
-        match tokio::time::timeout(RESPONSE_TIMEOUT, opened).await {
-            Ok(response) => Ok(Lines::new(response?)),
-            Err(_elapsed) => Err(Failure::Unreachable(format!(
-                "no response within {} s",
-                RESPONSE_TIMEOUT.as_secs()
-            ))),
+        let (attempt, stalled) = (self.attempt(Method::GET, path), self.stalled.subscribe());
+        let opened = timeout(RESPONSE_TIMEOUT, self.open(&attempt, None)).await;
+        let response = opened.map_err(|_elapsed| self.on_stall(&attempt, RESPONSE_TIMEOUT))??;
+        self.on_success(&attempt);
+        Ok(Lines::new(response, attempt.ix, stalled))
+    }
+
+    fn attempt<'p>(&self, method: Method, path: &'p str) -> Attempt<'p> {
+        let key = format!("{method} {}", path.split_once('?').map_or(path, |(path, _)| path));
+        let current = self.lock();
+        let stall_timeout = match current.clients.len() {
+            1 => RESPONSE_TIMEOUT,
+            _ => current.slow_paths.get(&key).copied().unwrap_or(STALL_TIMEOUT),
+        };
+        let client = current.clients[current.ix].1.clone();
+        Attempt {
+            ix: current.ix,
+            client,
+            method,
+            path,
+            key,
+            started: Instant::now(),
+            stall_timeout,
         }
     }
 
     async fn open(
         &self,
-        method: Method,
-        path: &str,
+        attempt: &Attempt<'_>,
         body: Option<(&'static str, Vec<u8>)>,
     ) -> Result<Response<Body>, Failure> {
-        let (ix, client) = {
-            let current = self.lock();
-            (current.ix, current.clients[current.ix].1.clone())
-        };
-        let mut request = Request::builder().method(method).uri(path);
+        let path = attempt.path;
+        let mut request = Request::builder().method(&attempt.method).uri(path);
         request = request.header(ACCEPT, "application/json").header(ACCEPT_ENCODING, "identity");
         let body = match body {
             Some((media_type, body)) => {
@@ -179,14 +220,9 @@ impl Api {
         let request = request.body(body).map_err(|error| {
             Failure::Unreachable(format!("cannot build request for {path}: {error}"))
         })?;
-        let response = match client.send(request).await {
-            Ok(response) => response,
-            Err(error) => {
-                self.fail_over(ix);
-                self.renew();
-                return Err(Failure::Unreachable(with_hint(error_chain(&error))));
-            }
-        };
+        let sent = timeout(attempt.stall_timeout, attempt.client.send(request)).await;
+        let sent = sent.map_err(|_elapsed| self.on_stall(attempt, attempt.stall_timeout))?;
+        let response = sent.map_err(|error| self.on_connection_error(attempt, &error))?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
@@ -196,8 +232,70 @@ impl Api {
         }
         let retry_after = response.headers().get(RETRY_AFTER);
         let retry_after = retry_after.and_then(|value| value.to_str().ok()?.parse().ok());
-        let body = collect(response).await.unwrap_or_default();
-        Err(wire::failure(status.as_u16(), retry_after.map(Duration::from_secs), &body))
+        let body = self.collect(attempt, response).await.unwrap_or_default();
+        let failure = wire::failure(status.as_u16(), retry_after.map(Duration::from_secs), &body);
+        Err(self.on_error_response(attempt.ix, failure))
+    }
+
+    async fn collect(
+        &self,
+        attempt: &Attempt<'_>,
+        response: Response<Body>,
+    ) -> Result<Vec<u8>, Failure> {
+        let mut stream = response.into_body().into_data_stream();
+        let mut bytes = Vec::new();
+        let stalled = |_elapsed| self.on_stall(attempt, attempt.stall_timeout);
+        while let Some(chunk) =
+            timeout(attempt.stall_timeout, stream.next()).await.map_err(stalled)?
+        {
+            let chunk = chunk.map_err(|error| self.on_connection_error(attempt, &error))?;
+            if bytes.len() + chunk.len() > RESPONSE_LEN_MAX {
+                let text = format!("response exceeds {RESPONSE_LEN_MAX} bytes");
+                return Err(Failure::Unreachable(text));
+            }
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(bytes)
+    }
+
+    fn on_success(&self, attempt: &Attempt<'_>) {
+        if attempt.started.elapsed() < STALL_TIMEOUT {
+            self.lock().slow_paths.remove(&attempt.key);
+        }
+    }
+
+    fn on_connection_error(&self, attempt: &Attempt<'_>, error: &dyn std::error::Error) -> Failure {
+        self.fail_over(attempt.ix);
+        self.renew();
+        Failure::Unreachable(with_hint(error_chain(error)))
+    }
+
+    fn on_stall(&self, attempt: &Attempt<'_>, waited: Duration) -> Failure {
+        let mut current = self.lock();
+        if current.clients.len() > 1 {
+            if current.slow_paths.len() == SLOW_PATHS_MAX {
+                current.slow_paths.clear();
+            }
+            let raised = (waited * 2).min(RESPONSE_TIMEOUT);
+            current.slow_paths.insert(attempt.key.clone(), raised);
+            self.stalled.send_replace(attempt.ix);
+        }
+        drop(current);
+        self.fail_over(attempt.ix);
+        self.renew();
+        Failure::Unreachable(format!("no response within {} s", waited.as_secs()))
+    }
+
+    /// Fails over if server `ix` has reported a 5xx status. Its `Retry-After` header does not apply
+    /// to the next server.
+    pub(super) fn on_error_response(&self, ix: usize, mut failure: Failure) -> Failure {
+        if let Failure::Refused { status: 500.., retry_after, .. } = &mut failure {
+            self.fail_over(ix);
+            if self.lock().clients.len() > 1 {
+                *retry_after = None;
+            }
+        }
+        failure
     }
 
     /// Fails over to the next server, unless another request has already left server `ix`.
@@ -295,20 +393,6 @@ fn server_of(kubeconfig: &Path) -> Option<String> {
     read.ok()?.clusters.into_iter().find_map(|named| named.cluster?.server)
 }
 
-async fn collect(response: Response<Body>) -> Result<Vec<u8>, Failure> {
-    let mut stream = response.into_body().into_data_stream();
-    let mut bytes = Vec::new();
-    while let Some(chunk) = stream.next().await {
-        let chunk = chunk.map_err(|error| Failure::Unreachable(error_chain(&error)))?;
-        if bytes.len() + chunk.len() > RESPONSE_LEN_MAX {
-            let text = format!("response exceeds {RESPONSE_LEN_MAX} bytes");
-            return Err(Failure::Unreachable(text));
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(bytes)
-}
-
 /// Appends a suggested fix to common TLS errors.
 fn with_hint(text: String) -> String {
     let advice = if text.contains("UnknownIssuer") || text.contains("BadSignature") {
@@ -340,6 +424,9 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 /// A watch response, split into lines.
 pub struct Lines {
     stream: futures_util::stream::BoxStream<'static, Result<Vec<u8>, Failure>>,
+    /// The index of the server.
+    server: usize,
+    stalled: watch::Receiver<usize>,
     buffer: Vec<u8>,
     /// Offset up to which the buffer has been consumed.
     used: usize,
@@ -354,12 +441,16 @@ impl fmt::Debug for Lines {
 }
 
 impl Lines {
-    fn new(response: Response<Body>) -> Self {
+    fn new(response: Response<Body>, server: usize, stalled: watch::Receiver<usize>) -> Self {
         let stream = response.into_body().into_data_stream().map(|chunk| match chunk {
             Ok(chunk) => Ok(chunk.to_vec()),
             Err(error) => Err(Failure::Unreachable(error_chain(&error))),
         });
-        Self { stream: stream.boxed(), buffer: Vec::new(), used: 0, searched: 0 }
+        Self { stream: stream.boxed(), server, stalled, buffer: Vec::new(), used: 0, searched: 0 }
+    }
+
+    pub(super) fn server(&self) -> usize {
+        self.server
     }
 
     /// Returns the next complete line in the buffer, if any.
@@ -377,16 +468,25 @@ impl Lines {
         Some(&self.buffer[begin..end])
     }
 
-    /// Waits for more data. Returns false if the watch ended or timed out, in which case any
-    /// remaining data is an incomplete line. Cancel-safe.
+    /// Waits for more data. Returns false if the watch ended or timed out, or if another request
+    /// to its server stalled. Any remaining data is then an incomplete line. Cancel-safe.
     ///
     /// # Errors
     /// Fails if the connection breaks or a line exceeds the size limit.
     pub async fn more(&mut self) -> Result<bool, Failure> {
-        let Ok(chunk) = tokio::time::timeout(WATCH_IDLE_TIMEOUT, self.stream.next()).await else {
-            return Ok(false);
+        let stalled = async {
+            while self.stalled.changed().await.is_ok() {
+                if *self.stalled.borrow_and_update() == self.server {
+                    return;
+                }
+            }
+            std::future::pending::<()>().await;
         };
-        let Some(chunk) = chunk else { return Ok(false) };
+        let chunk = tokio::select! {
+            chunk = timeout(WATCH_IDLE_TIMEOUT, self.stream.next()) => chunk,
+            () = stalled => return Ok(false),
+        };
+        let Ok(Some(chunk)) = chunk else { return Ok(false) };
         self.buffer.extend_from_slice(&chunk?);
         if self.buffer.len() - self.used > LINE_LEN_MAX {
             let text = format!("watch event exceeds {LINE_LEN_MAX} bytes");

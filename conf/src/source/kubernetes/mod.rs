@@ -183,6 +183,7 @@ async fn watch(
                 send_update(objects, ix, changes, updates).await;
             }
             if let Some(failure) = failure {
+                let failure = objects.api().on_error_response(lines.server(), failure);
                 return fail(objects, ix, failure, updates).await;
             }
             if count < BATCH_LEN_MAX {
@@ -224,8 +225,14 @@ async fn fail(
     failure: Failure,
     updates: &mpsc::Sender<KindUpdate>,
 ) {
-    let changes = objects.lock(ix).failed(failure, Instant::now());
-    send_update(objects, ix, changes, updates).await;
+    let (is_still_absent, changes) = {
+        let mut reflector = objects.lock(ix);
+        let was_absent = !reflector.is_served() && reflector.trouble().is_none();
+        (was_absent && failure == Failure::NotServed, reflector.failed(failure, Instant::now()))
+    };
+    if !is_still_absent {
+        send_update(objects, ix, changes, updates).await;
+    }
 }
 
 async fn send_update(

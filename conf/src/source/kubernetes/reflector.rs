@@ -50,11 +50,15 @@ impl Default for Timing {
             retry_min: Duration::from_millis(800),
             retry_max: Duration::from_secs(30),
             list_pause: Duration::from_secs(10),
-            absent_pause: Duration::from_secs(300),
+            // A policy CRD that is installed later must be enforced within 10 s.
+            absent_pause: Duration::from_secs(8),
             watch_min: Duration::from_secs(300),
         }
     }
 }
+
+/// The longest `Retry-After` delay that is respected.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// The page size for lists, matching `kubectl`.
 pub const CHUNK_LEN: u32 = 500;
@@ -309,13 +313,15 @@ impl Reflector {
                 self.complete = true;
                 self.served = false;
                 self.next = Next::List { from: None };
+                // Polls must not lengthen the backoff: a new CRD may fail its first request.
+                self.failures = 0;
                 wait = self.timing.absent_pause;
             }
             Failure::NotServed => self.next = Next::List { from: None },
             // Retry the same page. The continue token is valid for several minutes.
             Failure::Unreachable(_) => {}
             Failure::Refused { retry_after, .. } => {
-                wait = wait.max(retry_after.unwrap_or_default().min(self.timing.absent_pause));
+                wait = wait.max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
             }
         }
         self.not_before = now + wait;
@@ -554,5 +560,22 @@ mod tests {
         let (later, step) = next(&mut reflector, now);
         assert_eq!(step, Step::List { limit: Some(CHUNK_LEN), from: None });
         assert!(later >= now + Timing::default().absent_pause);
+    }
+
+    #[test]
+    fn new_crd_is_listed_within_ten_seconds() {
+        let mut now = Instant::now();
+        let mut reflector = reflector(Resource { optional: true, ..NAMESPACES }, now);
+        let mut installed = now;
+        for _ in 0..20 {
+            reflector.failed(Failure::NotServed, now);
+            installed = now;
+            now = next(&mut reflector, now).0;
+        }
+        assert!(now - installed >= Duration::from_secs(8), "the server is polled too often");
+        // The server rejects requests while it initializes the watch cache of a new resource.
+        let (message, retry_after) = ("initializing".into(), Some(Duration::from_secs(1)));
+        reflector.failed(Failure::Refused { status: 429, message, retry_after }, now);
+        assert!(next(&mut reflector, now).0 - installed < Duration::from_secs(10));
     }
 }
