@@ -4,6 +4,8 @@
 //! cover all traffic that the policies can distinguish: each port or range named by a rule or a
 //! container, the ranges in between, and traffic without ports.
 
+mod verdicts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,10 +16,11 @@ use serde::{Deserialize, Serialize};
 use vswitch::policy::Traffic;
 use vswitch::service::Protocol;
 
+use self::verdicts::{Passes, Verdicts};
 use super::{Evaluator, addresses_of, family};
 use crate::compile::policies::protocol_of;
 
-/// Maximum number of evaluations per comparison and IP family.
+/// Maximum product of pod pairs and port ranges per comparison.
 const PROBES_MAX: usize = 50_000_000;
 
 /// The result of a comparison.
@@ -49,6 +52,11 @@ pub struct PairDifference {
 /// # Errors
 /// If there are too many pods and port ranges to compare.
 pub fn compare(old: &Evaluator, new: &Evaluator) -> Result<Difference, String> {
+    compare_counting(old, new).map(|(difference, _)| difference)
+}
+
+/// Like [`compare`], but also returns the number of evaluations.
+fn compare_counting(old: &Evaluator, new: &Evaluator) -> Result<(Difference, usize), String> {
     let pods = |evaluator: &Evaluator| -> BTreeMap<String, Arc<PodView>> {
         evaluator.pods().map(|view| (view.id.to_string(), Arc::clone(view))).collect()
     };
@@ -67,34 +75,30 @@ pub fn compare(old: &Evaluator, new: &Evaluator) -> Result<Difference, String> {
         only_old: before.keys().filter(|name| !after.contains_key(*name)).cloned().collect(),
         only_new: after.keys().filter(|name| !before.contains_key(*name)).cloned().collect(),
     };
-    let both = || before.iter().filter_map(|(name, old)| Some((name, old, after.get(name)?)));
-    for (from, old_from, new_from) in both() {
-        for (to, old_to, new_to) in both().filter(|(to, ..)| *to != from) {
-            let was = addresses_of(old_from, old_to);
-            let is = addresses_of(new_from, new_to);
+    let both = before.iter().filter_map(|(name, old)| Some((name, &**old, &**after.get(name)?)));
+    let (names, old_pods, new_pods): (Vec<_>, Vec<_>, Vec<_>) = both.collect();
+    let probes = ranges.probes();
+    let mut old = Verdicts::new(old, &old_pods, &probes);
+    let mut new = Verdicts::new(new, &new_pods, &probes);
+    for from in 0..names.len() {
+        for to in (0..names.len()).filter(|to| *to != from) {
+            let was = addresses_of(old_pods[from], old_pods[to]);
+            let is = addresses_of(new_pods[from], new_pods[to]);
             let changes: Vec<Change> = same_families(&was, &is)
                 .map(|(was, is)| {
-                    let mut change = Change::of(is);
-                    for (traffic, range) in ranges.probes() {
-                        let was = old.judge(was.0, was.1, traffic).passes();
-                        match (was, new.judge(is.0, is.1, traffic).passes()) {
-                            (false, true) => change.allowed.push(range),
-                            (true, false) => change.denied.push(range),
-                            (true, true) | (false, false) => {}
-                        }
-                    }
-                    change
+                    Change::of(is, &old.between(from, to, was), &new.between(from, to, is))
                 })
                 .collect();
+            if changes.iter().all(|change| change.allowed.is_empty() && change.denied.is_empty()) {
+                continue;
+            }
             let allowed = ranges.describe_all(&changes, |change| &change.allowed);
             let denied = ranges.describe_all(&changes, |change| &change.denied);
-            if !(allowed.is_empty() && denied.is_empty()) {
-                let (from, to) = (from.clone(), to.clone());
-                difference.pairs.push(PairDifference { from, to, allowed, denied });
-            }
+            let (from, to) = (names[from].clone(), names[to].clone());
+            difference.pairs.push(PairDifference { from, to, allowed, denied });
         }
     }
-    Ok(difference)
+    Ok((difference, old.evaluations + new.evaluations))
 }
 
 /// Source and destination addresses.
@@ -119,8 +123,19 @@ struct Change {
 }
 
 impl Change {
-    fn of((from, _): Ends) -> Self {
-        Self { family: family(from), allowed: Vec::new(), denied: Vec::new() }
+    fn of((from, _): Ends, was: &[Passes; 2], is: &[Passes; 2]) -> Self {
+        let mut change = Self { family: family(from), allowed: Vec::new(), denied: Vec::new() };
+        if was == is {
+            return change;
+        }
+        for range in 0..was[0].len() {
+            match (was[0][range] && was[1][range], is[0][range] && is[1][range]) {
+                (false, true) => change.allowed.push(range),
+                (true, false) => change.denied.push(range),
+                (true, true) | (false, false) => {}
+            }
+        }
+        change
     }
 }
 
@@ -173,12 +188,12 @@ impl Ranges {
         Self(ranges)
     }
 
-    fn probes(&self) -> impl Iterator<Item = (Traffic, usize)> {
+    fn probes(&self) -> Vec<Traffic> {
         let traffic = |range: &Range| match range {
             None => Traffic::Portless,
             Some((protocol, first, _)) => Traffic::Port { protocol: *protocol, port: *first },
         };
-        self.0.iter().enumerate().map(move |(ix, range)| (traffic(range), ix))
+        self.0.iter().map(traffic).collect()
     }
 
     /// Formats the changes, adding the family name to those that do not apply to all families.
@@ -222,3 +237,6 @@ impl Ranges {
         joined.iter().map(words).collect()
     }
 }
+
+#[cfg(test)]
+mod tests;
