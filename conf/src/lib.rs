@@ -20,6 +20,7 @@ mod error;
 mod node;
 pub mod source;
 mod suggest;
+pub mod text;
 
 use std::path::Path;
 
@@ -97,18 +98,9 @@ fn read(path: &Path) -> Result<String, Problem> {
             "check that this is the right file",
         ));
     }
-    String::from_utf8(bytes).map_err(|error| {
-        let line = error.as_bytes()[..error.utf8_error().valid_up_to()]
-            .iter()
-            .filter(|byte| **byte == b'\n')
-            .count()
-            + 1;
-        Problem::at(
-            line,
-            "is not UTF-8",
-            "TOML requires UTF-8 and this line contains invalid bytes",
-            "save the file as UTF-8",
-        )
+    text::decode(&bytes).map_err(|text::InvalidText { line, encoding }| {
+        let what = format!("is not {encoding}");
+        Problem::at(line, what, "this line contains invalid bytes", "save the file as UTF-8")
     })
 }
 

@@ -33,6 +33,9 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
+use conf::text::escape_lines;
+
+use self::text::Escaped;
 
 /// A userspace virtual switch that implements the Kubernetes networking model.
 ///
@@ -110,14 +113,14 @@ fn weft() -> ExitCode {
         Ok(code) => code,
         Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("weft: {error:#}");
+            eprintln!("weft: {}", escape_lines(&format!("{error:#}")));
             ExitCode::FAILURE
         }
     }
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
-    let mut out = io::stdout();
+    let mut out = Escaped(io::stdout());
     match cli.command {
         Command::Demo(arguments) => return demo::run(&arguments),
         Command::Lab(arguments) => return lab::run(arguments, &mut out),

@@ -233,15 +233,21 @@ fn probe(arguments: &PolicyMatrixArgs) -> Result<Probe> {
         (None, None) => ProbePort::Number(0),
         (Some(_), None) => bail!("--port: ICMP has no ports"),
         (None, Some(protocol)) => bail!("--port is required for {protocol}"),
-        (Some(port), Some(_)) => ProbePort::parse(port),
+        (Some(port), Some(_)) => {
+            expect::Port::Name(port.clone()).normalize().map_err(|why| anyhow!("--port: {why}"))?;
+            ProbePort::parse(port)
+        }
     };
     Ok(Probe { protocol, port })
 }
 
 fn test(arguments: &PolicyTestArgs, out: &mut impl Write) -> Result<ExitCode> {
     let file = &arguments.file;
-    let text =
-        fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let text = conf::text::decode(&bytes).map_err(|error| {
+        let (file, line, encoding) = (file.display(), error.line, error.encoding);
+        anyhow!("{file}:{line}: invalid {encoding}; save the file as UTF-8")
+    })?;
     let expectations =
         expect::parse(&text).map_err(|error| anyhow!("{}: {error}", file.display()))?;
     let from_file = expectations

@@ -1,4 +1,22 @@
-//! Formatting of lists and durations.
+//! Formatting of lists and durations, and escaping of command output.
+
+use std::io::{self, Write};
+
+use conf::text::escape_lines;
+
+/// A text writer that escapes terminal control characters. Each write must be whole characters.
+pub(super) struct Escaped<W>(pub(super) W);
+
+impl<W: Write> Write for Escaped<W> {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escape_lines(&String::from_utf8_lossy(text)).as_bytes())?;
+        Ok(text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
 
 /// Joins items with commas.
 pub(super) fn join(items: &[impl ToString]) -> String {

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use conf::cluster::PodView;
+use conf::cluster::names::service_name;
 use serde::{Deserialize, Serialize};
 use vswitch::policy::Traffic;
 use vswitch::service::Protocol;
@@ -76,6 +77,13 @@ impl<T> OneOrMore<T> {
             Self::More(more) => more,
         }
     }
+
+    fn as_mut_slice(&mut self) -> &mut [T] {
+        match self {
+            Self::One(one) => std::slice::from_mut(one),
+            Self::More(more) => more,
+        }
+    }
 }
 
 /// A port by its number or its name.
@@ -86,6 +94,25 @@ pub enum Port {
     Number(u16),
     /// The name of a container port on the destination.
     Name(String),
+}
+
+impl Port {
+    /// Converts a quoted number, and rejects what cannot be a port. An invalid name would match no
+    /// container port, so `reachable: false` would always hold.
+    pub(crate) fn normalize(&mut self) -> Result<(), String> {
+        if let Self::Name(text) = self
+            && let Ok(number) = text.parse()
+        {
+            *self = Self::Number(number);
+        }
+        match self {
+            Self::Number(0) => Err("must be 1 to 65535".to_owned()),
+            Self::Number(_) => Ok(()),
+            Self::Name(name) => service_name(name).map_err(|why| {
+                format!("{name:?} is neither a number from 1 to 65535 nor a port name: {why}")
+            }),
+        }
+    }
 }
 
 /// The protocol of a check.
@@ -142,11 +169,12 @@ pub fn parse(text: &str) -> Result<Expectations, String> {
     if text.len() > FILE_LEN_MAX {
         return Err(format!("the file is longer than {FILE_LEN_MAX} bytes; split it"));
     }
-    let found: Expectations = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    let mut found: Expectations =
+        serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     if found.checks.is_empty() {
         return Err("checks: is empty; add at least one check".to_owned());
     }
-    for (ix, check) in found.checks.iter().enumerate() {
+    for (ix, check) in found.checks.iter_mut().enumerate() {
         let is_icmp = check.protocol == CheckProtocol::Icmp;
         let refuse = |what: &str| Err(format!("checks[{ix}]: {what}"));
         match &check.port {
@@ -156,6 +184,11 @@ pub fn parse(text: &str) -> Result<Expectations, String> {
                 return refuse("port: is missing; use `protocol: ICMP` for traffic without ports");
             }
             Some(_) | None => {}
+        }
+        for port in check.port.iter_mut().flat_map(OneOrMore::as_mut_slice) {
+            if let Err(why) = port.normalize() {
+                return refuse(&format!("port: {why}"));
+            }
         }
         if check.from.as_slice().is_empty() || check.to.as_slice().is_empty() {
             return refuse("from, to: must not be empty");

@@ -347,3 +347,72 @@ fn policies_are_listed_with_selected_pods() {
     assert!(text.contains("shop/deny") && !text.contains("probes"), "{text}");
     assert!(text.contains("denies all"), "{text}");
 }
+
+fn check_of_port(port: &str, reachable: bool) -> String {
+    let check = format!("{{from: shop/web, to: shop/db, port: {port}, reachable: {reachable}}}");
+    format!("manifests: manifests\nchecks: [{check}]\n")
+}
+
+#[test]
+fn a_quoted_port_is_a_number_and_a_malformed_one_is_an_error() {
+    let place = Sandbox::new();
+    let test = |port, reachable| {
+        place.write("test.yaml", &check_of_port(port, reachable));
+        place.weft(&["policy", "test", "test.yaml"])
+    };
+    assert!(test("['5432', sql]", true).status.success());
+    assert!(!test("'5432'", false).status.success());
+    for port in ["'70000'", "0", "5432/TCP", "5000-6000", "' 5432'", "SQL", "''"] {
+        let stderr = String::from_utf8(test(port, false).stderr).unwrap();
+        assert!(stderr.contains("checks[0]: port: "), "{port}: {stderr}");
+    }
+    let matrix = place.weft(&["policy", "matrix", "--manifests", "manifests", "--port", "70000"]);
+    assert!(String::from_utf8_lossy(&matrix.stderr).contains("--port: "));
+}
+
+#[test]
+fn tests_and_configuration_may_be_utf16() {
+    let place = Sandbox::new();
+    let config = "network = \"lab\"\r\nseeds = []\r\n";
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        for (name, text) in [("test.yaml", &*check_of_port("5432", true)), ("weft.toml", config)] {
+            let bytes: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(unit).collect();
+            fs::write(place.path(name), bytes).unwrap();
+        }
+        let report = place.json(&["policy", "test", "test.yaml", "--config", "weft.toml"]);
+        assert_eq!(report["passed"], 1);
+    }
+}
+
+#[test]
+fn interface_names_that_would_alter_firewall_rules_are_rejected() {
+    let place = Sandbox::new();
+    let check = |name: &str| {
+        let text = format!("network = 'lab'\nseeds = []\n[host]\ninterface = {name:?}\n");
+        place.write("weft.toml", &text);
+        place.weft(&["daemon", "--check", "--config", "weft.toml"])
+    };
+    for name in ["pods\"0", "pods'0", "pods\\", "pods*", "pods+", "pods%d", "!", "pods 0"] {
+        let output = check(name);
+        assert_eq!(output.status.code(), Some(2), "{name}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("host.interface"), "{name}");
+    }
+    assert!(check("pods_a-0.1").status.success());
+}
+
+#[test]
+fn control_characters_do_not_reach_the_terminal() {
+    let place = Sandbox::new();
+    place.write("odd/a\u{1b}[2J\u{9b}.yaml", "{apiVersion: v1, kind: Service}");
+    place.write("weft.toml", "network = 'lab'\nseeds = []\n\"a\\u001b[2J\\nb\" = 1\n");
+    for arguments in [
+        &["validate", "odd"][..],
+        &["validate", "odd", "-o", "json"],
+        &["policy", "test", "a\u{1b}[2J.yaml"],
+        &["daemon", "--check", "--config", "weft.toml"],
+    ] {
+        let output = place.weft(arguments);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains("[2J") && !text.contains(['\u{1b}', '\u{9b}']), "{text:?}");
+    }
+}

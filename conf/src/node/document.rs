@@ -86,6 +86,12 @@ impl Findings {
     }
 
     fn into_problems(mut self) -> Vec<Problem> {
+        // Keys and values from the file appear in these texts.
+        for Problem { what, why, fix, .. } in &mut self.problems {
+            for text in [what, why, fix] {
+                *text = crate::text::escape_line(text).into_owned();
+            }
+        }
         self.problems.sort();
         let more = self.problems.len().saturating_sub(PROBLEMS_MAX);
         if more > 0 {

@@ -230,7 +230,7 @@ impl fmt::Display for Seed {
     }
 }
 
-/// A node's display name: 1 to 63 letters, digits, `-`, `_` and `.`, with a letter or digit at both
+/// A node's name: 1 to 253 letters, digits, `-`, `_` and `.`, with a letter or digit at both
 /// ends. It is separate from the node ID, which is generated once and persisted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -250,14 +250,14 @@ impl FromStr for NodeName {
         let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let end = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
         let bytes = text.as_bytes();
-        if bytes.len() <= 63
+        if bytes.len() <= 253
             && bytes.iter().copied().all(good)
             && end(bytes.first())
             && end(bytes.last())
         {
             return Ok(Self(text.into()));
         }
-        Err("a name is 1 to 63 letters, digits, - _ and ., with a letter or digit at both ends"
+        Err("a name is 1 to 253 letters, digits, - _ and ., with a letter or digit at both ends"
             .into())
     }
 }
@@ -602,13 +602,19 @@ impl LogLevel {
 }
 
 /// Validates a Linux interface name (`dev_valid_name` in net/core/dev.c): 1 to 15 bytes, neither
-/// `.` nor `..`, without `/`, `:` or whitespace.
+/// `.` nor `..`, without `/`, `:` or whitespace. The name is also written into nftables and
+/// iptables rules, so their quoting and wildcard characters are rejected.
 pub(crate) fn check_interface(name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > 15 || name == "." || name == ".." {
         return Err("an interface name must be 1 to 15 bytes long".into());
     }
     if name.chars().any(|c| c == '/' || c == ':' || c.is_whitespace() || c.is_control()) {
         return Err("an interface name must not contain /, : or whitespace".into());
+    }
+    if name.contains(['"', '\'', '\\', '*', '%']) || name.starts_with('!') || name.ends_with('+') {
+        return Err("quotes, \\, *, %, a leading ! and a trailing + have a special meaning to \
+                    nftables, iptables or the kernel"
+            .into());
     }
     Ok(())
 }
@@ -767,7 +773,7 @@ mod tests {
         assert_eq!(config.node_name().unwrap().as_str(), host.trim());
         config.name = Some("node-a".parse().unwrap());
         assert_eq!(config.node_name().unwrap().as_str(), "node-a");
-        for text in ["", "-a", "a-", "a b", &"a".repeat(64)] {
+        for text in ["", "-a", "a-", "a b", "a~b", &"a".repeat(254)] {
             assert!(text.parse::<NodeName>().is_err(), "{text}");
         }
     }

@@ -131,7 +131,7 @@ const TOP: Section = Section {
         Field {
             name: "name",
             kind: Kind::Text {
-                form: "1 to 63 letters, digits, - _ and ., with a letter or digit at both ends",
+                form: "1 to 253 letters, digits, - _ and ., with a letter or digit at both ends",
                 check: parses::<NodeName>,
             },
             default: Default::Found("the hostname"),
@@ -467,7 +467,7 @@ const HOST: Section = Section {
         Field {
             name: "interface",
             kind: Kind::Text {
-                form: "an interface name of 1 to 15 bytes without /, : or whitespace",
+                form: "an interface name of 1 to 15 bytes, such as weft0",
                 check: node::check_interface,
             },
             default: Default::Fixed,
