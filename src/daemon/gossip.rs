@@ -13,6 +13,7 @@ use overlay::subnet::SubnetMap;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use super::node_names::{self, FullNames};
 use super::underlay::Selected;
 use crate::api::{LeasePhase, ProblemTopic};
 use crate::control::{Control, HeldLease, SharedControl, Topic};
@@ -36,6 +37,7 @@ pub(super) struct Gossip {
     events: mpsc::Receiver<Event>,
     /// The most recently advertised addresses and grants.
     advertised: Holdings,
+    full_names: FullNames,
 }
 
 /// An update from the gossip agent.
@@ -65,7 +67,7 @@ impl Gossip {
         gossip.preset = config.overlay.preset;
         let local = LocalNode {
             id: identity.id,
-            name: identity.name,
+            name: node_names::advertised(&identity.name),
             underlay: selected.advertised,
             gossip_port: config.overlay.gossip_port,
             vxlan_port: config.overlay.vxlan_port,
@@ -100,7 +102,9 @@ impl Gossip {
         let keys = agent.key_trouble();
         let events = agent.take_events().context("the gossip agent's events were already taken")?;
         let advertised = Holdings::default();
-        let mut gossip = Self { agent, map, pods, own_pods, lease, keys, events, advertised };
+        let full_names = FullNames::default();
+        let mut gossip =
+            Self { agent, map, pods, own_pods, lease, keys, events, advertised, full_names };
         gossip.advertise_holdings(control).await?;
         Ok(gossip)
     }
@@ -176,6 +180,8 @@ impl Gossip {
     ) -> Result<()> {
         match update {
             GossipUpdate::Map(map) => {
+                self.learn_names(Arc::clone(&map), control).await?;
+                let map = self.full_names.restore(map);
                 control.with(|control| control.set_map(map)).await?;
                 self.advertise_holdings(control).await
             }
@@ -194,8 +200,26 @@ impl Gossip {
         }
     }
 
+    /// Looks up the full names of the members of `map`. Returns whether any was newly found.
+    async fn learn_names(&mut self, map: Arc<SubnetMap>, control: &SharedControl) -> Result<bool> {
+        let mut names = self.full_names.clone();
+        let learn = move |control: &mut Control| {
+            let cluster = control.cluster();
+            let is_new = names.learn(&map, &control.identity().name, &cluster.read());
+            (names, is_new)
+        };
+        let (names, is_new) = control.with(learn).await?;
+        self.full_names = names;
+        Ok(is_new)
+    }
+
     /// Advertises changed holdings and passes the agent's counters to the control plane.
     pub(super) async fn exchange(&mut self, control: &SharedControl) -> Result<()> {
+        // The object with a member's full name may arrive after the member.
+        let map = Arc::clone(&self.map.borrow());
+        if self.learn_names(map, control).await? {
+            self.map.mark_changed();
+        }
         self.advertise_holdings(control).await?;
         let (counters, strangers) = (self.agent.counters(), self.agent.strangers());
         let refused = counters.refused.iter().map(|(reason, n)| (reason.name().to_owned(), *n));

@@ -5,6 +5,7 @@ mod gossip;
 mod health_file;
 mod logging;
 mod names;
+mod node_names;
 mod run;
 mod servers;
 mod services;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
+use conf::text::{escape_line, escape_lines};
 use conf::{NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -109,7 +111,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let config = match loaded {
         Ok(config) => config,
         Err(error) => {
-            eprintln!("{error:#}");
+            eprintln!("{}", escape_lines(&format!("{error:#}")));
             return ExitCode::from(2);
         }
     };
@@ -142,13 +144,13 @@ fn check(config: &NodeConfig, file: &Path) -> ExitCode {
         // The key file may exist only on another machine or be readable only by another user.
         Err(error) if error.is_out_of_sight() => Some(error.to_string()),
         Err(error) => {
-            eprintln!("{error}");
+            eprintln!("{}", escape_lines(&error.to_string()));
             return ExitCode::from(2);
         }
     };
-    eprintln!("{}: no errors", file.display());
+    eprintln!("{}: no errors", escape_line(&file.to_string_lossy()));
     if let Some(warning) = warning {
-        eprintln!("warning: {warning}");
+        eprintln!("warning: {}", escape_line(&warning));
     }
     ExitCode::SUCCESS
 }
@@ -174,7 +176,7 @@ fn needs_operator(error: &anyhow::Error) -> bool {
 
 fn report(problems: &[String]) -> ExitCode {
     for problem in problems {
-        eprintln!("not removed: {problem}");
+        eprintln!("not removed: {}", escape_line(problem));
     }
     if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

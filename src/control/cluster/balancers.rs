@@ -8,6 +8,7 @@ use std::sync::Arc;
 use conf::ObjectSource;
 use conf::cluster::{ClusterState, Endpoint, ObjectName, ServiceView, TrafficPolicy};
 use ipnetwork::IpNetwork;
+use overlay::gossip::NAME_LEN_MAX;
 use overlay::node_id::NodeId;
 use overlay::subnet::SubnetMap;
 use tokio::sync::watch;
@@ -22,6 +23,11 @@ use crate::health_check::{HealthCheck, HealthChecks, NodeHealth};
 
 /// Node label that disables announcements, whatever its value (Kubernetes, "Well-Known Labels").
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The release that cannot match a shortened gossip name with a Node object or an endpoint.
+const WITHOUT_LONG_NAMES: &str = "weft/0.1.0";
+
+const OWN_SOFTWARE: &str = concat!("weft/", env!("CARGO_PKG_VERSION"));
 
 /// The external addresses and health check of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -171,8 +177,14 @@ impl Balancers {
 
     fn make_plan(&self, cx: &Context, node: &NodeState, state: &ClusterState) -> Plan {
         let Some(underlay) = node.underlay() else { return Plan::default() };
-        let is_excluded =
-            |name: &str| state.node(name).is_some_and(|node| node.labels.get(EXCLUDED).is_some());
+        let has_old_peer = node
+            .map()
+            .reachable(cx.identity.id)
+            .any(|member| member.software == WITHOUT_LONG_NAMES && member.software != OWN_SOFTWARE);
+        let is_excluded = |name: &str| {
+            is_known_to_all(name, has_old_peer)
+                && state.node(name).is_some_and(|node| node.labels.get(EXCLUDED).is_some())
+        };
         let mut nodes = BTreeMap::new();
         let mut by_name: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
         // Nodes without a Weft daemon cannot announce.
@@ -188,10 +200,7 @@ impl Balancers {
         }
         let candidates = |balancer: &Balancer| match &balancer.nodes {
             None => nodes.keys().copied().collect(),
-            Some(names) => {
-                let found = names.iter().filter_map(|name| by_name.get(name.as_ref()));
-                found.flatten().copied().collect::<BTreeSet<NodeId>>()
-            }
+            Some(names) => local_candidates(names, &by_name, has_old_peer),
         };
         let addresses = self.services.values().flat_map(|balancer| {
             let candidates = candidates(balancer);
@@ -230,6 +239,27 @@ impl Balancers {
         });
         notes.collect()
     }
+}
+
+/// Whether every node can match this name with a gossip member. All nodes must elect an announcer
+/// from the same candidates.
+fn is_known_to_all(name: &str, has_old_peer: bool) -> bool {
+    !has_old_peer || name.len() <= NAME_LEN_MAX
+}
+
+/// Returns the members named in `names`. Those that old peers cannot match are candidates only if
+/// there are no others, in which case no old peer announces the address.
+fn local_candidates<Id: Ord + Copy>(
+    names: &BTreeSet<Arc<str>>,
+    by_name: &BTreeMap<&str, BTreeSet<Id>>,
+    has_old_peer: bool,
+) -> BTreeSet<Id> {
+    let members = |is_known: bool| -> BTreeSet<Id> {
+        let names = names.iter().filter(|name| is_known_to_all(name, has_old_peer) == is_known);
+        names.filter_map(|name| by_name.get(name.as_ref())).flatten().copied().collect()
+    };
+    let known = members(true);
+    if known.is_empty() { members(false) } else { known }
 }
 
 fn holder_name(cx: &Context, map: &SubnetMap, holder: Option<NodeId>) -> String {
@@ -306,5 +336,15 @@ endpoints:
         assert_eq!(balancer("Local", true, true).unwrap().health, Some((32000, 2)));
         assert_eq!(balancer("Local", false, true).unwrap().health, Some((32000, 0)));
         assert_eq!(balancer("Cluster", true, true).unwrap().health, None);
+    }
+
+    #[test]
+    fn candidates_agree_with_peers_that_cannot_match_long_names() {
+        let long = "n".repeat(64);
+        let by_name = BTreeMap::from([("n1", [1].into()), (long.as_str(), [2].into())]);
+        let of = |list: &[&str], old| local_candidates(&names(list).unwrap(), &by_name, old);
+        assert_eq!(of(&["n1", &long], false), [1, 2].into());
+        assert_eq!(of(&["n1", &long], true), [1].into());
+        assert_eq!(of(&[&long], true), [2].into());
     }
 }

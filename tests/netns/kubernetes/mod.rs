@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod dns;
+mod names;
 mod outage;
 mod ranges;
 mod ready;
