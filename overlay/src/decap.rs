@@ -23,7 +23,7 @@ use vswitch::verdict::Reason;
 use crate::path::message::{self, Kind, Message, REPLY_LEN};
 use crate::path::responder::{ReplyQueue, Responder};
 use crate::udp::Sent;
-use crate::vxlan::{self, HEADER_LEN, Vni};
+use crate::vxlan::{self, HEADER_LEN, Vni, marks};
 
 #[doc(hidden)]
 pub use self::RejectedDatagram as Offence;
@@ -97,6 +97,47 @@ impl Decapsulator {
         }
     }
 
+    /// Like [`Decapsulator::push`], for datagrams whose outer header had `traffic_class`. Applies
+    /// its ECN field to the inner packets (RFC 6040 §4.2), which keep their DSCP.
+    #[inline]
+    pub fn push_marked(
+        &mut self,
+        (from, traffic_class): (SocketAddr, u8),
+        stride: usize,
+        bytes: &mut [u8],
+        context: &mut Context<'_>,
+        batch: &mut Batch,
+    ) {
+        if marks::affects_inner(traffic_class) && !bytes.is_empty() {
+            for datagram in bytes.chunks_mut(stride.max(1)) {
+                self.push_with_ecn(from, traffic_class, datagram, context, batch);
+            }
+        } else {
+            self.push(from, stride, bytes, context, batch);
+        }
+    }
+
+    #[inline(never)]
+    fn push_with_ecn(
+        &mut self,
+        from: SocketAddr,
+        traffic_class: u8,
+        datagram: &mut [u8],
+        context: &mut Context<'_>,
+        batch: &mut Batch,
+    ) {
+        let sender = context.tables.peer_by_underlay(from.ip().to_canonical());
+        let (Some(sender), Ok(_)) = (sender, vxlan::decode(datagram, self.vni)) else {
+            return self.push(from, datagram.len(), datagram, context, batch);
+        };
+        let inner = &mut datagram[HEADER_LEN..];
+        if marks::decapsulate(inner, traffic_class) {
+            self.accept(inner, sender, context, batch);
+        } else {
+            self.decline(inner, Reason::UnderlayFull, sender, context);
+        }
+    }
+
     /// Finalizes the batch's frames and counts them as received. All must come from this
     /// decapsulator.
     pub fn finish(&mut self, context: &Context<'_>, batch: &mut Batch) {
@@ -156,6 +197,7 @@ impl Decapsulator {
         }
     }
 
+    #[inline(always)]
     fn accept(
         &mut self,
         inner: &[u8],
@@ -169,7 +211,7 @@ impl Decapsulator {
         }
     }
 
-    /// Counts a frame that the coalescer rejected, and queues it if it is a probe.
+    /// Counts a rejected frame, and queues it if it is a probe.
     #[cold]
     fn decline(&mut self, inner: &[u8], reason: Reason, sender: NodeIx, context: &Context<'_>) {
         context.counters.received.add(1);

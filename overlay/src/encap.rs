@@ -3,7 +3,8 @@
 //! ```text
 //!  GSO frame ─► split ─► │VXLAN│segment│VXLAN│segment│ … │VXLAN│last│ ─► one send (UDP_SEGMENT)
 //!  small frames ───────► │VXLAN│frame  │VXLAN│frame  │ …
-//!                         └─ a run: one peer, one source port, equal lengths (the last may be shorter)
+//!                         └─ a run: one peer, source port and traffic class; equal lengths
+//!                            (the last may be shorter)
 //! ```
 //!
 //! [`Encapsulator`] copies into a single buffer and emits it when the next datagram does not
@@ -16,10 +17,10 @@ use vswitch::frame::Frame;
 use vswitch::offload::Segmenter;
 use vswitch::tables::Peer;
 use vswitch::verdict::Reason;
-use vswitch::wire::Headers;
+use vswitch::wire::{Headers, Network};
 
 use crate::udp::PAYLOAD_MAX;
-use crate::vxlan::{self, HEADER_LEN, Vni};
+use crate::vxlan::{self, HEADER_LEN, Vni, marks};
 
 /// The datagrams of one send call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +37,14 @@ pub struct Transmit<'a> {
     pub bytes: &'a [u8],
 }
 
+impl Transmit<'_> {
+    /// Returns the DSCP and ECN bits for the outer header: those of the inner packets, which all
+    /// have the same (RFC 6040 §4.1, normal mode).
+    pub fn traffic_class(&self) -> u8 {
+        self.bytes.get(HEADER_LEN..).and_then(marks::traffic_class).unwrap_or(0)
+    }
+}
+
 /// Collects datagrams into sends.
 #[derive(Debug)]
 pub struct Encapsulator {
@@ -50,6 +59,7 @@ pub struct Encapsulator {
 struct Run {
     to: SocketAddr,
     socket_ix: usize,
+    traffic_class: u8,
     segment_len: usize,
     datagrams: usize,
     len: usize,
@@ -86,9 +96,13 @@ impl Encapsulator {
         if HEADER_LEN + cut.segment_len(0) > self.buffer.len() {
             return Err(Reason::TooBig);
         }
+        let traffic_class = match &headers.network {
+            Network::Ip(ip) => ip.traffic_class,
+            Network::Arp => 0,
+        };
         for ix in 0..cut.segments() {
             let len = HEADER_LEN + cut.segment_len(ix);
-            cut.write(ix, self.reserve(peer.underlay, socket_ix, len, transmit));
+            cut.write(ix, self.reserve(peer.underlay, socket_ix, traffic_class, len, transmit));
         }
         Ok(())
     }
@@ -112,6 +126,7 @@ impl Encapsulator {
         &mut self,
         to: SocketAddr,
         socket_ix: usize,
+        traffic_class: u8,
         len: usize,
         transmit: &mut impl FnMut(Transmit<'_>),
     ) -> &mut [u8] {
@@ -119,6 +134,7 @@ impl Encapsulator {
             !run.closed
                 && run.to == to
                 && run.socket_ix == socket_ix
+                && run.traffic_class == traffic_class
                 && len <= run.segment_len
                 && run.datagrams < self.segments_max
                 && run.len + len <= self.buffer.len()
@@ -129,6 +145,7 @@ impl Encapsulator {
         let run = self.run.get_or_insert(Run {
             to,
             socket_ix,
+            traffic_class,
             segment_len: len,
             datagrams: 0,
             len: 0,

@@ -311,11 +311,13 @@ impl TunnelSource {
             if !batch.is_empty() && context.pool.available() < udp::MESSAGE_DATAGRAMS_MAX {
                 break;
             }
-            let Some(udp::Received { from, stride, bytes }) = self.socket.receive()? else {
+            let Some(udp::Marked { from, traffic_class, stride, bytes }) =
+                self.socket.receive_marked()?
+            else {
                 break;
             };
             taken += bytes.len();
-            self.decapsulator.push(from, stride, bytes, context, batch);
+            self.decapsulator.push_marked((from, traffic_class), stride, bytes, context, batch);
             if self.socket.is_drained() {
                 break;
             }
@@ -376,7 +378,9 @@ impl Sender {
     fn send(&mut self, context: &Context<'_>, transmit: Transmit<'_>) {
         let Transmit { to, socket_ix, segment_len, bytes, .. } = transmit;
         let Self { sockets, offload, narrow } = self;
-        let sent = sockets[socket_ix].send(offload, to, segment_len, bytes, Instant::now);
+        let marked = (to, transmit.traffic_class());
+        let sent =
+            sockets[socket_ix].send_marked(offload, marked, segment_len, bytes, Instant::now);
         sent.count(context.counters);
         if sent.too_long > 0 {
             // If the queue is full, the next oversized send reports the path again.

@@ -14,7 +14,8 @@
 //! **Checksums.** The outer UDP checksum is always computed, because `UDP_SEGMENT` and the peer's
 //! `UDP_GRO` require it. Zero is accepted on receipt, as RFC 7348 §5 requires (RFC 6935 for IPv6).
 //!
-//! **Type of service.** The outer field is always 0; the inner ECN bits are not copied (RFC 6040).
+//! **Type of service.** Each send has its own traffic class (DSCP and ECN), and each received
+//! message reports the one it arrived with.
 
 // Neither std nor rustix covers all of `recvmmsg`, `sendmmsg` and control messages.
 #![allow(unsafe_code)]
@@ -115,7 +116,7 @@ pub fn probe(address: IpAddr) -> io::Result<Capabilities> {
 fn probe_segments(socket: &Socket) -> io::Result<usize> {
     let [old, new] = SEGMENTS_MAX;
     let bytes = [0; SEGMENTS_MAX[1]];
-    match send_message(socket, &socket.local_addr()?, &bytes, Some(1)) {
+    match send_message(socket, &socket.local_addr()?, 0, &bytes, Some(1)) {
         Ok(()) => Ok(new),
         Err(_) => Ok(old),
     }
@@ -150,9 +151,19 @@ pub struct Received<'a> {
     pub bytes: &'a [u8],
 }
 
+/// Like [`Received`], with the outer header's traffic class.
+#[derive(Debug)]
+pub(crate) struct Marked<'a> {
+    pub(crate) from: SocketAddr,
+    pub(crate) traffic_class: u8,
+    pub(crate) stride: usize,
+    pub(crate) bytes: &'a mut [u8],
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Message {
     from: Option<SocketAddr>,
+    traffic_class: u8,
     stride: usize,
     len: usize,
 }
@@ -189,6 +200,9 @@ impl ReceiveSocket {
         grow_receive_buffer(&socket)?;
         if address.is_ipv6() {
             set_option(&socket, libc::SOL_UDP, UDP_NO_CHECK6_RX, 1)?;
+            set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVTCLASS, 1)?;
+        } else {
+            set_option(&socket, libc::IPPROTO_IP, libc::IP_RECVTOS, 1)?;
         }
         // Without GRO, datagrams arrive individually. `probe` reports that.
         let _reported_by_probe = set_option(&socket, libc::SOL_UDP, libc::UDP_GRO, 1);
@@ -197,7 +211,7 @@ impl ReceiveSocket {
         Ok(Self {
             socket: Arc::new(socket),
             buffers: vec![0; RECEIVE_BATCH * RECEIVE_LEN].into_boxed_slice(),
-            messages: [Message { from: None, stride: 0, len: 0 }; RECEIVE_BATCH],
+            messages: [Message { from: None, traffic_class: 0, stride: 0, len: 0 }; RECEIVE_BATCH],
             next: 0,
             end: 0,
             wanted: RECEIVE_MESSAGES,
@@ -231,6 +245,12 @@ impl ReceiveSocket {
     /// # Errors
     /// Fails only if the socket is permanently unusable. Network errors are ignored.
     pub fn receive(&mut self) -> io::Result<Option<Received<'_>>> {
+        let marked = self.receive_marked()?;
+        Ok(marked.map(|Marked { from, stride, bytes, .. }| Received { from, stride, bytes }))
+    }
+
+    /// Like [`ReceiveSocket::receive`], with the traffic class.
+    pub(crate) fn receive_marked(&mut self) -> io::Result<Option<Marked<'_>>> {
         loop {
             if !self.pending() {
                 self.read()?;
@@ -240,11 +260,11 @@ impl ReceiveSocket {
             }
             let ix = self.next;
             self.next += 1;
-            let Message { from, stride, len } = self.messages[ix];
+            let Message { from, traffic_class, stride, len } = self.messages[ix];
             let start = ix * RECEIVE_LEN;
             if let Some(from) = from {
-                let bytes = &self.buffers[start..start + len];
-                return Ok(Some(Received { from, stride, bytes }));
+                let bytes = &mut self.buffers[start..start + len];
+                return Ok(Some(Marked { from, traffic_class, stride, bytes }));
             }
         }
     }
@@ -287,8 +307,8 @@ impl ReceiveSocket {
             let len = usize::try_from(header.msg_len).unwrap_or(0).min(RECEIVE_LEN);
             // SAFETY: it was zeroed, and `sockaddr_storage` is valid for all bytes.
             let from = socket_address(unsafe { name.assume_init_ref() });
-            let stride = gro_size(&header.msg_hdr).unwrap_or(len);
-            self.messages[ix] = Message { from, stride, len };
+            let (stride, traffic_class) = read_control(&header.msg_hdr);
+            self.messages[ix] = Message { from, traffic_class, stride: stride.unwrap_or(len), len };
         }
         self.end = received;
         self.is_drained = received < self.wanted as usize;
@@ -314,7 +334,7 @@ impl ProbeSocket {
     /// Sends one datagram; `None` once the socket is closed.
     pub fn send(&self, destination: SocketAddr, bytes: &[u8]) -> Option<Sent> {
         let socket = self.0.upgrade()?;
-        Some(Sent::of(send_message(&socket, &SockAddr::from(destination), bytes, None), bytes))
+        Some(Sent::of(send_message(&socket, &SockAddr::from(destination), 0, bytes, None), bytes))
     }
 }
 
@@ -392,16 +412,28 @@ impl SendSocket {
         bytes: &[u8],
         clock: impl Fn() -> Instant,
     ) -> Sent {
+        self.send_marked(offload, (destination, 0), segment_len, bytes, clock)
+    }
+
+    /// Like [`SendSocket::send`], with `traffic_class` (DSCP and ECN) in each IP header.
+    pub fn send_marked(
+        &self,
+        offload: &mut SendOffload,
+        (destination, traffic_class): (SocketAddr, u8),
+        segment_len: usize,
+        bytes: &[u8],
+        clock: impl Fn() -> Instant,
+    ) -> Sent {
         let to = SockAddr::from(destination);
         let datagrams = bytes.len().div_ceil(segment_len) as u64;
         if datagrams == 1 {
-            return Sent::of(send_message(&self.socket, &to, bytes, None), bytes);
+            return Sent::of(send_message(&self.socket, &to, traffic_class, bytes, None), bytes);
         }
         let may_merge = offload.may_merge(destination, &clock);
         let (true, Ok(segment)) = (may_merge, u16::try_from(segment_len)) else {
-            return self.send_singly(&to, segment_len, bytes);
+            return self.send_singly(&to, traffic_class, segment_len, bytes);
         };
-        match send_message(&self.socket, &to, bytes, Some(segment)) {
+        match send_message(&self.socket, &to, traffic_class, bytes, Some(segment)) {
             Ok(()) => {
                 offload.regain(destination);
                 Sent::taken(datagrams, bytes.len())
@@ -409,7 +441,7 @@ impl SendSocket {
             // EIO: the route's device does not support GSO. Some kernels also return EINVAL for a
             // segment above the path MTU. Sending individually distinguishes the two cases.
             Err(error) if matches!(error.raw_os_error(), Some(libc::EIO | libc::EINVAL)) => {
-                let sent = self.send_singly(&to, segment_len, bytes);
+                let sent = self.send_singly(&to, traffic_class, segment_len, bytes);
                 if sent.taken > 0 && sent.too_long == 0 && sent.refused == 0 {
                     offload.lose(destination, &error, clock());
                 }
@@ -417,23 +449,36 @@ impl SendSocket {
             }
             // Full-size segments exceed the path MTU, but a shorter last one may fit.
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
-                self.send_singly(&to, segment_len, bytes)
+                self.send_singly(&to, traffic_class, segment_len, bytes)
             }
             Err(error) => Sent::failed(&error, datagrams),
         }
     }
 
-    fn send_singly(&self, to: &SockAddr, segment_len: usize, bytes: &[u8]) -> Sent {
+    fn send_singly(
+        &self,
+        to: &SockAddr,
+        traffic_class: u8,
+        segment_len: usize,
+        bytes: &[u8],
+    ) -> Sent {
+        let control = Control::new(to, traffic_class);
         let mut sent = Sent::default();
         for chunk in bytes.chunks(segment_len * SEND_BATCH) {
-            sent.add(self.send_chunk(to, segment_len, chunk));
+            sent.add(self.send_chunk(to, &control, segment_len, chunk));
         }
         sent
     }
 
     /// Sends up to [`SEND_BATCH`] datagrams with `sendmmsg`. A failure other than `EMSGSIZE` also
     /// drops the remaining datagrams.
-    fn send_chunk(&self, to: &SockAddr, segment_len: usize, bytes: &[u8]) -> Sent {
+    fn send_chunk(
+        &self,
+        to: &SockAddr,
+        control: &Control,
+        segment_len: usize,
+        bytes: &[u8],
+    ) -> Sent {
         let mut vectors = [EMPTY_VECTOR; SEND_BATCH];
         // SAFETY: `mmsghdr` is plain integers and pointers, for which all zeroes are valid.
         let mut messages: [libc::mmsghdr; SEND_BATCH] = unsafe { mem::zeroed() };
@@ -449,6 +494,7 @@ impl SendSocket {
             header.msg_namelen = to.len();
             header.msg_iov = &raw mut vectors[ix];
             header.msg_iovlen = 1;
+            control.attach(header);
             datagrams += 1;
         }
         let mut sent = Sent::default();
@@ -456,8 +502,8 @@ impl SendSocket {
         let mut done = 0;
         while done < datagrams {
             let rest = &mut messages[done..datagrams];
-            // SAFETY: each header points to the address and to its own vector, which points into `bytes`;
-            // all of them outlive the call.
+            // SAFETY: each header points to the address, the control messages and its own vector,
+            // which points into `bytes`; all of them outlive the call.
             let result = unsafe {
                 libc::sendmmsg(
                     self.socket.as_raw_fd(),
@@ -532,12 +578,13 @@ impl Sent {
 fn send_message(
     socket: &Socket,
     to: &SockAddr,
+    traffic_class: u8,
     bytes: &[u8],
     segment: Option<u16>,
 ) -> io::Result<()> {
     let mut vector =
         libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
-    let mut control = [0_u64; CONTROL_WORDS];
+    let mut control = Control::new(to, traffic_class);
     // SAFETY: `msghdr` is plain integers and pointers, for which all zeroes are valid.
     let mut message: libc::msghdr = unsafe { mem::zeroed() };
     message.msg_name = to.as_ptr().cast_mut().cast();
@@ -545,18 +592,9 @@ fn send_message(
     message.msg_iov = &raw mut vector;
     message.msg_iovlen = 1;
     if let Some(segment) = segment {
-        message.msg_control = control.as_mut_ptr().cast();
-        // SAFETY: `control` is aligned for `cmsghdr` and has the space for one header and an `int`, so
-        // for one with a `u16`, too; so the first header exists and its data fits.
-        unsafe {
-            message.msg_controllen = libc::CMSG_SPACE(SEGMENT_LEN) as usize;
-            let header = libc::CMSG_FIRSTHDR(&raw const message);
-            (*header).cmsg_level = libc::SOL_UDP;
-            (*header).cmsg_type = libc::UDP_SEGMENT;
-            (*header).cmsg_len = libc::CMSG_LEN(SEGMENT_LEN) as usize;
-            libc::CMSG_DATA(header).cast::<u16>().write_unaligned(segment);
-        }
+        control.push(libc::SOL_UDP, libc::UDP_SEGMENT, segment.to_ne_bytes());
     }
+    control.attach(&mut message);
     let mut retries = 0;
     loop {
         // SAFETY: the message points to the address, the vector and the control buffer, all of which
@@ -587,21 +625,75 @@ fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::ECONNREFUSED))
 }
 
-/// Returns the segment size of a coalesced message (`UDP_GRO`, `linux/udp.h`).
-fn gro_size(header: &libc::msghdr) -> Option<usize> {
+/// The control messages of a send: at most the traffic class and the segment size.
+struct Control {
+    words: [u64; CONTROL_WORDS],
+    /// Number of words in use.
+    len: usize,
+}
+
+impl Control {
+    /// Sets the traffic class. The default of 0 needs no message.
+    #[inline]
+    fn new(to: &SockAddr, traffic_class: u8) -> Self {
+        let mut control = Self { words: [0; CONTROL_WORDS], len: 0 };
+        if traffic_class != 0 {
+            let (level, kind) = match to.is_ipv4() {
+                true => (libc::IPPROTO_IP, libc::IP_TOS),
+                false => (libc::IPPROTO_IPV6, libc::IPV6_TCLASS),
+            };
+            control.push(level, kind, c_int::from(traffic_class).to_ne_bytes());
+        }
+        control
+    }
+
+    #[inline]
+    fn push<const N: usize>(&mut self, level: c_int, kind: c_int, data: [u8; N]) {
+        const { assert!(N <= INT_LEN as usize) };
+        let header = self.words[self.len..][..MESSAGE_WORDS].as_mut_ptr().cast::<libc::cmsghdr>();
+        // SAFETY: the words are aligned for `cmsghdr` and have the space for one header and an
+        // `int`, which is at least as long as `data`.
+        unsafe {
+            (*header).cmsg_level = level;
+            (*header).cmsg_type = kind;
+            (*header).cmsg_len = libc::CMSG_LEN(0) as usize + N;
+            libc::CMSG_DATA(header).cast::<[u8; N]>().write(data);
+        }
+        self.len += MESSAGE_WORDS;
+    }
+
+    /// Points `message` to the control messages, which the kernel only reads.
+    #[inline]
+    fn attach(&self, message: &mut libc::msghdr) {
+        message.msg_control = self.words.as_ptr().cast_mut().cast();
+        message.msg_controllen = self.len * size_of::<u64>();
+    }
+}
+
+/// Returns the segment size of a coalesced message (`UDP_GRO`, `linux/udp.h`) and its traffic
+/// class. GRO only coalesces datagrams of the same class.
+fn read_control(header: &libc::msghdr) -> (Option<usize>, u8) {
+    let (mut size, mut traffic_class) = (None, 0);
     // SAFETY: the kernel has filled `msg_control` with well-formed messages up to `msg_controllen`, and
-    // both still describe the buffer that the header was set up with.
+    // both still describe the buffer that the header was set up with. `IP_TOS` has one byte of data,
+    // and the other two have an `int`.
     unsafe {
         let mut control = libc::CMSG_FIRSTHDR(header);
         while let Some(message) = control.as_ref() {
-            if message.cmsg_level == libc::SOL_UDP && message.cmsg_type == libc::UDP_GRO {
-                let size = libc::CMSG_DATA(control).cast::<c_int>().read_unaligned();
-                return usize::try_from(size).ok().filter(|size| *size > 0);
+            let data = libc::CMSG_DATA(control);
+            let int = || data.cast::<c_int>().read_unaligned();
+            match (message.cmsg_level, message.cmsg_type) {
+                (libc::SOL_UDP, libc::UDP_GRO) => size = usize::try_from(int()).ok(),
+                (libc::IPPROTO_IP, libc::IP_TOS) => traffic_class = data.read(),
+                (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) => {
+                    traffic_class = u8::try_from(int()).unwrap_or(0);
+                }
+                _ => {}
             }
             control = libc::CMSG_NXTHDR(header, control);
         }
     }
-    None
+    (size.filter(|size| *size > 0), traffic_class)
 }
 
 fn socket_address(storage: &libc::sockaddr_storage) -> Option<SocketAddr> {
@@ -645,8 +737,11 @@ fn set_option(socket: &Socket, level: c_int, name: c_int, value: c_int) -> io::R
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// `u64`s that hold the control messages for the segment size and the traffic class.
+const CONTROL_WORDS: usize = 2 * MESSAGE_WORDS;
+
 /// `u64`s that hold one control message with an `int`, aligned as `cmsghdr` must be.
-const CONTROL_WORDS: usize = {
+const MESSAGE_WORDS: usize = {
     // SAFETY: plain arithmetic; the function is unsafe only because all of libc's are.
     let space = unsafe { libc::CMSG_SPACE(INT_LEN) as usize };
     space.div_ceil(size_of::<u64>())
@@ -656,10 +751,8 @@ const EMPTY_VECTOR: libc::iovec = libc::iovec { iov_base: ptr::null_mut(), iov_l
 
 // Lengths as the kernel's `socklen_t`.
 const INT_LEN: libc::socklen_t = 4;
-const SEGMENT_LEN: libc::socklen_t = 2;
 const NAME_LEN: libc::socklen_t = 128;
 const _: () = assert!(size_of::<c_int>() == INT_LEN as usize);
-const _: () = assert!(size_of::<u16>() == SEGMENT_LEN as usize);
 const _: () = assert!(size_of::<libc::sockaddr_storage>() == NAME_LEN as usize);
 
 #[cfg(test)]

@@ -10,6 +10,8 @@
 //!
 //! Reserved bits are zero when sent and ignored when received.
 
+pub(crate) mod marks;
+
 use vswitch::verdict::Reason;
 use vswitch::wire::ETHERNET_LEN;
 
