@@ -105,14 +105,14 @@ pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> 
         Some((service, kind)) if class == Class::Peer => {
             let is_left_to_this = kind == FrontendKind::HostPort || is_left_to_node(service, kind);
             if is_left_to_this {
-                choose(class, source, address, service, kind)
+                choose(tables, class, source, address, service, kind)
             } else {
                 Decision::Pass
             }
         }
         None if class == Class::Peer => Decision::Pass,
         Some((service, kind)) if is_left_to_node(service, kind) && !is_own() => Decision::Pass,
-        Some((service, kind)) => choose(class, source, address, service, kind),
+        Some((service, kind)) => choose(tables, class, source, address, service, kind),
         // As in kube-proxy, reject unused ports of a Service address, but silently drop packets to
         // an unassigned cluster IP, because its Service may not have synced yet.
         None if table.owns(address) => refuse(None, Reason::NoSuchPort),
@@ -128,13 +128,15 @@ pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> 
 }
 
 fn choose<'t>(
+    tables: &Tables,
     class: Class,
     source: IpAddr,
     address: IpAddr,
     service: &'t Service,
     kind: FrontendKind,
 ) -> Decision<'t> {
-    if kind == FrontendKind::LoadBalancer && !service.admits(address, source) {
+    if kind == FrontendKind::LoadBalancer && !is_in_source_ranges(tables, service, address, source)
+    {
         return drop(Some(service), Reason::SourceRange);
     }
     if !service.has_endpoint() {
@@ -162,6 +164,24 @@ fn choose<'t>(
 #[inline]
 pub(crate) fn is_handed_on(tables: &Tables, source: IpAddr, destination: IpAddr) -> bool {
     tables.route(source) == Route::Outside && tables.is_pod_elsewhere(destination)
+}
+
+/// Whether the source ranges of the LoadBalancer IP `address` allow `source`.
+///
+/// As in kube-proxy, ranges that include the node also include the Service's LoadBalancer IPs,
+/// because a node that has such an address uses it as the source of its own connections.
+fn is_in_source_ranges(
+    tables: &Tables,
+    service: &Service,
+    address: IpAddr,
+    source: IpAddr,
+) -> bool {
+    let includes_node = || {
+        let own = tables.services().node_addresses().iter().copied().chain(tables.node.underlay);
+        own.filter(|own| !own.is_loopback() && own.is_ipv4() == source.is_ipv4())
+            .any(|own| service.admits(address, own))
+    };
+    service.admits(address, source) || (service.has_load_balancer_ip(source) && includes_node())
 }
 
 /// Whether this node serves the NodePorts of `address`. A pod's own node load balances its packets

@@ -218,6 +218,13 @@ impl Service {
         !self.cluster.is_empty()
     }
 
+    /// Whether `address` is one of the Service's LoadBalancer IPs.
+    pub(super) fn has_load_balancer_ip(&self, address: IpAddr) -> bool {
+        self.spec.frontends.iter().any(
+            |frontend| matches!(frontend, Frontend::LoadBalancer { address: own, .. } if *own == address),
+        )
+    }
+
     /// Whether the source ranges of the LoadBalancer IP `address` allow `source`.
     pub(super) fn admits(&self, address: IpAddr, source: IpAddr) -> bool {
         let mut ranges = self.spec.frontends.iter().filter_map(|frontend| match frontend {
