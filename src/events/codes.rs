@@ -206,7 +206,7 @@ codes! {
     CniFailed = "cni-failed", Warn:
         "A CNI request failed, and the error was returned to the container runtime." =>
         "See the message for the fix.";
-    PolicyDenied = "policy-denied", Warn:
+    PolicyDenied = "policy-denied", Info:
         "A network policy denied traffic from or to a pod." =>
         "To allow it, change the policies named in the message. See `weft policies` for \
          counters and `weft explain` for a trace.";
