@@ -59,7 +59,8 @@ pub struct Pod {
     pub mtu: u16,
     /// Its addresses.
     pub addresses: Vec<IpAddr>,
-    /// Whether this is a Kubernetes pod. Policies apply to no other containers.
+    /// Whether its traffic is denied while the policy table has no entry for it. Otherwise policies
+    /// apply only if a declared Pod has one of its addresses.
     pub is_pod: bool,
 }
 
@@ -69,26 +70,49 @@ pub fn compile(inputs: Inputs) -> (Tables, usize) {
     let masquerade = masquerade(&inputs.node);
     let mut builder = TablesBuilder::new(inputs.generation, inputs.node, &inputs.ranges);
     builder.awaited(inputs.awaited).services(inputs.services).masquerade(masquerade);
-    builder.policies(inputs.policies, inputs.established);
+    let policies = with_undeclared_addresses(inputs.policies, &inputs.pods);
     if let Some(mtu) = inputs.host_mtu {
         let entry =
             PortEntry { kind: PortKind::Host, mac: Mac::HOST, mtu, addresses: own_addresses };
         builder.port(PortIx::HOST, entry);
     }
     for pod in inputs.pods {
+        let is_declared = pod.addresses.iter().any(|address| policies.subject(*address).is_some());
         let entry =
             PortEntry { kind: PortKind::Pod, mac: pod.mac, mtu: pod.mtu, addresses: pod.addresses };
         builder.port(pod.port, entry);
-        if !pod.is_pod {
+        if !pod.is_pod && !is_declared {
             builder.exempt(pod.port);
         }
     }
+    builder.policies(policies, inputs.established);
     let left_out = inputs.peers.into_iter().filter_map(|peer| match builder.peer(peer) {
         Some(_) => None,
         None => Some(()),
     });
     let left_out = left_out.count();
     (builder.build(), left_out)
+}
+
+/// Extends a declared Pod to all addresses of its unnamed attachment, so that a Pod with only an
+/// IPv4 `status.podIP` cannot be reached over IPv6 instead.
+///
+/// The generation stays the same, because the added entries change only with the Pod or the port.
+fn with_undeclared_addresses(policies: Arc<PolicyTable>, pods: &[Pod]) -> Arc<PolicyTable> {
+    let mut builder = None;
+    for pod in pods.iter().filter(|pod| !pod.is_pod) {
+        let addresses = || pod.addresses.iter().copied();
+        let Some(subject) = addresses().find_map(|address| policies.subject(address)) else {
+            continue;
+        };
+        for address in addresses().filter(|address| policies.subject(*address).is_none()) {
+            builder.get_or_insert_with(|| policies.edit()).subject(address, Arc::clone(subject));
+        }
+    }
+    match builder {
+        Some(builder) => Arc::new(builder.build(policies.generation())),
+        None => policies,
+    }
 }
 
 /// Returns the addresses that serve node ports: the underlay address, the Node object's first

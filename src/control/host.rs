@@ -9,6 +9,7 @@ use ipam::Attachment;
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
+use vswitch::tables::LinkLocal;
 
 use super::cluster::ClusterView;
 use super::context::Context;
@@ -22,7 +23,7 @@ use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
 use crate::host::iptables::AcceptRules;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
 use crate::host::sysctl::Sysctls;
-use crate::host::{Host, nft};
+use crate::host::{Host, link_local, nft};
 
 /// The problem that `weft0` is unusable. It makes the node not ready.
 const INTERFACE: Topic = Topic::Node(ProblemTopic::Host);
@@ -37,6 +38,8 @@ pub(super) struct HostNetwork {
     reconciler: Reconciler,
     /// Whether the DNS server has to listen on port 53, because nftables does not redirect it.
     dns_on_port_53: watch::Sender<bool>,
+    /// The link-local addresses that pods may reach.
+    link_local: LinkLocal,
     kernel_drops: u64,
     /// GSO fallbacks of devices that have been closed.
     past_fallbacks: u64,
@@ -50,13 +53,18 @@ impl HostNetwork {
             desired: DesiredHost::default(),
             reconciler: Reconciler::new(nft::table_of(&cx.config), now),
             dns_on_port_53: watch::Sender::new(false),
+            link_local: LinkLocal::None,
             kernel_drops: 0,
             past_fallbacks: 0,
         }
     }
 
-    /// Opens `weft0` if it is needed and not open.
+    /// Updates the host's inputs to the switch's tables: opens `weft0` if it is needed and not open,
+    /// and reads the link-local addresses.
     pub(super) fn open(&mut self, cx: &mut Context, node: &NodeState) {
+        if cx.dirty.host {
+            self.update_link_local(cx);
+        }
         if !cx.dirty.host || self.is_open(cx) || node.gateways().is_empty() {
             return;
         }
@@ -110,7 +118,31 @@ impl HostNetwork {
         cx.dirty.host |= !self.is_open(cx);
         let outcome = self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets);
         self.report(cx, &outcome);
+        if outcome.links_checked || self.link_local == LinkLocal::None {
+            self.update_link_local(cx);
+        }
         outcome
+    }
+
+    fn update_link_local(&mut self, cx: &mut Context) {
+        if cx.config.secondary {
+            return;
+        }
+        let found = match cx.config.link_local.forward {
+            true => Ok(LinkLocal::All),
+            false => link_local::assigned().map(LinkLocal::Assigned),
+        };
+        let problem = found.as_ref().err().map(|error| {
+            format!("pods cannot reach this node's link-local addresses: {error}. Retrying")
+        });
+        cx.diagnostics.set_problem(Topic::Services("link-local"), problem);
+        let found = found.unwrap_or(LinkLocal::None);
+        cx.dirty.tables |= found != self.link_local;
+        self.link_local = found;
+    }
+
+    pub(super) fn link_local(&self) -> &LinkLocal {
+        &self.link_local
     }
 
     fn update_steering(&mut self, cx: &mut Context, cluster: &mut ClusterView) {
@@ -168,6 +200,7 @@ impl HostNetwork {
                 ranges: config.lease.ranges.clone(),
                 dns: dns.clone(),
                 gateways: gateways.clone(),
+                forwards_link_local: config.link_local.forward,
             };
             self.desired.table =
                 Some(Table { untracked: vec![overlay.vxlan_port], host: Some(host) });

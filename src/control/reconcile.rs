@@ -57,13 +57,14 @@ impl Control {
             ranges: self.cx.config.lease.ranges.clone(),
             awaited,
             host_mtu: self.host.device().map(|_| self.node.pod_mtu()),
-            pods: self.pods.table_entries(self.node.cut_off()),
+            pods: self.pods.table_entries(self.node.cut_off(), self.cluster.is_synced()),
             peers,
             services: Arc::clone(self.cluster.services()),
             policies: Arc::clone(self.cluster.policies()),
             established: self.cx.config.policy.established,
         });
         let tables = tables.with_absent(self.node.absent(Instant::now()));
+        let tables = tables.with_link_local(self.host.link_local().clone());
         self.pods.adopt_connections(&tables, self.engine.flows());
         self.engine.publish(Arc::new(tables));
         let problem =

@@ -92,7 +92,7 @@ pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
             Ok(Caller {
                 title: pod_title(pod),
                 addresses: pod.addresses.to_vec(),
-                node: pod.node.clone(),
+                node: node_of(known, pod),
             })
         }
         Name::Service(namespace, name) => Err(format!(
@@ -104,7 +104,7 @@ pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
 fn caller_at(known: &Known<'_>, address: IpAddr) -> Caller {
     let addresses = vec![address];
     if let Some(pod) = pod_at(known.state, address) {
-        return Caller { title: pod_title(pod), addresses, node: pod.node.clone() };
+        return Caller { title: pod_title(pod), addresses, node: node_of(known, pod) };
     }
     let node = node_at(known, address);
     let title = match &node {
@@ -118,6 +118,14 @@ fn caller_at(known: &Known<'_>, address: IpAddr) -> Caller {
 pub(super) fn node_at(known: &Known<'_>, address: IpAddr) -> Option<Arc<str>> {
     let declared = || known.state.nodes().find(|node| node.addresses.contains(&address));
     known.world.node_at(address).or_else(|| declared().map(|node| &node.name)).cloned()
+}
+
+/// Returns the node of a pod. In a running cluster, a Pod that describes an unnamed attachment is
+/// on the node that has its address, whatever its `nodeName` is.
+pub(super) fn node_of(known: &Known<'_>, pod: &PodView) -> Option<Arc<str>> {
+    let is_located_by_address = known.own.is_some() && !pod.attached && !pod.host_network;
+    let address = pod.addresses.first().filter(|_| is_located_by_address);
+    address.and_then(|address| known.world.node_at(*address)).or(pod.node.as_ref()).cloned()
 }
 
 fn node_addresses(known: &Known<'_>, node: &str) -> Vec<IpAddr> {

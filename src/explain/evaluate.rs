@@ -12,6 +12,7 @@ use vswitch::service::{
     self, Class, Decision, EndpointState, Family, FrontendKind, Target, TrafficPolicy, decide,
 };
 use vswitch::tables::{Route, Tables};
+use vswitch::verdict::Reason;
 
 use super::ends::{self, Caller, Destination};
 use super::policies;
@@ -349,6 +350,15 @@ fn evaluate_packet(
     describe_candidates(known, tables, &explanation, to, &mut details);
     if explanation.service.is_none() {
         details.notes.extend(remote_node_port_note(tables, &question));
+    }
+    if explanation.drop == Some(Reason::Martian)
+        && matches!(to, IpAddr::V4(v4) if v4.is_link_local())
+    {
+        details.notes.push(
+            "a pod reaches a link-local address if its node has that address or sets `forward` \
+             under [link_local]; only the daemon on the pod's node can check this"
+                .to_owned(),
+        );
     }
     let endpoints = explanation.endpoints.iter();
     let answer = Answer {

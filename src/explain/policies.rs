@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::iter;
 use std::net::{IpAddr, SocketAddr};
 
-use conf::cluster::ObjectName;
+use conf::cluster::{Change, ClusterState, ObjectName, PodFact};
 use vswitch::policy::Traffic;
 use vswitch::service::Protocol;
+use vswitch::tables::Route;
 use vswitch::verdict::Reason;
 
-use super::ends::node_at;
+use super::ends::{node_at, node_of};
 use super::evaluate::Known;
 use super::world::pod_at;
 use super::{Explained, Verdict};
@@ -30,6 +31,8 @@ pub(super) fn add(
         return;
     }
     let ends = iter::once(from).chain(endpoints.iter().map(|(address, _)| *address));
+    let state = with_undeclared_addresses(known, ends.clone());
+    let known = &Known { state: &state, ..*known };
     let pods = ends.filter_map(|address| pod_at(known.state, address));
     let pods: BTreeSet<ObjectName> = pods.map(|view| view.id.clone()).collect();
     let mode = policy_mode(&known.config.policy);
@@ -69,6 +72,32 @@ pub(super) fn add(
     explained.answer.ingress = Some(reported.ingress);
 }
 
+/// Returns the cluster state in which a Pod that declares only some addresses of a local unnamed
+/// attachment has all of them, as in the switch's tables. Only `addresses` are considered.
+fn with_undeclared_addresses(
+    known: &Known<'_>,
+    addresses: impl Iterator<Item = IpAddr>,
+) -> ClusterState {
+    let fact = |address| {
+        let (node, tables) = known.own?;
+        let Route::Port(port) = tables.route(address) else { return None };
+        let all = &tables.port(port)?.addresses;
+        let pod = all.iter().find_map(|address| pod_at(known.state, *address))?;
+        (!pod.attached).then(|| PodFact {
+            id: pod.id.clone(),
+            node: node.into(),
+            addresses: all.as_slice().into(),
+            labels: pod.labels.clone(),
+            host_network: false,
+            since_ms: 0,
+        })
+    };
+    let undeclared = addresses.filter(|address| pod_at(known.state, *address).is_none());
+    let mut state = known.state.clone();
+    state.apply(undeclared.filter_map(fact).map(Change::SetPod));
+    state
+}
+
 /// Returns the drop reason and its explanation. Egress is checked first.
 fn denial(answer: &PolicyAnswer) -> (Reason, &str) {
     if answer.egress.verdict.passes() {
@@ -81,9 +110,9 @@ fn denial(answer: &PolicyAnswer) -> (Reason, &str) {
 /// address or within its subnet.
 fn is_own_node(known: &Known<'_>, from: IpAddr, to: IpAddr) -> bool {
     let is_on = |pod: IpAddr, node: IpAddr| {
-        let on = pod_at(known.state, pod).and_then(|view| view.node.as_ref());
+        let on = pod_at(known.state, pod).and_then(|view| node_of(known, view));
         let at = pod_at(known.state, node).is_none().then(|| node_at(known, node)).flatten();
-        on.zip(at).is_some_and(|(on, at)| *on == at)
+        on.zip(at).is_some_and(|(on, at)| on == at)
     };
     is_on(from, to) || is_on(to, from)
 }

@@ -8,7 +8,7 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset};
 use super::steering::SteeringRules;
 use super::sysctl::Sysctls;
-use super::{firewall_drops, local_sockets};
+use super::{firewall_drops, link_local, local_sockets};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
 /// that the state of the previous run keeps working during startup.
@@ -56,6 +56,8 @@ pub(crate) struct TableHost {
     pub(crate) ranges: Vec<IpNetwork>,
     pub(crate) dns: Vec<IpAddr>,
     pub(crate) gateways: Vec<IpAddr>,
+    /// Whether link-local traffic of pods may leave the node.
+    pub(crate) forwards_link_local: bool,
 }
 
 impl Table {
@@ -73,7 +75,10 @@ impl Table {
         let Some(host) = host else { return script };
         let (sockets, counters) =
             (local_sockets::rules(&host, udp_replies), firewall_drops::rules(&host));
-        format!("{script}table inet {name} {{\n{sockets}{counters}}}\n")
+        let confined = self.host.as_ref().filter(|host| !host.forwards_link_local);
+        let link_local =
+            confined.map(|host| link_local::rules(&host.interface)).unwrap_or_default();
+        format!("{script}table inet {name} {{\n{sockets}{counters}{link_local}}}\n")
     }
 
     /// Returns whether any feature is lost if `nft` is not installed.

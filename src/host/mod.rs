@@ -6,6 +6,7 @@ mod conflicts;
 pub(crate) mod desired;
 mod firewall_drops;
 pub(crate) mod iptables;
+pub(crate) mod link_local;
 pub(crate) mod local_sockets;
 mod netlink;
 pub mod nft;

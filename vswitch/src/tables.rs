@@ -3,7 +3,7 @@
 //! The control plane builds a complete [`Tables`] and swaps it in. A worker borrows it for one
 //! batch. A snapshot is never modified in place.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Deref;
@@ -49,6 +49,20 @@ pub struct Tables {
     has_service_addresses: bool,
     policies: Arc<PolicyTable>,
     established: Established,
+    link_local: LinkLocal,
+}
+
+/// The IPv4 link-local addresses (169.254.0.0/16) to which pods may open connections.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LinkLocal {
+    /// No address.
+    #[default]
+    None,
+    /// Only these addresses, which are assigned to the node.
+    Assigned(BTreeSet<Ipv4Addr>),
+    /// All addresses. The host forwards packets to those that it does not have.
+    All,
 }
 
 /// The destinations that may still be missing during the grace period after a restart.
@@ -254,6 +268,25 @@ impl Tables {
         self
     }
 
+    /// Sets the link-local addresses that pods reach through the host. Policies treat them like
+    /// external addresses.
+    #[must_use]
+    pub fn with_link_local(mut self, link_local: LinkLocal) -> Self {
+        self.link_local = link_local;
+        self
+    }
+
+    /// Whether `address` is link-local and allowed by [`Tables::with_link_local`].
+    pub(crate) fn routes_link_local(&self, address: IpAddr) -> bool {
+        let IpAddr::V4(address) = address else { return false };
+        address.is_link_local()
+            && match &self.link_local {
+                LinkLocal::None => false,
+                LinkLocal::Assigned(assigned) => assigned.contains(&address),
+                LinkLocal::All => true,
+            }
+    }
+
     /// Whether `address` was marked by [`Tables::with_absent`].
     pub(crate) fn is_absent(&self, address: IpAddr) -> bool {
         match address {
@@ -423,6 +456,7 @@ impl TablesBuilder {
             has_service_addresses: false,
             policies: Arc::new(PolicyTable::off()),
             established: Established::default(),
+            link_local: LinkLocal::None,
         };
         let mut builder = Self { tables, exempt: Vec::new() };
         for range in ranges {

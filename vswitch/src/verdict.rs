@@ -71,7 +71,8 @@ reasons! {
     NotForRouter => "not_for_router",
     /// Multicast and broadcast are not forwarded.
     Multicast => "multicast",
-    /// The source or destination is not routable (loopback, unspecified, link-local or reserved).
+    /// The source or destination is not routable (loopback, unspecified, reserved, or link-local
+    /// and not on this node).
     Martian => "martian",
     /// The packet is an ARP or neighbor request for an unassigned address, or an unsolicited reply.
     NeighborIgnored => "neighbor_ignored",
@@ -118,7 +119,8 @@ reasons! {
     PortGone => "port_gone",
     /// The kernel rejected a write to the port.
     PortError => "port_error",
-    /// The underlay socket's send buffer is full.
+    /// The underlay is congested: the socket's send buffer is full, or a router set a congestion
+    /// mark on a packet that does not support ECN.
     UnderlayFull => "underlay_full",
     /// The packet fits both nodes' interfaces but exceeds the path MTU between them (`weft
     /// status`).

@@ -95,8 +95,8 @@ pub enum Default {
 
 /// All sections.
 pub static SECTIONS: &[Section] = &[
-    TOP, UNDERLAY, ADVERTISE, OVERLAY, LEASE, IPAM, SWITCH, HOST, FIREWALL, OBJECTS, SERVICES,
-    POLICY, DNS, PATHS, METRICS, LOG,
+    TOP, UNDERLAY, ADVERTISE, OVERLAY, LEASE, IPAM, SWITCH, HOST, FIREWALL, LINK_LOCAL, OBJECTS,
+    SERVICES, POLICY, DNS, PATHS, METRICS, LOG,
 ];
 
 const TOP: Section = Section {
@@ -498,6 +498,20 @@ const FIREWALL: Section = Section {
               chains when those drop by default, as with Docker and ufw. The rules carry a comment that starts with `weft:` and \
               are removed by `weft uninstall`. With `false`, Weft removes its rules, and `weft status` reports \
               the chains that block traffic.",
+    }],
+};
+
+const LINK_LOCAL: Section = Section {
+    name: "link_local",
+    doc: "Traffic between pods and 169.254.0.0/16. Subject to network policies, pods can always \
+          reach the link-local addresses of their own node and reply to its connections.",
+    fields: &[Field {
+        name: "forward",
+        kind: Kind::Switch,
+        default: Default::Fixed,
+        doc: "Also forward this traffic beyond the node. On a cloud instance, this gives pods \
+              access to the metadata service and the node's credentials, unless a network policy \
+              denies it.",
     }],
 };
 

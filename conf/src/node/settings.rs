@@ -23,12 +23,20 @@ pub struct Settings {
     /// The address that other nodes use for this node.
     #[serde(default)]
     pub advertise: AdvertiseConfig,
+    /// Traffic between pods and IPv4 link-local addresses.
+    #[serde(default)]
+    pub link_local: LinkLocalConfig,
 }
 
 impl From<NodeConfig> for Settings {
     /// Uses the defaults for all other sections.
     fn from(node: NodeConfig) -> Self {
-        Self { node, firewall: FirewallConfig::default(), advertise: AdvertiseConfig::default() }
+        Self {
+            node,
+            firewall: FirewallConfig::default(),
+            advertise: AdvertiseConfig::default(),
+            link_local: LinkLocalConfig::default(),
+        }
     }
 }
 
@@ -47,6 +55,15 @@ impl Deref for Settings {
 pub struct AdvertiseConfig {
     /// The public address of a node behind 1:1 NAT. `None` advertises the underlay address.
     pub address: Option<IpAddr>,
+}
+
+/// The `[link_local]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct LinkLocalConfig {
+    /// Whether pods may reach addresses in 169.254.0.0/16 beyond their own node.
+    pub forward: bool,
 }
 
 /// The `[firewall]` section.

@@ -50,11 +50,12 @@ impl Attached {
     }
 
     /// Returns the pod's table entry, without the addresses in `cut_off`.
-    fn to_table(&self, cut_off: &BTreeSet<IpAddr>) -> compile::Pod {
+    fn to_table(&self, cut_off: &BTreeSet<IpAddr>, is_synced: bool) -> compile::Pod {
         let addresses = self.addresses.iter().copied();
         let addresses = addresses.filter(|address| !cut_off.contains(address)).collect();
         let Self { port, mac, mtu, is_pod, .. } = *self;
-        compile::Pod { port, mac, mtu, addresses, is_pod }
+        // Before the initial sync, any attachment may turn out to be a declared Pod.
+        compile::Pod { port, mac, mtu, addresses, is_pod: is_pod || !is_synced }
     }
 }
 
@@ -211,8 +212,9 @@ impl LocalPods {
     pub(in crate::control) fn table_entries(
         &self,
         cut_off: &BTreeSet<IpAddr>,
+        is_synced: bool,
     ) -> Vec<compile::Pod> {
-        self.attached.values().map(|pod| pod.to_table(cut_off)).collect()
+        self.attached.values().map(|pod| pod.to_table(cut_off, is_synced)).collect()
     }
 
     pub(in crate::control) fn attachment_at(&self, port: PortIx) -> Option<Attachment> {

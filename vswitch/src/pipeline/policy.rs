@@ -125,6 +125,21 @@ impl<'t> Stage<'t> {
             || (self.tables.established() == Established::Keep && hit.was_admitted())
     }
 
+    /// Whether the packet can only be a reply in a tracked flow, or an ICMP error for one. Later
+    /// fragments qualify, because [`Self::admit`] drops them unless their first fragment passed.
+    pub(crate) fn is_reply(&self, packet: &Packet<'_>) -> bool {
+        let Packet { frame, ip, hit, .. } = *packet;
+        if ip.fragment == Fragment::Later {
+            return true;
+        }
+        let Some(tuple) = Tuple::of(ip).or_else(|| Tuple::of_portless(frame.data(), ip)) else {
+            return hit.is_some();
+        };
+        let opens = flows::opens(tuple.protocol, flows::mark(frame, ip)) || is_echo_request(ip);
+        let found = self.flows.find(&tuple, self.now);
+        !opens && found.is_some_and(|hit| hit.direction == FlowDirection::Reply)
+    }
+
     /// Passes an unfragmented packet of an allowed flow, unless it may open a connection in the
     /// reply direction.
     #[inline]

@@ -151,8 +151,12 @@ impl Switch {
         }
 
         // Admit: validate the source address.
+        let mut tracking = Gate::OPEN;
         if let Err(reason) = admit(tables, sender, ip) {
-            return Verdict::Drop(reason);
+            if !is_link_local_request(tables, sender, ip) {
+                return Verdict::Drop(reason);
+            }
+            tracking = Gate::JUDGED;
         }
 
         // Guard: block pods from the nodes' VXLAN and gossip ports.
@@ -188,6 +192,12 @@ impl Switch {
         let egress = match routed {
             RouteResult::Out(egress) => egress,
             RouteResult::Router => return self.answer(round, frame, headers, ip, sender),
+            RouteResult::Nowhere(Reason::Martian)
+                if self.is_link_local_reply(round, sender, frame, ip, hit) =>
+            {
+                tracking = Gate::JUDGED;
+                Egress::Port(PortIx::HOST)
+            }
             RouteResult::Nowhere(reason) => return Verdict::Drop(reason),
             RouteResult::Unreachable(error) => {
                 let Some(translated) = translated else {
@@ -203,7 +213,7 @@ impl Switch {
 
         // Gate: enforce the policies of both ends.
         let of_service = translated.map_or(Gate::OPEN, |_| tables.gate_of_translated());
-        let gate = sender.gate().and(next.gate).and(of_service);
+        let gate = sender.gate().and(next.gate).and(of_service).and(tracking);
         if !gate.is_open() {
             let packet = policy::Packet { frame, ip, translated, hit };
             if let Err(reason) = self.pass(round, gate, &packet) {
@@ -331,6 +341,24 @@ impl Switch {
             chance: self.chances,
         };
         stage.serve(frame, ip, found)
+    }
+
+    /// Whether a pod's packet answers one that passed [`is_link_local_request`].
+    #[cold]
+    fn is_link_local_reply(
+        &self,
+        round: &Round<'_, '_>,
+        sender: Sender<'_>,
+        frame: &Frame,
+        ip: &Ip,
+        hit: Option<&Hit>,
+    ) -> bool {
+        let stage =
+            policy::Stage { tables: round.context.tables, flows: &self.flows, now: round.ticks };
+        sender.is_pod()
+            && ip.destination.is_ipv4()
+            && is_link_local(ip.destination)
+            && stage.is_reply(&policy::Packet { frame, ip, translated: None, hit })
     }
 
     /// Runs the policy stage.
@@ -677,6 +705,17 @@ fn is_to_router_on_link(ip: &Ip) -> bool {
     ip.destination == ROUTER_V6 && is_link_local(ip.source)
 }
 
+/// Whether the packet is from the host to a local pod, with an IPv4 link-local source. Service
+/// meshes SNAT health probes to such an address without assigning it to the node. The flow is
+/// tracked, so that the pod can reply but cannot open a connection to that address.
+#[cold]
+fn is_link_local_request(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> bool {
+    sender.is_host()
+        && ip.source.is_ipv4()
+        && is_link_local(ip.source)
+        && matches!(tables.route(ip.destination), Route::Port(_))
+}
+
 /// Whether the address is unroutable. An assigned address is always routable, since pods may use a
 /// link-local address of the node, such as a DNS cache at 169.254.20.10.
 fn is_martian(tables: &Tables, address: IpAddr) -> bool {
@@ -696,7 +735,7 @@ fn is_martian(tables: &Tables, address: IpAddr) -> bool {
                 || v6.to_ipv4_mapped().is_some()
         }
     };
-    never && tables.route(address) == Route::Outside
+    never && tables.route(address) == Route::Outside && !tables.routes_link_local(address)
 }
 
 fn is_link_local(address: IpAddr) -> bool {

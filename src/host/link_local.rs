@@ -1,0 +1,32 @@
+//! The node's IPv4 link-local addresses, and the rules that keep link-local traffic on the node.
+//!
+//! The switch lets pods open connections only to assigned addresses, which needs no nftables. The
+//! rules also cover the moment after an address is removed, and link-local sources on other hosts.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use cni::link::{LinkError, Netlink};
+
+/// Maximum number of addresses that pods can reach. Further ones stay blocked.
+const ASSIGNED_MAX: usize = 1024;
+
+/// Returns the link-local addresses of all interfaces.
+pub(crate) fn assigned() -> Result<BTreeSet<Ipv4Addr>, LinkError> {
+    let addresses = Netlink::open()?.addresses(None)?.into_iter();
+    let link_local = addresses.filter_map(|held| match held.address.ip() {
+        IpAddr::V4(v4) => v4.is_link_local().then_some(v4),
+        IpAddr::V6(_) => None,
+    });
+    Ok(link_local.take(ASSIGNED_MAX).collect())
+}
+
+/// Returns the chain that blocks forwarding, as part of a table's body. It runs before the counters
+/// of [`super::firewall_drops`], so that its drops are not reported as a firewall problem.
+pub(super) fn rules(interface: &str) -> String {
+    format!(
+        "chain link_local {{\ntype filter hook forward priority raw; policy accept;\n\
+         iifname \"{interface}\" ip daddr 169.254.0.0/16 counter drop\n\
+         oifname \"{interface}\" ip saddr 169.254.0.0/16 counter drop\n}}\n"
+    )
+}
