@@ -1,0 +1,131 @@
+//! IPv4 link-local traffic between a pod and its node. The tests assign every address that they use
+//! inside their own namespaces.
+
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use socket2::{Domain, Socket, Type};
+use vswitch::verdict::Reason;
+use weft::explain::{Query, Verdict};
+use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
+
+use crate::common::place::pod;
+use crate::common::service::{Connection, serve};
+use crate::common::{
+    IP, NFT, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
+};
+use crate::policy_attachments::{apply, policy};
+
+const ADDRESS: &str = "169.254.20.10";
+const PORT: u16 = 8080;
+
+#[test]
+fn pod_and_node_use_an_assigned_address_subject_to_policy() {
+    let lab = cluster("link-local", "");
+    let (node, pod) = (lab.namespace("n1").unwrap(), pod(&lab, "n1-p1"));
+    run(&node, &format!("ip address add {ADDRESS}/32 dev lo"));
+    eventually("the pod reaches the node", || server(&lab).as_deref() == Some("n1"));
+    assert_eq!(explain(&lab), Verdict::Forward);
+    let probe = || {
+        let socket = node.run(|| Socket::new(Domain::IPV4, Type::STREAM, None)).unwrap()?;
+        socket.bind(&SocketAddr::new(ADDRESS.parse().unwrap(), 0).into())?;
+        let to = SocketAddr::new(pod.addresses[0], PORT);
+        socket.connect_timeout(&to.into(), Duration::from_secs(3))?;
+        Connection::of(TcpStream::from(socket))
+    };
+    assert_eq!(probe().unwrap().first.seen.to_string(), ADDRESS);
+
+    apply(&lab, &policy("deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}"), "deny");
+    assert_eq!((server(&lab), explain(&lab)), (None, Verdict::Drop));
+    assert!(probe().is_err());
+    let peer = format!("[{{ipBlock: {{cidr: {ADDRESS}/32}}}}]");
+    let allow =
+        format!("{{podSelector: {{}}, ingress: [{{from: {peer}}}], egress: [{{to: {peer}}}]}}");
+    apply(&lab, &policy("allow", &allow), "allow");
+    eventually("the policy allows both", || server(&lab).is_some() && probe().is_ok());
+
+    run(&node, &format!("ip address del {ADDRESS}/32 dev lo"));
+    eventually("the address is blocked again", || explain(&lab) == Verdict::Drop);
+    lab.finish();
+}
+
+#[test]
+fn pod_answers_probes_with_snat_to_an_address_that_the_node_does_not_have() {
+    let lab = cluster("link-local-snat", "");
+    let node = lab.namespace("n1").unwrap();
+    assign_beyond_node(&lab);
+    run(&node, "nft add table ip probes");
+    run(&node, "nft add chain ip probes out { type nat hook postrouting priority 90 ; }");
+    run(
+        &node,
+        &format!("nft add rule ip probes out oifname weft0 tcp dport {PORT} snat to {ADDRESS}"),
+    );
+    let to = SocketAddr::new(pod(&lab, "n1-p1").addresses[0], PORT);
+    let mut probe = Connection::open(&node, to).unwrap();
+    assert_eq!(probe.first.seen.to_string(), ADDRESS);
+    probe.many(1000).unwrap();
+    assert_eq!(server(&lab), None, "the probe does not open the address to the pod");
+
+    apply(&lab, &policy("egress", "{podSelector: {}, policyTypes: [Egress]}"), "egress");
+    Connection::open(&node, to).unwrap();
+    apply(&lab, &policy("ingress", "{podSelector: {}, policyTypes: [Ingress]}"), "ingress");
+    assert!(Connection::open(&node, to).is_err());
+    lab.finish();
+}
+
+#[test]
+fn switch_blocks_addresses_beyond_the_node_by_default() {
+    let lab = cluster("link-local-off", "");
+    assign_beyond_node(&lab);
+    assert_eq!((server(&lab), explain(&lab)), (None, Verdict::Drop));
+    // The packets do not reach the host, so this does not depend on nftables.
+    assert!(lab.dropped("n1", Reason::Martian) > 0);
+    let chain = run(&lab.namespace("n1").unwrap(), "nft list chain inet weft link_local");
+    assert_eq!(chain.matches("counter packets 0 ").count(), 2, "{chain}");
+    assert!(unexpected_problems(&lab, "n1").is_empty());
+    lab.finish();
+}
+
+#[test]
+fn setting_forwards_beyond_the_node() {
+    let lab = cluster("link-local-on", "[link_local]\nforward = true\n");
+    assign_beyond_node(&lab);
+    eventually("the pod reaches the other host", || server(&lab).as_deref() == Some(WORLD));
+    assert_eq!(explain(&lab), Verdict::Forward);
+    lab.finish();
+}
+
+fn cluster(name: &str, extra: &str) -> TestLab {
+    require_labs();
+    require_programs(&[NFT, IP]);
+    let extra = extra.to_owned();
+    let lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 1, extra, ..LabConfig::new(name) });
+    for place in ["n1", "n1-p1", WORLD] {
+        serve(&lab, place, PORT);
+    }
+    lab
+}
+
+/// Assigns the address to the lab's external host, and checks that the node reaches it there.
+fn assign_beyond_node(lab: &Lab) {
+    run(&lab.namespace(WORLD).unwrap(), &format!("ip address add {ADDRESS}/32 dev lo"));
+    run(&lab.namespace(UNDERLAY).unwrap(), &format!("ip route add {ADDRESS} via 203.0.113.10"));
+    let node = lab.namespace("n1").unwrap();
+    eventually("the node reaches the other host", || server_for(&node).as_deref() == Some(WORLD));
+}
+
+/// Returns the server that answers the pod at the address.
+fn server(lab: &Lab) -> Option<String> {
+    server_for(&lab.namespace("n1-p1").unwrap())
+}
+
+fn server_for(client: &Namespace) -> Option<String> {
+    let to = SocketAddr::new(ADDRESS.parse().unwrap(), PORT);
+    Some(Connection::open_within(client, to, Duration::from_secs(1)).ok()?.first.server)
+}
+
+fn explain(lab: &Lab) -> Verdict {
+    let [from, to, port] = ["lab/n1-p1", ADDRESS, &PORT.to_string()].map(str::to_owned);
+    let query = Query { from, to, port, protocol: None, node: None };
+    lab.admin("n1").unwrap().explain(&query).unwrap().answer.verdict
+}
