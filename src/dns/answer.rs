@@ -47,6 +47,20 @@ impl Answer {
     }
 }
 
+/// An answer and its DNSSEC status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Reply {
+    pub(super) answer: Answer,
+    /// Whether an upstream validated every record (the AD bit).
+    pub(super) authentic: bool,
+}
+
+impl From<Answer> for Reply {
+    fn from(answer: Answer) -> Self {
+        Self { answer, authentic: false }
+    }
+}
+
 /// The name of this server in a zone.
 pub fn server_name(zone: &Name) -> Name {
     let server = zone.prepend_label("dns").and_then(|name| name.prepend_label("ns"));

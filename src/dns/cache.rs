@@ -7,18 +7,14 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use lru::LruCache;
 
-use super::answer::Answer;
+use super::answer::{Answer, Reply};
 
-/// Upper limit on how long an answer stays fresh, regardless of its TTL.
-const TTL_MAX: Duration = Duration::from_secs(3600);
+/// Upper limit on TTLs, both in the cache and in responses.
+const TTL_MAX_S: u32 = 3600;
 
 /// Upper limit on negative caching. RFC 2308 §5 suggests one to three hours, which would hide newly
 /// created names for too long.
-const NEGATIVE_TTL_MAX: Duration = Duration::from_secs(30);
-
-/// How long SERVFAIL is cached, so that a broken zone does not cause an upstream query per request
-/// (RFC 2308 §7 permits five minutes).
-const FAILURE_TTL: Duration = Duration::from_secs(1);
+const NEGATIVE_TTL_MAX_S: u32 = 30;
 
 /// The TTL given to stale answers (RFC 8767 §4).
 const STALE_TTL_S: u32 = 30;
@@ -63,6 +59,7 @@ pub struct Cache {
 #[derive(Debug)]
 struct Entry {
     answer: Answer,
+    authentic: bool,
     stored: Instant,
     ttl: Duration,
     hits: u32,
@@ -78,8 +75,14 @@ impl Cache {
 
     /// Looks up a query.
     pub fn get(&mut self, key: &Key, now: Instant) -> Hit {
-        let Some(entries) = &mut self.entries else { return Hit::Miss };
-        let Some(entry) = entries.get_mut(key) else { return Hit::Miss };
+        self.get_with_ad(key, now).0
+    }
+
+    /// Like [`Self::get`], and also returns the AD bit. A stale answer never has it, because its
+    /// signatures may have expired.
+    pub(super) fn get_with_ad(&mut self, key: &Key, now: Instant) -> (Hit, bool) {
+        let Some(entries) = &mut self.entries else { return (Hit::Miss, false) };
+        let Some(entry) = entries.get_mut(key) else { return (Hit::Miss, false) };
         let age = now.saturating_duration_since(entry.stored);
         if age < entry.ttl {
             entry.hits = entry.hits.saturating_add(1);
@@ -89,29 +92,42 @@ impl Cache {
             entry.renewing |= renew;
             let aged = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
             let answer = with_ttls(&entry.answer, |ttl| ttl.saturating_sub(aged));
-            return Hit::Fresh { answer, renew };
+            return (Hit::Fresh { answer, renew }, entry.authentic);
         }
-        if age < entry.ttl + self.stale && entry.answer.rcode != ResponseCode::ServFail {
-            return Hit::Stale(with_ttls(&entry.answer, |_| STALE_TTL_S));
+        if age < entry.ttl + self.stale {
+            return (Hit::Stale(with_ttls(&entry.answer, |_| STALE_TTL_S)), false);
         }
         entries.pop(key);
-        Hit::Miss
+        (Hit::Miss, false)
     }
 
-    /// Stores an answer if it is cacheable.
+    /// Stores an answer if it is cacheable. Failures are not: clients retry them immediately, and
+    /// the retry must reach an upstream.
     pub fn put(&mut self, key: Key, answer: &Answer, now: Instant) {
+        self.put_with_ad(key, &answer.clone().into(), now);
+    }
+
+    /// Like [`Self::put`], and also stores the AD bit.
+    pub(super) fn put_with_ad(&mut self, key: Key, reply: &Reply, now: Instant) {
         let Some(entries) = &mut self.entries else { return };
-        let ttl = lifetime(answer);
+        if ![ResponseCode::NoError, ResponseCode::NXDomain].contains(&reply.answer.rcode) {
+            return;
+        }
+        let answer = capped(&reply.answer, key.kind);
+        let ttl = lifetime(&answer, key.kind);
         if ttl.is_zero() {
+            // The previous answer is outdated and must not be served as a stale one.
+            entries.pop(&key);
             return;
         }
-        // Do not replace a stale answer with a failure.
-        let failed = answer.rcode == ResponseCode::ServFail;
-        if failed && entries.peek(&key).is_some_and(|old| old.answer.rcode != answer.rcode) {
-            return;
-        }
-        let entry = Entry { answer: answer.clone(), stored: now, ttl, hits: 0, renewing: false };
-        entries.put(key, entry);
+        let authentic = reply.authentic;
+        entries.put(key, Entry { answer, authentic, stored: now, ttl, hits: 0, renewing: false });
+    }
+
+    /// Whether the cache is enabled and has no fresh answer for `key`. Does not count as a hit.
+    pub(super) fn lacks(&self, key: &Key, now: Instant) -> bool {
+        let expired = |entry: &Entry| now.saturating_duration_since(entry.stored) >= entry.ttl;
+        self.entries.as_ref().is_some_and(|entries| entries.peek(key).is_none_or(expired))
     }
 
     /// Returns the number of cached answers.
@@ -125,25 +141,40 @@ impl Cache {
     }
 }
 
-/// Returns how long an answer stays fresh.
-fn lifetime(answer: &Answer) -> Duration {
-    if answer.rcode == ResponseCode::ServFail {
-        return FAILURE_TTL;
+/// Limits the TTLs of an answer to a query of type `kind`, so that clients do not cache it for
+/// longer than this server would.
+pub(super) fn capped(answer: &Answer, kind: RecordType) -> Answer {
+    let mut answer = with_ttls(answer, |ttl| ttl.min(TTL_MAX_S));
+    if is_negative(&answer, kind) {
+        let limit =
+            answer.authorities.iter().filter_map(negative_ttl).fold(NEGATIVE_TTL_MAX_S, u32::min);
+        for record in &mut answer.authorities {
+            record.ttl = record.ttl.min(limit);
+        }
     }
-    if answer.rcode != ResponseCode::NoError && answer.rcode != ResponseCode::NXDomain {
-        return Duration::ZERO;
-    }
-    let positive = answer.exists() && !answer.answers.is_empty();
-    if positive {
-        let least = answer.answers.iter().map(|record| record.ttl).min().unwrap_or(0);
-        return Duration::from_secs(u64::from(least)).min(TTL_MAX);
-    }
-    // A negative answer without a SOA must not be cached (RFC 2308 §5).
-    let soa = answer.authorities.iter().find_map(|record| {
-        let RData::SOA(soa) = &record.data else { return None };
-        Some(soa.minimum.min(record.ttl))
-    });
-    soa.map_or(Duration::ZERO, |least| Duration::from_secs(u64::from(least)).min(NEGATIVE_TTL_MAX))
+    answer
+}
+
+/// Whether the answer is NXDOMAIN or NODATA, possibly at the end of a CNAME chain.
+fn is_negative(answer: &Answer, kind: RecordType) -> bool {
+    let wanted = |record: &Record| kind == RecordType::ANY || record.record_type() == kind;
+    !answer.exists() || !answer.answers.iter().any(wanted)
+}
+
+/// Returns the negative caching TTL that a SOA record specifies.
+fn negative_ttl(record: &Record) -> Option<u32> {
+    let RData::SOA(soa) = &record.data else { return None };
+    Some(soa.minimum.min(record.ttl))
+}
+
+/// Returns how long a [`capped`] answer stays fresh.
+fn lifetime(answer: &Answer, kind: RecordType) -> Duration {
+    let limit = match is_negative(answer, kind) {
+        // A negative answer without a SOA must not be cached (RFC 2308 §5).
+        true => answer.authorities.iter().find_map(negative_ttl).unwrap_or(0),
+        false => TTL_MAX_S,
+    };
+    Duration::from_secs(answer.answers.iter().map(|record| record.ttl).fold(limit, u32::min).into())
 }
 
 fn with_ttls(answer: &Answer, change: impl Fn(u32) -> u32) -> Answer {
@@ -160,7 +191,7 @@ fn with_ttls(answer: &Answer, change: impl Fn(u32) -> u32) -> Answer {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use hickory_proto::rr::rdata::A;
+    use hickory_proto::rr::rdata::{A, CNAME};
 
     use super::super::answer::soa;
     use super::*;
@@ -207,6 +238,46 @@ mod tests {
         let bare = Answer { authorities: Vec::new(), ..negative(60) };
         cache.put(key("bare.org."), &bare, start);
         assert_eq!(cache.get(&key("bare.org."), start), Hit::Miss);
+    }
+
+    #[test]
+    fn returned_ttls_are_capped() {
+        let start = Instant::now();
+        let mut cache = Cache::new(10, Duration::ZERO);
+        cache.put(key("example.org."), &answer(604_800), start);
+        let hit = cache.get(&key("example.org."), start + seconds(10));
+        assert_eq!(hit, Hit::Fresh { answer: answer(3590), renew: false });
+        cache.put(key("new.org."), &negative(86_400), start);
+        let hit = cache.get(&key("new.org."), start + seconds(10));
+        let Hit::Fresh { answer, .. } = hit else { panic!("{hit:?}") };
+        assert_eq!(answer.authorities[0].ttl, 20);
+    }
+
+    /// Global load balancers send such answers while all their backends are down.
+    #[test]
+    fn cname_without_final_record_is_negative() {
+        let start = Instant::now();
+        let mut cache = Cache::new(10, Duration::ZERO);
+        let alias = |ttl| {
+            let target = RData::CNAME(CNAME(key("lb.org.").name));
+            Answer::records(vec![Record::from_rdata(key("www.org.").name, ttl, target)])
+        };
+        let with_soa = |ttl| Answer { authorities: negative(600).authorities, ..alias(ttl) };
+        for (answer, fresh_for) in [(alias(900), 0), (with_soa(900), 30), (with_soa(5), 5)] {
+            cache.put(key("www.org."), &answer, start);
+            let is_fresh =
+                |age: &u64| cache.get(&key("www.org."), start + seconds(*age)) != Hit::Miss;
+            assert_eq!((0..1000).take_while(is_fresh).count(), fresh_for);
+        }
+    }
+
+    #[test]
+    fn uncacheable_answer_evicts_its_predecessor() {
+        let start = Instant::now();
+        let mut cache = Cache::new(10, seconds(60));
+        cache.put(key("example.org."), &answer(1), start);
+        cache.put(key("example.org."), &answer(0), start + seconds(2));
+        assert_eq!(cache.get(&key("example.org."), start + seconds(3)), Hit::Miss);
     }
 
     #[test]

@@ -1,61 +1,101 @@
-//! A single upstream query over UDP, with TCP fallback for truncated responses.
+//! A query to one upstream: UDP with retransmission, and fallbacks to TCP and to plain DNS.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use hickory_proto::op::{Edns, Message, MessageType, Query};
+use hickory_proto::op::{Edns, Header, Message, MessageType, Query, ResponseCode};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
-use super::answer::Answer;
+use super::answer::{Answer, Reply};
 use super::cache::Key;
 use super::message::UDP_MAX;
+use super::upstream::Fault;
 
-/// Per-query timeouts for UDP and TCP.
-const UDP_TIMEOUT: Duration = Duration::from_secs(2);
-const TCP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Initial and maximum interval between transmissions of a UDP query.
+const RESEND_MIN: Duration = Duration::from_millis(300);
+const RESEND_MAX: Duration = Duration::from_secs(1);
 
-/// Sends a query to `server`. Each query uses a new socket so that the source port is as hard to
-/// guess as the query ID (RFC 5452 §9.2).
+/// Size of the UDP receive buffer. Some servers exceed the advertised [`UDP_MAX`].
+const RECEIVE_MAX: usize = 4096;
+
+/// Queries `server` until `deadline`. Each query uses a new socket so that the source port is as
+/// hard to guess as the query ID (RFC 5452 §9.2).
 ///
 /// # Errors
-/// If no matching response arrives in time.
-pub(super) async fn ask(server: SocketAddr, question: &Key) -> io::Result<Answer> {
-    let (id, bytes) = encode(question)?;
-    let message = within(UDP_TIMEOUT, ask_udp(server, question, id, &bytes)).await?;
-    let message = match message.metadata.truncation {
-        true => within(TCP_TIMEOUT, ask_tcp(server, question, id, &bytes)).await?,
-        false => message,
+/// If no response arrives in time, or if the response says nothing about the name.
+pub(super) async fn ask(
+    server: SocketAddr,
+    question: &Key,
+    deadline: Instant,
+) -> Result<Reply, Fault> {
+    let work = async {
+        let message = ask_once(server, question, true).await?;
+        // These are the responses of servers that do not implement EDNS (RFC 6891 §7).
+        match [ResponseCode::FormErr, ResponseCode::NotImp]
+            .contains(&message.metadata.response_code)
+        {
+            true => ask_once(server, question, false).await,
+            false => Ok(message),
+        }
     };
-    Ok(Answer {
-        rcode: message.metadata.response_code,
+    let message = timeout_at(deadline, work).await.map_err(|_elapsed| Fault::Timeout)??;
+    let rcode = message.metadata.response_code;
+    if is_failure(rcode) {
+        return Err(Fault::Error);
+    }
+    let answer = Answer {
+        rcode,
         authoritative: false,
         answers: message.answers,
         authorities: message.authorities,
         additionals: message.additionals,
-    })
+    };
+    Ok(Reply { answer, authentic: message.metadata.authentic_data })
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(limit, work).await.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
+/// Whether another upstream might answer differently. YXDOMAIN is a result of DNAME (RFC 6672).
+fn is_failure(rcode: ResponseCode) -> bool {
+    ![ResponseCode::NoError, ResponseCode::NXDomain, ResponseCode::YXDomain].contains(&rcode)
 }
 
-fn encode(question: &Key) -> io::Result<(u16, Vec<u8>)> {
+async fn ask_once(server: SocketAddr, question: &Key, edns: bool) -> Result<Message, Fault> {
+    let (id, bytes) = encode(question, edns).map_err(|_invalid| Fault::Error)?;
+    let received = ask_udp(server, question, id, &bytes).await;
+    match received.map_err(|_io| Fault::Unreachable)? {
+        Received::Complete(message) => Ok(*message),
+        Received::Incomplete => {
+            ask_tcp(server, question, id, &bytes).await.map_err(|_io| Fault::Error)
+        }
+    }
+}
+
+fn encode(question: &Key, with_edns: bool) -> io::Result<(u16, Vec<u8>)> {
     let mut message = Message::query();
     let (dnssec_ok, checking_disabled) = question.dnssec;
     message.metadata.recursion_desired = true;
     message.metadata.checking_disabled = checking_disabled;
     message.add_query(Query::query(question.name.clone(), question.kind));
-    let mut edns = Edns::new();
-    edns.set_max_payload(UDP_MAX).set_dnssec_ok(dnssec_ok);
-    message.set_edns(edns);
+    if with_edns {
+        // Always request the AD bit, because clients that want it share the cache entry.
+        message.metadata.authentic_data = true;
+        let mut edns = Edns::new();
+        edns.set_max_payload(UDP_MAX).set_dnssec_ok(dnssec_ok);
+        message.set_edns(edns);
+    }
     let bytes = message.to_vec().map_err(io::Error::other)?;
     Ok((message.metadata.id, bytes))
 }
 
-async fn ask_udp(server: SocketAddr, question: &Key, id: u16, bytes: &[u8]) -> io::Result<Message> {
+async fn ask_udp(
+    server: SocketAddr,
+    question: &Key,
+    id: u16,
+    bytes: &[u8],
+) -> io::Result<Received> {
     let own = match server.ip() {
         IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
@@ -63,14 +103,18 @@ async fn ask_udp(server: SocketAddr, question: &Key, id: u16, bytes: &[u8]) -> i
     let socket = UdpSocket::bind((own, 0)).await?;
     // A connected socket receives only from the server.
     socket.connect(server).await?;
-    socket.send(bytes).await?;
-    let mut buffer = [0; 4096];
+    let mut buffer = vec![0; RECEIVE_MAX];
+    let mut interval = RESEND_MIN;
     loop {
-        let len = socket.recv(&mut buffer).await?;
-        // A mismatched response may be spoofed, so keep waiting for the real one.
-        if let Some(message) = parse_matching(question, id, &buffer[..len]) {
-            return Ok(message);
+        socket.send(bytes).await?;
+        let resend = Instant::now() + interval;
+        while let Ok(len) = timeout_at(resend, socket.recv(&mut buffer)).await {
+            // A mismatched response may be spoofed, so keep waiting for the real one.
+            if let Some(received) = parse_matching(question, id, &buffer[..len?]) {
+                return Ok(received);
+            }
         }
+        interval = (interval * 2).min(RESEND_MAX);
     }
 }
 
@@ -83,17 +127,41 @@ async fn ask_tcp(server: SocketAddr, question: &Key, id: u16, bytes: &[u8]) -> i
     let len = stream.read_u16().await?;
     let mut buffer = vec![0; usize::from(len)];
     stream.read_exact(&mut buffer).await?;
-    parse_matching(question, id, &buffer)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "response does not match query"))
+    match parse_matching(question, id, &buffer) {
+        Some(_) => Message::from_vec(&buffer).map_err(io::Error::other),
+        None => Err(io::Error::new(ErrorKind::InvalidData, "response does not match query")),
+    }
 }
 
-fn parse_matching(question: &Key, id: u16, bytes: &[u8]) -> Option<Message> {
-    let message = Message::from_vec(bytes).ok()?;
-    let metadata = &message.metadata;
-    let answers = metadata.id == id && metadata.message_type == MessageType::Response;
-    let same = match message.queries.as_slice() {
-        [query] => query.name == question.name && query.query_type == question.kind,
-        _ => false,
+/// A response that matches the query.
+enum Received {
+    Complete(Box<Message>),
+    /// It has the TC bit or its records do not parse, usually because the datagram was cut short.
+    Incomplete,
+}
+
+fn parse_matching(question: &Key, id: u16, bytes: &[u8]) -> Option<Received> {
+    let mut decoder = BinDecoder::new(bytes);
+    let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
+    if metadata.id != id || metadata.message_type != MessageType::Response {
+        return None;
+    }
+    let failed = is_failure(metadata.response_code);
+    let same = match Query::read(&mut decoder) {
+        Ok(query) if counts.queries == 1 => {
+            query.name == question.name && query.query_type == question.kind
+        }
+        // Some servers omit the question from errors. Such a response can only cause a retry.
+        Ok(_) | Err(_) => failed || metadata.truncation,
     };
-    (answers && same).then_some(message)
+    if !same {
+        return None;
+    }
+    if failed {
+        let mut message = Message::response(id, metadata.op_code);
+        message.metadata = metadata;
+        return Some(Received::Complete(Box::new(message)));
+    }
+    let message = Message::from_vec(bytes).ok().filter(|_| !metadata.truncation);
+    Some(message.map_or(Received::Incomplete, |message| Received::Complete(Box::new(message))))
 }

@@ -14,6 +14,9 @@ const UDP_PLAIN: u16 = 512;
 
 const HEADER_LEN: usize = 12;
 
+/// Byte offset and mask of the AD bit in the header.
+const AD_BIT: (usize, u8) = (3, 0x20);
+
 /// A valid, supported query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
@@ -102,6 +105,21 @@ pub fn parse(bytes: &[u8]) -> Result<Request, Unanswerable> {
             dnssec_ok: edns.flags().dnssec_ok,
         }),
     })
+}
+
+/// Whether the response to `request`, parsed from `bytes`, may have the AD bit (RFC 6840 §5.8).
+pub(super) fn accepts_ad(request: &Request, bytes: &[u8]) -> bool {
+    let (at, mask) = AD_BIT;
+    request.edns.is_some_and(|edns| edns.dnssec_ok)
+        || bytes.get(at).is_some_and(|flags| flags & mask != 0)
+}
+
+/// Sets the AD bit in an encoded response.
+pub(super) fn set_ad(response: &mut [u8]) {
+    let (at, mask) = AD_BIT;
+    if let Some(flags) = response.get_mut(at) {
+        *flags |= mask;
+    }
 }
 
 /// Encodes a UDP response. An answer that exceeds the client's size limit is truncated and has the

@@ -9,7 +9,7 @@
 //!             ▼    │                │ │           ▲ directory: index of the state     │
 //!          message: bytes           │ ├──────► cache     upstream responses           │
 //!                                   │ └──────► upstream  server selection             ┘
-//!                                   └────────► exchange  queries one upstream
+//!                                   └────────► failover ──► exchange  queries the upstreams
 //! ```
 //!
 //! Cluster names are not cached: each response is built from the current cluster state.
@@ -19,12 +19,14 @@ pub mod cache;
 pub mod cluster;
 pub mod directory;
 mod exchange;
+mod failover;
 mod limiter;
 pub mod message;
 pub mod names;
 pub mod place;
 pub mod records;
 pub mod report;
+mod resolv_conf;
 pub mod resolver;
 mod server;
 pub mod stats;
@@ -37,7 +39,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use conf::cluster::ClusterState;
 use conf::{DnsConfig, NodeConfig, PodRecords};
@@ -267,8 +269,8 @@ struct UpstreamWatcher {
     stubs: Vec<(Name, Vec<SocketAddr>)>,
     /// This server's listen addresses.
     own: watch::Receiver<Vec<IpAddr>>,
-    /// Modification time of the file when it was last read.
-    seen: Option<SystemTime>,
+    /// The result of the last read. Interface indexes can change while the file does not.
+    seen: Option<Result<ResolvConf, String>>,
 }
 
 impl UpstreamWatcher {
@@ -300,14 +302,15 @@ impl UpstreamWatcher {
     }
 
     fn reload(&mut self, resolver: &Resolver, first: bool) {
-        let written = fs::metadata(&self.path).and_then(|file| file.modified()).ok();
-        if written == self.seen && !first {
+        let read = fs::read(&self.path).map_err(|error| error.to_string());
+        let read = read.map(|bytes| ResolvConf::parse(&String::from_utf8_lossy(&bytes)));
+        if self.seen.as_ref() == Some(&read) && !first {
             return;
         }
-        self.seen = written;
+        self.seen = Some(read.clone());
         let own = self.own.borrow_and_update().clone();
-        let read = match fs::read_to_string(&self.path) {
-            Ok(text) => ResolvConf::parse(&text),
+        let read = match read {
+            Ok(read) => read,
             Err(error) => {
                 tracing::warn!(
                     path = %self.path.display(), %error,

@@ -2,29 +2,27 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::rdata::CNAME;
-use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::rr::{Name, RecordType};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::answer::Answer;
-use super::cache::{Cache, Hit, Key};
+use super::answer::{Answer, Reply};
+use super::cache::{Cache, Hit, Key, capped};
 use super::cluster::{ClusterZones, Found};
 use super::directory::Directory;
-use super::exchange;
 use super::limiter::{ClientLimiter, Limits, Permit};
 use super::message::Request;
 use super::records::StaticZones;
 use super::stats::{CountedZone, Part, QueryLine, Stats, code_name, count};
-use super::upstream::{ServerStatus, Upstreams};
+use super::upstream::{Fault, ServerStatus, Upstreams};
+use super::{exchange, failover};
 
 /// Maximum length of a CNAME chain.
 const ALIASES_MAX: usize = 8;
@@ -35,9 +33,11 @@ const WAITING: Limits = Limits { all: 1000, each: 1000 };
 /// Overall deadline for a query. Clients give up after five seconds.
 const ANSWER_MAX: Duration = Duration::from_millis(4500);
 
-/// Deadline for walking a pod's search path. It is as long as possible because a client that gets a
-/// CNAME for AAAA but not for A stops searching.
-const WALK_MAX: Duration = Duration::from_secs(4);
+/// Limits on autopath's prefetches. They are separate so that a prefetch never displaces a query.
+const PREFETCHING: Limits = Limits { all: 128, each: 32 };
+
+/// Deadline for a forwarding loop probe.
+const PROBE_MAX: Duration = Duration::from_secs(2);
 
 /// How long to wait for an upstream before serving a stale answer (RFC 8767 §5).
 const STALE_AFTER: Duration = Duration::from_millis(1800);
@@ -54,7 +54,7 @@ pub struct Settings {
     pub statics: StaticZones,
     /// Stub zones, which have their own upstreams and response counters.
     pub stubs: Vec<Name>,
-    /// Whether to walk pods' search paths.
+    /// Whether to prefetch the external names in pods' search paths.
     pub autopath: bool,
     /// Maximum number of cached answers.
     pub cache_entries: usize,
@@ -73,9 +73,10 @@ pub struct Resolver {
     upstreams: Mutex<Upstreams>,
     cache: Mutex<Cache>,
     /// Upstream queries in flight. Identical queries share one response.
-    in_flight: Mutex<HashMap<Key, watch::Receiver<Option<Answer>>>>,
+    in_flight: Mutex<HashMap<Key, watch::Receiver<Option<Reply>>>>,
     /// Limits the queries waiting for an upstream.
     waiting: Arc<ClientLimiter>,
+    prefetching: Arc<ClientLimiter>,
     loop_name: Name,
     loops_seen: watch::Sender<u64>,
     /// The counted zones, in the order used by `stats`: by kind, then longest first.
@@ -99,6 +100,7 @@ impl Resolver {
             cache: Mutex::new(Cache::new(settings.cache_entries, settings.serve_stale)),
             in_flight: Mutex::default(),
             waiting: ClientLimiter::new(WAITING),
+            prefetching: ClientLimiter::new(PREFETCHING),
             loop_name: loop_name.unwrap_or_else(|_never| Name::root()),
             loops_seen: watch::Sender::new(0),
             settings,
@@ -155,70 +157,72 @@ impl Resolver {
         request: &Request,
         client: IpAddr,
     ) -> Option<(Answer, Part)> {
+        self.reply_now(request, client).map(|(reply, part)| (reply.answer, part))
+    }
+
+    /// Like [`Self::answer_now`], with the AD bit.
+    pub(super) fn reply_now(
+        self: &Arc<Self>,
+        request: &Request,
+        client: IpAddr,
+    ) -> Option<(Reply, Part)> {
         if self.is_loop_test(&request.name) {
-            return Some((Answer::failure(ResponseCode::NXDomain), Part::Forward));
+            return Some((Answer::failure(ResponseCode::NXDomain).into(), Part::Forward));
         }
         let (found, part) = self.look_up(&request.name, request.kind);
         match found {
             Found::Answer(answer) => {
-                let walk = answer.rcode == ResponseCode::NXDomain
-                    && self.search_path(&request.name, client).is_some();
-                (!walk).then_some((answer, part))
+                if self.settings.autopath && answer.rcode == ResponseCode::NXDomain {
+                    self.prefetch_search_path(request, client);
+                }
+                Some((answer.into(), part))
             }
             Found::Alias(answer, target) => {
-                self.follow_now(answer, target, request.kind).map(|answer| (answer, part))
+                self.follow_now(answer, target, request.kind).map(|answer| (answer.into(), part))
             }
             Found::Foreign => {
                 let key = key(&request.name, request);
-                let Hit::Fresh { answer, renew } = lock(&self.cache).get(&key, Instant::now())
-                else {
-                    return None;
-                };
+                let hit = lock(&self.cache).get_with_ad(&key, Instant::now());
+                let (Hit::Fresh { answer, renew }, authentic) = hit else { return None };
                 count(&self.stats.cache_hits);
-                if renew && let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                    let resolver = Arc::clone(self);
+                if renew && self.prefetch(key, None) {
                     count(&self.stats.prefetches);
-                    runtime.spawn(async move { resolver.fetch(&key, None).await });
                 }
-                Some((answer, Part::Forward))
+                Some((Reply { answer, authentic }, Part::Forward))
             }
         }
     }
 
     /// Answers a query, forwarding it upstream if necessary.
     pub async fn answer(self: &Arc<Self>, request: &Request, client: IpAddr) -> (Answer, Part) {
-        if let Some(done) = self.answer_now(request, client) {
-            return done;
-        }
-        let work = self.answer_slowly(request, client);
-        timeout(ANSWER_MAX, work)
-            .await
-            .unwrap_or_else(|_late| (Answer::failure(ResponseCode::ServFail), Part::Forward))
+        let (reply, part) = self.reply(request, client).await;
+        (reply.answer, part)
     }
 
-    async fn answer_slowly(self: &Arc<Self>, request: &Request, client: IpAddr) -> (Answer, Part) {
-        let (found, part) = self.look_up(&request.name, request.kind);
-        match found {
-            Found::Foreign => {
-                (self.forward(&key(&request.name, request), client).await, Part::Forward)
-            }
-            Found::Alias(answer, target) => {
-                (self.follow(answer, target, request, client).await, part)
-            }
-            Found::Answer(answer) => {
-                let Some((base, path)) = self.search_path(&request.name, client) else {
-                    return (answer, part);
-                };
-                match timeout(WALK_MAX, self.walk(request, client, &base, &path)).await {
-                    Ok(Some(found)) => {
-                        count(&self.stats.autopath);
-                        (found, Part::Forward)
-                    }
-                    // The local NXDOMAIN is still correct, and the pod continues the search itself.
-                    Ok(None) | Err(_) => (answer, part),
-                }
-            }
+    /// Like [`Self::answer`], with the AD bit.
+    pub(super) async fn reply(
+        self: &Arc<Self>,
+        request: &Request,
+        client: IpAddr,
+    ) -> (Reply, Part) {
+        if let Some(done) = self.reply_now(request, client) {
+            return done;
         }
+        let work = self.reply_slowly(request, client);
+        timeout(ANSWER_MAX, work).await.unwrap_or_else(|_late| (servfail(), Part::Forward))
+    }
+
+    async fn reply_slowly(self: &Arc<Self>, request: &Request, client: IpAddr) -> (Reply, Part) {
+        let (found, part) = self.look_up(&request.name, request.kind);
+        let reply = match found {
+            Found::Foreign => self.forward(&key(&request.name, request), client).await,
+            // The local CNAME is unsigned, so the chain is not authentic even if its end is.
+            Found::Alias(answer, target) => {
+                self.follow(answer, target, request, client).await.into()
+            }
+            Found::Answer(answer) => answer.into(),
+        };
+        (reply, part)
     }
 
     /// Counts a response and writes it to the query log.
@@ -253,34 +257,18 @@ impl Resolver {
     fn zone_of(&self, part: Part, name: &Name) -> Option<usize> {
         let is_it = |(of, zone): &(Part, Name)| *of == part && zone.zone_of(name);
         let found = self.zones.iter().position(is_it);
-        // A CNAME or a search path can end in a different zone.
+        // A CNAME can end in a different zone.
         found.or_else(|| self.zones.iter().rposition(|(of, _)| *of == part))
     }
 
     /// Answers from local zones only. A CNAME to an external name is returned unresolved, and
-    /// external names get SERVFAIL.
-    pub fn answer_alone(&self, request: &Request, client: IpAddr) -> (Answer, Part) {
+    /// external names get SERVFAIL. All clients get the same answer.
+    pub fn answer_alone(&self, request: &Request, _client: IpAddr) -> (Answer, Part) {
         let (found, part) = self.look_up(&request.name, request.kind);
         match found {
             Found::Foreign => (Answer::failure(ResponseCode::ServFail), Part::Forward),
             Found::Alias(answer, target) => {
                 (self.follow_offline(answer, target, request.kind), part)
-            }
-            Found::Answer(answer) if answer.rcode == ResponseCode::NXDomain => {
-                let found = self.search_path(&request.name, client).and_then(|(base, path)| {
-                    path.iter().find_map(|domain| {
-                        let candidate = with_domain(&base, domain)?;
-                        let answer = match self.look_up(&candidate, request.kind).0 {
-                            Found::Answer(answer) => answer,
-                            Found::Alias(answer, target) => {
-                                self.follow_offline(answer, target, request.kind)
-                            }
-                            Found::Foreign => return None,
-                        };
-                        answer.exists().then(|| with_cname(&request.name, candidate, answer))
-                    })
-                });
-                (found.unwrap_or(answer), part)
             }
             Found::Answer(answer) => (answer, part),
         }
@@ -313,7 +301,9 @@ impl Resolver {
                 kind: RecordType::HINFO,
                 dnssec: (false, false),
             };
-            let answered = exchange::ask(server, &question).await.is_ok();
+            let deadline = tokio::time::Instant::now() + PROBE_MAX;
+            let result = exchange::ask(server, &question, deadline).await;
+            let answered = matches!(result, Ok(_) | Err(Fault::Error));
             let looping = *self.loops_seen.borrow() != before;
             let known = looping || answered;
             if known && lock(&self.upstreams).set_looping(server, looping, Instant::now()) {
@@ -379,18 +369,16 @@ impl Resolver {
                     target = further;
                 }
                 Found::Foreign => {
-                    return joined(answer, self.forward(&key(&target, request), client).await);
+                    let last = self.forward(&key(&target, request), client).await;
+                    return joined(answer, last.answer);
                 }
             }
         }
         Answer::failure(ResponseCode::ServFail)
     }
 
-    /// Returns the name the pod originally looked up and the rest of its search path.
+    /// Returns the name the pod probably looked up and the default remainder of its search path.
     fn search_path(&self, name: &Name, client: IpAddr) -> Option<(Name, Vec<Name>)> {
-        if !self.settings.autopath {
-            return None;
-        }
         let directory = self.directory();
         let (namespace, _) = directory.as_ref()?.client(client)?;
         let domain = self.settings.cluster.domain();
@@ -407,45 +395,56 @@ impl Resolver {
         Some((base, path))
     }
 
-    /// Tries the remaining search domains and returns a CNAME to the first name that exists.
-    async fn walk(
-        self: &Arc<Self>,
-        request: &Request,
-        client: IpAddr,
-        base: &Name,
-        path: &[Name],
-    ) -> Option<Answer> {
-        for domain in path {
-            let Some(candidate) = with_domain(base, domain) else { continue };
-            let answer = match self.look_up(&candidate, request.kind).0 {
-                Found::Answer(answer) => answer,
-                Found::Alias(answer, target) => self.follow(answer, target, request, client).await,
-                // Without an upstream, an external name cannot exist for this cluster.
-                Found::Foreign if !self.has_servers(&candidate) => continue,
-                Found::Foreign => self.forward(&key(&candidate, request), client).await,
-            };
-            if answer.exists() {
-                return Some(with_cname(&request.name, candidate, answer));
-            }
-            if answer.rcode != ResponseCode::NXDomain {
-                // The name may exist here, so a match in a later domain could be wrong.
-                return None;
+    /// Autopath: fetches concurrently the external names that the pod is about to query in turn.
+    ///
+    /// The response to `request` is never altered. `dnsPolicy`, `dnsConfig`, the kubelet and the
+    /// pod's libc all affect the search and are unknown here, so only the pod can complete it.
+    fn prefetch_search_path(self: &Arc<Self>, request: &Request, client: IpAddr) {
+        if self.search.load().is_empty() {
+            return;
+        }
+        let Some((base, path)) = self.search_path(&request.name, client) else { return };
+        let mut keys = Vec::new();
+        for candidate in path.iter().filter_map(|domain| with_domain(&base, domain)) {
+            match self.look_up(&candidate, request.kind).0 {
+                Found::Answer(answer) if answer.rcode == ResponseCode::NXDomain => {}
+                Found::Answer(_) | Found::Alias(..) => break,
+                // A single label is an internal name, not a top-level domain.
+                Found::Foreign if candidate.num_labels() == 1 => {}
+                Found::Foreign => keys.push(key(&candidate, request)),
             }
         }
-        None
+        keys.retain(|key| lock(&self.cache).lacks(key, Instant::now()));
+        // A single query has nothing to overlap with.
+        if keys.len() < 2 {
+            return;
+        }
+        let mut started = false;
+        for key in keys {
+            let Some(permit) = self.prefetching.take(client) else { break };
+            started |= self.prefetch(key, Some(permit));
+        }
+        if started {
+            count(&self.stats.autopath);
+        }
     }
 
-    fn has_servers(&self, name: &Name) -> bool {
-        !lock(&self.upstreams).choose(name, Instant::now()).is_empty()
+    /// Fetches an answer into the cache in the background. Returns false outside a runtime.
+    fn prefetch(self: &Arc<Self>, key: Key, permit: Option<Permit>) -> bool {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return false };
+        let resolver = Arc::clone(self);
+        runtime.spawn(async move { resolver.fetch(&key, permit).await });
+        true
     }
 
     /// Answers from the cache or an upstream, falling back to a stale answer. A fresh cache hit
     /// needs no permit.
-    async fn forward(self: &Arc<Self>, key: &Key, client: IpAddr) -> Answer {
-        let stale = match lock(&self.cache).get(key, Instant::now()) {
+    async fn forward(self: &Arc<Self>, key: &Key, client: IpAddr) -> Reply {
+        let (hit, authentic) = lock(&self.cache).get_with_ad(key, Instant::now());
+        let stale = match hit {
             Hit::Fresh { answer, .. } => {
                 count(&self.stats.cache_hits);
-                return answer;
+                return Reply { answer, authentic };
             }
             Hit::Stale(answer) => Some(answer),
             Hit::Miss => None,
@@ -461,20 +460,19 @@ impl Resolver {
                 None
             }
         };
-        let good = |answer: &Answer| answer.rcode != ResponseCode::ServFail;
-        match (fetched.filter(|answer| good(answer) || stale.is_none()), stale) {
-            (Some(answer), _) => answer,
+        match (fetched.filter(|reply| reply.answer.rcode != ResponseCode::ServFail), stale) {
+            (Some(reply), _) => reply,
             (None, Some(old)) => {
                 count(&self.stats.stale);
-                old
+                old.into()
             }
-            (None, None) => Answer::failure(ResponseCode::ServFail),
+            (None, None) => servfail(),
         }
     }
 
     /// Queries the upstreams, sharing one request among identical queries. The first caller's
     /// permit is held until that request ends.
-    async fn fetch(self: &Arc<Self>, key: &Key, mut permit: Option<Permit>) -> Answer {
+    async fn fetch(self: &Arc<Self>, key: &Key, mut permit: Option<Permit>) -> Reply {
         let mut receiver = {
             let mut in_flight = lock(&self.in_flight);
             match in_flight.get(key) {
@@ -485,36 +483,31 @@ impl Resolver {
                     let (resolver, key, permit) = (Arc::clone(self), key.clone(), permit.take());
                     // A separate task finishes the request even if the first caller gives up.
                     tokio::spawn(async move {
-                        let answer = resolver.query_upstreams(&key).await;
+                        let reply = resolver.query_upstreams(&key).await;
                         drop(permit);
-                        lock(&resolver.cache).put(key.clone(), &answer, Instant::now());
+                        lock(&resolver.cache).put_with_ad(key.clone(), &reply, Instant::now());
                         lock(&resolver.in_flight).remove(&key);
-                        sender.send_replace(Some(answer));
+                        sender.send_replace(Some(reply));
                     });
                     receiver
                 }
             }
         };
         let answered = receiver.wait_for(Option::is_some).await;
-        let answer = answered.ok().and_then(|answer| answer.clone());
-        answer.unwrap_or_else(|| Answer::failure(ResponseCode::ServFail))
+        answered.ok().and_then(|reply| reply.clone()).unwrap_or_else(servfail)
     }
 
-    async fn query_upstreams(&self, key: &Key) -> Answer {
+    async fn query_upstreams(&self, key: &Key) -> Reply {
         let servers = lock(&self.upstreams).choose(&key.name, Instant::now());
-        for server in servers {
-            match exchange::ask(server, key).await {
-                Ok(answer) if !is_failure(answer.rcode) => {
-                    lock(&self.upstreams).answered(server);
-                    return answer;
-                }
-                Ok(_) | Err(_) => {
-                    self.stats.forward_failures.fetch_add(1, Ordering::Relaxed);
-                    lock(&self.upstreams).failed(server, Instant::now());
-                }
-            }
-        }
-        Answer::failure(ResponseCode::ServFail)
+        let failed = |server, fault| {
+            count(&self.stats.forward_failures);
+            lock(&self.upstreams).failed_for(server, &key.name, fault, Instant::now());
+        };
+        let Some((server, reply)) = failover::ask(servers, key, failed).await else {
+            return servfail();
+        };
+        lock(&self.upstreams).answered(server);
+        Reply { answer: capped(&reply.answer, key.kind), ..reply }
     }
 }
 
@@ -540,17 +533,8 @@ fn with_domain(base: &Name, domain: &Name) -> Option<Name> {
     Some(candidate)
 }
 
-/// Prepends a CNAME from the queried name to the name that was found.
-fn with_cname(name: &Name, found: Name, answer: Answer) -> Answer {
-    let least = answer.answers.iter().map(|record| record.ttl).min().unwrap_or(0);
-    let alias = Record::from_rdata(name.clone(), least, RData::CNAME(CNAME(found)));
-    joined(Answer::records(vec![alias]), answer)
-}
-
-/// Whether this response code warrants trying the next upstream.
-fn is_failure(rcode: ResponseCode) -> bool {
-    [ResponseCode::ServFail, ResponseCode::Refused, ResponseCode::NotImp, ResponseCode::FormErr]
-        .contains(&rcode)
+fn servfail() -> Reply {
+    Answer::failure(ResponseCode::ServFail).into()
 }
 
 fn key(name: &Name, request: &Request) -> Key {

@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use rustix::net::SendFlags;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::answer::Answer;
+use super::answer::{Answer, Reply};
 use super::limiter::{ClientLimiter, Limits};
 use super::message::{self, Request, Unanswerable};
 use super::resolver::Resolver;
@@ -31,6 +32,10 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// Limits on concurrent TCP connections.
 const CONNECTIONS: Limits = Limits { all: 512, each: 32 };
+
+/// Maximum number of queries in progress on one TCP connection. Further queries are read as
+/// responses are sent.
+const PIPELINE_MAX: usize = 16;
 
 /// Serves UDP and TCP on `at` until `stop` is set.
 pub(super) fn serve(
@@ -124,22 +129,41 @@ fn serve_udp(
                 continue;
             }
         };
-        match resolver.answer_now(&request, client.ip()) {
-            Some((answer, part)) => {
-                let bytes = message::respond_udp(&request, &rotated(answer.clone(), request.id));
-                send(socket, resolver, client, &bytes);
-                resolver.finish(&request, client.ip(), &answer, part, began.elapsed());
+        let ad = message::accepts_ad(&request, &buffer[..len]);
+        match resolver.reply_now(&request, client.ip()) {
+            Some((reply, part)) => {
+                send(socket, resolver, client, &encode(message::respond_udp, &request, &reply, ad));
+                resolver.finish(&request, client.ip(), &reply.answer, part, began.elapsed());
             }
             None => {
                 let (socket, resolver) = (Arc::clone(socket), Arc::clone(resolver));
                 runtime.spawn(async move {
-                    let (answer, part) = resolver.answer(&request, client.ip()).await;
-                    send(&socket, &resolver, client, &message::respond_udp(&request, &answer));
-                    resolver.finish(&request, client.ip(), &answer, part, began.elapsed());
+                    let (reply, part) = resolver.reply(&request, client.ip()).await;
+                    send(
+                        &socket,
+                        &resolver,
+                        client,
+                        &encode(message::respond_udp, &request, &reply, ad),
+                    );
+                    resolver.finish(&request, client.ip(), &reply.answer, part, began.elapsed());
                 });
             }
         }
     }
+}
+
+/// Encodes a reply with the transport's `respond` function.
+fn encode(
+    respond: fn(&Request, &Answer) -> Vec<u8>,
+    request: &Request,
+    reply: &Reply,
+    accepts_ad: bool,
+) -> Vec<u8> {
+    let mut bytes = respond(request, &rotated(reply.answer.clone(), request.id));
+    if reply.authentic && accepts_ad {
+        message::set_ad(&mut bytes);
+    }
+    bytes
 }
 
 fn send(socket: &UdpSocket, resolver: &Resolver, client: SocketAddr, bytes: &[u8]) {
@@ -217,12 +241,31 @@ async fn serve_tcp(
     }
 }
 
+/// Answers queries concurrently and sends each response when it is ready (RFC 7766 §6.2.1.1).
 async fn serve_connection(
     mut stream: TcpStream,
     client: SocketAddr,
     resolver: &Arc<Resolver>,
 ) -> io::Result<()> {
-    loop {
+    stream.set_nodelay(true)?;
+    let (reader, writer) = stream.split();
+    let (responses, ready) = mpsc::channel(PIPELINE_MAX);
+    // Queries that were read before the end of the input or an error still get their responses.
+    let (read, written) = tokio::join!(
+        read_queries(reader, client, resolver, responses),
+        write_responses(writer, ready)
+    );
+    read.and(written)
+}
+
+async fn read_queries(
+    mut stream: ReadHalf<'_>,
+    client: SocketAddr,
+    resolver: &Arc<Resolver>,
+    responses: mpsc::Sender<Vec<u8>>,
+) -> io::Result<()> {
+    // Reserving fails once the writer has failed.
+    while let Ok(slot) = responses.clone().reserve_owned().await {
         let len = match timeout(IDLE_MAX, stream.read_u16()).await {
             Ok(Ok(len)) => usize::from(len),
             Ok(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
@@ -235,27 +278,34 @@ async fn serve_connection(
         let mut bytes = vec![0; len];
         timeout(IDLE_MAX, stream.read_exact(&mut bytes)).await??;
         let began = Instant::now();
-        let response = match message::parse(&bytes) {
-            Ok(request) => respond(resolver, &request, client, began).await,
-            Err(why) => match refusal(resolver, &why, began) {
-                Some(bytes) => bytes,
-                None => return Ok(()),
-            },
-        };
+        match message::parse(&bytes) {
+            Ok(request) => {
+                let ad = message::accepts_ad(&request, &bytes);
+                let resolver = Arc::clone(resolver);
+                tokio::spawn(async move {
+                    let (reply, part) = resolver.reply(&request, client.ip()).await;
+                    resolver.finish(&request, client.ip(), &reply.answer, part, began.elapsed());
+                    slot.send(encode(message::respond_tcp, &request, &reply, ad));
+                });
+            }
+            Err(why) => {
+                let Some(bytes) = refusal(resolver, &why, began) else { break };
+                slot.send(bytes);
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn write_responses(
+    mut stream: WriteHalf<'_>,
+    mut ready: mpsc::Receiver<Vec<u8>>,
+) -> io::Result<()> {
+    while let Some(response) = ready.recv().await {
         let len = u16::try_from(response.len()).map_err(io::Error::other)?;
         let mut framed = len.to_be_bytes().to_vec();
         framed.extend_from_slice(&response);
         timeout(IDLE_MAX, stream.write_all(&framed)).await??;
     }
-}
-
-async fn respond(
-    resolver: &Arc<Resolver>,
-    request: &Request,
-    client: SocketAddr,
-    began: Instant,
-) -> Vec<u8> {
-    let (answer, part) = resolver.answer(request, client.ip()).await;
-    resolver.finish(request, client.ip(), &answer, part, began.elapsed());
-    message::respond_tcp(request, &rotated(answer, request.id))
+    Ok(())
 }

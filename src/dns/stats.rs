@@ -74,7 +74,7 @@ pub struct Stats {
     pub forward_failures: AtomicU64,
     /// Queries and TCP connections rejected by a concurrency limit.
     pub overload: AtomicU64,
-    /// Names found by following the client pod's search path.
+    /// Lookups for which the external names in the pod's search path were prefetched.
     pub autopath: AtomicU64,
     /// Received messages that were not DNS requests.
     pub ignored: AtomicU64,

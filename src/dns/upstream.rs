@@ -5,8 +5,15 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::rr::Name;
 
+pub use super::resolv_conf::ResolvConf;
+
 /// Consecutive failures after which a server is tried last.
 const FAILURES_MAX: u32 = 2;
+
+/// Numbers of different names that must fail in a row before the server is considered at fault. A
+/// working resolver also times out or returns SERVFAIL for a name in a broken zone.
+const TIMEOUT_NAMES: usize = 2;
+const ERROR_NAMES: usize = 5;
 
 /// Initial and maximum backoff for a failing server.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
@@ -20,10 +27,30 @@ const LOOP_BACKOFF: Duration = Duration::from_secs(60);
 struct Server {
     address: SocketAddr,
     failures: u32,
+    /// The names that failed since the last answer, up to [`ERROR_NAMES`].
+    failed_names: Vec<Name>,
     backoff: Duration,
     /// End of the current backoff.
     until: Option<Instant>,
     looping: bool,
+}
+
+impl Server {
+    fn back_off(&mut self, now: Instant) {
+        self.until = Some(now + self.backoff);
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+    }
+}
+
+/// The reason a query to one server failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// No response arrived in time.
+    Timeout,
+    /// The response was an error, such as SERVFAIL or REFUSED, or was unusable.
+    Error,
+    /// The network or the server's host rejected the query.
+    Unreachable,
 }
 
 /// The status of an upstream resolver.
@@ -54,6 +81,7 @@ impl Upstreams {
             before.cloned().unwrap_or(Server {
                 address,
                 failures: 0,
+                failed_names: Vec::new(),
                 backoff: BACKOFF_MIN,
                 until: None,
                 looping: false,
@@ -66,9 +94,8 @@ impl Upstreams {
         self.zones.sort_by_key(|(zone, _)| std::cmp::Reverse(zone.num_labels()));
     }
 
-    /// Returns the servers to try for `name`, best first: healthy ones in configured order, then
-    /// those due for a retry, then those still backing off. Looping servers are omitted until their
-    /// backoff ends.
+    /// Returns the servers to try for `name` in configured order, except that those backing off
+    /// come last. Looping servers are omitted until their backoff ends.
     pub fn choose(&self, name: &Name, now: Instant) -> Vec<SocketAddr> {
         let Some((_, servers)) = self.zones.iter().find(|(zone, _)| zone.zone_of(name)) else {
             return Vec::new();
@@ -77,15 +104,10 @@ impl Upstreams {
             .iter()
             .filter(|server| !server.looping || server.until.is_none_or(|until| until <= now))
             .map(|server| {
-                let rank = match server.until {
-                    None => 0,
-                    Some(until) if until <= now => 1,
-                    Some(_) => 2,
-                };
-                (rank, server.address)
+                (server.looping || server.until.is_some_and(|until| until > now), server.address)
             })
             .collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.sort_by_key(|(last, _)| *last);
         ranked.into_iter().map(|(_, address)| address).collect()
     }
 
@@ -93,18 +115,41 @@ impl Upstreams {
     pub fn answered(&mut self, address: SocketAddr) {
         for server in self.servers(address).filter(|server| !server.looping) {
             server.failures = 0;
+            server.failed_names.clear();
             server.backoff = BACKOFF_MIN;
             server.until = None;
         }
     }
 
-    /// Records a timeout or an error response.
+    /// Records a failure that does not depend on the queried name.
     pub fn failed(&mut self, address: SocketAddr, now: Instant) {
-        for server in self.servers(address) {
+        for server in self.servers(address).filter(|server| !server.looping) {
             server.failures = server.failures.saturating_add(1);
             if server.failures >= FAILURES_MAX {
-                server.until = Some(now + server.backoff);
-                server.backoff = (server.backoff * 2).min(BACKOFF_MAX);
+                server.back_off(now);
+            }
+        }
+    }
+
+    /// Records a failed query for `name`.
+    pub(super) fn failed_for(
+        &mut self,
+        address: SocketAddr,
+        name: &Name,
+        fault: Fault,
+        now: Instant,
+    ) {
+        let limit = match fault {
+            Fault::Timeout => TIMEOUT_NAMES,
+            Fault::Error => ERROR_NAMES,
+            Fault::Unreachable => return self.failed(address, now),
+        };
+        for server in self.servers(address).filter(|server| !server.looping) {
+            if server.failed_names.len() < ERROR_NAMES && !server.failed_names.contains(name) {
+                server.failed_names.push(name.clone());
+            }
+            if server.failed_names.len() >= limit {
+                server.back_off(now);
             }
         }
     }
@@ -112,7 +157,8 @@ impl Upstreams {
     /// Records whether a server forwards queries back here. Returns whether that changed.
     pub fn set_looping(&mut self, address: SocketAddr, looping: bool, now: Instant) -> bool {
         let mut changed = false;
-        for server in self.servers(address) {
+        // A server that has no loop and had none keeps its failure backoff.
+        for server in self.servers(address).filter(|server| looping || server.looping) {
             changed |= server.looping != looping;
             server.looping = looping;
             server.until = looping.then(|| now + LOOP_BACKOFF);
@@ -147,47 +193,6 @@ impl Upstreams {
         let servers = self.zones.iter_mut().flat_map(|(_, servers)| servers);
         servers.filter(move |server| server.address == address)
     }
-}
-
-/// The parts of resolv.conf(5) that the DNS server uses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ResolvConf {
-    /// The name servers, in file order.
-    pub servers: Vec<SocketAddr>,
-    /// The search domains.
-    pub search: Vec<Name>,
-}
-
-impl ResolvConf {
-    /// Parses the file contents. Like libc, it ignores unrecognized entries.
-    pub fn parse(text: &str) -> Self {
-        let mut read = Self::default();
-        for line in text.lines() {
-            let mut words = line.split_whitespace();
-            match words.next() {
-                Some("nameserver") => {
-                    let word = words.next().unwrap_or_default();
-                    // Scoped addresses such as fe80::1%eth0 are skipped: the interface is unknown
-                    // here.
-                    if let Ok(ip) = word.parse() {
-                        read.servers.push(SocketAddr::new(ip, 53));
-                    }
-                }
-                Some("search" | "domain") => {
-                    // The last such line wins.
-                    read.search = words.filter_map(absolute).collect();
-                }
-                Some(_) | None => {}
-            }
-        }
-        read
-    }
-}
-
-fn absolute(text: &str) -> Option<Name> {
-    let mut name = Name::from_ascii(text).ok()?;
-    name.set_fqdn(true);
-    (!name.is_root()).then_some(name)
 }
 
 #[cfg(test)]
@@ -228,7 +233,7 @@ mod tests {
         upstreams.failed(at(1), now);
         assert_eq!(upstreams.choose(&name("a."), now), [at(2), at(1)]);
         let later = now + BACKOFF_MIN;
-        assert_eq!(upstreams.choose(&name("a."), later), [at(2), at(1)]);
+        assert_eq!(upstreams.choose(&name("a."), later), [at(1), at(2)], "the backoff ended");
         assert!(upstreams.status(later)[2].healthy);
         upstreams.failed(at(2), later);
         upstreams.failed(at(2), later);
@@ -253,12 +258,28 @@ mod tests {
     }
 
     #[test]
-    fn resolv_conf_parses_like_libc() {
-        let text = "# made by hand\nnameserver 192.0.2.1\nnameserver fe80::1%eth0\nnameserver fd00::53\n\
-                    domain old.example\nsearch a.example b.example.\noptions ndots:5\nnonsense\n";
-        let read = ResolvConf::parse(text);
-        assert_eq!(read.servers, [at(1), "[fd00::53]:53".parse().unwrap()]);
-        assert_eq!(read.search, [name("a.example."), name("b.example.")]);
-        assert_eq!(ResolvConf::parse(""), ResolvConf::default());
+    fn loop_probe_and_failure_backoffs_are_independent() {
+        let (mut upstreams, now) = (upstreams(), Instant::now());
+        upstreams.failed(at(1), now);
+        upstreams.failed(at(1), now);
+        assert!(!upstreams.set_looping(at(1), false, now));
+        assert_eq!(upstreams.choose(&name("a."), now), [at(2), at(1)]);
+        upstreams.set_looping(at(1), true, now);
+        upstreams.failed(at(1), now);
+        assert_eq!(upstreams.choose(&name("a."), now + BACKOFF_MAX), [at(2)]);
+    }
+
+    #[test]
+    fn backoff_requires_failures_for_different_names() {
+        for (fault, limit) in [(Fault::Timeout, TIMEOUT_NAMES), (Fault::Error, ERROR_NAMES)] {
+            let (mut upstreams, now) = (upstreams(), Instant::now());
+            for number in 0..limit {
+                assert_eq!(upstreams.choose(&name("a."), now), [at(1), at(2)], "{fault:?}");
+                for _ in 0..10 {
+                    upstreams.failed_for(at(1), &name(&format!("n{number}.")), fault, now);
+                }
+            }
+            assert_eq!(upstreams.choose(&name("a."), now), [at(2), at(1)], "{fault:?}");
+        }
     }
 }

@@ -61,6 +61,27 @@ fn pods_resolve_names_from_api_server() {
     pods_resolve_names(Source::Kubernetes);
 }
 
+#[test]
+fn libc_lookups_survive_upstream_packet_loss() {
+    require_labs();
+    require_programs(&PROGRAMS);
+    let mut config = LabConfig::new("lossy");
+    config.nodes = 1;
+    config.pods_per_node = 1;
+    config.extra = DNS.to_owned();
+    let lab = SourcedLab::up(Source::Manifests, config);
+    let world = World::start(&lab, 1);
+    eventually("the cluster zone is served", || {
+        dig(&lab, "n1-p1", "dns-version.cluster.local TXT") == "\"1.1.0\""
+    });
+    for name in ["a", "b", "c", "d"].map(|label| format!("{label}.example.test.")) {
+        let (done, text) = exec(&lab, "n1-p1", &format!("getent ahosts {name}"));
+        assert!(done && text.contains("198.51.100.7"), "{name}: {text}");
+        assert!(world.asked.lock().unwrap()[&format!("{name} A")] >= 2);
+    }
+    lab.finish();
+}
+
 fn pods_resolve_names(source: Source) {
     require_labs();
     require_programs(&PROGRAMS);
@@ -69,7 +90,7 @@ fn pods_resolve_names(source: Source) {
     config.pods_per_node = 1;
     config.extra = DNS.to_owned();
     let lab = SourcedLab::up(source, config);
-    let world = World::start(&lab);
+    let world = World::start(&lab, 0);
     pod_names_resolve(&lab);
     static_records_resolve(&lab);
     external_name_needs_one_upstream_query_per_family(&lab, &world);
@@ -86,7 +107,8 @@ struct World {
 }
 
 impl World {
-    fn start(lab: &Lab) -> Self {
+    /// Starts a resolver that drops the first `lost` packets for each name and type.
+    fn start(lab: &Lab, lost: usize) -> Self {
         let bind = || UdpSocket::bind("203.0.113.10:5353").unwrap();
         let socket = lab.namespace("world").unwrap().run(bind).unwrap();
         let asked: Arc<Mutex<BTreeMap<String, usize>>> = Arc::default();
@@ -105,11 +127,12 @@ impl World {
                     let data = RData::A(A(Ipv4Addr::new(198, 51, 100, 7)));
                     reply.add_answer(Record::from_rdata(query.name.clone(), 60, data));
                 }
-                *count
-                    .lock()
-                    .unwrap()
-                    .entry(format!("{name} {}", query.query_type))
-                    .or_default() += 1;
+                let mut count = count.lock().unwrap();
+                let seen = count.entry(format!("{name} {}", query.query_type)).or_default();
+                *seen += 1;
+                if *seen <= lost {
+                    continue;
+                }
                 reply.add_query(query);
                 socket.send_to(&reply.to_vec().unwrap(), client).unwrap();
             }
@@ -169,8 +192,7 @@ fn static_records_resolve(lab: &Lab) {
     assert!(text.contains("status: NXDOMAIN"), "{text}");
 }
 
-/// libc's first query has the pod's search domain appended. The server walks the rest of the search
-/// path.
+/// The cluster's search domains, which libc tries first, cause no upstream queries.
 fn external_name_needs_one_upstream_query_per_family(lab: &Lab, world: &World) {
     let (done, text) = exec(lab, "n1-p1", "getent ahosts www.example.test");
     assert!(done && text.contains("198.51.100.7"), "{text}");

@@ -1,10 +1,11 @@
 //! Tests of the resolver and its listeners against fake upstreams on loopback.
 
 use std::net::Ipv4Addr;
-use std::sync::atomic::{AtomicU8, AtomicUsize};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::rdata::A;
+use hickory_proto::rr::{RData, Record};
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::*;
@@ -12,6 +13,11 @@ use crate::dns::answer::soa;
 use crate::dns::cluster::PodNames;
 use crate::dns::directory::{Pod, Target};
 use crate::dns::message::ClientEdns;
+
+#[path = "autopath.rs"]
+mod autopath;
+#[path = "upstreams.rs"]
+mod upstreams;
 
 fn name(text: &str) -> Name {
     Name::from_ascii(text).unwrap()
@@ -28,9 +34,7 @@ struct Fake {
 
 impl Fake {
     async fn start(responder: Responder) -> Self {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let at = socket.local_addr().unwrap();
-        let listener = TcpListener::bind(at).await.unwrap();
+        let (at, socket, listener) = bind_both().await;
         let asked = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&asked);
         tokio::spawn(async move {
@@ -67,6 +71,18 @@ impl Fake {
     }
 }
 
+/// Binds a loopback port that is free for both UDP and TCP.
+async fn bind_both() -> (SocketAddr, UdpSocket, TcpListener) {
+    for _ in 0..100 {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let at = socket.local_addr().unwrap();
+        if let Ok(listener) = TcpListener::bind(at).await {
+            return (at, socket, listener);
+        }
+    }
+    panic!("no port is free for both UDP and TCP");
+}
+
 fn respond(request: &[u8], responder: Responder) -> Message {
     let request = Message::from_vec(request).unwrap();
     let query = request.queries[0].clone();
@@ -88,6 +104,10 @@ fn respond(request: &[u8], responder: Responder) -> Message {
 }
 
 fn resolver() -> Arc<Resolver> {
+    resolver_with(true)
+}
+
+fn resolver_with(autopath: bool) -> Arc<Resolver> {
     let domain = name("cluster.local.");
     let ranges = ["10.244.0.0/16".parse().unwrap()];
     let cluster = ClusterZones::new(domain, 5, PodNames::Insecure, Vec::new(), ranges);
@@ -95,7 +115,7 @@ fn resolver() -> Arc<Resolver> {
         cluster,
         statics: StaticZones::default(),
         stubs: vec![name("corp.example.")],
-        autopath: true,
+        autopath,
         cache_entries: 100,
         serve_stale: Duration::from_secs(60),
     };
@@ -206,11 +226,10 @@ async fn failing_upstream_falls_back_to_next() {
     resolver.set_upstreams(vec![(Name::root(), vec![bad.at, good.at])], Vec::new());
     assert_eq!(shown(&resolver, "docs.example.org.", CLIENT).await, "NOERROR 192.0.2.3");
     assert_eq!(shown(&resolver, "www.example.org.", CLIENT).await, "NOERROR 192.0.2.1 192.0.2.2");
-    let status = resolver.upstreams();
-    assert!(!status[0].healthy && status[1].healthy, "{status:?}");
-    let before = bad.asked();
-    assert_eq!(shown(&resolver, "broken.example.org.", CLIENT).await, "SERVFAIL");
-    assert!(bad.asked() <= before + 1);
+    for number in 0..10 {
+        assert_eq!(shown(&resolver, &format!("n{number}.example.org."), CLIENT).await, "NXDOMAIN");
+    }
+    assert!(bad.asked() < good.asked(), "the failing upstream did not back off");
 }
 
 #[tokio::test]
@@ -246,11 +265,7 @@ fn offline_answer_uses_only_local_zones() {
         ),
         ("ring.default.svc.cluster.local.", "SERVFAIL"),
         ("www.example.org.", "SERVFAIL"),
-        // Along the search path of the pod.
-        (
-            "docs.default.default.svc.cluster.local.",
-            "NOERROR docs.default.svc.cluster.local. docs.example.org.",
-        ),
+        ("docs.default.default.svc.cluster.local.", "NXDOMAIN"),
     ] {
         let (answer, _) = resolver.answer_alone(&ask(asked), CLIENT);
         let data: Vec<_> = answer.answers.iter().map(|record| record.data.to_string()).collect();
@@ -292,42 +307,6 @@ fn responses_are_counted_by_zone() {
     assert_eq!(totals.latency.iter().sum::<u64>(), 6);
 }
 
-#[tokio::test]
-async fn autopath_resolves_external_name_in_one_query() {
-    let server = Fake::start(example_org).await;
-    let resolver = resolver();
-    let search = vec![name("corp.example.")];
-    resolver.set_upstreams(vec![(Name::root(), vec![server.at])], search);
-    let first = "www.example.org.default.svc.cluster.local.";
-    assert_eq!(
-        shown(&resolver, first, CLIENT).await,
-        "NOERROR www.example.org. 192.0.2.1 192.0.2.2"
-    );
-    assert_eq!(server.asked(), 2, "the node's search domain, then the bare name");
-    // The search path of a client that is not a pod is unknown.
-    let unknown_client = IpAddr::from([192, 0, 2, 99]);
-    assert_eq!(shown(&resolver, first, unknown_client).await, "NXDOMAIN");
-    // A name that exists without this type ends the search.
-    assert_eq!(
-        shown(&resolver, "empty.example.org.default.svc.cluster.local.", CLIENT).await,
-        "NOERROR empty.example.org."
-    );
-    assert_eq!(
-        shown(&resolver, "none.example.org.default.svc.cluster.local.", CLIENT).await,
-        "NXDOMAIN"
-    );
-    // After an upstream failure, the pod gets NXDOMAIN and continues the search itself.
-    assert_eq!(
-        shown(&resolver, "broken.example.org.default.svc.cluster.local.", CLIENT).await,
-        "NXDOMAIN"
-    );
-    // The search also finds namespace-qualified Service names.
-    assert_eq!(
-        shown(&resolver, "docs.default.default.svc.cluster.local.", CLIENT).await,
-        "NOERROR docs.default.svc.cluster.local. docs.example.org. 192.0.2.3"
-    );
-}
-
 /// One pod floods an unresponsive upstream with queries.
 #[tokio::test]
 async fn one_pod_cannot_starve_others() {
@@ -349,8 +328,7 @@ async fn one_pod_cannot_starve_others() {
         tokio::task::yield_now().await;
     }
     // Local answers need no permit.
-    let known = "10-244-1-9.default.pod.default.svc.cluster.local.";
-    let found = "NOERROR 10-244-1-9.default.pod.cluster.local. 10.244.1.9";
+    let (known, found) = ("10-244-1-9.default.pod.cluster.local.", "NOERROR 10.244.1.9");
     assert_eq!(shown(&resolver, known, CLIENT).await, found);
     assert_eq!(shown(&resolver, "docs.example.org.", CLIENT).await, "NOERROR 192.0.2.3");
 }
@@ -384,7 +362,7 @@ async fn stale_answer_is_served_when_upstreams_fail() {
     let resolver = resolver();
     resolver.set_upstreams(vec![(Name::root(), vec![server.at])], Vec::new());
     let question = key(&name("old.example.org."), &ask("old.example.org."));
-    let answer = resolver.query_upstreams(&question).await;
+    let answer = resolver.query_upstreams(&question).await.answer;
     // Insert an entry that has already expired.
     let past = Instant::now().checked_sub(Duration::from_secs(90)).unwrap();
     lock(&resolver.cache).put(question, &answer, past);
