@@ -1,6 +1,6 @@
 //! Directory scanning that detects added, changed and removed files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,6 +24,8 @@ const UNSURE: Duration = Duration::from_secs(2);
 pub struct Scanner {
     root: PathBuf,
     known: BTreeMap<String, Known>,
+    /// The files and subdirectories that the last scan could not read.
+    unreadable: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -82,7 +84,7 @@ pub enum Found {
 impl Scanner {
     /// Creates a scanner for `root` with no known files.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into(), known: BTreeMap::new() }
+        Self { root: root.into(), known: BTreeMap::new(), unreadable: BTreeSet::new() }
     }
 
     /// Returns the scanned directory.
@@ -109,6 +111,7 @@ impl Scanner {
             ));
         }
         let mut found = Vec::new();
+        let mut unreadable = std::mem::take(&mut self.unreadable);
         for (file, path) in &paths {
             self.check_file(file, path, &mut found);
         }
@@ -118,10 +121,15 @@ impl Scanner {
             for file in self.known.keys().filter(|file| file.starts_with(&below)) {
                 paths.insert(file.clone(), PathBuf::new());
             }
+            self.unreadable.extend(unreadable.extract_if(.., |file| file.starts_with(&below)));
+            self.unreadable.insert(directory.clone());
             found.push(Found::Unreadable { file: directory, reason });
         }
-        let gone: Vec<String> =
-            self.known.keys().filter(|file| !paths.contains_key(*file)).cloned().collect();
+        // A subdirectory that is readable again is reported as removed, which clears its error.
+        let gone: Vec<String> = (self.known.keys().chain(&unreadable))
+            .filter(|file| !paths.contains_key(*file) && !self.unreadable.contains(*file))
+            .cloned()
+            .collect();
         for file in gone {
             self.known.remove(&file);
             found.push(Found::Gone { file });
@@ -152,8 +160,9 @@ impl Scanner {
                 found.push(Found::Gone { file: file.to_owned() });
             }
             Err(error) => {
-                // Forget the file so that every scan retries it.
+                // Forget the metadata so that every scan retries the file.
                 self.known.remove(file);
+                self.unreadable.insert(file.to_owned());
                 found.push(Found::Unreadable { file: file.to_owned(), reason: error.to_string() });
             }
         }
@@ -215,7 +224,7 @@ fn has_extension(name: &str, extension: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, found)| found.eq_ignore_ascii_case(extension))
 }
 
-/// Reads a regular UTF-8 file of at most `FILE_LEN_MAX` bytes.
+/// Reads a regular text file of at most `FILE_LEN_MAX` bytes.
 fn read(path: &Path) -> io::Result<String> {
     let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
     let metadata = fs::metadata(path)?;
@@ -230,11 +239,23 @@ fn read(path: &Path) -> io::Result<String> {
             "file exceeds {FILE_LEN_MAX} bytes; split it into smaller files"
         )));
     }
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = error.utf8_error().valid_up_to();
-        let line = error.as_bytes()[..valid].iter().filter(|byte| **byte == b'\n').count() + 1;
-        invalid(format!("line {line} is not UTF-8"))
-    })
+    let text = decode(&bytes);
+    // A lone carriage return is also a YAML line break.
+    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+}
+
+/// Decodes text as `kubectl` does: UTF-16 after a byte order mark, and otherwise UTF-8. Invalid
+/// sequences become U+FFFD, which is harmless in a comment and invalid in every name.
+fn decode(bytes: &[u8]) -> String {
+    let (units, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        _ => return String::from_utf8_lossy(bytes).into_owned(),
+    };
+    let (units, odd) = units.as_chunks();
+    let chars = char::decode_utf16(units.iter().copied().map(unit));
+    let chars = chars.map(|found| found.unwrap_or(char::REPLACEMENT_CHARACTER));
+    chars.chain(odd.iter().map(|_| char::REPLACEMENT_CHARACTER)).collect()
 }
 
 #[cfg(test)]
@@ -332,13 +353,42 @@ mod tests {
     }
 
     #[test]
+    fn reports_removal_of_unreadable_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.yaml");
+        fs::write(&path, "one").unwrap();
+        let mut scanner = Scanner::new(folder.path());
+        assert_eq!(names(&scanner.scan().unwrap()), ["a.yaml=one"]);
+        fs::remove_file(&path).unwrap();
+        symlink("missing", &path).unwrap();
+        assert!(names(&scanner.scan().unwrap())[0].starts_with("a.yaml!"));
+        fs::remove_file(&path).unwrap();
+        assert_eq!(names(&scanner.scan().unwrap()), ["a.yaml gone"]);
+        assert_eq!(scanner.scan().unwrap(), []);
+    }
+
+    #[test]
+    fn clears_error_of_subdirectory() {
+        let folder = tempfile::tempdir().unwrap();
+        let deep = ["d"; DEPTH_MAX + 1].join("/");
+        fs::create_dir_all(folder.path().join(&deep)).unwrap();
+        let mut scanner = Scanner::new(folder.path());
+        for _ in 0..2 {
+            assert!(matches!(scanner.scan().unwrap()[..], [Found::Unreadable { .. }]));
+        }
+        fs::remove_dir(folder.path().join(&deep)).unwrap();
+        assert_eq!(scanner.scan().unwrap(), [Found::Gone { file: deep }]);
+        assert_eq!(scanner.scan().unwrap(), []);
+    }
+
+    #[test]
     fn reports_read_errors() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
-        fs::write(root.join("a.yaml"), b"a: 1\nb: \xff\n").unwrap();
+        symlink("b.yaml", root.join("a.yaml")).unwrap();
         fs::create_dir(root.join("b.yaml")).unwrap();
         let mut scanner = Scanner::new(root);
-        assert_eq!(names(&scanner.scan().unwrap()), ["a.yaml!line 2 is not UTF-8"]);
+        assert_eq!(names(&scanner.scan().unwrap()), ["a.yaml!not a regular file"]);
         fs::remove_dir_all(root).unwrap();
         assert!(scanner.scan().unwrap_err().contains(": No such file"));
         fs::create_dir(root).unwrap();
