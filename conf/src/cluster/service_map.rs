@@ -283,6 +283,7 @@ impl Allocations {
             self.cluster_address(service, family, found);
             if service.wants_load_balancer() {
                 self.load_balancer_address(service, family, found);
+                self.further_load_balancer_addresses(service, family, found);
             }
         }
         for ix in 0..service.ports.len() {
@@ -373,6 +374,31 @@ impl Allocations {
             }
         };
         found.problems.push(problem);
+    }
+
+    /// Adds the status addresses after the first of a family, which another controller manages.
+    fn further_load_balancer_addresses(
+        &self,
+        service: &Service,
+        family: IpFamily,
+        found: &mut Addresses,
+    ) {
+        let pool = self.load_balancer[family as usize].as_ref();
+        let ingress = service.load_balancer.ingress.iter().copied();
+        for address in ingress.filter(|address| IpFamily::of(*address) == family).skip(1) {
+            if found.load_balancer_ips.contains(&address) {
+                continue;
+            }
+            if pool.is_some_and(|pool| pool.number(address).is_some()) {
+                let reason = format!(
+                    "{address} is not served: only the first address of each IP family may be in \
+                     [services] load_balancer_pool"
+                );
+                found.problems.push(ServiceProblem::new("status.loadBalancer.ingress", reason));
+            } else {
+                found.load_balancer_ips.push(address);
+            }
+        }
     }
 
     fn node_port(
