@@ -140,6 +140,9 @@ impl ClusterZones {
                 }
             }
             [address, namespace, "pod"] => self.pod(directory, name, address, namespace, kind),
+            [host, service, namespace, "svc"] if !host.starts_with('_') => {
+                self.endpoint(name, directory.endpoints(namespace, service), host, kind)
+            }
             [rest @ .., service, namespace, "svc"] => match directory.service(namespace, service) {
                 Some(Target::External(target)) if rest.is_empty() => {
                     return self.external(name, target, kind);
@@ -236,15 +239,23 @@ impl ClusterZones {
                     false => self.no_name(),
                 }
             }
-            (Target::Headless(endpoints), [host]) => {
-                let named = endpoints.iter().filter(|end| end.label().eq_ignore_ascii_case(host));
-                let addresses: Vec<_> = distinct(named.map(|end| end.address));
-                match addresses.is_empty() {
-                    true => self.no_name(),
-                    false => self.addresses(name, kind, addresses),
-                }
-            }
             (Target::Cluster { .. } | Target::Headless(_), _) => self.no_name(),
+        }
+    }
+
+    /// Answers for the endpoints of a Service that have the label `host`.
+    fn endpoint(
+        &self,
+        name: &Name,
+        endpoints: &[Endpoint],
+        host: &str,
+        kind: RecordType,
+    ) -> Answer {
+        let named = endpoints.iter().filter(|end| end.label().eq_ignore_ascii_case(host));
+        let addresses = distinct(named.map(|end| end.address));
+        match addresses.is_empty() {
+            true => self.no_name(),
+            false => self.addresses(name, kind, addresses),
         }
     }
 

@@ -28,7 +28,7 @@ pub struct Port {
     pub number: u16,
 }
 
-/// A published endpoint of a headless Service: ready, or covered by `publishNotReadyAddresses`.
+/// A published endpoint of a Service: ready, or covered by `publishNotReadyAddresses`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// The endpoint's IP address.
@@ -80,6 +80,8 @@ pub type PodName = (String, String);
 pub struct Directory {
     namespaces: BTreeSet<String>,
     services: HashMap<String, BTreeMap<String, Target>>,
+    /// The endpoints of Services that have a cluster IP, by namespace and Service name.
+    endpoints: HashMap<(String, String), Vec<Endpoint>>,
     pods: HashMap<PodName, Pod>,
     /// Pods by address. Several pods share one only on the host network or during address reuse.
     pods_at: HashMap<IpAddr, Vec<PodName>>,
@@ -103,6 +105,7 @@ impl Directory {
     /// Sets what a Service name resolves to; `None` removes it.
     pub fn set_service(&mut self, namespace: &str, name: &str, target: Option<Target>) {
         let (namespace, name) = (namespace.to_ascii_lowercase(), name.to_ascii_lowercase());
+        self.endpoints.remove(&(namespace.clone(), name.clone()));
         let services = self.services.entry(namespace.clone()).or_default();
         let base = format!("{name}.{namespace}.svc");
         if let Some(old) = services.remove(&name) {
@@ -131,6 +134,20 @@ impl Directory {
             }
             None => {}
         }
+    }
+
+    /// Publishes the endpoints of a Service that has a cluster IP, until it is next set.
+    pub(super) fn set_endpoints(&mut self, namespace: &str, name: &str, endpoints: Vec<Endpoint>) {
+        let id = (namespace.to_ascii_lowercase(), name.to_ascii_lowercase());
+        self.endpoints.insert(id, endpoints);
+    }
+
+    /// Returns the published endpoints of a Service. Both arguments must be lowercase.
+    pub(super) fn endpoints(&self, namespace: &str, name: &str) -> &[Endpoint] {
+        if let Some(Target::Headless(endpoints)) = self.service(namespace, name) {
+            return endpoints;
+        }
+        self.endpoints.get(&(namespace.to_owned(), name.to_owned())).map_or(&[], Vec::as_slice)
     }
 
     /// Adds or replaces a pod; `None` removes it.

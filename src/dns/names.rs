@@ -13,7 +13,13 @@ pub fn update(directory: &mut Directory, state: &ClusterState, delta: &Delta) {
     for id in &delta.services {
         let view = state.service(&id.namespace, &id.name);
         let target = view.and_then(|view| target(view));
+        let has_cluster_ip = matches!(target, Some(Target::Cluster { .. }));
         directory.set_service(&id.namespace, &id.name, target);
+        if let Some(view) = view.filter(|_| has_cluster_ip) {
+            // SRV records point to the cluster IP, so the endpoints' ports are not needed.
+            let hosts = view.endpoints.endpoints.iter().filter_map(published);
+            directory.set_endpoints(&id.namespace, &id.name, hosts.collect());
+        }
         directory.set_namespace(&id.namespace, state.has_namespace(&id.namespace));
     }
     if place::is_in(&delta.services) {
@@ -70,17 +76,7 @@ fn target(view: &ServiceView) -> Option<Target> {
 /// Returns the endpoints to publish in DNS.
 fn endpoints(view: &ServiceView) -> Vec<Endpoint> {
     let all = &view.endpoints;
-    let mut found: Vec<Option<Endpoint>> = all
-        .endpoints
-        .iter()
-        .map(|end| {
-            end.ready.then(|| Endpoint {
-                address: end.address,
-                hostname: end.hostname.as_deref().map(str::to_owned),
-                ports: Vec::new(),
-            })
-        })
-        .collect();
+    let mut found: Vec<Option<Endpoint>> = all.endpoints.iter().map(published).collect();
     for port in &all.ports {
         for (ix, number) in &port.targets {
             let end = usize::try_from(*ix).ok().and_then(|ix| found.get_mut(ix));
@@ -91,6 +87,15 @@ fn endpoints(view: &ServiceView) -> Vec<Endpoint> {
         }
     }
     found.into_iter().flatten().collect()
+}
+
+/// Returns a ready endpoint without its ports.
+fn published(end: &conf::cluster::Endpoint) -> Option<Endpoint> {
+    end.ready.then(|| Endpoint {
+        address: end.address,
+        hostname: end.hostname.as_deref().map(str::to_owned),
+        ports: Vec::new(),
+    })
 }
 
 fn place(pod: &PodView) -> Pod {
