@@ -76,6 +76,21 @@ pub enum PolicyTier {
     Baseline,
 }
 
+impl ClusterPolicy {
+    /// Whether the first rule of each direction denies all traffic of all pods.
+    fn denies_all(&self) -> bool {
+        let denies = |rules: &[PolicyRule]| {
+            rules.first().is_some_and(|rule| {
+                rule.action == PolicyAction::Deny && rule.peers.is_none() && rule.ports.is_empty()
+            })
+        };
+        self.subject.namespaces == NamespaceSelection::Selected(LabelSelector::default())
+            && self.subject.pods == LabelSelector::default()
+            && denies(&self.ingress)
+            && denies(&self.egress)
+    }
+}
+
 impl Object {
     /// Whether this is a fail-closed substitute for a rejected policy.
     pub fn is_closed(&self) -> bool {
@@ -90,6 +105,8 @@ impl Object {
         }
         let what = if let Self::NetworkPolicy(policy) = self {
             policy.shuts()
+        } else if matches!(self, Self::ClusterPolicy(policy) if policy.denies_all()) {
+            "it denies all ingress and egress traffic for all pods in the cluster".to_owned()
         } else {
             "invalid peers match everything in Deny rules and nothing in other rules".to_owned()
         };

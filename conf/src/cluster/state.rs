@@ -14,6 +14,7 @@ use super::object::{
     EndpointSlice, IpFamily, Namespace, Node, Object, ObjectKey, ObjectKind, ObjectName, Pod,
     Secret, Service, ServiceCidr,
 };
+use super::parse::mirror::source_of;
 use super::policy::{ClusterPolicy, NetworkPolicy};
 use super::service_map::{Allocations, Authority, ServiceConfig, ServiceView, Used};
 
@@ -461,12 +462,12 @@ impl ClusterState {
             computes.then(|| self.pods_selected(&service.id.namespace, &service.selector));
         let slices = self.slices_of.find(&service.id).into_iter().flatten();
         let slices = slices.filter_map(|name| self.slices.get(&service.id.namespace, name));
-        endpoints::gather(
-            service,
-            families,
-            selected.into_iter().flatten(),
-            slices.map(AsRef::as_ref),
-        )
+        // The slices of a headless or unproxied Service inherit its label, and DNS needs them.
+        let is_proxied = service.proxied && !service.is_headless();
+        let slices = slices.map(AsRef::as_ref).filter(|slice| slice.proxied || !is_proxied);
+        // Kubernetes overwrites the Endpoints object of a Service that has a selector.
+        let slices = slices.filter(|slice| !computes || source_of(&slice.id.name).is_none());
+        endpoints::gather(service, families, selected.into_iter().flatten(), slices)
     }
 
     /// Returns the Services in `namespace` whose selector matches `labels`.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::parse::{Accepted, FieldProblem, Manifests, Refused, Title};
+use crate::cluster::parse::{Accepted, FieldProblem, Manifests, Refused, Title, mirror};
 use crate::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName, Pod, ServiceView};
 use crate::suggest::nearest;
 
@@ -263,16 +263,25 @@ fn is_unknown(refused: &Refused) -> bool {
 
 /// Returns the fail-closed substitutes for rejected policies that have no earlier version.
 fn closed(kept: &[Accepted], refused: &mut [Refused]) -> Vec<Accepted> {
+    let substitutes = refused.iter().filter_map(|refused| refused.closed.as_ref());
+    let named: BTreeSet<_> = substitutes.map(|closed| closed.object.key()).collect();
+    let kept_keys: BTreeSet<_> = kept.iter().map(|kept| kept.object.key()).collect();
+    // Each remaining earlier version can account for one policy whose name is unreliable.
+    let mut unclaimed: Vec<ObjectKind> = (kept.iter())
+        .filter(|kept| !kept.object.is_closed() && !named.contains(&kept.object.key()))
+        .map(|kept| kept.object.key().kind)
+        .collect();
     let mut found = Vec::new();
     for refused in refused {
         let Some(closed) = refused.closed.take() else { continue };
         let key = closed.object.key();
-        let is_unknown = is_unknown(refused);
-        let is_kept = kept.iter().any(|kept| {
-            let other = kept.object.key();
-            other == key || (is_unknown && other.kind == key.kind && !kept.object.is_closed())
-        });
-        if !is_kept {
+        if kept_keys.contains(&key) {
+            continue;
+        }
+        let earlier = unclaimed.iter().position(|kind| *kind == key.kind);
+        if let Some(ix) = earlier.filter(|_| is_unknown(refused)) {
+            unclaimed.swap_remove(ix);
+        } else {
             found.push(closed);
         }
     }
@@ -320,7 +329,10 @@ fn is_typo(ignored: &Title, object: &Title) -> bool {
 }
 
 fn title(key: &ObjectKey) -> Title {
-    Title::new(key.kind.as_str(), &key.id.namespace, &key.id.name)
+    match mirror::source_of(&key.id.name).filter(|_| key.kind == ObjectKind::EndpointSlice) {
+        Some(name) => Title::new(mirror::KIND, &key.id.namespace, name),
+        None => Title::new(key.kind.as_str(), &key.id.namespace, &key.id.name),
+    }
 }
 
 /// Formats a warning about a field.
@@ -678,6 +690,35 @@ mod tests {
         assert_eq!(active(&cluster), Some(false));
         assert!(cluster.state.network_policy("default", "q").unwrap().is_closed);
         assert_eq!(cluster.set("x.yaml", ""), 2);
+    }
+
+    #[test]
+    fn unparsable_policy_fails_closed_unless_it_has_an_earlier_version() {
+        let policy = |name: &str| {
+            format!(
+                "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\n\
+                 metadata: {{name: {name}}}\nspec: {{ingress: [{{}}]}}\n---\n"
+            )
+        };
+        let broken = |name| policy(name).replace("]}", "}");
+        let mut cluster = Cluster::new();
+        cluster.set("x.yaml", &policy("old"));
+        assert_eq!(cluster.set("x.yaml", &broken("old")), 0);
+        assert_eq!(cluster.set("x.yaml", &(broken("old") + &broken("new"))), 1);
+        assert!(!cluster.state.network_policy("default", "old").unwrap().is_closed);
+        assert!(cluster.state.network_policy("default", "new").unwrap().is_closed);
+        cluster.set("x.yaml", &(policy("old") + &policy("new")));
+        assert_eq!(cluster.state.closed_policies(), 0);
+    }
+
+    #[test]
+    fn rejected_endpoints_keep_previous_version() {
+        let text = "{apiVersion: v1, kind: Endpoints, metadata: {name: web}, \
+                    subsets: [{addresses: [{ip: 192.0.2.7}], ports: [{port: 80}]}]}";
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.set("x.yaml", text), 1);
+        assert_eq!(cluster.set("x.yaml", &text.replace("ip:", "pi:")), 0);
+        assert_eq!(cluster.accepted(), ["x.yaml:1 web"]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub use manifests::{Directory, Listing};
 pub use watch::{SharedDirectory, Update, Watcher};
 
 use self::manifests::{Counts, RefusedObject};
-use crate::cluster::parse::parse;
+use crate::cluster::parse::{Workload, Workloads, parse_with_workloads};
 use crate::cluster::{ClusterState, ServiceConfig};
 use scan::{Found, Scanner};
 
@@ -22,19 +22,35 @@ use scan::{Found, Scanner};
 /// # Errors
 /// Fails if `path` cannot be read. [`Directory::listing`] reports errors in the contents.
 pub fn load(path: &Path, config: ServiceConfig) -> Result<(Directory, ClusterState), String> {
+    load_with_workloads(path, config).map(|(directory, state, _)| (directory, state))
+}
+
+/// Like [`load`], and also returns the workloads whose pods the manifests do not declare.
+///
+/// # Errors
+/// Fails if `path` cannot be read.
+pub fn load_with_workloads(
+    path: &Path,
+    config: ServiceConfig,
+) -> Result<(Directory, ClusterState, Vec<Workload>), String> {
+    let mut workloads = Workloads::default();
     let (mut directory, mut state) = (Directory::new(), ClusterState::new(config));
     let found =
         if path.is_dir() { Scanner::new(path).scan()? } else { vec![scan::read_one(path)?] };
     let mut changes = Vec::new();
     for found in found {
         match found {
-            Found::Text { file, text } => changes.extend(directory.set_file(&file, parse(&text))),
+            Found::Text { file, text } => {
+                let (manifests, more) = parse_with_workloads(&text);
+                changes.extend(directory.set_file(&file, manifests));
+                workloads.merge(more);
+            }
             Found::Unreadable { file, reason } => directory.set_unreadable(&file, reason),
             Found::Gone { .. } => {}
         }
     }
     state.apply(changes);
-    Ok((directory, state))
+    Ok((directory, state, workloads.without_pods()))
 }
 
 /// A shared handle to the objects of either source and their status.

@@ -12,6 +12,7 @@
 //! | port | all ports in a Deny rule, none in an Accept rule |
 //! | any part of a Pass rule | a Deny rule |
 //! | subject, tier or priority | all pods, or evaluated first; only Deny rules remain |
+//! | the whole `spec`, or the YAML syntax | all pods in the policy's scope, both directions |
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ use crate::cluster::policy::{
     ClusterPolicy, NamespaceSelection, NetworkPolicy, PodSelection, PolicyAction, PolicyPeer,
     PolicyPort, PolicyRule, PolicyTier,
 };
+use crate::suggest::nearest;
 
 /// Builds the substitute for a rejected object. Returns `None` if the object is not a policy or the
 /// affected pods cannot be determined.
@@ -54,12 +56,21 @@ fn id_of(kind: ObjectKind, node: &Node, origin: Origin) -> Option<ObjectName> {
         let field = node.field("metadata").and_then(|meta| meta.field(name));
         field.filter(|field| field.value != Value::Null)
     };
-    let namespace = match meta("namespace") {
-        _ if !kind.is_namespaced() => "",
-        None => DEFAULT_NAMESPACE,
+    // A mistake in the key, the letter case or the punctuation still identifies the namespace.
+    let misspelled = || {
+        let Value::Map(entries) = &node.field("metadata")?.value else { return None };
+        let entry = entries.iter().find(|entry| nearest(&entry.key, ["namespace"]).is_some());
+        entry.map(|entry| &entry.value).filter(|field| field.value != Value::Null)
+    };
+    let namespace = match meta("namespace").or_else(misspelled) {
+        _ if !kind.is_namespaced() => String::new(),
+        None => DEFAULT_NAMESPACE.to_owned(),
         Some(field) => match field.as_text()? {
-            "" => DEFAULT_NAMESPACE,
-            text => names::dns1123_label(text).ok().map(|()| text)?,
+            "" => DEFAULT_NAMESPACE.to_owned(),
+            text => {
+                let text = text.trim_matches(|c: char| !c.is_alphanumeric()).to_ascii_lowercase();
+                names::dns1123_label(&text).ok().map(|()| text)?
+            }
         },
     };
     let is_valid = |name: &&str| origin == Origin::Api || names::dns1123_subdomain(name).is_ok();
@@ -112,7 +123,26 @@ fn cluster_policy(
     name: Arc<str>,
     object: &mut Fields<'_>,
 ) -> Option<ClusterPolicy> {
-    let mut spec = object.map("spec")?;
+    object.pass(&["apiVersion", "kind", "metadata", "status"]);
+    let all_pods = || PodSelection {
+        namespaces: NamespaceSelection::Selected(LabelSelector::default()),
+        pods: LabelSelector::default(),
+    };
+    let item = object.get("spec");
+    let Some(mut spec) = item.as_ref().and_then(Item::fields) else {
+        // A policy without a spec has no rules, but an unknown field may be the misspelled spec.
+        let is_baseline = kind == ObjectKind::BaselineAdminNetworkPolicy;
+        return (item.is_some() || object.has_unknown()).then(|| ClusterPolicy {
+            kind,
+            name,
+            tier: if is_baseline { PolicyTier::Baseline } else { PolicyTier::Admin },
+            priority: 0,
+            subject: all_pods(),
+            ingress: Box::new([deny_all()]),
+            egress: Box::new([deny_all()]),
+            is_closed: true,
+        });
+    };
     let tier = cluster_policy::tier(&mut spec, kind);
     let priority = cluster_policy::priority(&mut spec, kind);
     let subject = spec.get("subject").and_then(|item| item.alone(subject)).flatten();
@@ -131,10 +161,6 @@ fn cluster_policy(
         let rules = item.list(usize::MAX);
         rules.iter().map(|item| closed_rule(item, side, shape(kind), may_accept)).collect()
     });
-    let all_pods = || PodSelection {
-        namespaces: NamespaceSelection::Selected(LabelSelector::default()),
-        pods: LabelSelector::default(),
-    };
     Some(ClusterPolicy {
         kind,
         name,

@@ -61,8 +61,9 @@ pub(super) fn meta<'n>(
     let namespace = match namespace {
         Some(item) if is_namespaced => item.name(names::dns1123_label),
         Some(item) => {
-            item.refuse("Forbidden: not allowed on a cluster-scoped kind");
-            None
+            // Kustomize adds a namespace to custom resources, and the API server drops it.
+            item.note("ignored on a cluster-scoped kind");
+            Some("".into())
         }
         None if is_namespaced => Some(DEFAULT_NAMESPACE.into()),
         None => Some("".into()),
@@ -70,6 +71,9 @@ pub(super) fn meta<'n>(
     let labels = fields.get("labels").map(|item| labels(&item)).unwrap_or_default();
     let annotations = fields.get("annotations").map(|item| item.entries()).unwrap_or_default();
     let annotations = annotations.into_iter().filter_map(|(entry, item)| {
+        if item.is_null() {
+            return None;
+        }
         item.text()?;
         Some((entry.key.as_str(), item))
     });
@@ -86,7 +90,9 @@ pub(super) fn labels(item: &Item<'_>) -> Labels {
             item.refuse(format!("Invalid value: {:?}: {why}", super::shorten(&entry.key)));
             return None;
         }
-        Some((Arc::<str>::from(entry.key.as_str()), item.name(names::label_value)?))
+        // The API server decodes null as an empty string.
+        let value = if item.is_null() { "".into() } else { item.name(names::label_value)? };
+        Some((Arc::<str>::from(entry.key.as_str()), value))
     };
     item.entries().into_iter().filter_map(pair).collect()
 }

@@ -11,8 +11,11 @@
 
 mod closed;
 mod cluster_policy;
+mod guess;
 mod json;
+mod libyaml;
 mod meta;
+pub(crate) mod mirror;
 mod plain;
 mod pod;
 mod policy;
@@ -20,6 +23,7 @@ mod reader;
 mod service;
 mod slice;
 mod tree;
+mod workload;
 
 #[cfg(test)]
 mod api_tests;
@@ -36,8 +40,9 @@ use serde::de::{Deserialize, Deserializer};
 use self::json::Json;
 use self::reader::{Findings, Item, Report, shorten};
 use self::tree::{Node, Value};
+pub use self::workload::Workload;
+pub(crate) use self::workload::Workloads;
 use super::object::{Object, ObjectKind, Pod};
-use crate::suggest::nearest;
 
 /// Maximum size of a manifest file in bytes. A file with 100,000 Services fits.
 pub const FILE_LEN_MAX: usize = 64 << 20;
@@ -161,23 +166,30 @@ impl fmt::Display for FieldProblem {
 
 /// Parses a file of multi-document YAML or JSON, expanding any lists of objects.
 pub fn parse(text: &str) -> Manifests {
-    let mut manifests = Manifests::default();
+    parse_with_workloads(text).0
+}
+
+/// Like [`parse`], and also returns the workloads.
+pub(crate) fn parse_with_workloads(text: &str) -> (Manifests, Workloads) {
+    let mut parser = Parser::default();
     if text.len() > FILE_LEN_MAX {
         let reason = format!("file exceeds {FILE_LEN_MAX} bytes; split it into smaller files");
-        manifests.refuse(Title::default(), 1, "", reason);
-        return manifests;
+        parser.refuse(Title::default(), 1, "", reason);
+        return (parser.manifests, parser.workloads);
     }
     for document in tree::documents(text) {
         match document.read() {
-            Ok(Some(node)) => manifests.take(&node, None, 0),
+            Ok(Some(node)) => parser.take(&node, None, 0),
             Ok(None) => {}
             Err(error) => {
                 let reason = format!("invalid YAML: {}", shorten(&error.reason));
-                manifests.refuse(Title::default(), error.line, "", reason);
+                let policies = guess::policies_in_text(document.text, document.line);
+                let closed = policies.iter().map(|(kind, node)| (*kind, node));
+                parser.refuse_with(&Title::default(), error.line, "", &reason, closed);
             }
         }
     }
-    manifests
+    (parser.manifests, parser.workloads)
 }
 
 /// The default `apiVersion` and `kind` for the items of a typed list.
@@ -190,112 +202,158 @@ struct ListOf<'n> {
 /// Maximum nesting depth of lists.
 const LISTS_MAX: usize = 4;
 
-impl Manifests {
+/// The results for the documents read so far.
+#[derive(Default)]
+struct Parser {
+    manifests: Manifests,
+    workloads: Workloads,
+}
+
+impl Parser {
     fn take(&mut self, node: &Node, list_of: Option<ListOf<'_>>, depth: usize) {
         let text = |name| node.field(name).and_then(Node::as_text);
+        let line_of = |name| node.field(name).map_or(node.line, |node| node.line);
         let kind = text("kind").or_else(|| list_of.map(|list| list.kind)).unwrap_or_default();
         let api_version =
             text("apiVersion").or_else(|| list_of.map(|list| list.api_version)).unwrap_or_default();
         let title = title_of(node, kind);
         if !matches!(node.value, Value::Map(_)) {
             let reason = format!("Invalid type: got {}, expected an object", node.value.article());
-            return self.refuse(title, node.line, "", reason);
+            return self.refuse_with(&title, node.line, "", &reason, policies_in(node));
         }
-        let kind_of_name = ObjectKind::ALL.into_iter().find(|known| known.as_str() == kind);
-        let closed = || closed::closed(kind_of_name?, node, Origin::File);
         for (field, value) in [("apiVersion", api_version), ("kind", kind)] {
-            if value.is_empty() {
-                let line = node.field(field).map_or(node.line, |node| node.line);
+            if !guess::is_type_name(value) {
                 let reason = match node.field(field) {
+                    _ if !value.is_empty() => {
+                        "Invalid value: must consist of ASCII letters, digits, '-', '.' or '/'"
+                    }
                     Some(_) => "Invalid value: must be a non-empty string",
                     None => "Required value",
                 };
-                return self.refuse_as(title, line, field, reason.to_owned(), closed());
+                return self.refuse_with(&title, line_of(field), field, reason, policies_in(node));
             }
         }
-        if let (Some(of), Some(items)) = (kind.strip_suffix("List"), node.field("items")) {
-            let of = ListOf { api_version, kind: of };
-            let of = (!of.kind.is_empty()).then_some(of);
-            return self.open(items, of, title, depth);
+        let group = guess::group_of(api_version);
+        if let Some(of) = kind.strip_suffix("List").or_else(|| kind.strip_suffix("list"))
+            && (node.field("items").is_some() || of.is_empty() || guess::kind(group, of).is_some())
+        {
+            let of = (!of.is_empty()).then_some(ListOf { api_version, kind: of });
+            return self.open(node, of, &title, depth);
         }
-        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        let known = ObjectKind::ALL.into_iter().find(|known| {
-            let known_group = known.api_version().split_once('/').map_or("", |(group, _)| group);
-            known.as_str() == kind && known_group == group
-        });
-        match known {
-            Some(known) if known.api_version() == api_version => self.read(known, node),
-            Some(known) => {
-                let line = node.field("apiVersion").map_or(node.line, |node| node.line);
-                let reason = format!(
-                    "unsupported version {:?} for {kind}; use {}",
-                    shorten(version),
-                    known.api_version()
-                );
-                self.refuse_as(title, line, "apiVersion", reason, closed());
+        if group.is_empty() && kind.eq_ignore_ascii_case(mirror::KIND) {
+            if (api_version, kind) == ("v1", mirror::KIND) {
+                return self.read_endpoints(node, title);
             }
-            None if let Some(meant) = misspelled_policy(group, kind) => {
-                let reason = format!(
-                    "no such kind in {api_version}; did you mean {meant} in {}?",
-                    meant.api_version()
-                );
-                let closed = closed::closed(meant, node, Origin::File);
-                self.refuse_as(title, node.line, "kind", reason, closed);
-            }
-            None => match handling(group, kind) {
-                Handling::Refuse(reason) => {
-                    self.refuse(title, node.line, "kind", reason.to_owned());
-                }
-                Handling::Ignore(reason) => {
-                    self.ignored.push(Ignored {
-                        title,
-                        line: node.line,
-                        reason: reason.to_owned(),
-                        pod: workload_pod(group, kind, node),
-                    });
-                }
-            },
+            let reason = no_such_kind(api_version, mirror::KIND, "v1");
+            return self.refuse(title, line_of("kind"), "kind", reason);
         }
+        let Some(meant) = guess::kind(group, kind) else {
+            let pod = workload_pod(group, kind, node);
+            if let Some(pod) = &pod {
+                self.workloads.add(kind, node, Arc::clone(pod));
+            }
+            let reason = why_ignored(group, kind).to_owned();
+            return self.manifests.ignored.push(Ignored { title, line: node.line, reason, pod });
+        };
+        let (field, reason) = if kind != meant.as_str() {
+            ("kind", no_such_kind(api_version, meant.as_str(), meant.api_version()))
+        } else if api_version != meant.api_version() {
+            let own = format!("{}/", guess::group_of(meant.api_version()));
+            let version = shorten(api_version.strip_prefix(&own).unwrap_or(api_version));
+            let reason =
+                format!("unsupported version {version:?} for {kind}; use {}", meant.api_version());
+            ("apiVersion", reason)
+        } else {
+            return self.read(meant, node);
+        };
+        self.refuse_with(&title, line_of(field), field, &reason, [(meant, node)]);
     }
 
     /// Adds the items of a list.
-    fn open(&mut self, items: &Node, of: Option<ListOf<'_>>, title: Title, depth: usize) {
-        if items.value == Value::Null {
-            return;
-        }
-        let Value::List(list) = &items.value else {
-            let reason = format!("Invalid type: got {}, expected a list", items.value.article());
-            return self.refuse(title, items.line, "items", reason);
+    fn open(&mut self, list: &Node, of: Option<ListOf<'_>>, title: &Title, depth: usize) {
+        let items = list.field("items");
+        let reason = match items.map(|items| &items.value) {
+            Some(Value::Null) => return,
+            Some(Value::List(items)) if depth < LISTS_MAX => {
+                return items.iter().for_each(|item| self.take(item, of, depth + 1));
+            }
+            Some(Value::List(_)) => "lists are nested too deeply".to_owned(),
+            Some(other) => format!("Invalid type: got {}, expected a list", other.article()),
+            None => "Required value".to_owned(),
         };
-        if depth >= LISTS_MAX {
-            let reason = "lists are nested too deeply".to_owned();
-            return self.refuse(title, items.line, "items", reason);
-        }
-        list.iter().for_each(|item| self.take(item, of, depth + 1));
+        self.refuse_with(title, items.unwrap_or(list).line, "items", &reason, policies_in(list));
     }
 
     fn read(&mut self, kind: ObjectKind, node: &Node) {
         match validate(kind, node, Origin::File) {
-            Ok(accepted) => self.accepted.push(accepted),
-            Err(refused) => self.refused.push(*refused),
+            Ok(accepted) => {
+                if matches!(&accepted.object, Object::Pod(pod) if !pod.finished) {
+                    self.workloads.add_pod(node);
+                }
+                self.manifests.accepted.push(accepted);
+            }
+            Err(refused) => self.manifests.refused.push(*refused),
         }
     }
 
-    fn refuse(&mut self, title: Title, line: usize, field: &str, reason: String) {
-        self.refuse_as(title, line, field, reason, None);
+    fn read_endpoints(&mut self, node: &Node, title: Title) {
+        let report = Report::new(Origin::File);
+        let slices = mirror::slices(&report.root(node));
+        let Findings { problems, notes, .. } = report.finish();
+        if !problems.is_empty() {
+            return self.manifests.refused.push(Refused { title, problems, closed: None });
+        }
+        self.manifests.accepted.extend(slices.into_iter().flatten().map(|slice| Accepted {
+            object: Object::EndpointSlice(Arc::new(slice)),
+            line: node.line,
+            notes: notes.clone(),
+            is_kept: false,
+            places: Box::default(),
+        }));
     }
 
-    fn refuse_as(
+    fn refuse(&mut self, title: Title, line: usize, field: &str, reason: String) {
+        let problem = FieldProblem { line, field: field.to_owned(), reason };
+        self.manifests.refused.push(Refused { title, problems: vec![problem], closed: None });
+    }
+
+    /// Rejects a document. Each of its `policies` is a rejected object with its own substitute.
+    fn refuse_with<'n>(
         &mut self,
-        title: Title,
+        title: &Title,
         line: usize,
         field: &str,
-        reason: String,
-        closed: Option<Accepted>,
+        reason: &str,
+        policies: impl IntoIterator<Item = (ObjectKind, &'n Node)>,
     ) {
-        let problem = FieldProblem { line, field: field.to_owned(), reason };
-        self.refused.push(Refused { title, problems: vec![problem], closed });
+        let problems = vec![FieldProblem { line, field: field.into(), reason: reason.into() }];
+        let refused = |closed| Refused { title: title.clone(), problems: problems.clone(), closed };
+        let mut closed = policies
+            .into_iter()
+            .filter_map(|(kind, node)| closed::closed(kind, node, Origin::File));
+        self.manifests.refused.push(refused(closed.next()));
+        self.manifests.refused.extend(closed.map(Some).map(refused));
     }
+}
+
+/// Returns the policies in a rejected document, which may be a malformed list of objects.
+fn policies_in(node: &Node) -> Vec<(ObjectKind, &Node)> {
+    if let Some(kind) = guess::policy(node) {
+        return vec![(kind, node)];
+    }
+    let kind = node.field("kind").and_then(Node::as_text);
+    match &node.value {
+        Value::List(items) => items.iter().flat_map(policies_in).collect(),
+        Value::Map(entries) if kind.is_none_or(|kind| kind.to_lowercase().ends_with("list")) => {
+            let entries = entries.iter().filter(|entry| entry.key != "spec");
+            entries.flat_map(|entry| policies_in(&entry.value)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn no_such_kind(api_version: &str, meant: &str, meant_version: &str) -> String {
+    format!("no such kind in {}; did you mean {meant} in {meant_version}?", shorten(api_version))
 }
 
 /// An object as an API server sends it.
@@ -423,41 +481,24 @@ fn title_of(node: &Node, kind: &str) -> Title {
         (Some(_), Some(known)) if !known.is_namespaced() => "",
         (Some(namespace), _) => namespace,
         (None, Some(known)) if known.is_namespaced() => meta::DEFAULT_NAMESPACE,
+        (None, None) if kind == mirror::KIND => meta::DEFAULT_NAMESPACE,
         (None, _) => "",
     };
     Title::new(kind, namespace, meta("name").unwrap_or_default())
 }
 
-/// Returns the policy kind that a misspelled kind or group was meant to be. Ignoring such a
-/// document would leave its pods unprotected.
-fn misspelled_policy(group: &str, kind: &str) -> Option<ObjectKind> {
-    let policies = ObjectKind::ALL.into_iter().filter(|known| known.is_policy());
-    let mut policies = policies.filter(|known| {
-        let of = known.api_version().split_once('/').map_or("", |(group, _)| group);
-        nearest(kind, [known.as_str()]).is_some() && nearest(group, [of]).is_some()
-    });
-    policies.next()
-}
-
-/// How to handle an unsupported kind.
-enum Handling {
-    /// The author expects behavior that Weft does not provide.
-    Refuse(&'static str),
-    /// Another component handles the kind.
-    Ignore(&'static str),
-}
-
-fn handling(group: &str, kind: &str) -> Handling {
+/// Explains why a kind is ignored.
+fn why_ignored(group: &str, kind: &str) -> &'static str {
     match (group, kind) {
-        ("", "Endpoints") => {
-            Handling::Refuse("Endpoints is deprecated and not supported; use an EndpointSlice")
-        }
         ("networking.k8s.io", "Ingress" | "IngressClass") | ("gateway.networking.k8s.io", _) => {
-            Handling::Ignore("HTTP routing is not supported")
+            "HTTP routing is not supported"
         }
         _ if is_workload(group, kind) => {
-            Handling::Ignore("Weft does not create pods; the container runtime attaches them")
+            "Weft does not create pods; the container runtime attaches them"
         }
-        _ => Handling::Ignore("not a networking kind that Weft supports"),
+        _ if kind.ends_with("NetworkPolicy") => {
+            "not enforced: this policy belongs to another network plugin"
+        }
+        _ => "not a networking kind that Weft supports",
     }
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::Origin;
 use super::meta::{labels as labels_of, meta};
 use super::reader::{Fields, Item};
 use super::service::PROTOCOLS;
@@ -102,10 +103,13 @@ fn container_ports(container: &mut Fields<'_>, ports: &mut Vec<ContainerPort>) {
         let protocol =
             fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
         let port = fields.need("containerPort").and_then(|item| item.port());
-        let host_port = fields
-            .get("hostPort")
-            .and_then(|item| item.integer(0, 65_535))
-            .and_then(|port| u16::try_from(port).ok().filter(|port| *port != 0));
+        let host_port = fields.get("hostPort").and_then(|item| {
+            let port = u16::try_from(item.integer(0, 65_535)?).ok().filter(|port| *port != 0)?;
+            if item.origin() == Origin::File {
+                item.note("has no effect here: host ports come from the container runtime");
+            }
+            Some(port)
+        });
         let host_ip = fields.get("hostIP").filter(|item| item.text() != Some(""));
         let host_ip = host_ip.and_then(|item| item.lenient(|item| item.address(names::address)));
         fields.finish();

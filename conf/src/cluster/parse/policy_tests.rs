@@ -543,8 +543,10 @@ fn substitute_requires_identifiable_policy() {
         (text(right, "name: p, namespace: a", "sepc: {}"), Some("a/p")),
         (text(right, "name: p", "spec: {}").replace("Policy", "Polciy"), Some("default/p")),
         (text("apiVersion: networking.k8s.oi/v1,", "name: p", "spec: {}"), Some("default/p")),
+        (text(right, "name: p, namespace: A.", "spec: {}"), Some("a/p")),
+        (text(right, "name: p, namspace: a", "spec: {}"), Some("a/p")),
         // An invalid namespace cannot contain pods.
-        (text(right, "name: p, namespace: A", "spec: {}"), None),
+        (text(right, "name: p, namespace: a_b", "spec: {}"), None),
         (text(right, "name: p, namespace: 1", "spec: {}"), None),
         (
             "{apiVersion: v1, kind: Service, metadata: {name: p}, spec: {prots: []}}".to_owned(),

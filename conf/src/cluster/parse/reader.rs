@@ -183,6 +183,10 @@ impl<'n> Item<'n> {
         matches!(self.node.value, Value::Text(_))
     }
 
+    pub(crate) fn is_null(&self) -> bool {
+        self.node.value == Value::Null
+    }
+
     pub(crate) fn is_list(&self) -> bool {
         matches!(self.node.value, Value::List(_))
     }
@@ -192,14 +196,16 @@ impl<'n> Item<'n> {
     }
 
     pub(crate) fn boolean(&self) -> Option<bool> {
-        let Value::Bool(value) = self.node.value else {
-            self.refuse(format!(
-                "Invalid type: got {}, expected a boolean",
-                self.node.value.article()
-            ));
-            return None;
-        };
-        Some(value)
+        match (&self.node.value, self.node.as_text()) {
+            (Value::Bool(value), _) => Some(*value),
+            // `kubectl` reads the YAML 1.1 spellings.
+            (_, Some("y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON")) => Some(true),
+            (_, Some("n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF")) => Some(false),
+            (other, _) => {
+                self.refuse(format!("Invalid type: got {}, expected a boolean", other.article()));
+                None
+            }
+        }
     }
 
     /// Reads a string that must be one of `words`.

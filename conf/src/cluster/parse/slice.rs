@@ -150,7 +150,7 @@ fn places(
 }
 
 /// Reads `targetRef`. Targets other than pods are ignored.
-fn target(item: &Item<'_>, namespace: &Arc<str>) -> Option<ObjectName> {
+pub(super) fn target(item: &Item<'_>, namespace: &Arc<str>) -> Option<ObjectName> {
     let mut fields = item.fields()?;
     fields.pass(&["apiVersion", "uid", "resourceVersion", "fieldPath"]);
     let is_pod = fields.get("kind").is_some_and(|item| item.text() == Some("Pod"));
@@ -163,7 +163,7 @@ fn target(item: &Item<'_>, namespace: &Arc<str>) -> Option<ObjectName> {
     name.filter(|name| is_pod && !name.is_empty()).map(|name| ObjectName::new(namespace, name))
 }
 
-fn ports(object: &mut Fields<'_>) -> Vec<SlicePort> {
+pub(super) fn ports(object: &mut Fields<'_>) -> Vec<SlicePort> {
     let mut seen = BTreeSet::new();
     let mut ports = Vec::new();
     for item in object.list("ports", PORTS_MAX) {

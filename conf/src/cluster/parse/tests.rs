@@ -430,14 +430,8 @@ fn rejects_invalid_documents() {
                  EndpointSlice; use discovery.k8s.io/v1"],
         ),
         (
-            "apiVersion: v1\nkind: Namespace\nmetadata: {name: a, namespace: b}\n",
-            &["3: Namespace a: metadata.namespace: Forbidden: not allowed on a cluster-scoped \
-                 kind"],
-        ),
-        (
-            "apiVersion: v1\nkind: Endpoints\nmetadata: {name: a}\n",
-            &["1: Endpoints a: kind: Endpoints is deprecated and not supported; use an \
-                 EndpointSlice"],
+            "apiVersion: v1\nkind: Endpoints\nmetadata: {name: a}\nsubsets: [{ports: [{}]}]\n",
+            &["4: Endpoints default/a: subsets[0].ports[0].port: Required value"],
         ),
         (
             "apiVersion: v1\nkind: List\nitems: 1\n",

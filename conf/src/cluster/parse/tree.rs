@@ -2,9 +2,11 @@
 
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
-use serde_saphyr::options::DuplicateKeyPolicy;
+use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
+
+use super::libyaml;
 
 /// Maximum nesting depth of a document. The deepest supported field is at depth 8.
 const DEPTH_MAX: usize = 64;
@@ -12,6 +14,9 @@ const DEPTH_MAX: usize = 64;
 /// Maximum number of values that aliases (`*name`) may expand to in one document. Real manifests
 /// stay below this, whereas a few lines of nested aliases can expand to billions.
 const ALIASED_MAX: usize = 10_000;
+
+/// Maximum number of items in a list. Parsing stops at the limit.
+const ITEMS_MAX: usize = 250_000;
 
 /// A value and its location.
 #[derive(Debug, Clone, PartialEq)]
@@ -66,8 +71,8 @@ pub(crate) struct SyntaxError {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Document<'t> {
     /// The 1-based line of the file on which the document starts.
-    line: usize,
-    text: &'t str,
+    pub(super) line: usize,
+    pub(super) text: &'t str,
 }
 
 /// Splits a file into documents.
@@ -79,43 +84,65 @@ pub(crate) fn documents(text: &str) -> impl Iterator<Item = Document<'_>> {
     let mut documents = Vec::new();
     let (mut begin, mut begin_line, mut offset) = (0, 1, 0);
     for (ix, line) in text.split_inclusive('\n').enumerate() {
-        let rest = line.strip_prefix("---");
+        let rest = line.trim_start_matches('\u{feff}').strip_prefix("---");
         if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n'])) {
             documents.push(Document { line: begin_line, text: &text[begin..offset] });
-            (begin, begin_line) = (offset, ix + 1);
+            let bom = line.len() - line.trim_start_matches('\u{feff}').len();
+            (begin, begin_line) = (offset + bom, ix + 1);
         }
         offset += line.len();
     }
     documents.push(Document { line: begin_line, text: &text[begin..] });
-    documents.into_iter().filter(|document| !document.is_blank())
+    documents.into_iter().filter(|document| !document.is_blank()).flat_map(Document::split_json)
 }
 
 impl Document<'_> {
+    /// Splits concatenated JSON objects, as `jq` writes them and `kubectl` reads them.
+    fn split_json(self) -> Vec<Self> {
+        let mut parts = Vec::new();
+        let (mut rest, mut depth) = (self, 0_usize);
+        let (mut in_string, mut is_escaped) = (false, false);
+        for (at, byte) in self.text.bytes().enumerate() {
+            match byte {
+                _ if is_escaped => is_escaped = false,
+                b'\\' if in_string => is_escaped = true,
+                b'"' if depth > 0 => in_string = !in_string,
+                _ if in_string || byte.is_ascii_whitespace() => {}
+                b'{' => {
+                    let (text, next) = rest.text.split_at(at + rest.text.len() - self.text.len());
+                    if depth == 0 && !text.trim().is_empty() {
+                        parts.push(Self { text, ..rest });
+                        rest = Self { line: rest.line + text.matches('\n').count(), text: next };
+                    }
+                    depth += 1;
+                }
+                // The rest is YAML, in which braces may be part of a scalar or comment.
+                _ if depth == 0 || byte == b'\'' || byte == b'#' => break,
+                b'}' => depth -= 1,
+                _ => {}
+            }
+        }
+        parts.push(rest);
+        parts
+    }
+
     /// Whether the document contains only comments and directives.
     fn is_blank(&self) -> bool {
         let text = self.text.strip_prefix("---").unwrap_or(self.text);
-        let mut lines = text.lines().map(str::trim);
+        let mut lines = text.split(['\r', '\n']).map(str::trim);
         lines.all(|line| line.is_empty() || line.starts_with(['#', '%']))
     }
 
     /// Parses the document. Returns `None` if it is null.
     pub(crate) fn read(&self) -> Result<Option<Node>, SyntaxError> {
+        let mut read = Self::deserialize(self.text);
+        // The scanner's errors are the ones that whitespace can cause.
+        if matches!(read, Err(serde_saphyr::Error::ExternalMessage { .. }))
+            && let Some(text) = libyaml::normalize(self.text)
+        {
+            read = Self::deserialize(&text);
+        }
         let before = self.line - 1;
-        // Every value takes at least one byte, except those expanded from aliases.
-        let len = self.text.len();
-        let options = serde_saphyr::options! {
-            budget: serde_saphyr::budget! {
-                max_depth: DEPTH_MAX,
-                max_nodes: len.saturating_add(ALIASED_MAX),
-                max_events: len.saturating_mul(2).saturating_add(ALIASED_MAX),
-                max_total_scalar_bytes: len.saturating_mul(2).saturating_add(ALIASED_MAX),
-            },
-            duplicate_keys: DuplicateKeyPolicy::Error,
-            alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: ALIASED_MAX },
-            strict_booleans: true,
-            with_snippet: false,
-        };
-        let read = serde_saphyr::from_str_with_options::<Option<Node>>(self.text, options);
         match read {
             Ok(None) => Ok(None),
             Ok(Some(mut node)) => {
@@ -124,7 +151,13 @@ impl Document<'_> {
             }
             Err(error) => {
                 let at = error.location().and_then(|at| usize::try_from(at.line()).ok());
-                let reason = error.to_string();
+                let reason = match &error {
+                    serde_saphyr::Error::DuplicateMappingKey { key, .. } => {
+                        let key = key.as_deref().unwrap_or_default();
+                        format!("duplicate mapping key: {key}; remove one")
+                    }
+                    _ => error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
+                };
                 // Strip the parser's line number, which is relative to the document.
                 let reason = reason.split(" at line ").next().unwrap_or(&reason).trim().to_owned();
                 // An unclosed construct is reported at the end of input, possibly past the last
@@ -133,6 +166,29 @@ impl Document<'_> {
                 Err(SyntaxError { line: before + at.unwrap_or(1).clamp(1, last), reason })
             }
         }
+    }
+
+    fn deserialize(text: &str) -> Result<Option<Node>, serde_saphyr::Error> {
+        // Every value takes at least one byte, except those expanded from aliases.
+        let len = text.len();
+        let options = serde_saphyr::options! {
+            budget: serde_saphyr::budget! {
+                max_depth: DEPTH_MAX,
+                enforce_alias_anchor_ratio: false,
+                max_nodes: len.saturating_add(ALIASED_MAX),
+                max_events: len.saturating_mul(2).saturating_add(ALIASED_MAX),
+                max_total_scalar_bytes: len.saturating_mul(2).saturating_add(ALIASED_MAX),
+            },
+            duplicate_keys: DuplicateKeyPolicy::Error,
+            alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: ALIASED_MAX },
+            strict_booleans: true,
+            // As in `kubectl`, `0120` is 80.
+            legacy_octal_numbers: true,
+            // An unquoted commit hash such as `12e4567` must not invalidate the document.
+            non_finite_float_policy: NonFiniteFloatPolicy::AsString,
+            with_snippet: false,
+        };
+        serde_saphyr::from_str_with_options(text, options)
     }
 }
 
@@ -228,8 +284,9 @@ impl<'de> Visitor<'de> for ValueVisitor {
         Ok(Value::Whole(i64::try_from(value).unwrap_or(i64::MAX)))
     }
 
+    // `kubectl` converts YAML to JSON, which writes `80.0` as `80`.
     fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
-        Ok(Value::Float(value))
+        Ok(value.to_string().parse().map_or(Value::Float(value), Value::Whole))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {
@@ -243,6 +300,9 @@ impl<'de> Visitor<'de> for ValueVisitor {
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = access.next_element()? {
+            if items.len() == ITEMS_MAX {
+                return Err(A::Error::custom(format!("a list has more than {ITEMS_MAX} items")));
+            }
             items.push(item);
         }
         Ok(Value::List(items))

@@ -1,0 +1,117 @@
+//! Recognition of the objects that malformed documents were meant to be.
+
+use super::tree::{Entry, Node, Value};
+use crate::cluster::object::ObjectKind;
+use crate::suggest::nearest;
+
+/// Maximum number of policies recognized in one unparsable document.
+const POLICIES_MAX: usize = 10_000;
+
+/// Returns the supported kind that a misspelled kind or a wrong API group refers to. The same kind
+/// in another project's group, such as a Knative Service, is not a mistake.
+pub(super) fn kind(group: &str, kind: &str) -> Option<ObjectKind> {
+    let names = ObjectKind::ALL.map(|known| known.as_str().to_ascii_lowercase());
+    let written = kind.to_ascii_lowercase();
+    let written = if written == "netpol" { "networkpolicy" } else { &written };
+    let name = nearest(written, names.iter().map(String::as_str))?;
+    let meant =
+        ObjectKind::ALL.into_iter().find(|known| known.as_str().eq_ignore_ascii_case(name))?;
+    let group = group.to_ascii_lowercase();
+    let is_kubernetes = !group.contains('.')
+        || nearest(&group, [group_of(meant.api_version())]).is_some()
+        || (meant.is_policy() && (group.ends_with("k8s.io") || group.ends_with("kubernetes.io")));
+    is_kubernetes.then_some(meant)
+}
+
+/// Whether `text` can be an `apiVersion` or a `kind`.
+pub(super) fn is_type_name(text: &str) -> bool {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-./".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_valid)
+}
+
+/// Returns the API group of an `apiVersion`, which is empty for the core group.
+pub(super) fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
+/// Returns the policy kind that `node` resembles, by its `kind` or else by its `spec`.
+pub(super) fn policy(node: &Node) -> Option<ObjectKind> {
+    let text = |name| {
+        let text = node.field(name).and_then(Node::as_text).map(str::trim);
+        text.filter(|text| is_type_name(text)).unwrap_or_default()
+    };
+    let has = |name| node.field("spec").is_some_and(|spec| spec.field(name).is_some());
+    let written = match text("kind") {
+        "" if has("podSelector") || has("policyTypes") => "NetworkPolicy",
+        "" if has("subject") && has("tier") => "ClusterNetworkPolicy",
+        "" if has("subject") && has("priority") => "AdminNetworkPolicy",
+        "" if has("subject") => "BaselineAdminNetworkPolicy",
+        written => written,
+    };
+    kind(group_of(text("apiVersion")), written).filter(|kind| kind.is_policy())
+}
+
+/// Finds the policies in a document that is not valid YAML and starts on `line`. Each is returned
+/// with its name and namespace, and with a `spec` that is invalid as a whole.
+pub(super) fn policies_in_text(text: &str, line: usize) -> Vec<(ObjectKind, Node)> {
+    // UTF-16 without a byte order mark has a NUL beside each character.
+    let text = text.replace('\0', "");
+    if !text.to_ascii_lowercase().contains("networkpolicy") {
+        return Vec::new();
+    }
+    // A policy may be embedded in another kind, such as a ConfigMap.
+    let outer = text.lines().find_map(|line| words(line.strip_prefix("kind:")?).next());
+    let is_list = outer.is_some_and(|outer| outer.ends_with("List"));
+    if outer.is_some_and(|outer| !is_list && policy_kind("", outer).is_none()) {
+        return Vec::new();
+    }
+    let lines = text.lines().zip(line..).filter(|(text, _)| !text.trim_start().starts_with('#'));
+    let all: Vec<Word<'_>> =
+        lines.flat_map(|(text, line)| words(text).map(move |word| (word, line))).collect();
+    let is_single = !is_list && (outer.is_some() || value(&all, "items").is_none());
+    let mut found = Vec::new();
+    // In a list, an item's type and metadata precede its `spec`.
+    for head in all.split(|(word, _)| !is_single && *word == "spec") {
+        let mut starts = head.windows(2).enumerate().filter(|(_, pair)| pair[0].0 == "kind");
+        let policy = starts.find_map(|(ix, pair)| {
+            let before = head[..ix].windows(2).rev().find(|pair| pair[0].0 == "apiVersion");
+            let version = before.map(|pair| pair[1].0).or_else(|| value(head, "apiVersion"));
+            let kind = policy_kind(group_of(version.unwrap_or_default()), pair[1].0)?;
+            Some((kind, if is_single { head } else { &head[ix..] }, pair[0].1))
+        });
+        found.extend(policy.map(|(kind, words, line)| (kind, outline(words, line))));
+        if found.len() == POLICIES_MAX {
+            break;
+        }
+    }
+    found
+}
+
+/// A word and its line.
+type Word<'t> = (&'t str, usize);
+
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    let line = line.split(" #").next().unwrap_or(line);
+    let is_separator = |c: char| !c.is_alphanumeric() && !"-_./".contains(c);
+    line.split(is_separator).filter(|word| !word.is_empty())
+}
+
+/// Returns the word after the first occurrence of `key`.
+fn value<'t>(words: &[Word<'t>], key: &str) -> Option<&'t str> {
+    words.windows(2).find(|pair| pair[0].0 == key).map(|pair| pair[1].0)
+}
+
+/// Like [`kind`], for a policy or a typed list of policies.
+fn policy_kind(group: &str, written: &str) -> Option<ObjectKind> {
+    kind(group, written.strip_suffix("List").unwrap_or(written)).filter(|kind| kind.is_policy())
+}
+
+fn outline(words: &[Word<'_>], line: usize) -> Node {
+    let entry = |key: &str, value| Entry { key: key.to_owned(), line, value: Node { line, value } };
+    let start = words.iter().position(|(word, _)| *word == "metadata").unwrap_or(0);
+    let meta = words[start..].split(|(word, _)| *word == "spec").next().unwrap_or_default();
+    let field = |key| Some(entry(key, Value::Text(value(meta, key)?.to_owned())));
+    let meta = ["name", "namespace"].into_iter().filter_map(field).collect();
+    let fields = vec![entry("metadata", Value::Map(meta)), entry("spec", Value::Bool(false))];
+    Node { line, value: Value::Map(fields) }
+}
