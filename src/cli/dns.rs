@@ -5,7 +5,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use conf::source;
 use jiff::tz::TimeZone;
 
 use super::args::{OutputArgs, TargetArgs, ViewArgs};
@@ -16,6 +15,7 @@ use super::text::join;
 use crate::dns;
 use crate::dns::report::{DnsAnswer, DnsRecord, DnsStatus};
 use crate::dns::stats::{LogLine, Part, QueryLine};
+use crate::policy::{Manifests, read_with_replicas};
 
 /// Inspect and query the node's DNS server
 #[derive(Debug, Args)]
@@ -127,12 +127,17 @@ pub(super) fn run(arguments: &DnsArgs, out: &mut impl Write) -> Result<()> {
 
 fn query_manifests(manifests: &Path, query: &DnsQueryArgs) -> Result<DnsAnswer> {
     let config = configuration(query.offline.config.as_deref())?;
-    let (directory, state) =
-        source::load(manifests, config.allocation()).map_err(anyhow::Error::msg)?;
-    warn_of_refused(&directory.listing(&state), manifests);
+    let Manifests { state, listing, stand_ins } =
+        read_with_replicas(manifests, &config).map_err(anyhow::Error::msg)?;
+    warn_of_refused(&listing, manifests);
     let question = (query.name.as_str(), query.kind.as_str());
     let answer = dns::answer_alone(&config, &state, question, query.from.as_deref())
         .map_err(anyhow::Error::msg)?;
+    let pods = stand_ins.iter().filter_map(|id| state.pod(&id.namespace, &id.name));
+    let mut placeholders = pods.flat_map(|pod| &pod.addresses).map(ToString::to_string);
+    if placeholders.any(|address| answer.answer.iter().any(|record| record.data == address)) {
+        eprintln!("weft: the answer has placeholders for pods without an address in the manifests");
+    }
     if answer.part == Part::Forward {
         eprintln!("weft: not a cluster name: a node would forward the query to upstream resolvers");
     }

@@ -50,8 +50,10 @@ pub(super) struct ValidateArgs {
 }
 
 pub(super) fn objects(arguments: &ObjectsArgs, out: &mut impl Write) -> Result<()> {
-    let listing = arguments.view.target.admin()?.objects()?;
-    arguments.view.output.print(&listing, out, |out| print_listing(&listing, out))
+    let admin = arguments.view.target.admin()?;
+    let listing = admin.objects()?;
+    let rejected = if listing.refused.is_empty() { 0 } else { admin.status()?.objects.refused };
+    arguments.view.output.print(&listing, out, |out| print_listing(&listing, rejected, out))
 }
 
 pub(super) fn validate(arguments: &ValidateArgs, out: &mut impl Write) -> Result<ExitCode> {
@@ -59,13 +61,15 @@ pub(super) fn validate(arguments: &ValidateArgs, out: &mut impl Write) -> Result
     let (directory, state) =
         source::load(&arguments.path, config.allocation()).map_err(anyhow::Error::msg)?;
     let listing = directory.listing(&state);
-    arguments.output.print(&listing, out, |out| print_listing(&listing, out))?;
+    let rejected = directory.counts(&state).refused;
+    arguments.output.print(&listing, out, |out| print_listing(&listing, rejected, out))?;
     out.flush()?;
     let is_valid = listing.refused.is_empty() && listing.problems.is_empty();
     Ok(if is_valid { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
+/// Prints a listing. It has one entry per error, so `rejected` gives the number of objects.
+fn print_listing(listing: &Listing, rejected: usize, out: &mut impl Write) -> io::Result<()> {
     let Listing { accepted, refused, ignored, problems } = listing;
     for problem in problems {
         writeln!(out, "{problem}\n")?;
@@ -108,13 +112,7 @@ fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
     if !refused.is_empty() {
         writeln!(out)?;
     }
-    writeln!(
-        out,
-        "{} accepted, {} refused, {} ignored",
-        accepted.len(),
-        refused.len(),
-        ignored.len()
-    )
+    writeln!(out, "{} accepted, {rejected} refused, {} ignored", accepted.len(), ignored.len())
 }
 
 /// Formats the file and line of an object. Objects from an API server have neither.

@@ -8,14 +8,15 @@ pub mod expect;
 pub mod explain;
 pub mod matrix;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
 use conf::NodeConfig;
+use conf::cluster::parse::Workload;
 use conf::cluster::{Change, ClusterState, Object, ObjectName, Pod, PodView};
-use conf::source::{self, Directory, Listing};
+use conf::source::{self, Listing};
 use ipnetwork::IpNetwork;
 use vswitch::policy::{PolicyVerdict, Question, Traffic, evaluate};
 
@@ -111,7 +112,7 @@ pub enum Pods {
     /// Only declared pods.
     Declared,
     /// Declared pods plus one per workload (Deployment, CronJob, ...), with the workload's name and
-    /// its template's labels and ports.
+    /// its template's labels and ports. A workload whose pods or owner are declared gets none.
     OfWorkloads,
 }
 
@@ -123,25 +124,86 @@ pub enum Pods {
 /// # Errors
 /// If `path` cannot be read.
 pub fn read_manifests(path: &Path, config: &NodeConfig, pods: Pods) -> Result<Manifests, String> {
-    let (directory, mut state) = source::load(path, config.allocation())?;
+    read(path, config, pods).map(|(manifests, _)| manifests)
+}
+
+/// Like [`read_manifests`] with workloads, plus the other replicas of each StatefulSet, which have
+/// their own DNS names.
+pub(crate) fn read_with_replicas(path: &Path, config: &NodeConfig) -> Result<Manifests, String> {
+    let (mut manifests, workloads) = read(path, config, Pods::OfWorkloads)?;
+    let state = &mut manifests.state;
+    let replicas = workloads.iter().flat_map(|workload| workload.replicas().skip(1));
+    let replicas = replicas.filter(|pod| state.pod(&pod.id.namespace, &pod.id.name).is_none());
+    let replicas: Vec<Change> = replicas.map(set_pod).collect();
+    state.apply(replicas);
+    manifests.stand_ins.extend(add_all_addresses(state, &config.lease.ranges));
+    Ok(manifests)
+}
+
+fn read(
+    path: &Path,
+    config: &NodeConfig,
+    pods: Pods,
+) -> Result<(Manifests, Vec<Workload>), String> {
+    let (directory, mut state, workloads) = source::load_with_workloads(path, config.allocation())?;
     if pods == Pods::OfWorkloads {
-        add_workloads(&directory, &mut state);
+        add_workloads(&workloads, &mut state);
     }
-    let stand_ins = add_addresses(&mut state, &config.lease.ranges);
+    let stand_ins = add_all_addresses(&mut state, &config.lease.ranges);
     let listing = directory.listing(&state);
-    Ok(Manifests { state, listing, stand_ins })
+    Ok((Manifests { state, listing, stand_ins }, workloads))
+}
+
+fn set_pod(pod: Pod) -> Change {
+    Change::Set(Object::Pod(Arc::new(pod)))
 }
 
 /// Adds a pod for each workload. If the name is taken, the kind is appended: `web-cronjob`.
-fn add_workloads(directory: &Directory, state: &mut ClusterState) {
-    for (kind, pod) in directory.workload_pods() {
+fn add_workloads(workloads: &[Workload], state: &mut ClusterState) {
+    for workload in workloads {
+        let pod = workload.pod();
         let ObjectName { namespace, name } = &pod.id;
-        let names = [name.to_string(), format!("{name}-{}", kind.to_lowercase())];
+        let names = [name.to_string(), format!("{name}-{}", workload.kind().to_lowercase())];
         let free = names.into_iter().find(|name| state.pod(namespace, name).is_none());
         let Some(name) = free else { continue };
         let id = ObjectName::new(Arc::clone(namespace), name);
-        state.apply([Change::Set(Object::Pod(Arc::new(Pod { id, ..(**pod).clone() })))]);
+        state.apply([set_pod(Pod { id, ..pod })]);
     }
+}
+
+fn add_all_addresses(state: &mut ClusterState, ranges: &[IpNetwork]) -> Vec<ObjectName> {
+    [add_addresses(state, ranges), add_host_addresses(state, ranges)].concat()
+}
+
+/// Assigns addresses to host-network pods that have none, and returns those pods. An unscheduled
+/// pod is placed on the first node with an address. A node without one gets a placeholder from the
+/// benchmarking ranges (RFC 2544, RFC 5180) in each family of `ranges`.
+fn add_host_addresses(state: &mut ClusterState, ranges: &[IpNetwork]) -> Vec<ObjectName> {
+    let first = state.nodes().find(|node| !node.addresses.is_empty());
+    let first = first.map(|node| Arc::clone(&node.name));
+    let lacking = state
+        .pods()
+        .filter(|view| view.addresses.is_empty() && view.host_network && !view.is_finished());
+    let lacking: Vec<Arc<Pod>> = lacking.filter_map(|view| view.manifest.clone()).collect();
+    let mut numbers = BTreeMap::new();
+    let mut changes = Vec::new();
+    for pod in &lacking {
+        if pod.node.is_none() && first.is_some() {
+            changes.push(set_pod(Pod { node: first.clone(), ..Pod::clone(pod) }));
+            continue;
+        }
+        let next = u16::try_from(numbers.len() + 1).unwrap_or(u16::MAX);
+        let number = *numbers.entry(pod.node.clone()).or_insert(next);
+        let [high, low] = number.to_be_bytes();
+        let placeholder = |range: &IpNetwork| match range {
+            IpNetwork::V4(_) => IpAddr::from([198, 18, high, low]),
+            IpNetwork::V6(_) => IpAddr::from([0x2001, 2, 0, 0, 0, 0, 0, number]),
+        };
+        let addresses = ranges.iter().map(placeholder).collect();
+        changes.push(set_pod(Pod { addresses, ..Pod::clone(pod) }));
+    }
+    state.apply(changes);
+    lacking.iter().map(|pod| pod.id.clone()).collect()
 }
 
 /// Assigns addresses to pods that have none, and returns those pods.
@@ -160,8 +222,7 @@ pub fn add_addresses(state: &mut ClusterState, ranges: &[IpNetwork]) -> Vec<Obje
     for pod in lacking {
         let addresses: Box<[IpAddr]> = sources.iter_mut().filter_map(Iterator::next).collect();
         added.push(pod.id.clone());
-        let pod = Arc::new(Pod { addresses, ..(*pod).clone() });
-        changes.push(Change::Set(Object::Pod(pod)));
+        changes.push(set_pod(Pod { addresses, ..(*pod).clone() }));
     }
     state.apply(changes);
     added

@@ -6,6 +6,7 @@
 extern crate harness;
 
 mod commands;
+mod inputs;
 mod policy;
 
 fn main() -> std::process::ExitCode {
