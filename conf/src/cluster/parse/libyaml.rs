@@ -139,7 +139,7 @@ impl Scan<'_> {
         while self.peek(0).is_some() {
             self.copy_while(|byte| byte != b'\n');
             if let Some(column) = self.next_line()
-                && column < *content.get_or_insert(column.max(self.indent()))
+                && column < *content.get_or_insert_with(|| column.max(self.indent()))
             {
                 return;
             }

@@ -348,7 +348,12 @@ fn policies_in(node: &Node) -> Vec<(ObjectKind, &Node)> {
             let entries = entries.iter().filter(|entry| entry.key != "spec");
             entries.flat_map(|entry| policies_in(&entry.value)).collect()
         }
-        _ => Vec::new(),
+        Value::Null
+        | Value::Bool(_)
+        | Value::Whole(_)
+        | Value::Float(_)
+        | Value::Text(_)
+        | Value::Map(_) => Vec::new(),
     }
 }
 

@@ -151,12 +151,11 @@ impl Document<'_> {
             }
             Err(error) => {
                 let at = error.location().and_then(|at| usize::try_from(at.line()).ok());
-                let reason = match &error {
-                    serde_saphyr::Error::DuplicateMappingKey { key, .. } => {
-                        let key = key.as_deref().unwrap_or_default();
-                        format!("duplicate mapping key: {key}; remove one")
-                    }
-                    _ => error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
+                let reason = if let serde_saphyr::Error::DuplicateMappingKey { key, .. } = &error {
+                    let key = key.as_deref().unwrap_or_default();
+                    format!("duplicate mapping key: {key}; remove one")
+                } else {
+                    error.render_with_formatter(&serde_saphyr::UserMessageFormatter)
                 };
                 // Strip the parser's line number, which is relative to the document.
                 let reason = reason.split(" at line ").next().unwrap_or(&reason).trim().to_owned();

@@ -64,9 +64,9 @@ pub(crate) struct Workloads {
 impl Workloads {
     pub(super) fn add(&mut self, kind: &str, node: &Node, template: Arc<Pod>) {
         let spec = node.field("spec");
-        let number = |node: Option<&Node>, field| match node?.field(field)?.value {
-            Value::Whole(number) => Some(number.clamp(0, i32::MAX.into())),
-            _ => None,
+        let number = |node: Option<&Node>, field| {
+            let Value::Whole(number) = node?.field(field)?.value else { return None };
+            Some(number.clamp(0, i32::MAX.into()))
         };
         let first = number(spec.and_then(|spec| spec.field("ordinals")), "start").unwrap_or(0);
         let count = number(spec, "replicas").unwrap_or(1).min(REPLICAS_MAX);
