@@ -392,8 +392,8 @@ impl Report {
         )?;
         out.gauge("weft_ready", "Whether pods can be attached", f64::from(u8::from(status.ready)))?;
         out.gauge(
+            "weft_problems",
             "Open problems, as listed by weft status",
-            "Open problems, as weft status lists them",
             status.problems.len() as f64,
         )?;
         out.gauge("weft_uptime_seconds", "Seconds since the daemon started", status.uptime_s as f64)
