@@ -358,7 +358,7 @@ fn conflicting_mappings_are_rejected(lab: &TestLab) {
         (json!({ "hostPort": 9, "hostIP": "10.244.0.1" }), 7, "is in the cluster range"),
         (json!({ "hostPort": 9, "hostIP": "192.168.77.2" }), 7, "is not an address of this node"),
         (json!({ "hostPort": 443, "hostIP": "198.51.100.1" }), 7, "is not an address of this node"),
-        (json!({ "hostPort": 70000 }), 7, "hostPort 70000 is no port"),
+        (json!({ "hostPort": 70000 }), 7, "hostPort 70000 is out of range"),
         (json!({ "hostPort": 9, "protocol": "icmp" }), 7, "must be tcp, udp or sctp"),
     ] {
         let mut port = port;

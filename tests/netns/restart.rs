@@ -475,7 +475,7 @@ impl Listing {
             links: links.map(|link| (link.index, link.name, link.mtu, link.is_up)).collect(),
             addresses: addresses.map(|held| (held.index, held.address)).collect(),
             routes: netlink.routes().unwrap(),
-            nft: find("nft").map(|_| run(namespace, "nft list ruleset")),
+            nft: find("nft").map(|_| run(namespace, "nft --stateless list ruleset")),
         }
     }
 }
