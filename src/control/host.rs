@@ -104,7 +104,7 @@ impl HostNetwork {
         let (changed, exposure) =
             (mem::take(&mut cx.dirty.host), mem::take(&mut cx.dirty.exposure));
         if (changed || exposure) && cluster.is_synced() && !cx.config.secondary {
-            self.update_steering(cx, cluster);
+            self.update_steering(cx, cluster, !changed);
         }
         if changed {
             self.update_desired(cx, node, cluster);
@@ -145,7 +145,9 @@ impl HostNetwork {
         &self.link_local
     }
 
-    fn update_steering(&mut self, cx: &mut Context, cluster: &mut ClusterView) {
+    /// Updates the steering rules. `routes` is false if all routes are compared next anyway, as at
+    /// startup, when adding each one would find it present.
+    fn update_steering(&mut self, cx: &mut Context, cluster: &mut ClusterView, routes: bool) {
         let steering = self.desired.steering.get_or_insert_default();
         let mut script = steering.set_nodes(cluster.service_tables().node_addresses());
         let exposure = cluster.exposure();
@@ -154,7 +156,7 @@ impl HostNetwork {
             changed.into_iter().map(|item| (item, exposure.holds(item))).collect();
         let (mut added, mut removed) = (Vec::new(), Vec::new());
         for (item, is_exposed) in &changed {
-            if let Exposed::Address(address) = item {
+            if let (Exposed::Address(address), true) = (item, routes) {
                 if *is_exposed { &mut added } else { &mut removed }.push(*address);
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use cni::link::{self, LinkError, Netlink};
+use cni::link::{self, HostInterface, LinkError, Netlink};
 use ipnetwork::IpNetwork;
 
 use super::desired::DesiredHost;
@@ -91,6 +91,8 @@ impl Pacing {
 pub(crate) struct Reconciler {
     route_monitor: Option<RouteMonitor>,
     links: Pacing,
+    /// The index of the interface and what it was last configured with.
+    configured: Option<(u32, HostInterface)>,
     next_resync: Instant,
     sysctls_failed: bool,
     table: TableState,
@@ -113,6 +115,7 @@ impl Reconciler {
         Self {
             route_monitor: route_monitor.ok(),
             links: Pacing::new(now),
+            configured: None,
             next_resync: now,
             sysctls_failed: false,
             table: TableState::new(table),
@@ -258,7 +261,7 @@ impl Reconciler {
     }
 
     fn try_sync_links(
-        &self,
+        &mut self,
         desired: &DesiredHost,
         host: &Host,
         is_drift: bool,
@@ -272,8 +275,10 @@ impl Reconciler {
         let index = netlink.link(name)?.index;
         let mut routes = netlink.routes()?;
         let differences = link::check_host(&mut netlink, name, &wanted, &routes)?;
-        if !is_drift || !differences.is_empty() {
+        if self.configured.as_ref() != Some(&(index, wanted.clone())) || !differences.is_empty() {
+            self.configured = None;
             host.configure(&addresses, &interface.ranges, self.table.existed(), interface.mtu)?;
+            self.configured = Some((index, wanted.clone()));
             routes = netlink.routes()?;
         }
         let drift = differences.first().filter(|_| is_drift).map(|first| format!("{name} {first}"));

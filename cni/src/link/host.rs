@@ -107,8 +107,9 @@ pub fn configure_host(
             netlink.add_address(link.index, IpNetwork::from(*address))?;
         }
         netlink.set_up(link.index)?;
-        check_route_conflicts(&mut netlink, link.index, wanted)?;
-        for route in wanted.routes(link.index) {
+        let known = netlink.routes()?;
+        check_route_conflicts(&mut netlink, link.index, wanted, &known)?;
+        for route in wanted.routes(link.index).filter(|route| !known.contains(route)) {
             netlink.set_route(&route)?;
         }
         // Neighbour resolution may have failed while no daemon was running.
@@ -195,13 +196,13 @@ pub fn set_single_routes(
     let opened = Netlink::open().and_then(|mut netlink| {
         let link = netlink.link(ifname)?;
         let known = if removed.is_none() { netlink.routes()? } else { Vec::new() };
-        Ok((netlink, link.index, known))
+        Ok((netlink, link.index, BTreeSet::from_iter(known)))
     });
     let (mut netlink, index, known) = match opened {
         Ok(opened) => opened,
         Err(error) => return vec![error],
     };
-    let wanted: Vec<Route> =
+    let wanted: BTreeSet<Route> =
         added.iter().filter_map(|address| routes.route(*address, index)).collect();
     let gone: Vec<Route> = match removed {
         Some(removed) => {
@@ -248,8 +249,8 @@ fn check_route_conflicts(
     netlink: &mut Netlink,
     index: u32,
     wanted: &HostInterface,
+    known: &[Route],
 ) -> Result<(), LinkError> {
-    let known = netlink.routes()?;
     let rival = |route: &Route| {
         let same =
             |known: &&Route| known.destination == route.destination && known.index != route.index;

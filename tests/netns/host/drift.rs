@@ -5,9 +5,10 @@ use std::fs;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use weft::lab::LabConfig;
 
 use super::{assert_no_problems, assert_recovers, cluster, on_node, problems, repairs};
-use crate::common::{TestLab, eventually, require_programs};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs};
 
 /// Each damage, and the part under which its repair is counted.
 const DAMAGES: [(&str, &str); 24] = [
@@ -100,5 +101,28 @@ fn changes_to_other_tables_do_not_reload_the_table() {
     on_node(&lab, "sysctl -w net.ipv4.ip_forward=0");
     eventually("a check has run", || repairs(&lab, "sysctls") == 1);
     assert_eq!((handle(), repairs(&lab, "nftables")), (before, 0));
+    lab.finish();
+}
+
+#[test]
+fn restart_with_many_load_balancer_routes_completes() {
+    const SERVICES: usize = 2000;
+    require_labs();
+    require_programs(&[NFT, IP]);
+    let extra = "[services]\nload_balancer_pool = [\"198.18.0.0/20\"]\n".to_owned();
+    let mut lab =
+        TestLab::up(LabConfig { nodes: 1, pods_per_node: 0, extra, ..LabConfig::new("many") });
+    let service = |n| {
+        format!(
+            "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{n}}}, spec: {{type: LoadBalancer, ports: [{{port: 80}}]}}}}\n"
+        )
+    };
+    fs::write(lab.manifests().join("all.yaml"), (0..SERVICES).map(service).collect::<String>())
+        .unwrap();
+    let routes = |lab: &TestLab| on_node(lab, "ip route show root 198.18.0.0/20").lines().count();
+    eventually("every address is routed", || routes(&lab) == SERVICES);
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    assert_eq!((routes(&lab), repairs(&lab, "")), (SERVICES, 0));
     lab.finish();
 }
