@@ -41,18 +41,22 @@ pub(super) fn describe(
             overlaps.iter().map(text).collect::<Vec<_>>().join("; ")
         )));
     }
+    let mut diverted = Vec::new();
     for range in ranges {
         // The last address of a range is never one of this node's own.
         let probe = range.broadcast();
         if !shared.iter().any(|subnet| subnet.contains(probe))
             && netlink.egress_index(probe)? != Some(index)
         {
-            return Ok(Some(format!(
-                "a policy routing rule or blackhole route diverts the cluster range {range}, so external traffic \
-                 and DNS do not reach pods. Check `ip route get {probe}` and `ip rule`, and exempt the range with \
-                 `ip rule add to {range} lookup main priority 1`"
-            )));
+            let family = if probe.is_ipv4() { "" } else { " -6" };
+            diverted.push(format!("`ip{family} rule add to {range} lookup main priority 1`"));
         }
     }
-    Ok(None)
+    Ok((!diverted.is_empty()).then(|| {
+        format!(
+            "a policy routing rule or blackhole route diverts traffic for pods, Services or NodePorts away from \
+             Weft. Check `ip rule` and `ip route`, and exempt Weft's ranges: {}",
+            diverted.join(", ")
+        )
+    }))
 }

@@ -18,6 +18,9 @@ const DROPS_MIN: u64 = 3;
 /// How long after the last drop a change of the ruleset counts as the fix.
 const QUIET: Duration = Duration::from_secs(5);
 
+/// How long after the last drop a report expires. The drops may have been intentional.
+const EXPIRY: Duration = Duration::from_secs(60);
+
 /// Maximum number of chains that a report names.
 const CHAINS_NAMED: usize = 4;
 
@@ -26,59 +29,85 @@ const CHAINS_NAMED: usize = 4;
 struct Path {
     name: &'static str,
     hook: &'static str,
-    /// Alternative matches, each completed by the name of Weft's interface.
+    /// Alternative matches, in which `WEFT` stands for the name of Weft's interface.
     matches: &'static [&'static str],
     description: &'static str,
 }
 
-const PATHS: [Path; 5] = [
+const PATHS: [Path; 8] = [
     Path {
         name: "egress",
         hook: "forward",
-        matches: &["ct state new iifname"],
+        matches: &["iifname WEFT ct state new"],
         description: "connections from pods to external hosts",
     },
     Path {
         name: "ingress",
         hook: "forward",
-        matches: &["ct state new oifname"],
+        matches: &["oifname WEFT ct state new"],
         description: "external connections to NodePorts, LoadBalancer IPs and host ports",
     },
     Path {
         name: "replies",
         hook: "forward",
-        matches: &["ct direction reply iifname", "ct direction reply oifname"],
+        matches: &["iifname WEFT ct direction reply", "oifname WEFT ct direction reply"],
         description: "replies between pods and external hosts",
     },
     Path {
         name: "dns",
         hook: "input",
-        matches: &["udp dport 53 iifname"],
+        matches: &["iifname WEFT udp dport 53"],
         description: "DNS queries from pods",
     },
     Path {
         name: "local",
         hook: "output",
-        matches: &["oifname"],
+        matches: &["oifname WEFT"],
         description: "packets from this node to pods",
     },
+    Path {
+        name: "pods",
+        hook: "prerouting",
+        matches: &["meta l4proto { tcp, udp }"],
+        description: "all packets from pods",
+    },
+    // These replies have a source address that is not routed to Weft's interface.
+    Path {
+        name: "sources4",
+        hook: "prerouting",
+        matches: &["ip saddr @nodes4", "ip saddr . meta l4proto . th sport @ports4"],
+        description: "replies of IPv4 NodePorts and external IPs, as an rpfilter rule does",
+    },
+    Path {
+        name: "sources6",
+        hook: "prerouting",
+        matches: &["ip6 saddr @nodes6", "ip6 saddr . meta l4proto . th sport @ports6"],
+        description: "replies of IPv6 NodePorts and external IPs, as an rpfilter rule does",
+    },
 ];
+
+/// Each hook with the priority of its first counter, and a rule that skips other traffic early.
+/// In `output`, the counter follows Weft's own drop rules; in `prerouting`, it precedes `raw`.
+const HOOKS: [(&str, i32, &str); 4] = [
+    ("prerouting", -350, "iifname != WEFT accept\n"),
+    ("forward", -350, ""),
+    ("input", -350, ""),
+    ("output", -199, ""),
+];
+
+/// The priority of the counters that follow all filter chains.
+const LAST: i32 = 2_000_000_000;
 
 /// Returns the counters and chains, as part of a table's body.
 pub(super) fn rules(host: &HostRules<'_>) -> String {
     let mut text = String::new();
-    // The first priority follows Weft's own drop rules, which have priority `raw` (-300).
-    for (stage, priority) in [("seen", -199), ("passed", 2_000_000_000)] {
-        for hook in ["forward", "input", "output"] {
-            let mut rules = String::new();
+    for (hook, first, guard) in HOOKS {
+        for (stage, priority) in [("seen", first), ("passed", LAST)] {
+            let mut rules = guard.to_owned();
             for Path { name, matches, .. } in PATHS.iter().filter(|path| path.hook == hook) {
                 let _ = writeln!(text, "counter {name}_{stage} {{ }}");
                 for test in *matches {
-                    let _ = writeln!(
-                        rules,
-                        "{test} \"{}\" counter name {name}_{stage}",
-                        host.interface
-                    );
+                    let _ = writeln!(rules, "{test} counter name {name}_{stage}");
                 }
             }
             let _ = writeln!(
@@ -87,7 +116,7 @@ pub(super) fn rules(host: &HostRules<'_>) -> String {
             );
         }
     }
-    text
+    text.replace("WEFT", &format!("\"{}\"", host.interface))
 }
 
 /// The state of all paths, in the order of [`PATHS`].
@@ -145,7 +174,7 @@ impl FirewallDrops {
             Err(error) => format!("cannot list its chains: {error}"),
         };
         Some(format!(
-            "a host firewall drops {} ({chains}). Accept traffic from and to {interface}; with firewalld, add \
+            "a host firewall drops {} ({chains}). Unless that is intended, accept traffic from and to {interface}; with firewalld, add \
              {interface} to the trusted zone",
             traffic.join(" and ")
         ))
@@ -161,8 +190,11 @@ impl PathState {
             self.dropped += seen - self.seen;
             self.last_drop = Some(now);
             self.ruleset_changed = ruleset_changed;
-        } else if self.ruleset_changed && self.last_drop.is_none_or(|at| now >= at + QUIET) {
-            self.dropped = 0;
+        } else {
+            let quiet = if self.ruleset_changed { QUIET } else { EXPIRY };
+            if self.last_drop.is_none_or(|at| now >= at + quiet) {
+                self.dropped = 0;
+            }
         }
         (self.seen, self.passed) = (seen, passed);
     }
@@ -217,9 +249,17 @@ mod tests {
         state.update(10, 1, false, now);
         assert!(!state.is_blocked(), "a firewall may filter some of the traffic");
         state.update(13, 1, false, now);
-        state.update(13, 1, false, now + 100 * QUIET);
-        assert!(state.is_blocked(), "silence does not clear it");
+        state.update(13, 1, false, now + 2 * QUIET);
+        assert!(state.is_blocked(), "a short silence does not clear it");
         state.update(14, 2, false, now);
+        assert!(!state.is_blocked());
+    }
+
+    #[test]
+    fn report_expires_when_the_drops_stop() {
+        let (mut state, now) = (PathState::default(), Instant::now());
+        state.update(5, 0, false, now);
+        state.update(5, 0, false, now + EXPIRY);
         assert!(!state.is_blocked());
     }
 

@@ -299,13 +299,9 @@ impl Reconciler {
             outcome.record(Part::Routes, unrouted(&errors), drift);
         }
         if is_drift {
-            let conflict = conflicts::describe(
-                &mut netlink,
-                index,
-                &interface.ranges,
-                &routes,
-                &self.shared_subnets,
-            )?;
+            let ranges = [wanted.ranges, wanted.ways].concat();
+            let conflict =
+                conflicts::describe(&mut netlink, index, &ranges, &routes, &self.shared_subnets)?;
             outcome.record(Part::Conflicts, conflict, None);
         }
         Ok(())
@@ -323,17 +319,20 @@ impl Reconciler {
     fn sync_accept_rules(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
         let Some(rules) = &desired.accept_rules else { return };
         let started = Instant::now();
-        let is_drift = self.accept_rules == desired.accept_rules && !self.accept_pacing.failed;
+        let was_failing = self.accept_pacing.failed;
+        let is_drift = self.accept_rules == desired.accept_rules && !was_failing;
         let result = rules.apply(self.table.monitor());
         self.accept_rules.clone_from(&desired.accept_rules);
-        self.accept_pacing.finish(started, RETRY, result.is_err());
+        let interval = if result.is_err() { WAIT_MAX } else { RETRY };
+        self.accept_pacing.finish(started, interval, result.is_err());
         let drift = is_drift && matches!(result, Ok(true));
         let drift = drift
             .then(|| "the iptables accept rules did not match the chains' policies".to_owned());
-        let problem = result.err().map(|error| {
-            format!("cannot update the iptables accept rules: {error}. To manage them yourself, set `accept_rules = false` under [firewall]")
-        });
-        outcome.record(Part::AcceptRules, problem, drift);
+        // Not a problem by itself: if traffic is dropped as a result, the counters show that.
+        if let (Err(error), false) = (result, was_failing) {
+            tracing::warn!("cannot update the iptables accept rules: {error}");
+        }
+        outcome.record(Part::AcceptRules, None, drift);
     }
 
     fn watch_firewall(&mut self, host: &Host, ruleset_changed: bool, outcome: &mut Outcome) {

@@ -21,6 +21,12 @@ fn conflicting_routes_and_rules_are_named() {
             true,
         ),
         (
+            "ip rule add to 240.0.0.0/4 lookup 52 priority 100",
+            "ip rule add to 240.119.0.0/16",
+            "ip rule del priority 100",
+            true,
+        ),
+        (
             "ip route replace 10.244.0.0/16 dev storage",
             "storage",
             "ip route del 10.244.0.0/16",
