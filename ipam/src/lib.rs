@@ -409,7 +409,9 @@ impl Ipam {
             // A change is recorded relative to the state in the file.
             self.flush()?;
             let change = Change::between(&self.state, &next);
-            self.store.update(&change, || Document::from(&next))?;
+            // After a failure, `flush` retries and so shows when the file is writable again.
+            let updated = self.store.update(&change, || Document::from(&next));
+            updated.inspect_err(|_| self.is_dirty = true)?;
             self.state = next;
         }
         Ok(())

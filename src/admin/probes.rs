@@ -31,6 +31,8 @@ const BLOCKED_MAX: Duration = Duration::from_secs(15);
 struct Snapshot {
     health: Result<(), String>,
     report: Report,
+    /// Why allocations cannot be saved, which makes every ADD fail.
+    storage: Option<String>,
     host_repairs: BTreeMap<&'static str, u64>,
 }
 
@@ -67,6 +69,7 @@ impl Snapshots {
             let taken = control.with(|control| Snapshot {
                 health: control.health(),
                 report: control.report(),
+                storage: control.flush_allocations(),
                 host_repairs: control.host_repairs(),
             });
             let snapshot = match taken.await {
@@ -120,6 +123,9 @@ async fn readyz(State(snapshots): State<Arc<Snapshots>>) -> Result<&'static str,
         return Err(unavailable(format!(
             "not ready\nthe control plane has been blocked for {seconds} s; check the disk\n"
         )));
+    }
+    if let Some(problem) = &snapshot.storage {
+        return Err(unavailable(format!("not ready\n{problem}\n")));
     }
     let status = &snapshot.report.status;
     if status.ready {

@@ -6,6 +6,7 @@ mod firewall;
 mod pods;
 mod probes;
 mod sockets;
+mod storage;
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
