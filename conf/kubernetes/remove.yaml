@@ -26,7 +26,8 @@ spec:
       initContainers:
         # Fails while the daemon is still running; the kubelet retries it.
         - name: remove
-          image: ghcr.io/weft-net/weft:0.1.0
+          image: localhost/weft:0.1.0
+          imagePullPolicy: Never
           command:
             - /bin/sh
             - -c
@@ -46,7 +47,8 @@ spec:
             - {name: cni-conf, mountPath: /host/net.d}
       containers:
         - name: done
-          image: ghcr.io/weft-net/weft:0.1.0
+          image: localhost/weft:0.1.0
+          imagePullPolicy: Never
           command: [/bin/sleep, infinity]
       volumes:
         - name: config

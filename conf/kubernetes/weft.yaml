@@ -174,7 +174,8 @@ spec:
       # No init containers: they would delay every daemon start by seconds.
       containers:
         - name: weftd
-          image: ghcr.io/weft-net/weft:0.1.0
+          image: localhost/weft:0.1.0
+          imagePullPolicy: Never
           command: [/usr/local/bin/weftd]
           args:
             - --config=/etc/weft/weft.toml
@@ -221,7 +222,8 @@ spec:
         # Installs the CNI plugin and conflist once the daemon is ready. Until then the node stays
         # NotReady and no pods are scheduled on it.
         - name: cni
-          image: ghcr.io/weft-net/weft:0.1.0
+          image: localhost/weft:0.1.0
+          imagePullPolicy: Never
           command:
             - /bin/sh
             - -c

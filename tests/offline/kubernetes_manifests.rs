@@ -246,8 +246,9 @@ fn daemon_set_selects_its_pods_and_uses_surge_updates() {
     assert_eq!(pod["hostNetwork"], true);
     assert_eq!(pod["priorityClassName"], "system-node-critical");
     assert_eq!(pod["tolerations"][0]["operator"], "Exists");
-    let version = format!("ghcr.io/weft-net/weft:{}", env!("CARGO_PKG_VERSION"));
+    let version = format!("localhost/weft:{}", env!("CARGO_PKG_VERSION"));
     assert!(containers(pod).all(|container| container["image"] == version.as_str()), "{version}");
+    assert!(containers(pod).all(|container| container["imagePullPolicy"] == "Never"));
 }
 
 /// Runs the shipped CNI installer script with the local shell in a temporary directory.
