@@ -81,8 +81,8 @@ fn template_unit_differs_only_in_description_and_paths() {
     let mut expected = own;
     for (of_node, of_network) in [
         (
-            "Description=Weft, the node's virtual switch",
-            "Description=Weft, the secondary network %i",
+            "Description=Weft virtual switch",
+            "Description=Weft virtual switch for secondary network %i",
         ),
         (conf::DEFAULT_PATH, "/etc/weft/%i.toml"),
         ("StateDirectory=weft\n", "StateDirectory=weft-%i\n"),
