@@ -144,6 +144,8 @@ pub(crate) fn require_sctp() {
 pub(crate) fn unexpected_problems(lab: &Lab, node: &str) -> Vec<Problem> {
     let mut problems = lab.admin(node).unwrap().status().unwrap().problems;
     problems.retain(|problem| !is_expected(problem));
+    // Shown only if the test fails.
+    problems.iter().for_each(|problem| eprintln!("{node}: {}", problem.text));
     problems
 }
 
