@@ -27,7 +27,9 @@ impl Agent {
 
     fn seed_problem(&self) -> Option<String> {
         let is_alone = self.gossip.map().members.keys().all(|id| *id == self.id);
-        if !is_alone || !self.expects_seeds || self.started.elapsed() < SEED_WAIT {
+        // Without configured seeds, there is no resolver task.
+        let has_seeds = self.resolving && self.expects_seeds;
+        if !is_alone || !has_seeds || self.started.elapsed() < SEED_WAIT {
             return None;
         }
         if self.joined.is_empty() {

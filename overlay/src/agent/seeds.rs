@@ -26,8 +26,7 @@ pub(super) fn spawn_resolver(
     own: SocketAddr,
     bound: SocketAddr,
 ) -> watch::Receiver<Resolved> {
-    let (publish, resolved) =
-        watch::channel(Resolved { complete: seeds.is_empty(), ..Resolved::default() });
+    let (publish, resolved) = watch::channel(Resolved::default());
     if !seeds.is_empty() {
         tokio::spawn(async move {
             let mut known = BTreeMap::new();
