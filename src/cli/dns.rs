@@ -48,8 +48,7 @@ pub(super) enum DnsCommand {
 Examples:
   sudo weft dns query web.default.svc.cluster.local AAAA
   weft dns query web.default.svc.cluster.local --manifests manifests/ -o json
-  weft dns query 7.0.96.10.in-addr.arpa PTR --manifests manifests/
-  weft dns query example.org.default.svc.cluster.local --from default/client --manifests manifests/")]
+  weft dns query 7.0.96.10.in-addr.arpa PTR --manifests manifests/")]
     Query(DnsQueryArgs),
 
     /// Stream queries and their client pods; queries are not logged otherwise
@@ -64,7 +63,7 @@ Examples:
 /// `weft dns query`.
 #[derive(Debug, Args)]
 pub(super) struct DnsQueryArgs {
-    /// Fully qualified name; search domains apply only if --from names a pod
+    /// Fully qualified name; search domains are not applied
     name: String,
 
     /// Record type

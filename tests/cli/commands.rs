@@ -265,9 +265,9 @@ fn dns_query_works_offline() {
         (&none["rcode"], &none["authority"][0]["type"]),
         (&"NXDOMAIN".into(), &"SOA".into())
     );
-    // A name with a search domain appended resolves through the pod's search path.
+    // The server does not apply the pod's search path.
     let walked = ask(&["web.default.default.svc.cluster.local", "--from", "default/client"]);
-    assert_eq!(walked["answer"][1]["data"], "10.96.0.7");
+    assert_eq!(walked["rcode"], "NXDOMAIN");
     let nobody = ["dns", "query", "a", "--manifests", manifests, "--from", "default/nobody"];
     let output = place.run(&nobody);
     assert!(!output.status.success() && stderr(&output).contains("default/nobody"));

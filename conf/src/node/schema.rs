@@ -725,8 +725,8 @@ const DNS: Section = Section {
             name: "autopath",
             kind: Kind::Switch,
             default: Default::Fixed,
-            doc: "Expand the querying pod's search path on the server, so that resolving an \
-                  external name takes one query instead of five.",
+            doc: "Prefetch the external names in the querying pod's search path concurrently. \
+                  Responses are never altered.",
         },
         Field {
             name: "upstreams",
