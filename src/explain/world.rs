@@ -10,6 +10,7 @@ use std::sync::Arc;
 use conf::NodeConfig;
 use conf::cluster::{ClusterState, ObjectName, PodView, ServiceView};
 use ipnetwork::IpNetwork;
+use overlay::pods::PodMap;
 use overlay::subnet::SubnetMap;
 use vswitch::mac::Mac;
 use vswitch::policy::{Established, PolicyTable};
@@ -63,6 +64,16 @@ impl Topology {
             node.into_iter().for_each(|node| node.pods.push(pod.addresses.to_vec()));
         }
         topology
+    }
+
+    /// Adds the attachments without a Kubernetes name, which the cluster state does not contain.
+    pub(crate) fn add_unnamed(&mut self, pods: &PodMap) {
+        for pod in pods.iter().map(|entry| &entry.pod).filter(|pod| pod.namespace.is_empty()) {
+            let name = pod.addresses.first().and_then(|address| self.node_at(*address)).cloned();
+            if let Some(node) = name.and_then(|name| self.nodes.get_mut(&name)) {
+                node.pods.push(pod.addresses.clone());
+            }
+        }
     }
 
     /// Builds the topology from manifests, assuming that everything they declare exists.

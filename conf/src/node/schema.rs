@@ -145,7 +145,8 @@ const TOP: Section = Section {
             doc: "Run this network as a secondary, pod-only network; see [several \
                   networks](cni.md#several-networks). A secondary network has its own daemon, \
                   configuration file and `vni`. It has no host interface, so `[host]`, \
-                  `[firewall]`, `[dns]` and `load_balancer_pool` are rejected. For a network named \
+                  `[firewall]`, `[link_local]`, `[dns]` and `load_balancer_pool` are rejected. \
+                  For a network named \
                   NAME, the defaults change: `state` is `/var/lib/weft-NAME`, `run` is \
                   `/run/weft-NAME`, `dir` is `/etc/weft/manifests-NAME`, `vxlan_port` is 20000 + 2 \
                   × (`vni` mod 5000), `gossip_port` is the next port, and `listen` is that port on \

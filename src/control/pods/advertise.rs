@@ -45,6 +45,11 @@ pub struct PodNumbers {
 }
 
 impl LocalPods {
+    /// Returns the pods that gossip advertises.
+    pub(in crate::control) fn pod_map(&self) -> &PodMap {
+        &self.known_pods.map
+    }
+
     /// Subscribes to the local pods that gossip has to advertise.
     pub(in crate::control) fn advertised(&self) -> watch::Receiver<Vec<LocalPod>> {
         self.known_pods.advertised.subscribe()

@@ -187,6 +187,7 @@ impl View<'_> {
     pub(super) fn explain(&self, query: &Query) -> Result<Explained, String> {
         let state = self.cluster.shared().read();
         let mut world = Topology::of_map(self.node.map(), &state);
+        world.add_unnamed(self.pods.pod_map());
         world.add(&self.cx.identity.name);
         let tables = self.engine.tables();
         explain::explain(
