@@ -130,6 +130,8 @@ fn policies_that_cannot_be_loaded_fail_closed() {
     let item = format!("- {}", POLICY.replace('\n', "\n  "));
     let cluster = "apiVersion: policy.networking.k8s.io/v1alpha2\nkind: ClusterNetworkPolicy\n\
                    metadata: {name: all}\n";
+    let admin_spec = "spec: {tier: Admin, priority: 1, subject: {namespaces: {}}}\n";
+    let service = "apiVersion: v1\nkind: Service\nmetadata: {name: a, namespace: other}\n";
     for (policy, message) in [
         (version("extensions/v1beta1"), "use networking.k8s.io/v1"),
         (version("v1"), "use networking.k8s.io/v1"),
@@ -146,6 +148,12 @@ fn policies_that_cannot_be_loaded_fail_closed() {
         (format!("kind: List\nitems:\n{item}"), "apiVersion: Required value"),
         (format!("apiVersion: v1\nkind: List\nitem:\n{item}"), "items: Required value"),
         (format!("apiVersion: v1\nkind: List\nitems:\n{item}]"), "invalid YAML"),
+        (format!("{service}{POLICY}"), "invalid YAML"),
+        (format!("{service}--\n{POLICY}"), "invalid YAML"),
+        (format!("{service} ---\n{POLICY}"), "invalid YAML"),
+        (format!("{POLICY}kind: NetworkPolicy\n"), "invalid YAML"),
+        (POLICY.replace("  namespace:", "namespace:"), "unknown field"),
+        (format!("{cluster}{admin_spec}ingress: [{{action: Deny}}]"), "unknown field"),
         (format!("{cluster}spec: ["), "for all pods in the cluster"),
         (format!("{cluster}sepc: {{}}"), "for all pods in the cluster"),
     ] {
@@ -154,6 +162,22 @@ fn policies_that_cannot_be_loaded_fail_closed() {
         assert!(code == 1 && output.contains(message), "{policy}\n{output}");
         assert!(output.ends_with("2 accepted, 1 refused, 0 ignored\n"), "{policy}\n{output}");
         assert_eq!(verdicts(text.as_bytes()), ["drop", "drop"], "{policy}");
+    }
+}
+
+#[test]
+fn every_policy_of_a_concatenated_document_fails_closed() {
+    let text = file(&[CLIENT, POD, &format!("{}{POLICY}", POLICY.replace("lab", "other"))]);
+    assert_eq!(verdicts(text.as_bytes()), ["drop", "drop"]);
+}
+
+#[test]
+fn misindented_egress_rules_fail_closed() {
+    for field in ["egress: [{ports: [{port: 53}]}]", "policyTypes: [Egress]"] {
+        // The policy selects only the client.
+        let selector = "{matchExpressions: [{key: app, operator: DoesNotExist}]}";
+        let policy = format!("{}{field}", POLICY.replace("{}", selector));
+        assert_eq!(verdicts(file(&[CLIENT, POD, &policy]).as_bytes()), ["drop", "drop"], "{field}");
     }
 }
 

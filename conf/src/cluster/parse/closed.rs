@@ -62,7 +62,8 @@ fn id_of(kind: ObjectKind, node: &Node, origin: Origin) -> Option<ObjectName> {
         let entry = entries.iter().find(|entry| nearest(&entry.key, ["namespace"]).is_some());
         entry.map(|entry| &entry.value).filter(|field| field.value != Value::Null)
     };
-    let namespace = match meta("namespace").or_else(misspelled) {
+    let misindented = || node.field("namespace").filter(|field| field.value != Value::Null);
+    let namespace = match meta("namespace").or_else(misspelled).or_else(misindented) {
         _ if !kind.is_namespaced() => String::new(),
         None => DEFAULT_NAMESPACE.to_owned(),
         Some(field) => match field.as_text()? {
@@ -86,7 +87,10 @@ fn network_policy(id: ObjectName, object: &mut Fields<'_>) -> NetworkPolicy {
         Some(mut spec) => {
             let pods = spec.get("podSelector").and_then(|item| item.alone(selector));
             let (is_ingress, is_egress) = directions(&mut spec);
-            (pods.unwrap_or_default(), is_ingress, is_egress)
+            // Fields of the spec that were not indented.
+            let [types, ingress, egress] =
+                ["policyTypes", "ingress", "egress"].map(|name| object.get(name).is_some());
+            (pods.unwrap_or_default(), is_ingress || ingress || types, is_egress || egress || types)
         }
         // An empty policy isolates ingress only, but a malformed one may have meant egress too.
         None => (LabelSelector::default(), true, item.is_some() || object.has_unknown()),
@@ -152,8 +156,9 @@ fn cluster_policy(
     let items = sides.map(|side| (side, spec.get(side.0)));
     let [ingress, egress] = items.map(|(side, item)| -> Box<[PolicyRule]> {
         let Some(item) = item else {
-            // An unknown field may be the misspelled rule list.
-            return spec.has_unknown().then(deny_all).into_iter().collect();
+            // The rule list may be misspelled or not indented.
+            let is_misplaced = spec.has_unknown() || object.get(side.0).is_some();
+            return is_misplaced.then(deny_all).into_iter().collect();
         };
         if !item.is_list() {
             return Box::new([deny_all()]);

@@ -59,6 +59,34 @@ pub(super) fn policies_in_text(text: &str, line: usize) -> Vec<(ObjectKind, Node
     if !text.to_ascii_lowercase().contains("networkpolicy") {
         return Vec::new();
     }
+    let objects = split_objects(&text, line).into_iter();
+    objects.flat_map(|(text, line)| policies_in_object(text, line)).take(POLICIES_MAX).collect()
+}
+
+/// Splits objects that were concatenated without `---`. Returns each with its first line.
+fn split_objects(text: &str, first_line: usize) -> Vec<(&str, usize)> {
+    const KEYS: [&str; 3] = ["apiVersion:", "kind:", "metadata:"];
+    let mut objects = Vec::new();
+    let (mut start, mut start_line, mut offset) = (0, first_line, 0);
+    let mut seen = [false; KEYS.len()];
+    for (line, number) in text.split_inclusive('\n').zip(first_line..) {
+        if let Some(key) = KEYS.iter().position(|key| line.starts_with(key)) {
+            if seen == [true; KEYS.len()] {
+                objects.push((&text[start..offset], start_line));
+                (start, start_line, seen) = (offset, number, [false; KEYS.len()]);
+            }
+            seen[key] = true;
+        }
+        offset += line.len();
+    }
+    // A remainder with a single key is a duplicate key of the last object.
+    if objects.is_empty() || seen.iter().filter(|seen| **seen).count() > 1 {
+        objects.push((&text[start..], start_line));
+    }
+    objects
+}
+
+fn policies_in_object(text: &str, line: usize) -> Vec<(ObjectKind, Node)> {
     // A policy may be embedded in another kind, such as a ConfigMap.
     let outer = text.lines().find_map(|line| words(line.strip_prefix("kind:")?).next());
     let is_list = outer.is_some_and(|outer| outer.ends_with("List"));
