@@ -31,7 +31,7 @@ const UPTIME_MIN_S: u64 = 10;
 /// Minimum length of a key ID prefix.
 const PREFIX_LEN_MIN: usize = 4;
 
-/// Maximum number of bytes that `add` reads from standard input.
+/// Maximum number of bytes of keys that are read from a file or standard input.
 const INPUT_LEN_MAX: u64 = 64 * 1024;
 
 /// Manage the keys that encrypt and authenticate gossip
@@ -210,32 +210,32 @@ fn reveal(file: &KeyFile, key: Option<&str>, out: &mut impl Write) -> Result<()>
     Ok(())
 }
 
-fn add(path: &Path, from: Option<&Path>, out: &mut impl Write) -> Result<()> {
-    let (name, text) = match from {
-        Some(file) => (
-            file.to_owned(),
-            std::fs::read_to_string(file)
-                .with_context(|| format!("cannot read {}", file.display()))?,
-        ),
-        None => {
-            let input = io::stdin();
-            if input.is_terminal() {
-                eprintln!("paste the output of `weft key list --secret`, then press Ctrl-D:");
-            }
-            let mut text = String::new();
-            input
-                .take(INPUT_LEN_MAX)
-                .read_to_string(&mut text)
-                .context("cannot read standard input")?;
-            (PathBuf::from("standard input"), text)
+/// Reads the output of `weft key list --secret` from a file or standard input. Returns the name of
+/// the source and at least one key.
+pub(super) fn read_secret(from: Option<&Path>) -> Result<(PathBuf, KeyFile)> {
+    let name = from.map_or_else(|| PathBuf::from("standard input"), Path::to_owned);
+    if from.is_none() && io::stdin().is_terminal() {
+        eprintln!("paste the output of `weft key list --secret`, then press Ctrl-D:");
+    }
+    let mut text = String::new();
+    let read = match from {
+        Some(file) => {
+            File::open(file).and_then(|file| file.take(INPUT_LEN_MAX).read_to_string(&mut text))
         }
+        None => io::stdin().take(INPUT_LEN_MAX).read_to_string(&mut text),
     };
+    read.with_context(|| format!("cannot read {}", name.display()))?;
     let given = KeyFile::parse_lines(&name, &text)?;
     ensure!(
         given.keys().next().is_some(),
         "{}: no key found; expected the output of `weft key list --secret`",
         name.display()
     );
+    Ok((name, given))
+}
+
+fn add(path: &Path, from: Option<&Path>, out: &mut impl Write) -> Result<()> {
+    let (_, given) = read_secret(from)?;
     let _lock = lock(path)?;
     let mut file = match KeyFile::load(path) {
         Err(FileError::Missing { .. }) => None,
@@ -342,7 +342,7 @@ fn remove(
 }
 
 /// Locks the key file against concurrent changes by other commands.
-fn lock(path: &Path) -> Result<File> {
+pub(super) fn lock(path: &Path) -> Result<File> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.unwrap_or_else(|| Path::new("."));
     std::fs::create_dir_all(directory)
@@ -369,7 +369,7 @@ fn find(file: &KeyFile, text: &str) -> Result<KeyId> {
     }
 }
 
-fn comment_or_host(comment: Option<&str>) -> String {
+pub(super) fn comment_or_host(comment: Option<&str>) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let comment = comment.map_or_else(|| format!("made on {}", host.trim()), str::to_owned);
     comment.replace(['\n', '\r'], " ")

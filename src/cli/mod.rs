@@ -7,6 +7,7 @@ mod counters;
 mod demo;
 mod dns;
 mod explain;
+mod generate;
 mod ipam;
 mod key;
 mod lab;
@@ -19,6 +20,7 @@ mod pods;
 mod policy;
 mod port;
 mod services;
+mod setup;
 mod signals;
 mod status;
 mod table;
@@ -28,11 +30,11 @@ mod watch;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use conf::text::escape_lines;
 
 use self::text::Escaped;
@@ -47,6 +49,7 @@ use self::text::Escaped;
 Examples:
   weft demo                                   see pods on three nodes reach each other
   weft lab up && weft lab exec n1-p1 -- bash  open a shell in a pod of a test cluster
+  sudo weft init                              make this host the first node of a network
   sudo weft status                            check the health of this node
   sudo weft counters -o json                  print packet counters as JSON
 
@@ -61,6 +64,8 @@ struct Cli {
 enum Command {
     Demo(demo::DemoArgs),
     Lab(lab::LabArgs),
+    Init(setup::InitArgs),
+    Join(setup::JoinArgs),
     Status(status::StatusArgs),
     Nodes(nodes::NodesArgs),
     Leases(leases::LeasesArgs),
@@ -82,6 +87,14 @@ enum Command {
     Port(port::PortArgs),
     Bench(bench::BenchArgs),
     Uninstall(uninstall::UninstallArgs),
+    Completion(generate::CompletionArgs),
+
+    /// Write the man pages of weft and weftd, for packaging
+    #[command(hide = true)]
+    Man {
+        /// Output directory
+        directory: PathBuf,
+    },
 
     /// Run the daemon (same as weftd)
     #[command(hide = true, disable_help_flag = true)]
@@ -124,6 +137,8 @@ fn run(cli: Cli) -> Result<ExitCode> {
     match cli.command {
         Command::Demo(arguments) => return demo::run(&arguments),
         Command::Lab(arguments) => return lab::run(arguments, &mut out),
+        Command::Init(arguments) => setup::init(&arguments, &mut out)?,
+        Command::Join(arguments) => setup::join(&arguments, &mut out)?,
         Command::Status(arguments) => status::run(&arguments, &mut out)?,
         Command::Nodes(arguments) => nodes::run(&arguments, &mut out)?,
         Command::Leases(arguments) => leases::run(&arguments, &mut out)?,
@@ -145,6 +160,12 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Dns(arguments) => dns::run(&arguments, &mut out)?,
         Command::Bench(arguments) => bench::run(&arguments, &mut out)?,
         Command::Uninstall(arguments) => uninstall::run(&arguments, &mut out)?,
+        Command::Completion(arguments) => {
+            generate::completion(&arguments, Cli::command(), &mut out)?;
+        }
+        Command::Man { directory } => {
+            generate::man_pages([Cli::command(), crate::daemon::command()], &directory)?;
+        }
         Command::Daemon { arguments } => {
             let name = std::iter::once(OsString::from("weftd"));
             return Ok(crate::daemon::main(name.chain(arguments)));
@@ -167,8 +188,6 @@ fn is_closed_pipe(error: &anyhow::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -94,6 +94,11 @@ Examples:
   weftd --config /etc/weft/weft.toml    run, logging to standard error
   weftd --uninstall                     clean up the node after stopping the daemon";
 
+/// Returns the definition of the daemon's command line.
+pub(crate) fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs the daemon with these arguments, of which the first is the program's name.
 ///
 /// Exit codes: 0 after a clean stop, 1 on failure, and 2 if an operator must act first because the

@@ -8,6 +8,7 @@ extern crate harness;
 mod commands;
 mod inputs;
 mod policy;
+mod setup;
 
 fn main() -> std::process::ExitCode {
     harness::run()

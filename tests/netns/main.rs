@@ -48,6 +48,7 @@ mod policy_birth;
 mod ports;
 mod restart;
 mod services;
+mod setup;
 mod source_ranges;
 mod tap;
 mod traffic;

@@ -30,9 +30,9 @@ const TOKEN: &str = "token";
 
 /// The header comment of a new file.
 const HEADING: &str = "\
-# The keys of this network: secret, and the same on all its nodes (`weft key list --secret`).
-# Messages are sealed with the key after `use`; those after `accept` open what others sealed.
-# Better than by hand, change this file with `weft key`. weftd notices within two seconds.
+# Cluster keys. Keep this file secret and identical on all nodes (`weft key list --secret`).
+# Gossip is encrypted with the `use` key; `accept` keys only decrypt.
+# Edit this file with `weft key`. weftd reloads it within two seconds.
 ";
 
 /// The content of a key file, line by line.

@@ -1,0 +1,85 @@
+//! The files that `weft join` writes, and the generated man pages and completions.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Command, Output};
+
+fn weft(dir: &Path, line: &str) -> Output {
+    let mut weft = Command::new(env!("CARGO_BIN_EXE_weft"));
+    weft.current_dir(dir).args(line.split(' ')).output().unwrap()
+}
+
+/// Creates a directory with the two secrets `first` and `second`.
+fn host() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["first", "second"] {
+        fs::write(dir.path().join(name), weft(dir.path(), "key generate --stdout").stdout).unwrap();
+    }
+    dir
+}
+
+fn join(dir: &Path, arguments: &str) -> Result<(), String> {
+    let output = weft(dir, &format!("join --config etc/weft.toml {arguments}"));
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
+}
+
+#[test]
+fn join_writes_a_valid_configuration_and_a_private_key_file() {
+    let host = host();
+    let ranges = "--pod-range 10.1.0.0/16 --pod-range fd00:1::/48 --service-range 10.2.0.0/16 \
+                  --service-range fd00:2::/112";
+    join(host.path(), &format!("192.0.2.1 n2.example.org --secret-file first {ranges}")).unwrap();
+    let config = conf::load(&host.path().join("etc/weft.toml")).unwrap();
+    assert_eq!((config.seeds.len(), config.lease.ranges.len()), (2, 2));
+    assert_eq!(format!("{:?}", config.dns.addresses), "[10.2.0.10, fd00:2::a]");
+    let keys = &config.overlay.key_file;
+    assert_eq!(fs::metadata(keys).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::read(keys).unwrap(), fs::read(host.path().join("first")).unwrap());
+}
+
+#[test]
+fn join_replaces_different_files_only_with_force() {
+    let host = host();
+    let files =
+        || ["weft.toml", "keys"].map(|it| fs::read(host.path().join("etc").join(it)).unwrap());
+    join(host.path(), "192.0.2.1 --secret-file first").unwrap();
+    let before = files();
+    join(host.path(), "192.0.2.1 --secret-file first").unwrap();
+    for arguments in ["192.0.2.2 --secret-file first", "192.0.2.1 --secret-file second"] {
+        assert!(join(host.path(), arguments).unwrap_err().contains("--force"));
+        assert_eq!(files(), before);
+    }
+    join(host.path(), "192.0.2.2 --secret-file second --force").unwrap();
+    assert!(files().iter().zip(&before).all(|(new, old)| new != old));
+}
+
+#[test]
+fn join_writes_nothing_for_invalid_input() {
+    let host = host();
+    for (arguments, expected) in [
+        // Standard input is empty, as after a failed `ssh`.
+        ("192.0.2.1", "no key found"),
+        ("192.0.2.1 --secret-file missing", "cannot read missing"),
+        ("10.100.0.5 --secret-file first", "--service-range"),
+        ("192.0.2.1 --secret-file first --network a\"\nb", "network"),
+        ("192.0.2.1 --secret-file first --service-range 10.2.0.0/30", "too small"),
+    ] {
+        let error = join(host.path(), arguments).unwrap_err();
+        assert!(error.contains(expected), "{arguments}: {error}");
+        assert!(!host.path().join("etc").exists(), "{arguments}");
+    }
+}
+
+#[test]
+fn man_pages_and_completions_cover_subcommands() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(weft(dir.path(), "man pages").status.success());
+    for page in ["weft.1", "weftd.1", "weft-key-add.1"] {
+        assert!(fs::read_to_string(dir.path().join("pages").join(page)).unwrap().contains(".TH"));
+    }
+    for shell in ["bash", "fish", "zsh"] {
+        let script = weft(dir.path(), &format!("completion {shell}")).stdout;
+        assert!(String::from_utf8(script).unwrap().contains("secret-file"), "{shell}");
+    }
+}

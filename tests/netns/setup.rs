@@ -1,0 +1,103 @@
+//! `weft init` and `weft join` on two hosts, with the default paths and a stand-in for systemctl.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::process::Command;
+
+use harness::require_programs;
+use rustix::process::{Pid, Signal, kill_process};
+use weft::lab::Namespace;
+
+use crate::common::{eventually, require_labs, run};
+
+/// Like systemd, `restart` returns once the daemon answers.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+echo "$*" >>/run/systemctl.log
+[ "$1" = restart ] || exit 0
+weftd --node-name "$HOST" </dev/null >/run/weftd.log 2>&1 &
+echo $! >/run/weftd.pid
+timeout 20 sh -c 'until weft nodes >/dev/null 2>&1; do sleep 0.05; done'
+"#;
+
+/// A network namespace with its own /etc, /run and /var/lib.
+struct Host {
+    name: &'static str,
+    root: tempfile::TempDir,
+    namespace: Namespace,
+}
+
+impl Host {
+    fn new(name: &'static str) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        for dir in ["bin", "etc", "lib", "run/systemd/system"] {
+            fs::create_dir_all(root.path().join(dir)).unwrap();
+        }
+        let bin = root.path().join("bin");
+        symlink(env!("CARGO_BIN_EXE_weft"), bin.join("weft")).unwrap();
+        symlink("weft", bin.join("weftd")).unwrap();
+        fs::write(bin.join("systemctl"), SYSTEMCTL).unwrap();
+        fs::set_permissions(bin.join("systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
+        let namespace = Namespace::create(root.path().join("netns")).unwrap();
+        Self { name, root, namespace }
+    }
+
+    /// Runs a shell script, which must succeed, and returns its output.
+    fn shell(&self, script: &str) -> String {
+        let script = format!(
+            "mount -n --bind etc /etc; mount -n --bind lib /var/lib; mount -n --bind run /run
+             PATH=$PWD/bin:$PATH; {script}"
+        );
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", &script]);
+        command.env("HOST", self.name).current_dir(self.root.path());
+        self.namespace.start_inside(&mut command, false).unwrap();
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        if let Ok(pid) = fs::read_to_string(self.root.path().join("run/weftd.pid")) {
+            let pid = Pid::from_raw(pid.trim().parse().unwrap()).unwrap();
+            if let Err(error) = kill_process(pid, Signal::KILL) {
+                eprintln!("{}: weftd has exited: {error}", self.name);
+            }
+        }
+        self.namespace.remove().unwrap();
+    }
+}
+
+#[test]
+fn two_commands_connect_two_hosts() {
+    require_programs(&[("ip", "iproute2"), ("unshare", "util-linux"), ("mount", "mount")]);
+    require_labs();
+    let (first, second) = (Host::new("first"), Host::new("second"));
+    let peer = second.namespace.path().display();
+    run(&first.namespace, &format!("ip link add eth0 type veth peer name eth0 netns {peer}"));
+    for (host, address) in [(&first, "192.0.2.1/24"), (&second, "192.0.2.2/24")] {
+        run(&host.namespace, &format!("ip address add {address} dev eth0"));
+        run(&host.namespace, "ip link set eth0 up");
+        run(&host.namespace, "ip link set lo up");
+    }
+    run(&first.namespace, "ip route add default via 192.0.2.254");
+
+    let printed = first.shell("weft init --pod-range 10.200.0.0/16 --service-range 10.201.0.0/16");
+    let line = printed.lines().find_map(|line| line.strip_prefix("  ssh root@192.0.2.1 ")).unwrap();
+    let (list, join) = line.split_once(" | sudo ").unwrap();
+    let secret = first.shell(list);
+    assert!(!printed.contains(secret.split(' ').nth(1).unwrap()), "the key was printed");
+
+    let joined = second.shell(&format!("echo '{secret}' | {join}"));
+    assert!(joined.contains("in contact with node first"), "{joined}");
+    assert_eq!(second.shell("cat /run/systemctl.log"), "enable weftd\nrestart weftd\n");
+    assert_eq!(first.shell("cat /etc/weft/weft.toml"), second.shell("cat /etc/weft/weft.toml"));
+    eventually("the first host reports a working tunnel", || {
+        let nodes = first.shell("weft nodes");
+        nodes.lines().any(|row| row.contains("second") && row.contains(" ok"))
+    });
+
+    first.shell("weft init --pod-range 10.200.0.0/16 --service-range 10.201.0.0/16 --no-start");
+    assert_eq!(first.shell(list), secret, "a repeated init must keep the key");
+}
