@@ -1,5 +1,5 @@
 //! Interoperability tests: kernel VXLAN, Open vSwitch, containerd, podman, the reference CNI
-//! plugins and tshark.
+//! plugins, tshark and Helm.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
 
@@ -11,6 +11,7 @@ mod common;
 
 mod capture;
 mod chain;
+mod chart;
 mod containers;
 mod ovs;
 mod runtimes;

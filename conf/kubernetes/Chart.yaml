@@ -1,0 +1,7 @@
+# helm install weft conf/kubernetes --namespace kube-system
+apiVersion: v2
+name: weft
+description: Pod network, Services, cluster DNS and NetworkPolicy in one daemon per node
+type: application
+version: 0.1.1
+appVersion: 0.1.1

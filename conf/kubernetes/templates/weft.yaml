@@ -1,0 +1,50 @@
+{{- /* Renders the plain manifest, weft.yaml, with the values substituted. */ -}}
+
+{{- $values := .Values }}
+{{- $pods := $values.podRanges | default (list (ternary "10.42.0.0/16" "10.244.0.0/16" $values.k3s)) }}
+{{- $services := $values.serviceRanges | default (list (ternary "10.43.0.0/16" "10.96.0.0/12" $values.k3s)) }}
+{{- $dns := $values.dnsAddress | default (ternary "10.43.0.10" "10.96.0.10" $values.k3s) }}
+{{- $kubeconfig := ternary "/var/lib/rancher/k3s/agent/kubelet.kubeconfig" "/etc/kubernetes/kubelet.conf" $values.k3s }}
+{{- $tag := $values.image.tag | default .Chart.AppVersion }}
+{{- $tag = kindIs "string" $tag | ternary $tag (int64 $tag) }}
+{{- $image := printf "%s:%v" $values.image.repository $tag }}
+{{- if and $values.serviceRanges (not $values.dnsAddress) }}
+  {{- fail "serviceRanges also needs dnsAddress, the kubelet's clusterDNS" }}
+{{- end }}
+
+{{- /* [dns] is the last table of weft.toml. JSON strings and arrays are valid TOML. */}}
+{{- $configEnd := printf "addresses = %s" (list $dns | toJson) }}
+{{- with $values.clusterDomain }}
+  {{- $configEnd = printf "%s\n    domain = %s" $configEnd (toJson .) }}
+{{- end }}
+{{- with $values.extraConfig }}
+  {{- $configEnd = printf "%s\n%s" $configEnd (trim . | nindent 4) }}
+{{- end }}
+
+{{- /* The checksum annotation rolls the pods when a value changes. */}}
+{{- $checksum := printf "      annotations: {checksum/values: %q}\n" (toJson $values | sha256sum) }}
+
+{{- $replacements := list
+  (list "ranges = [\"10.244.0.0/16\"]" (printf "ranges = %s" (toJson $pods)))
+  (list "ranges = [\"10.96.0.0/12\"]" (printf "ranges = %s" (toJson $services)))
+  (list "api_servers = []" (printf "api_servers = %s" (toJson $values.apiServers)))
+  (list "addresses = [\"10.96.0.10\"]" $configEnd)
+  (list "clusterIP: 10.96.0.10" (printf "clusterIP: %q" $dns))
+  (list (printf "image: localhost/weft:%s" .Chart.AppVersion) (printf "image: %q" $image))
+  (list "imagePullPolicy: Never" (printf "imagePullPolicy: %s" $values.image.pullPolicy))
+  (list "hostPath: {path: /etc/kubernetes/kubelet.conf}" (printf "hostPath: {path: %s}" $kubeconfig))
+  (list "  template:\n    metadata:\n" (print "  template:\n    metadata:\n" $checksum))
+}}
+
+{{- /* Two passes, so that one replacement cannot match the result of another. */}}
+{{- $manifest := .Files.Get "weft.yaml" }}
+{{- range $index, $pair := $replacements }}
+  {{- if not (contains (first $pair) $manifest) }}
+    {{- fail (printf "weft.yaml does not contain %q: set values instead of editing it" (first $pair)) }}
+  {{- end }}
+  {{- $manifest = replace (first $pair) (printf "<<%d>>" $index) $manifest }}
+{{- end }}
+{{- range $index, $pair := $replacements }}
+  {{- $manifest = replace (printf "<<%d>>" $index) (last $pair) $manifest }}
+{{- end }}
+{{ $manifest }}

@@ -1,0 +1,24 @@
+image:
+  # No image is published. Import your build on every node, or push it to a registry and set
+  # pullPolicy to IfNotPresent.
+  repository: localhost/weft
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: Never
+
+# Use the address ranges and the kubelet kubeconfig path of k3s as defaults.
+k3s: false
+
+# Must match the controller manager's --cluster-cidr. Default: 10.244.0.0/16 (k3s: 10.42.0.0/16).
+podRanges: []
+# Must match the API server's --service-cluster-ip-range. Default: 10.96.0.0/12 (k3s: 10.43.0.0/16).
+serviceRanges: []
+# Must match the kubelet's clusterDNS. Default: 10.96.0.10 (k3s: 10.43.0.10).
+dnsAddress: ""
+# Must match the kubelet's clusterDomain. Default: cluster.local.
+clusterDomain: ""
+# API server URLs in failover order. Default: the server in the kubelet's kubeconfig.
+apiServers: []
+
+# Additional tables for weft.toml, such as [metrics] or [underlay].
+extraConfig: ""

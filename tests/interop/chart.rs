@@ -1,0 +1,101 @@
+//! The Helm chart, rendered by `helm template` and compared with the plain manifest.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use harness::require_programs;
+use serde_json::Value;
+
+fn documents(text: &str) -> Vec<Value> {
+    serde_saphyr::from_multiple(text).unwrap()
+}
+
+fn helm_template(values: &[&str]) -> Output {
+    require_programs(&[("helm", "kubernetes-helm in conda-forge")]);
+    let mut helm = Command::new("helm");
+    helm.args(["template", "weft", "conf/kubernetes"]);
+    helm.args(values.iter().flat_map(|value| ["--set", value])).output().unwrap()
+}
+
+fn render(values: &[&str]) -> Vec<Value> {
+    let output = helm_template(values);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    documents(&String::from_utf8(output.stdout).unwrap())
+}
+
+fn object<'a>(objects: &'a [Value], kind: &str) -> &'a Value {
+    objects.iter().find(|object| object["kind"] == kind).unwrap()
+}
+
+fn config(objects: &[Value]) -> conf::Settings {
+    let text = object(objects, "ConfigMap")["data"]["weft.toml"].as_str().unwrap();
+    conf::parse_settings(Path::new("weft.toml"), text).unwrap()
+}
+
+fn pod_template(objects: &[Value]) -> &Value {
+    &object(objects, "DaemonSet")["spec"]["template"]
+}
+
+#[test]
+fn default_values_render_the_plain_manifest() {
+    let mut rendered = render(&[]);
+    let daemon_set = rendered.iter_mut().find(|object| object["kind"] == "DaemonSet").unwrap();
+    let metadata = daemon_set["spec"]["template"]["metadata"].as_object_mut().unwrap();
+    let checksum = metadata.remove("annotations").unwrap();
+    assert_eq!(Vec::from_iter(checksum.as_object().unwrap().keys()), ["checksum/values"]);
+
+    let mut plain = documents(include_str!("../../conf/kubernetes/weft.yaml"));
+    // Helm sorts objects into installation order.
+    for objects in [&mut rendered, &mut plain] {
+        objects.sort_by_key(|object| format!("{} {}", object["kind"], object["metadata"]["name"]));
+    }
+    assert_eq!(rendered, plain);
+}
+
+#[test]
+fn k3s_selects_its_ranges_and_kubeconfig() {
+    let objects = render(&["k3s=true"]);
+    let config = config(&objects);
+    assert_eq!(config.lease.ranges, ["10.42.0.0/16".parse().unwrap()]);
+    assert_eq!(config.services.ranges, ["10.43.0.0/16".parse().unwrap()]);
+    assert_eq!(object(&objects, "Service")["spec"]["clusterIP"], "10.43.0.10");
+    let volumes = pod_template(&objects)["spec"]["volumes"].as_array().unwrap();
+    let kubelet = volumes.iter().find(|volume| volume["name"] == "kubelet").unwrap();
+    assert_eq!(kubelet["hostPath"]["path"], "/var/lib/rancher/k3s/agent/kubelet.kubeconfig");
+}
+
+#[test]
+fn values_reach_the_objects() {
+    let objects = render(&[
+        "image.repository=registry.example.com/weft,image.tag=20260101,image.pullPolicy=Always",
+        // Each range is the default of the other setting.
+        "podRanges={10.96.0.0/12},serviceRanges={10.244.0.0/16},dnsAddress=10.244.0.10",
+        "clusterDomain=example.org,apiServers={https://192.0.2.1:6443}",
+        "extraConfig=[policy]\naudit = true",
+    ]);
+    let config = config(&objects);
+    assert_eq!(config.lease.ranges, ["10.96.0.0/12".parse().unwrap()]);
+    assert_eq!(config.services.ranges, ["10.244.0.0/16".parse().unwrap()]);
+    assert_eq!(config.dns.addresses[0].to_string(), "10.244.0.10");
+    assert_eq!(config.dns.domain, "example.org".parse().unwrap());
+    assert_eq!(config.objects.api_servers.len(), 1);
+    assert!(config.policy.audit);
+    for container in pod_template(&objects)["spec"]["containers"].as_array().unwrap() {
+        assert_eq!(container["image"], "registry.example.com/weft:20260101");
+        assert_eq!(container["imagePullPolicy"], "Always");
+    }
+    assert_ne!(pod_template(&objects)["metadata"], pod_template(&render(&[]))["metadata"]);
+}
+
+#[test]
+fn invalid_values_are_rejected() {
+    for (value, expected) in [
+        ("podRange=10.1.0.0/16", "podRange"),
+        ("podRanges={10.1.0.0}", "podRanges"),
+        ("serviceRanges={10.1.0.0/16}", "dnsAddress"),
+    ] {
+        let output = helm_template(&[value]);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(expected), "{value}: {error}");
+    }
+}
