@@ -80,6 +80,7 @@ pub struct Agent {
     joined: BTreeSet<SocketAddr>,
     /// Whether a configured seed is, or may be, another node.
     expects_seeds: bool,
+    has_configured_seeds: bool,
     started: Instant,
     contact: watch::Sender<Vec<String>>,
     /// Completed once no save is pending.
@@ -184,6 +185,7 @@ impl Agent {
             state_file,
             id,
             expects_seeds: !seeds.is_empty(),
+            has_configured_seeds: !seeds.is_empty(),
             started: Instant::now(),
             contact: contact_in,
             flushed: Vec::new(),

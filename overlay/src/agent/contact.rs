@@ -27,8 +27,7 @@ impl Agent {
 
     fn seed_problem(&self) -> Option<String> {
         let is_alone = self.gossip.map().members.keys().all(|id| *id == self.id);
-        // Without configured seeds, there is no resolver task.
-        let has_seeds = self.resolving && self.expects_seeds;
+        let has_seeds = self.has_configured_seeds && self.expects_seeds;
         if !is_alone || !has_seeds || self.started.elapsed() < SEED_WAIT {
             return None;
         }
