@@ -5,6 +5,8 @@ image:
   # Default: the chart's appVersion.
   tag: ""
   pullPolicy: Never
+# For a private registry: [{name: SECRET}], with the Secret in kube-system.
+imagePullSecrets: []
 
 # Use the address ranges and the kubelet kubeconfig path of k3s as defaults.
 k3s: false
@@ -12,6 +14,7 @@ k3s: false
 # Must match the controller manager's --cluster-cidr. Default: 10.244.0.0/16 (k3s: 10.42.0.0/16).
 podRanges: []
 # Must match the API server's --service-cluster-ip-range. Default: 10.96.0.0/12 (k3s: 10.43.0.0/16).
+# Setting it also requires dnsAddress.
 serviceRanges: []
 # Must match the kubelet's clusterDNS. Default: 10.96.0.10 (k3s: 10.43.0.10).
 dnsAddress: ""
@@ -20,5 +23,7 @@ clusterDomain: ""
 # API server URLs in failover order. Default: the server in the kubelet's kubeconfig.
 apiServers: []
 
-# Additional tables for weft.toml, such as [metrics] or [underlay].
-extraConfig: ""
+# Additional settings for weft.toml, as TOML text by table name:
+#   extraConfig:
+#     dns: upstreams = ["192.0.2.53"]
+extraConfig: {}

@@ -71,7 +71,7 @@ fn values_reach_the_objects() {
         // Each range is the default of the other setting.
         "podRanges={10.96.0.0/12},serviceRanges={10.244.0.0/16},dnsAddress=10.244.0.10",
         "clusterDomain=example.org,apiServers={https://192.0.2.1:6443}",
-        "extraConfig=[policy]\naudit = true",
+        "extraConfig.policy=audit = true,extraConfig.dns=ttl_s = 9,imagePullSecrets[0].name=pull",
     ]);
     let config = config(&objects);
     assert_eq!(config.lease.ranges, ["10.96.0.0/12".parse().unwrap()]);
@@ -80,6 +80,8 @@ fn values_reach_the_objects() {
     assert_eq!(config.dns.domain, "example.org".parse().unwrap());
     assert_eq!(config.objects.api_servers.len(), 1);
     assert!(config.policy.audit);
+    assert_eq!(config.dns.ttl_s, 9);
+    assert_eq!(pod_template(&objects)["spec"]["imagePullSecrets"][0]["name"], "pull");
     for container in pod_template(&objects)["spec"]["containers"].as_array().unwrap() {
         assert_eq!(container["image"], "registry.example.com/weft:20260101");
         assert_eq!(container["imagePullPolicy"], "Always");
@@ -92,6 +94,8 @@ fn invalid_values_are_rejected() {
     for (value, expected) in [
         ("podRange=10.1.0.0/16", "podRange"),
         ("podRanges={10.1.0.0}", "podRanges"),
+        ("dnsAddress=10.96.0", "dnsAddress"),
+        ("apiServers={192.0.2.1:6443}", "apiServers"),
         ("serviceRanges={10.1.0.0/16}", "dnsAddress"),
     ] {
         let output = helm_template(&[value]);

@@ -17,8 +17,22 @@
 {{- with $values.clusterDomain }}
   {{- $configEnd = printf "%s\n    domain = %s" $configEnd (toJson .) }}
 {{- end }}
-{{- with $values.extraConfig }}
-  {{- $configEnd = printf "%s\n%s" $configEnd (trim . | nindent 4) }}
+
+{{- /* Extra settings follow the header of their table, which is appended if necessary. */}}
+{{- $manifest := .Files.Get "weft.yaml" }}
+{{- $additions := list }}
+{{- range $table, $settings := $values.extraConfig }}
+  {{- $header := printf "\n    [%s]" $table }}
+  {{- $text := print $header (trim $settings | nindent 4) }}
+  {{- if contains $header $manifest }}
+    {{- $additions = append $additions (list $header $text) }}
+  {{- else }}
+    {{- $configEnd = print $configEnd "\n" $text }}
+  {{- end }}
+{{- end }}
+{{- with $values.imagePullSecrets }}
+  {{- $account := "serviceAccountName: weft" }}
+  {{- $additions = append $additions (list $account (printf "%s\n      imagePullSecrets: %s" $account (toJson .))) }}
 {{- end }}
 
 {{- /* The checksum annotation rolls the pods when a value changes. */}}
@@ -37,7 +51,7 @@
 }}
 
 {{- /* Two passes, so that one replacement cannot match the result of another. */}}
-{{- $manifest := .Files.Get "weft.yaml" }}
+{{- $replacements = concat $replacements $additions }}
 {{- range $index, $pair := $replacements }}
   {{- if not (contains (first $pair) $manifest) }}
     {{- fail (printf "weft.yaml does not contain %q: set values instead of editing it" (first $pair)) }}
