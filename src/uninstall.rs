@@ -28,8 +28,11 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
     match Ipam::open(&allocations) {
         Ok(ipam) => problems.extend(remove_devices(ipam)),
         // The daemon is still running, so change nothing.
-        Err(error @ ipam::Error::Store(ipam::StoreError::Locked { .. })) => {
-            return vec![format!("nothing was removed: {error}")];
+        Err(ipam::Error::Store(ipam::StoreError::Locked { .. })) => {
+            let file = allocations.display();
+            return vec![format!(
+                "nothing was removed: {file} is in use; stop the daemon first (`systemctl stop weftd`)"
+            )];
         }
         Err(error) => problems.push(format!("pods' interfaces: {error}")),
     }

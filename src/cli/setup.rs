@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::Args;
+use conf::text::escape_line;
 use conf::{NodeConfig, Seed};
 use ipnetwork::IpNetwork;
 use overlay::seal::{ClusterKey, FileError, KeyFile};
@@ -16,6 +17,7 @@ use serde_json::json;
 
 use super::key;
 use crate::admin::client::Admin;
+use crate::api::NodeStatus;
 use crate::lab::{Interrupt, Wait};
 
 /// How long `join` waits for contact with another node.
@@ -95,8 +97,14 @@ struct CommonArgs {
 
 pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
     let common = &arguments.common;
-    let underlay = underlay::choose(&arguments.underlay, &[])
-        .context("cannot choose this host's address; select one with --underlay")?;
+    let underlay = underlay::choose(&arguments.underlay, &[]).map_err(|error| {
+        if let overlay::error::Error::NoUnderlay { why, .. } = &error {
+            return anyhow!(
+                "cannot choose this host's address ({why}); select one with --underlay"
+            );
+        }
+        error.into()
+    })?;
     let seed = Seed { host: underlay.address.to_string(), port: None };
     let (text, config) = common.configuration(std::slice::from_ref(&seed))?;
     let key_path = &config.overlay.key_file;
@@ -127,6 +135,13 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
 pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
     let common = &arguments.common;
     let (text, config) = common.configuration(&arguments.seeds)?;
+    let is_own = |seed: &Seed| {
+        seed.ip().is_some_and(|ip| underlay::choose(&UnderlaySelector::Address(ip), &[]).is_ok())
+    };
+    ensure!(
+        !arguments.seeds.iter().all(is_own),
+        "the seed is this host; name another node, or run `weft init` to create a network"
+    );
     let (source, secret) = key::read_secret(arguments.secret_file.as_deref())?;
     let keys = KeyFile::parse(&source, &secret.text())?;
     let key_path = &config.overlay.key_file;
@@ -145,7 +160,16 @@ pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
     drop(lock);
     if common.start_daemon(out)? {
         let peer = wait_for_peer(&config)?;
-        writeln!(out, "Joined network {}: in contact with node {peer}.", config.network)?;
+        writeln!(out, "Joined network {}: in contact with node {}.", config.network, peer.name)?;
+        let is_in_range =
+            |lease: &&IpNetwork| config.lease.ranges.iter().any(|range| range.contains(lease.ip()));
+        if let Some(lease) = peer.leases.iter().find(|lease| !is_in_range(lease)) {
+            eprintln!(
+                "warning: node {} uses {lease}, which is outside this host's pod ranges; if that is \
+                 unintended, repeat this command with the network's --pod-range and --force",
+                escape_line(&peer.name)
+            );
+        }
     }
     Ok(())
 }
@@ -170,6 +194,10 @@ impl CommonArgs {
             }
         }
         let path = self.config.display();
+        ensure!(
+            !self.uses_default_path() || rustix::process::geteuid().is_root(),
+            "writing {path} needs root; use sudo"
+        );
         match std::fs::read(&self.config) {
             Ok(existing) => ensure!(
                 self.force || existing == text.as_bytes(),
@@ -231,7 +259,7 @@ impl CommonArgs {
         Ok(writeln!(out, "Wrote {} and {}.", self.config.display(), key_path.display())?)
     }
 
-    /// Enables and restarts the systemd service, or prints how to start the daemon. Returns whether
+    /// Enables and starts the systemd service, or prints how to start the daemon. Returns whether
     /// it was started.
     fn start_daemon(&self, out: &mut impl Write) -> Result<bool> {
         // This directory exists only if systemd is the init system; see sd_booted(3).
@@ -245,32 +273,32 @@ impl CommonArgs {
             writeln!(out, "Start the daemon with: systemctl enable --now weftd")?;
             return Ok(false);
         }
-        for action in ["enable", "restart"] {
+        for action in ["enable", if self.force { "restart" } else { "start" }] {
             let status = Command::new("systemctl").args([action, "weftd"]).status();
             ensure!(
                 status.context("cannot run systemctl")?.success(),
-                "`systemctl {action} weftd` failed; check that weftd.service is installed, see \
-                 `journalctl -u weftd`, and run this command again"
+                "`systemctl {action} weftd` failed; see `journalctl -u weftd` for the cause, then \
+                 run this command again"
             );
         }
-        writeln!(out, "Started weftd.")?;
+        writeln!(out, "weftd is running.")?;
         Ok(true)
     }
 }
 
-/// Waits until the local daemon knows another live node, and returns that node's name.
-fn wait_for_peer(config: &NodeConfig) -> Result<String> {
+/// Waits until the local daemon knows another live node, and returns that node.
+fn wait_for_peer(config: &NodeConfig) -> Result<NodeStatus> {
     let admin = Admin::new(config.paths.socket());
     let peer = Interrupt::default().wait_for(JOIN_TIMEOUT, || {
         let nodes = admin.nodes()?;
         let peer = nodes.into_iter().find(|node| !node.this_node && node.state.is_active());
-        Ok(peer
-            .map_or_else(|| Wait::NotYet("no seed answered".to_owned()), |it| Wait::Done(it.name)))
+        Ok(peer.map_or_else(|| Wait::NotYet("no seed answered".to_owned()), Wait::Done))
     });
     peer.with_context(|| {
         format!(
             "weftd is running and keeps trying, but has not joined. Check the seed address, the key, \
-             --network and UDP port {}, and see `weft status` on both hosts",
+             --network and UDP port {}, and see `weft counters` on the seed. To correct a setting, \
+             repeat this command with --force",
             config.overlay.gossip_port
         )
     })

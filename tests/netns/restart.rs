@@ -379,7 +379,7 @@ fn uninstall_restores_the_node() {
     let refused = weft(&lab, "weft", &["uninstall", "--files"]);
     let said = error_of(&refused);
     assert_eq!(refused.status.code(), Some(1), "{said}");
-    assert!(said.contains("in use by another process"), "{said}");
+    assert!(said.contains("stop the daemon first"), "{said}");
     assert_eq!(Listing::of(&namespace), installed);
     let underlay = node(&lab, &name).addresses[0];
     eventually("the pod still reaches its node", || is_answered(&pod, underlay));

@@ -10,10 +10,10 @@ use weft::lab::Namespace;
 
 use crate::common::{eventually, require_labs, run};
 
-/// Like systemd, `restart` returns once the daemon answers.
+/// Like systemd, `start` returns once the daemon answers.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 echo "$*" >>/run/systemctl.log
-[ "$1" = restart ] || exit 0
+[ "$1" = start ] || exit 0
 weftd --node-name "$HOST" </dev/null >/run/weftd.log 2>&1 &
 echo $! >/run/weftd.pid
 timeout 20 sh -c 'until weft nodes >/dev/null 2>&1; do sleep 0.05; done'
@@ -87,11 +87,13 @@ fn two_commands_connect_two_hosts() {
     let line = printed.lines().find_map(|line| line.strip_prefix("  ssh root@192.0.2.1 ")).unwrap();
     let (list, join) = line.split_once(" | sudo ").unwrap();
     let secret = first.shell(list);
-    assert!(!printed.contains(secret.split(' ').nth(1).unwrap()), "the key was printed");
+    assert!(!printed.contains(secret.split_whitespace().nth(1).unwrap()), "the key was printed");
 
+    let own = second.shell(&format!("echo '{secret}' | weft join 192.0.2.2 2>&1 || true"));
+    assert!(own.contains("the seed is this host"), "{own}");
     let joined = second.shell(&format!("echo '{secret}' | {join}"));
     assert!(joined.contains("in contact with node first"), "{joined}");
-    assert_eq!(second.shell("cat /run/systemctl.log"), "enable weftd\nrestart weftd\n");
+    assert_eq!(second.shell("cat /run/systemctl.log"), "enable weftd\nstart weftd\n");
     assert_eq!(first.shell("cat /etc/weft/weft.toml"), second.shell("cat /etc/weft/weft.toml"));
     eventually("the first host reports a working tunnel", || {
         let nodes = first.shell("weft nodes");
