@@ -18,18 +18,9 @@ Requires: nftables
 mkdir -p %{buildroot}
 cp -a "%{weft_root}/." %{buildroot}
 
-%preun
-# The argument is the number of versions that remain installed.
-if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-    systemctl stop weftd.service 'weftd@*.service'
-    systemctl disable weftd.service weftd@.service
-fi
+%preun -f %{weft_scripts}/prerm
 
-%posttrans
-if [ -d /run/systemd/system ]; then
-    systemctl daemon-reload
-    systemctl try-restart weftd.service 'weftd@*.service'
-fi
+%posttrans -f %{weft_scripts}/postinst
 
 %files
 %dir /etc/weft
