@@ -173,7 +173,8 @@ impl View<'_> {
         (!others.any(|member| member.state.is_active())).then(|| {
             let text = format!(
                 "no other node answers: check the network link, and that UDP port {port} is \
-                 open between the nodes"
+                 open between the nodes. If this node is behind NAT, set `address` under \
+                 [advertise] to its public address"
             );
             (ProblemTopic::Gossip, text)
         })

@@ -41,8 +41,9 @@ fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
     };
 
     let n2 = start("");
-    eventually("n2 names its seed", || {
-        reports(&lab, "n2", ProblemTopic::Gossip, "no seed answers (192.168.77.1:")
+    // The problem differs depending on whether a datagram from n1 has reached n2.
+    eventually("n2 suggests the setting", || {
+        reports(&lab, "n2", ProblemTopic::Gossip, "[advertise]")
     });
     let names_nat = || reports(&lab, "n1", ProblemTopic::Gossip, "`address = \"192.168.77.2\"`");
     eventually("n1 names the translation", names_nat);
@@ -55,4 +56,19 @@ fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
         ["n1", "n2"].iter().all(|node| !reports(&lab, node, ProblemTopic::Gossip, ""))
     });
     daemon::stop(n2);
+}
+
+#[test]
+fn a_silent_seed_is_reported() {
+    crate::common::require_labs();
+    let mut lab = TestLab::up(config("silent", 1));
+    lab.stop("n1").unwrap();
+    let n1 = daemon::start(&lab, "n1", &[], |text| {
+        let rest = text.lines().filter(|line| !line.starts_with("seeds"));
+        rest.fold("seeds = [\"192.168.77.200\"]".to_owned(), |text, line| text + "\n" + line)
+    });
+    eventually("n1 names its seed", || {
+        reports(&lab, "n1", ProblemTopic::Gossip, "no seed answers (192.168.77.200:")
+    });
+    daemon::stop(n1);
 }
