@@ -43,14 +43,14 @@ fn join_replaces_different_files_only_with_force() {
     let host = host();
     let files =
         || ["weft.toml", "keys"].map(|it| fs::read(host.path().join("etc").join(it)).unwrap());
-    join(host.path(), "192.0.2.1 --secret-file first").unwrap();
+    join(host.path(), "n1.example.org --secret-file first").unwrap();
     let before = files();
-    join(host.path(), "192.0.2.1 --secret-file first").unwrap();
-    for arguments in ["192.0.2.2 --secret-file first", "192.0.2.1 --secret-file second"] {
+    join(host.path(), "n1.example.org --secret-file first").unwrap();
+    for arguments in ["n2.example.org --secret-file first", "n1.example.org --secret-file second"] {
         assert!(join(host.path(), arguments).unwrap_err().contains("--force"));
         assert_eq!(files(), before);
     }
-    join(host.path(), "192.0.2.2 --secret-file second --force").unwrap();
+    join(host.path(), "n2.example.org --secret-file second --force").unwrap();
     assert!(files().iter().zip(&before).all(|(new, old)| new != old));
 }
 
@@ -59,11 +59,11 @@ fn join_writes_nothing_for_invalid_input() {
     let host = host();
     for (arguments, expected) in [
         // Standard input is empty, as after a failed `ssh`.
-        ("192.0.2.1", "no key found"),
-        ("192.0.2.1 --secret-file missing", "cannot read missing"),
+        ("n1.example.org", "no key found"),
+        ("n1.example.org --secret-file missing", "cannot read missing"),
         ("10.100.0.5 --secret-file first", "--service-range"),
-        ("192.0.2.1 --secret-file first --network a\"\nb", "network"),
-        ("192.0.2.1 --secret-file first --service-range 10.2.0.0/30", "too small"),
+        ("n1.example.org --secret-file first --network a\"\nb", "network"),
+        ("n1.example.org --secret-file first --service-range 10.2.0.0/30", "too small"),
     ] {
         let error = join(host.path(), arguments).unwrap_err();
         assert!(error.contains(expected), "{arguments}: {error}");
