@@ -60,7 +60,7 @@ fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
 
 #[test]
 fn a_silent_seed_is_reported() {
-    crate::common::require_labs();
+    require_labs();
     let mut lab = TestLab::up(config("silent", 1));
     lab.stop("n1").unwrap();
     let n1 = daemon::start(&lab, "n1", &[], |text| {
