@@ -270,7 +270,7 @@ spec:
             sources:
               # Required: the pod does not start until the token exists.
               - secret: {name: weft-token, items: [{key: token, path: token}]}
-              # Optional operator-provided keys: docs/kubernetes.md#another-key
+              # Optional operator-provided keys: docs/kubernetes.md#rotate-the-key
               - secret: {name: weft-keys, items: [{key: keys, path: keys}], optional: true}
         - name: state
           hostPath: {path: /var/lib/weft, type: DirectoryOrCreate}

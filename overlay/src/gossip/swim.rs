@@ -8,7 +8,7 @@
 //!
 //! foca tracks and disseminates member states. This module adds ping retransmission and direct
 //! probes of suspects, using foca's message types
-//! (docs/decisions/0018-suspects-are-asked-directly.md).
+//! (docs/decisions/0018-direct-probes.md).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
