@@ -22,6 +22,14 @@ dnsAddress: ""
 clusterDomain: ""
 # API server URLs in failover order. Default: the server in the kubelet's kubeconfig.
 apiServers: []
+# Address ranges for Services of type LoadBalancer. Only with a pool may nodes write the status of
+# Services.
+loadBalancerPool: []
+
+# With false, weftd gets explicit capabilities: docs/kubernetes.md#least-privilege
+privileged: true
+# Limit each node's token to its own Node. Set to false before Kubernetes 1.30.
+admissionPolicy: true
 
 # Additional settings for weft.toml, as TOML text by table name:
 #   extraConfig:

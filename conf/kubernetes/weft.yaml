@@ -45,7 +45,8 @@ rules:
   - apiGroups: [policy.networking.k8s.io]
     resources: [clusternetworkpolicies, adminnetworkpolicies, baselineadminnetworkpolicies]
     verbs: [list, watch]
-  # For the node's network condition and for LoadBalancer IPs.
+  # For the node's network condition, which admission.yaml limits to the token's own Node, and for
+  # LoadBalancer IPs. Without a load_balancer_pool, services/status can be removed.
   - apiGroups: [""]
     resources: [nodes/status, services/status]
     verbs: [patch]

@@ -12,7 +12,7 @@ use http::Method;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::control::{SharedControl, WriteBack};
+use crate::control::{SharedControl, Topic, WriteBack};
 use crate::kubernetes::election::{Election, RENEW_PAUSE, Turn};
 use crate::kubernetes::writes::{self, LEASE, Notice, Write};
 
@@ -42,6 +42,7 @@ pub async fn run(api: Api, control: SharedControl, node: String) {
         node,
         heartbeat_at: None,
         sent: BTreeMap::new(),
+        forbidden: BTreeMap::new(),
     };
     loop {
         tokio::time::sleep(RENEW_PAUSE).await;
@@ -49,6 +50,14 @@ pub async fn run(api: Api, control: SharedControl, node: String) {
         // The main loop handles a panic of the control plane.
         let Ok(gathered) = gathered else { return };
         writer.turn(gathered).await;
+        let problem = writer.forbidden.values().next().map(|message| {
+            format!("the API server forbids a status update: {message}. Check Weft's ClusterRole and admission policy")
+        });
+        let report =
+            control.with(|control| control.set_problem(Topic::Services("writes"), problem));
+        if report.await.is_err() {
+            return;
+        }
     }
 }
 
@@ -59,10 +68,13 @@ struct Writer {
     heartbeat_at: Option<Instant>,
     /// When each Event was last sent.
     sent: BTreeMap<Notice, Instant>,
+    /// The status updates that were forbidden in this round, by path.
+    forbidden: BTreeMap<String, String>,
 }
 
 impl Writer {
     async fn turn(&mut self, gathered: WriteBack) {
+        self.forbidden.clear();
         let now = Instant::now();
         let interval = if gathered.is_known { HEARTBEAT_INTERVAL } else { UNSET_INTERVAL };
         if gathered.ready && self.heartbeat_at.is_none_or(|at| at.elapsed() >= interval) {
@@ -117,7 +129,7 @@ impl Writer {
     }
 
     /// Returns whether the write succeeded. The next round retries it if it is still needed.
-    async fn write(&self, write: &Write) -> bool {
+    async fn write(&mut self, write: &Write) -> bool {
         let Write { method, path, media_type, body } = write;
         let method = match *method {
             "POST" => Method::POST,
@@ -128,6 +140,10 @@ impl Writer {
             Ok(_) => true,
             // Another node wrote first.
             Err(Failure::Refused { status: 409, .. }) => false,
+            Err(Failure::Refused { status: 403, message, .. }) if path.ends_with("/status") => {
+                self.forbidden.insert(path.clone(), message);
+                false
+            }
             Err(failure) => {
                 tracing::debug!(path, %failure, "cannot write to the API server");
                 false

@@ -38,18 +38,47 @@ fn pod_template(objects: &[Value]) -> &Value {
 
 #[test]
 fn default_values_render_the_plain_manifest() {
-    let mut rendered = render(&[]);
+    // The plain manifest grants the permissions for a pool, but has none.
+    let mut rendered = render(&["loadBalancerPool={192.0.2.0/28}"]);
+    let map = rendered.iter_mut().find(|object| object["kind"] == "ConfigMap").unwrap();
+    let text = &mut map["data"]["weft.toml"];
+    *text = text.as_str().unwrap().replace("load_balancer_pool = [\"192.0.2.0/28\"]\n", "").into();
     let daemon_set = rendered.iter_mut().find(|object| object["kind"] == "DaemonSet").unwrap();
     let metadata = daemon_set["spec"]["template"]["metadata"].as_object_mut().unwrap();
     let checksum = metadata.remove("annotations").unwrap();
     assert_eq!(Vec::from_iter(checksum.as_object().unwrap().keys()), ["checksum/values"]);
 
     let mut plain = documents(include_str!("../../conf/kubernetes/weft.yaml"));
+    plain.extend(documents(include_str!("../../conf/kubernetes/admission.yaml")));
     // Helm sorts objects into installation order.
     for objects in [&mut rendered, &mut plain] {
         objects.sort_by_key(|object| format!("{} {}", object["kind"], object["metadata"]["name"]));
     }
     assert_eq!(rendered, plain);
+}
+
+#[test]
+fn service_status_is_granted_only_with_a_pool() {
+    let is_granted =
+        |values| object(&render(values), "ClusterRole").to_string().contains("services/status");
+    assert!(!is_granted(&[]));
+    assert!(is_granted(&["loadBalancerPool={192.0.2.0/28}"]));
+    assert!(is_granted(&["extraConfig.services=load_balancer_pool = [\"192.0.2.0/28\"]"]));
+    let pool =
+        config(&render(&["loadBalancerPool={192.0.2.0/28}"])).node.services.load_balancer_pool;
+    assert_eq!(pool, ["192.0.2.0/28".parse().unwrap()]);
+}
+
+#[test]
+fn unprivileged_variant_matches_the_kustomize_component() {
+    let objects = render(&["privileged=false,admissionPolicy=false"]);
+    let patch = documents(include_str!("../../conf/kubernetes/unprivileged/patch.yaml"));
+    let [rendered, patch] =
+        [&objects, &patch].map(|all| &pod_template(all)["spec"]["containers"][0]);
+    for field in ["name", "command", "securityContext"] {
+        assert_eq!(rendered[field], patch[field], "{field}");
+    }
+    assert!(objects.iter().all(|object| object["kind"] != "ValidatingAdmissionPolicy"));
 }
 
 #[test]

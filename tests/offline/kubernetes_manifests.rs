@@ -17,6 +17,9 @@ use std::time::{Duration, Instant, SystemTime};
 use conf::ObjectSource;
 use conf::source::kubernetes::resource::WATCHED;
 use group::Group;
+use k8s_openapi::api::admissionregistration::v1::{
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
@@ -98,7 +101,7 @@ fn round_trip<T: DeserializeOwned + Serialize>(object: &Value) -> Value {
 #[test]
 fn no_field_is_misspelt() {
     let read = |file| role::documents(&fs::read_to_string(file).unwrap());
-    for object in [FILE, REMOVE].into_iter().flat_map(read) {
+    for object in [FILE, REMOVE, "conf/kubernetes/admission.yaml"].into_iter().flat_map(read) {
         let kind = object["kind"].as_str().unwrap();
         let known = match kind {
             "ClusterRole" => round_trip::<ClusterRole>(&object),
@@ -110,6 +113,10 @@ fn no_field_is_misspelt() {
             "Secret" => round_trip::<Secret>(&object),
             "Service" => round_trip::<Service>(&object),
             "ServiceAccount" => round_trip::<ServiceAccount>(&object),
+            "ValidatingAdmissionPolicy" => round_trip::<ValidatingAdmissionPolicy>(&object),
+            "ValidatingAdmissionPolicyBinding" => {
+                round_trip::<ValidatingAdmissionPolicyBinding>(&object)
+            }
             kind => panic!("{kind}: add its type to this match"),
         };
         assert_eq!(unknown_fields(&object, &known, kind), Vec::<String>::new());

@@ -35,6 +35,20 @@
   {{- $additions = append $additions (list $account (printf "%s\n      imagePullSecrets: %s" $account (toJson .))) }}
 {{- end }}
 
+{{- with $values.loadBalancerPool }}
+  {{- $additions = append $additions (list "    # Must match the API server's" (printf "    load_balancer_pool = %s\n    # Must match the API server's" (toJson .))) }}
+{{- end }}
+
+{{- /* Only a node that allocates LoadBalancer IPs writes the status of Services. */}}
+{{- if not (or $values.loadBalancerPool (regexMatch "(?m)^\\s*load_balancer_pool" (get $values.extraConfig "services"))) }}
+  {{- $additions = append $additions (list "[nodes/status, services/status]" "[nodes/status]") }}
+{{- end }}
+{{- if not $values.privileged }}
+  {{- $container := first (.Files.Get "unprivileged/patch.yaml" | fromYaml).spec.template.spec.containers }}
+  {{- $additions = append $additions (list "[/usr/local/bin/weftd]" (toJson $container.command)) }}
+  {{- $additions = append $additions (list "privileged: true" (toJson $container.securityContext)) }}
+{{- end }}
+
 {{- /* The checksum annotation rolls the pods when a value changes. */}}
 {{- $checksum := printf "      annotations: {checksum/values: %q}\n" (toJson $values | sha256sum) }}
 
@@ -62,3 +76,7 @@
   {{- $manifest = replace (printf "<<%d>>" $index) (last $pair) $manifest }}
 {{- end }}
 {{ $manifest }}
+{{- if $values.admissionPolicy }}
+---
+{{ .Files.Get "admission.yaml" }}
+{{- end }}

@@ -1,0 +1,5 @@
+# Runs weftd with explicit capabilities; see docs/kubernetes.md#least-privilege.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+patches:
+  - path: patch.yaml
