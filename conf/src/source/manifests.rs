@@ -24,6 +24,8 @@ pub struct Directory {
     definitions: BTreeMap<ObjectKey, BTreeSet<(String, usize)>>,
     /// Why the directory as a whole cannot be read.
     problem: Option<String>,
+    /// Whether that is because it does not exist.
+    is_missing: bool,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,23 @@ impl Directory {
     /// Sets or clears the directory's read error. Objects stay active.
     pub fn set_problem(&mut self, problem: Option<String>) {
         self.problem = problem;
+        self.is_missing = false;
+    }
+
+    /// Records that the read error is due to a directory that does not exist.
+    pub(super) fn set_missing(&mut self) {
+        self.is_missing = true;
+    }
+
+    /// Describes the first part of the directory that cannot be read. A directory that has never
+    /// existed is not an error: it has no objects.
+    pub fn read_error(&self) -> Option<String> {
+        if let Some(problem) = &self.problem {
+            return (!self.is_missing || !self.files.is_empty()).then(|| problem.clone());
+        }
+        self.files.iter().find_map(|(name, file)| {
+            Some(format!("cannot read manifest {name:?}: {}", file.unreadable.as_ref()?))
+        })
     }
 
     /// Returns the directory's read error.
@@ -146,8 +165,7 @@ impl Directory {
     fn list_file(&self, name: &str, file: &File, state: &ClusterState, listing: &mut Listing) {
         if let Some(reason) = &file.unreadable {
             let title = Title::default();
-            let is_known = !file.manifests.accepted.is_empty();
-            let reason = format!("{reason}{}", if is_known { "" } else { POLICY_WARNING });
+            let reason = format!("{reason}; weftd denies pod traffic if it starts in this state");
             let problem = FieldProblem { line: 0, field: String::new(), reason };
             listing.refused.push(RefusedObject::new(name, &title, &problem));
         }
@@ -597,7 +615,7 @@ mod tests {
         // An unreadable file is treated as unchanged.
         cluster.directory.set_unreadable("x.yaml", "Permission denied".into());
         assert_eq!(cluster.accepted(), ["x.yaml:1 a", "x.yaml:6 b"]);
-        assert_eq!(cluster.refused()[0], "x.yaml: Permission denied");
+        assert!(cluster.refused()[0].starts_with("x.yaml: Permission denied; weftd denies"));
         cluster.set("x.yaml", &a);
         assert!(cluster.refused().is_empty());
     }

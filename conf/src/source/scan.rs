@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use crate::cluster::parse::FILE_LEN_MAX;
 
 /// Maximum number of manifest files.
-const FILES_MAX: usize = 10_000;
+const FILES_MAX: usize = 1_000_000;
 
 /// Maximum depth of subdirectories.
 const DEPTH_MAX: usize = 16;
@@ -196,11 +196,8 @@ fn list(
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let file_name = entry.file_name();
-        let Some(own) = file_name.to_str() else {
-            let shown = format!("{name}{}", file_name.to_string_lossy());
-            problems.push((shown, "file name is not UTF-8".to_owned()));
-            continue;
-        };
+        let escaped = || file_name.as_encoded_bytes().escape_ascii().to_string();
+        let own = &file_name.to_str().map_or_else(escaped, str::to_owned);
         if own.starts_with('.') || files.len() > FILES_MAX {
             continue;
         }

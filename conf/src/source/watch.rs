@@ -5,8 +5,10 @@
 //! inotify therefore only delays an update.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -32,6 +34,9 @@ const QUIET_MAX: Duration = Duration::from_secs(1);
 
 /// Interval between scans when there are no events.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// In a large directory, that interval is this multiple of a scan's duration.
+const IDLE_FACTOR: u32 = 50;
 
 /// A batch of changes from a source.
 #[derive(Debug)]
@@ -105,14 +110,23 @@ impl Drop for Watcher {
 
 /// A [`Directory`] shared behind a mutex.
 #[derive(Debug, Clone, Default)]
-pub struct SharedDirectory(Arc<Mutex<Directory>>);
+pub struct SharedDirectory {
+    directory: Arc<Mutex<Directory>>,
+    is_whole: Arc<AtomicBool>,
+}
 
 impl SharedDirectory {
+    /// Whether the updates up to the one that is being delivered cover every file. Only the receiver
+    /// of the updates can rely on this.
+    pub fn is_delivered_whole(&self) -> bool {
+        self.is_whole.load(Ordering::Acquire)
+    }
+
     /// Locks the directory.
     ///
     /// Poisoning is ignored: files affected by a panic are reloaded when they next change.
     pub fn lock(&self) -> MutexGuard<'_, Directory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.directory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -126,8 +140,9 @@ struct ScanLoop {
 
 impl ScanLoop {
     fn run(mut self, notices: &Receiver<Notice>, mut deliver: impl FnMut(Update)) {
+        let mut interval = SCAN_INTERVAL;
         loop {
-            match notices.recv_timeout(SCAN_INTERVAL) {
+            match notices.recv_timeout(interval) {
                 Ok(Notice::Scan(quiet)) => {
                     if !wait_for_quiet(notices, quiet) {
                         return;
@@ -137,8 +152,10 @@ impl ScanLoop {
                 Ok(Notice::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             }
             self.refresh_watch();
-            if let Some(update) = self.scan() {
-                deliver(update);
+            let started = Instant::now();
+            match self.scan() {
+                Some(update) => deliver(update),
+                None => interval = SCAN_INTERVAL.max(started.elapsed() * IDLE_FACTOR),
             }
         }
     }
@@ -171,6 +188,13 @@ impl ScanLoop {
 
     /// Scans the directory. Returns `None` if nothing changed.
     fn scan(&mut self) -> Option<Update> {
+        let update = self.read_changes();
+        let is_whole = self.directory.lock().read_error().is_none();
+        self.directory.is_whole.store(is_whole, Ordering::Release);
+        update
+    }
+
+    fn read_changes(&mut self) -> Option<Update> {
         let found = self.scanner.scan();
         let mut update = Update { changes: Vec::new(), files: 0 };
         let found = match found {
@@ -179,6 +203,10 @@ impl ScanLoop {
                 let mut directory = self.directory.lock();
                 let is_new = directory.problem() != Some(problem.as_str());
                 directory.set_problem(Some(problem));
+                let root = fs::symlink_metadata(self.scanner.root());
+                if root.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                    directory.set_missing();
+                }
                 return is_new.then_some(update);
             }
         };
