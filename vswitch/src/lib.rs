@@ -30,6 +30,7 @@ pub mod port;
 mod prefix_map;
 pub mod runtime;
 pub mod service;
+mod share;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod sync;

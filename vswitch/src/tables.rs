@@ -50,6 +50,7 @@ pub struct Tables {
     policies: Arc<PolicyTable>,
     established: Established,
     link_local: LinkLocal,
+    host_validates_sources: bool,
 }
 
 /// The IPv4 link-local addresses (169.254.0.0/16) to which pods may open connections.
@@ -276,6 +277,19 @@ impl Tables {
         self
     }
 
+    /// Sets whether the host drops spoofed pod addresses from other links, which is the default. If
+    /// it does not, the switch accepts no pod's source address from the host.
+    #[must_use]
+    pub fn with_source_validation(mut self, by_host: bool) -> Self {
+        self.host_validates_sources = by_host;
+        self
+    }
+
+    #[inline]
+    pub(crate) fn host_validates_sources(&self) -> bool {
+        self.host_validates_sources
+    }
+
     /// Whether `address` is link-local and allowed by [`Tables::with_link_local`].
     pub(crate) fn routes_link_local(&self, address: IpAddr) -> bool {
         let IpAddr::V4(address) = address else { return false };
@@ -457,6 +471,7 @@ impl TablesBuilder {
             policies: Arc::new(PolicyTable::off()),
             established: Established::default(),
             link_local: LinkLocal::None,
+            host_validates_sources: true,
         };
         let mut builder = Self { tables, exempt: Vec::new() };
         for range in ranges {

@@ -65,7 +65,8 @@ reasons! {
     EtherType => "ethertype",
     /// The frame carries an 802.1Q or 802.1ad tag.
     VlanTagged => "vlan_tagged",
-    /// A pod sent from a MAC or IP address that is not its own.
+    /// A pod sent from a MAC or IP address that is not its own, or a host without nftables forwarded
+    /// a packet with a pod's source address.
     Spoofed => "spoofed",
     /// The destination MAC address is neither the switch's nor a group address.
     NotForRouter => "not_for_router",

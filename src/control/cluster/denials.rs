@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::iter;
+use std::net::IpAddr;
 
 use vswitch::flows::FlowTable;
 use vswitch::policy::denial::Denial;
@@ -25,7 +26,9 @@ pub(in crate::control) fn log_denials(diagnostics: &mut Diagnostics, flows: &Flo
         *sum += packets;
     }
     let mut suppressed = flows.denials().take_lost();
-    for (ix, (denial, packets)) in grouped.into_values().enumerate() {
+    for (ix, (denial, packets)) in
+        interleaved(grouped.into_values(), |(denial, _)| denial.from).enumerate()
+    {
         if ix < DENIALS_LOGGED {
             log_denial(&diagnostics.events, &denial, packets);
         } else {
@@ -37,6 +40,22 @@ pub(in crate::control) fn log_denials(diagnostics: &mut Diagnostics, flows: &Flo
         let text = format!("{suppressed} more packets were denied or audited");
         diagnostics.events.emit(Code::PolicyDenialsUntold, text, &[("packets", &suppressed)]);
     }
+}
+
+/// Orders `items` so that every sender's first item precedes any sender's second, and so on.
+fn interleaved<T>(
+    items: impl Iterator<Item = T>,
+    sender: impl Fn(&T) -> IpAddr,
+) -> impl Iterator<Item = T> {
+    let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
+    let rank = |item| {
+        let count = counts.entry(sender(&item)).or_default();
+        *count += 1;
+        (*count, item)
+    };
+    let mut ranked: Vec<(usize, T)> = items.map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, item)| item)
 }
 
 fn log_denial(events: &EventLog, denial: &Denial, packets: u64) {
@@ -107,4 +126,16 @@ fn key(denial: &Denial) -> DenialKey {
     let (protocol, port) = (denial.protocol.to_string(), denial.port);
     let own = denial.subject.name.to_string();
     (denial.is_audited, denial.direction, own, peer, protocol, port, rule)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quiet_sender_is_logged_before_a_busy_one_repeats() {
+        let order: Vec<u8> =
+            interleaved([1, 1, 1, 2].into_iter(), |n| [10, 0, 0, *n].into()).collect();
+        assert_eq!(order, [1, 2, 1, 1]);
+    }
 }

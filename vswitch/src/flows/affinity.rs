@@ -5,12 +5,13 @@ use std::sync::PoisonError;
 
 use crate::flows::{Ticks, scale};
 use crate::service::{address_words, stable_hash};
+use crate::share;
 use crate::sync::{Mutex, MutexGuard};
 
 /// Maps clients to their last endpoint. Only new flows use it, so short locks suffice.
 ///
-/// A full bucket evicts its least recently seen client. With Maglev this is harmless, because the
-/// choice then depends only on the client's address. Expired entries are reported as such and
+/// A full bucket evicts the least recently seen entry of its heaviest client or Service. With Maglev
+/// this is harmless, because the choice then depends only on the client's address. Expired entries are reported as such and
 /// balanced without affinity; otherwise the client would never get a different endpoint.
 #[derive(Debug)]
 pub struct Affinity {
@@ -38,6 +39,9 @@ pub enum Last {
 
 const WAYS: usize = 8;
 
+/// Age from which an entry is evicted first: the default affinity timeout.
+const STALE_S: u32 = 10_800;
+
 impl Affinity {
     /// Creates a table for about `clients_max` clients.
     pub(super) fn new(clients_max: usize) -> Self {
@@ -60,15 +64,16 @@ impl Affinity {
     pub fn note(&self, service: u64, client: IpAddr, endpoint: (IpAddr, u16), now: Ticks) {
         let mut bucket = self.bucket(service, client);
         let is_own = |entry: &Entry| entry.service == service && entry.client == client;
-        // Prefer the client's own entry, then an empty one, then the oldest.
-        let place = bucket.iter_mut().min_by_key(|entry| match entry {
-            Some(entry) if is_own(entry) => (0, Ticks::default()),
-            None => (1, Ticks::default()),
-            Some(entry) => (2, entry.since),
-        });
-        if let Some(place) = place {
-            *place = Some(Entry { service, client, endpoint, since: now });
-        }
+        let own = bucket.iter().position(|entry| entry.as_ref().is_some_and(is_own));
+        let age = |entry: &Entry| {
+            let age = now.since(entry.since);
+            (age.0, age.as_secs() > STALE_S)
+        };
+        let shared = |a: &Entry, b: &Entry| {
+            usize::from(a.client == b.client) + usize::from(a.service == b.service)
+        };
+        let place = own.unwrap_or_else(|| share::victim(&*bucket, age, shared));
+        bucket[place] = Some(Entry { service, client, endpoint, since: now });
     }
 
     fn bucket(&self, service: u64, client: IpAddr) -> MutexGuard<'_, [Option<Entry>; WAYS]> {
@@ -109,5 +114,14 @@ mod tests {
         let find = |n| affinity.find(1, client(n), HOUR(), Ticks(10));
         assert_eq!(find(1), Last::Unknown);
         assert!((2..=9).all(|n| find(n) != Last::Unknown));
+    }
+
+    #[test]
+    fn busy_client_and_busy_service_evict_only_their_own_entries() {
+        let (affinity, endpoint) = (Affinity::new(8), (client(100), 80));
+        affinity.note(1, client(1), endpoint, Ticks(0));
+        (10..200).for_each(|n| affinity.note(2, client(n), endpoint, Ticks(1)));
+        (10..200).for_each(|service| affinity.note(service, client(2), endpoint, Ticks(2)));
+        assert_eq!(affinity.find(1, client(1), HOUR(), Ticks(3)), Last::Has(endpoint));
     }
 }

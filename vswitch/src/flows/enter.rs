@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use crate::flows::evict::{Candidate, Sample};
 use crate::flows::slot::{
     NEVER, Position, Slot, WAYS, join, join_names, lower_32, split, upper_32,
 };
@@ -21,22 +22,6 @@ pub(super) const VICTIMS_MAX: usize = 64;
 const PORTS_TRIED: u64 = 128;
 /// Lowest allocated source port. Lower ports imply a privileged sender.
 pub(super) const PORT_MIN: u16 = 1024;
-/// A client with at most this many flows keeps its assured flows when slots or ports run out.
-const FEW: u32 = 16;
-
-/// Eviction rank of a flow. The lowest is evicted first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Claim {
-    /// The flow is assured, and only evictable because its client has far more flows than the new
-    /// flow's client.
-    is_assured: bool,
-    last: Ticks,
-}
-
-impl Claim {
-    /// The lowest rank.
-    const NONE: Self = Self { is_assured: false, last: Ticks(0) };
-}
 
 pub(super) enum Attempt {
     Done(Hit),
@@ -65,7 +50,7 @@ impl FlowTable {
             destination: (address, port),
             protocol: new.original.protocol,
         };
-        let mut weakest: Option<(Claim, u16, Hit)> = None;
+        let (mut holders, mut adopted) = (Sample::new(), None);
         for turn in 0..turns {
             let Some(port) = self.port(new, turn, hash) else { continue };
             let holder = match self.try_insert(new, &original, hash, &reply(port).packed(), now) {
@@ -76,18 +61,16 @@ impl FlowTable {
             if new.service != PLAIN && holder.is_plain() && !holder.was_admitted() {
                 // The holder is the endpoint's side of this same flow, adopted as an untranslated
                 // connection.
-                weakest = Some((Claim::NONE, port, holder));
+                adopted = Some((port, holder));
                 break;
             }
-            let slot = self.slots.get(ix_of(holder.ix));
-            let claim = slot.and_then(|slot| self.claim(slot, new.original.source.0));
-            if let Some(claim) = claim
-                && weakest.as_ref().is_none_or(|(weakest, ..)| claim < *weakest)
+            if let Some(it) = self.slots.get(ix_of(holder.ix)).and_then(|slot| self.candidate(slot))
             {
-                weakest = Some((claim, port, holder));
+                holders.add(it, (port, holder));
             }
         }
-        let (_, port, holder) = weakest.filter(|_| turns > 1).ok_or(Refused::NoPort)?;
+        let victim = adopted.or_else(|| self.victim(holders, new.original.source.0));
+        let (port, holder) = victim.filter(|_| turns > 1).ok_or(Refused::NoPort)?;
         self.kill(holder.ix, holder.epoch);
         match self.try_insert(new, &original, hash, &reply(port).packed(), now) {
             Attempt::Done(hit) => Ok(hit),
@@ -230,7 +213,7 @@ impl FlowTable {
             shard.used += 1;
             return u32::try_from(first + shard.used - 1).ok();
         }
-        let mut victim: Option<(Claim, usize)> = None;
+        let mut sample = Sample::new();
         for _ in 0..VICTIMS_MAX.min(self.slots_per_shard) {
             let ix = first + shard.hand;
             shard.hand = (shard.hand + 1) % self.slots_per_shard;
@@ -238,13 +221,11 @@ impl FlowTable {
             if let Some(free) = shard.free.pop() {
                 return Some(free);
             }
-            if let Some(claim) = self.claim(&self.slots[ix], client)
-                && victim.is_none_or(|(weakest, _)| claim < weakest)
-            {
-                victim = Some((claim, ix));
+            if let Some(candidate) = self.candidate(&self.slots[ix]) {
+                sample.add(candidate, ix);
             }
         }
-        let (_, ix) = victim?;
+        let ix = self.victim(sample, client)?;
         let epoch = upper_32(self.slots[ix].state.load(Ordering::Acquire));
         let ix = u32::try_from(ix).ok()?;
         // If this fails, another thread has just removed the flow, and the slot is still usable.
@@ -252,19 +233,23 @@ impl FlowTable {
         Some(ix)
     }
 
-    /// Returns the flow's eviction rank against a new flow of `client`, or `None` if it is
-    /// protected. A flow is protected if it is assured and its client does not have far more flows
-    /// than `client`. UDP flows are never protected, because their source is easily spoofed.
-    fn claim(&self, slot: &Slot, client: IpAddr) -> Option<Claim> {
+    fn candidate(&self, slot: &Slot) -> Option<Candidate> {
         let (_, names) = slot.names.read()?;
         let original = split(&names).0;
         let protocol = original.protocol();
-        let seen = Seen(lower_32(slot.state.load(Ordering::Acquire)));
-        let is_assured = protocol != FlowProtocol::Udp && seen.is_assured(protocol);
-        let count = |client| self.client_count(client).load(Ordering::Relaxed);
-        let is_spared =
-            is_assured && count(original.source()) <= count(client).saturating_mul(2).max(FEW);
-        (!is_spared).then(|| Claim { is_assured, last: slot.last() })
+        let is_active = Seen(lower_32(slot.state.load(Ordering::Acquire))).is_assured(protocol);
+        Some(Candidate {
+            flows: self.client_count(original.source()).load(Ordering::Relaxed),
+            is_active,
+            is_assured: is_active && protocol != FlowProtocol::Udp,
+            last: slot.last(),
+        })
+    }
+
+    /// Chooses the flow of `sample` that makes room for a new flow of `client`.
+    fn victim<T>(&self, sample: Sample<T>, client: IpAddr) -> Option<T> {
+        let own = self.client_count(client).load(Ordering::Relaxed);
+        sample.victim(own, self.live.load(Ordering::Relaxed))
     }
 
     /// Finds a position in the bucket, other than `not`, for a new flow of `client`.
@@ -292,12 +277,16 @@ impl FlowTable {
             })
         });
         unused.or_else(|| {
-            let spare = ways().filter_map(|way| {
-                let (found, slot) = position(way)?;
-                slot.live(found.epoch)?;
-                Some((self.claim(slot, client)?, way, found))
-            });
-            let (_, way, found) = spare.min_by_key(|(claim, ..)| *claim)?;
+            let mut sample = Sample::new();
+            for way in ways() {
+                if let Some((found, slot)) = position(way)
+                    && slot.live(found.epoch).is_some()
+                    && let Some(candidate) = self.candidate(slot)
+                {
+                    sample.add(candidate, (way, found));
+                }
+            }
+            let (way, found) = self.victim(sample, client)?;
             self.kill(found.ix, found.epoch);
             Some(way)
         })

@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 
 use crate::flows::{Ticks, Tuple, scale};
 use crate::service::{address_words, stable_hash};
+use crate::share;
 use crate::sync::{AtomicU32, Mutex, MutexGuard, Ordering};
 
 /// Identifies the fragments of one packet (RFC 791 §3.2, RFC 8200 §4.5). IPv6 does not include the
@@ -21,8 +22,8 @@ pub struct FragmentKey {
 
 /// Packets whose first fragment has been seen.
 ///
-/// Fragments are rare, so short locks suffice. A full bucket evicts its oldest packet, whose later
-/// fragments are then dropped.
+/// Fragments are rare, so short locks suffice. A full bucket evicts the oldest packet of its heaviest
+/// sender, whose later fragments are then dropped.
 #[derive(Debug)]
 pub struct Fragments {
     buckets: Box<[Mutex<[Option<Entry>; WAYS]>]>,
@@ -56,14 +57,14 @@ impl Fragments {
     pub fn note(&self, key: FragmentKey, to: Tuple, now: Ticks) {
         self.last.store(now.0.saturating_add(1), Ordering::Relaxed);
         let mut bucket = self.bucket(&key);
-        let place = bucket.iter_mut().min_by_key(|entry| match entry {
-            Some(entry) if entry.key == key => (0, Ticks::default()),
-            None => (1, Ticks::default()),
-            Some(entry) => (2, entry.since),
-        });
-        if let Some(place) = place {
-            *place = Some(Entry { key, to, since: now });
-        }
+        let own = bucket.iter().position(|entry| entry.is_some_and(|entry| entry.key == key));
+        let age = |entry: &Entry| {
+            let age = now.since(entry.since);
+            (age.0, age.as_secs() > TIMEOUT_S)
+        };
+        let shared = |a: &Entry, b: &Entry| usize::from(a.key.source == b.key.source);
+        let place = own.unwrap_or_else(|| share::victim(&*bucket, age, shared));
+        bucket[place] = Some(Entry { key, to, since: now });
     }
 
     /// Returns the tuple recorded for the packet's first fragment, if any.
@@ -108,5 +109,17 @@ mod tests {
         (100..2000).for_each(|id| fragments.note(key(id), to, Ticks(700)));
         let kept = (100..2000).filter(|id| fragments.find(&key(*id), Ticks(700)).is_some()).count();
         assert_eq!(kept, BUCKETS * WAYS, "the table is bounded");
+    }
+
+    #[test]
+    fn busy_sender_evicts_only_its_own_packets() {
+        let fragments = Fragments::new();
+        let address = |n| IpAddr::from([10, 0, 0, n]);
+        let key = |from, id| FragmentKey { source: address(from), destination: address(9), id };
+        let (source, destination) = ((address(1), 5), (address(9), 6));
+        let to = Tuple { source, destination, protocol: FlowProtocol::Udp };
+        (0..20).for_each(|id| fragments.note(key(1, id), to, Ticks(1)));
+        (0..20_000).for_each(|id| fragments.note(key(2, id), to, Ticks(2)));
+        assert!((0..20).all(|id| fragments.find(&key(1, id), Ticks(3)).is_some()));
     }
 }

@@ -19,9 +19,8 @@
 //! - Per-packet times and counters are written without a lock, to fields owned by one direction.
 //!
 //! All memory is mapped at startup and zeroed by the kernel on first use. A full shard samples some
-//! of its flows and evicts the oldest unreplied one, or else the oldest one of a client that has
-//! far more flows than the new client. If there is neither, the new flow is rejected. SNAT ports
-//! are reclaimed in the same way.
+//! of its flows and evicts one, or rejects the new flow: see [`evict`]. SNAT ports are reclaimed in
+//! the same way.
 //!
 //! An entry records the Service generation that last validated it and the policy generation that
 //! last allowed it. With any other generation it must be re-evaluated: see [`Hit::is_checked`] and
@@ -30,6 +29,7 @@
 mod affinity;
 mod cell;
 mod enter;
+mod evict;
 mod fragments;
 mod resume;
 mod shortcut;

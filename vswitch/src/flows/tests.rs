@@ -306,6 +306,54 @@ fn few_clients_cannot_fill_table() {
     }
 }
 
+/// Inserts a UDP flow on which both sides have sent.
+fn exchange(table: &FlowTable, client: u8, port: u16) -> Tuple {
+    let flow = Tuple { protocol: FlowProtocol::Udp, ..original(client, port) };
+    go_on(table, &table.insert(&new(flow, 9, None), Ticks(0)).expect("a light client gets a slot"));
+    flow
+}
+
+#[test]
+fn busy_client_never_evicts_the_udp_flows_of_a_quiet_one() {
+    for (protocol, is_answered) in
+        [(FlowProtocol::Udp, false), (FlowProtocol::Udp, true), (FlowProtocol::Tcp, true)]
+    {
+        let table = table(4096);
+        let mut quiet: Vec<Tuple> = (0..20).map(|n| exchange(&table, 1, 2000 + n)).collect();
+        for port in 1024..30_000 {
+            let flow = Tuple { protocol, ..original(2, port) };
+            if let Ok(hit) = table.insert(&new(flow, 9, None), Ticks(1))
+                && is_answered
+            {
+                go_on(&table, &hit);
+            }
+            if port % 1000 == 0 {
+                quiet.push(exchange(&table, 3, port));
+            }
+        }
+        assert!(table.len() > 4000 && table.len() <= table.capacity());
+        let lost = quiet.iter().filter(|flow| table.find(flow, Ticks(1)).is_none()).count();
+        assert_eq!(lost, 0, "{protocol:?}, answered: {is_answered}");
+    }
+}
+
+#[test]
+fn flood_with_spoofed_sources_spares_a_large_client() {
+    let table = table(4096);
+    let mut ports: Vec<u16> = (2000..2500).collect();
+    ports.iter().for_each(|port| assert!(answered(&table, 1, *port, None).is_some()));
+    for n in 0..30_000_u16 {
+        let [high, low] = n.to_be_bytes();
+        let spoofed = Tuple { source: (IpAddr::from([198, 18, high, low]), 9), ..original(0, 0) };
+        table.insert(&new(spoofed, 9, None), Ticks(1)).unwrap();
+        if n % 1000 == 0 {
+            ports.push(3000 + n);
+            assert!(answered(&table, 1, 3000 + n, None).is_some(), "after {n} packets");
+        }
+    }
+    assert!(ports.iter().all(|port| table.find(&original(1, *port), Ticks(1)).is_some()));
+}
+
 #[test]
 fn service_flow_replaces_adopted_endpoint_flow() {
     let table = table(1024);

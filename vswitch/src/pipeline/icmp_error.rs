@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::frame::{Checksum, Frame, Ingress};
 use crate::offload::Segmenter;
+use crate::share::Usage;
 use crate::verdict::Reason;
 use crate::wire::{
     ETHERNET_LEN, Fragment, Headers, Ip, Transport, checksum, ethernet, icmp, ipv4, ipv6,
@@ -92,17 +93,44 @@ impl RateLimit {
 
     /// Takes one token, if there is one.
     pub fn take(&mut self, now: Instant) -> bool {
+        let has_token = self.refill(now) > 0;
+        if has_token {
+            self.nano_tokens -= NANOS;
+        }
+        has_token
+    }
+
+    /// Returns the number of whole tokens at `now`.
+    fn refill(&mut self, now: Instant) -> u64 {
         let passed = now.saturating_duration_since(self.refilled).min(Duration::from_secs(1));
         let passed_ns = u64::from(passed.subsec_nanos()) + passed.as_secs() * NANOS;
         self.refilled = self.refilled.max(now);
         self.nano_tokens = (self.nano_tokens + passed_ns * self.per_s).min(self.per_s * NANOS);
-        match self.nano_tokens.checked_sub(NANOS) {
-            Some(left) => {
-                self.nano_tokens = left;
-                true
-            }
-            None => false,
+        self.nano_tokens / NANOS
+    }
+}
+
+/// A [`RateLimit`] that is shared fairly among the senders that cause errors.
+#[derive(Debug)]
+pub(crate) struct ErrorBudget {
+    limit: RateLimit,
+    usage: Usage,
+    period_start: Instant,
+}
+
+impl ErrorBudget {
+    pub(crate) fn new(per_s: u32, now: Instant) -> Self {
+        Self { limit: RateLimit::new(per_s, now), usage: Usage::new(), period_start: now }
+    }
+
+    /// Takes a token for an error to `sender`, if it may have one.
+    pub(crate) fn take(&mut self, sender: IpAddr, now: Instant) -> bool {
+        if now.saturating_duration_since(self.period_start) >= Duration::from_secs(1) {
+            self.period_start = now;
+            self.usage.clear();
         }
+        let free = self.limit.refill(now);
+        self.usage.take(sender, free, self.limit.per_s) && self.limit.take(now)
     }
 }
 
@@ -374,5 +402,19 @@ mod tests {
         assert_eq!((ip.len, ip.ttl), (40 + 20 + 1000, 9));
         assert!(checksum::is_right(ip.source, ip.destination, 6, &quote.data()[54..]));
         assert_eq!(frame.data(), bytes, "the frame is unchanged");
+    }
+
+    #[test]
+    fn busy_senders_leave_errors_for_a_quiet_one() {
+        let start = Instant::now();
+        let mut budget = ErrorBudget::new(1000, start);
+        let sender = |n: u8| IpAddr::from([10, 244, 1, n]);
+        let mut sent = 0;
+        for ms in 0..5000 {
+            let now = start + Duration::from_millis(ms);
+            sent += (10..30).filter(|n| budget.take(sender(*n), now)).count();
+            assert!(ms % 200 != 0 || budget.take(sender(1), now), "after {ms} ms");
+        }
+        assert!((5000..=6000).contains(&sent), "{sent}");
     }
 }

@@ -385,7 +385,7 @@ impl<'t> Stage<'t> {
         let ingress = sides.ingress.filter(|_| passes).map(|ruling| (Direction::Ingress, ruling));
         for (direction, ruling) in egress.into_iter().chain(ingress) {
             ruling.count(direction, packets);
-            if ruling.is_denied && self.flows.denials().has_room() {
+            if ruling.is_denied && self.flows.denials().has_room(ends.from) {
                 self.push_denial(ends, direction, &ruling, packets);
             }
         }

@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::flows::{self, Entrance, FlowTable, Hit, Ticks};
 use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress, Meta};
 use crate::mac::Mac;
-use crate::pipeline::icmp_error::{self, Ends, Error, RateLimit};
+use crate::pipeline::icmp_error::{self, Ends, Error, ErrorBudget};
 use crate::pipeline::service::{Rejection, Served, Stage, Translated};
 use crate::pipeline::{dhcp, fragment, nat, neighbor, policy, reset};
 use crate::port::{Context, NodeIx, PortIx};
@@ -34,7 +34,7 @@ use crate::wire::{self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport,
 /// The switch of one worker.
 #[derive(Debug)]
 pub struct Switch {
-    errors: RateLimit,
+    errors: ErrorBudget,
     /// Shared with the other workers' switches.
     flows: Arc<FlowTable>,
     /// Frame counter, used as input for random endpoint selection.
@@ -55,7 +55,7 @@ impl Switch {
     /// tables are passed with each batch.
     pub fn with_flows(config: &Config, now: Instant, flows: Arc<FlowTable>) -> Self {
         Self {
-            errors: RateLimit::new(config.icmp_errors_per_s, now),
+            errors: ErrorBudget::new(config.icmp_errors_per_s, now),
             flows,
             chances: 0,
             later_fragments: Vec::with_capacity(BATCH_MAX),
@@ -425,7 +425,7 @@ impl Switch {
     fn reset(&mut self, round: &mut Round<'_, '_>, frame: &Frame, ip: &Ip) {
         let egress = return_egress(round.context.tables, ip.source);
         let Ok(next) = Next::find(round.context.tables, egress) else { return };
-        if !icmp_error::may_answer(ip) || !self.errors.take(round.now) {
+        if !icmp_error::may_answer(ip) || !self.errors.take(ip.source, round.now) {
             return;
         }
         let Some(mut reply) = round.context.pool.take() else { return };
@@ -515,7 +515,7 @@ impl Switch {
             Some(speaker) => Ends::new(speaker, ip.source)?,
             None => error_ends(tables, egress, ip.source)?,
         };
-        if !self.errors.take(round.now) {
+        if !self.errors.take(ip.source, round.now) {
             return None;
         }
         let mut quote = pool.take()?;
@@ -695,9 +695,18 @@ fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), Reason> {
             PortKind::Pod if entry.addresses.contains(&ip.source) => Ok(()),
             PortKind::Pod => Err(Reason::Spoofed),
             PortKind::Host if is_martian(tables, ip.source) => Err(Reason::Martian),
+            PortKind::Host if !tables.host_validates_sources() && is_of_pods(tables, ip.source) => {
+                Err(Reason::Spoofed)
+            }
             PortKind::Host => Ok(()),
         },
     }
+}
+
+/// Whether `address` is a local pod's, or in another node's subnet.
+#[cold]
+fn is_of_pods(tables: &Tables, address: IpAddr) -> bool {
+    matches!(tables.route(address), Route::Port(_) | Route::Node(_)) && !tables.is_node(address)
 }
 
 /// Whether the packet is from a link-local address to the switch's own, as in `ping fe80::1`.

@@ -8,6 +8,7 @@ use crossbeam::queue::ArrayQueue;
 
 use super::{Direction, PolicyName, RuleName, Subject};
 use crate::flows::FlowProtocol;
+use crate::share::Usage;
 
 /// A policy denial of one or more consecutive packets.
 #[derive(Debug, Clone)]
@@ -41,11 +42,12 @@ impl Denial {
     }
 }
 
-/// A bounded queue of denials. Overflows are counted.
+/// A bounded queue of denials, shared fairly among senders. Overflows are counted.
 #[derive(Debug)]
 pub struct Denials {
     ring: ArrayQueue<Denial>,
     lost: AtomicU64,
+    usage: Usage,
 }
 
 /// Queue capacity.
@@ -53,7 +55,7 @@ const WAITING_MAX: usize = 256;
 
 impl Denials {
     pub(crate) fn new() -> Self {
-        Self { ring: ArrayQueue::new(WAITING_MAX), lost: AtomicU64::new(0) }
+        Self { ring: ArrayQueue::new(WAITING_MAX), lost: AtomicU64::new(0), usage: Usage::new() }
     }
 
     pub(crate) fn push(&self, denial: Denial) {
@@ -62,9 +64,10 @@ impl Denials {
         }
     }
 
-    /// Whether the queue has room. If not, counts one denial as lost.
-    pub(crate) fn has_room(&self) -> bool {
-        let has_room = !self.ring.is_full();
+    /// Whether the queue has room for a denial of `sender`. If not, counts one as lost.
+    pub(crate) fn has_room(&self, sender: IpAddr) -> bool {
+        let free = WAITING_MAX.saturating_sub(self.ring.len());
+        let has_room = self.usage.take(sender, free as u64, WAITING_MAX as u64);
         if !has_room {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -76,8 +79,25 @@ impl Denials {
         self.ring.pop()
     }
 
-    /// Returns and resets the number of denials lost to overflow.
+    /// Returns and resets the number of denials lost to overflow, and each sender's usage.
     pub fn take_lost(&self) -> u64 {
+        self.usage.clear();
         self.lost.swap(0, Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_sender_leaves_room_in_the_queue() {
+        let usage = &Denials::new().usage;
+        let (total, mut free) = (WAITING_MAX as u64, WAITING_MAX as u64);
+        while usage.take([10, 0, 0, 1].into(), free, total) {
+            free -= 1;
+        }
+        assert_eq!(free, total / 2);
+        assert!(usage.take([10, 0, 0, 2].into(), free, total));
     }
 }

@@ -115,7 +115,7 @@ pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> 
         Some((service, kind)) => choose(tables, class, source, address, service, kind),
         // As in kube-proxy, reject unused ports of a Service address, but silently drop packets to
         // an unassigned cluster IP, because its Service may not have synced yet.
-        None if table.owns(address) => refuse(None, Reason::NoSuchPort),
+        None if table.owns(address) && !tables.is_node(address) => refuse(None, Reason::NoSuchPort),
         None if table.is_in_range(address) => drop(None, Reason::NoSuchService),
         None if class == Class::Outside
             && target.port.is_some()

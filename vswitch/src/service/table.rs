@@ -38,6 +38,8 @@ pub struct ServiceTable {
     only_here: u32,
     /// Addresses owned entirely by Services, with their number of frontends.
     owned: HashMap<IpAddr, u32, RandomState>,
+    /// The ranges in which LoadBalancer IPs are owned. `None` means everywhere.
+    pool: Option<Ranges>,
     filter: AddressFilter,
 }
 
@@ -334,6 +336,8 @@ impl ServiceTable {
     /// Whether Services own all ports of `address`.
     pub(super) fn owns(&self, address: IpAddr) -> bool {
         self.owned.contains_key(&address)
+            && (self.pool.as_ref())
+                .is_none_or(|pool| pool.contain(address) || self.ranges.contain(address))
     }
 
     /// Looks up the Service for an address and port.
@@ -380,6 +384,7 @@ impl ServiceTableBuilder {
                 node_ports: HashMap::default(),
                 only_here: 0,
                 owned: HashMap::default(),
+                pool: None,
                 filter: AddressFilter::empty(),
             },
         }
@@ -389,6 +394,22 @@ impl ServiceTableBuilder {
     pub fn ranges(&mut self, ranges: Vec<IpNetwork>) -> &mut Self {
         self.table.ranges = Ranges::new(&ranges);
         self
+    }
+
+    /// Sets the ranges that are dedicated to LoadBalancer IPs. On other LoadBalancer IPs, Services
+    /// take only their own ports.
+    pub fn load_balancer_pool(&mut self, pool: &[IpNetwork]) -> &mut Self {
+        self.table.pool = Some(Ranges::new(pool));
+        self
+    }
+
+    /// Returns the name of the entry that has the address and port of a frontend of `spec`.
+    pub fn holder(&self, spec: &ServicePort, frontend: &Frontend) -> Option<&str> {
+        let holder = match frontend.place() {
+            (Some(address), port) => self.table.frontend(address, port, spec.protocol)?.0,
+            (None, port) => self.table.node_port(spec.family, port, spec.protocol)?,
+        };
+        Some(holder.name())
     }
 
     /// Sets the cluster IPs that the node serves itself, such as its DNS server's. Packets to them
@@ -491,18 +512,14 @@ impl ServiceTableBuilder {
         }
         for frontend in &spec.frontends {
             let (address, port) = frontend.place();
-            let holder = match address {
-                Some(address) => self.table.frontend(address, port, spec.protocol).map(|(s, _)| s),
-                None => self.table.node_port(spec.family, port, spec.protocol),
-            };
-            if let Some(holder) = holder {
+            if let Some(holder) = self.holder(spec, frontend) {
                 return Err(ServiceError::Taken {
                     name: name(),
                     protocol: spec.protocol,
                     port,
                     place: address
                         .map_or_else(|| "every node".to_owned(), |address| address.to_string()),
-                    holder: holder.name().to_owned(),
+                    holder: holder.to_owned(),
                 });
             }
         }

@@ -434,7 +434,7 @@ fn icmp_errors_are_rate_limited() {
     for _ in 0..5000 {
         bench.run(FROM_A, &bytes);
     }
-    assert_eq!(bench.totals().originated, 1000);
+    assert_eq!(bench.totals().originated, 500, "one sender gets half of the burst");
     assert_eq!(bench.totals().dropped(Reason::NoSuchAddress), 5000);
 }
 

@@ -1167,6 +1167,6 @@ fn resets_share_the_icmp_rate_limit() {
             !bench.run(FROM_A, &syn).is_empty()
         })
         .count();
-    assert_eq!(answered, 1000);
+    assert_eq!(answered, 500, "one sender gets half of the burst");
     assert_eq!(bench.totals().dropped(Reason::NoEndpoint), 2000);
 }
