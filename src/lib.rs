@@ -14,6 +14,7 @@
 //! | [`announce`] | LoadBalancer IP announcements on the local link |
 //! | [`health_check`] | health check endpoints for external load balancers |
 //! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
+//! | `share` | fair sharing of queues, caches and listeners among clients |
 //! | [`events`] | coded events for the log and `weft watch` |
 //! | [`admin`], [`api`] | the admin socket and metrics servers; the admin API's types |
 //! | [`cli`] | the `weft` command |
@@ -41,5 +42,6 @@ pub mod lab;
 pub mod networks;
 pub mod policy;
 pub mod reload;
+mod share;
 pub mod sim;
 pub mod uninstall;

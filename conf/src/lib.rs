@@ -26,7 +26,9 @@ use std::path::Path;
 
 pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
-pub use node::settings::{AdvertiseConfig, FirewallConfig, LinkLocalConfig, Settings};
+pub use node::settings::{
+    AdvertiseConfig, DnsRecursionConfig, FirewallConfig, LinkLocalConfig, Settings,
+};
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,
     MetricsListen, NodeConfig, NodeName, ObjectSource, ObjectsConfig, PathsConfig, PodCidrs,

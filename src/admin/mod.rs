@@ -43,6 +43,10 @@ use crate::explain::{self, Explained};
 use crate::networks::Footprint;
 use crate::policy::Evaluator;
 use crate::policy::matrix::{Matrix, Probe, ProbePort};
+use crate::share::{LimitedListener, Limiter, Limits};
+
+/// Limit on the connections to the metrics port, which every local user can reach.
+const METRICS_CONNECTIONS: Limits = Limits { all: 128, each: 128 };
 
 /// Binds the admin socket with mode 0600.
 ///
@@ -144,6 +148,7 @@ pub async fn serve_metrics(
     stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let (router, refresh) = probes::router(control);
+    let listener = LimitedListener::new(listener, Limiter::new(METRICS_CONNECTIONS));
     tokio::select! {
         served = axum::serve(listener, router).with_graceful_shutdown(stopped(stop)) => served,
         error = refresh => Err(io::Error::other(error)),

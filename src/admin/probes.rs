@@ -4,10 +4,11 @@
 //! briefly for a fresh snapshot and otherwise serve the previous one.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -24,6 +25,10 @@ const WAIT: Duration = Duration::from_millis(300);
 /// Interval between snapshots in the absence of requests.
 const REFRESH: Duration = Duration::from_secs(30);
 
+/// Snapshots pause for this multiple of their duration, so that requests cannot monopolize the
+/// control plane.
+const IDLE_FACTOR: u32 = 4;
+
 /// How long the control plane may be blocked before the node is not ready: CNI calls wait for it.
 const BLOCKED_MAX: Duration = Duration::from_secs(15);
 
@@ -34,6 +39,8 @@ struct Snapshot {
     /// Why allocations cannot be saved, which makes every ADD fail.
     storage: Option<String>,
     host_repairs: BTreeMap<&'static str, u64>,
+    /// The encoded metrics, shared by all requests for this snapshot.
+    metrics: OnceLock<Result<Bytes, String>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -71,12 +78,14 @@ impl Snapshots {
                 report: control.report(),
                 storage: control.flush_allocations(),
                 host_repairs: control.host_repairs(),
+                metrics: OnceLock::new(),
             });
             let snapshot = match taken.await {
                 Ok(snapshot) => Some((Arc::new(snapshot), started)),
                 Err(panic) => return panic,
             };
             self.latest.send_replace(Latest { snapshot, pending_since: None });
+            tokio::time::sleep((started.elapsed() * IDLE_FACTOR).min(WAIT / 2)).await;
             tokio::select! {
                 () = self.wanted.notified() => {}
                 () = tokio::time::sleep(REFRESH) => {}
@@ -101,8 +110,14 @@ impl Snapshots {
 
 async fn metrics_text(State(snapshots): State<Arc<Snapshots>>) -> Result<Response, Response> {
     let (snapshot, _) = snapshots.get().await?;
-    let text = metrics::encode_with_repairs(snapshot.report.clone(), snapshot.host_repairs.clone())
-        .map_err(|error| super::failure(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let encoded = snapshot.metrics.get_or_init(|| {
+        let text =
+            metrics::encode_with_repairs(snapshot.report.clone(), snapshot.host_repairs.clone());
+        text.map(Bytes::from).map_err(|error| error.to_string())
+    });
+    let text = encoded
+        .clone()
+        .map_err(|error| super::failure(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     let content = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, content)], text).into_response())
 }

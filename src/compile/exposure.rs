@@ -10,9 +10,10 @@ use vswitch::service::{Family, Frontend, Protocol, ServicePort};
 pub enum Exposed {
     /// A port on every local address that serves node ports.
     NodePort(Family, Protocol, u16),
-    /// A single port on a shared address: an external IP or a host port.
+    /// A single port on a shared address: an external IP, a host port, or a LoadBalancer IP that is
+    /// not from Weft's pool.
     Port(IpAddr, Protocol, u16),
-    /// All ports of a LoadBalancer IP.
+    /// All ports of a LoadBalancer IP from Weft's pool.
     Address(IpAddr),
 }
 
@@ -21,22 +22,34 @@ pub enum Exposed {
 pub struct Exposure {
     /// Number of Service ports that expose each frontend.
     counts: BTreeMap<Exposed, usize>,
+    /// The frontends of each table entry that has any, by name and family.
+    entries: BTreeMap<(String, Family), Vec<Exposed>>,
     /// Frontends that may have changed since the last [`Exposure::take_changed`].
     changed: BTreeSet<Exposed>,
 }
 
 impl Exposure {
-    /// Records that a Service port was added to the table.
-    pub(super) fn add(&mut self, port: &ServicePort) {
-        for item in exposed_by(port) {
-            *self.counts.entry(item).or_default() += 1;
-            self.changed.insert(item);
+    /// Records that a Service port was added to the table. `is_dedicated` is whether a LoadBalancer
+    /// IP has no other use.
+    pub(super) fn add(&mut self, port: &ServicePort, is_dedicated: impl Fn(IpAddr) -> bool) {
+        let items: Vec<Exposed> = exposed_by(port, is_dedicated).collect();
+        for item in &items {
+            *self.counts.entry(*item).or_default() += 1;
+            self.changed.insert(*item);
+        }
+        if !items.is_empty() {
+            self.entries.insert((port.name.clone(), port.family), items);
         }
     }
 
-    /// Records that a Service port was removed from the table.
-    pub(super) fn remove(&mut self, port: &ServicePort) {
-        for item in exposed_by(port) {
+    /// Returns the frontends of a table entry.
+    pub(super) fn of(&self, entry: &(String, Family)) -> &[Exposed] {
+        self.entries.get(entry).map_or(&[], Vec::as_slice)
+    }
+
+    /// Records that an entry was removed from the table.
+    pub(super) fn remove(&mut self, entry: &(String, Family)) {
+        for item in self.entries.remove(entry).unwrap_or_default() {
             self.changed.insert(item);
             if let Some(count) = self.counts.get_mut(&item) {
                 *count -= 1;
@@ -64,15 +77,22 @@ impl Exposure {
 }
 
 /// Returns the frontends that a Service port exposes.
-pub(super) fn exposed_by(port: &ServicePort) -> impl Iterator<Item = Exposed> {
+fn exposed_by(
+    port: &ServicePort,
+    is_dedicated: impl Fn(IpAddr) -> bool,
+) -> impl Iterator<Item = Exposed> {
     let (family, protocol) = (port.family, port.protocol);
     port.frontends.iter().filter_map(move |frontend| match *frontend {
         Frontend::ClusterIp { .. } => None,
         Frontend::NodePort { port } => Some(Exposed::NodePort(family, protocol, port)),
-        Frontend::ExternalIp { address, port } | Frontend::HostPort { address, port } => {
+        Frontend::LoadBalancer { address, .. } if is_dedicated(address) => {
+            Some(Exposed::Address(address))
+        }
+        Frontend::ExternalIp { address, port }
+        | Frontend::HostPort { address, port }
+        | Frontend::LoadBalancer { address, port, .. } => {
             Some(Exposed::Port(address, protocol, port))
         }
-        Frontend::LoadBalancer { address, .. } => Some(Exposed::Address(address)),
     })
 }
 
@@ -106,13 +126,13 @@ mod tests {
         let mut exposure = Exposure::default();
         let balancer = Exposed::Address([192, 0, 2, 9].into());
         let node_port = |number| Exposed::NodePort(Family::V4, Protocol::Tcp, number);
-        exposure.add(&port(80));
-        exposure.add(&port(443));
+        exposure.add(&port(80), |_| true);
+        exposure.add(&port(443), |_| true);
         assert_eq!(exposure.take_changed().len(), 3, "cluster IPs are not exposed");
-        exposure.remove(&port(80));
+        exposure.remove(&("80".to_owned(), Family::V4));
         assert!(exposure.holds(balancer) && !exposure.holds(node_port(30_080)));
         assert_eq!(exposure.take_changed(), [node_port(30_080), balancer].into());
-        exposure.remove(&port(443));
+        exposure.remove(&("443".to_owned(), Family::V4));
         assert_eq!(exposure.iter().count(), 0);
     }
 }

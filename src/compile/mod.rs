@@ -6,6 +6,7 @@ pub mod facts;
 pub mod host_ports;
 pub mod policies;
 pub mod ranges;
+pub(crate) mod reserved;
 pub mod services;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -12,10 +12,24 @@ use overlay::config::{covers, overlaps};
 /// ServiceCIDR objects take precedence over the configuration, because the API server allocates
 /// from them. Ranges that overlap a pod range are ignored.
 pub fn of_services(config: &NodeConfig, state: &ClusterState) -> (Vec<IpNetwork>, Option<String>) {
+    of_services_beside(config, state, &[])
+}
+
+/// Like [`of_services`], and also ignores ranges that would capture an address of `hosts`, unless
+/// the configuration has them too.
+pub(crate) fn of_services_beside(
+    config: &NodeConfig,
+    state: &ClusterState,
+    hosts: &[IpAddr],
+) -> (Vec<IpNetwork>, Option<String>) {
     let (mut ranges, mut wrong): (Vec<IpNetwork>, Vec<String>) = (Vec::new(), Vec::new());
     for declared in state.service_cidrs() {
         if let Some(pods) = config.lease.ranges.iter().find(|pods| overlaps(**pods, declared)) {
             wrong.push(format!("{declared} overlaps pod range {pods}"));
+        } else if let Some(host) = hosts.iter().find(|host| declared.contains(**host))
+            && !config.services.ranges.iter().any(|range| range.contains(*host))
+        {
+            wrong.push(format!("{declared} contains {host}, a node or an API server"));
         } else if !ranges.iter().any(|known| covers(*known, declared)) {
             ranges.retain(|known| !covers(declared, *known));
             ranges.push(declared);
@@ -27,7 +41,7 @@ pub fn of_services(config: &NodeConfig, state: &ClusterState) -> (Vec<IpNetwork>
     let problem = (!wrong.is_empty()).then(|| {
         format!(
             "invalid ServiceCIDR ranges: {}. Services in them are unreachable from nodes; change \
-             the ServiceCIDR or ranges under [lease]",
+             the ServiceCIDR, or the range that it overlaps",
             wrong.join("; ")
         )
     });
@@ -88,5 +102,16 @@ mod tests {
         assert_eq!(ranges, "10.96.0.0/12");
         let problem = problem.unwrap();
         assert!(problem.contains("10.244.128.0/20 overlaps pod range 10.244.0.0/16"), "{problem}");
+    }
+
+    #[test]
+    fn service_cidr_that_contains_a_node_is_ignored() {
+        let text = "{apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {name: lan}, spec: {cidrs: [192.0.2.0/28]}}";
+        let mut state = ClusterState::default();
+        state.apply(parse(text).accepted.into_iter().map(|found| Change::Set(found.object)));
+        let config = NodeConfig::new("prod", vec![]);
+        let (ranges, problem) = of_services_beside(&config, &state, &[[192, 0, 2, 2].into()]);
+        assert_eq!(ranges, config.services.ranges);
+        assert!(problem.unwrap().contains("192.0.2.0/28 contains 192.0.2.2"));
     }
 }

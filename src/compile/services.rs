@@ -4,10 +4,10 @@
 //! but user-chosen addresses (external IPs and LoadBalancer IPs) can conflict with each other or
 //! with a cluster IP. A cluster IP wins a conflict; otherwise the first Service by namespace and
 //! name does. The outcome is the same on every node, regardless of event order. The losing Service
-//! gets a reported problem.
+//! gets a reported problem, as does one that would capture a [reserved](super::reserved) port.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use conf::cluster::{ClusterState, ObjectName, ServiceView};
@@ -17,8 +17,9 @@ use vswitch::service::{
 };
 
 use super::endpoints::{NodeContext, service_ports};
-use super::exposure::{Exposed, Exposure, exposed_by};
+use super::exposure::{Exposed, Exposure};
 use super::host_ports::{HostPort, HostPortError, HostPorts, Owner, Reserved};
+use super::reserved::{self, Dependencies};
 use crate::dns::place;
 
 /// Identifies a frontend. Node ports have no address.
@@ -50,6 +51,9 @@ pub struct ServiceTables {
     /// The host port entries of each pod, by pod ID.
     made_host_ports: BTreeMap<String, Vec<(String, Family)>>,
     exposure: Exposure,
+    /// The daemon's own ports.
+    reserved: Vec<Reserved>,
+    dependencies: Dependencies,
 }
 
 impl ServiceTables {
@@ -78,14 +82,50 @@ impl ServiceTables {
             host_ports: HostPorts::default(),
             made_host_ports: BTreeMap::new(),
             exposure: Exposure::default(),
+            reserved: Vec::new(),
+            dependencies: Dependencies::default(),
         }
     }
 
-    /// Reserves node ports that pods may not use as host ports.
+    /// Reserves the daemon's own ports, which neither pods nor Services may use.
     #[must_use]
     pub fn with_reserved(mut self, reserved: Vec<Reserved>) -> Self {
-        self.host_ports = HostPorts::new(reserved);
+        self.host_ports = HostPorts::new(reserved.clone());
+        self.reserved = reserved;
         self
+    }
+
+    pub(crate) fn dependencies(&self) -> &Dependencies {
+        &self.dependencies
+    }
+
+    /// Replaces the remote endpoints that Services may not capture. Returns the new table if any
+    /// Service is affected.
+    pub(crate) fn set_dependencies(
+        &mut self,
+        state: &ClusterState,
+        dependencies: Dependencies,
+    ) -> Option<Arc<ServiceTable>> {
+        let changed = self.dependencies.differences(&dependencies);
+        self.dependencies = dependencies;
+        let affected = self.claimants(&changed);
+        (!affected.is_empty()).then(|| {
+            let mut builder = self.table.edit();
+            self.rebuild(state, affected, &mut builder);
+            self.finish(builder)
+        })
+    }
+
+    /// Returns the Services with a frontend on one of `addresses`.
+    fn claimants<'a>(
+        &self,
+        addresses: impl IntoIterator<Item = &'a IpAddr>,
+    ) -> BTreeSet<ObjectName> {
+        let claims = addresses.into_iter().flat_map(|address| {
+            let from = self.claims.range((Some(*address), Family::V4, Protocol::Tcp, 0)..);
+            from.take_while(|(key, _)| key.0 == Some(*address))
+        });
+        claims.flat_map(|(_, claims)| claims.iter().map(|(_, id)| id.clone())).collect()
     }
 
     /// Returns the cluster IP ranges.
@@ -122,13 +162,7 @@ impl ServiceTables {
     /// Replaces the local DNS server's addresses and returns the new table.
     pub fn set_names(&mut self, state: &ClusterState, names: Vec<IpAddr>) -> Arc<ServiceTable> {
         let before = std::mem::replace(&mut self.names, names);
-        let is_concerned = |(address, ..): &FrontendKey| {
-            address
-                .is_some_and(|address| before.contains(&address) || self.names.contains(&address))
-        };
-        let claims = self.claims.iter().filter(|(key, _)| is_concerned(key));
-        let affected = claims.flat_map(|(_, claims)| claims.iter().map(|(_, id)| id.clone()));
-        let affected: BTreeSet<ObjectName> = affected.collect();
+        let affected = self.claimants(before.iter().chain(&self.names));
         let mut builder = self.table.edit();
         builder.answered(self.names.clone());
         self.rebuild(state, affected, &mut builder);
@@ -171,7 +205,9 @@ impl ServiceTables {
             self.claim(state, id, &mut affected);
         }
         let mut builder = self.table.edit();
+        builder.load_balancer_pool(&state.config().load_balancer_pool);
         if node_addresses != self.node_addresses {
+            affected.extend(self.claimants(self.node_addresses.iter().chain(&node_addresses)));
             builder.node_addresses(node_addresses.clone());
             self.node_addresses = node_addresses;
             affected.extend(self.rebuild_host_ports(&mut builder));
@@ -296,8 +332,7 @@ impl ServiceTables {
     /// Returns the frontends exposed by a pod's host ports.
     pub(crate) fn exposed_host_ports(&self, id: &str) -> Vec<Exposed> {
         let made = self.made_host_ports.get(id).into_iter().flatten();
-        let made = made.filter_map(|(name, family)| self.table.service(name, *family));
-        made.flat_map(|service| exposed_by(service.spec())).collect()
+        made.flat_map(|entry| self.exposure.of(entry)).copied().collect()
     }
 
     fn missing_host_ports(&self, id: &str) -> impl Iterator<Item = (HostPort, ServicePort)> {
@@ -315,7 +350,7 @@ impl ServiceTables {
         for (_, spec) in missing {
             match builder.set(spec.clone()) {
                 Ok(()) => {
-                    self.exposure.add(&spec);
+                    self.exposure.add(&spec, |_| false);
                     let made = self.made_host_ports.entry(id.to_owned()).or_default();
                     made.push((spec.name, spec.family));
                 }
@@ -325,9 +360,9 @@ impl ServiceTables {
     }
 
     fn remove_host_ports(&mut self, id: &str, builder: &mut ServiceTableBuilder) {
-        for (name, family) in self.made_host_ports.remove(id).unwrap_or_default() {
-            builder.remove(&name, family);
-            self.unexpose(&name, family);
+        for entry in self.made_host_ports.remove(id).unwrap_or_default() {
+            builder.remove(&entry.0, entry.1);
+            self.exposure.remove(&entry);
         }
     }
 
@@ -349,22 +384,15 @@ impl ServiceTables {
     ) {
         let made: Vec<_> =
             services.iter().filter_map(|id| self.made.remove(id)).flatten().collect();
-        for (name, family) in made {
-            builder.remove(&name, family);
-            self.unexpose(&name, family);
+        for entry in made {
+            builder.remove(&entry.0, entry.1);
+            self.exposure.remove(&entry);
         }
         for id in services {
             self.problems.remove(&id);
             if let Some(view) = view(state, &id) {
-                self.add_service(&id, view, builder);
+                self.add_service(&id, view, &state.config().load_balancer_pool, builder);
             }
-        }
-    }
-
-    /// Removes an entry of the current table from the exposure.
-    fn unexpose(&mut self, name: &str, family: Family) {
-        if let Some(service) = self.table.service(name, family) {
-            self.exposure.remove(service.spec());
         }
     }
 
@@ -410,16 +438,33 @@ impl ServiceTables {
         &mut self,
         id: &ObjectName,
         view: &ServiceView,
+        pool: &[IpNetwork],
         builder: &mut ServiceTableBuilder,
     ) {
         let (mut made, mut problems) = (Vec::new(), Vec::new());
+        let dedicated: Vec<IpAddr> = (view.load_balancer_ips.iter().copied())
+            .filter(|ip| pool.iter().any(|range| range.contains(*ip)) && !self.is_node(*ip))
+            .collect();
+        if let Some(port) = view.health_check_node_port
+            && let Some(purpose) = reserved::purpose(&self.reserved, Protocol::Tcp, port)
+        {
+            problems.push(format!(
+                "spec.healthCheckNodePort: {port} is reserved for Weft's {purpose}; choose another"
+            ));
+        }
         for mut port in service_ports(view, &self.place) {
             let frontends = std::mem::take(&mut port.frontends);
             for frontend in frontends {
-                if place::keeps(id) && self.is_dns_address(&frontend) {
+                // Some controllers publish the cluster IP as the LoadBalancer IP.
+                let is_repeated = port.frontends.iter().any(|had| had.place() == frontend.place());
+                if is_repeated || (place::keeps(id) && self.is_dns_address(&frontend)) {
                     continue;
                 }
-                match self.frontend_problem(id, &port, &frontend) {
+                let is_dedicated = frontend.place().0.is_some_and(|ip| dedicated.contains(&ip));
+                let problem = (self.capture_problem(port.protocol, &frontend))
+                    .filter(|_| !is_dedicated)
+                    .or_else(|| self.frontend_problem(id, &port, &frontend, builder));
+                match problem {
                     None => port.frontends.push(frontend),
                     Some(problem) => problems.push(problem),
                 }
@@ -430,7 +475,7 @@ impl ServiceTables {
             let (name, family) = (port.name.clone(), port.family);
             match builder.set(port.clone()) {
                 Ok(()) => {
-                    self.exposure.add(&port);
+                    self.exposure.add(&port, |address| dedicated.contains(&address));
                     made.push((name, family));
                 }
                 Err(error) => problems.push(error.to_string()),
@@ -449,36 +494,64 @@ impl ServiceTables {
         frontend.place().0.is_some_and(|address| self.names.contains(&address))
     }
 
-    /// Returns the reason a Service cannot have this frontend, if any.
+    fn is_node(&self, address: IpAddr) -> bool {
+        self.dependencies.nodes.contains_key(&address) || self.node_addresses.contains(&address)
+    }
+
+    /// Describes how a frontend on a shared address would capture the traffic of pods or of Weft.
+    fn capture_problem(&self, protocol: Protocol, frontend: &Frontend) -> Option<String> {
+        let field = match frontend {
+            Frontend::ClusterIp { .. } | Frontend::HostPort { .. } => return None,
+            Frontend::ExternalIp { .. } => "spec.externalIPs",
+            Frontend::LoadBalancer { .. } => "status.loadBalancer.ingress",
+            Frontend::NodePort { .. } => "spec.ports.nodePort",
+        };
+        let (address, port) = frontend.place();
+        if let Some(address) = address
+            && let Some(range) = self.cluster_ranges.iter().find(|range| range.contains(address))
+        {
+            return Some(format!(
+                "{field}: {address} is in the cluster range {range}; choose an address outside it"
+            ));
+        }
+        // Any address may belong to a node that has yet to join through its UDP ports.
+        let may_be_node = protocol == Protocol::Udp || address.is_none_or(|ip| self.is_node(ip));
+        let own = reserved::purpose(&self.reserved, protocol, port).filter(|_| may_be_node);
+        let purpose =
+            own.or_else(|| self.dependencies.purpose(protocol, SocketAddr::new(address?, port)))?;
+        let place = place_name(address);
+        Some(format!(
+            "{field}: {protocol} port {port} on {place} is reserved for Weft's {purpose}; choose another"
+        ))
+    }
+
+    /// Describes the conflict of a frontend with the DNS server, another Service or a host port.
     fn frontend_problem(
         &self,
         id: &ObjectName,
         port: &ServicePort,
         frontend: &Frontend,
+        builder: &ServiceTableBuilder,
     ) -> Option<String> {
         let (key, _) = key(port, frontend);
         let (address, _, protocol, number) = key;
-        if let (Frontend::ExternalIp { .. }, Some(address)) = (frontend, address)
-            && let Some(range) = self.cluster_ranges.iter().find(|range| range.contains(address))
-        {
-            return Some(format!(
-                "spec.externalIPs: {address} is in the cluster range {range}; choose an address \
-                 outside it"
-            ));
-        }
         if let Some(address) = address.filter(|address| self.names.contains(address)) {
             return Some(format!(
                 "{address} is served by the node-local DNS server; endpoints are not used (see [dns])"
             ));
         }
-        let first = self.claims.get(&key)?.first().map(|(_, first)| first)?;
-        let place = address.map_or_else(|| "every node".to_owned(), |address| address.to_string());
-        (first != id).then(|| {
-            format!(
-                "{protocol} port {number} on {place} is used by Service {first}; choose another"
-            )
-        })
+        let first = self.claims.get(&key).and_then(BTreeSet::first).map(|(_, first)| first);
+        let holder = match first.filter(|first| *first != id) {
+            Some(first) => format!("Service {first}"),
+            None => builder.holder(port, frontend)?.to_owned(),
+        };
+        let place = place_name(address);
+        Some(format!("{protocol} port {number} on {place} is used by {holder}; choose another"))
     }
+}
+
+fn place_name(address: Option<IpAddr>) -> String {
+    address.map_or_else(|| "every node".to_owned(), |address| address.to_string())
 }
 
 fn view<'s>(state: &'s ClusterState, id: &ObjectName) -> Option<&'s ServiceView> {

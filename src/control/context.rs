@@ -43,7 +43,7 @@ pub(super) struct Dirty {
     pub(super) objects: Delta,
     /// The initial sync of the cluster objects has completed.
     pub(super) synced: bool,
-    /// The configured address ranges changed.
+    /// The configured address ranges changed, or the addresses of nodes, DNS or API servers.
     pub(super) ranges: bool,
     /// An input of the switch's tables changed.
     pub(super) tables: bool,

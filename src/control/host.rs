@@ -40,6 +40,8 @@ pub(super) struct HostNetwork {
     dns_on_port_53: watch::Sender<bool>,
     /// The link-local addresses that pods may reach.
     link_local: LinkLocal,
+    /// Whether the nftables table drops spoofed cluster addresses.
+    validates_sources: bool,
     kernel_drops: u64,
     /// GSO fallbacks of devices that have been closed.
     past_fallbacks: u64,
@@ -54,6 +56,7 @@ impl HostNetwork {
             reconciler: Reconciler::new(nft::table_of(&cx.config), now),
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
+            validates_sources: true,
             kernel_drops: 0,
             past_fallbacks: 0,
         }
@@ -200,6 +203,7 @@ impl HostNetwork {
                 interface: interface.clone(),
                 masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
                 ranges: config.lease.ranges.clone(),
+                service_ranges: service_ranges.to_vec(),
                 dns: dns.clone(),
                 gateways: gateways.clone(),
                 forwards_link_local: config.link_local.forward,
@@ -224,7 +228,7 @@ impl HostNetwork {
         self.desired.interface = Some(Interface { mtu: node.pod_mtu(), gateways, dns, ranges });
     }
 
-    fn report(&self, cx: &mut Context, outcome: &Outcome) {
+    fn report(&mut self, cx: &mut Context, outcome: &Outcome) {
         for (part, problem) in &outcome.problems {
             let topic = match (part, problem) {
                 // The caller recreates the interface at once.
@@ -247,8 +251,14 @@ impl HostNetwork {
         for (part, drift) in &outcome.repairs {
             cx.diagnostics.repaired(Subject::Part(*part), drift, Instant::now());
         }
+        let validates = self.reconciler.validates_sources();
+        cx.dirty.tables |= mem::replace(&mut self.validates_sources, validates) != validates;
         let on_53 = self.reconciler.table_failed();
         self.dns_on_port_53.send_if_modified(|old| mem::replace(old, on_53) != on_53);
+    }
+
+    pub(super) fn validates_sources(&self) -> bool {
+        self.validates_sources
     }
 
     pub(super) fn dns_on_port_53(&self) -> watch::Receiver<bool> {

@@ -409,6 +409,11 @@ impl Control {
     pub fn set_problem(&mut self, topic: Topic, problem: Option<String>) {
         self.cx.diagnostics.set_problem(topic, problem);
     }
+
+    /// Reports that the metrics port cannot be bound, or that it is.
+    pub(crate) fn set_metrics_problem(&mut self, problem: Option<String>) {
+        self.cx.diagnostics.set_host_problem(repairs::Subject::MetricsPort, problem);
+    }
 }
 
 /// Queries.

@@ -38,6 +38,10 @@ impl Control {
             self.raise(Topic::Node(ProblemTopic::Host), problem);
         }
         self.host.reconcile(&mut self.cx, &self.node, &mut self.cluster);
+        // The host may have lost or gained its source validation.
+        if mem::take(&mut self.cx.dirty.tables) {
+            self.publish();
+        }
         if mem::take(&mut self.cx.dirty.announcements) {
             self.cluster.reconcile_announcements(
                 &self.cx,
@@ -65,6 +69,7 @@ impl Control {
         });
         let tables = tables.with_absent(self.node.absent(Instant::now()));
         let tables = tables.with_link_local(self.host.link_local().clone());
+        let tables = tables.with_source_validation(self.host.validates_sources());
         self.pods.adopt_connections(&tables, self.engine.flows());
         self.engine.publish(Arc::new(tables));
         let problem =

@@ -19,13 +19,14 @@ pub(super) enum Subject {
     PodDevices,
     /// The underlay's MTU.
     Mtu,
+    MetricsPort,
 }
 
 impl Subject {
     /// Returns the value of the metric's `part` label.
     fn label(self) -> &'static str {
         match self {
-            Self::Part(Part::Interface) | Self::Mtu => "interface",
+            Self::Part(Part::Interface) | Self::Mtu | Self::MetricsPort => "interface",
             Self::Part(Part::Routes | Part::Conflicts) => "routes",
             Self::Part(Part::Sysctls) => "sysctls",
             Self::Part(Part::Table) => "nftables",

@@ -1,11 +1,14 @@
 //! The lifecycle of the admin socket and metrics servers.
 
-use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result};
 use conf::{MetricsListen, NodeConfig};
+use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -15,13 +18,16 @@ use crate::admin;
 use crate::control::SharedControl;
 use crate::networks::Footprint;
 
+/// Interval between attempts to bind the metrics port.
+const RETRY: Duration = Duration::from_secs(2);
+
 /// The running servers.
 pub(super) struct Servers {
     socket: PathBuf,
     stop: watch::Sender<bool>,
     /// Notified when another daemon requests a handover.
     hand_over: Arc<Notify>,
-    running: Vec<JoinHandle<std::io::Result<()>>>,
+    running: Vec<JoinHandle<io::Result<()>>>,
 }
 
 impl Servers {
@@ -36,13 +42,8 @@ impl Servers {
         let admin = admin::serve(listener, control.clone(), footprint, asked, stopped.clone());
         let mut running = vec![tokio::spawn(admin)];
         if let MetricsListen::At(address) = config.metrics.listen {
-            let listener = admin::bind_metrics(address).await.with_context(|| {
-                format!(
-                    "cannot serve metrics on {address}: set listen under [metrics] to a free address, or to \"off\""
-                )
-            })?;
-            let metrics = admin::serve_metrics(listener, control.clone(), stopped);
-            running.push(tokio::spawn(metrics));
+            let bound = admin::bind_metrics(address).await;
+            running.push(tokio::spawn(serve_metrics(address, bound, control.clone(), stopped)));
         }
         Ok(Self { socket, stop, hand_over, running })
     }
@@ -69,5 +70,32 @@ impl Servers {
         }
         // The next start replaces a leftover socket.
         let _ = fs::remove_file(self.socket);
+    }
+}
+
+/// Serves metrics until `stop` is set. Any user can hold the port, so a failure to bind it is
+/// reported and retried. `bound` is the result of the first attempt.
+async fn serve_metrics(
+    address: SocketAddr,
+    mut bound: io::Result<TcpListener>,
+    control: SharedControl,
+    mut stop: watch::Receiver<bool>,
+) -> io::Result<()> {
+    loop {
+        let problem = bound.as_ref().err().map(|error| {
+            format!(
+                "cannot serve metrics and health checks on {address}: {error}. Retrying; stop the \
+                 program that uses the port (`ss -lpn`), or change listen under [metrics]"
+            )
+        });
+        let report = control.with(move |control| control.set_metrics_problem(problem));
+        report.await.map_err(io::Error::other)?;
+        if let Ok(listener) = bound {
+            return admin::serve_metrics(listener, control, stop).await;
+        }
+        if timeout_at(Instant::now() + RETRY, stop.wait_for(|stop| *stop)).await.is_ok() {
+            return Ok(());
+        }
+        bound = admin::bind_metrics(address).await;
     }
 }

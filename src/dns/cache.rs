@@ -1,13 +1,17 @@
-//! An LRU cache of upstream responses. No I/O; the caller supplies the time.
+//! The cache of upstream responses. No I/O; the caller supplies the time.
 
-use std::num::NonZeroUsize;
+use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::ResponseCode;
+use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use lru::LruCache;
 
 use super::answer::{Answer, Reply};
+use crate::share::{Ledger, Ticket};
+
+/// Size of one unit of capacity, in bytes. A larger answer counts as several entries.
+const ENTRY_BYTES: usize = 1024;
 
 /// Upper limit on TTLs, both in the cache and in responses.
 const TTL_MAX_S: u32 = 3600;
@@ -49,16 +53,21 @@ pub enum Hit {
     Miss,
 }
 
-/// A bounded cache that evicts the least recently used answer.
+/// A cache that is bounded in entries and bytes. An entry is charged to the client that caused it,
+/// and the least recently used entry of the heaviest client is evicted first.
 #[derive(Debug)]
 pub struct Cache {
-    entries: Option<LruCache<Key, Entry>>,
+    entries: HashMap<Key, Entry>,
+    usage: Ledger<Key>,
+    capacity: usize,
     stale: Duration,
 }
 
 #[derive(Debug)]
 struct Entry {
-    answer: Answer,
+    /// The answer in wire format. Decoded records can be many times larger.
+    encoded: Box<[u8]>,
+    ticket: Ticket,
     authentic: bool,
     stored: Instant,
     ttl: Duration,
@@ -70,7 +79,7 @@ impl Cache {
     /// Creates a cache of `capacity` answers (0 disables it). Expired answers remain available for
     /// `stale`.
     pub fn new(capacity: usize, stale: Duration) -> Self {
-        Self { entries: NonZeroUsize::new(capacity).map(LruCache::new), stale }
+        Self { entries: HashMap::new(), usage: Ledger::default(), capacity, stale }
     }
 
     /// Looks up a query.
@@ -81,58 +90,72 @@ impl Cache {
     /// Like [`Self::get`], and also returns the AD bit. A stale answer never has it, because its
     /// signatures may have expired.
     pub(super) fn get_with_ad(&mut self, key: &Key, now: Instant) -> (Hit, bool) {
-        let Some(entries) = &mut self.entries else { return (Hit::Miss, false) };
-        let Some(entry) = entries.get_mut(key) else { return (Hit::Miss, false) };
+        let Some(entry) = self.entries.get_mut(key) else { return (Hit::Miss, false) };
         let age = now.saturating_duration_since(entry.stored);
-        if age < entry.ttl {
-            entry.hits = entry.hits.saturating_add(1);
-            let renew = entry.hits >= PREFETCH_HITS
-                && !entry.renewing
-                && entry.ttl.saturating_sub(age) < entry.ttl / 10;
-            entry.renewing |= renew;
-            let aged = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
-            let answer = with_ttls(&entry.answer, |ttl| ttl.saturating_sub(aged));
-            return (Hit::Fresh { answer, renew }, entry.authentic);
+        let Some(answer) = decode(&entry.encoded).filter(|_| age < entry.ttl + self.stale) else {
+            self.remove(key);
+            return (Hit::Miss, false);
+        };
+        if let Some(key) = self.usage.remove(entry.ticket) {
+            entry.ticket = self.usage.push(entry.ticket.client, weight(&entry.encoded), key);
         }
-        if age < entry.ttl + self.stale {
-            return (Hit::Stale(with_ttls(&entry.answer, |_| STALE_TTL_S)), false);
+        if age >= entry.ttl {
+            return (Hit::Stale(with_ttls(answer, |_| STALE_TTL_S)), false);
         }
-        entries.pop(key);
-        (Hit::Miss, false)
+        entry.hits = entry.hits.saturating_add(1);
+        let renew = entry.hits >= PREFETCH_HITS
+            && !entry.renewing
+            && entry.ttl.saturating_sub(age) < entry.ttl / 10;
+        entry.renewing |= renew;
+        let aged = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
+        let answer = with_ttls(answer, |ttl| ttl.saturating_sub(aged));
+        (Hit::Fresh { answer, renew }, entry.authentic)
     }
 
     /// Stores an answer if it is cacheable. Failures are not: clients retry them immediately, and
     /// the retry must reach an upstream.
     pub fn put(&mut self, key: Key, answer: &Answer, now: Instant) {
-        self.put_with_ad(key, &answer.clone().into(), now);
+        self.put_for(IpAddr::from([0; 4]), key, &answer.clone().into(), now);
     }
 
-    /// Like [`Self::put`], and also stores the AD bit.
-    pub(super) fn put_with_ad(&mut self, key: Key, reply: &Reply, now: Instant) {
-        let Some(entries) = &mut self.entries else { return };
+    /// Like [`Self::put`], with the AD bit and the client that the entry is charged to.
+    pub(super) fn put_for(&mut self, client: IpAddr, key: Key, reply: &Reply, now: Instant) {
         if ![ResponseCode::NoError, ResponseCode::NXDomain].contains(&reply.answer.rcode) {
             return;
         }
+        // The previous answer is outdated and must not be served as a stale one.
+        self.remove(&key);
         let answer = capped(&reply.answer, key.kind);
         let ttl = lifetime(&answer, key.kind);
-        if ttl.is_zero() {
-            // The previous answer is outdated and must not be served as a stale one.
-            entries.pop(&key);
-            return;
+        let fits = |encoded: &[u8]| !ttl.is_zero() && weight(encoded) <= self.capacity;
+        let Some(encoded) = encode(answer).filter(|encoded| fits(encoded)) else { return };
+        let (ticket, authentic) =
+            (self.usage.push(client, weight(&encoded), key.clone()), reply.authentic);
+        let entry =
+            Entry { encoded, ticket, authentic, stored: now, ttl, hits: 0, renewing: false };
+        self.entries.insert(key, entry);
+        while self.usage.total() > self.capacity
+            && let Some(evicted) = self.usage.pop_heaviest()
+        {
+            self.entries.remove(&evicted);
         }
-        let authentic = reply.authentic;
-        entries.put(key, Entry { answer, authentic, stored: now, ttl, hits: 0, renewing: false });
+    }
+
+    fn remove(&mut self, key: &Key) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.usage.remove(entry.ticket);
+        }
     }
 
     /// Whether the cache is enabled and has no fresh answer for `key`. Does not count as a hit.
     pub(super) fn lacks(&self, key: &Key, now: Instant) -> bool {
         let expired = |entry: &Entry| now.saturating_duration_since(entry.stored) >= entry.ttl;
-        self.entries.as_ref().is_some_and(|entries| entries.peek(key).is_none_or(expired))
+        self.capacity > 0 && self.entries.get(key).is_none_or(expired)
     }
 
     /// Returns the number of cached answers.
     pub fn len(&self) -> usize {
-        self.entries.as_ref().map_or(0, LruCache::len)
+        self.entries.len()
     }
 
     /// Whether the cache is empty.
@@ -141,10 +164,39 @@ impl Cache {
     }
 }
 
+fn weight(encoded: &[u8]) -> usize {
+    encoded.len().div_ceil(ENTRY_BYTES)
+}
+
+/// Returns `None` if the answer does not fit into a message.
+fn encode(answer: Answer) -> Option<Box<[u8]>> {
+    /// The TC bit in the third byte of the header.
+    const TRUNCATED: u8 = 0x02;
+    let mut message = Message::new(0, MessageType::Response, OpCode::Query);
+    message.metadata.response_code = answer.rcode;
+    message.metadata.authoritative = answer.authoritative;
+    message.answers = answer.answers;
+    message.authorities = answer.authorities;
+    message.additionals = answer.additionals;
+    let bytes = message.to_vec().ok()?;
+    (bytes.get(2)? & TRUNCATED == 0).then(|| bytes.into())
+}
+
+fn decode(encoded: &[u8]) -> Option<Answer> {
+    let message = Message::from_vec(encoded).ok()?;
+    Some(Answer {
+        rcode: message.metadata.response_code,
+        authoritative: message.metadata.authoritative,
+        answers: message.answers,
+        authorities: message.authorities,
+        additionals: message.additionals,
+    })
+}
+
 /// Limits the TTLs of an answer to a query of type `kind`, so that clients do not cache it for
 /// longer than this server would.
 pub(super) fn capped(answer: &Answer, kind: RecordType) -> Answer {
-    let mut answer = with_ttls(answer, |ttl| ttl.min(TTL_MAX_S));
+    let mut answer = with_ttls(answer.clone(), |ttl| ttl.min(TTL_MAX_S));
     if is_negative(&answer, kind) {
         let limit =
             answer.authorities.iter().filter_map(negative_ttl).fold(NEGATIVE_TTL_MAX_S, u32::min);
@@ -177,8 +229,7 @@ fn lifetime(answer: &Answer, kind: RecordType) -> Duration {
     Duration::from_secs(answer.answers.iter().map(|record| record.ttl).fold(limit, u32::min).into())
 }
 
-fn with_ttls(answer: &Answer, change: impl Fn(u32) -> u32) -> Answer {
-    let mut answer = answer.clone();
+fn with_ttls(mut answer: Answer, change: impl Fn(u32) -> u32) -> Answer {
     let sections: [&mut Vec<Record>; 3] =
         [&mut answer.answers, &mut answer.authorities, &mut answer.additionals];
     for record in sections.into_iter().flatten() {
@@ -313,5 +364,22 @@ mod tests {
         let mut none = Cache::new(0, Duration::ZERO);
         none.put(key("a."), &answer(60), start);
         assert_eq!(none.get(&key("a."), start), Hit::Miss);
+    }
+
+    #[test]
+    fn large_answers_of_a_busy_client_evict_only_its_own() {
+        let (now, mut cache) = (Instant::now(), Cache::new(100, Duration::ZERO));
+        let (quiet, busy) = (IpAddr::from([10, 244, 1, 2]), IpAddr::from([10, 244, 1, 3]));
+        cache.put_for(quiet, key("quiet.org."), &answer(60).into(), now);
+        let large =
+            Answer { answers: vec![answer(60).answers.remove(0); 500], ..answer(60) }.into();
+        for n in 0..100 {
+            cache.put_for(busy, key(&format!("n{n}.org.")), &large, now);
+        }
+        let bytes: usize = cache.entries.values().map(|entry| entry.encoded.len()).sum();
+        assert!(bytes <= 100 * ENTRY_BYTES, "{bytes}");
+        for name in ["quiet.org.", "n99.org."] {
+            assert!(matches!(cache.get(&key(name), now), Hit::Fresh { .. }), "{name}");
+        }
     }
 }

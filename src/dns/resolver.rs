@@ -1,11 +1,12 @@
 //! Query resolution from static zones, cluster zones, the cache and upstream resolvers.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 use ipnetwork::IpNetwork;
@@ -17,23 +18,24 @@ use super::answer::{Answer, Reply};
 use super::cache::{Cache, Hit, Key, capped};
 use super::cluster::{ClusterZones, Found};
 use super::directory::Directory;
-use super::limiter::{ClientLimiter, Limits, Permit};
 use super::message::Request;
 use super::records::StaticZones;
+use super::recursion::Clients;
 use super::stats::{CountedZone, Part, QueryLine, Stats, code_name, count};
 use super::upstream::{Fault, ServerStatus, Upstreams};
 use super::{exchange, failover};
+use crate::share::{Limiter, Limits, Permit};
 
 /// Maximum length of a CNAME chain.
 const ALIASES_MAX: usize = 8;
 
 /// Limits on queries waiting for an upstream. The total is CoreDNS's default for its forwarder.
-const WAITING: Limits = Limits { all: 1000, each: 1000 };
+const WAITING: Limits = Limits { all: 1000, each: 500 };
 
 /// Overall deadline for a query. Clients give up after five seconds.
 const ANSWER_MAX: Duration = Duration::from_millis(4500);
 
-/// Limits on autopath's prefetches. They are separate so that a prefetch never displaces a query.
+/// Limits on prefetches. They are separate so that a prefetch never displaces a query.
 const PREFETCHING: Limits = Limits { all: 128, each: 32 };
 
 /// Deadline for a forwarding loop probe.
@@ -70,13 +72,15 @@ pub struct Resolver {
     directory: RwLock<Option<Directory>>,
     /// The node's search domains, which follow the cluster's in a pod's search path.
     search: ArcSwap<Vec<Name>>,
+    /// The clients that may resolve external names. `None` allows all.
+    recursion: ArcSwapOption<Clients>,
     upstreams: Mutex<Upstreams>,
     cache: Mutex<Cache>,
     /// Upstream queries in flight. Identical queries share one response.
     in_flight: Mutex<HashMap<Key, watch::Receiver<Option<Reply>>>>,
     /// Limits the queries waiting for an upstream.
-    waiting: Arc<ClientLimiter>,
-    prefetching: Arc<ClientLimiter>,
+    waiting: Arc<Limiter>,
+    prefetching: Arc<Limiter>,
     loop_name: Name,
     loops_seen: watch::Sender<u64>,
     /// The counted zones, in the order used by `stats`: by kind, then longest first.
@@ -96,11 +100,12 @@ impl Resolver {
             zones,
             directory: RwLock::default(),
             search: ArcSwap::default(),
+            recursion: ArcSwapOption::empty(),
             upstreams: Mutex::default(),
             cache: Mutex::new(Cache::new(settings.cache_entries, settings.serve_stale)),
             in_flight: Mutex::default(),
-            waiting: ClientLimiter::new(WAITING),
-            prefetching: ClientLimiter::new(PREFETCHING),
+            waiting: Limiter::new(WAITING),
+            prefetching: Limiter::new(PREFETCHING),
             loop_name: loop_name.unwrap_or_else(|_never| Name::root()),
             loops_seen: watch::Sender::new(0),
             settings,
@@ -110,6 +115,11 @@ impl Resolver {
     /// Replaces the pod and Service ranges.
     pub fn set_ranges(&self, ranges: impl IntoIterator<Item = IpNetwork>) {
         self.settings.cluster.set_ranges(ranges);
+    }
+
+    /// Restricts external names to `clients`. Other clients get only the local zones.
+    pub(crate) fn restrict_recursion(&self, clients: Clients) {
+        self.recursion.store(Some(Arc::new(clients)));
     }
 
     /// Applies a change to the cluster names, effective immediately. The first call marks the
@@ -169,6 +179,11 @@ impl Resolver {
         if self.is_loop_test(&request.name) {
             return Some((Answer::failure(ResponseCode::NXDomain).into(), Part::Forward));
         }
+        if self.recursion.load().as_ref().is_some_and(|clients| !clients.contains(client)) {
+            let (answer, part) = self.answer_alone(request, client);
+            let refused = || Answer::failure(ResponseCode::Refused);
+            return Some((if part == Part::Forward { refused() } else { answer }.into(), part));
+        }
         let (found, part) = self.look_up(&request.name, request.kind);
         match found {
             Found::Answer(answer) => {
@@ -185,7 +200,7 @@ impl Resolver {
                 let hit = lock(&self.cache).get_with_ad(&key, Instant::now());
                 let (Hit::Fresh { answer, renew }, authentic) = hit else { return None };
                 count(&self.stats.cache_hits);
-                if renew && self.prefetch(key, None) {
+                if renew && self.prefetch(key, client) {
                     count(&self.stats.prefetches);
                 }
                 Some((Reply { answer, authentic }, Part::Forward))
@@ -421,16 +436,17 @@ impl Resolver {
         }
         let mut started = false;
         for key in keys {
-            let Some(permit) = self.prefetching.take(client) else { break };
-            started |= self.prefetch(key, Some(permit));
+            started |= self.prefetch(key, client);
         }
         if started {
             count(&self.stats.autopath);
         }
     }
 
-    /// Fetches an answer into the cache in the background. Returns false outside a runtime.
-    fn prefetch(self: &Arc<Self>, key: Key, permit: Option<Permit>) -> bool {
+    /// Fetches an answer into the cache in the background. Returns false outside a runtime or
+    /// at the limit.
+    fn prefetch(self: &Arc<Self>, key: Key, client: IpAddr) -> bool {
+        let Some(permit) = self.prefetching.take(client) else { return false };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return false };
         let resolver = Arc::clone(self);
         runtime.spawn(async move { resolver.fetch(&key, permit).await });
@@ -451,10 +467,8 @@ impl Resolver {
         };
         count(&self.stats.cache_misses);
         let fetched = match (self.waiting.take(client), &stale) {
-            (Some(permit), Some(_)) => {
-                timeout(STALE_AFTER, self.fetch(key, Some(permit))).await.ok()
-            }
-            (Some(permit), None) => Some(self.fetch(key, Some(permit)).await),
+            (Some(permit), Some(_)) => timeout(STALE_AFTER, self.fetch(key, permit)).await.ok(),
+            (Some(permit), None) => Some(self.fetch(key, permit).await),
             (None, _) => {
                 count(&self.stats.overload);
                 None
@@ -472,29 +486,42 @@ impl Resolver {
 
     /// Queries the upstreams, sharing one request among identical queries. The first caller's
     /// permit is held until that request ends.
-    async fn fetch(self: &Arc<Self>, key: &Key, mut permit: Option<Permit>) -> Reply {
-        let mut receiver = {
-            let mut in_flight = lock(&self.in_flight);
-            match in_flight.get(key) {
-                Some(receiver) => receiver.clone(),
-                None => {
-                    let (sender, receiver) = watch::channel(None);
-                    in_flight.insert(key.clone(), receiver.clone());
-                    let (resolver, key, permit) = (Arc::clone(self), key.clone(), permit.take());
-                    // A separate task finishes the request even if the first caller gives up.
-                    tokio::spawn(async move {
-                        let reply = resolver.query_upstreams(&key).await;
-                        drop(permit);
-                        lock(&resolver.cache).put_with_ad(key.clone(), &reply, Instant::now());
-                        lock(&resolver.in_flight).remove(&key);
-                        sender.send_replace(Some(reply));
-                    });
-                    receiver
-                }
+    async fn fetch(self: &Arc<Self>, key: &Key, permit: Permit) -> Reply {
+        let revoked = permit.revocation.wait();
+        let (mut receiver, _permit) = match lock(&self.in_flight).entry(key.clone()) {
+            Entry::Occupied(entry) => (entry.get().clone(), Some(permit)),
+            Entry::Vacant(entry) => {
+                let (sender, receiver) = watch::channel(None);
+                // A separate task finishes the request even if the first caller gives up.
+                tokio::spawn(Arc::clone(self).request(key.clone(), permit, sender));
+                (entry.insert(receiver).clone(), None)
             }
         };
-        let answered = receiver.wait_for(Option::is_some).await;
-        answered.ok().and_then(|reply| reply.clone()).unwrap_or_else(servfail)
+        tokio::select! {
+            answered = receiver.wait_for(Option::is_some) => {
+                answered.ok().and_then(|reply| reply.clone()).unwrap_or_else(servfail)
+            }
+            () = revoked => {
+                count(&self.stats.overload);
+                servfail()
+            }
+        }
+    }
+
+    async fn request(
+        self: Arc<Self>,
+        key: Key,
+        permit: Permit,
+        done: watch::Sender<Option<Reply>>,
+    ) {
+        let reply = tokio::select! {
+            reply = self.query_upstreams(&key) => reply,
+            () = permit.revocation.wait() => servfail(),
+        };
+        lock(&self.cache).put_for(permit.client(), key.clone(), &reply, Instant::now());
+        drop(permit);
+        lock(&self.in_flight).remove(&key);
+        done.send_replace(Some(reply));
     }
 
     async fn query_upstreams(&self, key: &Key) -> Reply {

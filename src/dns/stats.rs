@@ -72,7 +72,7 @@ pub struct Stats {
     pub prefetches: AtomicU64,
     /// Failed upstream queries.
     pub forward_failures: AtomicU64,
-    /// Queries and TCP connections rejected by a concurrency limit.
+    /// Queries and TCP connections dropped or rejected at a limit.
     pub overload: AtomicU64,
     /// Lookups for which the external names in the pod's search path were prefetched.
     pub autopath: AtomicU64,

@@ -19,9 +19,9 @@ use vswitch::tables::{Awaited, Node, Peer, Tables};
 
 use crate::compile::endpoints::NodeContext;
 use crate::compile::primary_addresses;
-use crate::compile::ranges;
 use crate::compile::services::ServiceTables;
 use crate::compile::{self, Inputs, Pod};
+use crate::compile::{ranges, reserved};
 use crate::dns::place;
 
 #[doc(hidden)]
@@ -160,7 +160,8 @@ impl Topology {
         let names = place::addresses(&config.dns, state);
         let place =
             NodeContext { node: node.into(), zone: None, balancing: config.services.balancing };
-        let mut services = ServiceTables::new(place, &ranges, &config.lease.ranges, names);
+        let mut services = ServiceTables::new(place, &ranges, &config.lease.ranges, names)
+            .with_reserved(reserved::own_ports(config));
         let addresses = targets.iter().map(|(address, _)| *address).collect();
         let ports = targets.iter().map(|(_, port)| *port).collect();
         let concerned: BTreeSet<ObjectName> = state

@@ -7,11 +7,10 @@
 //! Status codes, headers and bodies match kube-proxy (`pkg/proxy/healthcheck`: `service_health.go`,
 //! `proxy_health.go`).
 
-mod listener;
-
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -25,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use self::listener::LimitedListener;
+use crate::share::{LimitedListener, Limiter, Limits};
 
 /// The state reported on one Service's health check port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,11 +64,8 @@ pub const NODE_STATUS_PORT: u16 = 10_249;
 /// Retry interval for ports that cannot be bound.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Maximum concurrent connections per port. Pods and external clients can connect too.
-const CONNECTIONS_MAX: usize = 256;
-
-/// Maximum connection lifetime, well above the time any response takes.
-const LIFETIME_MAX: Duration = Duration::from_secs(10);
+/// Limit on the connections to all ports together. Pods and external clients can connect too.
+const CONNECTIONS: Limits = Limits { all: 512, each: 512 };
 
 /// The weight header that kube-proxy sends.
 const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
@@ -80,7 +76,7 @@ pub async fn run(
     mut checks: watch::Receiver<HealthChecks>,
     problem: watch::Sender<Option<String>>,
 ) {
-    let mut servers = JoinSet::new();
+    let (mut servers, connections) = (JoinSet::new(), Limiter::new(CONNECTIONS));
     let mut open: BTreeMap<u16, Vec<AbortHandle>> = BTreeMap::new();
     checks.mark_changed();
     loop {
@@ -108,7 +104,10 @@ pub async fn run(
         for port in wanted.into_iter().filter(|port| !open.contains_key(port)).collect::<Vec<_>>() {
             match listen(port) {
                 Ok(listeners) => {
-                    let serve = |listener| servers.spawn(serve(listener, port, checks.clone()));
+                    let serve = |listener| {
+                        let listener = LimitedListener::new(listener, Arc::clone(&connections));
+                        servers.spawn(serve(listener, port, checks.clone()))
+                    };
                     open.insert(port, listeners.into_iter().map(serve).collect());
                 }
                 Err(error) => problems.push((port, error)),
@@ -162,7 +161,7 @@ fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 async fn serve(
-    listener: TcpListener,
+    listener: LimitedListener,
     port: u16,
     checks: watch::Receiver<HealthChecks>,
 ) -> io::Result<()> {
@@ -177,7 +176,6 @@ async fn serve(
             }
         }
     });
-    let listener = LimitedListener::new(listener, CONNECTIONS_MAX, LIFETIME_MAX);
     axum::serve(listener, router).await
 }
 

@@ -8,7 +8,7 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset};
 use super::steering::SteeringRules;
 use super::sysctl::Sysctls;
-use super::{firewall_drops, link_local, local_sockets};
+use super::{firewall_drops, link_local, local_sockets, source_validation};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
 /// that the state of the previous run keeps working during startup.
@@ -54,15 +54,28 @@ pub(crate) struct TableHost {
     pub(crate) interface: String,
     pub(crate) masqueraded: Vec<IpNetwork>,
     pub(crate) ranges: Vec<IpNetwork>,
+    pub(crate) service_ranges: Vec<IpNetwork>,
     pub(crate) dns: Vec<IpAddr>,
     pub(crate) gateways: Vec<IpAddr>,
     /// Whether link-local traffic of pods may leave the node.
     pub(crate) forwards_link_local: bool,
 }
 
+/// The parts of the table that an old kernel or `nft` may reject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Features {
+    pub(super) udp_replies: bool,
+    pub(super) source_validation: bool,
+}
+
 impl Table {
     /// Returns the script that replaces the table `name` in one transaction.
-    pub(super) fn script(&self, name: &str, steering: &SteeringRules, udp_replies: bool) -> String {
+    pub(super) fn script(
+        &self,
+        name: &str,
+        steering: &SteeringRules,
+        features: Features,
+    ) -> String {
         let host = self.host.as_ref().map(|host| HostRules {
             interface: &host.interface,
             masqueraded: &host.masqueraded,
@@ -74,11 +87,18 @@ impl Table {
         let script = Ruleset { table: name, untracked: &self.untracked, host }.text();
         let Some(host) = host else { return script };
         let (sockets, counters) =
-            (local_sockets::rules(&host, udp_replies), firewall_drops::rules(&host));
+            (local_sockets::rules(&host, features.udp_replies), firewall_drops::rules(&host));
         let confined = self.host.as_ref().filter(|host| !host.forwards_link_local);
         let link_local =
             confined.map(|host| link_local::rules(&host.interface)).unwrap_or_default();
-        format!("{script}table inet {name} {{\n{sockets}{counters}{link_local}}}\n")
+        let sources = self.host.as_ref().filter(|_| features.source_validation).map(|host| {
+            source_validation::rules(
+                &host.interface,
+                host.ranges.iter().chain(&host.service_ranges),
+            )
+        });
+        let sources = sources.unwrap_or_default();
+        format!("{script}table inet {name} {{\n{sockets}{counters}{link_local}{sources}}}\n")
     }
 
     /// Returns whether any feature is lost if `nft` is not installed.

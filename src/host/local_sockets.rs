@@ -12,8 +12,9 @@ use std::fmt::Write as _;
 
 use super::nft::HostRules;
 
-/// The port on which the daemon listens for queries to port 53 of the cluster DNS address.
-pub(crate) const DNS_PORT: u16 = 7953;
+/// The port on which the daemon listens for queries to port 53 of the cluster DNS address. It is
+/// privileged, so that no local user can take it during a restart.
+pub(crate) const DNS_PORT: u16 = 553;
 
 /// Maximum number of UDP clients per set. Replies to further clients are not rewritten.
 const CLIENTS_MAX: u32 = 65_535;

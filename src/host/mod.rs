@@ -11,6 +11,7 @@ pub(crate) mod local_sockets;
 mod netlink;
 pub mod nft;
 pub(crate) mod reconciler;
+mod source_validation;
 pub mod steering;
 pub mod sysctl;
 mod table;

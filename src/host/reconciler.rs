@@ -218,6 +218,11 @@ impl Reconciler {
         self.table_failed
     }
 
+    /// Returns whether the host drops spoofed cluster addresses, as far as is known.
+    pub(crate) fn validates_sources(&self) -> bool {
+        !self.table.lacks_source_validation()
+    }
+
     fn sync_table(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
         let Some(table) = desired.table.as_ref().filter(|table| !self.table.matches(table)) else {
             return;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::desired::Table;
+use super::desired::{Features, Table};
 use super::netlink::{Family, NftChanges, NftMonitor};
 use super::nft;
 use super::steering::SteeringRules;
@@ -23,6 +23,8 @@ pub(super) struct TableState {
     existed: bool,
     /// Changes by other programs that [`TableState::poll`] has not returned yet.
     pending: NftChanges,
+    /// Whether the last attempt to load the table left the host without source validation.
+    lacks_source_validation: bool,
 }
 
 impl TableState {
@@ -33,6 +35,7 @@ impl TableState {
             applied: None,
             existed: false,
             pending: NftChanges::default(),
+            lacks_source_validation: false,
         };
         state.open_monitor();
         state
@@ -78,20 +81,30 @@ impl TableState {
             self.open_monitor();
         }
         self.applied = None;
-        let alone = match self.commit(&table.script(&self.name, steering, true)) {
-            // An old kernel or `nft` must not cost masquerading and NodePorts.
-            Err(error @ nft::Error::Refused { .. }) => {
-                let alone = self.commit(&table.script(&self.name, steering, false))?;
+        self.lacks_source_validation = true;
+        let mut features = Features { udp_replies: true, source_validation: true };
+        let mut result = self.commit(&table.script(&self.name, steering, features));
+        // An old kernel or `nft` must not cost masquerading and NodePorts.
+        for (udp_replies, source_validation) in [(false, true), (true, false), (false, false)] {
+            let Err(error @ nft::Error::Refused { .. }) = result else { break };
+            features = Features { udp_replies, source_validation };
+            result = self.commit(&table.script(&self.name, steering, features));
+            if result.is_ok() {
                 tracing::warn!(
-                    "UDP servers on this node that bind the wildcard address cannot reply to pods: {error}"
+                    udp_replies,
+                    source_validation,
+                    "loaded a reduced nftables table: {error}"
                 );
-                alone
             }
-            result => result?,
-        };
+        }
+        self.applied = result?.then(|| table.clone());
         self.existed = true;
-        self.applied = alone.then(|| table.clone());
+        self.lacks_source_validation = !features.source_validation;
         Ok(())
+    }
+
+    pub(super) fn lacks_source_validation(&self) -> bool {
+        self.lacks_source_validation
     }
 
     /// Runs a script that changes set elements. If it cannot, the table becomes stale.

@@ -17,6 +17,7 @@ struct Layers {
 const WEFT: Layers = Layers {
     source: "src",
     modules: &[
+        "share",
         "announce api bench dns events health_check kubernetes networks reload",
         "compile",
         "host policy",
@@ -33,7 +34,7 @@ const VSWITCH: Layers = Layers {
     source: "vswitch/src",
     modules: &[
         "config counters frame ix mac sync verdict wire",
-        "flows offload policy port prefix_map service tables",
+        "flows offload policy port prefix_map service share tables",
         "device pipeline",
         "runtime sim",
     ],

@@ -32,6 +32,7 @@ mod explain;
 mod health;
 mod host;
 mod image;
+mod isolation;
 mod kernel;
 mod keys;
 mod kubernetes;

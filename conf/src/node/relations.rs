@@ -71,7 +71,9 @@ fn secondary(config: &NodeConfig, findings: &mut Findings) {
             "set a VNI that no other network uses, such as overlay.vni = 2",
         );
     }
-    let of_host = ["host", "firewall", "link_local", "dns"].into_iter().filter_map(Section::find);
+    let of_host = ["host", "firewall", "link_local", "dns", "dns_recursion"]
+        .into_iter()
+        .filter_map(Section::find);
     let of_host = of_host.flat_map(|section| {
         section.fields.iter().map(|field| section.path(field.name)).collect::<Vec<_>>()
     });

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use overlay::underlay::UnderlaySelector;
 
 use self::check::{
-    check_path, check_pool, check_range, check_reserved, check_service_range, parses,
+    check_path, check_pool, check_prefix, check_range, check_reserved, check_service_range, parses,
 };
 use crate::node::dns::{DomainName, StaticRecord, Stub, Upstream};
 use crate::node::{self, ApiServer, MetricsListen, NodeName, PortRange, Seed};
@@ -95,8 +95,24 @@ pub enum Default {
 
 /// All sections.
 pub static SECTIONS: &[Section] = &[
-    TOP, UNDERLAY, ADVERTISE, OVERLAY, LEASE, IPAM, SWITCH, HOST, FIREWALL, LINK_LOCAL, OBJECTS,
-    SERVICES, POLICY, DNS, PATHS, METRICS, LOG,
+    TOP,
+    UNDERLAY,
+    ADVERTISE,
+    OVERLAY,
+    LEASE,
+    IPAM,
+    SWITCH,
+    HOST,
+    FIREWALL,
+    LINK_LOCAL,
+    OBJECTS,
+    SERVICES,
+    POLICY,
+    DNS,
+    DNS_RECURSION,
+    PATHS,
+    METRICS,
+    LOG,
 ];
 
 const TOP: Section = Section {
@@ -145,8 +161,8 @@ const TOP: Section = Section {
             doc: "Run this network as a secondary, pod-only network; see [several \
                   networks](cni.md#several-networks). A secondary network has its own daemon, \
                   configuration file and `vni`. It has no host interface, so `[host]`, \
-                  `[firewall]`, `[link_local]`, `[dns]` and `load_balancer_pool` are rejected. \
-                  For a network named \
+                  `[firewall]`, `[link_local]`, `[dns]`, `[dns_recursion]` and `load_balancer_pool` \
+                  are rejected. For a network named \
                   NAME, the defaults change: `state` is `/var/lib/weft-NAME`, `run` is \
                   `/run/weft-NAME`, `dir` is `/etc/weft/manifests-NAME`, `vxlan_port` is 20000 + 2 \
                   × (`vni` mod 5000), `gossip_port` is the next port, and `listen` is that port on \
@@ -454,9 +470,8 @@ const SWITCH: Section = Section {
             default: Default::Fixed,
             doc: "Maximum number of tracked connections (conntrack entries). Connections to \
                   Services and those of pods with policies are tracked. Each uses up to 330 bytes, \
-                  committed on demand. At the limit, Weft evicts an unanswered flow, or a flow of \
-                  a client that has many more than the new flow's client. Otherwise the new flow \
-                  is dropped and counted as `flows_full`.",
+                  committed on demand. At the limit, the client with the most flows loses one first; see \
+                  [limits](limits.md#shared-resources). A rejected flow is counted as `flows_full`.",
         },
     ],
 };
@@ -790,8 +805,9 @@ const DNS: Section = Section {
             name: "cache_entries",
             kind: Kind::Whole { min: 0, max: 1_000_000, unit: "responses" },
             default: Default::Fixed,
-            doc: "Maximum number of cached upstream responses. Each uses about 500 bytes. Unused \
-                  entries are evicted first. Cluster names are not cached.",
+            doc: "Maximum number of cached upstream responses. A response counts once for every \
+                  started kilobyte, and uses at most 1.5 kB per count. The client with the most \
+                  entries loses its least recently used one first. Cluster names are not cached.",
         },
         Field {
             name: "serve_stale_s",
@@ -801,6 +817,23 @@ const DNS: Section = Section {
                   (RFC 8767).",
         },
     ],
+};
+
+const DNS_RECURSION: Section = Section {
+    name: "dns_recursion",
+    doc: "The clients that may resolve external names through the cluster DNS address. Pods and \
+          nodes always may. Other clients get cluster names and static records, and REFUSED otherwise.",
+    fields: &[Field {
+        name: "clients",
+        kind: Kind::List {
+            form: "ranges like 192.168.10.0/24",
+            check: check_prefix,
+            count_min: 0,
+            count_max: 64,
+        },
+        default: Default::Fixed,
+        doc: "Further client ranges, such as a LAN or a container bridge on the node.",
+    }],
 };
 
 const PATHS: Section = Section {

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::ops::Deref;
 
+use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::NodeConfig;
@@ -26,6 +27,9 @@ pub struct Settings {
     /// Traffic between pods and IPv4 link-local addresses.
     #[serde(default)]
     pub link_local: LinkLocalConfig,
+    /// The clients that may resolve external names.
+    #[serde(default)]
+    pub dns_recursion: DnsRecursionConfig,
 }
 
 impl From<NodeConfig> for Settings {
@@ -36,6 +40,7 @@ impl From<NodeConfig> for Settings {
             firewall: FirewallConfig::default(),
             advertise: AdvertiseConfig::default(),
             link_local: LinkLocalConfig::default(),
+            dns_recursion: DnsRecursionConfig::default(),
         }
     }
 }
@@ -64,6 +69,15 @@ pub struct AdvertiseConfig {
 pub struct LinkLocalConfig {
     /// Whether pods may reach addresses in 169.254.0.0/16 beyond their own node.
     pub forward: bool,
+}
+
+/// The `[dns_recursion]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct DnsRecursionConfig {
+    /// Client ranges that may resolve external names, in addition to pods and nodes.
+    pub clients: Vec<IpNetwork>,
 }
 
 /// The `[firewall]` section.

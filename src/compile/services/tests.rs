@@ -290,7 +290,7 @@ fn host_ports_coexist_with_services() {
     assert_eq!(
         node.problems(),
         [
-            "default/web: default/web:8080: TCP port 8080 on 192.0.2.1 is already used by default/a:host-TCP-8080"
+            "default/web: TCP port 8080 on 192.0.2.1 is used by default/a:host-TCP-8080; choose another"
         ]
     );
     set(&mut node, "default/a", vec![port(8081)]).unwrap();
@@ -405,4 +405,89 @@ fn external_ips_in_cluster_ranges_are_rejected() {
             .iter()
             .any(|line| line.starts_with("default/b:80 TCP [cluster 10.96.0.7 80]"))
     );
+}
+
+/// A node that knows a peer and an API server, and whose pool includes the peer's address.
+fn guarded_node() -> Node {
+    let mut node = Node::new("n1");
+    let load_balancer_pool = vec!["192.0.2.0/28".parse().unwrap()];
+    node.state = ClusterState::new(conf::cluster::ServiceConfig {
+        load_balancer_pool,
+        ..Default::default()
+    });
+    let own = vec![(Protocol::Udp, 4789, "tunnel"), (Protocol::Tcp, 30_144, "metrics")];
+    node.tables = node.tables.with_reserved(own);
+    node
+}
+
+fn dependencies() -> Dependencies {
+    Dependencies {
+        nodes: [([192, 0, 2, 2].into(), [8472, 7946])].into(),
+        api_servers: [reserved::api_server_address("https://198.51.100.1:6443").unwrap()].into(),
+    }
+}
+
+fn balancer(address: &str, port: &str) -> String {
+    format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: lb}}, \
+         spec: {{type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{{port: {port}}}]}}, \
+         status: {{loadBalancer: {{ingress: [{{ip: {address}}}]}}}}}}"
+    )
+}
+
+#[test]
+fn only_unused_pool_addresses_are_routed_as_a_whole() {
+    for (address, is_whole) in
+        [("192.0.2.3", true), ("192.0.2.2", false), ("198.51.100.254", false)]
+    {
+        let mut node = guarded_node();
+        node.set("lb.yaml", &balancer(address, "443"));
+        node.tables.set_dependencies(&node.state, dependencies());
+        let address = address.parse().unwrap();
+        let expected = if is_whole {
+            Exposed::Address(address)
+        } else {
+            Exposed::Port(address, Protocol::Tcp, 443)
+        };
+        assert_eq!(node.tables.exposure().iter().collect::<Vec<_>>(), [expected]);
+        node.remove("lb.yaml");
+        assert_eq!(node.tables.exposure().iter().count(), 0);
+    }
+}
+
+#[test]
+fn no_frontend_captures_what_weft_uses() {
+    let plain = |spec: &str| {
+        format!("{{apiVersion: v1, kind: Service, metadata: {{name: lb}}, spec: {{{spec}}}}}")
+    };
+    for (service, reason) in [
+        (balancer("203.0.113.9", "4789, protocol: UDP"), "Weft's tunnel"),
+        (balancer("192.0.2.2", "8472, protocol: UDP"), "Weft's tunnel"),
+        (balancer("192.0.2.2", "30144"), "Weft's metrics"),
+        (balancer("198.51.100.1", "6443"), "Weft's API server connection"),
+        (balancer("10.244.1.2", "80"), "cluster range 10.244.0.0/16"),
+        (plain("externalIPs: [192.0.2.2], ports: [{port: 7946, protocol: UDP}]"), "Weft's gossip"),
+        (plain("type: NodePort, ports: [{port: 80, nodePort: 30144}]"), "Weft's metrics"),
+    ] {
+        let mut node = guarded_node();
+        node.set("lb.yaml", &service);
+        node.table =
+            node.tables.set_dependencies(&node.state, dependencies()).unwrap_or(node.table);
+        assert_eq!(node.tables.exposure().iter().count(), 0, "{service}");
+        assert!(node.problems().concat().contains(reason), "{:?}", node.problems());
+        assert_eq!(node.entries().len(), 1, "the cluster IP is still served");
+    }
+}
+
+/// k3s's ServiceLB runs a pod with host ports and then publishes the node's address.
+#[test]
+fn host_port_costs_a_service_only_the_conflicting_frontend() {
+    let mut node = guarded_node();
+    let owner = Owner { id: "1".to_owned(), name: "kube-system/svclb".to_owned() };
+    let (address, target) = (Some([198, 51, 100, 7].into()), ([10, 244, 1, 2].into(), 80));
+    let port = HostPort { address, protocol: Protocol::Tcp, port: 80, target };
+    node.tables.set_host_ports(&node.state, &owner, vec![port]).unwrap();
+    node.set("lb.yaml", &balancer("198.51.100.7", "80"));
+    assert!(node.table.service("default/lb:80", Family::V4).is_some());
+    assert!(node.problems().concat().contains("svclb"), "{:?}", node.problems());
 }

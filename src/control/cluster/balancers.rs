@@ -12,10 +12,12 @@ use overlay::gossip::NAME_LEN_MAX;
 use overlay::node_id::NodeId;
 use overlay::subnet::SubnetMap;
 use tokio::sync::watch;
+use vswitch::service::Protocol;
 
 use super::ClusterView;
 use crate::announce::{Plan, Report, Wanted};
 use crate::api::LeasePhase;
+use crate::compile::reserved;
 use crate::control::context::Context;
 use crate::control::node::NodeState;
 use crate::control::problems::Topic;
@@ -153,8 +155,10 @@ impl Balancers {
             }
             is_new
         });
+        let own_ports = reserved::own_ports(&cx.config);
+        let is_free = |port| reserved::purpose(&own_ports, Protocol::Tcp, port).is_none();
         let checks = self.services.iter().filter_map(|(id, balancer)| {
-            let (port, local_endpoints) = balancer.health?;
+            let (port, local_endpoints) = balancer.health.filter(|(port, _)| is_free(*port))?;
             Some((port, HealthCheck { service: id.clone(), local_endpoints }))
         });
         let checks = HealthChecks {
@@ -206,7 +210,11 @@ impl Balancers {
             let candidates = candidates(balancer);
             balancer.addresses.iter().map(move |address| (*address, candidates.clone()))
         });
-        let addresses = addresses.collect();
+        let mut addresses: BTreeMap<_, _> = addresses.collect();
+        // A pool may include node addresses by mistake.
+        for member in node.map().members.values() {
+            addresses.remove(&member.underlay);
+        }
         Plan { interface: Some(underlay.interface.clone()), wanted: Wanted { nodes, addresses } }
     }
 

@@ -13,12 +13,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use conf::cluster::{Change, ClusterState, Delta};
-use conf::{MetricsListen, NodeConfig, ObjectSource};
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use tokio::sync::watch;
 use vswitch::policy::{Enforcement, PolicyTable, PolicyTableBuilder};
-use vswitch::service::{Protocol, ServiceTable};
+use vswitch::service::ServiceTable;
 
 use self::balancers::Balancers;
 pub(super) use self::denials::log_denials;
@@ -30,13 +29,13 @@ use super::problems::Topic;
 use crate::compile::endpoints::NodeContext;
 use crate::compile::exposure::Exposure;
 use crate::compile::facts::Facts;
-use crate::compile::host_ports::Reserved;
 use crate::compile::policies::{PolicyTables, Scope};
+use crate::compile::reserved::{self, Dependencies};
 use crate::compile::services::ServiceTables;
 use crate::compile::{policy_mode, primary_addresses, ranges};
+use crate::dns::recursion::Clients;
 use crate::dns::resolver::Resolver;
 use crate::dns::{self, names, place as dns_place};
-use crate::health_check::{NODE_HEALTH_PORT, NODE_STATUS_PORT};
 
 /// This node's view of the cluster.
 #[derive(Debug)]
@@ -68,10 +67,10 @@ impl ClusterView {
             NodeContext { node: node.into(), zone: None, balancing: config.services.balancing };
         let service_tables =
             ServiceTables::new(place, &services.ranges, &config.lease.ranges, names)
-                .with_reserved(reserved_ports(config));
+                .with_reserved(reserved::own_ports(config));
         let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();
         let resolver = || Arc::new(dns::resolver(&config.dns, &ranges, dns_secret));
-        Self {
+        let view = Self {
             shared,
             source: SourceState::default(),
             facts: Facts::new(node, now),
@@ -84,7 +83,9 @@ impl ClusterView {
             policies: Arc::new(PolicyTableBuilder::new(Enforcement::On).build(u64::MAX)),
             resolver: config.dns.enabled.then(resolver),
             balancers: Balancers::default(),
-        }
+        };
+        view.reconcile_recursion(cx);
+        view
     }
 
     /// Applies the pods that gossip advertises.
@@ -97,6 +98,31 @@ impl ClusterView {
     pub(super) fn set_nodes(&mut self, cx: &mut Context, map: &SubnetMap) {
         let changes = self.facts.set_nodes(map);
         self.apply(cx, changes);
+        let nodes = map.members.values().map(|it| (it.underlay, [it.vxlan_port, it.gossip_port]));
+        let api_servers = self.service_tables.dependencies().api_servers.clone();
+        self.set_dependencies(cx, Dependencies { nodes: nodes.collect(), api_servers });
+    }
+
+    /// Keeps Services from capturing the connections to the API server at `url`.
+    fn reserve_api_server(&mut self, cx: &mut Context, url: &str) {
+        let (address, known) =
+            (reserved::api_server_address(url), self.service_tables.dependencies());
+        if let Some(address) = address.filter(|address| !known.api_servers.contains(address)) {
+            let mut dependencies = known.clone();
+            dependencies.api_servers.insert(address);
+            self.set_dependencies(cx, dependencies);
+        }
+    }
+
+    fn set_dependencies(&mut self, cx: &mut Context, dependencies: Dependencies) {
+        if dependencies == *self.service_tables.dependencies() {
+            return;
+        }
+        let table = self.service_tables.set_dependencies(&self.shared.read(), dependencies);
+        if let Some(table) = table {
+            self.set_services(cx, table);
+        }
+        cx.dirty.ranges = true;
     }
 
     /// Applies this node's own pods, without waiting for gossip.
@@ -128,12 +154,23 @@ impl ClusterView {
             cx.dirty.announcements = true;
         }
         self.reconcile_services(cx, &state, &delta, underlay);
-        if mem::take(&mut cx.dirty.ranges) || !delta.service_cidrs.is_empty() {
-            self.reconcile_ranges(cx, &state);
-        }
         if dns_place::is_in(&delta.services) {
             self.reconcile_dns_addresses(cx, &state);
         }
+        if mem::take(&mut cx.dirty.ranges) || first_sync || !delta.service_cidrs.is_empty() {
+            self.reconcile_ranges(cx, &state);
+            self.reconcile_recursion(cx);
+        }
+    }
+
+    /// Allows pods, nodes and the configured clients to resolve external names.
+    fn reconcile_recursion(&self, cx: &Context) {
+        let Some(resolver) = &self.resolver else { return };
+        let tables = &self.service_tables;
+        let own = self.node_addresses.iter().chain(tables.names());
+        let hosts = own.chain(tables.dependencies().nodes.keys()).copied().collect();
+        let ranges = [&cx.config.lease.ranges[..], &cx.config.dns_recursion.clients].concat();
+        resolver.restrict_recursion(Clients { ranges, hosts });
     }
 
     fn reconcile_records(&self, state: &ClusterState, delta: &Delta, first_sync: bool) {
@@ -175,6 +212,7 @@ impl ClusterView {
         {
             return;
         }
+        cx.dirty.ranges |= addresses != self.node_addresses;
         self.node_addresses.clone_from(&addresses);
         let table = self.service_tables.update(state, &delta.services, addresses);
         self.set_services(cx, table);
@@ -182,7 +220,13 @@ impl ClusterView {
 
     /// Applies the Service and pod ranges from the ServiceCIDRs and the configuration.
     fn reconcile_ranges(&mut self, cx: &mut Context, state: &ClusterState) {
-        let (ranges, problem) = ranges::of_services(&cx.config, state);
+        let Dependencies { nodes, api_servers } = self.service_tables.dependencies();
+        // The Service `kubernetes` may itself be the API server's address.
+        let in_cluster = state.service("default", "kubernetes").map(|view| &view.cluster_ips);
+        let servers = api_servers.iter().map(|server| server.ip());
+        let servers = servers.filter(|ip| in_cluster.is_some_and(|ips| !ips.contains(ip)));
+        let hosts: Vec<IpAddr> = nodes.keys().copied().chain(servers).collect();
+        let (ranges, problem) = ranges::of_services_beside(&cx.config, state, &hosts);
         cx.diagnostics.set_problem(Topic::Services("ranges"), problem);
         let pods = &cx.config.lease.ranges;
         let Some(table) = self.service_tables.set_ranges(state, ranges.clone(), pods) else {
@@ -208,6 +252,7 @@ impl ClusterView {
         // The server gets the address before the published tables direct traffic to it.
         self.dns_addresses.send_replace(names);
         self.set_services(cx, table);
+        cx.dirty.ranges = true;
         cx.dirty.host = true;
     }
 
@@ -253,23 +298,6 @@ impl ClusterView {
     pub(super) fn dns_addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
         self.dns_addresses.subscribe()
     }
-}
-
-/// Returns the daemon's own ports, which no host port may use.
-fn reserved_ports(config: &NodeConfig) -> Vec<Reserved> {
-    let mut reserved = vec![
-        (Protocol::Udp, config.overlay.vxlan_port, "tunnel"),
-        (Protocol::Udp, config.overlay.gossip_port, "gossip"),
-    ];
-    // A host port also covers the loopback addresses.
-    if let MetricsListen::At(at) = config.metrics.listen {
-        reserved.push((Protocol::Tcp, at.port(), "metrics"));
-    }
-    if config.objects.source == ObjectSource::Kubernetes {
-        let ports = [NODE_HEALTH_PORT, NODE_STATUS_PORT];
-        reserved.extend(ports.map(|port| (Protocol::Tcp, port, "health")));
-    }
-    reserved
 }
 
 #[cfg(test)]

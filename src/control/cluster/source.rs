@@ -49,7 +49,6 @@ impl ClusterView {
     ) {
         self.source.objects = Some(source::Objects::Manifests(directory));
         self.update_objects(cx, first);
-        self.set_synced(cx);
     }
 
     /// Sets the Kubernetes API server as the source. No objects are loaded yet.
@@ -62,6 +61,7 @@ impl ClusterView {
         self.source.needs_scan |= !update.changes.is_empty();
         self.apply(cx, update.changes);
         let Some(health) = self.api_health() else { return };
+        self.reserve_api_server(cx, &health.server);
         let was_remembered = health.complete && self.source.snapshot_unix_s.take().is_some();
         if health.complete && !self.shared.is_synced() {
             self.set_synced(cx);
@@ -200,10 +200,16 @@ impl ClusterView {
         cx.dirty.host = true;
     }
 
-    /// Applies changes in the manifest directory.
+    /// Applies changes in the manifest directory. The initial sync is complete once all of it has
+    /// been read, because any part of it may contain a policy.
     pub(in crate::control) fn update_objects(&mut self, cx: &mut Context, update: Update) {
         let changes = update.changes.len();
+        let is_whole = matches!(&self.source.objects,
+            Some(source::Objects::Manifests(directory)) if directory.is_delivered_whole());
         self.apply(cx, update.changes);
+        if is_whole && !self.shared.is_synced() {
+            self.set_synced(cx);
+        }
         self.report_rejected(cx);
         if changes > 0 {
             tracing::info!(changes, files = update.files, "objects applied");
@@ -222,8 +228,7 @@ impl ClusterView {
         };
         let (problem, dir) = match &source {
             source::Objects::Manifests(directory) => {
-                let problem = directory.lock().problem().map(str::to_owned);
-                (problem, format!("{}/", cx.config.objects.dir.display()))
+                (directory.lock().read_error(), format!("{}/", cx.config.objects.dir.display()))
             }
             source::Objects::Kubernetes(_) => (None, String::new()),
         };
@@ -234,12 +239,17 @@ impl ClusterView {
         self.source.logged = refused;
         self.source.logged.truncate(LINES_MAX * 50);
         let topic = Topic::Node(ProblemTopic::Objects);
-        // A directory that never existed means that there are no objects.
-        let is_missing = problem.as_ref().is_some_and(|text| text.contains("No such file"));
         match (problem, counts.refused) {
-            (Some(problem), _) if !is_missing || counts.files > 0 => {
-                cx.diagnostics
-                    .raise(topic, format!("{problem}. The previously loaded objects stay active"));
+            (Some(problem), _) => {
+                let effect = match self.shared.is_synced() {
+                    true => {
+                        "The previously loaded objects stay active, but a restart would lose them"
+                    }
+                    false => {
+                        "Policies may be missing, so pod traffic is denied until this is fixed"
+                    }
+                };
+                cx.diagnostics.raise(topic, format!("{problem}. {effect}"));
             }
             (_, 0) => cx.diagnostics.clear(&topic),
             (_, count) => {

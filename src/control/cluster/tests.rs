@@ -1,4 +1,6 @@
 use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
 
 use conf::source::Watcher;
 
@@ -35,4 +37,31 @@ fn dns_server_gets_a_new_address_before_the_tables_are_published() {
     sync(&mut view, &mut cx, service);
     assert_eq!(*view.dns_addresses().borrow(), [IpAddr::from([10, 96, 0, 53])]);
     assert!(cx.dirty.tables, "publishing is still pending");
+}
+
+#[test]
+fn directory_that_cannot_be_read_whole_does_not_count_as_empty() {
+    let damages: [fn(&Path); 5] = [
+        |root| fs::write(root, "not a directory").unwrap(),
+        |root| symlink("missing", root).unwrap(),
+        |root| fs::create_dir_all(root.join(["d"; 20].join("/"))).unwrap(),
+        |root| fs::create_dir(root).and_then(|()| symlink("missing", root.join("a.yaml"))).unwrap(),
+        |root| {
+            let file = fs::create_dir(root).and_then(|()| fs::File::create(root.join("a.yaml")));
+            file.unwrap().set_len(conf::cluster::parse::FILE_LEN_MAX as u64 + 1).unwrap();
+        },
+    ];
+    let start = |damage: fn(&Path)| {
+        let (dir, mut cx) = (tempfile::tempdir().unwrap(), Context::for_test());
+        let mut view = ClusterView::new(&cx, 1, Instant::now());
+        damage(&dir.path().join("manifests"));
+        let (watcher, first) = Watcher::start(dir.path().join("manifests"), |_| {}).unwrap();
+        view.set_directory(&mut cx, watcher.directory(), first);
+        (view.is_synced(), cx.diagnostics.problems.into_values().collect::<String>())
+    };
+    for (ix, damage) in damages.into_iter().enumerate() {
+        let (is_synced, problems) = start(damage);
+        assert!(!is_synced && problems.contains("pod traffic is denied"), "{ix}: {problems}");
+    }
+    assert_eq!(start(|_| {}), (true, String::new()), "a missing directory has no objects");
 }

@@ -26,6 +26,10 @@ pub(super) fn check_path(text: &str) -> Result<(), String> {
     Ok(())
 }
 
+pub(super) fn check_prefix(text: &str) -> Result<(), String> {
+    parse_prefix(text).map(drop)
+}
+
 pub(super) fn check_reserved(text: &str) -> Result<(), String> {
     let prefix = parse_prefix(text)?;
     if prefix.prefix() < 8 { Err("the prefix length must be at least 8".into()) } else { Ok(()) }

@@ -1,0 +1,21 @@
+//! The clients that may resolve external names. No I/O.
+
+use std::collections::HashSet;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+/// An allowlist of client addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Clients {
+    pub(crate) ranges: Vec<IpNetwork>,
+    pub(crate) hosts: HashSet<IpAddr>,
+}
+
+impl Clients {
+    pub(super) fn contains(&self, client: IpAddr) -> bool {
+        client.is_loopback()
+            || self.ranges.iter().any(|range| range.contains(client))
+            || self.hosts.contains(&client)
+    }
+}

@@ -1,0 +1,63 @@
+//! Startup with a source of objects that is large or unreadable, or with a port that is taken.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::symlink;
+
+use vswitch::verdict::Reason;
+
+use super::{BUSY, QUIET, SERVER, at, cluster, problems};
+use crate::common::service::{tcp, udp_socket};
+use crate::common::{TestLab, eventually};
+
+const POLICY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, \
+                      metadata: {name: closed, namespace: lab}, spec: {podSelector: {matchLabels: {app: quiet}}}}";
+
+#[track_caller]
+fn assert_quiet_pod_is_closed(lab: &TestLab, reason: Reason) {
+    let socket = udp_socket(&lab.namespace(BUSY).unwrap(), at(lab, QUIET)).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    eventually(reason.as_str(), || socket.send(b"?").is_ok() && lab.dropped("n1", reason) > 0);
+    assert!(socket.recv(&mut [0; 99]).is_err());
+}
+
+#[test]
+fn policies_survive_a_restart_with_many_or_unreadable_files() {
+    let mut lab = cluster("many-files", "");
+    lab.stop("n2").unwrap();
+    lab.stop("n1").unwrap();
+    let target = lab.dir().join("policy");
+    symlink(&target, lab.manifests().join("policy.yaml")).unwrap();
+    for n in 0..12_000 {
+        fs::write(lab.manifests().join(format!("{n}.yaml")), "").unwrap();
+    }
+    lab.launch("n1").unwrap();
+    let admin = lab.admin("n1").unwrap();
+    eventually("the daemon answers", || admin.status().is_ok());
+    assert_quiet_pod_is_closed(&lab, Reason::PolicyPending);
+    let text = problems(&lab, "n1");
+    assert!(text.contains("policy.yaml") && text.contains("pod traffic is denied"), "{text}");
+    assert!(!admin.status().unwrap().ready);
+
+    fs::write(target, POLICY).unwrap();
+    lab.wait_until_ready("n1").unwrap();
+    assert_quiet_pod_is_closed(&lab, Reason::PolicyDeniedIngress);
+    tcp(&lab.namespace(QUIET).unwrap(), at(&lab, BUSY)).unwrap();
+    lab.finish();
+}
+
+#[test]
+fn taken_metrics_port_is_reported_and_retried() {
+    let mut lab = cluster("metrics-taken", "");
+    lab.stop("n1").unwrap();
+    let holder =
+        lab.namespace("n1").unwrap().run(|| TcpListener::bind("127.0.0.1:9144")).unwrap().unwrap();
+    lab.start("n1").unwrap();
+    let quiet = lab.namespace(QUIET).unwrap();
+    eventually("pods have a network", || tcp(&quiet, at(&lab, SERVER)).is_ok());
+    assert!(problems(&lab, "n1").contains("127.0.0.1:9144"));
+    drop(holder);
+    assert_eq!(crate::ports::get(&lab, "n1", "/healthz").0, 200);
+    assert!(!problems(&lab, "n1").contains("9144"));
+    lab.finish();
+}
