@@ -177,6 +177,9 @@ fn show_status(status: &DnsStatus, out: &mut impl Write) -> io::Result<()> {
     };
     writeln!(out, "records    {records}")?;
     writeln!(out, "cached     {} upstream responses", status.cached)?;
+    if let Some((_, count)) = status.totals.iter().find(|(name, _)| name == "overload") {
+        writeln!(out, "overload   {count} requests dropped or rejected at a limit")?;
+    }
     if !status.upstreams.is_empty() {
         writeln!(out)?;
         let mut table = Table::new(["FOR", "SERVER", "STATE"]);

@@ -1,5 +1,6 @@
 //! The desired state of the host's network, and the reporting of its problems.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::mem;
 use std::net::IpAddr;
@@ -23,7 +24,7 @@ use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
 use crate::host::iptables::AcceptRules;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
 use crate::host::sysctl::Sysctls;
-use crate::host::{Host, link_local, nft};
+use crate::host::{self, Host, link_local, nft};
 
 /// The problem that `weft0` is unusable. It makes the node not ready.
 const INTERFACE: Topic = Topic::Node(ProblemTopic::Host);
@@ -40,6 +41,7 @@ pub(super) struct HostNetwork {
     dns_on_port_53: watch::Sender<bool>,
     /// The link-local addresses that pods may reach.
     link_local: LinkLocal,
+    addresses: BTreeSet<IpAddr>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -56,6 +58,7 @@ impl HostNetwork {
             reconciler: Reconciler::new(nft::table_of(&cx.config), now),
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
+            addresses: BTreeSet::new(),
             validates_sources: true,
             kernel_drops: 0,
             past_fallbacks: 0,
@@ -63,10 +66,10 @@ impl HostNetwork {
     }
 
     /// Updates the host's inputs to the switch's tables: opens `weft0` if it is needed and not open,
-    /// and reads the link-local addresses.
+    /// and reads the host's addresses.
     pub(super) fn open(&mut self, cx: &mut Context, node: &NodeState) {
         if cx.dirty.host {
-            self.update_link_local(cx);
+            self.read_addresses(cx);
         }
         if !cx.dirty.host || self.is_open(cx) || node.gateways().is_empty() {
             return;
@@ -122,26 +125,34 @@ impl HostNetwork {
         let outcome = self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets);
         self.report(cx, &outcome);
         if outcome.links_checked || self.link_local == LinkLocal::None {
-            self.update_link_local(cx);
+            self.read_addresses(cx);
         }
         outcome
     }
 
-    fn update_link_local(&mut self, cx: &mut Context) {
+    fn read_addresses(&mut self, cx: &mut Context) {
         if cx.config.secondary {
             return;
         }
-        let found = match cx.config.link_local.forward {
-            true => Ok(LinkLocal::All),
-            false => link_local::assigned().map(LinkLocal::Assigned),
-        };
+        let found = host::addresses();
         let problem = found.as_ref().err().map(|error| {
             format!("pods cannot reach this node's link-local addresses: {error}. Retrying")
         });
         cx.diagnostics.set_problem(Topic::Services("link-local"), problem);
-        let found = found.unwrap_or(LinkLocal::None);
-        cx.dirty.tables |= found != self.link_local;
-        self.link_local = found;
+        let link_local = match (&found, cx.config.link_local.forward) {
+            (_, true) => LinkLocal::All,
+            (Ok(addresses), false) => LinkLocal::Assigned(link_local::assigned(addresses)),
+            (Err(_), false) => LinkLocal::None,
+        };
+        // The switch never forwards IPv6 link-local addresses, and every veth pod adds one.
+        let mut addresses = found.unwrap_or_default();
+        addresses.retain(|ip| !matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+        cx.dirty.tables |= (&link_local, &addresses) != (&self.link_local, &self.addresses);
+        (self.link_local, self.addresses) = (link_local, addresses);
+    }
+
+    pub(super) fn addresses(&self) -> &BTreeSet<IpAddr> {
+        &self.addresses
     }
 
     pub(super) fn link_local(&self) -> &LinkLocal {

@@ -70,6 +70,7 @@ impl Control {
         let tables = tables.with_absent(self.node.absent(Instant::now()));
         let tables = tables.with_link_local(self.host.link_local().clone());
         let tables = tables.with_source_validation(self.host.validates_sources());
+        let tables = tables.with_host_addresses(self.host.addresses().clone());
         self.pods.adopt_connections(&tables, self.engine.flows());
         self.engine.publish(Arc::new(tables));
         let problem =

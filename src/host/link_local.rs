@@ -6,19 +6,16 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use cni::link::{LinkError, Netlink};
-
 /// Maximum number of addresses that pods can reach. Further ones stay blocked.
 const ASSIGNED_MAX: usize = 1024;
 
-/// Returns the link-local addresses of all interfaces.
-pub(crate) fn assigned() -> Result<BTreeSet<Ipv4Addr>, LinkError> {
-    let addresses = Netlink::open()?.addresses(None)?.into_iter();
-    let link_local = addresses.filter_map(|held| match held.address.ip() {
-        IpAddr::V4(v4) => v4.is_link_local().then_some(v4),
+/// Returns the link-local ones of the node's `addresses`.
+pub(crate) fn assigned(addresses: &BTreeSet<IpAddr>) -> BTreeSet<Ipv4Addr> {
+    let link_local = addresses.iter().filter_map(|address| match address {
+        IpAddr::V4(v4) => v4.is_link_local().then_some(*v4),
         IpAddr::V6(_) => None,
     });
-    Ok(link_local.take(ASSIGNED_MAX).collect())
+    link_local.take(ASSIGNED_MAX).collect()
 }
 
 /// Returns the chain that blocks forwarding, as part of a table's body. It runs before the counters

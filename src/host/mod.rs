@@ -17,6 +17,7 @@ pub mod sysctl;
 mod table;
 pub(crate) mod tx_drops;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Instant;
 
@@ -34,6 +35,11 @@ use self::tx_drops::TxDrops;
 // Paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::{big_tcp as long_frames, steering as ways};
+
+/// Returns the addresses of all interfaces.
+pub(crate) fn addresses() -> Result<BTreeSet<IpAddr>, LinkError> {
+    Ok(link::Netlink::open()?.addresses(None)?.iter().map(|held| held.address.ip()).collect())
+}
 
 /// The TAP interface that connects the host to the switch.
 #[derive(Debug)]

@@ -51,6 +51,7 @@ pub struct Tables {
     established: Established,
     link_local: LinkLocal,
     host_validates_sources: bool,
+    host_addresses: BTreeSet<IpAddr>,
 }
 
 /// The IPv4 link-local addresses (169.254.0.0/16) to which pods may open connections.
@@ -277,6 +278,18 @@ impl Tables {
         self
     }
 
+    /// Sets the addresses of all of the host's interfaces. Connections from them to a Service's
+    /// external addresses ignore `externalTrafficPolicy`.
+    #[must_use]
+    pub fn with_host_addresses(mut self, addresses: BTreeSet<IpAddr>) -> Self {
+        self.host_addresses = addresses;
+        self
+    }
+
+    pub(crate) fn is_host_address(&self, address: IpAddr) -> bool {
+        self.host_addresses.contains(&address)
+    }
+
     /// Sets whether the host drops spoofed pod addresses from other links, which is the default. If
     /// it does not, the switch accepts no pod's source address from the host.
     #[must_use]
@@ -472,6 +485,7 @@ impl TablesBuilder {
             established: Established::default(),
             link_local: LinkLocal::None,
             host_validates_sources: true,
+            host_addresses: BTreeSet::new(),
         };
         let mut builder = Self { tables, exempt: Vec::new() };
         for range in ranges {

@@ -243,7 +243,7 @@ impl ClusterView {
             (Some(problem), _) => {
                 let effect = match self.shared.is_synced() {
                     true => {
-                        "The previously loaded objects stay active, but a restart would lose them"
+                        "The previously loaded objects stay active, but a restart would deny all pod traffic"
                     }
                     false => {
                         "Policies may be missing, so pod traffic is denied until this is fixed"

@@ -39,6 +39,21 @@ fn load_balancer_status_takes_only_the_ports_of_the_service() {
     lab.finish();
 }
 
+/// The node's IPv6 address is neither its underlay address nor in a Node object.
+#[test]
+fn node_reaches_a_local_policy_service_from_any_of_its_addresses() {
+    require_programs(&[NFT]);
+    let lab =
+        cluster("lb-local", "[services]\nranges = [\"10.96.0.0/12\", \"fd00:10:96::/112\"]\n");
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: lb, namespace: lab}, spec: {type: LoadBalancer, \
+                   ipFamilies: [IPv6], externalTrafficPolicy: Local, selector: {app: web}, ports: [{port: 8080}]}, \
+                   status: {loadBalancer: {ingress: [{ip: 'fd00:99::1'}]}}}";
+    fs::write(lab.manifests().join("lb.yaml"), service).unwrap();
+    let node = lab.namespace("n1").unwrap();
+    eventually("the node is served", || tcp(&node, "[fd00:99::1]:8080".parse().unwrap()).is_ok());
+    lab.finish();
+}
+
 fn send_from(namespace: &Namespace, source: IpAddr, to: SocketAddr) {
     let open = || Socket::new(Domain::for_address(to), Type::DGRAM, None);
     let socket = namespace.run(open).unwrap().unwrap();

@@ -146,6 +146,7 @@ fn choose<'t>(
         (FrontendKind::ClusterIp, _) => service.spec().internal_policy,
         // Clients in the cluster bypass both traffic policies for external addresses.
         (_, Class::Pod | Class::Node) => TrafficPolicy::Cluster,
+        (_, Class::Outside) if tables.is_host_address(source) => TrafficPolicy::Cluster,
         (_, Class::Outside | Class::Peer) => service.spec().external_policy,
     };
     let pool = match policy {
