@@ -182,6 +182,20 @@ impl Directory {
             }
         }
         for ignored in &file.manifests.ignored {
+            if ignored.is_for_proxy() {
+                let Title { kind, namespace, name: object } = ignored.title.clone();
+                let (file, line, notes) =
+                    (name.to_owned(), ignored.line, vec![ignored.reason.clone()]);
+                listing.accepted.push(AcceptedObject {
+                    file,
+                    line,
+                    kind,
+                    namespace,
+                    name: object,
+                    notes,
+                });
+                continue;
+            }
             listing.ignored.push(IgnoredObject {
                 file: name.to_owned(),
                 line: ignored.line,
@@ -245,8 +259,9 @@ impl Directory {
         for file in self.files.values() {
             let Manifests { refused, ignored, accepted } = &file.manifests;
             counts.refused += refused.len() + usize::from(file.unreadable.is_some());
-            counts.ignored += ignored.len();
-            counts.accepted += accepted.len();
+            let for_proxy = ignored.iter().filter(|ignored| ignored.is_for_proxy()).count();
+            counts.ignored += ignored.len() - for_proxy;
+            counts.accepted += accepted.len() + for_proxy;
         }
         let refused_later = self.definitions.values().map(|places| places.len() - 1).sum::<usize>()
             + state.services().filter(|view| view.refused.is_some()).count();

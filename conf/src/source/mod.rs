@@ -5,6 +5,7 @@
 pub mod kubernetes;
 pub mod manifests;
 pub mod scan;
+pub mod scan_loop;
 pub mod watch;
 
 use std::path::Path;
@@ -35,10 +36,8 @@ pub fn load_with_workloads(
 ) -> Result<(Directory, ClusterState, Vec<Workload>), String> {
     let mut workloads = Workloads::default();
     let (mut directory, mut state) = (Directory::new(), ClusterState::new(config));
-    let found =
-        if path.is_dir() { Scanner::new(path).scan()? } else { vec![scan::read_one(path)?] };
     let mut changes = Vec::new();
-    for found in found {
+    for found in read(path)? {
         match found {
             Found::Text { file, text } => {
                 let (manifests, more) = parse_with_workloads(&text);
@@ -51,6 +50,14 @@ pub fn load_with_workloads(
     }
     state.apply(changes);
     Ok((directory, state, workloads.without_pods()))
+}
+
+/// Reads the files of a manifest directory, or a single file.
+///
+/// # Errors
+/// Fails if `path` cannot be read.
+pub fn read(path: &Path) -> Result<Vec<Found>, String> {
+    if path.is_dir() { Scanner::new(path).scan() } else { Ok(vec![scan::read_one(path)?]) }
 }
 
 /// A shared handle to the objects of either source and their status.

@@ -7,6 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use serde::{Deserialize, Serialize};
+
 use crate::cluster::parse::FILE_LEN_MAX;
 
 /// Maximum number of manifest files.
@@ -58,7 +60,7 @@ impl Stamp {
 }
 
 /// A change detected by a scan.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Found {
     /// A file was added or changed.
     Text {

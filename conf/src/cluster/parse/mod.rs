@@ -12,6 +12,7 @@
 mod closed;
 mod cluster_policy;
 mod guess;
+pub mod ingress;
 mod json;
 mod libyaml;
 mod meta;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 
 use serde::de::{Deserialize, Deserializer};
 
+use self::ingress::HttpObject;
 use self::json::Json;
 use self::reader::{Findings, Item, Report, shorten};
 use self::tree::{Node, Value};
@@ -115,6 +117,16 @@ pub struct Ignored {
     pub pod: Option<Arc<Pod>>,
 }
 
+/// The reason with which the daemon ignores a valid Ingress or IngressClass.
+const FOR_PROXY: &str = "served by `weft ingress serve`; see `weft ingress check`";
+
+impl Ignored {
+    /// Whether the object is valid and used by the Ingress proxy instead.
+    pub(crate) fn is_for_proxy(&self) -> bool {
+        self.reason == FOR_PROXY
+    }
+}
+
 /// The kind, namespace and name that an object declares.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Title {
@@ -171,11 +183,22 @@ pub fn parse(text: &str) -> Manifests {
 
 /// Like [`parse`], and also returns the workloads.
 pub(crate) fn parse_with_workloads(text: &str) -> (Manifests, Workloads) {
+    let Parser { manifests, workloads, .. } = parse_documents(text);
+    (manifests, workloads)
+}
+
+/// Like [`parse`], and also returns the Ingresses and IngressClasses.
+pub fn parse_with_ingresses(text: &str) -> (Manifests, Vec<HttpObject>) {
+    let Parser { manifests, http, .. } = parse_documents(text);
+    (manifests, http)
+}
+
+fn parse_documents(text: &str) -> Parser {
     let mut parser = Parser::default();
     if text.len() > FILE_LEN_MAX {
         let reason = format!("file exceeds {FILE_LEN_MAX} bytes; split it into smaller files");
         parser.refuse(Title::default(), 1, "", reason);
-        return (parser.manifests, parser.workloads);
+        return parser;
     }
     for document in tree::documents(text) {
         match document.read() {
@@ -189,7 +212,7 @@ pub(crate) fn parse_with_workloads(text: &str) -> (Manifests, Workloads) {
             }
         }
     }
-    (parser.manifests, parser.workloads)
+    parser
 }
 
 /// The default `apiVersion` and `kind` for the items of a typed list.
@@ -207,6 +230,7 @@ const LISTS_MAX: usize = 4;
 struct Parser {
     manifests: Manifests,
     workloads: Workloads,
+    http: Vec<HttpObject>,
 }
 
 impl Parser {
@@ -246,6 +270,20 @@ impl Parser {
             }
             let reason = no_such_kind(api_version, mirror::KIND, "v1");
             return self.refuse(title, line_of("kind"), "kind", reason);
+        }
+        if ingress::is_http_kind(group, kind) {
+            let (object, problems) = ingress::read(node, api_version, kind);
+            self.http.extend(object);
+            if !problems.is_empty() {
+                return self.manifests.refused.push(Refused { title, problems, closed: None });
+            }
+            let reason = FOR_PROXY.to_owned();
+            return self.manifests.ignored.push(Ignored {
+                title,
+                line: node.line,
+                reason,
+                pod: None,
+            });
         }
         let Some(meant) = guess::kind(group, kind) else {
             let pod = workload_pod(group, kind, node);
@@ -486,7 +524,7 @@ fn title_of(node: &Node, kind: &str) -> Title {
         (Some(_), Some(known)) if !known.is_namespaced() => "",
         (Some(namespace), _) => namespace,
         (None, Some(known)) if known.is_namespaced() => meta::DEFAULT_NAMESPACE,
-        (None, None) if kind == mirror::KIND => meta::DEFAULT_NAMESPACE,
+        (None, None) if kind == mirror::KIND || kind == "Ingress" => meta::DEFAULT_NAMESPACE,
         (None, _) => "",
     };
     Title::new(kind, namespace, meta("name").unwrap_or_default())
@@ -495,9 +533,7 @@ fn title_of(node: &Node, kind: &str) -> Title {
 /// Explains why a kind is ignored.
 fn why_ignored(group: &str, kind: &str) -> &'static str {
     match (group, kind) {
-        ("networking.k8s.io", "Ingress" | "IngressClass") | ("gateway.networking.k8s.io", _) => {
-            "HTTP routing is not supported"
-        }
+        ("gateway.networking.k8s.io", _) => "Gateway API is not supported; use an Ingress",
         _ if is_workload(group, kind) => {
             "Weft does not create pods; the container runtime attaches them"
         }

@@ -454,8 +454,8 @@ apiVersion: serving.knative.dev/v1
 kind: Service
 metadata: {name: web}
 ---
-apiVersion: networking.k8s.io/v1
-kind: Ingress
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
 metadata: {name: web}
 ";
     let manifests = parse(text);
@@ -471,7 +471,7 @@ metadata: {name: web}
             "1: Deployment prod/web: Weft does not create pods; the container runtime attaches \
              them",
             "5: Service default/web: not a networking kind that Weft supports",
-            "9: Ingress web: HTTP routing is not supported",
+            "9: HTTPRoute web: Gateway API is not supported; use an Ingress",
         ]
     );
 }

@@ -6,6 +6,8 @@
 //! machine) and [`snapshot`] (on-disk cache for starting without the server).
 
 pub mod client;
+mod cursor;
+pub mod mirror;
 pub mod objects;
 pub mod reflector;
 pub mod resource;

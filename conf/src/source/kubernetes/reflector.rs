@@ -1,87 +1,14 @@
-//! The list and watch state machine for one kind. It performs no I/O: it takes responses and the
-//! current time, and returns changes and the next request.
+//! The cached objects of one kind, kept in sync by lists and watches. Performs no I/O.
 //!
-//! ```text
-//!            ┌──── expired (410) ─────────────────────────────┐
-//!            ▼                                                │
-//!   List ── page ──► List ── last page ──► Watch ── end ──► Watch, from the last version
-//!     │                                      │
-//!     └── failure ──► Wait ──► again ◄───────┘
-//! ```
-//!
-//! 1. Lists are paginated. Each page is applied immediately, but objects missing from the list are
-//!    only removed after the last page.
-//! 2. A watch starts at the list's resource version, which bookmarks advance. The next watch
-//!    resumes from there. The kind is only listed again if the version has expired.
-//! 3. Failures are retried with exponential backoff and jitter, so that a thousand nodes do not
-//!    reconnect at once. There is also a minimum interval between lists.
-//!
-//! Cached objects stay active throughout.
+//! [`cursor`](super::cursor) chooses the requests. Cached objects stay active throughout.
 
-use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
-
+use super::cursor::Cursor;
+pub use super::cursor::{CHUNK_LEN, Failure, Step, Timing, Trouble};
 use super::resource::Resource;
-use super::store::{Judged, Store};
+use super::store::{Judged, Store, number};
 use crate::cluster::{Change, Object, ObjectName};
-
-/// Backoff and timeout settings for a [`Reflector`].
-#[derive(Debug, Clone, Copy)]
-pub struct Timing {
-    /// The initial backoff. It doubles after each failure, with ±50% jitter.
-    pub retry_min: Duration,
-    /// The maximum backoff, before jitter.
-    pub retry_max: Duration,
-    /// The minimum interval between the starts of two lists.
-    pub list_pause: Duration,
-    /// The retry interval for a resource that the server does not serve.
-    pub absent_pause: Duration,
-    /// The minimum watch timeout. The requested timeout is random, up to twice this value.
-    pub watch_min: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            // As client-go's reflector: 800 ms to 30 s, watches of 5 to 10 minutes.
-            retry_min: Duration::from_millis(800),
-            retry_max: Duration::from_secs(30),
-            list_pause: Duration::from_secs(10),
-            // A policy CRD that is installed later must be enforced within 10 s.
-            absent_pause: Duration::from_secs(8),
-            watch_min: Duration::from_secs(300),
-        }
-    }
-}
-
-/// The longest `Retry-After` delay that is respected.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
-
-/// The page size for lists, matching `kubectl`.
-pub const CHUNK_LEN: u32 = 500;
-
-/// The reason why a request failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
-    /// The server did not respond, or the response was truncated.
-    Unreachable(String),
-    /// The resource version or continue token has expired (410 Gone).
-    Expired,
-    /// The server does not serve the resource (404).
-    NotServed,
-    /// The server returned another error status.
-    Refused {
-        /// The HTTP status code.
-        status: u16,
-        /// The error message.
-        message: String,
-        /// The delay from the `Retry-After` header.
-        retry_after: Option<Duration>,
-    },
-}
 
 /// One page of a list.
 #[derive(Debug)]
@@ -105,98 +32,21 @@ pub enum Seen {
     Bookmark(String),
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(text) => f.write_str(text),
-            Self::Expired => f.write_str("resource version expired"),
-            Self::NotServed => f.write_str("status 404, resource not found"),
-            Self::Refused { message, .. } => f.write_str(message),
-        }
-    }
-}
-
-/// What to do next.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
-    /// Wait until this time.
-    Wait(Instant),
-    /// Request a page of the list.
-    List {
-        /// The page size, or `None` for an unpaginated list.
-        limit: Option<u32>,
-        /// The continue token, or `None` for the first page.
-        from: Option<String>,
-    },
-    /// Open a watch.
-    Watch {
-        /// The resource version to resume after.
-        version: String,
-        /// The server-side timeout in seconds.
-        timeout_s: u64,
-    },
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Next {
-    List { from: Option<String> },
-    Watch,
-}
-
 /// Keeps the objects of one kind in sync with the API server.
 #[derive(Debug)]
 pub struct Reflector {
     resource: Resource,
-    timing: Timing,
-    rng: StdRng,
+    cursor: Cursor,
     store: Store,
-    next: Next,
-    /// The earliest time for the next request.
-    not_before: Instant,
-    /// The latest resource version seen.
-    version: String,
-    listed_at: Option<Instant>,
-    /// Whether to list without pagination, because a continue token expired mid-list.
-    whole: bool,
     complete: bool,
     served: bool,
-    failures: u32,
-    trouble: Option<Trouble>,
-    /// Whether the current watch has delivered an event.
-    had_event: bool,
-    /// When the current watch was opened.
-    opened: Instant,
-}
-
-/// An ongoing failure that may leave the cache stale.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trouble {
-    /// The time of the first failure.
-    pub since: Instant,
-    /// The most recent failure.
-    pub failure: Failure,
 }
 
 impl Reflector {
     /// Creates a reflector with an empty store. `seed` seeds the backoff jitter.
     pub fn new(resource: Resource, timing: Timing, seed: u64, now: Instant) -> Self {
-        Self {
-            resource,
-            timing,
-            rng: StdRng::seed_from_u64(seed),
-            store: Store::new(resource.kind),
-            next: Next::List { from: None },
-            not_before: now,
-            version: String::new(),
-            listed_at: None,
-            whole: false,
-            complete: false,
-            served: true,
-            failures: 0,
-            trouble: None,
-            had_event: false,
-            opened: now,
-        }
+        let (cursor, store) = (Cursor::new(timing, seed, now), Store::new(resource.kind));
+        Self { resource, cursor, store, complete: false, served: true }
     }
 
     /// Restores an object from a snapshot. Must be called before the first request. The object
@@ -212,158 +62,67 @@ impl Reflector {
 
     /// Returns the next action.
     pub fn step(&mut self, now: Instant) -> Step {
-        if now < self.not_before {
-            return Step::Wait(self.not_before);
+        let step = self.cursor.step(now);
+        if let Step::List { from: None, .. } = step {
+            self.store.begin_list();
         }
-        match &self.next {
-            Next::List { from } => {
-                let from = from.clone();
-                if from.is_none() {
-                    self.store.begin_list();
-                    self.listed_at = Some(now);
-                }
-                Step::List { limit: (!self.whole).then_some(CHUNK_LEN), from }
-            }
-            Next::Watch => {
-                let least = self.timing.watch_min.as_secs().max(1);
-                let timeout_s = self.rng.random_range(least..=least * 2);
-                Step::Watch { version: self.version.clone(), timeout_s }
-            }
-        }
+        step
     }
 
     /// Applies a page of a list.
     pub fn listed(&mut self, page: Page) -> Vec<Change> {
-        self.answered();
-        self.failures = 0;
         self.served = true;
         let mut changes: Vec<Change> =
             page.items.into_iter().filter_map(|item| self.store.set_listed(item)).collect();
-        match page.next {
-            Some(next) => self.next = Next::List { from: Some(next) },
-            None => {
-                changes.extend(self.store.end_list());
-                self.version = page.version;
-                self.complete = true;
-                self.whole = false;
-                self.next = Next::Watch;
-            }
+        if page.next.is_none() {
+            changes.extend(self.store.end_list());
+            self.complete = true;
         }
+        self.cursor.listed(page.version, page.next);
         changes
     }
 
     /// Records that a watch was opened.
     pub fn watching(&mut self, now: Instant) {
-        self.answered();
-        self.had_event = false;
-        self.opened = now;
+        self.cursor.watching(now);
     }
 
     /// Applies a watch event.
     pub fn seen(&mut self, seen: Seen) -> Option<Change> {
-        self.had_event = true;
-        self.failures = 0;
+        let (Seen::Set(_, version) | Seen::Deleted(_, version) | Seen::Bookmark(version)) = &seen;
+        self.cursor.seen(version);
         match seen {
-            Seen::Set(judged, version) => {
-                self.advance(version);
-                self.store.set_seen(judged)
-            }
-            Seen::Deleted(name, version) => {
-                let number = super::store::number(&version);
-                self.advance(version);
-                self.store.set_deleted(&name, number)
-            }
-            Seen::Bookmark(version) => {
-                self.advance(version);
-                None
-            }
+            Seen::Set(judged, _) => self.store.set_seen(judged),
+            Seen::Deleted(name, version) => self.store.set_deleted(&name, number(&version)),
+            Seen::Bookmark(_) => None,
         }
     }
 
     /// Records that a watch ended normally.
     pub fn ended(&mut self, now: Instant) {
-        // Servers before 1.30 may send nothing for minutes if a kind has no objects.
-        let was_open = now.saturating_duration_since(self.opened);
-        if self.had_event || was_open >= self.timing.retry_max {
-            return;
-        }
-        // Back off if the watch ended early without events, to avoid a reconnect loop.
-        self.failures = self.failures.saturating_add(1);
-        self.not_before = now + self.backoff();
+        self.cursor.ended(now);
     }
 
     /// Records a failed request or a broken watch.
     pub fn failed(&mut self, failure: Failure, now: Instant) -> Vec<Change> {
-        let mut changes = Vec::new();
-        self.failures = self.failures.saturating_add(1);
-        let mut wait = self.backoff();
-        match &failure {
-            Failure::Expired => {
-                if let Next::List { from: Some(_) } = self.next {
-                    self.whole = true;
-                }
-                self.next = Next::List { from: None };
-                // The server is healthy. Cached objects stay until the new list completes.
-                let earliest = self.listed_at.map_or(now, |at| at + self.timing.list_pause);
-                wait = wait.max(earliest.saturating_duration_since(now));
-            }
-            Failure::NotServed if self.resource.optional => {
-                self.store.begin_list();
-                changes = self.store.end_list();
-                self.complete = true;
-                self.served = false;
-                self.next = Next::List { from: None };
-                // Polls must not lengthen the backoff: a new CRD may fail its first request.
-                self.failures = 0;
-                wait = self.timing.absent_pause;
-            }
-            Failure::NotServed => self.next = Next::List { from: None },
-            // Retry the same page. The continue token is valid for several minutes.
-            Failure::Unreachable(_) => {}
-            Failure::Refused { retry_after, .. } => {
-                wait = wait.max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
-            }
+        if failure != Failure::NotServed || !self.resource.optional {
+            self.cursor.failed(failure, now);
+            return Vec::new();
         }
-        self.not_before = now + wait;
-        if failure == Failure::NotServed && self.resource.optional {
-            self.answered();
-        } else {
-            let since = self.trouble.as_ref().map_or(now, |trouble| trouble.since);
-            self.trouble = Some(Trouble { since, failure });
-        }
-        changes
+        self.cursor.absent(now);
+        (self.complete, self.served) = (true, false);
+        self.store.begin_list();
+        self.store.end_list()
     }
 
-    /// Ends the backoff for an unreachable server once it has responded for another kind. Nodes
-    /// still reconnect at different times because their first retry is jittered.
+    /// Ends the backoff for an unreachable server once it has responded for another kind.
     pub fn heard_of(&mut self, now: Instant) {
-        if self.is_unreachable() {
-            self.not_before = self.not_before.min(now);
-        }
+        self.cursor.heard_of(now);
     }
 
     /// Whether the last request got no response.
     pub fn is_unreachable(&self) -> bool {
-        let failure = self.trouble.as_ref().map(|trouble| &trouble.failure);
-        matches!(failure, Some(Failure::Unreachable(_)))
-    }
-
-    fn answered(&mut self) {
-        self.trouble = None;
-    }
-
-    fn advance(&mut self, version: String) {
-        // Events may arrive out of order, so keep the highest version.
-        let (new, known) = (super::store::number(&version), super::store::number(&self.version));
-        if !version.is_empty() && new.zip(known).is_none_or(|(new, known)| new > known) {
-            self.version = version;
-        }
-    }
-
-    fn backoff(&mut self) -> Duration {
-        let doublings = self.failures.saturating_sub(1).min(16);
-        let full = (self.timing.retry_min * (1 << doublings)).min(self.timing.retry_max);
-        full.mul_f64(self.rng.random_range(0.5..1.5))
+        self.cursor.is_unreachable()
     }
 
     /// Returns the watched resource.
@@ -389,12 +148,14 @@ impl Reflector {
 
     /// Returns the ongoing failure, if any.
     pub fn trouble(&self) -> Option<&Trouble> {
-        self.trouble.as_ref()
+        self.cursor.trouble()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::cluster::ObjectKind;
     use crate::cluster::parse::ApiObject;

@@ -16,7 +16,10 @@ const MESSAGE_LEN_MAX: usize = 500;
 
 /// Returns the path and query for a step, or `None` for [`Step::Wait`].
 pub fn request(resource: &Resource, step: &Step) -> Option<String> {
-    let path = resource.path();
+    request_at(resource.path(), step)
+}
+
+pub(super) fn request_at(path: String, step: &Step) -> Option<String> {
     let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
     match step {
         Step::Wait(_) => None,
@@ -38,13 +41,15 @@ pub fn request(resource: &Resource, step: &Step) -> Option<String> {
 /// # Errors
 /// Fails if the body is not a list, for example because it was truncated.
 pub fn page(kind: ObjectKind, body: &[u8]) -> Result<Page, Failure> {
+    let (items, version, next) = raw_page(body)?;
+    let items = items.iter().filter_map(|object| Judged::new(kind, object)).collect();
+    Ok(Page { items, version, next })
+}
+
+/// Returns the objects of a list response, its resource version and its continue token.
+pub(super) fn raw_page(body: &[u8]) -> Result<(Vec<ApiObject>, String, Option<String>), Failure> {
     let List { metadata, items } = serde_json::from_slice(body).map_err(|error| garbled(&error))?;
-    let items = items.unwrap_or_default();
-    Ok(Page {
-        items: items.iter().filter_map(|object| Judged::new(kind, object)).collect(),
-        version: metadata.version,
-        next: metadata.next.filter(|next| !next.is_empty()),
-    })
+    Ok((items.unwrap_or_default(), metadata.version, metadata.next.filter(|next| !next.is_empty())))
 }
 
 /// Parses one line of a watch. Returns `None` for unknown event types.
@@ -52,18 +57,24 @@ pub fn page(kind: ObjectKind, body: &[u8]) -> Result<Page, Failure> {
 /// # Errors
 /// Fails if the line is an error event or is malformed.
 pub fn event(kind: ObjectKind, line: &[u8]) -> Result<Option<Seen>, Failure> {
-    let Event { what, object } = serde_json::from_slice(line).map_err(|error| garbled(&error))?;
+    let (what, object) = raw_event(line)?;
     let version = object.version().to_owned();
     Ok(match what.as_str() {
         "ADDED" | "MODIFIED" => Judged::new(kind, &object).map(|it| Seen::Set(it, version)),
         "DELETED" => name_of(&object).map(|name| Seen::Deleted(name, version)),
         "BOOKMARK" => Some(Seen::Bookmark(version)),
-        "ERROR" => {
-            let code = object.number("code").and_then(|code| u16::try_from(code).ok());
-            return Err(failure_of(code.unwrap_or(500), None, &object));
-        }
         _ => None,
     })
+}
+
+/// Returns the type and the object of a watch event that is not an error.
+pub(super) fn raw_event(line: &[u8]) -> Result<(String, ApiObject), Failure> {
+    let Event { what, object } = serde_json::from_slice(line).map_err(|error| garbled(&error))?;
+    if what == "ERROR" {
+        let code = object.number("code").and_then(|code| u16::try_from(code).ok());
+        return Err(failure_of(code.unwrap_or(500), None, &object));
+    }
+    Ok((what, object))
 }
 
 /// Classifies an error response. `body` is a `Status` object unless it comes from a proxy.

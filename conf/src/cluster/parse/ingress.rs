@@ -1,0 +1,368 @@
+//! Ingress and IngressClass, in `networking.k8s.io/v1` and in the removed `v1beta1` forms.
+//!
+//! These objects are not part of the cluster state: only the Ingress proxy uses them. An invalid
+//! Ingress keeps the paths that can be read, so that the proxy can block them. Otherwise requests
+//! would fall through to a shorter path without its access controls.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::meta::meta;
+use super::reader::{Fields, Findings, Item, Report};
+use super::tree::Node;
+use super::{ApiObject, FieldProblem, Origin};
+use crate::cluster::names;
+use crate::cluster::object::ObjectName;
+
+/// Maximum number of rules, of paths per rule, of TLS entries and of their hosts.
+const LIST_MAX: usize = 10_000;
+
+/// Maximum length of a path in bytes.
+const PATH_LEN_MAX: usize = 1024;
+
+const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
+
+/// An object for the Ingress proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HttpObject {
+    /// An Ingress.
+    Ingress(Arc<Ingress>),
+    /// An IngressClass.
+    Class(IngressClass),
+}
+
+/// An IngressClass.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IngressClass {
+    /// `metadata.name`.
+    pub name: Arc<str>,
+    /// `spec.controller`.
+    pub controller: String,
+    /// Whether Ingresses without a class belong to this one.
+    pub is_default: bool,
+}
+
+/// An Ingress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ingress {
+    /// Namespace and name.
+    pub id: ObjectName,
+    /// `metadata.uid`, or empty.
+    pub uid: Box<str>,
+    /// `metadata.creationTimestamp`, as written.
+    pub created: Option<Box<str>>,
+    /// The annotations in document order. Only those for Ingress controllers have their values.
+    pub annotations: Box<[(Box<str>, Box<str>)]>,
+    /// `spec.ingressClassName`.
+    pub class: Option<Arc<str>>,
+    /// `spec.defaultBackend`.
+    pub default_backend: Option<IngressBackend>,
+    /// `spec.rules`.
+    pub rules: Box<[IngressRule]>,
+    /// `spec.tls`.
+    pub tls: Box<[IngressTls]>,
+    /// The IP addresses and host names in the status.
+    pub addresses: Box<[Box<str>]>,
+    /// Validation errors. If there are any, the other fields may be incomplete.
+    pub problems: Box<[FieldProblem]>,
+    /// Warnings.
+    pub notes: Box<[FieldProblem]>,
+}
+
+/// The paths of one host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IngressRule {
+    /// A DNS name, a wildcard such as `*.example.com`, or empty for all hosts.
+    pub host: Arc<str>,
+    /// `http.paths`.
+    pub paths: Box<[IngressPath]>,
+}
+
+/// One path of a rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IngressPath {
+    /// The path, which starts with a slash.
+    pub path: Box<str>,
+    /// `pathType`.
+    pub kind: PathType,
+    /// `backend`.
+    pub backend: IngressBackend,
+}
+
+/// `pathType`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathType {
+    /// The whole path.
+    Exact,
+    /// Whole path elements.
+    Prefix,
+    /// Depends on the class.
+    ImplementationSpecific,
+}
+
+/// Where an Ingress sends requests.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum IngressBackend {
+    /// A Service in the Ingress's namespace, by port number.
+    Number(Arc<str>, u16),
+    /// A Service in the Ingress's namespace, by port name.
+    Name(Arc<str>, Arc<str>),
+    /// A `resource` backend, or an invalid one.
+    Unusable,
+}
+
+/// An entry of `spec.tls`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IngressTls {
+    /// The hosts. Empty means those of the rules.
+    pub hosts: Box<[Arc<str>]>,
+    /// `secretName`, or `None` for the default certificate.
+    pub secret: Option<Arc<str>>,
+}
+
+/// Parses an Ingress from an API server. Returns `None` if it has no valid name.
+pub fn ingress_of_api(object: &ApiObject) -> Option<Ingress> {
+    read_ingress(&object.0, false, Origin::Api).ok()
+}
+
+/// Parses an IngressClass from an API server. Returns `None` if it is invalid.
+pub fn class_of_api(object: &ApiObject) -> Option<IngressClass> {
+    read_class(&object.0, Origin::Api).ok()
+}
+
+pub(super) fn is_http_kind(group: &str, kind: &str) -> bool {
+    matches!((group, kind), ("networking.k8s.io" | "extensions" | "", "Ingress" | "IngressClass"))
+}
+
+/// Reads a document for which [`is_http_kind`] holds. Returns the usable object and the errors.
+pub(super) fn read(
+    node: &Node,
+    api_version: &str,
+    kind: &str,
+) -> (Option<HttpObject>, Vec<FieldProblem>) {
+    if kind == "IngressClass" {
+        return match read_class(node, Origin::File) {
+            Ok(class) => (Some(HttpObject::Class(class)), Vec::new()),
+            Err(problems) => (None, problems),
+        };
+    }
+    match read_ingress(node, api_version.ends_with("/v1beta1"), Origin::File) {
+        Ok(ingress) => {
+            let problems = ingress.problems.to_vec();
+            (Some(HttpObject::Ingress(Arc::new(ingress))), problems)
+        }
+        Err(problems) => (None, problems),
+    }
+}
+
+fn read_class(node: &Node, origin: Origin) -> Result<IngressClass, Vec<FieldProblem>> {
+    let report = Report::new(origin);
+    let class = report.root(node).fields().and_then(|mut object| {
+        object.pass(&["apiVersion", "kind"]);
+        let meta = meta(&mut object, names::dns1123_subdomain, false);
+        let mut spec = object.need("spec")?.fields()?;
+        spec.pass(&["parameters"]);
+        let controller = spec.need("controller").and_then(|item| item.text());
+        spec.finish();
+        object.finish();
+        let meta = meta?;
+        let is_default = meta
+            .annotations
+            .iter()
+            .any(|(key, value)| *key == DEFAULT_CLASS && value.text() == Some("true"));
+        Some(IngressClass { name: meta.name, controller: controller?.to_owned(), is_default })
+    });
+    let problems = report.finish().problems;
+    class.filter(|_| problems.is_empty()).ok_or(problems)
+}
+
+fn read_ingress(node: &Node, is_beta: bool, origin: Origin) -> Result<Ingress, Vec<FieldProblem>> {
+    let report = Report::new(origin);
+    let ingress = report.root(node).fields().and_then(|object| ingress(object, is_beta));
+    let Findings { problems, notes, .. } = report.finish();
+    match ingress {
+        Some(ingress) => Ok(Ingress { problems: problems.into(), notes: notes.into(), ..ingress }),
+        None => Err(problems),
+    }
+}
+
+fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
+    object.pass(&["kind"]);
+    match object.get("apiVersion") {
+        Some(item) if is_beta => {
+            item.note("deprecated, and removed in Kubernetes 1.22; use networking.k8s.io/v1");
+        }
+        Some(item) => drop(item.one_of(&[("networking.k8s.io/v1", ())])),
+        None => {}
+    }
+    let meta = meta(&mut object, names::dns1123_subdomain, true)?;
+    let mut metadata = object.map("metadata")?;
+    let mut text = |name| metadata.get(name).and_then(|item| item.text());
+    let annotations = meta.annotations.iter().map(|(key, value)| {
+        // Others, such as kubectl's copy of the whole object, would only use memory.
+        let is_kept = key.contains("ingress");
+        (Box::from(*key), value.text().filter(|_| is_kept).unwrap_or_default().into())
+    });
+    let mut ingress = Ingress {
+        id: meta.id(),
+        uid: text("uid").unwrap_or_default().into(),
+        created: text("creationTimestamp").map(Box::from),
+        annotations: annotations.collect(),
+        class: None,
+        default_backend: None,
+        rules: Box::default(),
+        tls: Box::default(),
+        addresses: addresses(&mut object),
+        problems: Box::default(),
+        notes: Box::default(),
+    };
+    if let Some(mut spec) = object.need("spec").and_then(|item| item.fields()) {
+        ingress.class = spec.get("ingressClassName").and_then(|item| item.text()).map(Arc::from);
+        let default = if is_beta { "backend" } else { "defaultBackend" };
+        ingress.default_backend = spec.get(default).map(|item| backend(&item, is_beta));
+        let rules = spec.list("rules", LIST_MAX);
+        if rules.is_empty() && ingress.default_backend.is_none() {
+            spec.refuse("rules", format!("Required value: specify rules or {default}"));
+        }
+        ingress.rules = rules.iter().filter_map(|item| rule(item, is_beta)).collect();
+        ingress.tls = spec.list("tls", LIST_MAX).iter().filter_map(tls).collect();
+        // If its rules are invalid or misspelled, the default backend must not cover all hosts.
+        if ingress.rules.is_empty() && (!rules.is_empty() || spec.has_unknown()) {
+            ingress.default_backend = None;
+        }
+        spec.finish();
+    }
+    object.finish();
+    Some(ingress)
+}
+
+fn addresses(object: &mut Fields<'_>) -> Box<[Box<str>]> {
+    let balancer = object.map("status").and_then(|mut status| status.map("loadBalancer"));
+    let entries = balancer.map(|mut it| it.list("ingress", LIST_MAX)).unwrap_or_default();
+    let address = |item: &Item<'_>| {
+        let mut fields = item.fields()?;
+        fields.get("ip").or_else(|| fields.get("hostname"))?.text().map(Box::from)
+    };
+    entries.iter().filter_map(address).collect()
+}
+
+fn rule(item: &Item<'_>, is_beta: bool) -> Option<IngressRule> {
+    let mut fields = item.fields()?;
+    let written = fields.get("host").filter(|item| item.text() != Some(""));
+    let mut paths = Box::default();
+    if let Some(mut http) = fields.map("http") {
+        let items = http.need("paths").map(|item| item.list(LIST_MAX)).unwrap_or_default();
+        paths = items.iter().filter_map(|item| path(item, is_beta)).collect();
+        http.finish();
+    }
+    let host = match written {
+        Some(item) => item.name(host),
+        // A misspelled `host` must not make the rule match all hosts.
+        None => (!fields.has_unknown()).then(|| "".into()),
+    };
+    fields.finish();
+    Some(IngressRule { host: host?, paths })
+}
+
+fn host(text: &str) -> Result<(), String> {
+    if text.parse::<IpAddr>().is_ok() {
+        return Err("must be a DNS name, not an IP address".into());
+    }
+    names::dns1123_subdomain(text.strip_prefix("*.").unwrap_or(text))
+}
+
+fn path(item: &Item<'_>, is_beta: bool) -> Option<IngressPath> {
+    const TYPES: [(&str, PathType); 3] = [
+        ("Exact", PathType::Exact),
+        ("Prefix", PathType::Prefix),
+        ("ImplementationSpecific", PathType::ImplementationSpecific),
+    ];
+    let mut fields = item.fields()?;
+    let kind = if is_beta { fields.get("pathType") } else { fields.need("pathType") };
+    let kind =
+        kind.and_then(|item| item.one_of(&TYPES)).unwrap_or(PathType::ImplementationSpecific);
+    let backend =
+        fields.need("backend").map_or(IngressBackend::Unusable, |item| backend(&item, is_beta));
+    let check = |text: &str| match text {
+        _ if text.len() > PATH_LEN_MAX => Err(format!("must have at most {PATH_LEN_MAX} bytes")),
+        _ if !text.starts_with('/') => Err("must be an absolute path".to_owned()),
+        _ if text.contains(char::is_control) => {
+            Err("must not contain control characters".to_owned())
+        }
+        _ => Ok(Box::from(text)),
+    };
+    let path = match fields.get("path").filter(|item| item.text() != Some("")) {
+        Some(item) => item.checked(check),
+        None if fields.has_unknown() => None,
+        None if kind == PathType::ImplementationSpecific => Some("/".into()),
+        None => {
+            fields.refuse("path", "Required value");
+            None
+        }
+    };
+    fields.finish();
+    Some(IngressPath { path: path?, kind, backend })
+}
+
+fn backend(item: &Item<'_>, is_beta: bool) -> IngressBackend {
+    let Some(mut fields) = item.fields() else { return IngressBackend::Unusable };
+    let backend = match fields.get("resource") {
+        Some(resource) => {
+            resource.note("only Service backends are served; requests get 503");
+            None
+        }
+        None if is_beta => {
+            let name = fields.need("serviceName").and_then(|item| item.name(names::service_name));
+            let port = fields.need("servicePort");
+            name.zip(port).and_then(|(name, port)| at_port(name, &port))
+        }
+        None => fields.need("service").and_then(|item| service(&item)),
+    };
+    fields.finish();
+    backend.unwrap_or(IngressBackend::Unusable)
+}
+
+fn service(item: &Item<'_>) -> Option<IngressBackend> {
+    let mut fields = item.fields()?;
+    let name = fields.need("name").and_then(|item| item.name(names::service_name));
+    let port = fields.need("port");
+    fields.finish();
+    let mut fields = port?.fields()?;
+    let backend = match (fields.get("number"), fields.get("name")) {
+        (Some(number), None) => {
+            number.port().zip(name).map(|(port, name)| IngressBackend::Number(name, port))
+        }
+        (None, Some(port)) => port
+            .name(names::dns1123_label)
+            .zip(name)
+            .map(|(port, name)| IngressBackend::Name(name, port)),
+        (Some(_), Some(_)) | (None, None) => {
+            fields.refuse("number", "Invalid value: specify either name or number");
+            None
+        }
+    };
+    fields.finish();
+    backend
+}
+
+/// Reads a `servicePort`, which is a number or a name.
+fn at_port(service: Arc<str>, port: &Item<'_>) -> Option<IngressBackend> {
+    Some(match port.is_text() {
+        true => IngressBackend::Name(service, port.name(names::dns1123_label)?),
+        false => IngressBackend::Number(service, port.port()?),
+    })
+}
+
+fn tls(item: &Item<'_>) -> Option<IngressTls> {
+    let mut fields = item.fields()?;
+    let hosts = fields.list("hosts", LIST_MAX).iter().filter_map(|item| item.name(host)).collect();
+    let secret = fields.get("secretName").filter(|item| item.text() != Some(""));
+    let secret = secret.and_then(|item| item.name(names::dns1123_subdomain));
+    fields.finish();
+    Some(IngressTls { hosts, secret })
+}
