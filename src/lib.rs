@@ -14,6 +14,7 @@
 //! | [`announce`] | LoadBalancer IP announcements on the local link |
 //! | [`health_check`] | health check endpoints for external load balancers |
 //! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
+//! | `ingress` | the Ingress controller and its HTTP proxy, a separate process |
 //! | `share` | fair sharing of queues, caches and listeners among clients |
 //! | [`events`] | coded events for the log and `weft watch` |
 //! | [`admin`], [`api`] | the admin socket and metrics servers; the admin API's types |
@@ -37,6 +38,8 @@ pub mod events;
 pub mod explain;
 pub mod health_check;
 pub mod host;
+#[doc(hidden)]
+pub mod ingress;
 pub mod kubernetes;
 pub mod lab;
 pub mod networks;

@@ -31,6 +31,21 @@ privileged: true
 # Limit each node's token to its own Node. Set to false before Kubernetes 1.30.
 admissionPolicy: true
 
+# The Ingress controller: docs/ingress.md
+ingress:
+  enabled: false
+  # Run on ports 80 and 443 of every node instead of behind a LoadBalancer Service.
+  hostPorts: false
+  replicas: 2
+  # Default: any address from loadBalancerPool.
+  loadBalancerIP: ""
+  # Make `weft` the cluster's default IngressClass.
+  defaultClass: false
+  # What to do with Ingresses for ingress-nginx: "off", "serve" or "own".
+  nginx: "off"
+  # Further flags of `weft ingress serve`.
+  extraArgs: []
+
 # Additional settings for weft.toml, as TOML text by table name:
 #   extraConfig:
 #     dns: upstreams = ["192.0.2.53"]

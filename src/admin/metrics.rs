@@ -441,22 +441,22 @@ impl EncodeMetric for LatencyMetric<'_> {
 }
 
 /// An encoder with one method per metric type.
-struct Writer<'a> {
-    encoder: DescriptorEncoder<'a>,
+pub(crate) struct Writer<'a> {
+    pub(crate) encoder: DescriptorEncoder<'a>,
 }
 
 impl Writer<'_> {
-    fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         let encoder = self.encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         ConstCounter::new(value).encode(encoder)
     }
 
-    fn gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
         let encoder = self.encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         ConstGauge::new(value).encode(encoder)
     }
 
-    fn counters<const N: usize>(
+    pub(crate) fn counters<const N: usize>(
         &mut self,
         name: &str,
         help: &str,

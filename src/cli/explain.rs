@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use super::args::{OutputArgs, admin_of};
+use super::ingress::{self, Routes};
 use super::offline::{configuration, warn_of_refused};
 use super::table::{Table, sanitize};
 use crate::admin::client::Admin;
@@ -29,23 +30,35 @@ Examples:
   weft explain --manifests manifests/ --from worker-1 --to default/web --port 80
   weft explain --lab lab --from default/n1-p1 --to 10.96.0.10 --port 53 --proto UDP
   sudo weft explain --from default/client --to default/db --port 5432 -o json | jq -r .verdict
+  weft explain --manifests manifests/ --url https://shop.example.com/cart --from 203.0.113.9
 
 Exit codes: 0 any verdict, 1 invalid query, 2 usage error.")]
 pub(super) struct ExplainArgs {
     /// Source: an address, NAMESPACE/POD or a node name
-    #[arg(long, value_name = "WHO")]
-    from: String,
+    #[arg(long, value_name = "WHO", required_unless_present = "url")]
+    from: Option<String>,
+
+    /// Explain a GET request to the Ingress proxy instead of a connection
+    ///
+    /// Queries the running proxy, unless --manifests is given. --socket then names its admin socket.
+    #[arg(long, value_name = "URL")]
+    #[arg(conflicts_with_all = ["to", "port", "protocol", "node", "network", "lab"])]
+    url: Option<String>,
+
+    /// With --url: a request header (repeatable)
+    #[arg(short = 'H', long, value_name = "NAME: VALUE", conflicts_with = "to")]
+    header: Vec<String>,
 
     /// Destination: an address, NAMESPACE/SERVICE, NAMESPACE/POD or a node name
     ///
     /// If a Service and a pod have the same name, the Service is used. Write `pod/NAMESPACE/POD` or
     /// `service/NAMESPACE/SERVICE` to choose.
-    #[arg(long, value_name = "WHERE")]
-    to: String,
+    #[arg(long, value_name = "WHERE", required_unless_present = "url")]
+    to: Option<String>,
 
     /// Destination port: a number, or a port name of the Service or pod
-    #[arg(long, value_name = "PORT")]
-    port: String,
+    #[arg(long, value_name = "PORT", required_unless_present = "url")]
+    port: Option<String>,
 
     /// TCP, UDP or SCTP [default: TCP, or the protocol of the named port]
     #[arg(long = "proto", value_name = "PROTOCOL")]
@@ -81,10 +94,20 @@ pub(super) struct ExplainArgs {
 }
 
 pub(super) fn run(arguments: &ExplainArgs, out: &mut impl Write) -> Result<()> {
+    if let Some(url) = &arguments.url {
+        let is_default = arguments.socket == Path::new(cni::config::DEFAULT_SOCKET);
+        let routes = match &arguments.manifests {
+            Some(path) => Routes::Manifests { path, config: arguments.config.as_deref() },
+            None if is_default => Routes::Socket(Path::new(crate::ingress::admin::DEFAULT_SOCKET)),
+            None => Routes::Socket(&arguments.socket),
+        };
+        let answer = ingress::explain(&routes, url, &arguments.header, arguments.from.as_deref())?;
+        return arguments.output.print(&answer, out, |out| ingress::show_explanation(&answer, out));
+    }
     let query = Query {
-        from: arguments.from.clone(),
-        to: arguments.to.clone(),
-        port: arguments.port.clone(),
+        from: arguments.from.clone().unwrap_or_default(),
+        to: arguments.to.clone().unwrap_or_default(),
+        port: arguments.port.clone().unwrap_or_default(),
         protocol: arguments.protocol.clone(),
         node: arguments.node.clone(),
     };

@@ -8,6 +8,7 @@ mod demo;
 mod dns;
 mod explain;
 mod generate;
+mod ingress;
 mod ipam;
 mod key;
 mod lab;
@@ -79,6 +80,7 @@ enum Command {
     Flows(services::FlowsArgs),
     Explain(explain::ExplainArgs),
     Dns(dns::DnsArgs),
+    Ingress(ingress::IngressArgs),
     Objects(objects::ObjectsArgs),
     Validate(objects::ValidateArgs),
     Policies(policy::PoliciesArgs),
@@ -158,6 +160,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Flows(arguments) => services::flows(&arguments, &mut out)?,
         Command::Explain(arguments) => explain::run(&arguments, &mut out)?,
         Command::Dns(arguments) => dns::run(&arguments, &mut out)?,
+        Command::Ingress(arguments) => return ingress::run(&arguments, &mut out),
         Command::Bench(arguments) => bench::run(&arguments, &mut out)?,
         Command::Uninstall(arguments) => uninstall::run(&arguments, &mut out)?,
         Command::Completion(arguments) => {

@@ -38,7 +38,7 @@ const REGROUPED: [&str; 12] = [
 ];
 
 /// Logs to standard error, without timestamps under systemd because the journal adds its own.
-pub(super) fn start(config: &NodeConfig) {
+pub(crate) fn start(config: &NodeConfig) {
     // kube_client logs every failed request; the daemon reports an API server outage once.
     let default = || format!("{},kube_client=off", config.log.level.as_str());
     let requested = std::env::var("WEFT_LOG").unwrap_or_else(|_unset| default());

@@ -3,7 +3,7 @@
 pub mod cluster;
 mod gossip;
 mod health_file;
-mod logging;
+pub(crate) mod logging;
 mod names;
 mod node_names;
 mod run;
@@ -208,7 +208,7 @@ fn serve(
 
 /// Raises the soft limit of open files. Each port needs a descriptor, and the usual limit of 1024
 /// exists only for select(2).
-fn raise_file_limit() -> Result<()> {
+pub(crate) fn raise_file_limit() -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };
     setrlimit(Resource::Nofile, raised).context("cannot raise the limit of open files")

@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod directory;
 mod exchange;
 mod failover;
+pub(crate) mod lookup;
 pub mod message;
 pub mod names;
 pub mod place;

@@ -291,6 +291,11 @@ impl Lab {
         daemon::key_file(&self.dir, node)
     }
 
+    /// Returns the path of a node's configuration file.
+    pub fn config_file(&self, node: &str) -> PathBuf {
+        daemon::dir(&self.dir, node).join("weft.toml")
+    }
+
     /// Returns the path of a daemon's log, which is appended to across restarts.
     pub fn log_path(&self, node: &str) -> PathBuf {
         daemon::dir(&self.dir, node).join("weftd.log")

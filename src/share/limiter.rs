@@ -77,6 +77,11 @@ impl Limiter {
         self.grant(self.permits(), client, 1, Revocation::default())
     }
 
+    /// Returns the weight of all permits.
+    pub(crate) fn total(&self) -> usize {
+        self.permits().total()
+    }
+
     fn grant(
         self: &Arc<Self>,
         mut permits: MutexGuard<'_, Ledger<Revocation>>,

@@ -6,6 +6,7 @@
 extern crate harness;
 
 mod commands;
+mod ingress;
 mod inputs;
 mod policy;
 mod setup;

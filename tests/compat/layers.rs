@@ -25,6 +25,7 @@ const WEFT: Layers = Layers {
         "control",
         "admin sim uninstall",
         "daemon lab",
+        "ingress",
         "cli",
     ],
     mutual: 0,

@@ -32,6 +32,7 @@ mod explain;
 mod health;
 mod host;
 mod image;
+mod ingress;
 mod isolation;
 mod kernel;
 mod keys;

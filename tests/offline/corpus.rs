@@ -9,12 +9,21 @@ use std::path::Path;
 
 #[test]
 fn policies() {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus/policies");
+    replay("policies", targets::policies);
+}
+
+#[test]
+fn ingress() {
+    replay("ingress", targets::ingress);
+}
+
+fn replay(name: &str, target: fn(&[u8])) {
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(name);
     let mut inputs = 0;
     for entry in fs::read_dir(&corpus).expect("the corpus is committed") {
         let path = entry.expect("the corpus is readable").path();
         eprintln!("{}", path.display());
-        targets::policies(&fs::read(path).expect("the input is readable"));
+        target(&fs::read(path).expect("the input is readable"));
         inputs += 1;
     }
     assert!(inputs > 0, "{} is empty", corpus.display());

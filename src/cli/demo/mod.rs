@@ -1,5 +1,6 @@
 //! `weft demo`: a temporary cluster on this machine, with connectivity and failure checks.
 
+mod ingress;
 mod measure;
 mod policy;
 mod progress;
@@ -249,6 +250,11 @@ fn show(
         let denied = report.denied.insert(policy::show(lab, &endpoints, interrupt)?);
         let (closed, open) = (denied.closed_after_ms, denied.open_after_ms);
         outcome.detail = format!("enforced after {closed} ms, lifted after {open} ms");
+        Ok(())
+    })?;
+    progress.step("HTTPS routed by host and path", |outcome| {
+        report.ingress = ingress::show(lab, &endpoints, interrupt)?;
+        outcome.detail = format!("{} routes through the Ingress proxy", report.ingress.len());
         Ok(())
     })?;
     fail_a_node(lab, &endpoints, interrupt, progress, report)?;

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
+use super::ingress::Routed;
 use super::measure::{Account, Pair, Seen, Speed};
 use super::policy::Denied;
 use super::service::ServiceShown;
@@ -44,6 +45,8 @@ pub(super) struct Report {
     pub(super) service: Option<ServiceShown>,
     /// TCP throughput.
     pub(super) speeds: Vec<Speed>,
+    /// The result of the Ingress step.
+    pub(super) ingress: Vec<Routed>,
     /// The result of the NetworkPolicy step.
     pub(super) denied: Option<Denied>,
     /// The result of the node failure steps.
@@ -109,6 +112,11 @@ impl Report {
         }
         if let Some(service) = &self.service {
             print_service(service, out)?;
+        }
+        if !self.ingress.is_empty() {
+            let mut table = Table::new(["INGRESS", "ANSWERED BY"]);
+            self.ingress.iter().for_each(|it| table.row([it.url.clone(), it.pod.clone()]));
+            writeln!(out, "{table}")?;
         }
         if let Some(denied) = &self.denied {
             writeln!(

@@ -10,7 +10,7 @@ import textwrap
 CRATES = ["cni", "conf", "ipam", "overlay", "vswitch", "weft"]
 TYPES = ("struct", "enum", "trait", "type_alias")
 PRELUDE = {"Option", "Result", "Vec", "String", "Box", "Default", "This", "Future"}
-MET_BY_U8 = "Send Sync Sized Copy Clone Ord Debug Display Serialize DeserializeOwned".split()
+MET_BY_U8 = ["Send", "Sync", "Sized", "Copy", "Clone", "Ord", "Debug", "Display", "Serialize", "DeserializeOwned"]
 # Public modules of foreign types, by the prefix of the path where they are defined.
 FOREIGN = {
     "core::net": "std::net", "std::net": "std::net", "core::time": "std::time",

@@ -1,4 +1,4 @@
-//! Fuzz target for policy compilation, from manifests to verdicts.
+//! Fuzz targets for policies and Ingresses, from manifests to verdicts.
 
 use std::net::IpAddr;
 
@@ -59,4 +59,15 @@ pub fn policies(input: &[u8]) {
     }
     let counts = tables.counts();
     assert!(tables.table().is_empty() && counts.policies + counts.selectors == 0, "{counts:?}");
+}
+
+/// Routes the URL in the first line by the manifests after it. The backend's path must be absolute
+/// and must not climb.
+pub fn ingress(input: &[u8]) {
+    let parts = str::from_utf8(input).ok().and_then(|text| text.split_once('\n'));
+    if let Some(target) = parts.and_then(|(url, text)| weft::ingress::forwarded_path(text, url)) {
+        let path = target.split('?').next().unwrap_or_default();
+        assert!(path.starts_with('/') && !path.split('/').any(|it| it == ".."), "{target}");
+        assert!(!target.contains(['\r', '\n', ' ']), "{target}");
+    }
 }

@@ -1,0 +1,197 @@
+//! `weft ingress`, and `weft explain --url`.
+
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use clap::{Args, Subcommand};
+
+use super::args::OutputArgs;
+use super::offline::configuration;
+use super::table::{Table, sanitize};
+use crate::ingress::explain::{Explanation, UrlQuery, Verdict};
+use crate::ingress::process::{self, ServeArgs};
+use crate::ingress::report::{Report, Support};
+use crate::ingress::{Offline, admin};
+
+/// Route HTTP and HTTPS requests to Services, and check Ingress manifests
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  weft ingress check manifests/
+  sudo weft ingress serve --attach
+  sudo weft ingress list")]
+pub(super) struct IngressArgs {
+    #[command(subcommand)]
+    command: IngressCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum IngressCommand {
+    Serve(Box<ServeArgs>),
+    /// Report what Weft does with each annotation of the Ingresses in a directory
+    #[command(after_help = "\
+Examples:
+  weft ingress check manifests/
+  kubectl get ingress,ingressclass -A -o yaml > all.yaml && weft ingress check all.yaml
+
+Exit codes: 0 nothing is rejected, 1 an annotation or an Ingress is rejected, 2 usage error.")]
+    Check {
+        /// A directory of manifests, or one file
+        #[arg(value_name = "DIR")]
+        path: PathBuf,
+        /// Configuration file with the address ranges [default: built-in defaults]
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// List the routes of the running proxy, and their problems
+    #[command(after_help = "\
+Examples:
+  sudo weft ingress list
+  kubectl -n weft-ingress exec deploy/weft-ingress -- weft ingress list")]
+    List {
+        /// Path of the proxy's admin socket
+        #[arg(long, value_name = "PATH", default_value = admin::DEFAULT_SOCKET)]
+        socket: PathBuf,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+pub(super) fn run(arguments: &IngressArgs, out: &mut impl Write) -> Result<ExitCode> {
+    match &arguments.command {
+        IngressCommand::Serve(arguments) => process::run(arguments)?,
+        IngressCommand::List { socket, output } => {
+            let report = admin::list(socket)?;
+            output.print(&report, out, |out| show_routes(&report, out))?;
+        }
+        IngressCommand::Check { path, config, output } => {
+            let report = read(path, config.as_deref())?.report();
+            output.print(&report, out, |out| show_findings(&report, |_| true, out))?;
+            if report.has_rejections() {
+                return Ok(ExitCode::FAILURE);
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn read(path: &Path, config: Option<&Path>) -> Result<Offline> {
+    Offline::read(path, &configuration(config)?).map_err(anyhow::Error::msg)
+}
+
+fn show_findings(
+    report: &Report,
+    is_shown: fn(Support) -> bool,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let mut line = |text: String| writeln!(out, "{}", sanitize(&text));
+    for ingress in &report.ingresses {
+        let name = &ingress.name;
+        for finding in ingress.annotations.iter().filter(|finding| is_shown(finding.status)) {
+            let reason = if finding.reason.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", finding.reason)
+            };
+            let effect = if finding.blocks { "; its routes return 503" } else { "" };
+            line(format!("{name}: {}: {}{reason}{effect}", finding.annotation, finding.status))?;
+        }
+        ingress.errors.iter().try_for_each(|error| line(format!("{name}: error: {error}")))?;
+        ingress
+            .warnings
+            .iter()
+            .try_for_each(|warning| line(format!("{name}: warning: {warning}")))?;
+    }
+    report.skipped.iter().try_for_each(|it| {
+        line(format!("{}: skipped: the class {} is not served", it.name, it.class))
+    })?;
+    report.errors.iter().try_for_each(|error| line(format!("error: {error}")))?;
+    report.warnings.iter().try_for_each(|warning| line(format!("warning: {warning}")))?;
+    line(format!("Ingresses: {}, routes: {}", report.ingresses.len(), report.routes.len()))
+}
+
+fn show_routes(report: &Report, out: &mut impl Write) -> io::Result<()> {
+    let mut table = Table::new(["HOST", "PATH", "MATCH", "TLS", "INGRESS", "SERVICE", "ENDPOINTS"]);
+    for route in &report.routes {
+        let endpoints = match (&route.error, route.ejected.len()) {
+            (Some(_), _) => "none: 503".to_owned(),
+            (None, 0) => route.endpoints.len().to_string(),
+            (None, ejected) => format!("{} ({ejected} ejected)", route.endpoints.len()),
+        };
+        let host = if route.host.is_empty() { "*" } else { &route.host };
+        let tls = if route.tls { "yes" } else { "no" };
+        table.row(
+            [host, &route.path, &route.kind, tls, &route.route, &route.service, &endpoints]
+                .map(str::to_owned),
+        );
+        route.canary.iter().for_each(|canary| table.below(5, format!("{canary} (canary)")));
+    }
+    writeln!(out, "{table}")?;
+    show_findings(report, |status| status == Support::Rejected, out)
+}
+
+/// Where `weft explain --url` takes the routes from.
+pub(super) enum Routes<'a> {
+    Manifests { path: &'a Path, config: Option<&'a Path> },
+    Socket(&'a Path),
+}
+
+pub(super) fn explain(
+    routes: &Routes<'_>,
+    url: &str,
+    headers: &[String],
+    from: Option<&str>,
+) -> Result<Explanation> {
+    let query = |pod_address: &dyn Fn(&str) -> Option<IpAddr>| -> Result<UrlQuery> {
+        let address = |from: &str| from.parse().ok().or_else(|| pod_address(from));
+        let from = from.map(|from| {
+            address(from)
+                .context("--from must be an IP address, or with --manifests a NAMESPACE/POD")
+        });
+        Ok(UrlQuery { url: url.to_owned(), headers: headers.to_vec(), from: from.transpose()? })
+    };
+    let (path, config) = match routes {
+        Routes::Socket(socket) => return admin::explain(socket, &query(&|_| None)?),
+        Routes::Manifests { path, config } => (path, *config),
+    };
+    let offline = read(path, config)?;
+    if !offline.report().errors.is_empty() {
+        eprintln!(
+            "weft: some manifests are invalid; run `weft ingress check {}` for details",
+            path.display()
+        );
+    }
+    let pod_address = |pod: &str| {
+        let (namespace, name) = pod.split_once('/')?;
+        offline.state().pod(namespace, name)?.addresses.first().copied()
+    };
+    offline.explain(&query(&pod_address)?).map_err(anyhow::Error::msg)
+}
+
+pub(super) fn show_explanation(answer: &Explanation, out: &mut impl Write) -> io::Result<()> {
+    let verdict = match answer.verdict {
+        Verdict::Forward => "forward",
+        Verdict::Redirect => "redirect",
+        Verdict::Reject => "reject",
+    };
+    writeln!(out, "verdict   {verdict}")?;
+    let status = answer.status.map(|status| status.to_string());
+    for (name, values) in [
+        ("status", status.as_slice()),
+        ("location", answer.location.as_slice()),
+        ("why", answer.reason.as_slice()),
+        ("route", answer.route.as_slice()),
+        ("service", answer.service.as_slice()),
+        ("path", answer.path.as_slice()),
+        ("endpoint", &answer.endpoints),
+        ("note", &answer.notes),
+    ] {
+        values.iter().try_for_each(|value| writeln!(out, "{name:<10}{}", sanitize(value)))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! The current route table, and its replacement.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tokio::sync::watch;
+
+use super::translate::{Compiled, Compiler, Objects};
+
+/// Maximum number of complaints logged per change.
+const LINES_MAX: usize = 50;
+
+#[derive(Debug, Default)]
+pub(super) struct Live {
+    pub(super) compiled: ArcSwap<Compiled>,
+    /// The number of tables so far. The proxy serves nothing before the first.
+    pub(super) generation: watch::Sender<u64>,
+}
+
+/// Compiles objects and publishes the result.
+#[derive(Debug)]
+pub(super) struct Publisher {
+    pub(super) compiler: Compiler,
+    pub(super) live: Arc<Live>,
+    logged: HashSet<String>,
+}
+
+impl Publisher {
+    pub(super) fn new(compiler: Compiler, live: Arc<Live>) -> Self {
+        Self { compiler, live, logged: HashSet::new() }
+    }
+
+    pub(super) fn publish(&mut self, objects: &Objects) {
+        let compiled = Arc::new(self.compiler.compile(objects));
+        self.live.compiled.store(Arc::clone(&compiled));
+        self.live.generation.send_modify(|generation| *generation += 1);
+        let of_ingresses = compiled.served.iter().flat_map(|served| {
+            served
+                .complaints()
+                .map(|(_, text)| format!("Ingress {}: {text}", served.source.ingress.id))
+        });
+        self.log(
+            compiled.errors.iter().chain(&compiled.warnings).cloned().chain(of_ingresses).collect(),
+        );
+    }
+
+    /// Logs the complaints that are new.
+    pub(super) fn log(&mut self, complaints: HashSet<String>) {
+        let mut new = complaints.difference(&self.logged);
+        new.by_ref().take(LINES_MAX).for_each(|complaint| tracing::warn!("{complaint}"));
+        if let more @ 1.. = new.count() {
+            tracing::warn!("{more} more problems; see `weft ingress list`");
+        }
+        self.logged = complaints;
+    }
+}

@@ -1,0 +1,75 @@
+//! The Ingress controller and its HTTP proxy, which run as `weft ingress serve`.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`routing`] | the route table and the decisions for a request |
+//! | [`translate`] | Ingress objects and annotations, compiled into that table |
+//! | [`live`] | the current table |
+//! | [`source`] | objects from manifests or from the API server |
+//! | [`proxy`] | connections, requests and backends |
+//! | [`report`], [`explain`], [`admin`] | `check`, `list`, `explain --url` and metrics |
+//! | [`process`] | startup, the supervisor and shutdown |
+
+pub(crate) mod admin;
+pub(crate) mod explain;
+mod live;
+pub(crate) mod process;
+mod proxy;
+pub(crate) mod report;
+mod routing;
+mod source;
+mod translate;
+
+use std::path::Path;
+
+use conf::NodeConfig;
+use conf::cluster::ClusterState;
+use conf::source::scan::Found;
+use conf::source::scan_loop::Scan;
+
+use self::explain::{Explanation, UrlQuery};
+use self::report::Report;
+use self::source::manifests::Manifests;
+use self::translate::{Compiled, Compiler};
+use crate::policy::{Pods, read_manifests};
+
+/// The routes of a manifest directory, without a running proxy.
+#[derive(Debug)]
+pub(crate) struct Offline {
+    compiled: Compiled,
+    state: ClusterState,
+}
+
+impl Offline {
+    /// Reads a directory or a file. Each workload stands for one ready pod.
+    pub(crate) fn read(path: &Path, config: &NodeConfig) -> Result<Self, String> {
+        let mut manifests = Manifests::new(config);
+        manifests.apply(Scan::Found(conf::source::read(path)?));
+        manifests.objects.state = read_manifests(path, config, Pods::OfWorkloads)?.state;
+        let compiled = Compiler::new(true, None).compile(&manifests.objects);
+        Ok(Self { compiled, state: manifests.objects.state })
+    }
+
+    pub(crate) fn state(&self) -> &ClusterState {
+        &self.state
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        Report::new(&self.compiled)
+    }
+
+    pub(crate) fn explain(&self, query: &UrlQuery) -> Result<Explanation, String> {
+        explain::explain(&self.compiled.table, query)
+    }
+}
+
+/// Returns the path that the backend for `url` gets. This is the entry point for fuzzing.
+pub fn forwarded_path(manifests: &str, url: &str) -> Option<String> {
+    let mut source = Manifests::new(&NodeConfig::new("", Vec::new()));
+    source
+        .apply(Scan::Found(vec![Found::Text { file: String::new(), text: manifests.to_owned() }]));
+    let table = Compiler::new(true, None).compile(&source.objects).table;
+    explain::explain(&table, &UrlQuery { url: url.to_owned(), headers: Vec::new(), from: None })
+        .ok()?
+        .path
+}

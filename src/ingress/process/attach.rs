@@ -1,0 +1,130 @@
+//! The proxy's attachment to a node without Kubernetes. As a pod, it is subject to NetworkPolicies
+//! and can be selected by them.
+
+use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use cni::args::{Command, Environment};
+use cni::netns::Netns;
+use cni::rpc::{Client, CniRequest, CniResponse};
+use conf::NodeConfig;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use serde_json::json;
+use tokio::sync::watch;
+
+use crate::api::{MapPod, Status};
+use crate::dns::report::DnsStatus;
+
+/// The pod's namespace, its container ID and the value of its label.
+const NAME: &str = "weft-ingress";
+
+/// Interval at which the daemon is asked for its pods.
+const POLL: Duration = Duration::from_millis(250);
+
+/// What the daemon reports.
+#[derive(Debug, Clone)]
+pub(super) struct Network {
+    pub(super) pods: Arc<[MapPod]>,
+    pub(super) name_servers: Vec<SocketAddr>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Attachment {
+    daemon: Client,
+}
+
+impl Attachment {
+    /// Moves the main thread, and with it all later children, into a new network namespace.
+    pub(super) fn enter(config: &NodeConfig) -> Result<Self> {
+        let netns =
+            Netns::create().context("cannot create a network namespace; --attach needs root")?;
+        move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
+        Ok(Self {
+            daemon: Client::new(config.paths.socket()).with_answer_timeout(Duration::from_secs(10)),
+        })
+    }
+
+    /// Keeps the namespace attached and `network` current. While the daemon is down or starting,
+    /// the last known pods stay in use.
+    pub(super) async fn maintain(self, network: watch::Sender<Option<Network>>) {
+        let (mut seen, mut logged) = (None, String::new());
+        loop {
+            let problem = self
+                .poll(&network, &mut seen)
+                .await
+                .err()
+                .map(|error| format!("{error:#}"))
+                .unwrap_or_default();
+            if problem != logged && !problem.is_empty() {
+                tracing::warn!("waiting for the daemon: {problem}");
+            }
+            logged = problem;
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// `seen` has the generations of the daemon's state that `network` reflects.
+    async fn poll(
+        &self,
+        network: &watch::Sender<Option<Network>>,
+        seen: &mut Option<(u64, u64)>,
+    ) -> Result<()> {
+        let previous = seen.take();
+        let status: Status = self.daemon.get("/v1/status").await?;
+        if !status.ready && (status.leases.is_empty() || previous.is_none() && status.uptime_s < 10)
+        {
+            bail!("it is not ready; see `weft status`");
+        }
+        let generations = Some((status.map_generation, status.tables_generation));
+        if generations != previous {
+            let pods: Arc<[MapPod]> = self.daemon.get("/v1/map/pods").await?;
+            let is_own = |pod: &MapPod| {
+                pod.namespace.as_deref() == Some(NAME)
+                    && pod.name == status.name
+                    && pod.node_id == status.node_id
+            };
+            if network.borrow().is_none() || !pods.iter().any(is_own) {
+                // A previous run that was killed has left its attachment behind.
+                self.call(Command::Del, &status).await?;
+                self.call(Command::Add, &status).await?;
+                tracing::info!("attached as the pod {NAME}/{}", status.name);
+            }
+            let dns: Option<DnsStatus> = self.daemon.get("/v1/dns").await?;
+            let name_servers = dns
+                .into_iter()
+                .flat_map(|dns| dns.addresses)
+                .map(|ip| SocketAddr::new(ip, 53))
+                .collect();
+            network.send_replace(Some(Network { pods, name_servers }));
+        }
+        *seen = generations;
+        Ok(())
+    }
+
+    pub(super) async fn detach(&self) -> Result<()> {
+        self.call(Command::Del, &self.daemon.get("/v1/status").await?).await
+    }
+
+    async fn call(&self, command: Command, status: &Status) -> Result<()> {
+        let netns = format!("/proc/{}/ns/net", std::process::id());
+        let environment = Environment {
+            command,
+            container_id: NAME.into(),
+            netns,
+            ifname: "eth0".into(),
+            args: format!("K8S_POD_NAMESPACE={NAME};K8S_POD_NAME={}", status.name),
+        };
+        let labels = json!([{"key": "app.kubernetes.io/name", "value": NAME}]);
+        let config = json!({
+            "cniVersion": "1.0.0", "name": NAME, "network": status.network, "type": "weft-cni",
+            "args": {"cni": {"labels": labels}},
+        });
+        match self.daemon.cni(&CniRequest { environment, config, delegated: None }).await? {
+            CniResponse::Result(_) => Ok(()),
+            CniResponse::Error(error) => bail!("CNI {command:?} failed: {error}"),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The socket between the supervisor and its child, on the child's standard input.
+//!
+//! The supervisor sends one byte that carries the listeners, then one [`Hello`] and any number of
+//! [`Message`]s as lines of JSON. The child sends one byte once it serves. Closing the socket makes
+//! the child finish its requests and exit. After an upgrade the supervisor is older than the child,
+//! so this protocol may only be extended.
+
+use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, ensure};
+use conf::cluster::{Change, ObjectName, PodFact};
+use conf::source::scan_loop::Scan;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::listeners::{Listeners, Role};
+use crate::api::MapPod;
+use crate::ingress::live::Publisher;
+use crate::ingress::source::manifests::Manifests;
+
+const LISTENERS_MAX: usize = 8;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Hello {
+    /// The role of each listener.
+    pub(super) roles: Vec<Role>,
+    pub(super) name_servers: Vec<SocketAddr>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    Scan(Scan),
+    /// All pods that the daemon knows. They come before the first scan.
+    Pods(Arc<[MapPod]>),
+}
+
+pub(super) fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    Ok(line)
+}
+
+pub(super) fn send_listeners(socket: &UnixStream, listeners: &Listeners) -> io::Result<()> {
+    let descriptors: Vec<BorrowedFd<'_>> =
+        listeners.iter().map(|(_, socket)| socket.as_fd()).collect();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(LISTENERS_MAX))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    if !control.push(SendAncillaryMessage::ScmRights(&descriptors)) {
+        return Err(io::Error::other("too many listeners"));
+    }
+    sendmsg(socket, &[IoSlice::new(b"\n")], &mut control, SendFlags::NOSIGNAL)?;
+    Ok(())
+}
+
+/// The child's end.
+pub(super) struct Feed(BufReader<UnixStream>);
+
+impl Feed {
+    /// Returns the feed, the listeners and the DNS servers.
+    pub(super) fn open(socket: UnixStream) -> Result<(Self, Listeners, Vec<SocketAddr>)> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(LISTENERS_MAX))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        let mut descriptors = Vec::new();
+        for message in control.drain() {
+            if let RecvAncillaryMessage::ScmRights(received) = message {
+                descriptors.extend(received);
+            }
+        }
+        let mut feed = Self(BufReader::new(socket));
+        let Hello { roles, name_servers } = feed.next()?.context("the supervisor has exited")?;
+        ensure!(roles.len() == descriptors.len(), "some listeners are missing");
+        Ok((feed, roles.into_iter().zip(descriptors).collect(), name_servers))
+    }
+
+    fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
+        let mut line = Vec::new();
+        self.0.read_until(b'\n', &mut line)?;
+        Ok(line.ends_with(b"\n").then(|| serde_json::from_slice(&line)).transpose()?)
+    }
+
+    /// Publishes a table for each change, until the supervisor closes the socket.
+    pub(super) fn run(mut self, mut manifests: Manifests, mut publisher: Publisher) -> Result<()> {
+        let (mut pods, mut is_loaded) = (Vec::new(), false);
+        while let Some(message) = self.next()? {
+            let is_changed = match message {
+                Message::Scan(scan) => manifests.apply(scan) || !is_loaded,
+                Message::Pods(all) => publisher
+                    .compiler
+                    .depends_on(&manifests.objects.state.apply(pod_changes(&mut pods, &all))),
+            };
+            is_loaded |= manifests.is_whole();
+            match (is_loaded, is_changed) {
+                (true, true) => publisher.publish(&manifests.objects),
+                (true, false) => {}
+                (false, _) => publisher.log(
+                    manifests
+                        .objects
+                        .errors
+                        .iter()
+                        .map(|why| format!("not serving yet: {why}"))
+                        .collect(),
+                ),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Replaces `known` with the facts of `pods`, and returns the differences.
+fn pod_changes(known: &mut Vec<PodFact>, pods: &[MapPod]) -> Vec<Change> {
+    let fact = |pod: &MapPod| {
+        Some(PodFact {
+            id: ObjectName::new(pod.namespace.as_deref()?, pod.name.as_str()),
+            node: pod.node.as_deref().unwrap_or(&pod.node_id).into(),
+            addresses: pod.addresses.as_slice().into(),
+            labels: pod.labels.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect(),
+            host_network: pod.host_network,
+            since_ms: 0,
+        })
+    };
+    // If two nodes report one pod, it has moved, and the younger report counts.
+    let mut facts: Vec<(PodFact, u64)> =
+        pods.iter().filter_map(|pod| Some((fact(pod)?, pod.age_s))).collect();
+    facts.sort_by(|(a, a_age), (b, b_age)| (&a.id, a_age).cmp(&(&b.id, b_age)));
+    facts.dedup_by(|(later, _), (first, _)| later.id == first.id);
+    let old = std::mem::replace(known, facts.into_iter().map(|(fact, _)| fact).collect());
+    let is_in = |all: &[PodFact], fact: &PodFact| {
+        all.binary_search_by(|it| it.id.cmp(&fact.id)).is_ok_and(|ix| all[ix] == *fact)
+    };
+    let gone = old
+        .iter()
+        .filter(|fact| !is_in(known, fact))
+        .map(|fact| Change::RemovePod { id: fact.id.clone(), node: Arc::clone(&fact.node) });
+    gone.chain(known.iter().filter(|fact| !is_in(&old, fact)).cloned().map(Change::SetPod))
+        .collect()
+}

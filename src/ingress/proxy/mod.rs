@@ -1,0 +1,224 @@
+//! The HTTP proxy: listeners, and worker threads that each own their connections and pools.
+
+mod access_log;
+mod auth;
+mod client_io;
+mod connection;
+mod exchange;
+mod handle;
+mod headers;
+mod names;
+mod pool;
+pub(super) mod stats;
+mod tls;
+mod tunnel;
+mod upload;
+mod upstream;
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::net::{SocketAddr, TcpStream};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use ipnetwork::IpNetwork;
+use rand::rngs::StdRng;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_local;
+
+use self::access_log::AccessLog;
+use self::names::Names;
+use self::pool::Pool;
+use self::stats::{Failure, Stats};
+use super::live::Live;
+use crate::share::{Limiter, Limits, Permit};
+
+/// Maximum number of client connections.
+const CONNECTIONS_MAX: usize = 10_000;
+
+/// Maximum number of HTTP/2 requests in progress, not counting the first of each connection.
+const STREAMS_MAX: usize = 10_000;
+
+/// Interval at which a worker writes its access log and closes idle backend connections.
+const UPKEEP: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(super) struct Settings {
+    pub(super) threads: usize,
+    /// The proxies whose forwarding headers are believed.
+    pub(super) trusted: Vec<IpNetwork>,
+    pub(super) has_access_log: bool,
+    /// The DNS servers. Empty means the system's resolver.
+    pub(super) name_servers: Vec<SocketAddr>,
+}
+
+/// What all workers share.
+struct Shared {
+    settings: Settings,
+    live: Arc<Live>,
+    tls: tls::Configs,
+    /// Limits the password hashes that are computed at a time.
+    hashing: Arc<Semaphore>,
+    is_draining: AtomicBool,
+}
+
+/// The state of one thread.
+struct Worker {
+    shared: Arc<Shared>,
+    stats: Arc<Stats>,
+    pool: Pool,
+    names: Names,
+    log: Option<AccessLog>,
+    random: RefCell<StdRng>,
+    /// The number of requests in progress.
+    requests: Cell<usize>,
+}
+
+impl Worker {
+    fn is_draining(&self) -> bool {
+        self.shared.is_draining.load(Ordering::Relaxed)
+    }
+}
+
+/// A connection on its way to a worker.
+struct Accepted {
+    stream: TcpStream,
+    peer: SocketAddr,
+    is_tls: bool,
+    permit: Permit,
+}
+
+/// Runs hyper's background tasks on the current thread.
+#[derive(Debug, Clone, Copy)]
+struct LocalExecutor;
+
+impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
+    fn execute(&self, task: F) {
+        spawn_local(task);
+    }
+}
+
+/// The running workers.
+pub(super) struct Proxy {
+    shared: Arc<Shared>,
+    connections: Arc<Limiter>,
+    queues: Vec<mpsc::UnboundedSender<Accepted>>,
+    next: AtomicUsize,
+    stats: Vec<Arc<Stats>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Proxy {
+    pub(super) fn start(settings: Settings, live: Arc<Live>) -> Result<Self> {
+        let (log, log_thread) =
+            settings.has_access_log.then(access_log::start).transpose()?.unzip();
+        let tls = tls::Configs::new(Arc::clone(&live))?;
+        let hashing = Arc::new(Semaphore::new(settings.threads.div_ceil(2)));
+        let shared =
+            Arc::new(Shared { settings, live, tls, hashing, is_draining: AtomicBool::new(false) });
+        let (mut queues, mut all_stats, mut threads) = (Vec::new(), Vec::new(), Vec::new());
+        for _ in 0..shared.settings.threads {
+            let (queue, accepted) = mpsc::unbounded_channel();
+            let (shared, stats, log) = (Arc::clone(&shared), Arc::<Stats>::default(), log.clone());
+            queues.push(queue);
+            all_stats.push(Arc::clone(&stats));
+            let run = move || {
+                let (pool, names, log) =
+                    (Pool::default(), Names::default(), log.map(AccessLog::new));
+                let random = RefCell::new(rand::make_rng());
+                let worker =
+                    Worker { shared, stats, pool, names, log, random, requests: Cell::new(0) };
+                if let Err(error) = work(&Rc::new(worker), accepted) {
+                    tracing::error!(%error, "cannot start a proxy thread");
+                }
+            };
+            threads.push(
+                thread::Builder::new()
+                    .name("weft-proxy".into())
+                    .spawn(run)
+                    .context("cannot start a thread")?,
+            );
+        }
+        threads.extend(log_thread);
+        let connections = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX });
+        Ok(Self {
+            shared,
+            connections,
+            queues,
+            next: AtomicUsize::new(0),
+            stats: all_stats,
+            threads,
+        })
+    }
+
+    pub(super) fn stats(&self) -> Vec<Arc<Stats>> {
+        self.stats.clone()
+    }
+
+    /// Accepts connections. Returns only if a worker has failed.
+    pub(super) async fn accept(&self, listener: TcpListener, is_tls: bool) -> anyhow::Error {
+        loop {
+            let accepted =
+                listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer)));
+            let Ok((stream, peer)) = accepted else {
+                self.stats[0].fail(Failure::Accept);
+                // The usual cause, a lack of file descriptors, persists for a while.
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                continue;
+            };
+            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+            let permit = self.connections.displace(super::routing::rate::owner(peer.ip()));
+            let queue = &self.queues[self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len()];
+            if queue.send(Accepted { stream, peer, is_tls, permit }).is_err() {
+                return anyhow::anyhow!("a proxy thread has stopped");
+            }
+        }
+    }
+
+    /// Asks clients to close their connections after the current request.
+    pub(super) fn start_draining(&self) {
+        self.shared.is_draining.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.connections.total() == 0
+    }
+
+    /// Closes the remaining connections and writes the rest of the access log.
+    pub(super) async fn stop(self) {
+        drop(self.queues);
+        // The log's thread may be blocked on its output.
+        let deadline = Instant::now() + Duration::from_secs(2);
+        while Instant::now() < deadline && !self.threads.iter().all(JoinHandle::is_finished) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+fn work(worker: &Rc<Worker>, mut queue: mpsc::UnboundedReceiver<Accepted>) -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
+    runtime.block_on(async {
+        let mut upkeep = tokio::time::interval(UPKEEP);
+        loop {
+            tokio::select! {
+                accepted = queue.recv() => match accepted {
+                    Some(accepted) => drop(spawn_local(connection::supervise(Rc::clone(worker), accepted))),
+                    None => return,
+                },
+                now = upkeep.tick() => {
+                    worker.pool.close_idle(now.into_std());
+                    worker.log.iter().for_each(|log| log.flush(&worker.stats));
+                }
+            }
+        }
+    });
+    drop(runtime);
+    worker.log.iter().for_each(|log| log.flush(&worker.stats));
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! The counters of one worker.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Upper bounds of the buckets for request durations, in milliseconds.
+pub(in crate::ingress) const DURATION_BOUNDS_MS: [u32; 11] =
+    [1, 5, 10, 25, 50, 100, 250, 500, 1000, 5000, 30_000];
+
+/// An event that costs a connection, an attempt or a log line.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Failure {
+    Accept,
+    Displaced,
+    Handshake,
+    Protocol,
+    SlowClient,
+    Backend,
+    Ejection,
+    LogFull,
+}
+
+/// The metric label of each [`Failure`].
+pub(in crate::ingress) const FAILURES: [&str; 8] = [
+    "accept",
+    "connection_limit",
+    "tls_handshake",
+    "invalid_http",
+    "slow_client",
+    "backend",
+    "ejection",
+    "log_full",
+];
+
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub(in crate::ingress) struct Stats {
+    pub(in crate::ingress) opened: AtomicU64,
+    pub(in crate::ingress) closed: AtomicU64,
+    /// Responses to requests that matched no route, by status class.
+    pub(in crate::ingress) unrouted: [AtomicU64; 5],
+    pub(in crate::ingress) durations: [AtomicU64; DURATION_BOUNDS_MS.len() + 1],
+    pub(in crate::ingress) duration_sum_us: AtomicU64,
+    pub(in crate::ingress) failures: [AtomicU64; FAILURES.len()],
+}
+
+impl Stats {
+    pub(super) fn fail(&self, failure: Failure) {
+        add(&self.failures[failure as usize], 1);
+    }
+
+    pub(super) fn observe(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        add(
+            &self.durations
+                [DURATION_BOUNDS_MS.partition_point(|bound| u64::from(*bound) * 1000 < micros)],
+            1,
+        );
+        add(&self.duration_sum_us, micros);
+    }
+}
+
+pub(super) fn add(counter: &AtomicU64, amount: u64) {
+    counter.fetch_add(amount, Ordering::Relaxed);
+}

@@ -1,0 +1,103 @@
+//! Normalization of request paths, so that routing, access control and the backend agree.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+/// Normalizes a path (RFC 3986 §6.2.2): decodes unreserved characters, encodes those that a path
+/// may not contain, resolves `.` and `..`, and merges slashes. `%2F` stays encoded.
+///
+/// Returns `None` for a relative path, an invalid escape, a NUL, or a `..;` segment, which some
+/// servers treat as `..`.
+pub(in crate::ingress) fn normalize(path: &str) -> Option<Cow<'_, str>> {
+    let bytes = path.as_bytes();
+    if bytes.first() != Some(&b'/') {
+        return None;
+    }
+    let is_plain =
+        bytes.iter().all(|byte| is_unreserved(*byte) || is_delimiter(*byte) || *byte == b'/');
+    if is_plain && !bytes.windows(2).any(|pair| matches!(pair, b"//" | b"/.")) {
+        return Some(path.into());
+    }
+    let recoded = recode(path, is_unreserved)?;
+    let mut normal = String::with_capacity(recoded.len());
+    let mut ends_with_slash = false;
+    for segment in recoded.split('/') {
+        ends_with_slash = matches!(segment, "" | "." | "..");
+        match segment {
+            "" | "." => {}
+            ".." => normal.truncate(normal.rfind('/').unwrap_or(0)),
+            _ if segment.starts_with("..;") || segment.starts_with("..%3B") => return None,
+            _ => normal.extend(["/", segment]),
+        }
+    }
+    if ends_with_slash {
+        normal.push('/');
+    }
+    Some(normal.into())
+}
+
+/// Returns the form of a normalized path that routes are compared with. It also decodes the
+/// delimiters, because most backends do not distinguish `%3A` from `:`.
+pub(in crate::ingress) fn match_key(normal: &str) -> Cow<'_, str> {
+    let decoded = normal.contains('%').then(|| recode(normal, is_delimiter)).flatten();
+    decoded.map_or(Cow::Borrowed(normal), Cow::Owned)
+}
+
+/// Decodes the escapes of the bytes that `decodes` selects, and writes all others in upper case.
+fn recode(path: &str, decodes: fn(u8) -> bool) -> Option<String> {
+    let (mut recoded, mut bytes) = (String::with_capacity(path.len()), path.bytes());
+    while let Some(byte) = bytes.next() {
+        let (byte, is_literal) = match byte {
+            b'%' => {
+                let mut digit = || char::from(bytes.next()?).to_digit(16);
+                let byte = u8::try_from(digit()? * 16 + digit()?).ok()?;
+                (byte, decodes(byte))
+            }
+            _ => (byte, is_unreserved(byte) || is_delimiter(byte) || byte == b'/'),
+        };
+        match byte {
+            0 => return None,
+            _ if is_literal => recoded.push(byte.into()),
+            _ => write!(recoded, "%{byte:02X}").ok()?,
+        }
+    }
+    Some(recoded)
+}
+
+fn is_unreserved(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
+}
+
+/// Whether `byte` is one of the other characters that a segment may contain (RFC 3986 §3.3).
+fn is_delimiter(byte: u8) -> bool {
+    matches!(byte, b'!' | b'$' | b'&'..=b',' | b':' | b';' | b'=' | b'@')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equivalent_paths_have_one_form() {
+        for (path, normal) in [
+            ("/", "/"),
+            ("/a/b.c/", "/a/b.c/"),
+            ("//a///b", "/a/b"),
+            ("/a/./b/../c", "/a/c"),
+            ("/a/b/..", "/a/"),
+            ("/../../a", "/a"),
+            ("/a/%2e%2E/%62", "/b"),
+            ("/a%2fb/..%2F", "/a%2Fb/..%2F"),
+            ("/a/%252e%252e/b", "/a/%252e%252e/b"),
+            ("/.well-known/..x", "/.well-known/..x"),
+            ("/a\\b/\u{e9}%2b", "/a%5Cb/%C3%A9%2B"),
+        ] {
+            assert_eq!(normalize(path).as_deref(), Some(normal), "{path}");
+            assert_eq!(normalize(normal).as_deref(), Some(normal));
+        }
+        for path in ["", "*", "a", "/%", "/%2", "/%zz", "/%00", "/a/..;/b", "/a/%2e.%3b/b"] {
+            assert_eq!(normalize(path), None, "{path}");
+        }
+        assert_eq!(match_key("/a%3Ab%2Fc%20"), "/a:b%2Fc%20");
+    }
+}

@@ -1,0 +1,63 @@
+//! Changes under load, and the cost of many routes.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use super::{HOST, WEFT_PORT, apply, certificate, quantile, route, wait_for, weft, wrk};
+
+/// Each round changes a route, the endpoints and the certificate.
+const ROUNDS: usize = 334;
+
+pub(super) fn run(dir: &Path) {
+    let proxy = weft(dir);
+    let loads = [("http", WEFT_PORT), ("https", WEFT_PORT + 1)]
+        .map(|(scheme, port)| wrk(16, 3600, scheme, port).stdout(Stdio::piped()).spawn().unwrap());
+    for round in 0..ROUNDS {
+        apply(dir, "main", &route("main", &[[HOST, "192.0.2.2", "192.0.2.3"][round % 3]]));
+        apply(dir, "tls", &[certificate(dir)]);
+        apply(dir, "changing", &route(&format!("changing-{round}"), &[HOST]));
+        wait_for(WEFT_PORT, &format!("changing-{round}.test"));
+        if round % 100 == 50 {
+            proxy.signal(Signal::HUP);
+        }
+    }
+    for load in loads {
+        weft::lab::ProcessId::of(load.id()).unwrap().signal(Signal::INT).unwrap();
+        let report = String::from_utf8(load.wait_with_output().unwrap().stdout).unwrap();
+        let line = |part| report.lines().find(|line| line.contains(part)).map(str::trim);
+        let failed = line("errors").or_else(|| line("Non-2xx")).unwrap_or("none failed");
+        println!(
+            "{} changes and 3 upgrades: {}; {failed}",
+            3 * ROUNDS,
+            line("requests in").unwrap()
+        );
+    }
+    drop(proxy);
+
+    let count: usize =
+        std::env::var("WEFT_BENCH_ROUTES").map_or(5000, |text| text.parse().unwrap());
+    (0..count).for_each(|ix| apply(dir, &format!("r{ix}"), &route(&format!("r{ix}"), &[HOST])));
+    // Files that changed within two seconds are read again by every scan.
+    std::thread::sleep(Duration::from_secs(3));
+    let proxy = weft(dir);
+    let add = |ix| {
+        std::thread::sleep(Duration::from_millis(100));
+        let started = Instant::now();
+        apply(dir, &format!("new{ix}"), &route(&format!("new{ix}"), &[HOST]));
+        wait_for(WEFT_PORT, &format!("new{ix}.test"));
+        started.elapsed().as_secs_f64() * 1e3
+    };
+    let delay = quantile(&mut (0..21).map(add).collect::<Vec<_>>(), 50);
+    let pss_kb = |process: &Path| -> u64 {
+        let text = fs::read_to_string(process.join("smaps_rollup")).unwrap();
+        text.split_once("Pss:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+    };
+    let memory: Vec<u64> = proxy.processes().iter().map(|process| pss_kb(process) / 1024).collect();
+    println!(
+        "{count} routes: a new one serves after {delay:.0} ms; PSS of proxy and supervisor {memory:?} MB"
+    );
+}

@@ -1,0 +1,103 @@
+//! Failing endpoints, policies, upgrades and restarts.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use rustix::process::Signal;
+use serde_json::json;
+use weft::lab::ProcessId;
+
+use super::Site;
+use crate::common::eventually;
+
+#[test]
+fn failing_endpoint_is_ejected_and_policy_applies() {
+    let mut site = Site::start("ing-eject");
+    let pods = [site.backend("web"), site.backend("web"), site.pod("web")];
+    site.route(
+        "a",
+        "web",
+        &[("affinity", "cookie"), ("proxy-connect-timeout", "1"), ("proxy-read-timeout", "2")],
+    );
+    let route = || site.ask(&["ingress", "list"])["routes"][0].clone();
+    eventually("all endpoints are known", || route()["endpoints"][2].is_string());
+    site.expect("a.test", "/", 200);
+    let post =
+        "POST / HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi";
+    let responses: Vec<_> = (0..20).map(|_| site.send(post)).collect();
+    assert!(responses.iter().all(|(status, _)| *status == 200), "{responses:?}");
+    assert_eq!(route()["ejected"].as_array().unwrap().len(), 1);
+    for pod in &pods[..2] {
+        let (_, response) = responses.iter().find(|(_, text)| text.contains(pod)).unwrap();
+        let cookie = format!(
+            "Cookie: INGRESSCOOKIE={}\r\n",
+            &response.split_once("ingresscookie=").unwrap().1[..16]
+        );
+        assert!((0..5).all(|_| site.get("a.test", "/", &cookie).1.contains(pod)));
+    }
+
+    let allow = |namespace: &str| {
+        let from = json!([{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}}]);
+        let spec = json!({"podSelector": {}, "ingress": [{"from": from}]});
+        site.apply(json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"}, "spec": spec}));
+    };
+    allow("other");
+    site.expect("a.test", "/", 504);
+    allow("weft-ingress");
+    site.expect("a.test", "/", 200);
+}
+
+#[test]
+fn changes_and_upgrades_lose_no_request() {
+    let mut site = Site::start("ing-upgrade");
+    site.backend("web");
+    site.route("a", "web", &[]);
+    site.expect("a.test", "/", 200);
+    let children = format!("/proc/{0}/task/{0}/children", site.proxy.id());
+    let children = || {
+        fs::read_to_string(&children)
+            .unwrap()
+            .split_whitespace()
+            .map(|pid| pid.parse().unwrap())
+            .collect::<Vec<u32>>()
+    };
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            for round in 0..3 {
+                site.route("a", "web", &[("proxy-body-size", &format!("{round}m"))]);
+                let before = children();
+                site.signal(Signal::HUP);
+                eventually("the child is replaced", || {
+                    children().len() == 1 && children() != before
+                });
+                site.route(&format!("new{round}"), "web", &[]);
+                site.expect(&format!("new{round}.test"), "/", 200);
+            }
+            is_done.store(true, Ordering::Relaxed);
+        });
+        while !is_done.load(Ordering::Relaxed) && !changes.is_finished() {
+            let (status, text) = site.get("a.test", "/", "");
+            assert_eq!(status, 200, "{text}");
+        }
+    });
+    let status = fs::read_to_string(format!("/proc/{}/status", children()[0])).unwrap();
+    assert!(
+        status.contains("CapPrm:\t0000000000000000") && status.contains("NoNewPrivs:\t1"),
+        "{status}"
+    );
+
+    fs::write(site.lab.manifests().join("Ingress-a.json"), "{ not: [json").unwrap();
+    eventually("the error is reported", || site.ask(&["ingress", "list"])["errors"][0].is_string());
+    assert_eq!(site.get("a.test", "/", "").0, 200, "the previous version stays active");
+    ProcessId::of(children()[0]).unwrap().signal(Signal::KILL).unwrap();
+    site.lab.kill("n1").unwrap();
+    site.lab.start("n1").unwrap();
+    site.backend("late");
+    site.route("late", "late", &[]);
+    site.expect("late.test", "/", 200);
+    site.signal(Signal::TERM);
+    assert!(site.proxy.wait().unwrap().success());
+    assert!(site.lab.admin("n1").unwrap().pods().unwrap().is_empty());
+}
