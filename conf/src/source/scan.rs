@@ -14,6 +14,9 @@ use crate::cluster::parse::FILE_LEN_MAX;
 /// Maximum number of manifest files.
 const FILES_MAX: usize = 1_000_000;
 
+/// Number of files from which a full scan takes milliseconds.
+const LARGE: usize = 512;
+
 /// Maximum depth of subdirectories.
 const DEPTH_MAX: usize = 16;
 
@@ -139,6 +142,30 @@ impl Scanner {
         Ok(found)
     }
 
+    /// Checks only `paths`, which is faster in a large directory. Returns `None` if the directory is
+    /// small, or if a path is not a plain manifest file and may thus affect others.
+    pub(super) fn scan_only(&mut self, paths: &BTreeSet<PathBuf>) -> Option<Vec<Found>> {
+        let name = |path: &PathBuf| {
+            let name = path.strip_prefix(&self.root).ok()?.to_str()?;
+            let is_plain = fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file());
+            (is_plain && self.is_listed(name)).then(|| name.to_owned())
+        };
+        let is_worthwhile = self.known.len() >= LARGE && self.unreadable.is_empty();
+        let names: Vec<String> =
+            is_worthwhile.then(|| paths.iter().map(name).collect::<Option<_>>())??;
+        let mut found = Vec::new();
+        for (name, path) in names.iter().zip(paths) {
+            self.check_file(name, path, &mut found);
+        }
+        Some(found)
+    }
+
+    /// Whether a full scan would list a file of this name.
+    fn is_listed(&self, name: &str) -> bool {
+        let is_new_at_top = !name.contains('/') && !name.starts_with('.') && is_manifest(name);
+        self.known.contains_key(name) || (is_new_at_top && self.known.len() < FILES_MAX)
+    }
+
     fn check_file(&mut self, file: &str, path: &Path, found: &mut Vec<Found>) {
         let outcome = fs::metadata(path).and_then(|metadata| {
             let stamp = Stamp::of(&metadata);
@@ -211,12 +238,16 @@ fn list(
             {
                 problems.push((full, error.to_string()));
             }
-        } else if ["yaml", "yml", "json"].iter().any(|end| has_extension(own, end)) {
+        } else if is_manifest(own) {
             // Follow file symlinks: the kubelet updates mounted configuration by swapping them.
             files.insert(full, path);
         }
     }
     Ok(())
+}
+
+fn is_manifest(name: &str) -> bool {
+    ["yaml", "yml", "json"].iter().any(|end| has_extension(name, end))
 }
 
 fn has_extension(name: &str, extension: &str) -> bool {
@@ -391,5 +422,25 @@ mod tests {
         fs::remove_dir_all(root).unwrap();
         assert!(scanner.scan().unwrap_err().contains(": No such file"));
         fs::create_dir(root).unwrap();
+    }
+
+    #[test]
+    fn partial_scan_is_used_only_for_plain_manifests_in_a_large_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str| {
+            fs::write(dir.path().join(name), "x\n").unwrap();
+            BTreeSet::from([dir.path().join(name)])
+        };
+        let mut scanner = Scanner::new(dir.path());
+        assert_eq!(scanner.scan_only(&write("small.yaml")), None);
+        (0..LARGE).for_each(|ix| drop(write(&format!("{ix}.yaml"))));
+        scanner.scan().unwrap();
+        let expected = Found::Text { file: "new.yaml".into(), text: "x\n".into() };
+        assert_eq!(scanner.scan_only(&write("new.yaml")), Some(vec![expected]));
+        for paths in
+            [write(".hidden.yaml"), write("notes.txt"), [dir.path().join("gone.yaml")].into()]
+        {
+            assert_eq!(scanner.scan_only(&paths), None);
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! short debounce delay and every few seconds regardless. A lost event or a file system without
 //! inotify therefore only delays an update.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
@@ -47,8 +48,9 @@ pub enum Scan {
 
 #[derive(Debug)]
 enum Notice {
-    /// A file system event occurred. Scan once no event has arrived for this long.
-    Scan(Duration),
+    /// A file system event occurred for these paths, or for unknown ones if there are none. Scan
+    /// once no event has arrived for this long.
+    Scan(Duration, Vec<PathBuf>),
     Stop,
 }
 
@@ -56,6 +58,8 @@ enum Notice {
 #[derive(Debug)]
 pub struct ScanLoop {
     scanner: Scanner,
+    /// Whether the last full scan succeeded.
+    is_readable: bool,
     /// The device and inode of the watched directory, and its inotify watcher.
     watch: Option<((u64, u64), RecommendedWatcher)>,
     notice: Sender<Notice>,
@@ -86,14 +90,16 @@ impl ScanLoop {
     /// Creates a loop for `root`, which need not exist yet.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         let (notice, notices) = mpsc::channel();
-        Self { scanner: Scanner::new(root), watch: None, notice, notices }
+        Self { scanner: Scanner::new(root), is_readable: false, watch: None, notice, notices }
     }
 
     /// Scans the directory now.
     pub fn scan(&mut self) -> Scan {
         // Start watching before the scan so that no change is missed.
         self.refresh_watch();
-        self.scanner.scan().map(Scan::Found).unwrap_or_else(|reason| {
+        let found = self.scanner.scan();
+        self.is_readable = found.is_ok();
+        found.map(Scan::Found).unwrap_or_else(|reason| {
             match fs::symlink_metadata(self.scanner.root()) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Scan::Missing(reason),
                 Ok(_) | Err(_) => Scan::Failed(reason),
@@ -113,12 +119,17 @@ impl ScanLoop {
     }
 
     fn run(mut self, mut deliver: impl FnMut(Scan)) {
-        let mut interval = SCAN_INTERVAL;
+        let (mut interval, mut scanned_at) = (SCAN_INTERVAL, Instant::now());
         loop {
-            match self.notices.recv_timeout(interval) {
-                Ok(Notice::Scan(quiet)) => {
-                    if !wait_for_quiet(&self.notices, quiet) {
-                        return;
+            match self.notices.recv_timeout(interval.saturating_sub(scanned_at.elapsed())) {
+                Ok(first @ Notice::Scan(..)) => {
+                    let Some(paths) = wait_for_quiet(&self.notices, first) else { return };
+                    let is_partial = self.is_readable && scanned_at.elapsed() < interval;
+                    if let Some(found) =
+                        is_partial.then(|| self.scanner.scan_only(&paths)).flatten()
+                    {
+                        deliver(Scan::Found(found));
+                        continue;
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -130,6 +141,7 @@ impl ScanLoop {
                 interval = SCAN_INTERVAL.max(started.elapsed() * IDLE_FACTOR);
             }
             deliver(scan);
+            scanned_at = Instant::now();
         }
     }
 
@@ -146,9 +158,11 @@ impl ScanLoop {
         let notice = self.notice.clone();
         let on_event = move |event: notify::Result<notify::Event>| {
             // An error means that events were lost.
-            if let Some(quiet) = event.map_or(Some(QUIET), |event| quiet_after(event.kind)) {
+            if let (Some(quiet), paths) =
+                event.map_or((Some(QUIET), Vec::new()), |it| (quiet_after(it.kind), it.paths))
+            {
                 // Sending fails only if the thread has exited.
-                let _ = notice.send(Notice::Scan(quiet));
+                let _ = notice.send(Notice::Scan(quiet, paths));
             }
         };
         let watcher = notify::recommended_watcher(on_event).and_then(|mut watcher| {
@@ -178,16 +192,22 @@ fn identity(root: &Path) -> Option<(u64, u64)> {
     Some((metadata.dev(), metadata.ino()))
 }
 
-/// Waits until events stop for the delay set by the latest one. Returns false on shutdown.
-fn wait_for_quiet(notices: &Receiver<Notice>, mut quiet: Duration) -> bool {
-    let deadline = Instant::now() + QUIET_MAX;
+/// Waits until events stop for the delay set by the latest one. Returns their paths, in which an
+/// empty one stands for unknown paths, or `None` on shutdown.
+fn wait_for_quiet(notices: &Receiver<Notice>, mut notice: Notice) -> Option<BTreeSet<PathBuf>> {
+    let (deadline, mut all) = (Instant::now() + QUIET_MAX, BTreeSet::new());
     loop {
+        let Notice::Scan(quiet, paths) = notice else { return None };
+        all.extend(if paths.is_empty() { vec![PathBuf::new()] } else { paths });
         let left = deadline.saturating_duration_since(Instant::now());
-        match notices.recv_timeout(quiet.min(left)) {
-            Ok(Notice::Scan(_)) if left.is_zero() => return true,
-            Ok(Notice::Scan(longer)) => quiet = longer,
-            Err(RecvTimeoutError::Timeout) => return true,
-            Ok(Notice::Stop) | Err(RecvTimeoutError::Disconnected) => return false,
+        if left.is_zero() {
+            all.insert(PathBuf::new());
+            return Some(all);
         }
+        notice = match notices.recv_timeout(quiet.min(left)) {
+            Ok(next) => next,
+            Err(RecvTimeoutError::Timeout) => return Some(all),
+            Err(RecvTimeoutError::Disconnected) => return None,
+        };
     }
 }
