@@ -141,6 +141,7 @@ fn nginx_class_reproduces_ingress_nginx() {
             ("https://s.test/a/ --from 192.0.2.1", "403"),
             ("http://s.test/.well-known/acme-challenge/t", "b /.well-known/acme-challenge/t"),
             ("http://r.test/API/v1?q=1", "a /v1?q=1"),
+            ("http://r.test/api/a%24b%2B", "a /a%24b%2B"),
             ("http://r.test/DOCS", "b /DOCS"),
             ("http://c.test/", "a /"),
             ("http://c.test/ --header x-new:always", "b /"),

@@ -33,6 +33,7 @@ pub(super) fn respond(
     });
     let mut exchange = Exchange::start(client, &parts, &source);
     let framing = check_framing(client, &parts);
+    let body = Upload::new(body, client.is_http2.get(), exchange.started);
     Box::pin(async move {
         let (origin, is_head) =
             (parts.headers.get(header::ORIGIN).cloned(), parts.method == Method::HEAD);
@@ -120,7 +121,7 @@ async fn forward(
     exchange: &mut Exchange,
     source: &Source,
     mut parts: Parts,
-    body: Incoming,
+    body: Upload,
 ) -> Result<Response<Download>, Reply> {
     let client = Rc::clone(&exchange.client);
     let worker = &client.worker;
@@ -193,7 +194,7 @@ async fn forward(
         parts.headers.append(name, value);
     }
     let to = Destination { backend, sticky, protocol, verifies: false, timeouts: policy.timeouts };
-    let request = http::Request::from_parts(parts, Upload::new(body, policy.body_max, now));
+    let request = http::Request::from_parts(parts, body.allow(policy.body_max));
     let mut response = upstream::send(worker, &to, request, now).await?;
 
     let (address, id) = response.body().endpoint;

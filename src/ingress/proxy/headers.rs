@@ -152,14 +152,15 @@ pub(super) fn forward(
         true => policy.is_nginx || is_reserved(&name.replace('_', "-")),
         false => matches!(name, "expect" | "proxy" | "http2-settings") || is_reserved(name),
     });
-    headers.reserve(12);
+    headers.reserve(8);
     if wants_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
     // HTTP/2 sends each cookie as a header of its own (RFC 9113 §8.2.3).
-    if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
-        let cookies = joined(headers, &header::COOKIE, b"; ");
-        headers.extend(cookies.map(|cookies| (header::COOKIE, cookies)));
+    if headers.get_all(header::COOKIE).iter().nth(1).is_some()
+        && let Some(cookies) = joined(headers, &header::COOKIE, b"; ")
+    {
+        headers.insert(header::COOKIE, cookies);
     }
     let address = if source.address == peer.address {
         peer.text.clone()
@@ -186,8 +187,11 @@ pub(super) fn forward(
     headers.insert(X_REAL_IP, address);
     headers.insert(X_REQUEST_ID, source.request_id.clone());
     if policy.is_nginx {
-        headers.extend([X_FORWARDED_SCHEME, X_SCHEME].map(|name| (name, scheme.clone())));
-        headers.extend(chain.map(|chain| (X_ORIGINAL_FORWARDED_FOR, chain)));
+        headers.insert(X_FORWARDED_SCHEME, scheme.clone());
+        headers.insert(X_SCHEME, scheme.clone());
+        if let Some(chain) = chain {
+            headers.insert(X_ORIGINAL_FORWARDED_FOR, chain);
+        }
     }
     headers.insert(X_FORWARDED_PROTO, scheme);
 }

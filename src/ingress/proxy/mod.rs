@@ -2,6 +2,7 @@
 
 mod access_log;
 mod auth;
+mod backend_io;
 mod client_io;
 mod connection;
 mod exchange;

@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+use super::backend_io::BackendIo;
 use super::client_io::{HEAD_MAX, Stream};
 use super::upload::Upload;
 use super::{LocalExecutor, tls};
@@ -183,7 +184,9 @@ impl Pool {
         if !key.is_bulk {
             SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
         }
-        let stream: Box<dyn Stream> = if key.protocol.is_tls {
+        let mut stream: Box<dyn Stream> =
+            if key.is_bulk { Box::new(BackendIo(stream)) } else { Box::new(stream) };
+        if key.protocol.is_tls {
             let name = match &key.name {
                 Some((name, _)) => {
                     ServerName::try_from(name.to_string()).map_err(io::Error::other)?
@@ -195,10 +198,8 @@ impl Pool {
             } else {
                 tls.unverified(key.protocol.is_http2)
             };
-            Box::new(connector.connect(name, stream).await?)
-        } else {
-            Box::new(stream)
-        };
+            stream = Box::new(connector.connect(name, stream).await?);
+        }
         let (io, now) = (TokioIo::new(stream), Instant::now());
         if !key.protocol.is_http2 {
             // Some servers and applications compare header names with their usual spelling.

@@ -1,10 +1,11 @@
 //! A request body on its way to a backend.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -12,6 +13,10 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use crate::ingress::routing::decide::too_large;
 use crate::ingress::routing::request::Reply;
+
+/// How long the rest of an HTTP/2 body is discarded after an early response. Dropping it resets the
+/// stream, and some clients then lose the response.
+const LINGER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -48,19 +53,41 @@ struct Streaming {
     /// The number of bytes that may still come.
     room: u64,
     progress: Progress,
+    is_http2: bool,
 }
 
 impl Upload {
-    pub(super) fn new(body: Incoming, len_max: u64, now: Instant) -> Self {
+    pub(super) fn new(body: Incoming, is_http2: bool, now: Instant) -> Self {
         let progress = || Rc::new(Cell::new((Stage::WaitsForBackend, now)));
         Self(
             (!body.is_end_stream())
-                .then(|| Box::new(Streaming { body, room: len_max, progress: progress() })),
+                .then(|| Box::new(Streaming { body, room: 0, progress: progress(), is_http2 })),
         )
+    }
+
+    /// Allows `len_max` bytes to pass.
+    pub(super) fn allow(mut self, len_max: u64) -> Self {
+        self.0.iter_mut().for_each(|streaming| streaming.room = len_max);
+        self
     }
 
     pub(super) fn progress(&self) -> Option<Progress> {
         self.0.as_ref().map(|streaming| Rc::clone(&streaming.progress))
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        let unfinished = self.0.take().filter(|it| it.is_http2 && !it.body.is_end_stream());
+        if let Some(mut rest) = unfinished.filter(|_| tokio::runtime::Handle::try_current().is_ok())
+        {
+            tokio::task::spawn_local(tokio::time::timeout(LINGER, async move {
+                while let Some(Ok(_)) =
+                    poll_fn(|context| Pin::new(&mut rest.body).poll_frame(context)).await
+                {
+                }
+            }));
+        }
     }
 }
 
@@ -72,7 +99,7 @@ impl Body for Upload {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Some(Streaming { body, room, progress }) = self.0.as_deref_mut() else {
+        let Some(Streaming { body, room, progress, .. }) = self.0.as_deref_mut() else {
             return Poll::Ready(None);
         };
         progress.update(|(_, at)| (Stage::WaitsForClient, at));

@@ -3,6 +3,7 @@
 //! [`admit`] finds the route and applies redirects, source ranges and the body limit. The caller
 //! then applies rate limits and authentication. [`select`] chooses the backend and its path.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::{Method, StatusCode, header};
@@ -78,7 +79,7 @@ fn check(table: &Table, route: &Arc<Route>, request: &Request<'_>) -> Result<Adm
 
 fn redirect(table: &Table, route: &Route, request: &Request<'_>) -> Result<(), Reply> {
     if let Some((status, target)) = &route.policy.redirect {
-        let key = match_key(&request.path);
+        let key = subject(route, &request.path);
         let location = target.expand(request, captures(route, &key).as_ref());
         return Err(Reply::redirect(*status, location, "redirect annotation"));
     }
@@ -151,7 +152,7 @@ pub(in crate::ingress) fn select<'r>(
         canary.map_or((&route.backend, &policy.name), |(_, backend, name)| (backend, name));
     let (mut target, mut forwarded_prefix) = (None, None);
     if !route.is_acme && (policy.rewrite.is_some() || policy.forwarded_prefix.is_some()) {
-        let key = match_key(&request.path);
+        let key = subject(route, &request.path);
         let captures = captures(route, &key);
         forwarded_prefix =
             policy.forwarded_prefix.as_ref().map(|it| it.expand(request, captures.as_ref()));
@@ -188,6 +189,11 @@ fn asks_for(canary: &Canary, request: &Request<'_>) -> Option<bool> {
         }
     });
     by_header.or_else(|| keyword(request.cookie(canary.cookie.as_ref()?)?.as_bytes()))
+}
+
+/// Returns the form of the path that captures come from. Escapes such as `%24` are kept if possible.
+fn subject<'p>(route: &Route, path: &'p str) -> Cow<'p, str> {
+    if !path.contains('%') || route.matcher.matches(path) { path.into() } else { match_key(path) }
 }
 
 fn captures<'k>(route: &Route, key: &'k str) -> Option<regex::bytes::Captures<'k>> {

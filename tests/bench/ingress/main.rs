@@ -3,7 +3,12 @@
 //! Everything runs in a new network namespace. A proxy has one thread on the first CPU, and the
 //! client and the backend share the second. See docs/performance.md.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "benchmark code")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    reason = "benchmark code"
+)]
 
 mod scale;
 mod throughput;

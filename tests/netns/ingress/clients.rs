@@ -58,6 +58,19 @@ fn curl_and_h2load_pass_and_certificates_reload() {
             text.contains("X-Forwarded-Proto: https") && text.ends_with(version)
         });
     }
+    let large = site.lab.dir().join("large");
+    fs::write(&large, vec![0; 8 << 20]).unwrap();
+    for flag in ["--http1.1", "--http2"].repeat(5) {
+        let line = format!(
+            "curl -sk --noproxy * {flag} -T {} --connect-to ::{PROXY}: https://a.test/early",
+            large.display()
+        );
+        assert_eq!(
+            run(&site.lab.namespace("n2").unwrap(), &line),
+            "no",
+            "an early response arrives"
+        );
+    }
     for target in [
         "https://a.test/ --connect-to=192.168.77.1:443",
         "http://a.test/ --connect-to=192.168.77.1:80",

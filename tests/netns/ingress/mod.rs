@@ -165,8 +165,8 @@ impl Drop for Site {
     }
 }
 
-/// Responds with the pod's name and the request's head. `/hang` gets no response, and `/auth`
-/// requires a cookie.
+/// Responds with the pod's name and the request's head. `/hang` gets no response, `/auth` requires
+/// a cookie, and `/early` closes without reading the body.
 fn echo(mut stream: &TcpStream, pod: &str) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     loop {
@@ -175,6 +175,10 @@ fn echo(mut stream: &TcpStream, pod: &str) -> io::Result<()> {
             if reader.read_line(&mut head)? == 0 {
                 return Ok(());
             }
+        }
+        if head.starts_with("PUT /early") {
+            return stream
+                .write_all(b"HTTP/1.1 401 X\r\nConnection: close\r\nContent-Length: 2\r\n\r\nno");
         }
         let len = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
         io::copy(&mut reader.by_ref().take(len.unwrap_or(0)), &mut io::sink())?;

@@ -26,7 +26,7 @@ fn backend_gets_the_normalized_path_and_the_true_client() {
     ] {
         assert!(seen.contains(&format!("{line}\r\n")), "{line} in {seen}");
     }
-    assert!(!seen.contains("6.6.6.6"), "{seen}");
+    assert!(!seen.contains("6.6.6.6") && seen.matches("cookie:").count() == 1, "{seen}");
     eventually("the request is logged", || {
         let log = fs::read_to_string(site.lab.dir().join("access.log")).unwrap();
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
