@@ -70,7 +70,7 @@ impl Attachment {
     async fn poll(
         &self,
         network: &watch::Sender<Option<Network>>,
-        seen: &mut Option<(u64, u64)>,
+        seen: &mut Option<[u64; 3]>,
     ) -> Result<()> {
         let previous = seen.take();
         let status: Status = self.daemon.get("/v1/status").await?;
@@ -78,7 +78,9 @@ impl Attachment {
         {
             bail!("it is not ready; see `weft status`");
         }
-        let generations = Some((status.map_generation, status.tables_generation));
+        // A remote pod of a headless Service changes neither generation, so the time counts too.
+        let generations =
+            Some([status.map_generation, status.tables_generation, status.uptime_s / 2]);
         if generations != previous {
             let pods: Arc<[MapPod]> = self.daemon.get("/v1/map/pods").await?;
             let is_own = |pod: &MapPod| {
