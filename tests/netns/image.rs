@@ -149,7 +149,7 @@ fn daemon_starts_as_documented(image: &Image<'_>) {
     daemon_uses_service_account(image, &authority);
 
     let page = fs::read_to_string("docs/kubernetes.md").unwrap();
-    let (_, section) = page.split_once("\n## Another key\n").unwrap();
+    let (_, section) = page.split_once("\n## Rotate the key\n").unwrap();
     let block = section.split("```").nth(1).unwrap();
     let commands: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     let mut shell = Command::new("sh");

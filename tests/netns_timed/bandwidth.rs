@@ -29,7 +29,7 @@ fn rate_limits_apply_and_update_live() {
     // The second case updates a running pod and needs only one direction. The last removes the
     // limits.
     for (ingress, egress, ways) in
-        [(80_000_000_u64, 40_000_000_u64, 3), (20_000_000, 120_000_000, 1)]
+        [(80_000_000_u64, 40_000_000_u64, 3), (20_000_000, 60_000_000, 1)]
     {
         let result = add(&pod, ingress, egress);
         let [v4, v6] = addresses(&result)[..] else { panic!("{result}") };

@@ -7,6 +7,10 @@ use std::time::{Duration, Instant};
 use super::SILENCE_MAX;
 use crate::lab::namespace::Namespace;
 
+/// How long a stream may stall. On a busy machine, repeated losses double TCP's retransmission
+/// timeout to several seconds.
+const STALL_MAX: Duration = Duration::from_secs(20);
+
 /// Bytes per read and write.
 const CHUNK_LEN: usize = 256 * 1024;
 
@@ -84,7 +88,7 @@ impl Transfer {
 
     fn send(&self, source: &Namespace, server: SocketAddr, pattern: &[u8]) -> io::Result<u64> {
         let mut stream = source.run(|| TcpStream::connect_timeout(&server, SILENCE_MAX))??;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        stream.set_write_timeout(Some(STALL_MAX))?;
         let start = Instant::now();
         let mut sent: u64 = 0;
         loop {
@@ -106,7 +110,7 @@ impl Transfer {
 
 fn receive(listener: &TcpListener, expected: Option<&[u8]>) -> io::Result<TransferReport> {
     let (mut stream, _) = listener.accept()?;
-    stream.set_read_timeout(Some(SILENCE_MAX))?;
+    stream.set_read_timeout(Some(STALL_MAX))?;
     let mut buffer = vec![0; CHUNK_LEN];
     let mut bytes: u64 = 0;
     let mut first = None;

@@ -564,7 +564,7 @@ fn third_party_policies_are_ignored() {
     for (api_version, kind) in [
         ("crd.projectcalico.org/v1", "NetworkPolicy"),
         ("cilium.io/v2", "CiliumNetworkPolicy"),
-        ("networking.k8s.io/v1", "Ingress"),
+        ("networking.k8s.io/v1", "IPAddress"),
     ] {
         let manifests = parse(&format!("{{apiVersion: {api_version}, kind: {kind}}}"));
         assert_eq!((manifests.refused.len(), manifests.ignored.len()), (0, 1), "{kind}");
