@@ -6,7 +6,6 @@
 mod attach;
 mod feed;
 mod listeners;
-mod memory;
 mod options;
 mod server;
 mod supervisor;

@@ -161,7 +161,6 @@ async fn serve(
             loaded.await;
         }
         tracing::info!(routes = live.compiled.load().table.routes().count(), threads, "serving");
-        super::memory::trim();
         on_ready()?;
         let loops = ports
             .into_iter()

@@ -153,7 +153,6 @@ async fn feed(
     for message in pods(&mut network).into_iter().chain([Message::Scan(scans.scan())]) {
         socket.write_all(&feed::line(&message)?).await?;
     }
-    super::memory::trim();
     // Declared first, so that the thread is joined after the channel has closed.
     let _thread;
     let (sender, mut found) = mpsc::channel(4);
