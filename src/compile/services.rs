@@ -4,7 +4,7 @@
 //! but user-chosen addresses (external IPs and LoadBalancer IPs) can conflict with each other or
 //! with a cluster IP. A cluster IP wins a conflict; otherwise the first Service by namespace and
 //! name does. The outcome is the same on every node, regardless of event order. The losing Service
-//! gets a reported problem, as does one that would capture a [reserved](super::reserved) port.
+//! gets a reported problem, as does one that would capture a [reserved] port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

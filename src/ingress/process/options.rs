@@ -39,7 +39,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, group = "source", conflicts_with_all = ["attach", "manifests", "config"])]
     pub(super) kubernetes: bool,
 
-    /// Address for HTTP, or `off`. [::] includes IPv4
+    /// Address for HTTP, or `off`. `[::]` includes IPv4
     #[arg(long, value_name = "ADDRESS", default_value = "[::]:80", value_parser = listen)]
     pub(super) http: Listen,
 
