@@ -14,6 +14,7 @@ pub(super) fn rules<'a>(interface: &str, ranges: impl Iterator<Item = &'a IpNetw
     let mut checks = String::new();
     for range in ranges {
         let ip = if range.is_ipv4() { "ip" } else { "ip6" };
+        // Writing to a string cannot fail.
         let _ = writeln!(
             checks,
             "{ip} saddr {range} iifname != {{ \"lo\", \"{interface}\" }} \

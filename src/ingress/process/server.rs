@@ -33,7 +33,7 @@ use crate::ingress::source::manifests::Manifests;
 use crate::ingress::translate::Compiler;
 use crate::share::{LimitedListener, Limiter, Limits};
 
-/// The user and group `nobody`.
+/// The conventional unprivileged user and group ID.
 const NOBODY: u32 = 65534;
 
 /// Gives up root and all capabilities. Must be called before any thread starts.

@@ -45,6 +45,7 @@ pub(super) fn run(dir: &Path) {
     std::thread::sleep(Duration::from_secs(3));
     let proxy = weft(dir);
     let add = |ix| {
+        // Keep the previous change's work out of this measurement.
         std::thread::sleep(Duration::from_millis(100));
         let started = Instant::now();
         apply(dir, &format!("new{ix}"), &route(&format!("new{ix}"), &[HOST]));
