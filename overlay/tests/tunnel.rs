@@ -377,10 +377,12 @@ fn many_small_datagrams_at_once_are_accounted_for() {
         // One round fits in the smallest receive buffer.
         eventually("all datagrams arrive", || second.engine.counters().sum().received >= expected);
     }
+    // `received` includes background packets, so the last send may still be in flight.
+    let truncated = 200 * segments_max as u64;
+    eventually("all garbage is dropped", || second.dropped(Reason::VxlanTruncated) >= truncated);
     eventually("all is accounted for", || second.engine.counters().sum().queued() == 0);
     // The pool was large enough even though no datagrams were coalesced.
     assert_eq!(second.dropped(Reason::PoolEmpty), 0);
-    assert!(second.dropped(Reason::VxlanTruncated) >= 200 * segments_max as u64);
     transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 1_000_000);
 }
 
