@@ -39,7 +39,8 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
     problems.extend(host::remove(config));
     let socket = config.paths.socket();
     note(&mut problems, &socket, fs::remove_file(&socket));
-    for name in [PODS_MARKER, "deletions", "flows", "flows.new", FORMER_CONFIG] {
+    let saved = ["flows", "flows.new", "affinity", "affinity.new"];
+    for name in [PODS_MARKER, "deletions", FORMER_CONFIG].into_iter().chain(saved) {
         let path = socket.with_file_name(name);
         let removed =
             if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };

@@ -1,4 +1,4 @@
-//! Persistence of the flow table, so that flows survive a daemon restart or crash.
+//! Persistence of flows and session affinity, so that both survive a daemon restart or crash.
 //!
 //! Without it, a reply that is the first packet after a restart would be evaluated as a request,
 //! and UDP flows would move to another endpoint. Connections opened after the last save are
@@ -6,13 +6,14 @@
 
 use std::fs;
 use std::io::{self, Write as _};
+use std::marker::PhantomData;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vswitch::flows::{FlowTable, SavedFlow};
-use zerocopy::{FromBytes as _, IntoBytes as _};
+use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow};
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 /// Minimum interval between saves.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -20,21 +21,22 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Ratio of idle time to saving time, which limits saving to 1% of a CPU.
 const SHARE: u32 = 100;
 
-/// A flow table and the file to which it is saved.
+/// A flow table and the files to which it is saved.
 #[derive(Debug, Clone)]
 pub struct SavedFlows {
     flows: Arc<FlowTable>,
-    path: PathBuf,
-    /// The file's first line. It includes the boot ID, because pods and flows do not survive a
-    /// reboot.
-    header: String,
+    flow_file: RecordFile<SavedFlow>,
+    affinity_file: RecordFile<SavedAffinity>,
 }
 
 impl SavedFlows {
-    /// Places the file in the runtime directory `run`.
+    /// Places the files in the runtime directory `run`.
     pub(super) fn new(flows: Arc<FlowTable>, run: &Path, boot_id: &str) -> Self {
-        let header = format!("weft flows 1 of {} bytes, boot {boot_id}\n", size_of::<SavedFlow>());
-        Self { flows, path: run.join("flows"), header }
+        Self {
+            flows,
+            flow_file: RecordFile::new(run, "flows", boot_id),
+            affinity_file: RecordFile::new(run, "affinity", boot_id),
+        }
     }
 
     /// Saves the flows periodically. Never returns.
@@ -60,50 +62,83 @@ impl SavedFlows {
     }
 
     fn log(&self, problem: Option<&str>) {
-        let path = self.path.display();
         match problem {
-            Some(problem) => tracing::warn!(
-                "connections may break when weftd is restarted: cannot write {path}: {problem}"
-            ),
-            None => tracing::info!("{path} is writable again"),
+            Some(problem) => {
+                tracing::warn!("connections may break when weftd is restarted: {problem}");
+            }
+            None => tracing::info!("{} is writable again", self.flow_file.path.display()),
         }
     }
 
-    /// Saves all flows.
+    fn write(&self) -> io::Result<()> {
+        let now = Instant::now();
+        self.flow_file.write(&self.flows.save(now))?;
+        self.affinity_file.write(&self.flows.affinity().save(self.flows.ticks(now)))
+    }
+
+    /// Restores the previous daemon's flows and affinity. Returns the number of flows.
     ///
     /// # Errors
-    /// Fails if the file cannot be written.
-    fn write(&self) -> io::Result<()> {
-        let flows = self.flows.save(Instant::now());
-        if flows.is_empty() && !self.path.exists() {
+    /// Fails if a file is unreadable or has a different header.
+    pub(super) fn resume(&self) -> io::Result<usize> {
+        let now = Instant::now();
+        let flows = self.flow_file.read().map(|(flows, _)| self.flows.resume(&flows, now));
+        let (entries, age) = self.affinity_file.read()?;
+        self.flows.affinity().resume(&entries, age, self.flows.ticks(now));
+        flows
+    }
+}
+
+/// A file with one header line and records of a fixed size.
+#[derive(Debug, Clone)]
+struct RecordFile<T> {
+    path: PathBuf,
+    /// Includes the boot ID, because pods and their connections do not survive a reboot.
+    header: String,
+    record: PhantomData<T>,
+}
+
+impl<T: FromBytes + IntoBytes + Immutable> RecordFile<T> {
+    fn new(run: &Path, name: &str, boot_id: &str) -> Self {
+        let header = format!("weft {name} 1 of {} bytes, boot {boot_id}\n", size_of::<T>());
+        Self { path: run.join(name), header, record: PhantomData }
+    }
+
+    fn write(&self, records: &[T]) -> io::Result<()> {
+        if records.is_empty() && !self.path.exists() {
             return Ok(());
         }
         // Replace the file atomically. It need not survive a reboot, so there is no fsync.
-        let new = self.path.with_extension("new");
-        let mut options = fs::OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(self.header.as_bytes())?;
-        file.write_all(flows.as_bytes())?;
-        fs::rename(&new, &self.path)
+        let replace = || {
+            let new = self.path.with_extension("new");
+            let mut options = fs::OpenOptions::new();
+            let mut file =
+                options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+            file.write_all(self.header.as_bytes())?;
+            file.write_all(records.as_bytes())?;
+            fs::rename(&new, &self.path)
+        };
+        replace().map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot write {}: {error}", self.path.display()))
+        })
     }
 
-    /// Restores the previous daemon's flows. Returns how many.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or has a different header.
-    pub(super) fn resume(&self) -> io::Result<usize> {
+    /// Returns the records and the file's age.
+    fn read(&self) -> io::Result<(Vec<T>, Duration)> {
         let bytes = match fs::read(&self.path) {
             Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
             Err(error) => return Err(error),
         };
-        let Some(flows) = bytes.strip_prefix(self.header.as_bytes()) else {
-            return Err(io::Error::other("the file is from another version or boot"));
+        let Some(records) = bytes.strip_prefix(self.header.as_bytes()) else {
+            let path = self.path.display();
+            return Err(io::Error::other(format!("{path} is from another version or boot")));
         };
-        let flows = flows.chunks_exact(size_of::<SavedFlow>());
-        let flows: Vec<_> =
-            flows.filter_map(|flow| SavedFlow::read_from_bytes(flow).ok()).collect();
-        Ok(self.flows.resume(&flows, Instant::now()))
+        let records = records.chunks_exact(size_of::<T>());
+        let records = records.filter_map(|record| T::read_from_bytes(record).ok()).collect();
+        // The clock may have been set back.
+        let age = fs::metadata(&self.path)?.modified()?.elapsed().unwrap_or_default();
+        Ok((records, age))
     }
 }
 

@@ -253,8 +253,8 @@ impl Tables {
         self.awaited
     }
 
-    /// Marks the pod addresses of nodes whose daemons are absent but may return. Established
-    /// Service connections to these addresses are kept instead of being reset.
+    /// Marks the pod and underlay addresses of nodes whose daemons are absent but may return.
+    /// Established connections to these addresses are kept instead of being reset.
     #[must_use]
     pub fn with_absent(mut self, prefixes: impl IntoIterator<Item = IpNetwork>) -> Self {
         for prefix in prefixes {
@@ -320,6 +320,14 @@ impl Tables {
             IpAddr::V4(v4) => self.absent_v4.get(v4.to_bits()).is_some(),
             IpAddr::V6(v6) => self.absent_v6.get(v6.to_bits()).is_some(),
         }
+    }
+
+    /// Whether `address` may be the underlay address of an absent node.
+    #[inline]
+    pub(crate) fn is_absent_node(&self, address: IpAddr) -> bool {
+        self.is_absent(address)
+            && self.route(address) == Route::Outside
+            && !self.is_host_address(address)
     }
 
     /// Looks up the route for `address`.

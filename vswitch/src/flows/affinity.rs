@@ -1,7 +1,8 @@
 //! Session affinity (`sessionAffinity: ClientIP`).
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::PoisonError;
+use std::time::Duration;
 
 use crate::flows::{Ticks, scale};
 use crate::service::{address_words, stable_hash};
@@ -10,9 +11,9 @@ use crate::sync::{Mutex, MutexGuard};
 
 /// Maps clients to their last endpoint. Only new flows use it, so short locks suffice.
 ///
-/// A full bucket evicts the least recently seen entry of its heaviest client or Service. With Maglev
-/// this is harmless, because the choice then depends only on the client's address. Expired entries are reported as such and
-/// balanced without affinity; otherwise the client would never get a different endpoint.
+/// A full bucket evicts the least recently seen entry of its heaviest client or Service. Maglev then
+/// chooses by the client's address alone. Expired entries are reported as such and balanced without
+/// affinity; otherwise the client would never get a different endpoint.
 #[derive(Debug)]
 pub struct Affinity {
     buckets: Box<[Mutex<[Option<Entry>; WAYS]>]>,
@@ -24,6 +25,29 @@ struct Entry {
     client: IpAddr,
     endpoint: (IpAddr, u16),
     since: Ticks,
+    /// The idle time before `since`, for an entry that a previous process saved.
+    idle_before: Ticks,
+}
+
+impl Entry {
+    fn idle(&self, now: Ticks) -> Ticks {
+        now.since(self.since).plus(self.idle_before)
+    }
+}
+
+/// The serialized form of a client's affinity. IPv4 addresses are IPv4-mapped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(
+    not(feature = "loom"),
+    derive(zerocopy::FromBytes, zerocopy::IntoBytes, zerocopy::Immutable, zerocopy::KnownLayout)
+)]
+#[repr(C)]
+pub struct SavedAffinity {
+    service: u64,
+    client: [u8; 16],
+    endpoint: [u8; 16],
+    port: u32,
+    idle: u32,
 }
 
 /// The result of an affinity lookup.
@@ -55,31 +79,71 @@ impl Affinity {
         let mut entries = bucket.iter().flatten();
         match entries.find(|entry| entry.service == service && entry.client == client) {
             None => Last::Unknown,
-            Some(entry) if now.since(entry.since) < timeout => Last::Has(entry.endpoint),
+            Some(entry) if entry.idle(now) < timeout => Last::Has(entry.endpoint),
             Some(_) => Last::Over,
         }
     }
 
     /// Pins `client` to `endpoint`.
     pub fn note(&self, service: u64, client: IpAddr, endpoint: (IpAddr, u16), now: Ticks) {
-        let mut bucket = self.bucket(service, client);
-        let is_own = |entry: &Entry| entry.service == service && entry.client == client;
+        self.insert(Entry { service, client, endpoint, since: now, idle_before: Ticks(0) });
+    }
+
+    /// Returns all entries. Expired ones are included, because they differ from unknown clients.
+    pub fn save(&self, now: Ticks) -> Vec<SavedAffinity> {
+        let octets = |address| match address {
+            IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
+            IpAddr::V6(v6) => v6.octets(),
+        };
+        let entries = self.buckets.iter().flat_map(|bucket| *lock(bucket)).flatten();
+        let saved = entries.map(|entry| SavedAffinity {
+            service: entry.service,
+            client: octets(entry.client),
+            endpoint: octets(entry.endpoint.0),
+            port: entry.endpoint.1.into(),
+            idle: entry.idle(now).0,
+        });
+        saved.collect()
+    }
+
+    /// Restores entries that were [saved](Self::save) `elapsed` ago.
+    pub fn resume(&self, entries: &[SavedAffinity], elapsed: Duration, now: Ticks) {
+        let address = |octets: [u8; 16]| Ipv6Addr::from(octets).to_canonical();
+        for saved in entries {
+            let Ok(port) = u16::try_from(saved.port) else { continue };
+            self.insert(Entry {
+                service: saved.service,
+                client: address(saved.client),
+                endpoint: (address(saved.endpoint), port),
+                since: now,
+                idle_before: Ticks(saved.idle).plus(Ticks::from_duration(elapsed)),
+            });
+        }
+    }
+
+    fn insert(&self, new: Entry) {
+        let mut bucket = self.bucket(new.service, new.client);
+        let is_own = |entry: &Entry| entry.service == new.service && entry.client == new.client;
         let own = bucket.iter().position(|entry| entry.as_ref().is_some_and(is_own));
         let age = |entry: &Entry| {
-            let age = now.since(entry.since);
+            let age = entry.idle(new.since);
             (age.0, age.as_secs() > STALE_S)
         };
         let shared = |a: &Entry, b: &Entry| {
             usize::from(a.client == b.client) + usize::from(a.service == b.service)
         };
         let place = own.unwrap_or_else(|| share::victim(&*bucket, age, shared));
-        bucket[place] = Some(Entry { service, client, endpoint, since: now });
+        bucket[place] = Some(new);
     }
 
     fn bucket(&self, service: u64, client: IpAddr) -> MutexGuard<'_, [Option<Entry>; WAYS]> {
         let ix = scale(stable_hash(service, &address_words(client)), self.buckets.len());
-        self.buckets[ix].lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.buckets[ix])
     }
+}
+
+fn lock<T>(bucket: &Mutex<T>) -> MutexGuard<'_, T> {
+    bucket.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(all(test, not(feature = "loom")))]
@@ -123,5 +187,17 @@ mod tests {
         (10..200).for_each(|n| affinity.note(2, client(n), endpoint, Ticks(1)));
         (10..200).for_each(|service| affinity.note(service, client(2), endpoint, Ticks(2)));
         assert_eq!(affinity.find(1, client(1), HOUR(), Ticks(3)), Last::Has(endpoint));
+    }
+
+    #[test]
+    fn saved_entries_keep_their_endpoint_and_remaining_time() {
+        let (old, new) = (Affinity::new(8), Affinity::new(64));
+        let v6: IpAddr = "fd00::7".parse().unwrap();
+        old.note(1, client(1), (client(9), 80), Ticks(1000));
+        old.note(2, v6, (v6, 81), Ticks(0));
+        new.resume(&old.save(Ticks(2000)), Duration::from_secs(50), Ticks(0));
+        assert_eq!(new.find(2, v6, HOUR(), Ticks(0)), Last::Has((v6, 81)));
+        let find = |now| new.find(1, client(1), Ticks(1600), Ticks(now));
+        assert_eq!((find(99), find(100)), (Last::Has((client(9), 80)), Last::Over));
     }
 }

@@ -46,7 +46,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::utils::CachePadded;
 
-pub use affinity::{Affinity, Last};
+pub use affinity::{Affinity, Last, SavedAffinity};
 use cell::Words;
 use enter::VICTIMS_MAX;
 pub use fragments::{FragmentKey, Fragments};
@@ -92,7 +92,6 @@ impl Ticks {
         Self(u32::try_from(tenths).unwrap_or(u32::MAX))
     }
 
-    #[cfg(test)]
     pub(crate) fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
@@ -145,8 +144,14 @@ pub(crate) const HANDED_ON: u64 = 1;
 /// Pseudo Service ID of a direct flow whose reply tuple would collide with another flow's, and that
 /// therefore has its own port.
 pub(crate) const APART: u64 = 2;
+/// Pseudo Service ID of a flow that the host forwarded for a pod or another node, typically after
+/// DNAT. Its replies return through the host, which reverses the translation.
+pub(crate) const VIA_HOST: u64 = 3;
+/// Pseudo Service ID of a pod's connection to a node that was absent when it began. It keeps
+/// leaving through the host, which masquerades it, when the node is back.
+pub(crate) const BESIDE_TUNNEL: u64 = 4;
 /// The lowest real Service ID.
-pub(crate) const SERVICE_MIN: u64 = 3;
+pub(crate) const SERVICE_MIN: u64 = 5;
 /// Maximum number of shards. Enough to make lock contention rare.
 const SHARDS_MAX: usize = 64;
 /// Size of the per-endpoint and per-client count arrays.

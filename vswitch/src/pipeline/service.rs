@@ -30,7 +30,11 @@
 //! connection to its endpoint. The replies would have the same tuple, so the direct connection is
 //! tracked too, and the later of the two gets a different source port. If the direct connection
 //! came first, it is detected when the endpoint's reply does not answer the connection request
-//! ([`Stage::track_direct`]).
+//! ([`Stage::track_direct`]). A node's connection from a port that is also a frontend is tracked
+//! for the same reason.
+//!
+//! **DNAT on the host.** Traffic from pods and other nodes normally bypasses the host. If the host
+//! forwards it, as with the `portmap` plugin, the flow is tracked and its replies go to the host.
 //!
 //! Policies are enforced after this stage, on the real client and endpoint
 //! ([`crate::pipeline::policy`]). Both stages use the same flow table, so the lookup result is
@@ -39,8 +43,8 @@
 use std::net::IpAddr;
 
 use crate::flows::{
-    self, APART, Direction, FlowProtocol, FlowTable, FragmentKey, HANDED_ON, Hit, Last, NewFlow,
-    Packed, Refused, Ticks, Tuple,
+    self, APART, BESIDE_TUNNEL, Direction, FlowProtocol, FlowTable, FragmentKey, HANDED_ON, Hit,
+    Last, NewFlow, PLAIN, Packed, Refused, Ticks, Tuple, VIA_HOST,
 };
 use crate::frame::Frame;
 use crate::pipeline::nat::{self, Quoted};
@@ -48,7 +52,7 @@ use crate::service::{
     Choice, Class, Decision, EndpointState, Pick, Refusal, Service, Target, TrafficPolicy, decide,
     is_handed_on, must_masquerade,
 };
-use crate::tables::{PortKind, Tables};
+use crate::tables::{Awaited, PortKind, Route, Tables};
 use crate::verdict::Reason;
 use crate::wire::{self, Fragment, Ip, Transport, sctp, tcp};
 
@@ -90,7 +94,7 @@ pub(crate) enum Translated {
     /// A packet of the flow, with its ports.
     Packet(Hit),
     /// A later fragment, with its translated addresses but no flow reference.
-    Fragment(Packed),
+    Fragment { to: Packed, is_for_host: bool },
     /// An ICMP error that quotes a packet of the flow's opposite direction.
     Error(Quoted, Hit),
 }
@@ -102,7 +106,7 @@ impl Translated {
     pub(crate) fn destination(&self) -> (IpAddr, u16) {
         let to = match self {
             Self::Packet(hit) | Self::Error(_, hit) => hit.packed(),
-            Self::Fragment(to) => to,
+            Self::Fragment { to, .. } => to,
         };
         (to.destination(), to.destination_port())
     }
@@ -112,7 +116,7 @@ impl Translated {
     pub(crate) fn hit(&self) -> Option<&Hit> {
         match self {
             Self::Packet(hit) | Self::Error(_, hit) => Some(hit),
-            Self::Fragment(_) => None,
+            Self::Fragment { .. } => None,
         }
     }
 
@@ -120,7 +124,16 @@ impl Translated {
     pub(crate) fn quoted(&self) -> Option<&Quoted> {
         match self {
             Self::Error(quoted, _) => Some(quoted),
-            Self::Packet(_) | Self::Fragment(_) => None,
+            Self::Packet(_) | Self::Fragment { .. } => None,
+        }
+    }
+
+    /// Whether the packet must pass through the host, whatever its destination.
+    #[inline]
+    pub(crate) fn is_for_host(&self) -> bool {
+        match self {
+            Self::Packet(hit) | Self::Error(_, hit) => is_for_host(hit),
+            Self::Fragment { is_for_host, .. } => *is_for_host,
         }
     }
 
@@ -134,7 +147,7 @@ impl Translated {
     pub(crate) fn apply(&self, frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
         let to = match self {
             Self::Packet(hit) => hit.packed(),
-            Self::Fragment(to) => to,
+            Self::Fragment { to, .. } => to,
             Self::Error(quoted, hit) => {
                 nat::translate_error(frame, ip, quoted, hit.direction, &hit.to());
                 return Ok(());
@@ -153,11 +166,11 @@ impl<'t> Stage<'t> {
             // Most packets take this arm or the next.
             None if !self.may_be_asked(ip)
                 && !self.may_be_about_flow(frame, ip)
-                && !self.may_be_handed_on(ip) =>
+                && !self.may_need_flow_from_host(ip) =>
             {
                 Served::Plain(None)
             }
-            Some(hit) if self.goes_on(hit, frame, ip) => {
+            Some(hit) if self.goes_on(hit, frame, ip) && !self.has_changed_path(hit, ip) => {
                 if hit.is_plain() {
                     return Served::Plain(Some(*hit));
                 }
@@ -172,14 +185,22 @@ impl<'t> Stage<'t> {
     /// error, or because its replies would collide with the flow's.
     #[inline(always)]
     fn may_be_about_flow(&self, frame: &Frame, ip: &Ip) -> bool {
+        let opens = match ip.transport {
+            Transport::Tcp { .. } => flows::mark(frame, ip) & tcp::flag::SYN != 0,
+            Transport::Sctp { .. } => flows::mark(frame, ip) == sctp::chunk::INIT,
+            Transport::Udp { .. } | Transport::Icmp { .. } | Transport::Other => false,
+        };
         if self.flows.is_empty() {
-            return false;
+            return opens
+                && (self.tables.may_be_service(ip.source)
+                    || self.tables.is_absent(ip.destination));
         }
-        ip.fragment != Fragment::Whole
+        opens
+            || ip.fragment != Fragment::Whole
             || match ip.transport {
-                Transport::Tcp { .. } => flows::mark(frame, ip) & tcp::flag::SYN != 0,
-                Transport::Sctp { .. } => flows::mark(frame, ip) == sctp::chunk::INIT,
-                Transport::Udp { .. } => false,
+                Transport::Tcp { .. } | Transport::Sctp { .. } => false,
+                Transport::Udp { .. } => Packed::of(ip)
+                    .is_some_and(|own| self.flows.find_packed(&own.inverse(), self.now).is_some()),
                 Transport::Icmp { .. } | Transport::Other => true,
             }
     }
@@ -193,8 +214,33 @@ impl<'t> Stage<'t> {
     }
 
     #[inline(always)]
-    fn may_be_handed_on(&self, ip: &Ip) -> bool {
-        self.client == Some(PortKind::Host) && is_handed_on(self.tables, ip.source, ip.destination)
+    fn may_need_flow_from_host(&self, ip: &Ip) -> bool {
+        self.client == Some(PortKind::Host)
+            && (is_handed_on(self.tables, ip.source, ip.destination)
+                || self.is_via_host(ip.source, ip.destination))
+    }
+
+    /// Whether the host forwarded a packet between addresses that the switch connects directly.
+    #[inline]
+    fn is_via_host(&self, source: IpAddr, destination: IpAddr) -> bool {
+        self.client == Some(PortKind::Host)
+            && matches!(
+                (self.tables.route(source), self.tables.route(destination)),
+                (Route::Port(_) | Route::Node(_), Route::Port(_))
+                    | (Route::Port(_), Route::Node(_))
+            )
+    }
+
+    /// Whether a client's packet took another path than the flow that has its tuple. The client has
+    /// then reused a source port, once directly and once through the host.
+    #[inline]
+    fn has_changed_path(&self, hit: &Hit, ip: &Ip) -> bool {
+        hit.direction == Direction::Original
+            && match hit.service {
+                VIA_HOST => self.client != Some(PortKind::Host),
+                PLAIN => self.is_via_host(ip.source, ip.destination),
+                _ => false,
+            }
     }
 
     /// A quick check that the packet can use its flow without revalidation.
@@ -252,7 +298,14 @@ impl<'t> Stage<'t> {
 
     fn serve_tuple(&self, frame: &Frame, ip: &Ip, tuple: Tuple, found: Option<Hit>) -> Served {
         let mark = flows::mark(frame, ip);
-        let is_known = found.is_some();
+        let former = found.map(|hit| hit.to());
+        let found = found.filter(|hit| {
+            let has_changed_path = self.has_changed_path(hit, ip);
+            if has_changed_path {
+                self.flows.remove(hit);
+            }
+            !has_changed_path
+        });
         if let Some(hit) = found.filter(Hit::is_plain) {
             let generation = self.tables.services().generation();
             if hit.is_checked(generation) || !self.may_be_asked(ip) {
@@ -287,7 +340,7 @@ impl<'t> Stage<'t> {
         });
         let hit = match found {
             Some(hit) => hit,
-            None => match self.begin(&tuple, flows::opens(tuple.protocol, mark), is_known) {
+            None => match self.begin(&tuple, flows::opens(tuple.protocol, mark), former) {
                 Ok(Some(hit)) => hit,
                 Ok(None) => return Served::Plain(None),
                 Err(rejection) => return Served::Refused(rejection),
@@ -310,11 +363,25 @@ impl<'t> Stage<'t> {
         if hit.is_checked(generation) && !opens {
             return true;
         }
+        if !opens && self.may_be_unknown(hit.to().destination.0) {
+            return true;
+        }
         let is_right = self.is_right(hit, tuple, opens);
         if is_right {
             self.flows.set_checked(hit, generation);
         }
         is_right
+    }
+
+    /// Whether a Service may lack this endpoint only because the daemon has just restarted and has
+    /// yet to learn the pods of other nodes.
+    fn may_be_unknown(&self, endpoint: IpAddr) -> bool {
+        self.tables.who_is_awaited() == Awaited::All
+            && match self.tables.route(endpoint) {
+                Route::Node(_) => true,
+                Route::Nobody => self.tables.is_absent(endpoint),
+                Route::Port(_) | Route::Host | Route::Router | Route::Outside => false,
+            }
     }
 
     /// Implements the revalidation table in the module documentation.
@@ -327,7 +394,7 @@ impl<'t> Stage<'t> {
         let choice = match decide(self.tables, class, tuple.source.0, target_of(tuple)) {
             Decision::Choose(choice) => choice,
             Decision::HandOn if hit.service == HANDED_ON => return true,
-            Decision::Pass if hit.service == APART => return true,
+            Decision::Pass if is_direct(hit.service) => return true,
             Decision::HandOn | Decision::Pass | Decision::Refuse(_) => return lives_on,
         };
         let Choice { service, pool, policy, .. } = choice;
@@ -345,13 +412,32 @@ impl<'t> Stage<'t> {
     }
 
     /// Inserts the flow for a client's first packet, or returns `None` if it needs no NAT. `opens`
-    /// is whether the packet opens a connection, and `is_known` is whether it replaces a flow with
-    /// the same tuple.
-    fn begin(&self, tuple: &Tuple, opens: bool, is_known: bool) -> Result<Option<Hit>, Rejection> {
+    /// is whether the packet opens a connection. `former` is the translated tuple of the flow that
+    /// it replaces.
+    fn begin(
+        &self,
+        tuple: &Tuple,
+        opens: bool,
+        former: Option<Tuple>,
+    ) -> Result<Option<Hit>, Rejection> {
         let class = self.class(tuple.source.0);
         let client = tuple.source.0;
+        let may_be_first = opens || tuple.protocol == FlowProtocol::Udp;
         let (service, endpoint) = match decide(self.tables, class, client, target_of(tuple)) {
-            Decision::Pass if opens && self.is_mistakable(tuple) => (APART, tuple.destination),
+            Decision::Pass if self.is_via_host(client, tuple.destination.0) => {
+                (VIA_HOST, tuple.destination)
+            }
+            Decision::Pass
+                if opens
+                    && class == Class::Pod
+                    && self.tables.is_absent_node(tuple.destination.0) =>
+            {
+                (BESIDE_TUNNEL, tuple.destination)
+            }
+            Decision::Pass if may_be_first && self.is_mistakable(tuple) => {
+                (APART, tuple.destination)
+            }
+            Decision::Pass if opens && self.is_from_frontend(tuple) => (APART, tuple.destination),
             Decision::Pass => return Ok(None),
             Decision::Refuse(refusal) => return Err(refused(&refusal)),
             Decision::HandOn => (HANDED_ON, tuple.destination),
@@ -361,18 +447,21 @@ impl<'t> Stage<'t> {
             }
         };
         let masquerade =
-            if service != APART && must_masquerade(self.tables, class, client, endpoint.0) {
+            if !is_direct(service) && must_masquerade(self.tables, class, client, endpoint.0) {
                 let address = self.tables.masquerade().for_family_of(endpoint.0);
                 Some(address.ok_or_else(|| drop(Reason::NatPorts))?)
             } else {
                 None
             };
+        // With the former flow's reply tuple, a stray reply is a late one of that flow. With any
+        // other, it reveals a direct connection.
+        let is_repeated = former == Some(Tuple { destination: endpoint, ..*tuple });
         let new = NewFlow {
             original: *tuple,
             endpoint,
             masquerade,
             service,
-            opens: opens && !is_known,
+            opens: opens && !is_repeated && !matches!(service, VIA_HOST | BESIDE_TUNNEL),
             generation: self.tables.services().generation(),
             admitted: None,
         };
@@ -400,6 +489,19 @@ impl<'t> Stage<'t> {
         reply.is_some_and(|hit| hit.direction == Direction::Reply && !hit.is_plain())
     }
 
+    /// Whether a pod's replies to `tuple` would be load balanced, because a node connects
+    /// from a port that is also a NodePort or host port.
+    fn is_from_frontend(&self, tuple: &Tuple) -> bool {
+        let (reply, pod) = (tuple.inverse(), tuple.destination.0);
+        let is_from_node = match self.tables.route(pod) {
+            Route::Port(_) => self.tables.is_node(tuple.source.0),
+            Route::Node(_) => self.tables.route(tuple.source.0) == Route::Host,
+            Route::Host | Route::Router | Route::Nobody | Route::Outside => false,
+        };
+        is_from_node
+            && !matches!(decide(self.tables, Class::Pod, pod, target_of(&reply)), Decision::Pass)
+    }
+
     /// Selects an endpoint, applying session affinity.
     fn choose(&self, choice: &Choice<'_>, tuple: &Tuple) -> Option<(IpAddr, u16)> {
         let Choice { service, pool, .. } = *choice;
@@ -409,6 +511,11 @@ impl<'t> Stage<'t> {
             .map(|timeout| self.flows.affinity().find(service.id(), client, timeout, self.now));
         let chosen = match last {
             Some(Last::Has(had)) if service.is_member(pool, had.0, had.1) => had,
+            Some(Last::Has(had))
+                if self.may_be_unknown(had.0) && service.endpoint(had.0, had.1).is_none() =>
+            {
+                had
+            }
             Some(Last::Has(_) | Last::Unknown) => self.choose_anew(choice, tuple, true)?,
             None | Some(Last::Over) => self.choose_anew(choice, tuple, false)?,
         };
@@ -454,7 +561,12 @@ impl<'t> Stage<'t> {
         let found =
             fragment_key(frame, ip).and_then(|key| self.flows.fragments().find(&key, self.now));
         match found {
-            Some(to) => Served::Translated(Translated::Fragment(to.packed())),
+            Some(to) => {
+                // Such a flow is not translated, so `to` is the packet's own tuple.
+                let flow = self.flows.find(&to, self.now);
+                let is_for_host = flow.as_ref().is_some_and(is_for_host);
+                Served::Translated(Translated::Fragment { to: to.packed(), is_for_host })
+            }
             None => match self.decide_portless(ip) {
                 Served::Refused(_) => Served::Refused(drop(Reason::FragmentUnknown)),
                 Served::Plain(_) | Served::Translated(_) => Served::Plain(None),
@@ -482,6 +594,19 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
     let is_masqueraded = hit.to().destination.0 != tuple.destination.0;
     let is_asked = hit.direction == Direction::Reply && hit.is_requesting();
     is_tcp && is_asked && !answers && !is_masqueraded
+}
+
+#[inline]
+fn is_for_host(hit: &Hit) -> bool {
+    matches!(
+        (hit.service, hit.direction),
+        (VIA_HOST, Direction::Reply) | (BESIDE_TUNNEL, Direction::Original)
+    )
+}
+
+/// Whether a pseudo Service ID stands for a flow that keeps both of its addresses.
+fn is_direct(service: u64) -> bool {
+    matches!(service, APART | VIA_HOST | BESIDE_TUNNEL)
 }
 
 fn target_of(tuple: &Tuple) -> Target {

@@ -186,10 +186,18 @@ impl Switch {
                 if sender.is_pod() && is_tunnel(tables, ip, address, port) {
                     return Verdict::Drop(Reason::TunnelPort);
                 }
-                route_translated(tables, address)
+                match translated.is_for_host() {
+                    true => RouteResult::Out(Egress::Port(PortIx::HOST)),
+                    false => route_translated(tables, address),
+                }
             }
         };
         let egress = match routed {
+            RouteResult::Out(Egress::Port(PortIx::HOST))
+                if translated.is_none() && sender.is_pod() && waits_for_node(tables, ip) =>
+            {
+                return Verdict::Drop(Reason::Awaited);
+            }
             RouteResult::Out(egress) => egress,
             RouteResult::Router => return self.answer(round, frame, headers, ip, sender),
             RouteResult::Nowhere(Reason::Martian)
@@ -857,6 +865,16 @@ fn route_uncommon(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) ->
             PortKind::Pod | PortKind::Host => RouteResult::Unreachable(Error::NetUnreachable),
         },
     }
+}
+
+/// Whether a pod's untracked packet has to wait for the tunnel to an absent node. The host would
+/// masquerade it, and the node would reset the connection. New TCP connections are tracked and pass.
+/// Other protocols show no beginning, so they wait only during the restart grace period.
+#[inline]
+fn waits_for_node(tables: &Tables, ip: &Ip) -> bool {
+    tables.is_absent_node(ip.destination)
+        && (matches!(ip.transport, Transport::Tcp { .. })
+            || tables.who_is_awaited() != Awaited::Nobody)
 }
 
 fn route_unassigned(tables: &Tables) -> RouteResult {
