@@ -6,10 +6,10 @@
 //! [`SendSocket`]s, because each has one source port and the source port spreads flows over links
 //! and queues (RFC 7348 §5).
 //!
-//! **Fragmentation.** Don't Fragment is always set (`IP_PMTUDISC_DO`). VTEPs must not fragment (RFC
-//! 7348 §4.3), and pod MTUs are chosen to avoid the need. Unlike `PROBE`, `DO` makes the kernel
-//! honour "fragmentation needed" and reject oversized sends, which turns a silent loss into a
-//! counted error.
+//! **Fragmentation.** Don't Fragment is always set. VTEPs must not fragment (RFC 7348 §4.3), and
+//! pod MTUs are chosen to avoid the need. `IP_PMTUDISC_PROBE` ignores the kernel's path MTU cache,
+//! which is keyed by address alone: an ICMP error for a NodePort on a peer would lower it for the
+//! tunnel too. [Probes](crate::path) find the tunnel's path MTU instead.
 //!
 //! **Checksums.** The outer UDP checksum is always computed, because `UDP_SEGMENT` and the peer's
 //! `UDP_GRO` require it. Zero is accepted on receipt, as RFC 7348 §5 requires (RFC 6935 for IPv6).
@@ -720,11 +720,11 @@ fn open(address: IpAddr) -> io::Result<Socket> {
     let domain = if address.is_ipv4() { Domain::IPV4 } else { Domain::IPV6 };
     let socket = Socket::new(domain, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
     if address.is_ipv4() {
-        let discover = libc::IP_PMTUDISC_DO;
+        let discover = libc::IP_PMTUDISC_PROBE;
         set_option(&socket, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, discover)?;
     } else {
         socket.set_only_v6(true)?;
-        let discover = libc::IPV6_PMTUDISC_DO;
+        let discover = libc::IPV6_PMTUDISC_PROBE;
         set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, discover)?;
     }
     Ok(socket)

@@ -29,7 +29,7 @@ use crate::vxlan::{self, HEADER_LEN, Vni};
 /// Minimum interval between iterations, so that replies are processed in batches.
 const TURN_PAUSE: Duration = Duration::from_millis(20);
 
-/// Polling interval for paths whose MTU the kernel has reduced.
+/// Interval for reading the kernel's path MTU to endpoints that do not answer probes.
 const KERNEL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Capacity of the event queue.
@@ -166,7 +166,8 @@ impl PathMonitor {
                 tracing::debug!(%error, "cannot queue path event");
             }
         }
-        (state.paths.poll_timeout(), Some(port.replies))
+        let kernel = state.paths.unprobed().next().map(|_| state.next_kernel);
+        (state.paths.poll_timeout().into_iter().chain(kernel).min(), Some(port.replies))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -179,18 +180,15 @@ impl State {
         while let Some(reply) = port.replies.pop() {
             self.paths.handle_reply(&reply);
         }
-        while let Some(to) = port.narrow.pop() {
-            self.query_kernel(port, to, now);
-        }
-        if self.next_kernel <= now {
+        let is_refused = std::iter::from_fn(|| port.narrow.pop()).count() > 0;
+        if is_refused || self.next_kernel <= now {
             self.next_kernel = now + KERNEL_PAUSE;
-            let narrow: Vec<_> = self.paths.narrow_by_kernel().collect();
-            for to in narrow {
+            let unprobed: Vec<_> = self.paths.unprobed().collect();
+            for to in unprobed {
                 self.query_kernel(port, to, now);
             }
         }
         let Self { paths, own_mac, counters, buffer, next_socket, .. } = self;
-        let mut refused = Vec::new();
         let is_active = |node| port.activity.take(node);
         paths.turn(now, is_active, |target, message| {
             let datagram = write(buffer, port.vni, *own_mac, target, message);
@@ -201,14 +199,8 @@ impl State {
             let sent = socket.and_then(|socket| socket.send(target.to, datagram)).unwrap_or(full);
             counters.originated.add(1);
             sent.count(counters);
-            if sent.too_long > 0 {
-                refused.push(target.to);
-            }
             if sent.full > 0 { Outcome::NoRoom } else { Outcome::Sent }
         });
-        for to in refused {
-            self.query_kernel(port, to, now);
-        }
     }
 
     /// Applies the kernel's path MTU. Does nothing while there is no route.

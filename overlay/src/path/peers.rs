@@ -218,6 +218,11 @@ impl Paths {
         narrow.map(|path| path.target.to)
     }
 
+    /// Returns the destinations that do not answer probes.
+    pub(super) fn unprobed(&self) -> impl Iterator<Item = SocketAddr> {
+        self.paths.values().filter(|path| !path.target.answers).map(|path| path.target.to)
+    }
+
     /// Returns the oldest pending event.
     pub fn poll_finding(&mut self) -> Option<(NodeId, PathEvent)> {
         self.findings.pop_front()
