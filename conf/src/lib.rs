@@ -27,7 +27,7 @@ use std::path::Path;
 pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
 pub use node::settings::{
-    AdvertiseConfig, DnsRecursionConfig, FirewallConfig, LinkLocalConfig, Settings,
+    AdvertiseConfig, DnsRecursionConfig, FirewallConfig, LinkLocalConfig, ReclaimConfig, Settings,
 };
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,

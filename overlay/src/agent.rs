@@ -57,14 +57,16 @@ pub struct AgentConfig {
     pub key_file: Option<PathBuf>,
 }
 
-/// How the gossip socket is bound.
+/// Optional settings of the agent.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Binding {
+pub struct AgentOptions {
     /// The local address, if NAT makes it differ from the advertised [`LocalNode::underlay`].
     pub address: Option<IpAddr>,
     /// The only interface that the socket may use.
     pub device: Option<String>,
+    /// How long a node must have been absent before its subnet is taken for lack of a free one.
+    pub reclaim_after: Duration,
 }
 
 /// The gossip task.
@@ -74,6 +76,8 @@ pub struct Agent {
     socket: UdpSocket,
     state_file: PathBuf,
     id: NodeId,
+    /// The advertised address and the address of the socket.
+    addresses: [SocketAddr; 2],
     seeds: watch::Receiver<Resolved>,
     /// Whether the seeds' addresses may still change.
     resolving: bool,
@@ -138,23 +142,26 @@ impl Agent {
     /// Fails if the address cannot be bound, the state file is unreadable or corrupt, or the keys
     /// cannot be loaded. A failure to write the file is reported by [`AgentHandle::storage`].
     pub async fn spawn(config: AgentConfig) -> Result<AgentHandle, Error> {
-        Self::spawn_bound(config, &Binding::default()).await
+        Self::spawn_with(config, &AgentOptions::default()).await
     }
 
-    /// Like [`Agent::spawn`], with the socket bound as `binding` says.
+    /// Like [`Agent::spawn`], with `options`.
     ///
     /// # Errors
     ///
     /// As [`Agent::spawn`].
-    pub async fn spawn_bound(config: AgentConfig, binding: &Binding) -> Result<AgentHandle, Error> {
+    pub async fn spawn_with(
+        config: AgentConfig,
+        options: &AgentOptions,
+    ) -> Result<AgentHandle, Error> {
         let AgentConfig { gossip, mut local, seeds, state_file, key_file } = config;
         let keys = key_file.as_deref().map(load_keys).transpose();
         let keys = keys.map_err(|error| Error::Keys(Box::new(error)))?;
         let advertised = SocketAddr::new(local.underlay, local.gossip_port);
-        let address = SocketAddr::new(binding.address.unwrap_or(local.underlay), local.gossip_port);
+        let address = SocketAddr::new(options.address.unwrap_or(local.underlay), local.gossip_port);
         let socket =
             UdpSocket::bind(address).await.map_err(|cause| Error::BindGossip { address, cause })?;
-        if let Some(device) = &binding.device {
+        if let Some(device) = &options.device {
             let bound = socket.bind_device(Some(device.as_bytes()));
             bound.map_err(|cause| Error::BindGossip { address, cause })?;
         }
@@ -165,7 +172,8 @@ impl Agent {
             Some(keys) => Protection::Sealed { keys, secrets: Secrets::generate()? },
             None => Protection::Insecure,
         };
-        let gossip = Gossip::new(gossip, local, protection, random_seed()?, Instant::now());
+        let mut gossip = Gossip::new(gossip, local, protection, random_seed()?, Instant::now());
+        gossip.set_reclaim_after(options.reclaim_after);
 
         let (map_in, map) = watch::channel(Arc::clone(gossip.map()));
         let (pods_in, pods) = watch::channel(Arc::clone(gossip.pods()));
@@ -189,6 +197,7 @@ impl Agent {
             started: Instant::now(),
             contact: contact_in,
             flushed: Vec::new(),
+            addresses: [advertised, address],
             seeds: spawn_resolver(seeds, advertised, address),
             resolving: true,
             joined: BTreeSet::new(),
@@ -302,6 +311,12 @@ impl Agent {
         match command {
             Command::Holdings(holdings) => self.gossip.set_holdings(holdings, now),
             Command::Configure(lease) => self.gossip.configure(lease, now),
+            Command::AllowReclaim(id) => self.gossip.allow_reclaim(id, now),
+            Command::Seeds(seeds) => {
+                let [advertised, bound] = self.addresses;
+                self.seeds = spawn_resolver(seeds, advertised, bound);
+                (self.resolving, self.has_configured_seeds) = (true, true);
+            }
             Command::Flush(done) => {
                 self.gossip.remember_peers();
                 self.flushed.push(done);

@@ -66,7 +66,7 @@ pub enum Error {
     Keys(Box<FileError>),
 
     /// The gossip socket could not be opened.
-    #[error("cannot listen for gossip on {address}: {cause}")]
+    #[error("cannot listen for gossip on {address}: {cause}{}", bind_hint(cause))]
     BindGossip {
         /// The address and port.
         address: SocketAddr,
@@ -91,6 +91,14 @@ pub enum Error {
         /// The underlying I/O error.
         cause: io::Error,
     },
+}
+
+fn bind_hint(cause: &io::Error) -> &'static str {
+    if cause.kind() != io::ErrorKind::AddrInUse {
+        return "";
+    }
+    ". Another program uses the port (see `ss -lpun`); MetalLB and Docker Swarm also default to \
+     7946. Set another `gossip_port` under [overlay] on all nodes"
 }
 
 #[cfg(test)]

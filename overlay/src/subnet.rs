@@ -227,8 +227,8 @@ fn overlapping(bids: Vec<Bid>) -> Vec<Bid> {
 /// A node ID, address or subnet that is used by more than one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Conflict {
-    /// One ID is in use at two addresses, because a disk was cloned. The node with the lower
-    /// address keeps the ID. The other gives up its leases until it gets a new ID.
+    /// One ID is in use at two addresses, because a disk was cloned. The node that was running
+    /// first keeps the ID. The other gives up its leases until it gets a new ID.
     Identity {
         /// The id.
         id: NodeId,
@@ -272,8 +272,8 @@ impl Conflict {
     pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
         match self {
             Self::Identity { id, addresses: [low, high] } => format!(
-                "node id {id} is in use at {low} and at {high}: {high} is suspended until its node id \
-                 file is removed and its daemon restarted"
+                "node id {id} is in use at {low} and at {high}: the node that started later is \
+                 suspended until its file node-id is removed and its daemon restarted"
             ),
             Self::Address { address, nodes: [low, high], names: [low_name, high_name] } => format!(
                 "underlay address {address} is used by {low_name} ({low}) and by {high_name} ({high}): \
@@ -416,8 +416,8 @@ impl SubnetMap {
             .collect()
     }
 
-    /// The pod addresses of nodes that died or left less than `grace` before `now`, each with the
-    /// end of its grace period.
+    /// The pod and underlay addresses of nodes that died or left less than `grace` before `now`,
+    /// each with the end of its grace period.
     pub fn absent(
         &self,
         grace: Duration,
@@ -426,7 +426,7 @@ impl SubnetMap {
         let inactive = self.members.values().filter(|member| !member.state.is_active());
         inactive.filter(move |member| now < member.since + grace).flat_map(move |member| {
             let held = member.leases.iter().filter(|it| it.claim == Claim::Held && !it.contested);
-            let single = member.asked.iter().map(|address| IpNetwork::from(*address));
+            let single = member.asked.iter().copied().chain([member.underlay]).map(IpNetwork::from);
             held.map(|lease| lease.prefix).chain(single).map(move |net| (net, member.since + grace))
         })
     }

@@ -100,6 +100,7 @@ pub static SECTIONS: &[Section] = &[
     ADVERTISE,
     OVERLAY,
     LEASE,
+    RECLAIM,
     IPAM,
     SWITCH,
     HOST,
@@ -371,7 +372,8 @@ const LEASE: Section = Section {
             kind: Kind::Whole { min: 0, max: 31_536_000, unit: "seconds" },
             default: Default::Fixed,
             doc: "How long the subnet of a dead or departed node stays reserved for it. If no \
-                  other subnet is free, the one that has been vacant longest is reassigned early.",
+                  other subnet is free, the one that has been vacant longest is reassigned after \
+                  `reclaim.after_s`.",
         },
         Field {
             name: "claim_wait_ms",
@@ -819,6 +821,19 @@ const DNS: Section = Section {
     ],
 };
 
+const RECLAIM: Section = Section {
+    name: "reclaim",
+    doc: "Reassignment of the subnets of absent nodes when no subnet is free.",
+    fields: &[Field {
+        name: "after_s",
+        kind: Kind::Whole { min: 0, max: 31_536_000, unit: "seconds" },
+        default: Default::Fixed,
+        doc: "How long a node must have been absent before this node takes its subnet. The absent \
+              node's pods lose their network if their addresses are allocated again, so choose \
+              more than a reboot takes. `weft leases --reclaim NODE` skips the wait.",
+    }],
+};
+
 const DNS_RECURSION: Section = Section {
     name: "dns_recursion",
     doc: "The clients that may resolve external names through the cluster DNS address. Pods and \
@@ -845,8 +860,8 @@ const PATHS: Section = Section {
             kind: PATH,
             default: Default::Fixed,
             doc: "Directory for state that must survive a reboot: the node ID, subnet lease and \
-                  pod IP allocations. It must be on the node's own disk. If two nodes have copies \
-                  of the same state, both report an error.",
+                  pod IP allocations. It must be on the node's own disk. A copy on another machine \
+                  [gets a new node ID](operations.md#cloned-machines).",
         },
         Field {
             name: "run",

@@ -30,6 +30,9 @@ pub struct Settings {
     /// The clients that may resolve external names.
     #[serde(default)]
     pub dns_recursion: DnsRecursionConfig,
+    /// Reassignment of the subnets of absent nodes.
+    #[serde(default)]
+    pub reclaim: ReclaimConfig,
 }
 
 impl From<NodeConfig> for Settings {
@@ -41,6 +44,7 @@ impl From<NodeConfig> for Settings {
             advertise: AdvertiseConfig::default(),
             link_local: LinkLocalConfig::default(),
             dns_recursion: DnsRecursionConfig::default(),
+            reclaim: ReclaimConfig::default(),
         }
     }
 }
@@ -78,6 +82,22 @@ pub struct LinkLocalConfig {
 pub struct DnsRecursionConfig {
     /// Client ranges that may resolve external names, in addition to pods and nodes.
     pub clients: Vec<IpNetwork>,
+}
+
+/// The `[reclaim]` section.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ReclaimConfig {
+    /// How long a node must have been absent, in seconds, before this node takes its subnet for
+    /// lack of a free one.
+    pub after_s: u32,
+}
+
+impl Default for ReclaimConfig {
+    fn default() -> Self {
+        Self { after_s: 900 }
+    }
 }
 
 /// The `[firewall]` section.

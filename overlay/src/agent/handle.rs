@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 
 use crate::config::LeaseConfig;
 use crate::gossip::{Counters, Event, Holdings, LeaseState, UnauthenticatedPeer, check_pods};
+use crate::node_id::NodeId;
 use crate::pods::{LocalPod, PodError, PodMap};
 use crate::subnet::SubnetMap;
 
@@ -37,6 +38,8 @@ pub struct AgentHandle {
 pub(super) enum Command {
     Holdings(Holdings),
     Configure(LeaseConfig),
+    AllowReclaim(NodeId),
+    Seeds(Vec<String>),
     Flush(oneshot::Sender<()>),
 }
 
@@ -116,6 +119,19 @@ impl AgentHandle {
     /// Applies a new lease configuration without a restart.
     pub async fn configure(&self, lease: LeaseConfig) {
         self.command(Command::Configure(lease)).await;
+    }
+
+    /// Replaces the seeds. An empty list changes nothing.
+    pub async fn set_seeds(&self, seeds: Vec<String>) {
+        if !seeds.is_empty() {
+            self.command(Command::Seeds(seeds)).await;
+        }
+    }
+
+    /// Allows this node to take the subnets of the absent node `id` without waiting for
+    /// [`AgentOptions::reclaim_after`](super::AgentOptions::reclaim_after).
+    pub async fn allow_reclaim(&self, id: NodeId) {
+        self.command(Command::AllowReclaim(id)).await;
     }
 
     async fn command(&self, command: Command) {

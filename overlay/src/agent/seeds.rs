@@ -42,6 +42,8 @@ pub(super) fn spawn_resolver(
                 let addresses = known.values().flatten().copied();
                 let addresses = addresses
                     .filter(|seed| ![own, bound].contains(seed) && seed.is_ipv6() == own.is_ipv6())
+                    // Many hosts resolve their own name to a loopback address.
+                    .filter(|seed| !seed.ip().is_loopback() || own.ip().is_loopback())
                     .collect();
                 let complete = known.len() == seeds.len();
                 publish.send_if_modified(|published| {

@@ -29,7 +29,7 @@ use ipnetwork::IpNetwork;
 
 use super::identity::COUNTER_MAX;
 use super::record::{LeaseRecord, stir};
-use super::slots::{Slots, Taken};
+use super::slots::{Reclaim, Slots, Taken};
 use super::store::{Store, Stored};
 use crate::config::{LeaseConfig, overlaps};
 use crate::node_id::NodeId;
@@ -103,6 +103,7 @@ pub(super) struct Summary {
 pub(super) struct Claims {
     own: NodeId,
     config: LeaseConfig,
+    pub(super) reclaim: Reclaim,
     families: Vec<Family>,
     /// Highest epoch seen (a Lamport clock). New claims use a higher one, so a former holder that
     /// was suspended or expired loses to its successor.
@@ -179,7 +180,8 @@ impl Family {
 impl Claims {
     pub(super) fn new(own: NodeId, config: LeaseConfig) -> Self {
         let families = [false, true].into_iter().filter_map(|v6| Family::new(&config, v6));
-        Self { own, families: families.collect(), config, clock: 0, attempts: 0 }
+        let (families, reclaim) = (families.collect(), Reclaim::default());
+        Self { own, families, config, reclaim, clock: 0, attempts: 0 }
     }
 
     /// Restores a persisted lease for revalidation, or releases it if it no longer fits the
@@ -574,7 +576,8 @@ impl Claims {
                     (Some(_), Some(by)) => Err(Step::Blocked { by }),
                     (Some(fixed), None) => Ok(fixed),
                     (None, _) => {
-                        let taken = Taken::new(store, self.own, &self.config, family.v6, now);
+                        let rules = (&self.config, &self.reclaim);
+                        let taken = Taken::new(store, self.own, rules, family.v6, now);
                         family.slots.pick(start, &taken).ok_or(Step::Exhausted)
                     }
                 };

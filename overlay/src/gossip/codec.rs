@@ -94,6 +94,31 @@ pub(super) enum Message {
         /// Why the changes were sent.
         answers: Answer,
     },
+    /// Everything that is newer than release 0.1.0, which drops this message. Receivers ignore
+    /// unknown fields.
+    Extended { fields: Vec<Field> },
+}
+
+/// A tagged, length-prefixed part of [`Message::Extended`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Field {
+    tag: u16,
+    #[serde(with = "serde_bytes")]
+    value: Vec<u8>,
+}
+
+impl Field {
+    /// The sender's claim to a duplicate node ID, as 8 big-endian bytes: see [`super::twin`].
+    const SENIORITY: u16 = 1;
+
+    pub(super) fn seniority(seniority: u64) -> Self {
+        Self { tag: Self::SENIORITY, value: seniority.to_be_bytes().to_vec() }
+    }
+
+    pub(super) fn as_seniority(&self) -> Option<u64> {
+        let value = self.value.as_slice().try_into().ok()?;
+        (self.tag == Self::SENIORITY).then(|| u64::from_be_bytes(value))
+    }
 }
 
 /// Reason for sending pod changes.

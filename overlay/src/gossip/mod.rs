@@ -42,6 +42,7 @@ mod suspects;
 mod swim;
 mod sync;
 mod timing;
+mod twin;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -220,8 +221,8 @@ pub struct Gossip {
     next_dial: Instant,
     dial_pause: Duration,
 
-    /// Address of another node using this node's ID, and when it was last heard.
-    duplicate: Option<(SocketAddr, Instant)>,
+    twin: Option<twin::Twin>,
+    /// Whether `twin` has won the node ID.
     suspended: bool,
     probed_twin: Option<Instant>,
     translated: BTreeMap<SocketAddr, receive::Translation>,
@@ -355,7 +356,7 @@ impl Gossip {
             hurry_until: now,
             next_dial: now + config.timing.dead_dial,
             dial_pause: config.timing.dead_dial,
-            duplicate: None,
+            twin: None,
             suspended: false,
             probed_twin: None,
             translated: BTreeMap::new(),
@@ -416,6 +417,19 @@ impl Gossip {
         self.unsaved |= !changes.is_empty();
         self.apply_changes(changes);
         self.claims_evaluated = (false, false);
+        self.settle();
+    }
+
+    /// Sets how long a node must have been absent before this node takes its subnet for lack of a
+    /// free one. The default is zero.
+    pub(crate) fn set_reclaim_after(&mut self, absence: Duration) {
+        self.claims.reclaim.after = absence;
+    }
+
+    /// Allows this node to take the subnets of `id` at once, if that node is absent now.
+    pub(crate) fn allow_reclaim(&mut self, id: NodeId, now: Instant) {
+        self.advance(now);
+        self.claims.reclaim.allowed = Some((id, self.now));
         self.settle();
     }
 
@@ -560,6 +574,7 @@ impl Gossip {
             self.remember_peers();
             self.start_sync(None);
             self.notice_suspicions();
+            self.send_seniority();
         }
         if self.rumor_at.is_some_and(|at| at <= now) {
             self.spread_rumors();
@@ -691,8 +706,8 @@ impl Gossip {
         if self.departure.is_some() {
             return LeaseState::Left;
         }
-        if let (true, Some((other, _))) = (self.suspended, self.duplicate) {
-            return LeaseState::Suspended { other };
+        if let (true, Some(twin)) = (self.suspended, self.twin) {
+            return LeaseState::Suspended { other: twin.address };
         }
         let Summary { held, returning, claiming, exhausted, blocked } = self.claims.summary();
         if self.claims.is_complete() {
@@ -752,6 +767,7 @@ impl Gossip {
 
     /// Brings leases, the local record and the map up to date after any input.
     fn settle(&mut self) {
+        let was_complete = self.claims.is_complete();
         if self.departure.is_none() {
             self.handle_swim_events();
             self.resume_if_alone();
@@ -765,9 +781,10 @@ impl Gossip {
         while let Some((to, message)) = self.swim.poll_transmit() {
             self.push_out(to, Outgoing::Message(message));
         }
-        if (self.dirty || self.pod_sync.is_dirty())
-            && self.now >= self.viewed + self.config.timing.view
-        {
+        // A node that starts to use its lease must already know its peers.
+        let is_due = self.now >= self.viewed + self.config.timing.view
+            || (!was_complete && self.claims.is_complete());
+        if (self.dirty || self.pod_sync.is_dirty()) && is_due {
             self.view();
         }
     }
@@ -958,9 +975,9 @@ impl Gossip {
             let hello = self.hello(Some(view));
             self.send(address, hello);
         }
-        if let (true, Some((twin, _))) = (self.suspended, self.duplicate) {
+        if let (true, Some(twin)) = (self.suspended, self.twin) {
             let hello = self.hello(None);
-            self.send(twin, hello);
+            self.send(twin.address, hello);
         }
     }
 

@@ -1,8 +1,7 @@
-//! Publication of the local record and handling of duplicate node IDs.
+//! Publication of the local record.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
@@ -24,9 +23,6 @@ pub(super) const RESERVE: u64 = 1024;
 
 /// Counters reported by peers are ignored from this value up.
 pub(super) const COUNTER_SANE: u64 = COUNTER_MAX / 2;
-
-/// How long a node with a duplicate ID counts as present after it was last heard.
-pub(super) const TWIN_MEMORY: Duration = Duration::from_secs(30);
 
 impl Gossip {
     /// Rewrites the local record if its content has changed.
@@ -245,42 +241,6 @@ impl Gossip {
             self.probed_twin = Some(self.now);
             let hello = self.hello(None);
             self.send(address, hello);
-        }
-    }
-
-    /// Handles a live node at `other` that uses the local ID. The lower address keeps the ID, so
-    /// both sides reach the same decision without negotiation.
-    pub(super) fn meet_twin(&mut self, other: SocketAddr) {
-        let known = self.duplicate.is_some_and(|(address, _)| address == other);
-        let fresh = self.duplicate.is_some_and(|(_, at)| self.now < at + TWIN_MEMORY);
-        let own = self.swim.identity().address;
-        // Of several duplicates, track the lowest address.
-        if !known && fresh && self.duplicate.is_some_and(|(address, _)| address < other) {
-            return;
-        }
-        self.duplicate = Some((other, self.now));
-        self.dirty |= !known;
-        if own > other && !self.suspended {
-            self.suspended = true;
-            let changes = self.claims.drop_all(self.local.id);
-            self.apply_changes(changes);
-            self.store.remove(self.local.id);
-            self.forget_pods(self.local.id);
-        }
-    }
-
-    /// Resumes using the node ID once the duplicate is gone.
-    pub(super) fn resume_if_alone(&mut self) {
-        let gone = self.duplicate.is_some_and(|(_, at)| self.now >= at + TWIN_MEMORY);
-        if gone {
-            self.duplicate = None;
-            self.dirty = true;
-            if std::mem::take(&mut self.suspended) {
-                let theirs = self.store.remove(self.local.id).map_or(0, |record| record.version);
-                self.version = self.version.max(theirs) + 1;
-                self.forget_pods(self.local.id);
-                self.begin_pods();
-            }
         }
     }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::codec::{self, Datagram, Envelope, Message, SwimCodec, View};
+use super::codec::{self, Datagram, Envelope, Field, Message, SwimCodec, View};
 use super::counters::Refused;
 use super::event::Event;
 use super::identity::Identity;
@@ -144,6 +144,13 @@ impl Gossip {
             }
             Message::PodRequest { wants } => self.answer_pod_request(sender.address, wants),
             Message::Pods { items, answers } => self.take_pods(sender.address, items, answers),
+            Message::Extended { fields } => {
+                let seniority = fields.iter().find_map(Field::as_seniority);
+                if let Some(theirs) = seniority.filter(|_| sender.id == self.local.id) {
+                    self.compare_seniority(sender.address, theirs);
+                }
+                Ok(())
+            }
         }
     }
 

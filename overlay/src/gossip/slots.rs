@@ -10,10 +10,26 @@ use crate::config::LeaseConfig;
 use crate::node_id::NodeId;
 use crate::span::{Span, first};
 
+/// The conditions for taking the subnet of an absent node when no other is free.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Reclaim {
+    /// The minimum absence.
+    pub(super) after: Duration,
+    /// A node that an operator exempted from the minimum, and when.
+    pub(super) allowed: Option<(NodeId, Instant)>,
+}
+
+impl Reclaim {
+    fn allows(&self, id: NodeId, absent_since: Instant, now: Instant) -> bool {
+        now.saturating_duration_since(absent_since) >= self.after
+            || self.allowed.is_some_and(|(allowed, at)| allowed == id && absent_since <= at)
+    }
+}
+
 /// The occupied address space of one family.
 #[derive(Debug)]
 pub(super) struct Taken {
-    /// Subnets of absent holders, each with the time the holder went away.
+    /// Subnets that may be reclaimed, each with the time the holder went away.
     away: Vec<(Instant, Span)>,
     /// All other occupied spans, disjoint and sorted.
     live: Vec<Span>,
@@ -26,7 +42,7 @@ impl Taken {
     pub(super) fn new(
         store: &Store,
         own: NodeId,
-        config: &LeaseConfig,
+        (config, reclaim): (&LeaseConfig, &Reclaim),
         v6: bool,
         now: Instant,
     ) -> Self {
@@ -39,7 +55,7 @@ impl Taken {
             let record = &stored.record;
             for prefix in record.leases.iter().filter_map(super::record::LeaseRecord::prefix) {
                 if prefix.is_ipv6() == v6 {
-                    match stored.dead_since {
+                    match stored.dead_since.filter(|at| reclaim.allows(record.id, *at, now)) {
                         Some(since) => away.push((since, Span::of(prefix))),
                         None => live.push(Span::of(prefix)),
                     }
@@ -235,7 +251,7 @@ mod tests {
     }
 
     fn pick(config: &LeaseConfig, start: u64, store: &Store, now: Instant) -> Option<IpNetwork> {
-        let taken = Taken::new(store, NodeId([99; 16]), config, false, now);
+        let taken = Taken::new(store, NodeId([99; 16]), (config, &Reclaim::default()), false, now);
         Slots::new(config, false).pick(start, &taken)
     }
 

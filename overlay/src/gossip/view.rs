@@ -149,10 +149,14 @@ impl Gossip {
                 self.candidates.entry(conflict).or_insert(Candidate { first: now, last: now });
             candidate.last = now;
         }
-        self.candidates.retain(|_, candidate| now < candidate.last + CONFLICT_MEMORY);
+        self.candidates.retain(|conflict, candidate| {
+            // A node that changes its address is briefly a member at both, each time.
+            let may_pause = !matches!(conflict, Conflict::Identity { .. });
+            candidate.last == now || (may_pause && now < candidate.last + CONFLICT_MEMORY)
+        });
         let lasting = self.candidates.iter().filter(|(_, seen)| seen.last >= seen.first + wait);
         let mut conflicts: BTreeSet<_> = lasting.map(|(conflict, _)| conflict.clone()).collect();
-        if let Some((other, _)) = self.duplicate {
+        if let Some(other) = self.twin.map(|twin| twin.address) {
             let own = self.swim.identity().address;
             let addresses = [own.min(other), own.max(other)];
             conflicts.insert(Conflict::Identity { id: self.local.id, addresses });

@@ -609,9 +609,10 @@ fn node_takes_a_lease_when_seeds_are_unreachable() {
 }
 
 #[test]
-fn cloned_node_is_reported_and_lower_address_keeps_the_id() {
+fn cloned_node_is_reported_and_the_running_node_keeps_the_id() {
     for seed in seeds(30) {
         let mut network = converged(seed, 4);
+        let held = network.held(2);
         let mut clone = network.next_local();
         clone.id = network.id(2);
         clone.memory = network.disk(2).clone();
@@ -629,9 +630,10 @@ fn cloned_node_is_reported_and_lower_address_keeps_the_id() {
             })
         });
         network.run_for(secs(10));
-        let state = network.gossip(high).unwrap().lease_state();
-        assert_eq!(state, LeaseState::Suspended { other: network.address(low) }, "seed {seed}");
-        assert_eq!(network.held(low).len(), 1, "seed {seed}: {}", dump(&network));
+        let state = network.gossip(twin).unwrap().lease_state();
+        assert_eq!(state, LeaseState::Suspended { other: network.address(2) }, "seed {seed}");
+        assert_eq!(network.held(2), held, "seed {seed}: {}", dump(&network));
+        assert!(!has_event(&network, 2, |event| matches!(event, Event::LeaseLost { .. })));
         let versions = |network: &Network| -> Vec<u64> {
             network
                 .running()
@@ -642,10 +644,10 @@ fn cloned_node_is_reported_and_lower_address_keeps_the_id() {
         network.run_for(secs(20));
         assert_eq!(versions(&network), before, "seed {seed}: the record is stable");
 
-        network.kill(high);
+        network.kill(twin);
         network.run_for(secs(90));
         let resolved = Event::ConflictResolved(conflict.clone());
-        assert!(has_event(&network, low, |event| *event == resolved), "seed {seed}");
+        assert!(has_event(&network, 2, |event| *event == resolved), "seed {seed}");
     }
 }
 

@@ -234,7 +234,7 @@ pub const CASES: &[Case] = &[
         let node = t.any(0..4);
         let clone = t.clone_of(node);
         t.wait_about(10..30);
-        t.expect(t.is_suspended(clone), "the node with the higher address is suspended");
+        t.expect(t.is_suspended(clone), "the clone is suspended");
         t.expect(!t.is_suspended(node), "the other node stays active");
         if t.chance(0.5) {
             t.kill(&[clone]);
@@ -245,7 +245,7 @@ pub const CASES: &[Case] = &[
             t.expect(!t.is_suspended(clone), "the clone resumes once the original is gone");
             t.revive(&[node]);
             t.wait_about(10..30);
-            t.expect(t.is_suspended(clone), "the clone is suspended again");
+            t.expect(t.is_suspended(node), "the returning original yields to the running clone");
         }
     }),
     case(

@@ -164,6 +164,7 @@ fn message(message: &Message) -> String {
             let items: Vec<_> = items.iter().map(delta).collect();
             format!("pods ({answers:?}): {}", items.join("; "))
         }
+        Message::Extended { fields } => format!("extended: {fields:?}"),
     }
 }
 
