@@ -10,6 +10,7 @@ use ipam::Attachment;
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
+use vswitch::service::{Family, Protocol};
 use vswitch::tables::LinkLocal;
 
 use super::cluster::ClusterView;
@@ -20,6 +21,7 @@ use super::repairs::Subject;
 use crate::api::ProblemTopic;
 use crate::compile::exposure::Exposed;
 use crate::compile::ranges;
+use crate::host::conntrack::{Cleaner, Stale};
 use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
 use crate::host::iptables::AcceptRules;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
@@ -37,6 +39,7 @@ pub(super) struct HostNetwork {
     needs_port: bool,
     desired: DesiredHost,
     reconciler: Reconciler,
+    conntrack: Cleaner,
     /// Whether the DNS server has to listen on port 53, because nftables does not redirect it.
     dns_on_port_53: watch::Sender<bool>,
     /// The link-local addresses that pods may reach.
@@ -51,15 +54,17 @@ pub(super) struct HostNetwork {
 
 impl HostNetwork {
     pub(super) fn new(cx: &Context, now: Instant) -> Self {
+        let reconciler = Reconciler::new(nft::table_of(&cx.config), now);
         Self {
             device: None,
             needs_port: false,
             desired: DesiredHost::default(),
-            reconciler: Reconciler::new(nft::table_of(&cx.config), now),
+            validates_sources: reconciler.has_table(),
+            reconciler,
+            conntrack: Cleaner::default(),
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
-            validates_sources: true,
             kernel_drops: 0,
             past_fallbacks: 0,
         }
@@ -174,6 +179,10 @@ impl HostNetwork {
                 if *is_exposed { &mut added } else { &mut removed }.push(*address);
             }
         }
+        let nodes = cluster.service_tables().node_addresses();
+        let udp_ports =
+            changed.iter().filter(|(item, is_exposed)| *is_exposed && !steering.has(item));
+        let udp_ports = udp_ports.flat_map(|(item, _)| udp_ports_of(*item, nodes)).collect();
         script += &steering.update(changed);
         let outcome = self.reconciler.apply_steering(
             &self.desired,
@@ -182,6 +191,16 @@ impl HostNetwork {
             [&added, &removed],
         );
         self.report(cx, &outcome);
+        // Peers of a program that used such a port would otherwise keep sending it replies.
+        self.conntrack.remove(Stale { udp_ports, ..Stale::default() });
+    }
+
+    /// Removes the kernel's conntrack entries of released pod addresses.
+    pub(super) fn forget(&mut self, cx: &Context, addresses: impl Iterator<Item = IpAddr>) {
+        // A secondary network's addresses may also be in use on the host's network.
+        if !cx.config.secondary && self.reconciler.has_table() {
+            self.conntrack.remove(Stale { addresses: addresses.collect(), ..Stale::default() });
+        }
     }
 
     fn update_desired(&mut self, cx: &mut Context, node: &NodeState, cluster: &ClusterView) {
@@ -317,6 +336,18 @@ impl HostNetwork {
         nft::look(&query)
             .err()
             .map(|error| format!("host ports: missing from the nftables table: {error}"))
+    }
+}
+
+/// Returns the UDP destinations of a frontend. `nodes` are the addresses that serve NodePorts.
+fn udp_ports_of(item: Exposed, nodes: &[IpAddr]) -> Vec<(IpAddr, u16)> {
+    match item {
+        Exposed::Port(address, Protocol::Udp, port) => vec![(address, port)],
+        Exposed::NodePort(family, Protocol::Udp, port) => {
+            let nodes = nodes.iter().filter(|node| Family::of(**node) == family);
+            nodes.map(|node| (*node, port)).collect()
+        }
+        Exposed::Port(..) | Exposed::NodePort(..) | Exposed::Address(_) => Vec::new(),
     }
 }
 

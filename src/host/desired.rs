@@ -6,9 +6,9 @@ use ipnetwork::IpNetwork;
 
 use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset};
-use super::steering::SteeringRules;
+use super::steering::{self, SteeringRules};
 use super::sysctl::Sysctls;
-use super::{firewall_drops, link_local, local_sockets, source_validation};
+use super::{firewall_drops, invalid_packets, link_local, local_sockets, source_validation};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
 /// that the state of the previous run keeps working during startup.
@@ -66,6 +66,21 @@ pub(crate) struct TableHost {
 pub(super) struct Features {
     pub(super) udp_replies: bool,
     pub(super) source_validation: bool,
+    pub(super) conntrack_labels: bool,
+}
+
+impl Features {
+    pub(super) const ALL: Self =
+        Self { udp_replies: true, source_validation: true, conntrack_labels: true };
+
+    /// Returns the other combinations, from the most to the least desirable.
+    pub(super) fn reduced() -> impl Iterator<Item = Self> {
+        (1..8).map(|missing: u8| Self {
+            conntrack_labels: missing & 1 == 0,
+            udp_replies: missing & 2 == 0,
+            source_validation: missing & 4 == 0,
+        })
+    }
 }
 
 impl Table {
@@ -98,7 +113,12 @@ impl Table {
             )
         });
         let sources = sources.unwrap_or_default();
-        format!("{script}table inet {name} {{\n{sockets}{counters}{link_local}{sources}}}\n")
+        let replies = features.conntrack_labels.then(|| steering::reply_rules(host.interface));
+        let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
+        format!(
+            "{script}table inet {name} {{\n\
+             {sockets}{counters}{link_local}{sources}{replies}{invalid}}}\n"
+        )
     }
 
     /// Returns whether any feature is lost if `nft` is not installed.

@@ -3,8 +3,10 @@
 pub mod big_tcp;
 mod command;
 mod conflicts;
+pub(crate) mod conntrack;
 pub(crate) mod desired;
 mod firewall_drops;
+mod invalid_packets;
 pub(crate) mod iptables;
 pub(crate) mod link_local;
 pub(crate) mod local_sockets;

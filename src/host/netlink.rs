@@ -60,7 +60,7 @@ impl RouteMonitor {
     /// Returns whether anything changed since the last call.
     pub(super) fn poll(&mut self) -> io::Result<bool> {
         let mut changed = false;
-        Ok(!self.0.drain(|_, _| changed = true)? || changed)
+        Ok(!self.0.drain(NOTIFICATIONS_MAX, |_, _| changed = true)? || changed)
     }
 }
 
@@ -91,7 +91,7 @@ impl NftMonitor {
     /// Returns what changed since the last call. `table` is the watched `inet` table.
     pub(super) fn poll(&mut self, table: &str) -> io::Result<NftChanges> {
         let mut changes = NftChanges::default();
-        let complete = self.events.drain(|kind, payload| {
+        let complete = self.events.drain(NOTIFICATIONS_MAX, |kind, payload| {
             if kind != NFT_MSG_NEWGEN {
                 let is_own = payload.first() == Some(&(Family::Inet as u8))
                     && text(attribute(body(payload), NFTA_TABLE)) == Some(table);
@@ -134,13 +134,13 @@ impl NftMonitor {
 
 /// A non-blocking netlink socket. The kernel queues a response before `send` returns.
 #[derive(Debug)]
-struct Socket {
+pub(super) struct Socket {
     fd: OwnedFd,
     buffer: Box<[u8]>,
 }
 
 impl Socket {
-    fn open(protocol: Option<Protocol>, groups: &[u32]) -> io::Result<Self> {
+    pub(super) fn open(protocol: Option<Protocol>, groups: &[u32]) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let fd =
             rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
@@ -149,10 +149,11 @@ impl Socket {
         Ok(Self { fd, buffer: vec![0; DATAGRAM_MAX].into() })
     }
 
-    /// Passes the type and payload of each queued message to `each`. Returns `false` if any was lost.
-    fn drain(&mut self, mut each: impl FnMut(u16, &[u8])) -> io::Result<bool> {
+    /// Passes the type and payload of each queued message to `each`, for up to `limit` datagrams.
+    /// Returns `false` if any was lost.
+    fn drain(&mut self, limit: usize, mut each: impl FnMut(u16, &[u8])) -> io::Result<bool> {
         let mut complete = true;
-        for _ in 0..NOTIFICATIONS_MAX {
+        for _ in 0..limit {
             let mut rest = match rustix::net::recv(&self.fd, &mut *self.buffer, RecvFlags::empty())
             {
                 Ok((len, _)) => &self.buffer[..len],
@@ -181,14 +182,23 @@ impl Socket {
         table: Option<&str>,
         mut each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
+        let name = table.map(|table| encode(NFTA_TABLE, &[table.as_bytes(), &[0]].concat()));
+        let name = name.transpose()?.unwrap_or_default();
+        self.exchange(kind, flags, family as u8, &name, |_, body| each(body))
+    }
+
+    /// Sends a netfilter request and passes the family and attributes of each response to `each`.
+    pub(super) fn exchange(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        family: u8,
+        attributes: &[u8],
+        mut each: impl FnMut(u8, &[u8]),
+    ) -> io::Result<()> {
         let mut request = vec![0; size_of::<libc::nlmsghdr>()];
-        request.extend([family as u8, 0, 0, 0]);
-        if let Some(table) = table {
-            let len = u16::try_from(4 + table.len() + 1).map_err(io::Error::other)?;
-            request.extend([len, NFTA_TABLE].map(u16::to_ne_bytes).concat());
-            request.extend(table.as_bytes());
-            request.resize((request.len() + 1).next_multiple_of(4), 0);
-        }
+        request.extend([family, 0, 0, 0]);
+        request.extend(attributes);
         let len = u32::try_from(request.len()).map_err(io::Error::other)?;
         let mut header = NetlinkBuffer::new(&mut request);
         header.set_length(len);
@@ -196,12 +206,15 @@ impl Socket {
         header.set_flags(NLM_F_REQUEST | flags);
         rustix::net::send(&self.fd, &request, SendFlags::empty())?;
         let mut errno = 0;
-        self.drain(|kind, payload| match kind {
+        let complete = self.drain(usize::MAX, |kind, payload| match kind {
             NLMSG_ERROR | NLMSG_DONE => {
                 errno = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
             }
-            _ => each(body(payload)),
+            _ => each(payload.first().copied().unwrap_or_default(), body(payload)),
         })?;
+        if !complete {
+            return Err(Errno::NOBUFS.into());
+        }
         if errno < 0 { Err(io::Error::from_raw_os_error(-errno)) } else { Ok(()) }
     }
 }
@@ -210,7 +223,16 @@ fn body(payload: &[u8]) -> &[u8] {
     payload.get(NFGENMSG_LEN..).unwrap_or_default()
 }
 
-fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
+/// Encodes an attribute, with padding.
+pub(super) fn encode(kind: u16, value: &[u8]) -> io::Result<Vec<u8>> {
+    let len = u16::try_from(4 + value.len()).map_err(io::Error::other)?;
+    let mut bytes = [&len.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    Ok(bytes)
+}
+
+/// Returns the value of the first attribute of a kind.
+pub(super) fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
     let found =
         NlasIterator::new(attributes).map_while(Result::ok).find(|nla| nla.kind() == kind)?;
     let len = usize::from(found.length());

@@ -210,7 +210,7 @@ impl HostRules<'_> {
     }
 }
 
-fn family(prefix: &IpNetwork) -> &'static str {
+pub(super) fn family(prefix: &IpNetwork) -> &'static str {
     match prefix {
         IpNetwork::V4(_) => "ip",
         IpNetwork::V6(_) => "ip6",

@@ -13,6 +13,10 @@
 //! The rewrite is stateless, so port changes apply to the next packet. Conntrack, if in use, sees
 //! the original addresses.
 //!
+//! A reply to a connection of the node may have a steered port as its destination, so replies are
+//! left alone. A conntrack entry can also begin with a packet from the switch, after a flush or a
+//! timeout. The client's packets then look like replies, so such an entry gets a label.
+//!
 //! Loopback is a special case, because the kernel rejects loopback addresses on other interfaces.
 //! The switch sees a substitute address ([`LOOPBACKS`]). The host restores the loopback address in
 //! replies twice: before conntrack, so that a firewall recognizes them, and again after routing,
@@ -41,6 +45,9 @@ const STEERING_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0x7765, 0x6674, 0, 0
 
 /// Maximum number of steered addresses, counting node addresses and external IPs.
 const STEERING_MAX: u16 = 60_000;
+
+/// The conntrack label of a Service connection whose entry began with a reply.
+const REVERSED_LABEL: u8 = 119;
 
 /// Returns the steering address ranges, which must be routed to the switch.
 pub fn ranges() -> [IpNetwork; 2] {
@@ -131,6 +138,11 @@ impl SteeringRules {
         addresses.collect()
     }
 
+    /// Whether `item` is steered.
+    pub(crate) fn has(&self, item: &Exposed) -> bool {
+        self.items.contains(item)
+    }
+
     /// Whether nothing needs the table.
     pub fn is_empty(&self) -> bool {
         self.items.iter().all(|item| matches!(item, Exposed::Address(_)))
@@ -199,6 +211,26 @@ impl SteeringRules {
     }
 }
 
+/// Returns the rules that exempt replies from steering, as part of a table's body. They need the
+/// kernel's conntrack labels.
+pub(super) fn reply_rules(interface: &str) -> String {
+    let mut labels = String::new();
+    for (digit, ip) in [("4", "ip"), ("6", "ip6")] {
+        let _ = write!(
+            labels,
+            "{ip} saddr . meta l4proto . th sport @ports{digit} ct label set {REVERSED_LABEL}\n\
+             {ip} saddr @nodes{digit} meta l4proto . th sport @node_ports{digit} \
+             ct label set {REVERSED_LABEL}\n"
+        );
+    }
+    format!(
+        "chain replies {{\nct direction reply ct label ! {REVERSED_LABEL} accept\n}}\n\
+         chain label_reversed {{\n{labels}}}\n\
+         chain reversed {{\ntype filter hook prerouting priority mangle; policy accept;\n\
+         iifname \"{interface}\" ct state new jump label_reversed\n}}\n"
+    )
+}
+
 fn chains(interface: &str, tunnel: &[u16]) -> String {
     let mut divert = String::new();
     let mut passes = String::new();
@@ -237,7 +269,8 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
     let [v4, v6] = ranges();
     format!(
         "{ways}\
-         \tchain divert {{\n{divert}\t}}\n\
+         \tchain replies {{\n\t}}\n\
+         \tchain divert {{\n\t\tjump replies\n{divert}\t}}\n\
          \tchain services_in {{\n\
          \t\ttype filter hook prerouting priority mangle; policy accept;\n\
          \t\tip daddr {v4} counter drop\n\

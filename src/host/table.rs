@@ -82,19 +82,15 @@ impl TableState {
         }
         self.applied = None;
         self.lacks_source_validation = true;
-        let mut features = Features { udp_replies: true, source_validation: true };
+        let mut features = Features::ALL;
         let mut result = self.commit(&table.script(&self.name, steering, features));
         // An old kernel or `nft` must not cost masquerading and NodePorts.
-        for (udp_replies, source_validation) in [(false, true), (true, false), (false, false)] {
+        for reduced in Features::reduced() {
             let Err(error @ nft::Error::Refused { .. }) = result else { break };
-            features = Features { udp_replies, source_validation };
+            features = reduced;
             result = self.commit(&table.script(&self.name, steering, features));
             if result.is_ok() {
-                tracing::warn!(
-                    udp_replies,
-                    source_validation,
-                    "loaded a reduced nftables table: {error}"
-                );
+                tracing::warn!(?features, "loaded a reduced nftables table: {error}");
             }
         }
         self.applied = result?.then(|| table.clone());
