@@ -72,8 +72,8 @@ pub(super) struct CniInstallArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
 
-    /// Pin the CNI specification version, for chained plugins that lack newer ones [default: 1.0.0,
-    /// and 1.1.0 if the runtime supports it]
+    /// CNI specification version. 1.1.0 adds GC and STATUS, and must be supported by the runtime
+    /// and by all chained plugins [default: 1.0.0]
     #[arg(long, value_name = "VERSION")]
     #[arg(value_parser = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"])]
     cni_version: Option<String>,
@@ -151,14 +151,9 @@ fn conflist(install: &CniInstallArgs, network: &str, is_secondary: bool, socket:
     if ![DEFAULT_NAME, network].contains(&name) {
         plugin["network"] = json!(network);
     }
-    let mut list = json!({ "cniVersion": "1.0.0", "name": name, "plugins": [plugin] });
-    match &install.cni_version {
-        Some(only) => list["cniVersion"] = json!(only),
-        // A runtime picks the newest version it supports and calls GC and STATUS from 1.1.0 on.
-        // Older runtimes ignore this key.
-        None => list["cniVersions"] = json!(["1.0.0", "1.1.0"]),
-    }
-    list
+    // With `cniVersions`, Multus would answer a 1.0.0 request with a 1.1.0 result.
+    let version = install.cni_version.as_deref().unwrap_or("1.0.0");
+    json!({ "cniVersion": version, "name": name, "plugins": [plugin] })
 }
 
 /// Returns the default file name of a conflist. Runtimes use the first file as the default network.
@@ -242,7 +237,7 @@ mod tests {
         assert_eq!(list, serde_json::from_str::<Value>(shipped).unwrap());
         install.cni_version = Some("0.4.0".into());
         let old = conflist(&install, "prod", false, default);
-        assert_eq!((&old["cniVersion"], old.get("cniVersions")), (&json!("0.4.0"), None));
+        assert_eq!((&old["cniVersion"], list.get("cniVersions")), (&json!("0.4.0"), None));
         install.name = Some("podman".into());
         let named = conflist(&install, "prod", false, default);
         assert_eq!(named["plugins"][0]["network"], "prod");

@@ -27,7 +27,9 @@ pub use host::{
 pub use links::Link;
 pub use netlink::Netlink;
 pub use pair::Pair;
-pub use pod::{Difference, PodInterface, addresses_beside, check_pod, configure_pod};
+pub use pod::{
+    Difference, PodInterface, addresses_beside, check_pod, configure_pod, configure_pod_with,
+};
 pub use reattach::ExistingInterface;
 pub use routes::{Route, RouteScope};
 pub use sysctl::{Sysctl, is_host_off, keep_host_off, set_ipv6, set_sysctl};

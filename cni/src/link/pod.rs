@@ -6,6 +6,9 @@
 //!                      default via 10.244.1.1   default via fd00:10:244:1::1
 //! ```
 //!
+//! The cluster's ranges also get routes of their own there, so that they stay reachable if a later
+//! plugin moves the default route.
+//!
 //! If a pod has several interfaces, the first one that is not on a secondary network gets the
 //! default route. Each later interface gets a route to its gateway with a unique metric, and routes
 //! to those of its ranges that do not overlap another interface's routes:
@@ -119,16 +122,31 @@ pub fn configure_pod(
     ifname: &str,
     wanted: &PodInterface,
 ) -> Result<Vec<(IpNetwork, IpAddr)>, LinkError> {
+    configure_pod_with(netns, ifname, wanted, &[])
+}
+
+/// Like [`configure_pod`]. If the interface gets the default route, it also gets routes to those of
+/// the `pinned` ranges that no other interface has. These routes are not returned.
+///
+/// # Errors
+/// See [`configure_pod`].
+pub fn configure_pod_with(
+    netns: &Path,
+    ifname: &str,
+    wanted: &PodInterface,
+    pinned: &[IpNetwork],
+) -> Result<Vec<(IpNetwork, IpAddr)>, LinkError> {
     let netns = Netns::open(netns)?;
     netns.run(|| {
         let mut netlink = Netlink::open()?.with_dump_limit();
         set_up_loopback(&mut netlink)?;
-        configure(&mut netlink, ifname, wanted)
+        configure(&mut netlink, ifname, wanted, pinned)
     })?
 }
 
 /// Compares the interface `ifname` in the namespace at `netns` with `wanted` and returns the
-/// differences. Additional addresses and routes are ignored.
+/// differences. Additional addresses and routes are ignored. So is a default route that a later
+/// plugin moved to another interface or routing table.
 ///
 /// # Errors
 /// Fails if the namespace does not exist or a netlink query fails.
@@ -156,7 +174,18 @@ pub fn check_pod(
             || routes.iter().any(other)
     };
     let all = wanted.routes(link.index, has_later, |_range| true);
-    differences.extend(all.iter().filter_map(|route| compare_route(route, &routes)));
+    let mut missing: Vec<_> = all.iter().filter(|route| !routes.contains(route)).collect();
+    if !missing.is_empty() {
+        let anywhere = without_mtu(netlink.routes_of_all_tables()?);
+        missing.retain(|wanted| {
+            let is_default = wanted.destination.prefix() == 0;
+            let replaces = |route: &Route| {
+                route.destination == wanted.destination && (is_default || route.index == link.index)
+            };
+            !anywhere.iter().any(replaces)
+        });
+    }
+    differences.extend(missing.into_iter().filter_map(|route| compare_route(route, &routes)));
     let later: Vec<IpAddr> =
         wanted.gateways.iter().copied().filter(|gateway| has_later(*gateway)).collect();
     if later.is_empty() {
@@ -213,7 +242,7 @@ fn is_plain_route_to(route: &Route, gateway: IpAddr) -> bool {
 }
 
 /// Returns whether two destinations overlap, ignoring default routes.
-fn overlaps(one: IpNetwork, other: IpNetwork) -> bool {
+pub(super) fn overlaps(one: IpNetwork, other: IpNetwork) -> bool {
     let is_somewhere = one.prefix() > 0 && other.prefix() > 0;
     is_somewhere && (one.contains(other.network()) || other.contains(one.network()))
 }
@@ -230,6 +259,7 @@ fn configure(
     netlink: &mut Netlink,
     ifname: &str,
     wanted: &PodInterface,
+    pinned: &[IpNetwork],
 ) -> Result<Vec<(IpNetwork, IpAddr)>, LinkError> {
     let link = netlink.link(ifname)?;
     if wanted.has_ipv6() {
@@ -267,7 +297,13 @@ fn configure(
     };
     let routes = wanted.routes(link.index, is_later, is_free);
     routes.iter().try_for_each(|route| netlink.set_route(route))?;
-    let later: Vec<_> = wanted.gateways.iter().copied().filter(|one| is_later(*one)).collect();
+    let (later, first): (Vec<_>, Vec<_>) = wanted.gateways.iter().partition(|one| is_later(**one));
+    for gateway in first {
+        let of_family = pinned.iter().filter(|range| range.is_ipv4() == IpAddr::is_ipv4(&gateway));
+        for range in of_family.filter(|range| is_free(**range)) {
+            netlink.set_route(&Route::via(*range, gateway, link.index))?;
+        }
+    }
     if !later.is_empty() {
         netlink.tidy_rules()?;
     }

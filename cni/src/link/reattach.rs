@@ -8,8 +8,10 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::pod::{GSO_SIZE_MAX, gso_max_segments, mac_text};
-use super::{Link, LinkError, Netlink, PodInterface};
+use ipnetwork::IpNetwork;
+
+use super::pod::{GSO_SIZE_MAX, gso_max_segments, mac_text, overlaps};
+use super::{Link, LinkError, Netlink, PodInterface, Route};
 
 /// The contents of the alias, for example `weft 0a:58:0a:f4:01:05 1450 10.244.1.1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,6 +75,33 @@ impl ExistingInterface {
     /// Returns the interface as it is now.
     pub fn link(&self) -> &Link {
         &self.link
+    }
+
+    /// Returns the interface's MAC address if the pod's kernel sends from it, which is the case
+    /// while the interface has one of the pod's `addresses`. A sandbox or virtual machine removes
+    /// them and uses the assigned MAC address.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn mac_in_use(&mut self, addresses: &[IpAddr]) -> Result<Option<[u8; 6]>, LinkError> {
+        let found = self.netlink.addresses(Some(self.link.index))?;
+        let is_used = found.iter().any(|held| addresses.contains(&held.address.ip()));
+        Ok(self.link.mac.filter(|_| is_used))
+    }
+
+    /// Returns those of `ranges` that have a route through another interface and none through this
+    /// one.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn shadowed(&mut self, ranges: &[IpNetwork]) -> Result<Vec<IpNetwork>, LinkError> {
+        let routes = self.netlink.routes()?;
+        let is_shadowed = |range: &IpNetwork| {
+            let is_own =
+                |route: &Route| (route.destination, route.index) == (*range, self.link.index);
+            !routes.iter().any(is_own) && routes.iter().any(|it| overlaps(it.destination, *range))
+        };
+        Ok(ranges.iter().copied().filter(is_shadowed).collect())
     }
 
     /// Returns whether the interface was configured for other gateways than `wanted` has.

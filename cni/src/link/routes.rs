@@ -103,6 +103,15 @@ impl Netlink {
 
     /// Like [`Self::routes`], for the given table.
     pub(super) fn routes_in(&mut self, table: u32) -> Result<Vec<Route>, LinkError> {
+        self.list_routes(Some(table))
+    }
+
+    /// Like [`Self::routes`], for all tables.
+    pub(super) fn routes_of_all_tables(&mut self) -> Result<Vec<Route>, LinkError> {
+        self.list_routes(None)
+    }
+
+    fn list_routes(&mut self, table: Option<u32>) -> Result<Vec<Route>, LinkError> {
         let mut routes = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut request = RouteMessage::default();
@@ -219,14 +228,14 @@ fn describe(action: &str, route: &Route) -> String {
     format!("{action} the route to {}{via} on interface {}", route.destination, route.index)
 }
 
-fn read_route(message: &RouteMessage, table: u32) -> Option<Route> {
+fn read_route(message: &RouteMessage, table: Option<u32>) -> Option<Route> {
     let header = &message.header;
     let of_table = message.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Table(number) => Some(*number),
         _ => None,
     });
-    if of_table.unwrap_or_else(|| header.table.into()) != table || header.kind != RouteType::Unicast
-    {
+    let of_table = of_table.unwrap_or_else(|| header.table.into());
+    if table.is_some_and(|table| table != of_table) || header.kind != RouteType::Unicast {
         return None;
     }
     let is_ipv4 = header.address_family == AddressFamily::Inet;
