@@ -128,9 +128,20 @@ impl Ipam {
     /// # Errors
     /// Fails if the file is locked by another process, is corrupt, or has another format version.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let store = Store::open(path)?;
+        Self::load(Store::open(path)?)
+    }
+
+    /// Reads the current allocations of another process. Changes to the result cannot be saved.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt or has another format version.
+    pub fn open_read_only(path: &Path) -> Result<Self, Error> {
+        Self::load(Store::read_only(path))
+    }
+
+    fn load(store: Store) -> Result<Self, Error> {
         let state = match store.read::<Document, Change>()? {
-            Some((document, changes)) => document.into_state(changes, path)?,
+            Some((document, changes)) => document.into_state(changes, store.path())?,
             None => State::default(),
         };
         Ok(Self { store, state, policy: Policy::default(), shortened: 0, is_dirty: false })

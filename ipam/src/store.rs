@@ -67,8 +67,8 @@ pub enum StoreError {
     /// The file is torn, was changed by hand, or the disk has failed.
     #[error(
         "{} is damaged ({why}). It records the pod addresses of this node; starting without it could \
-         allocate an address twice. Restore it from a backup; or, if no pods are running on this node \
-         (for example after a reboot), move it away with `mv {} {}.damaged` and start again",
+         allocate an address twice. Restore it from a backup, or reboot the node; or, if no pods are \
+         running on this node, move it away with `mv {} {}.damaged` and start again",
         path.display(), path.display(), path.display()
     )]
     Damaged {
@@ -88,7 +88,8 @@ pub struct Store {
     /// Free journal space; `None` if the next change must rewrite the file.
     room: Option<Room>,
     /// Holds the lock for the store's lifetime. The kernel releases it when the process exits.
-    _lock: File,
+    /// `None` for a read-only store.
+    lock: Option<File>,
     #[cfg(test)]
     pub(crate) crash: Option<Crash>,
 }
@@ -109,11 +110,8 @@ impl Store {
     /// # Errors
     /// Fails if another process holds the lock or the directory is unusable.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let directory = match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
-            _ => PathBuf::from("."),
-        };
-        fs::create_dir_all(&directory).map_err(during("create", &directory))?;
+        let mut store = Self::read_only(path);
+        fs::create_dir_all(&store.directory).map_err(during("create", &store.directory))?;
         let lock_path = with_suffix(path, ".lock");
         let lock = OpenOptions::new()
             .create(true)
@@ -134,15 +132,25 @@ impl Store {
             }
             Err(errno) => return Err(during("lock", &lock_path)(errno.into())),
         }
-        Ok(Self {
+        store.lock = Some(lock);
+        Ok(store)
+    }
+
+    /// Opens `path` without its lock. Writes fail with [`StoreError::Locked`].
+    pub(crate) fn read_only(path: &Path) -> Self {
+        let directory = match path.parent() {
+            Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
+            _ => PathBuf::from("."),
+        };
+        Self {
             path: path.to_owned(),
             new_path: with_suffix(path, ".new"),
             directory,
             room: None,
-            _lock: lock,
+            lock: None,
             #[cfg(test)]
             crash: None,
-        })
+        }
     }
 
     /// The file.
@@ -211,6 +219,9 @@ impl Store {
     /// # Errors
     /// Fails on an I/O error. The old file remains, unless only the final directory sync failed.
     pub fn write<T: Serialize>(&mut self, state: &T) -> Result<(), StoreError> {
+        if self.lock.is_none() {
+            return Err(StoreError::Locked { path: with_suffix(&self.path, ".lock") });
+        }
         self.room = None;
         let (bytes, checksum) = encode(state).map_err(during("encode", &self.path))?;
         self.remove_leftover()?;

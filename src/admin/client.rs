@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 use cni::rpc::{Client, ClientError};
 use conf::source::Listing;
+use ipnetwork::IpNetwork;
 
-use crate::api::ipam::{IpamReport, ReleaseRequest, Released};
+use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use crate::api::policy::PolicyStatus;
 use crate::api::services::{EndpointStatus, FlowsQuery, FlowsReport, ServiceStatus};
 use crate::api::{
@@ -63,6 +64,11 @@ impl Admin {
     /// When the daemon does not answer.
     pub fn leases(&self) -> Result<LeasesReport> {
         wait(self.client.get("/v1/leases"))
+    }
+
+    /// Lets a node without a subnet take one of the absent `node`. Returns that node's subnets.
+    pub(crate) fn reclaim(&self, node: &str) -> Result<Vec<IpNetwork>> {
+        wait(self.client.post("/v1/leases/reclaim", &ReclaimRequest { node: node.to_owned() }))
     }
 
     /// Streams events to `each` until it breaks or the daemon exits. Calls `begun` once subscribed.

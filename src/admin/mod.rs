@@ -26,7 +26,7 @@ use tokio::sync::{Notify, watch};
 use vswitch::service::Protocol;
 
 use crate::api::HAND_OVER_PATH;
-use crate::api::ipam::ReleaseRequest;
+use crate::api::ipam::{ReclaimRequest, ReleaseRequest};
 use crate::api::services::{FlowsQuery, FlowsReport};
 use crate::api::{ErrorBody, PortRequest};
 use crate::compile::policies::Scope;
@@ -108,6 +108,7 @@ pub async fn serve(
             "/v1/leases",
             get(async |State(control)| read(control, Control::leases_report).await),
         )
+        .route("/v1/leases/reclaim", post(reclaim))
         .route("/v1/watch", get(move |State(control)| watch(control, watched)))
         .route("/v1/pods", get(async |State(control)| read(control, Control::pods).await))
         .route("/v1/map/pods", get(map_pods))
@@ -286,6 +287,14 @@ async fn release_address(
     released
         .map(|released| Json(released).into_response())
         .map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
+}
+
+async fn reclaim(
+    State(control): State<SharedControl>,
+    Json(ReclaimRequest { node }): Json<ReclaimRequest>,
+) -> Result<Response, Response> {
+    let subnets = blocking(control, move |control| control.reclaim(&node)).await?;
+    subnets.map(|all| Json(all).into_response()).map_err(|why| failure(StatusCode::CONFLICT, why))
 }
 
 async fn add_port(

@@ -109,6 +109,13 @@ pub struct ReleaseRequest {
     pub force: bool,
 }
 
+/// A request to take the subnets of an absent node. The response lists them.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReclaimRequest {
+    /// The node's name or ID.
+    pub(crate) node: String,
+}
+
 /// The response to a [`ReleaseRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Released {

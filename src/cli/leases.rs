@@ -16,14 +16,26 @@ use crate::api::{ExceptionStatus, LeaseStatus, LeasesReport};
 Examples:
   sudo weft leases
   weft leases --node n1               as seen by node n1 of the lab `lab`
+  sudo weft leases --reclaim worker3  take the subnet of a node that will not return
   sudo weft leases -o json | jq -r '.leases[] | select(.state == \"reserved\") | .prefix'")]
 pub(super) struct LeasesArgs {
+    /// On a node that waits for a subnet: take that of this absent node (name or ID) now. Pods that
+    /// still run there lose their network
+    #[arg(long, value_name = "NODE")]
+    reclaim: Option<String>,
+
     #[command(flatten)]
     view: ViewArgs,
 }
 
 pub(super) fn run(arguments: &LeasesArgs, out: &mut impl Write) -> Result<()> {
-    let leases = arguments.view.target.admin()?.leases()?;
+    let admin = arguments.view.target.admin()?;
+    if let Some(node) = &arguments.reclaim {
+        let subnets = admin.reclaim(node)?;
+        let text = format!("released for this node: {}; see `weft status`", join(&subnets));
+        return arguments.view.output.print(&subnets, out, |out| writeln!(out, "{text}"));
+    }
+    let leases = admin.leases()?;
     arguments.view.output.print(&leases, out, |out| print_leases(&leases, out))
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
+use std::slice;
 
 use cni::config::DeviceKind;
 use cni::journal::Journal;
@@ -185,7 +186,7 @@ impl Control {
         released
     }
 
-    fn log_gone(&self, attachment: &Attachment) {
+    pub(super) fn log_gone(&self, attachment: &Attachment) {
         let text = "pod is gone; its addresses were released";
         self.cx.diagnostics.events.emit(Code::PodGone, text, &[("attachment", attachment)]);
     }
@@ -198,7 +199,8 @@ impl Control {
             device::remove_leftover(allocation)?;
         }
         dropped?;
-        self.pods.ipam_mut().release(attachment, now_unix_s())?;
+        let released = self.pods.ipam_mut().release(attachment, now_unix_s())?;
+        self.host.forget(&self.cx, released.iter().flat_map(Allocation::addresses));
         host_ports::remove(&mut self.cx, &mut self.cluster, attachment);
         self.clear(&Topic::Pod(attachment.clone()));
         self.clear(&Topic::Told(attachment.clone()));
@@ -274,52 +276,22 @@ impl Control {
         Ok(Released { address, holder: Some(attachment.to_string()) })
     }
 
-    /// Releases the pods of the previous run that no longer exist, and restores the host ports of
-    /// the others. Call this before the objects are loaded, which rebuilds the nftables table.
-    ///
-    /// # Errors
-    /// None at present: the release is saved later, so that a full disk does not prevent a start.
-    pub fn recover_allocations(&mut self) -> Result<(), AttachError> {
-        self.apply_deletions();
-        for gone in self.pods.recover_allocations(&self.cx.identity.boot_id) {
-            self.log_gone(&gone.attachment);
-        }
-        self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);
-        self.reconcile();
-        Ok(())
-    }
-
-    #[doc(hidden)]
-    pub fn take_stock(&mut self) -> Result<(), AttachError> {
-        self.recover_allocations()
-    }
-
-    /// Reattaches the pods of the previous run.
-    pub fn reattach(&mut self) {
-        self.advertise_pods();
-        self.plug_missing();
-        self.is_reattached = true;
-        self.reconcile();
-        self.pods.report_free_addresses(&mut self.cx);
-    }
-
-    /// Opens the ports that are missing and configures the interfaces that are due.
+    /// Opens the ports that are missing and schedules their interfaces for configuration.
     pub(super) fn plug_missing(&mut self) {
-        for allocation in self.pods.unplugged() {
-            let plugged = self.plug(&allocation);
-            let attachment = allocation.attachment;
+        let missing = self.pods.unplugged();
+        for (allocation, plugged) in missing.iter().zip(self.plug_all(&missing)) {
+            let attachment = &allocation.attachment;
             match plugged {
-                Ok(()) => self.pods.schedule(&attachment),
+                Ok(()) => self.pods.schedule(attachment),
                 Err(error) => {
                     let problem = format!(
                         "pod {attachment} has no network: {error}. Retrying; if its container \
                          is gone, have the runtime call DEL"
                     );
-                    self.raise(Topic::Pod(attachment), problem);
+                    self.raise(Topic::Pod(attachment.clone()), problem);
                 }
             }
         }
-        self.pods.configure_due(&mut self.cx, &self.node);
     }
 
     /// Removes a port whose device disappeared. [`Control::plug_missing`] recreates it.
@@ -414,16 +386,26 @@ impl Control {
         if self.pods.attached().contains_key(&allocation.attachment) {
             return Ok(());
         }
+        self.plug_all(slice::from_ref(allocation)).into_iter().collect()
+    }
+
+    /// Opens the devices and switch ports of allocations that have none, with one table update.
+    fn plug_all(&mut self, allocations: &[Allocation]) -> Vec<Result<(), AttachError>> {
         let (mtu, workers) = (self.node.pod_mtu(), self.engine.workers());
-        let (ix, port) = self.pods.open_port(&mut self.cx, allocation, mtu, workers)?;
+        let open = |allocation| self.pods.open_port(&mut self.cx, allocation, mtu, workers);
+        let opened: Vec<_> = allocations.iter().map(open).collect();
         // Publish first, so that source validation and policies apply to the first frame.
         self.reconcile();
-        if let Err(error) = self.engine.add_port(ix, port) {
-            // Only close the device: it may belong to a running pod.
-            self.unplug(&allocation.attachment)?;
-            return Err(error.into());
-        }
-        Ok(())
+        let add = |(allocation, opened): (&Allocation, Result<_, AttachError>)| {
+            let (ix, port) = opened?;
+            if let Err(error) = self.engine.add_port(ix, port) {
+                // Only close the device: it may belong to a running pod.
+                self.unplug(&allocation.attachment)?;
+                return Err(error.into());
+            }
+            Ok(())
+        };
+        allocations.iter().zip(opened).map(add).collect()
     }
 
     /// Opens the port and configures the interface. Releases a new allocation on failure.
@@ -434,7 +416,9 @@ impl Control {
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
         let done = self
             .plug(allocation)
-            .and_then(|()| LocalPods::configure(&self.cx, &self.node, allocation));
+            .and_then(|()| LocalPods::configure(&self.cx, &self.node, &self.cluster, allocation));
+        self.pods.check_overlap(&self.cx, &allocation.attachment);
+        self.pods.report_overlap(&mut self.cx);
         if done.is_err() && is_new {
             self.detach(&allocation.attachment)?;
         }

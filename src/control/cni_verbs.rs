@@ -6,7 +6,7 @@ use cni::args::Command;
 use cni::config::NetConf;
 use cni::error::{CniError, Code};
 use cni::handler::{self, Assigned, Attach, Check, Collect, Detach, Verb};
-use cni::link::{self, Difference, LinkError, PodInterface};
+use cni::link::{self, LinkError, PodInterface};
 use cni::rpc::{CniRequest, CniResponse};
 use conf::ObjectSource;
 use ipam::{AddressRequest, Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind};
@@ -170,11 +170,19 @@ impl Control {
             return Err(CniError::new(Code::UNKNOWN_CONTAINER, "unknown container")
                 .with_details(format!("{attachment} holds no address on this node: call ADD")));
         };
-        let assigned = self.assigned(&allocation);
+        let mut assigned = self.assigned(&allocation);
         if matches!(allocation.record.port, PortKind::Foreign { .. }) {
             return check_result(&handler::missing_addresses(check, &assigned));
         }
+        let failed = |error: LinkError| CniError::new(Code::CHECK_FAILED, error.to_string());
+        // A later plugin may have set another MAC address, with or without reporting it.
         let mut broken = handler::broken_promises(check, &assigned);
+        if let Some(mac) = self.pods.follow_mac(&mut self.cx, &attachment).map_err(failed)? {
+            assigned.mac = mac.0;
+            let of_current = handler::broken_promises(check, &assigned);
+            broken.retain(|difference| of_current.contains(difference));
+            self.reconcile();
+        }
         let interface = PodInterface {
             mac: assigned.mac,
             mtu: assigned.mtu,
@@ -183,22 +191,13 @@ impl Control {
             ranges: handler::promised_ranges(check),
             is_secondary: self.cx.config.secondary,
         };
-        let failed = |error: LinkError| CniError::new(Code::CHECK_FAILED, error.to_string());
         let mut found =
             link::check_pod(&check.attach.netns, &attachment.ifname, &interface).map_err(failed)?;
         if let Some(pair) = device::pair_of(&allocation) {
             found.extend(pair.check().map_err(failed)?);
         }
-        // A later plugin in the chain may have set and reported another MTU, and the underlay's may
-        // have changed. Results before 1.1.0 have no MTU, so accept any lower one, which is
-        // harmless.
-        let promised_mtu = handler::promised_mtu(check);
-        let is_expected = |difference: &Difference| {
-            let found = difference.found.parse::<u32>().ok();
-            difference.what == "MTU"
-                && found.is_some_and(|mtu| promised_mtu.map_or(mtu < assigned.mtu, |it| it == mtu))
-        };
-        broken.extend(found.iter().filter(|one| !is_expected(one)).map(ToString::to_string));
+        // A later plugin may have set any MTU. The switch signals the path MTU in either case.
+        broken.extend(found.iter().filter(|one| one.what != "MTU").map(ToString::to_string));
         broken.extend(pods::host_ports::differences(
             &self.cluster,
             &allocation,

@@ -28,6 +28,7 @@ mod repairs;
 mod report;
 mod saved_flows;
 mod shared;
+mod startup;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -40,6 +41,7 @@ use conf::source::kubernetes::snapshot::Snapshot;
 use conf::source::{Listing, SharedDirectory, Update};
 use conf::{NodeConfig, Settings};
 use ipam::{Ipam, Policy};
+use ipnetwork::IpNetwork;
 use overlay::gossip::{Ages, Holdings, UnauthenticatedPeer};
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
@@ -70,6 +72,7 @@ use self::report::View;
 pub use self::report::{Report, ServiceViews};
 pub use self::saved_flows::SavedFlows;
 pub use self::shared::SharedControl;
+use self::startup::Stage;
 use crate::announce;
 use crate::api::ipam::IpamReport;
 use crate::api::policy::PolicyStatus;
@@ -105,6 +108,7 @@ pub struct Control {
     cluster: ClusterView,
     pods: LocalPods,
     host: HostNetwork,
+    stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
     is_reattached: bool,
@@ -134,13 +138,8 @@ impl Control {
         identity: Identity,
         mut ipam: Ipam,
     ) -> anyhow::Result<Self> {
-        ipam.set_policy_deferred(Policy {
-            reuse_delay_s: config.ipam.reuse_delay_s.into(),
-            excluded: config.ipam.exclude.clone(),
-            sticky: config.ipam.sticky,
-        });
-        let (v4, v6) = ipam.lease();
-        let held = HeldLease { v4, v6 };
+        configure_ipam(&mut ipam, &config);
+        let held = lease_of(&ipam);
         let node = Node {
             vtep_mac: identity.id.vtep_mac(),
             gateway_v4: None,
@@ -168,6 +167,7 @@ impl Control {
             cx,
             engine,
             started,
+            stage: Stage::Running,
             is_reattached: false,
             generation: 0,
             next_growth: started,
@@ -237,6 +237,19 @@ impl Control {
     }
 }
 
+fn configure_ipam(ipam: &mut Ipam, config: &NodeConfig) {
+    ipam.set_policy_deferred(Policy {
+        reuse_delay_s: config.ipam.reuse_delay_s.into(),
+        excluded: config.ipam.exclude.clone(),
+        sticky: config.ipam.sticky,
+    });
+}
+
+fn lease_of(ipam: &Ipam) -> HeldLease {
+    let (v4, v6) = ipam.lease();
+    HeldLease { v4, v6 }
+}
+
 /// Inputs.
 impl Control {
     /// Applies a new view of the nodes and their subnets.
@@ -251,7 +264,8 @@ impl Control {
         let changed = self.node.set_lease(&mut self.cx, lease, self.pods.ipam_mut());
         self.pods.report_free_addresses(&mut self.cx);
         if changed {
-            self.pods.configure_all(&mut self.cx, &self.node);
+            self.pods.schedule_all(&mut self.cx, &self.node);
+            self.configure_due();
         }
         self.reconcile();
     }
@@ -276,6 +290,16 @@ impl Control {
         self.reconcile();
     }
 
+    /// Allows this node to take the subnets of an absent node at once. `node` is its name or ID.
+    pub(crate) fn reclaim(&mut self, node: &str) -> Result<Vec<IpNetwork>, String> {
+        self.node.reclaim(node)
+    }
+
+    /// Returns the node that [`Control::reclaim`] has named since the last call.
+    pub(crate) fn take_reclaim(&mut self) -> Option<NodeId> {
+        self.node.take_reclaim()
+    }
+
     /// Restricts the tunnel that [`Control::set_underlay`] opens next to one device.
     pub(crate) fn set_tunnel_device(&mut self, device: Option<String>) {
         self.node.set_tunnel_device(device);
@@ -295,7 +319,8 @@ impl Control {
     /// Fails if the tunnel's sockets cannot be opened.
     pub fn set_underlay(&mut self, underlay: Underlay) -> anyhow::Result<()> {
         let opened = self.node.set_underlay(&mut self.cx, &self.engine, underlay);
-        self.pods.configure_all(&mut self.cx, &self.node);
+        self.pods.schedule_all(&mut self.cx, &self.node);
+        self.configure_due();
         self.reconcile();
         opened
     }
@@ -520,6 +545,10 @@ impl Control {
     /// Returns whether new pods can be attached.
     pub fn is_ready(&self) -> bool {
         self.view().is_ready()
+    }
+
+    pub(crate) fn lease_phase(&self) -> LeasePhase {
+        self.node.phase()
     }
 
     /// Returns all known nodes.

@@ -5,9 +5,11 @@ use std::time::{Duration, Instant};
 use std::{iter, mem};
 
 use vswitch::port::PortIx;
+use vswitch::verdict::Reason;
 
 use super::cluster::log_denials;
 use super::repairs::Subject;
+use super::startup::Stage;
 use super::{Control, Topic};
 use crate::api::ProblemTopic;
 use crate::compile;
@@ -24,6 +26,9 @@ impl Control {
     /// switch's tables, the host, announcements.
     pub(super) fn reconcile(&mut self) {
         self.cluster.reconcile(&mut self.cx, self.node.underlay_address());
+        if self.stage == Stage::Loading {
+            return;
+        }
         self.host.open(&mut self.cx, &self.node);
         if mem::take(&mut self.cx.dirty.tables) {
             self.publish();
@@ -36,6 +41,9 @@ impl Control {
             let problem =
                 format!("cannot attach {} to the switch: {error}", self.cx.config.host.interface);
             self.raise(Topic::Node(ProblemTopic::Host), problem);
+        }
+        if self.stage == Stage::Attaching {
+            return;
         }
         self.host.reconcile(&mut self.cx, &self.node, &mut self.cluster);
         // The host may have lost or gained its source validation.
@@ -91,7 +99,19 @@ impl Control {
         self.apply_deletions();
         self.scan_for_gone_pods();
         self.plug_missing();
+        self.configure_due();
+        let spoofed = self.engine.counters().sum().dropped(Reason::Spoofed);
+        self.pods.follow_macs(&mut self.cx, spoofed);
+        self.reconcile();
         self.cluster.scan_rejected(&mut self.cx);
+    }
+
+    /// Configures the pods' interfaces that are due.
+    pub(super) fn configure_due(&mut self) {
+        if self.stage == Stage::Running {
+            self.pods.configure_due(&mut self.cx, &self.node, &self.cluster);
+            self.pods.report_overlap(&mut self.cx);
+        }
     }
 
     /// Compares the host with its desired state and repairs the differences.

@@ -13,7 +13,7 @@ use rand::rngs::SysRng;
 
 use crate::control::{Control, SharedControl, Topic, now_unix_s};
 use crate::kubernetes::memory::{self, SnapshotWriter};
-use crate::kubernetes::placement::{Decision, Placement, decide};
+use crate::kubernetes::placement::{self, Decision, Placement, decide};
 
 /// A Kubernetes cluster whose objects are watched.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub enum Place {
     Same,
     /// The placement has become known and yields this configuration.
     New(Arc<NodeConfig>),
-    /// The subnets or the address changed, and with them the effective configuration.
+    /// The subnets, the address or the seeds changed, and with them the effective configuration.
     Changed,
 }
 
@@ -69,10 +69,7 @@ impl Cluster {
         let objects = SharedObjects::new(api, Timing::default(), seed);
         let state = &config.paths.state;
         let placement = Placement::load(state).with_context(|| {
-            format!(
-                "cannot read {}: remove it",
-                state.join(crate::kubernetes::placement::FILE).display()
-            )
+            format!("cannot read {}: remove it", state.join(placement::FILE).display())
         })?;
         let for_control = objects.clone();
         let name = control
@@ -95,6 +92,20 @@ impl Cluster {
         control.with(move |control| restore_snapshot(&config, control)).await?;
         self.source = Some(Source::resume(self.objects.clone()));
         Ok(())
+    }
+
+    /// Starts the watches without a snapshot and applies their updates. Returns `true` once all
+    /// objects are loaded, or `false` as soon as a request fails.
+    pub(super) async fn sync(&mut self, control: &SharedControl) -> Result<bool> {
+        self.source = Some(Source::resume(self.objects.clone()));
+        loop {
+            let update = self.next().await;
+            control.with(move |control| control.update_kubernetes(update)).await?;
+            let health = self.objects.health();
+            if health.complete || health.reason.is_some() {
+                return Ok(health.complete);
+            }
+        }
     }
 
     /// Returns the effective configuration, if the placement is known.
@@ -168,6 +179,8 @@ impl Cluster {
         let mut control = control.lock();
         let cluster = control.cluster();
         let decision = decide(&self.config, &self.name, &cluster.read(), waited);
+        let shared = placement::shared_address(&self.config, &self.name, &cluster.read());
+        control.set_problem(Topic::Services("node address"), shared);
         let topic = Topic::PodCidrs;
         let new = match (decision, &self.placement) {
             (Decision::Placed(new), _) => new,
@@ -198,11 +211,11 @@ impl Cluster {
                 ),
             );
         }
-        let is_changed = (&old.pod_cidrs, old.address) != (&next.pod_cidrs, next.address);
-        if old != next {
-            self.save_placement(next);
+        if old == next {
+            return Place::Same;
         }
-        if is_changed { Place::Changed } else { Place::Same }
+        self.save_placement(next);
+        Place::Changed
     }
 
     fn save_placement(&mut self, placement: Placement) {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use conf::NodeConfig;
-use overlay::agent::{Agent, AgentConfig, AgentHandle, Binding};
-use overlay::config::LeaseConfig;
+use conf::{NodeConfig, ReclaimConfig};
+use overlay::agent::{Agent, AgentConfig, AgentHandle, AgentOptions};
 use overlay::gossip::{Event, GossipConfig, Holdings, LeaseState, LocalNode, PersistedState};
+use overlay::node_id::NodeId;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use tokio::sync::{mpsc, watch};
@@ -19,6 +19,9 @@ use crate::api::{LeasePhase, ProblemTopic};
 use crate::control::{Control, HeldLease, SharedControl, Topic};
 use crate::events::log_gossip;
 
+/// Name of the gossip state in the state directory.
+pub(super) const STATE_FILE: &str = "gossip.json";
+
 /// Timeout for sending the leave message.
 const LEAVE_MAX: Duration = Duration::from_secs(3);
 
@@ -27,6 +30,7 @@ const FLUSH_MAX: Duration = Duration::from_secs(2);
 
 /// The running gossip agent and its channels.
 pub(super) struct Gossip {
+    id: NodeId,
     agent: AgentHandle,
     map: watch::Receiver<Arc<SubnetMap>>,
     pods: watch::Receiver<Arc<PodMap>>,
@@ -56,6 +60,7 @@ impl Gossip {
     /// Starts the agent on the underlay address.
     pub(super) async fn start(
         config: &NodeConfig,
+        reclaim: &ReclaimConfig,
         control: &SharedControl,
         selected: &Selected,
     ) -> Result<Self> {
@@ -76,17 +81,18 @@ impl Gossip {
             has_seeds: !config.seeds.is_empty(),
             memory: PersistedState::default(),
         };
-        let mut binding = Binding::default();
-        binding.address = Some(underlay.address);
-        binding.device = selected.device();
+        let mut options = AgentOptions::default();
+        options.address = Some(underlay.address);
+        options.device = selected.device();
+        options.reclaim_after = Duration::from_secs(reclaim.after_s.into());
         let agent_config = AgentConfig {
             gossip,
             local,
-            seeds: config.seeds.iter().map(ToString::to_string).collect(),
-            state_file: config.paths.state.join("gossip.json"),
+            seeds: seeds(config),
+            state_file: config.paths.state.join(STATE_FILE),
             key_file: (!config.overlay.insecure).then(|| config.overlay.key_file.clone()),
         };
-        let mut agent = Agent::spawn_bound(agent_config, &binding).await?;
+        let mut agent = Agent::spawn_with(agent_config, &options).await?;
         let mut own_pods = control
             .with(|control| {
                 // Refresh the pods' ages, which the agent counts from now.
@@ -103,15 +109,26 @@ impl Gossip {
         let events = agent.take_events().context("the gossip agent's events were already taken")?;
         let advertised = Holdings::default();
         let full_names = FullNames::default();
-        let mut gossip =
-            Self { agent, map, pods, own_pods, lease, keys, events, advertised, full_names };
+        let mut gossip = Self {
+            id: identity.id,
+            agent,
+            map,
+            pods,
+            own_pods,
+            lease,
+            keys,
+            events,
+            advertised,
+            full_names,
+        };
         gossip.advertise_holdings(control).await?;
         Ok(gossip)
     }
 
-    /// Applies a new lease configuration.
-    pub(super) async fn configure(&self, lease: LeaseConfig) {
-        self.agent.configure(lease).await;
+    /// Applies a new lease configuration and new seeds.
+    pub(super) async fn configure(&self, config: &NodeConfig) {
+        self.agent.configure(config.lease.clone()).await;
+        self.agent.set_seeds(seeds(config)).await;
     }
 
     /// Whether another node is alive.
@@ -138,7 +155,7 @@ impl Gossip {
     }
 
     /// Waits for the next update. Meanwhile, advertises changes of the local pods.
-    async fn update(&mut self) -> GossipUpdate {
+    pub(super) async fn update(&mut self) -> GossipUpdate {
         loop {
             return tokio::select! {
                 changed = self.map.changed() => match changed {
@@ -179,14 +196,14 @@ impl Gossip {
         control: &SharedControl,
     ) -> Result<()> {
         match update {
-            GossipUpdate::Map(map) => {
-                self.learn_names(Arc::clone(&map), control).await?;
-                let map = self.full_names.restore(map);
-                control.with(|control| control.set_map(map)).await?;
-                self.advertise_holdings(control).await
-            }
+            GossipUpdate::Map(map) => self.apply_map(map, control).await,
             GossipUpdate::Pods(pods) => control.with(|control| control.set_pods(pods)).await,
             GossipUpdate::Lease(lease) => {
+                // A confirmed lease lets traffic flow, so the nodes and pods must be known.
+                let map = Arc::clone(&self.map.borrow_and_update());
+                self.apply_map(map, control).await?;
+                let pods = Arc::clone(&self.pods.borrow_and_update());
+                control.with(|control| control.set_pods(pods)).await?;
                 control.with(move |control| set_lease(control, &lease)).await?;
                 self.advertise_holdings(control).await
             }
@@ -198,6 +215,17 @@ impl Gossip {
             }
             GossipUpdate::Ended => bail!("the gossip agent exited unexpectedly; see the log above"),
         }
+    }
+
+    async fn apply_map(&mut self, map: Arc<SubnetMap>, control: &SharedControl) -> Result<()> {
+        self.learn_names(Arc::clone(&map), control).await?;
+        let (map, problem) = node_names::distinguish(self.full_names.restore(map), self.id);
+        let apply = |control: &mut Control| {
+            control.set_map(map);
+            control.set_problem(Topic::Node(ProblemTopic::Conflict), problem);
+        };
+        control.with(apply).await?;
+        self.advertise_holdings(control).await
     }
 
     /// Looks up the full names of the members of `map`. Returns whether any was newly found.
@@ -221,6 +249,9 @@ impl Gossip {
             self.map.mark_changed();
         }
         self.advertise_holdings(control).await?;
+        if let Some(id) = control.with(Control::take_reclaim).await? {
+            self.agent.allow_reclaim(id).await;
+        }
         let (counters, strangers) = (self.agent.counters(), self.agent.strangers());
         let refused = counters.refused.iter().map(|(reason, n)| (reason.name().to_owned(), *n));
         let refused = refused.collect();
@@ -266,6 +297,10 @@ pub(super) async fn next_gossip_update(gossip: &mut Option<Gossip>) -> GossipUpd
     }
 }
 
+fn seeds(config: &NodeConfig) -> Vec<String> {
+    config.seeds.iter().map(ToString::to_string).collect()
+}
+
 fn set_lease(control: &mut Control, state: &LeaseState) {
     let (phase, problem) = match state {
         LeaseState::Held { prefixes } => return control.set_lease(HeldLease::new(prefixes)),
@@ -274,8 +309,9 @@ fn set_lease(control: &mut Control, state: &LeaseState) {
         LeaseState::Exhausted { ranges, .. } => {
             let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
             let problem = format!(
-                "every subnet of {} belongs to another node: add a range under [lease], or remove nodes that \
-                 will not return (`weft nodes`)",
+                "every subnet of {} belongs to another node: add a range under [lease]. The subnet \
+                 of an absent node is taken after `after_s` under [reclaim], or at once with \
+                 `weft leases --reclaim NODE`",
                 ranges.join(", ")
             );
             (LeasePhase::Exhausted, Some(problem))

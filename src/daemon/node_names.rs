@@ -1,7 +1,7 @@
-//! Node names that exceed the length limit of the gossip record.
+//! The names of the members, as the control plane needs them: complete, for comparison with Node
+//! objects and `nodeName` fields, and unique, because it identifies nodes by name.
 //!
-//! A node advertises a shortened name. Receivers restore the full name before the map reaches the
-//! control plane, which compares member names with Node objects and `nodeName` fields.
+//! A node advertises a shortened name if its own exceeds the limit of the gossip record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::cluster::ClusterState;
 use overlay::gossip::NAME_LEN_MAX;
+use overlay::node_id::NodeId;
 use overlay::subnet::SubnetMap;
 
 /// Separates the prefix from the hash. Valid node names never contain it.
@@ -26,6 +27,41 @@ pub(super) fn advertised(name: &str) -> String {
     let hash = digest(&SHA256, name.as_bytes());
     let hash: String = hash.as_ref()[..HASH_LEN].iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{prefix}{SEPARATOR}{hash}")
+}
+
+/// Appends the short ID to the name of each live member that shares it with the node `own` or with
+/// one of a lower ID. Also describes the first duplicate.
+pub(super) fn distinguish(
+    mut map: Arc<SubnetMap>,
+    own: NodeId,
+) -> (Arc<SubnetMap>, Option<String>) {
+    let others = map.members.values().filter(|member| member.id != own);
+    let live = map.members.get(&own).into_iter().chain(others).filter(|it| it.state.is_active());
+    let (mut holders, mut duplicates, mut problem) = (BTreeMap::new(), Vec::new(), None);
+    for member in live {
+        let holder = *holders.entry(&member.name).or_insert(member);
+        if holder.id != member.id {
+            duplicates.push(member.id);
+        }
+        // With one address, this is a node that has a new ID, or an address conflict.
+        if holder.underlay != member.underlay {
+            problem.get_or_insert_with(|| {
+                format!(
+                    "the nodes at {} and {} are both named {}. Traffic between them works, but \
+                     `nodeName` in objects is ambiguous: set a unique `name` on one and restart \
+                     its weftd",
+                    holder.underlay, member.underlay, member.name
+                )
+            });
+        }
+    }
+    for id in duplicates {
+        if let Some(member) = Arc::make_mut(&mut map).members.get_mut(&id) {
+            let name = format!("{}{SEPARATOR}{}", member.name, id.short());
+            Arc::make_mut(&mut member.profile).name = name;
+        }
+    }
+    (map, problem)
 }
 
 /// The full names of the members that advertise a shortened one.

@@ -1,10 +1,9 @@
 //! The daemon's lifecycle: startup, main loop, and shutdown in reverse order.
 //!
-//! The startup order is state, switch, underlay, objects, existing pods, gossip (which provides the
-//! lease) and admin socket. Existing local pods can therefore communicate before any other node is
-//! contacted. The state is opened once this daemon holds its lock: see [`succession`].
+//! The startup order is objects, underlay, gossip (which confirms the lease), existing pods, host
+//! configuration and admin socket. Existing local pods can communicate before any other node has
+//! answered. Only objects are loaded before this daemon holds the lock: see [`succession`].
 
-use std::fs;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,8 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use conf::source::{Update, Watcher};
-use conf::{NodeConfig, ObjectSource, Settings};
-use ipam::Ipam;
+use conf::{NodeConfig, Settings};
 use overlay::node_id::NodeId;
 use overlay::path::probe::PathEvent;
 use overlay::seal::KeyFile;
@@ -21,19 +19,19 @@ use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{interval, timeout};
+use tokio::time::{interval, timeout, timeout_at};
 
-use super::STOP_TIMEOUT;
 use super::gossip::{Gossip, next_gossip_update};
 use super::health_file::{Health, HealthFile};
 use super::names::DnsServer;
+use super::objects::Loaded;
 use super::servers::Servers;
-use super::services;
 use super::succession::{self, Handover};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
-use crate::api::{self, ProblemTopic};
-use crate::control::{Control, Identity, SavedFlows, SharedControl, Topic};
+use super::{STOP_TIMEOUT, recovery, services};
+use crate::api::{self, LeasePhase, ProblemTopic};
+use crate::control::{Control, SavedFlows, SharedControl, Topic};
 use crate::daemon::cluster::{Cluster, Place};
 use crate::daemon::writer;
 use crate::events::{Code, EventLog};
@@ -48,6 +46,9 @@ const UNDERLAY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long reattaching existing pods waits for the underlay's MTU.
 const UNDERLAY_WAIT: Duration = Duration::from_millis(200);
+
+/// How long configuring the host waits for peers to confirm the lease, which resumes their traffic.
+const LEASE_WAIT: Duration = Duration::from_millis(300);
 
 /// Runs the daemon until it is stopped. `origin` is the source for reloading `config`.
 pub(super) async fn run(
@@ -68,12 +69,13 @@ pub(super) async fn run(
         .with_context(|| format!("{} cannot be used", origin.file.display()))?;
     // Install the handlers before any slow step, so that a stop is always clean.
     let mut signals = Signals::listen()?;
-    let ipam = tokio::select! {
-        ipam = succession.open(&config) => ipam?,
+    let acquired = tokio::select! {
+        acquired = succession.acquire(&config) => acquired?,
         () = signals.stop.recv() => return Ok(()),
     };
     let watchdog = Watchdog::start(Arc::clone(&status)).context("cannot start the watchdog")?;
-    let mut daemon = Daemon::start(config, origin, ipam).await?;
+    let loaded = acquired.activate(&config).await?;
+    let mut daemon = Daemon::start(config, origin, loaded).await?;
     match daemon.main_loop(&mut signals, &watchdog, &status).await? {
         End::Stop => daemon.stop().await,
         End::HandOver => daemon.hand_over(health_file.as_deref()).await,
@@ -128,13 +130,9 @@ struct Daemon {
 }
 
 impl Daemon {
-    async fn start(settings: Settings, origin: Origin, ipam: Ipam) -> Result<Self> {
+    async fn start(settings: Settings, origin: Origin, loaded: Loaded) -> Result<Self> {
+        let Loaded { control, watcher, cluster } = loaded;
         let config = Arc::new(settings.node.clone());
-        let control = SharedControl::new(build(&settings, ipam)?);
-        let mut cluster = match config.objects.source {
-            ObjectSource::Manifests => None,
-            ObjectSource::Kubernetes => Some(Cluster::open(&config, &control).await?),
-        };
         let placed = match &cluster {
             Some(cluster) => cluster.config(),
             None => Some(Arc::clone(&config)),
@@ -148,18 +146,22 @@ impl Daemon {
         if let Ok(chosen) = timeout(UNDERLAY_WAIT, underlay.chosen()).await {
             chosen?;
         }
-        control.with(Control::recover_allocations).await??;
-        // Load policies and flows before existing pods get their ports.
-        let watcher = match &mut cluster {
-            None => Some(watch_objects(&config, &control).await?),
-            Some(cluster) => {
-                cluster.start(&control).await?;
-                None
+        // Start gossip before signalling readiness, because its state file may be corrupt. It
+        // contacts the peers while the pods are reattached.
+        let mut gossip = match (underlay.known(), &placed) {
+            (Some(underlay), Some(placed)) => {
+                Some(Gossip::start(placed, &settings.reclaim, &control, underlay).await?)
             }
+            (Some(_) | None, _) => None,
         };
+        // Restore flows before existing pods get their ports.
         control.with(|control| control.resume_flows()).await?;
         let dns = DnsServer::start(&config.dns, &control).await?;
         control.with(Control::reattach).await?;
+        if let Some(gossip) = &mut gossip {
+            await_lease(gossip, &control).await?;
+        }
+        control.with(Control::finish_startup).await?;
 
         let mut tasks = JoinSet::new();
         let (monitor, path_events) = control
@@ -167,13 +169,6 @@ impl Daemon {
             .await?
             .context("the path monitor was already taken")?;
         tasks.spawn(endless("path monitor", monitor.run()));
-        // Start gossip before signalling readiness, because its state file may be corrupt.
-        let gossip = match (underlay.known(), &placed) {
-            (Some(underlay), Some(placed)) => {
-                Some(Gossip::start(placed, &control, underlay).await?)
-            }
-            (Some(_) | None, _) => None,
-        };
         services::start(&control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;
         tasks.spawn(endless("flow saver", flows.clone().run()));
@@ -221,7 +216,8 @@ impl Daemon {
             if let (None, Some(underlay), Some(placed)) =
                 (&self.gossip, self.underlay.known(), &self.placed)
             {
-                self.gossip = Some(Gossip::start(placed, &self.control, underlay).await?);
+                let reclaim = &self.settings.reclaim;
+                self.gossip = Some(Gossip::start(placed, reclaim, &self.control, underlay).await?);
             }
             tokio::select! {
                 () = signals.stop.recv() => return Ok(End::Stop),
@@ -271,7 +267,7 @@ impl Daemon {
         };
         self.settings.node = NodeConfig::clone(&config);
         if let (Some(gossip), Some(placed)) = (&self.gossip, &self.placed) {
-            gossip.configure(placed.lease.clone()).await;
+            gossip.configure(placed).await;
         }
         Ok(())
     }
@@ -305,6 +301,7 @@ impl Daemon {
             gossip.and_then(Gossip::storage_problem),
             self.underlay.storage_problem(),
             health_file.problem(),
+            recovery::problem(&self.settings.paths.state),
         ];
         let mut contact = gossip.map(Gossip::contact_problems).unwrap_or_default();
         contact.extend(self.underlay.route_problem());
@@ -337,7 +334,7 @@ impl Daemon {
             Place::Changed => {
                 self.placed = cluster.config();
                 if let (Some(gossip), Some(placed)) = (&self.gossip, &self.placed) {
-                    gossip.configure(placed.lease.clone()).await;
+                    gossip.configure(placed).await;
                 }
             }
         }
@@ -451,39 +448,15 @@ pub(super) async fn endless(name: &str, task: impl Future<Output = ()>) -> Resul
     bail!("the {name} exited unexpectedly")
 }
 
-/// Opens the rest of the last run's state and starts the switch.
-fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
-    let paths = &config.paths;
-    fs::create_dir_all(&paths.run)
-        .with_context(|| format!("cannot create the directory {}", paths.run.display()))?;
-    let identity = Identity {
-        id: NodeId::load_or_create(&paths.state.join("node-id"))?,
-        name: config.node_name().map_err(anyhow::Error::msg)?.to_string(),
-        boot_id: boot_id()?,
-    };
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), name = identity.name, id = %identity.id, "weftd is starting");
-    Control::with_settings(config.clone(), identity, ipam)
-}
-
-fn boot_id() -> Result<String> {
-    let path = "/proc/sys/kernel/random/boot_id";
-    let text = fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-    Ok(text.trim().to_owned())
-}
-
-/// Loads the manifests and starts to watch them.
-async fn watch_objects(config: &NodeConfig, control: &SharedControl) -> Result<Watcher> {
-    let (dir, shared) = (config.objects.dir.clone(), control.clone());
-    tokio::task::spawn_blocking(move || {
-        let changed = shared.clone();
-        let deliver = move |update| changed.lock().update_objects(update);
-        let (watcher, first) = Watcher::start(&dir, deliver)
-            .with_context(|| format!("cannot watch {}", dir.display()))?;
-        shared.lock().set_directory(watcher.directory(), first);
-        Ok(watcher)
-    })
-    .await
-    .context("the watcher panicked")?
+/// Applies gossip updates until the previous run's lease is confirmed or lost, with a timeout.
+async fn await_lease(gossip: &mut Gossip, control: &SharedControl) -> Result<()> {
+    let deadline = tokio::time::Instant::now() + LEASE_WAIT;
+    while control.with(|control| control.lease_phase()).await? == LeasePhase::Returning
+        && let Ok(update) = timeout_at(deadline, gossip.update()).await
+    {
+        gossip.apply(update, control).await?;
+    }
+    Ok(())
 }
 
 /// Waits for the next Kubernetes update, or forever if objects come from files.

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! old daemon                               new daemon, started with --take-over
-//! carries pod traffic                      reads its configuration
+//! carries pod traffic                      loads and compiles the objects
 //! saves its flows           ◄─ hand over ─ sends the request
 //! releases all resources    ─── lock ────► carries pod traffic
 //! stands by until it is stopped
@@ -22,16 +22,18 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use cni::rpc::Client;
 use conf::{NodeConfig, Settings};
-use ipam::{Ipam, StoreError};
+use ipam::Ipam;
 use overlay::state_file;
 use tokio::time::{Instant, sleep};
 
+use super::objects::Loaded;
+use super::recovery;
 use crate::api::HAND_OVER_PATH;
 use crate::reload::Origin;
-use crate::uninstall::{ALLOCATIONS, FORMER_CONFIG};
+use crate::uninstall::FORMER_CONFIG;
 
 /// Interval for polling the lock during a takeover. Pod traffic is interrupted meanwhile.
-const TAKEOVER_POLL: Duration = Duration::from_millis(20);
+const TAKEOVER_POLL: Duration = Duration::from_millis(5);
 
 /// Interval for polling the lock on standby, which may last for days.
 const STANDBY_POLL: Duration = Duration::from_millis(200);
@@ -54,20 +56,35 @@ pub(super) enum Handover {
 }
 
 impl Handover {
-    /// Opens the IPAM store, whose lock makes this the active daemon.
+    /// Makes this the active daemon.
     ///
     /// # Errors
-    /// Fails if the store is unreadable, or if it is locked and `self` is [`Handover::Refuse`].
-    pub(super) async fn open(self, config: &NodeConfig) -> Result<Ipam> {
-        let path = config.paths.state.join(ALLOCATIONS);
+    /// Fails if the state is unreadable, or if it is locked and `self` is [`Handover::Refuse`].
+    pub(super) async fn acquire(self, settings: &Settings) -> Result<Acquired> {
+        let mut loaded = None;
+        if self == Self::TakeOver && recovery::open_allocations(settings)?.is_err() {
+            let early = Loaded::beside_running(settings).await.inspect_err(|error| {
+                tracing::warn!(
+                    "cannot load objects before the handover, so it takes longer: {error:#}"
+                );
+            });
+            loaded = early.ok();
+        }
+        let ipam = self.lock(settings).await?;
+        recovery::repair(settings)?;
+        Ok(Acquired { ipam, loaded })
+    }
+
+    /// Opens the IPAM store, whose lock makes this the active daemon.
+    async fn lock(self, config: &NodeConfig) -> Result<Ipam> {
         if self == Self::StandBy {
             tracing::info!("standing by for the running daemon");
             sleep(HEAD_START).await;
         }
         let mut request = Request::default();
         loop {
-            match Ipam::open(&path) {
-                Err(ipam::Error::Store(StoreError::Locked { .. })) if self != Self::Refuse => {}
+            match recovery::open_allocations(config)? {
+                Err(_locked) if self != Self::Refuse => {}
                 opened => return Ok(opened?),
             }
             if self == Self::TakeOver {
@@ -75,6 +92,24 @@ impl Handover {
             }
             sleep(if self == Self::TakeOver { TAKEOVER_POLL } else { STANDBY_POLL }).await;
         }
+    }
+}
+
+/// The lock on the state, with the objects if they were loaded before the handover.
+pub(super) struct Acquired {
+    ipam: Ipam,
+    loaded: Option<Loaded>,
+}
+
+impl Acquired {
+    /// Returns the control plane, with its objects loaded and in charge of the node.
+    pub(super) async fn activate(self, settings: &Settings) -> Result<Loaded> {
+        let (loaded, locked) = match self.loaded {
+            Some(loaded) => (loaded, Some(self.ipam)),
+            None => (Loaded::from_disk(settings, self.ipam).await?, None),
+        };
+        loaded.control.with(move |control| control.activate(locked)).await?;
+        Ok(loaded)
     }
 }
 

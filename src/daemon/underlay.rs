@@ -14,9 +14,10 @@ use conf::{NodeConfig, Settings};
 use overlay::interfaces::{InterfaceAddress, interfaces};
 use overlay::underlay::{Underlay, UnderlaySelector, select, source_towards};
 use overlay::underlay_pin::{self, Pin, routed_elsewhere};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::seeds::Seeds;
 use crate::api::ProblemTopic;
 use crate::control::{Control, SharedControl, Topic};
 use crate::events::Code;
@@ -24,9 +25,6 @@ use crate::events::Code;
 /// Consecutive checks that must miss the address before it is replaced: renewing a DHCP lease may
 /// remove it briefly.
 const GONE_CHECKS: u32 = 2;
-
-/// Timeout for resolving a seed's name.
-const RESOLVE_MAX: Duration = Duration::from_secs(5);
 
 /// How long an exit waits for the pin to be saved.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
@@ -101,9 +99,10 @@ fn link_name(underlay: &Underlay) -> &str {
 /// The result of a successful selection.
 #[derive(Debug)]
 struct Choice {
-    selected: Selected,
-    /// The resolved seeds; empty unless the selector is `auto`.
-    seeds: Vec<SocketAddr>,
+    /// `None` if the address in use was selected again.
+    selected: Option<Selected>,
+    /// Empty unless the selector is `auto`.
+    seeds: Seeds,
     /// The pin that was read from the state file.
     loaded: Option<Pin>,
 }
@@ -114,7 +113,7 @@ pub(super) struct UnderlayAddress {
     /// `address` under `[advertise]`.
     public: Option<IpAddr>,
     known: Option<Selected>,
-    seeds: Vec<SocketAddr>,
+    seeds: Seeds,
     choosing: Option<JoinHandle<Result<Option<Choice>>>>,
     checks_without_address: u32,
     /// The interface through which the seeds are routed, if it is not the one in use.
@@ -129,7 +128,7 @@ impl UnderlayAddress {
         Self {
             public: settings.advertise.address,
             known: None,
-            seeds: Vec::new(),
+            seeds: Seeds::default(),
             choosing: None,
             checks_without_address: 0,
             routed_through: None,
@@ -171,10 +170,13 @@ impl UnderlayAddress {
         ))
     }
 
-    /// Reports that the seeds are routed through another interface than the pinned one.
+    /// Reports that the interface is a guess, or that the seeds are routed through another one.
     pub(super) fn route_problem(&self) -> Option<String> {
-        let other = self.routed_through.as_ref().filter(|_| self.is_pinned)?;
-        let own = &self.known.as_ref()?.underlay.interface;
+        let known = &self.known.as_ref()?.underlay;
+        if !self.is_pinned {
+            return self.seeds.guess_problem(known);
+        }
+        let (own, other) = (&known.interface, self.routed_through.as_ref()?);
         Some(format!(
             "the seeds are routed through {other}, but the underlay stays on {own}: restore the \
              route, or set `address = \"{other}\"` under [underlay] and restart weftd to move"
@@ -207,17 +209,21 @@ impl UnderlayAddress {
         self.choosing = None;
         let chosen = chosen.context("the underlay selection task panicked")??;
         let Some(Choice { selected, seeds, loaded }) = chosen else { return Ok(false) };
-        let own = [selected.underlay.address, selected.advertised];
-        let is_seed = seeds.iter().any(|seed| own.contains(&seed.ip()));
-        (self.known, self.seeds) = (Some(selected), seeds);
-        (self.checks_without_address, self.routed_through) = (0, None);
+        let is_new = selected.is_some();
+        if is_new {
+            self.known = selected;
+            (self.checks_without_address, self.routed_through) = (0, None);
+        }
+        let own = self.known.iter().flat_map(|known| [known.underlay.address, known.advertised]);
+        let is_seed = own.into_iter().any(|own| seeds.addresses.iter().any(|it| it.ip() == own));
+        self.seeds = seeds;
         if loaded.is_some() {
             (self.is_pinned, self.file.saved) = (true, loaded);
         }
         if self.is_pinned || is_seed {
             self.pin();
         }
-        Ok(true)
+        Ok(is_new)
     }
 
     /// Checks the address in use, or starts a selection if there is none. Returns whether gossip
@@ -240,7 +246,8 @@ impl UnderlayAddress {
             return Ok(false);
         };
         let check = {
-            let (config, known, seeds) = (Arc::clone(config), known.clone(), self.seeds.clone());
+            let (config, known, seeds) =
+                (Arc::clone(config), known.clone(), self.seeds.addresses.clone());
             let public = self.public;
             move |control: &mut Control| check(control, &config, public, &known, &seeds)
         };
@@ -253,7 +260,14 @@ impl UnderlayAddress {
             }
             AddressState::Same { routed_through } => {
                 (self.routed_through, self.checks_without_address) = (routed_through, 0);
-                (self.routed_through.is_some() && !self.is_pinned).then_some(Limit::None)
+                let may_move = match config.underlay.address {
+                    // A seed's name may resolve only now, or the route to it may have changed.
+                    UnderlaySelector::Auto => !self.is_pinned && !config.seeds.is_empty(),
+                    // The Node object's address may have changed.
+                    UnderlaySelector::Address(wanted) => wanted != known.underlay.address,
+                    UnderlaySelector::Interface(_) | UnderlaySelector::Cidr(_) => false,
+                };
+                may_move.then_some(Limit::None)
             }
             AddressState::Gone => {
                 self.checks_without_address = self.checks_without_address.saturating_add(1);
@@ -315,11 +329,15 @@ async fn choose(
     former: Option<Selected>,
 ) -> Result<Option<Choice>> {
     let is_auto = config.underlay.address == UnderlaySelector::Auto;
-    let seeds = if is_auto { resolve_seeds(&config).await } else { Vec::new() };
+    let mut seeds = if is_auto { Seeds::resolve(&config).await } else { Seeds::default() };
+    // A failed lookup is no reason to fall back to the default route.
+    if is_auto && seeds.addresses.is_empty() && matches!(limit, Limit::None) {
+        return Ok(None);
+    }
     let limit = if is_auto { limit } else { Limit::None };
     let work = move |control: &mut Control| {
-        let choice = match find(&config, public, limit, seeds) {
-            Ok(choice) => choice,
+        let (selected, loaded) = match find(&config, public, limit, &mut seeds) {
+            Ok(found) => found,
             // The loss of the former address is already reported.
             Err(_) if former.is_some() => return Ok(None),
             Err(error) => {
@@ -327,12 +345,13 @@ async fn choose(
                 return Ok(None);
             }
         };
-        let Underlay { address, interface, mtu } = &choice.selected.underlay;
+        let Underlay { address, interface, mtu } = &selected.underlay;
         let about: [(&str, &dyn ToString); 3] =
             [("address", address), ("interface", interface), ("mtu", mtu)];
         match former.as_ref().map(|former| &former.underlay.address) {
-            // The former address has returned.
-            Some(before) if before == address => return Ok(None),
+            Some(before) if before == address => {
+                return Ok(Some(Choice { selected: None, seeds, loaded }));
+            }
             Some(before) => {
                 let before: (&str, &dyn ToString) = ("before", before);
                 let about: Vec<_> = about.into_iter().chain([before]).collect();
@@ -340,18 +359,19 @@ async fn choose(
             }
             None => control.events().emit(Code::UnderlayChosen, "underlay", &about),
         }
-        choice.selected.apply(control)?;
-        Ok(Some(choice))
+        selected.apply(control)?;
+        Ok(Some(Choice { selected: Some(selected), seeds, loaded }))
     };
     control.with(work).await?
 }
 
+/// Returns the selection, and the pin if it was read from the state file.
 fn find(
     config: &NodeConfig,
     public: Option<IpAddr>,
     limit: Limit,
-    seeds: Vec<SocketAddr>,
-) -> Result<Choice> {
+    seeds: &mut Seeds,
+) -> Result<(Selected, Option<Pin>)> {
     let (pin, loaded) = match limit {
         Limit::None => (None, None),
         Limit::Pin(pin) => (Some(pin), None),
@@ -364,13 +384,16 @@ fn find(
     };
     let all = interfaces()?;
     let underlay = match pin {
-        Some(pin) => pin.select(&seeds, &all, source_towards).with_context(|| {
+        Some(pin) => pin.select(&seeds.addresses, &all, source_towards).with_context(|| {
             let name = pin.interface();
             format!("the underlay interface {name} is down or has no address: {}", pin_hint(name))
         })?,
-        None => select(&config.underlay.address, &seeds, &all, source_towards)?,
+        None => {
+            let found = select(&config.underlay.address, &seeds.addresses, &all, source_towards)?;
+            seeds.review(found, &all)?
+        }
     };
-    Ok(Choice { selected: Selected::new(underlay, config, public)?, seeds, loaded })
+    Ok((Selected::new(underlay, config, public)?, loaded))
 }
 
 fn pin_hint(interface: &str) -> String {
@@ -378,29 +401,6 @@ fn pin_hint(interface: &str) -> String {
         "other nodes are unreachable until {interface} is back. To move to another interface, \
          name it in `address` under [underlay] and restart weftd"
     )
-}
-
-/// Resolves all seeds concurrently. Those that time out are skipped until the next selection.
-async fn resolve_seeds(config: &NodeConfig) -> Vec<SocketAddr> {
-    let mut lookups = JoinSet::new();
-    for (host, port) in config.seed_endpoints() {
-        let host = host.to_owned();
-        lookups.spawn(async move {
-            let found = timeout(RESOLVE_MAX, tokio::net::lookup_host((host.as_str(), port))).await;
-            match found {
-                Ok(Ok(addresses)) => addresses.collect(),
-                Ok(Err(error)) => {
-                    tracing::warn!(seed = host, %error, "cannot resolve the seed's name");
-                    Vec::new()
-                }
-                Err(_elapsed) => {
-                    tracing::warn!(seed = host, "timed out resolving the seed's name");
-                    Vec::new()
-                }
-            }
-        });
-    }
-    lookups.join_all().await.concat()
 }
 
 /// The state of the address in use.

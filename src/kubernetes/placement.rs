@@ -88,6 +88,24 @@ pub fn decide(config: &NodeConfig, name: &str, state: &ClusterState, waited: Dur
     })
 }
 
+/// Describes the problem that another Node object has this node's address, unless the configuration
+/// overrides it.
+pub(crate) fn shared_address(
+    config: &NodeConfig,
+    name: &str,
+    state: &ClusterState,
+) -> Option<String> {
+    let is_used = config.underlay.address == UnderlaySelector::Auto;
+    let own = address(state.node(name).filter(|_| is_used)?)?;
+    let other = state.nodes().find(|node| &*node.name != name && address(node) == Some(own))?;
+    Some(format!(
+        "the Node objects {name} and {} both have the address {own}, so their pods cannot reach \
+         each other: give each kubelet its own address with --node-ip, or delete the Node object \
+         that is obsolete",
+        other.name
+    ))
+}
+
 fn address(node: &Node) -> Option<IpAddr> {
     node.addresses.first().copied()
 }

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipam::Ipam;
 use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
+use overlay::node_id::NodeId;
 
 use super::NodeState;
 use crate::api::{LeasePhase, ProblemTopic};
@@ -98,6 +99,29 @@ impl NodeState {
         self.lease.phase = phase;
         self.lease.unsaved = None;
         self.update_cut_off(cx, ipam);
+    }
+
+    /// Releases the subnets of the absent node with this name or ID for this node, and returns them.
+    pub(in crate::control) fn reclaim(&mut self, node: &str) -> Result<Vec<IpNetwork>, String> {
+        if self.lease.phase != LeasePhase::Exhausted {
+            return Err(format!(
+                "this node's lease is {}: run the command on a node whose lease is exhausted",
+                self.lease.phase.name()
+            ));
+        }
+        let members = self.map.members.values().filter(|member| !member.leases.is_empty());
+        let named = members.filter(|member| member.name == node || member.id.to_string() == node);
+        let member = (named.min_by_key(|member| (member.state.is_active(), member.since)))
+            .ok_or_else(|| format!("no node {node:.253} has a subnet: see `weft leases`"))?;
+        if member.state.is_active() {
+            return Err(format!("node {node} is running: stop its daemon first"));
+        }
+        self.reclaim = Some(member.id);
+        Ok(member.leases.iter().map(|lease| lease.prefix).collect())
+    }
+
+    pub(in crate::control) fn take_reclaim(&mut self) -> Option<NodeId> {
+        self.reclaim.take()
     }
 
     pub(in crate::control) fn phase(&self) -> LeasePhase {

@@ -27,6 +27,7 @@ pub(crate) use self::paths::is_up;
 pub(super) use self::paths::path_status;
 use self::restart_grace::RestartGrace;
 use super::context::Context;
+use crate::api::LeasePhase;
 
 /// How long established Service connections wait for a node that died or left. After that they are
 /// reset, so that clients of a node that never returns reconnect to another endpoint.
@@ -37,6 +38,8 @@ const ABSENCE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct NodeState {
     lease: OwnLease,
     exceptions: Exceptions,
+    /// An absent node whose subnets an operator has released, until gossip is informed.
+    reclaim: Option<NodeId>,
     map: Arc<SubnetMap>,
     grace: RestartGrace,
     /// When the first of the absent nodes has been gone for [`ABSENCE_MAX`].
@@ -62,6 +65,7 @@ impl NodeState {
         Self {
             lease: OwnLease::of_last_run(held),
             exceptions: Exceptions::default(),
+            reclaim: None,
             map: Arc::default(),
             grace: RestartGrace::new(held != HeldLease::default(), now),
             underlay: None,
@@ -73,6 +77,12 @@ impl NodeState {
             paths: paths.0,
             path_events: Some(paths.1),
         }
+    }
+
+    /// Starts over with the lease and the grace period of a daemon that starts now.
+    pub(super) fn restart(&mut self, held: HeldLease) {
+        self.lease = OwnLease::of_last_run(held);
+        self.grace = RestartGrace::new(held != HeldLease::default(), Instant::now());
     }
 
     pub(super) fn set_map(&mut self, cx: &mut Context, map: Arc<SubnetMap>, ipam: &ipam::Ipam) {
@@ -88,10 +98,18 @@ impl NodeState {
         cx.dirty.tables |= self.absence_ends.take_if(|end| *end <= now).is_some();
     }
 
-    /// Returns the pod addresses of nodes that are absent but may still return.
+    /// Returns the pod and underlay addresses of nodes that are absent but may still return.
     pub(super) fn absent(&mut self, now: Instant) -> Vec<IpNetwork> {
-        let (prefixes, ends): (_, Vec<_>) = self.map.absent(ABSENCE_MAX, now).unzip();
+        let (mut prefixes, ends): (Vec<_>, Vec<_>) = self.map.absent(ABSENCE_MAX, now).unzip();
         self.absence_ends = ends.into_iter().min();
+        if self.lease.phase == LeasePhase::Returning {
+            prefixes.extend(self.map.members.values().map(|it| IpNetwork::from(it.underlay)));
+            // Before the first sync, any address may be a node's.
+            if self.grace.awaited(false, now) == Awaited::All {
+                let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
+                prefixes.extend(any.into_iter().flat_map(|any| IpNetwork::new(any, 0)));
+            }
+        }
         prefixes
     }
 

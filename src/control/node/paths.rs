@@ -3,6 +3,7 @@
 //! [`overlay::path`] discovers and owns each path MTU. This module applies it as the peer's MTU, so
 //! that the switch signals it to pods and splits packets where that is allowed.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
@@ -29,53 +30,57 @@ impl NodeState {
         let Some(member) = self.map.reachable(cx.identity.id).find(|member| member.id == id) else {
             return;
         };
-        let (name, to) = (member.name.clone(), member.underlay);
+        let (name, to) = (&member.name, member.underlay);
         match event {
-            PathEvent::Down => {
-                let problem = describe_down(member);
-                cx.diagnostics.raise(Topic::Data(to), problem);
-            }
-            PathEvent::Up { after: None } => {
-                let text = format!("data path to node {name} is up");
-                cx.diagnostics.events.emit(
-                    Code::PathUp,
-                    text,
-                    &[("node", &name), ("address", &to)],
-                );
-            }
-            PathEvent::Up { after: Some(after) } => {
-                cx.diagnostics.problems.remove(&Topic::Data(to));
-                let text = format!("data path to node {name} is up again after {after:.1?}");
-                cx.diagnostics.events.emit(
-                    Code::PathUp,
-                    text,
-                    &[("node", &name), ("address", &to)],
-                );
+            PathEvent::Down => {}
+            PathEvent::Up { after } => {
+                let text = match after {
+                    None => format!("data path to node {name} is up"),
+                    Some(after) => {
+                        format!("data path to node {name} is up again after {after:.1?}")
+                    }
+                };
+                cx.diagnostics.events.emit(Code::PathUp, text, &[("node", name), ("address", &to)]);
             }
             PathEvent::Mtu { from, to: mtu, .. } => {
                 tracing::debug!(from, mtu, "path MTU to node {name} ({to}) changed");
-                self.report_path_mtu(cx, id);
                 cx.dirty.tables = true;
             }
         }
-    }
-
-    /// Raises or clears the problem of a reduced path MTU.
-    fn report_path_mtu(&self, cx: &mut Context, id: NodeId) {
-        let own_mtu = self.underlay.as_ref().map_or(0, |underlay| underlay.mtu);
-        let member = self.map.reachable(cx.identity.id).find(|member| member.id == id);
-        let (Some(member), Some(mtu)) = (member, self.paths.mtu(id)) else { return };
-        let (to, both) = (member.underlay, own_mtu.min(member.underlay_mtu));
-        if mtu < both {
-            let problem = describe_reduced_mtu(&member.name, to, mtu, both);
-            cx.diagnostics.raise(Topic::Path(to), problem);
-        } else {
-            cx.diagnostics.clear(&Topic::Path(to));
+        // The first contact with each node is frequent at startup and changes no problem.
+        if event != (PathEvent::Up { after: None }) {
+            self.report_paths(cx);
         }
     }
 
-    /// Updates the path monitor's targets and limits each peer's MTU to its path MTU. Drops the
-    /// path problems of nodes that are no longer peers.
+    /// Derives the path problems from the current state. Events alone would leave a problem behind
+    /// when another node takes over its address.
+    fn report_paths(&self, cx: &mut Context) {
+        let reports = self.paths.reports();
+        let mut down = BTreeSet::new();
+        let mut peers = BTreeSet::new();
+        for member in self.map.reachable(cx.identity.id) {
+            let Some(PathReport { state, mtu, max, .. }) = reports.get(&member.id) else {
+                continue;
+            };
+            let to = member.underlay;
+            peers.insert(to);
+            if *state == PathState::Down {
+                down.insert(to);
+                cx.diagnostics.raise(Topic::Data(to), describe_down(member));
+            }
+            let reduced = (mtu < max).then(|| describe_reduced_mtu(&member.name, to, *mtu, *max));
+            cx.diagnostics.set_problem(Topic::Path(to), reduced);
+        }
+        cx.diagnostics.problems.retain(|topic, _| {
+            if let Topic::Data(to) = topic {
+                return down.contains(to);
+            }
+            !matches!(topic, Topic::Path(to) if !peers.contains(to))
+        });
+    }
+
+    /// Updates the path monitor's targets and limits each peer's MTU to its path MTU.
     pub(super) fn apply_path_mtus(
         &self,
         cx: &mut Context,
@@ -91,10 +96,7 @@ impl NodeState {
                 peer.mtu = peer.mtu.min(inner_mtu(mtu, peer.underlay.ip()));
             }
         }
-        cx.diagnostics.problems.retain(|topic, _| {
-            let (Topic::Path(to) | Topic::Data(to)) = topic else { return true };
-            peers.iter().any(|peer| peer.underlay.ip() == *to)
-        });
+        self.report_paths(cx);
         peers
     }
 }

@@ -79,10 +79,10 @@ impl LocalPods {
     ) {
         for held in self.ipam.iter().filter(|held| !held.record.extras.host_ports.is_empty()) {
             let addresses: Vec<_> = held.addresses().collect();
+            let owner = owner(&held.attachment, &held.record);
             match host_ports(&held.record, &addresses) {
-                Ok(ports) => {
-                    cluster.restore_host_ports(cx, &owner(&held.attachment, &held.record), ports);
-                }
+                Ok(ports) if ports == cluster.service_tables().host_ports_of(&owner.id) => {}
+                Ok(ports) => cluster.restore_host_ports(cx, &owner, ports),
                 Err(error) => tracing::warn!(attachment = %held.attachment, "{error}"),
             }
         }

@@ -8,6 +8,7 @@ use ipam::{Allocation, Attachment};
 use ipnetwork::IpNetwork;
 
 use super::{AttachError, LocalPods, device};
+use crate::control::cluster::ClusterView;
 use crate::control::context::Context;
 use crate::control::node::NodeState;
 use crate::control::problems::Topic;
@@ -21,14 +22,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(600);
 const FAILURES_MAX: u32 = 2;
 
 impl LocalPods {
-    /// Applies the current MTU and gateways to all interfaces.
-    pub(in crate::control) fn configure_all(&mut self, cx: &mut Context, node: &NodeState) {
+    /// Schedules all interfaces for the current MTU and gateways.
+    pub(in crate::control) fn schedule_all(&mut self, cx: &mut Context, node: &NodeState) {
         let (mtu, now) = (node.pod_mtu(), Instant::now());
         for port in self.attached.values_mut() {
             (port.mtu, port.configure_at) = (mtu, Some(now));
         }
         cx.dirty.tables = true;
-        self.configure_due(cx, node);
     }
 
     /// Schedules the interface of a reattached pod for [`LocalPods::configure_due`].
@@ -39,7 +39,12 @@ impl LocalPods {
     }
 
     /// Configures the interfaces that are due.
-    pub(in crate::control) fn configure_due(&mut self, cx: &mut Context, node: &NodeState) {
+    pub(in crate::control) fn configure_due(
+        &mut self,
+        cx: &mut Context,
+        node: &NodeState,
+        cluster: &ClusterView,
+    ) {
         let now = Instant::now();
         let due = self.attached.iter().filter_map(|(attachment, port)| {
             let at = port.configure_at.filter(|at| *at <= now)?;
@@ -55,7 +60,7 @@ impl LocalPods {
                 break;
             }
             let Some(allocation) = self.ipam.get(&attachment) else { continue };
-            let configured = Self::refresh(cx, node, allocation);
+            let configured = Self::refresh(cx, node, cluster, allocation);
             let Some(port) = self.attached.get_mut(&attachment) else { continue };
             if let Err(error) = configured {
                 failures += 1;
@@ -68,24 +73,64 @@ impl LocalPods {
                 cx.diagnostics.raise(Topic::Pod(attachment), problem);
             } else {
                 (port.configure_at, port.backoff) = (None, Duration::ZERO);
+                self.check_overlap(cx, &attachment);
                 cx.diagnostics.clear(&Topic::Pod(attachment));
             }
         }
     }
 
+    /// Records the ranges of a secondary network that the pod routes through another interface.
+    pub(in crate::control) fn check_overlap(&mut self, cx: &Context, attachment: &Attachment) {
+        let held = self.ipam.get(attachment).filter(|_| cx.config.secondary);
+        let (Some(held), Some(port)) = (held, self.attached.get_mut(attachment)) else { return };
+        let Some(netns) = held.record.port.netns() else { return };
+        let shadowed = ExistingInterface::find(&netns.path, held.mac.0).and_then(|found| {
+            found.map_or_else(|| Ok(Vec::new()), |mut it| it.shadowed(&cx.config.lease.ranges))
+        });
+        match shadowed {
+            Ok(shadowed) => port.shadowed = shadowed,
+            Err(error) => tracing::warn!(%attachment, "cannot read the pod's routes: {error}"),
+        }
+    }
+
+    /// Reports a pod that has no interface with a route to this network.
+    pub(in crate::control) fn report_overlap(&self, cx: &mut Context) {
+        let netns_of = |attachment| Some(self.ipam.get(attachment)?.record.port.netns()?.inode);
+        let (routed, shadowed): (Vec<_>, Vec<_>) =
+            self.attached.iter().partition(|(_, port)| port.shadowed.is_empty());
+        let found = shadowed.into_iter().find_map(|(attachment, port)| {
+            let has_route = routed.iter().any(|(other, _)| netns_of(other) == netns_of(attachment));
+            Some((attachment, port.shadowed.first()?)).filter(|_| !has_route)
+        });
+        let problem = found.map(|(attachment, range)| {
+            format!(
+                "the range {range} overlaps another network of pod {attachment}, so connections to \
+                 it leave by the other interface unless they are bound to this one. Set `ranges` \
+                 under [lease] to a range that no other network uses"
+            )
+        });
+        cx.diagnostics.set_problem(Topic::Services("overlap"), problem);
+    }
+
     /// Updates the interface of a running pod and keeps what the pod changed. Only a new device, or
     /// a new gateway after the node lost its subnet, leads to a full configuration.
-    fn refresh(cx: &Context, node: &NodeState, allocation: &Allocation) -> Result<(), AttachError> {
+    fn refresh(
+        cx: &Context,
+        node: &NodeState,
+        cluster: &ClusterView,
+        allocation: &Allocation,
+    ) -> Result<(), AttachError> {
         let Some(netns) = allocation.record.port.netns() else { return Ok(()) };
         let Some(mut existing) = ExistingInterface::find(&netns.path, allocation.mac.0)? else {
-            return Self::configure(cx, node, allocation).map(drop);
+            return Self::configure(cx, node, cluster, allocation).map(drop);
         };
         let wanted = pod_interface(cx, node, allocation);
         if let Some(pair) = device::pair_of(allocation) {
             pair.connect(&netns.path, &allocation.attachment.ifname)?;
         }
         if existing.has_stale_gateways(&wanted) {
-            link::configure_pod(&netns.path, &existing.link().name, &wanted)?;
+            let (name, pinned) = (&existing.link().name, cluster_ranges(cx, cluster));
+            link::configure_pod_with(&netns.path, name, &wanted, &pinned)?;
         } else if node.underlay().is_some() && node.mtu_problem().is_none() {
             // An MTU that is too small for IPv6 would remove the pod's IPv6 addresses for good.
             existing.update_mtu(&wanted)?;
@@ -97,6 +142,7 @@ impl LocalPods {
     pub(in crate::control) fn configure(
         cx: &Context,
         node: &NodeState,
+        cluster: &ClusterView,
         allocation: &Allocation,
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
         let Some(netns) = allocation.record.port.netns() else { return Ok(Vec::new()) };
@@ -104,7 +150,8 @@ impl LocalPods {
         if let Some(pair) = device::pair_of(allocation) {
             pair.connect(&netns.path, ifname)?;
         }
-        Ok(link::configure_pod(&netns.path, ifname, &pod_interface(cx, node, allocation))?)
+        let wanted = pod_interface(cx, node, allocation);
+        Ok(link::configure_pod_with(&netns.path, ifname, &wanted, &cluster_ranges(cx, cluster))?)
     }
 
     /// Restores the host's devices of veth pods and added ports, where they were changed.
@@ -129,6 +176,16 @@ impl LocalPods {
         }
         cx.diagnostics.set_host_problem(Subject::PodDevices, problem);
     }
+}
+
+/// Returns the destinations that must keep using this interface if the default route moves.
+fn cluster_ranges(cx: &Context, cluster: &ClusterView) -> Vec<IpNetwork> {
+    let services = cluster.service_tables();
+    let mut ranges = [&cx.config.lease.ranges, services.ranges()].concat();
+    let is_outside = |dns: &&IpAddr| !ranges.iter().any(|range| range.contains(**dns));
+    let dns: Vec<_> = services.names().iter().filter(is_outside).copied().collect();
+    ranges.extend(dns.into_iter().map(IpNetwork::from));
+    ranges
 }
 
 fn pod_interface(cx: &Context, node: &NodeState, allocation: &Allocation) -> PodInterface {

@@ -7,6 +7,7 @@ pub mod device;
 mod error;
 pub(super) mod host_ports;
 mod interfaces;
+mod macs;
 mod numbers;
 mod ports;
 
@@ -41,6 +42,8 @@ pub(super) struct LocalPods {
     next_polled: usize,
     /// When the last scan for deleted network namespaces found none.
     last_scan: Instant,
+    /// The count of spoofed frames at the last poll of MAC addresses.
+    spoofed: u64,
 }
 
 impl LocalPods {
@@ -54,6 +57,7 @@ impl LocalPods {
             counts: PortCounts::default(),
             next_polled: 0,
             last_scan: now,
+            spoofed: 0,
         }
     }
 

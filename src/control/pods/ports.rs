@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use ipam::{Allocation, Attachment, Bandwidth};
+use ipnetwork::IpNetwork;
 use vswitch::device::shape::{Limits, Rate, Shaper};
 use vswitch::device::veth;
 use vswitch::mac::Mac;
@@ -32,7 +33,11 @@ pub(in crate::control) struct Attached {
     shaper: Option<Shaper>,
     /// Packets of the pod that the kernel dropped before the switch saw them.
     pub(in crate::control) kernel_dropped: u64,
-    mac: Mac,
+    /// The interface's current MAC address, and when it was last read.
+    pub(in crate::control) mac: Mac,
+    pub(super) mac_polled: Instant,
+    /// The ranges of a secondary network that the pod routes through another interface.
+    pub(super) shadowed: Vec<IpNetwork>,
     pub(in crate::control) addresses: Vec<IpAddr>,
     is_pod: bool,
     /// Whether any policy applies to the pod.
@@ -122,6 +127,8 @@ impl LocalPods {
             port,
             mtu,
             mac: Mac(allocation.mac.0),
+            mac_polled: Instant::now(),
+            shadowed: Vec::new(),
             addresses: allocation.addresses().collect(),
             is_pod: allocation.record.pod.is_some(),
             is_judged: false,

@@ -290,7 +290,7 @@ impl View<'_> {
                 | PortKind::Foreign { netns } => Some(netns.path.display().to_string()),
                 PortKind::AfPacket { .. } => None,
             },
-            mac: Mac(allocation.mac.0),
+            mac: attached.map_or(Mac(allocation.mac.0), |port| port.mac),
             addresses: allocation.addresses().collect(),
             gateways: gateways_of(self.node, allocation),
             mtu: attached.map_or_else(|| self.node.pod_mtu(), |attached| attached.mtu),

@@ -1,0 +1,68 @@
+//! Tracking of MAC addresses that change after ADD, as with the `tuning` plugin.
+//!
+//! The switch accepts one source address per port and sends to that address. A netlink subscription
+//! would keep the pod's namespace alive, so the interfaces are polled.
+
+use std::time::{Duration, Instant};
+
+use cni::link::{ExistingInterface, LinkError};
+use ipam::Attachment;
+use vswitch::mac::Mac;
+
+use super::LocalPods;
+use crate::control::context::Context;
+
+/// How long after ADD an interface is polled on every call, for the rest of the plugin chain.
+const CHAIN_TIME: Duration = Duration::from_secs(3);
+
+/// Minimum interval between polls of an interface without a sign of a change.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time after which a call polls no further interface.
+const POLL_TIME_MAX: Duration = Duration::from_millis(50);
+
+impl LocalPods {
+    /// Polls new interfaces and one other. Polls all if the node's count of `spoofed` frames has
+    /// grown. Call this once a second.
+    pub(in crate::control) fn follow_macs(&mut self, cx: &mut Context, spoofed: u64) {
+        let suspects_all = std::mem::replace(&mut self.spoofed, spoofed) != spoofed;
+        let started = Instant::now();
+        let mut ports: Vec<_> = self.attached.iter().collect();
+        ports.sort_unstable_by_key(|(_, port)| port.mac_polled);
+        let due = ports.into_iter().enumerate().filter(|(rank, (_, port))| {
+            let is_next = *rank == 0 && started >= port.mac_polled + IDLE_INTERVAL;
+            is_next || suspects_all || port.mac_polled < port.opened + CHAIN_TIME
+        });
+        let due: Vec<_> = due.map(|(_, (attachment, _))| attachment.clone()).collect();
+        for attachment in due.iter().take_while(|_| started.elapsed() < POLL_TIME_MAX) {
+            // The pod may be about to be deleted.
+            if let Err(error) = self.follow_mac(cx, attachment) {
+                tracing::debug!(%attachment, "cannot read the pod's MAC address: {error}");
+            }
+        }
+    }
+
+    /// Updates a port's MAC address from its interface. Returns it if it is not the assigned one.
+    pub(in crate::control) fn follow_mac(
+        &mut self,
+        cx: &mut Context,
+        attachment: &Attachment,
+    ) -> Result<Option<Mac>, LinkError> {
+        let Some(port) = self.attached.get_mut(attachment) else { return Ok(None) };
+        port.mac_polled = Instant::now();
+        let Some(held) = self.ipam.get(attachment) else { return Ok(None) };
+        let Some(netns) = held.record.port.netns() else { return Ok(None) };
+        let in_use = match ExistingInterface::find(&netns.path, held.mac.0)? {
+            Some(mut interface) => interface.mac_in_use(&port.addresses)?,
+            None => None,
+        };
+        let changed = in_use.filter(|mac| *mac != held.mac.0).map(Mac);
+        let mac = changed.unwrap_or(Mac(held.mac.0));
+        if mac != port.mac {
+            tracing::debug!(%attachment, %mac, "the pod's MAC address changed");
+            port.mac = mac;
+            cx.dirty.tables = true;
+        }
+        Ok(changed)
+    }
+}
