@@ -9,6 +9,7 @@
 pub(crate) mod capture;
 pub(crate) mod container;
 pub(crate) mod daemon;
+pub(crate) mod damage;
 pub(crate) mod foreign;
 pub(crate) mod frames;
 pub(crate) mod ovs;
@@ -17,6 +18,7 @@ pub(crate) mod service;
 pub(crate) mod traffic;
 pub(crate) mod wire;
 
+use std::fmt::Display;
 use std::fs;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -174,11 +176,37 @@ pub(crate) fn run(namespace: &Namespace, line: &str) -> String {
 /// Waits until `holds`.
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out after 20 s: {what}");
+    within(Duration::from_secs(20), || holds().then_some(()).ok_or(what));
+}
+
+/// Waits until `check` succeeds, and otherwise fails with its last error.
+#[track_caller]
+pub(crate) fn within<T, E: Display>(limit: Duration, mut check: impl FnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + limit;
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "timed out after {limit:?}: {error}"),
+        }
         pause();
     }
+}
+
+/// Runs `script` with `nft` in `namespace`.
+#[track_caller]
+pub(crate) fn nft(namespace: &Namespace, script: &str) {
+    let mut command = Command::new(find("nft").unwrap());
+    namespace.start_inside(command.arg(script), false).unwrap();
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Returns the sum of the packet counters in an nftables chain, given as `FAMILY TABLE CHAIN`.
+#[track_caller]
+pub(crate) fn counted(namespace: &Namespace, chain: &str) -> u64 {
+    let rules = run(namespace, &format!("nft list chain {chain}"));
+    let counts = rules.split("packets ").skip(1);
+    counts.map(|rest| rest.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
 /// The state of other processes has to be polled.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
+use serde_json::json;
 use weft::lab::{Lab, Namespace};
 
 use super::foreign::address;
@@ -78,4 +79,27 @@ pub(crate) fn skip_duplicate_detection(namespace: &Namespace) {
         let path = format!("/proc/sys/net/ipv6/conf/{group}/accept_dad");
         namespace.run(|| fs::write(path, "0")).unwrap().unwrap();
     }
+}
+
+/// Adds a pod with the label `app`. It has `port` as a TCP and UDP host port for `target`.
+#[track_caller]
+pub(crate) fn add_pod_with_host_port(
+    lab: &mut Lab,
+    node: &str,
+    app: &str,
+    (port, target): (u16, u16),
+) -> String {
+    let mappings = ["tcp", "udp"]
+        .map(|protocol| json!({"hostPort": port, "containerPort": target, "protocol": protocol}));
+    let plugin = json!({
+        "type": "weft-cni",
+        "socket": weft::lab::socket(lab.dir(), node),
+        "runtimeConfig": {"portMappings": mappings},
+    });
+    let file = lab.config_file(node).with_file_name("cni/10-weft.conflist");
+    let list = json!({"cniVersion": "1.0.0", "name": "weft", "plugins": [plugin]});
+    fs::write(&file, list.to_string()).unwrap();
+    let pod = lab.add_pod_as(node, "lab", [("app".to_owned(), app.to_owned())].into());
+    fs::remove_file(file).unwrap();
+    pod.unwrap()
 }

@@ -150,6 +150,16 @@ pub(crate) fn udp_socket(namespace: &Namespace, to: SocketAddr) -> io::Result<Ud
     namespace.run(open)?
 }
 
+/// Returns a connected IPv4 socket whose source port other sockets may share.
+pub(crate) fn udp_socket_from(namespace: &Namespace, port: u16, to: SocketAddr) -> UdpSocket {
+    let socket = namespace.run(|| Socket::new(Domain::IPV4, Type::DGRAM, None)).unwrap().unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.bind(&SocketAddr::from(([0; 4], port)).into()).unwrap();
+    socket.connect(&to.into()).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.into()
+}
+
 /// Sends a request on the connected `socket`.
 pub(crate) fn ask(socket: &UdpSocket) -> io::Result<Answer> {
     socket.set_read_timeout(Some(PATIENCE))?;

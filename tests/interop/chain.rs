@@ -43,7 +43,7 @@ fn reference_plugins_chain_after_weft() {
             "runtimeConfig": { "portMappings": [{ "hostPort": 8080, "containerPort": 80, "protocol": "tcp" }] },
         }),
         json!({ "type": "firewall", "backend": "iptables" }),
-        json!({ "type": "tuning", "mtu": 1300, "sysctl": { "net.ipv4.conf.eth0.arp_announce": "2" } }),
+        json!({ "type": "tuning", "mac": "c2:00:00:00:00:77", "mtu": 1300, "sysctl": { "net.ipv4.conf.eth0.arp_announce": "2" } }),
     ];
     let result = add(&pod, &chain).unwrap();
     check(&pod, &chain, &result).unwrap();
@@ -57,8 +57,9 @@ fn reference_plugins_chain_after_weft() {
         });
     };
     reaches("n2-p1", SocketAddr::new(address, 80));
-    reaches(WORLD, "192.168.77.1:8080".parse().unwrap());
-    reaches(NODE, "192.168.77.1:8080".parse().unwrap());
+    for client in [WORLD, NODE, "n1-p1", "n2", "n2-p1"] {
+        reaches(client, "192.168.77.1:8080".parse().unwrap());
+    }
     let on = lab.namespace(NODE).unwrap();
     let rules = |table: &str| run(&on, &format!("iptables -t {table} -S"));
     assert!(rules("nat").contains(&format!("--to-destination {address}:80")), "{}", rules("nat"));
@@ -79,6 +80,24 @@ fn reference_plugins_chain_after_weft() {
         assert!(!left.contains(&address.to_string()), "{left}");
     }
     assert!(!pod.has_interface("eth0"));
+    lab.finish();
+}
+
+#[test]
+fn check_allows_source_based_routing_and_a_larger_mtu() {
+    require_labs();
+    require_plugins(&["sbr", "tuning"]);
+    let lab = TestLab::up(config("chained-routes"));
+    for (name, later) in
+        [("sbr", json!({ "type": "sbr" })), ("mtu", json!({ "type": "tuning", "mtu": 1500 }))]
+    {
+        let pod = Container::new(&lab, NODE, name);
+        let chain = [json!({ "type": "weft-cni", "socket": pod.socket }), later];
+        let result = add(&pod, &chain).unwrap();
+        assert_reaches(&lab, "n2-p1", addresses(&result)[0]);
+        check(&pod, &chain[..1], &result).unwrap();
+        del(&pod, &chain, &result).unwrap();
+    }
     lab.finish();
 }
 

@@ -59,18 +59,22 @@ fn duplicate_id_isolates_pods_until_resolved() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("clones") };
     let mut lab = TestLab::up(config);
-    let (first, clone) = ("n2", "n3");
+    // The clone has the lower address.
+    let (first, clone) = ("n3", "n2");
     lab.wait_for_map(&[SEED, first, clone], Duration::from_secs(20)).unwrap();
+    // The clone may take some seconds to meet the original, which must be older still.
+    let admin = lab.admin(first).unwrap();
+    eventually("the original has been running", || admin.status().unwrap().uptime_s > 8);
     lab.stop(clone).unwrap();
     let id = |node: &str| lab.dir().join("nodes").join(node).join("state/node-id");
     let (theirs, own) = (id(first), id(clone));
     fs::copy(&theirs, &own).unwrap();
     lab.launch(clone).unwrap();
-    eventually("the node with the higher address suspends and its pod is unreachable", || {
+    eventually("the clone suspends and its pod is unreachable", || {
         lab.admin(clone).unwrap().status().is_ok_and(|status| {
             let mut texts = status.problems.iter().map(|problem| problem.text.as_str());
             status.lease_state == LeasePhase::Suspended
-                && texts.any(|text| text.contains("lab/n3-p1") && text.contains("is cut off"))
+                && texts.any(|text| text.contains("lab/n2-p1") && text.contains("is cut off"))
         })
     });
     eventually("the other node reports the conflict and stays active", || {
@@ -78,7 +82,7 @@ fn duplicate_id_isolates_pods_until_resolved() {
             && lab.admin(first).unwrap().status().unwrap().lease_state == LeasePhase::Held
     });
     // A third node may briefly drop the surviving node when it learns of the conflict.
-    let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n2-p1"));
+    let (here, there) = (pod(&lab, "n1-p1"), pod(&lab, "n3-p1"));
     eventually("the active node's pod is reachable", || {
         Ping::new(there.addresses[0]).run(&here.namespace).unwrap().is_ok()
     });
@@ -91,7 +95,7 @@ fn duplicate_id_isolates_pods_until_resolved() {
         let status = lab.admin(clone).unwrap().status().unwrap();
         !status.problems.iter().any(|problem| problem.topic == ProblemTopic::Pod)
     });
-    both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n3-p1"), 10_000);
+    both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 10_000);
     lab.finish();
 }
 

@@ -305,19 +305,18 @@ fn a_damaged_state_file_and_a_second_daemon_are_refused() {
     assert!(lab.admin("n1").unwrap().status().unwrap().ready, "the first daemon is unaffected");
 
     lab.stop("n1").unwrap();
-    for name in ["pods.json", "gossip.json", "node-id"] {
-        let path = state.join(name);
-        let whole = fs::read(&path).unwrap();
-        let half = &whole[..whole.len() / 2];
-        fs::write(&path, half).unwrap();
-        let refused = weft(&lab, "weftd", &[]);
-        let said = error_of(&refused);
-        assert_eq!(refused.status.code(), Some(2), "{name}: {said}");
-        assert!(said.contains(&*path.to_string_lossy()), "{name}: {said}");
-        assert!(said.to_lowercase().contains("restore it from a backup"), "{name}: {said}");
-        assert_eq!(fs::read(&path).unwrap(), half, "{name} is preserved for diagnosis");
-        fs::write(&path, whole).unwrap();
-    }
+    // The pods still run, so their addresses could be allocated again.
+    let path = state.join("pods.json");
+    let whole = fs::read(&path).unwrap();
+    let half = &whole[..whole.len() / 2];
+    fs::write(&path, half).unwrap();
+    let refused = weft(&lab, "weftd", &[]);
+    let said = error_of(&refused);
+    assert_eq!(refused.status.code(), Some(2), "{said}");
+    assert!(said.contains(&*path.to_string_lossy()), "{said}");
+    assert!(said.contains("Restore it from a backup"), "{said}");
+    assert_eq!(fs::read(&path).unwrap(), half, "the file is preserved for diagnosis");
+    fs::write(&path, whole).unwrap();
     lab.start("n1").unwrap();
     assert_eq!(leases(&lab, "n1"), lease);
     reach_each_other(&pods);

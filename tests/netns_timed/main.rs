@@ -11,6 +11,7 @@ mod common;
 
 mod bandwidth;
 mod bench;
+mod cluster_soak;
 mod services_changes;
 mod soak;
 

@@ -158,7 +158,7 @@ fn flows_survive_a_lossy_link(lab: &TestLab, pods: &[End], routes: &[Route<'_>],
     }
 }
 
-fn length() -> Duration {
+pub(crate) fn length() -> Duration {
     let text = std::env::var("WEFT_SOAK_SECONDS").unwrap_or_else(|_| "10".to_owned());
     let seconds = text.parse().unwrap_or_else(|_| panic!("WEFT_SOAK_SECONDS={text} is no number"));
     Duration::from_secs(seconds)

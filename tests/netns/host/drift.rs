@@ -8,35 +8,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use weft::lab::LabConfig;
 
 use super::{assert_no_problems, assert_recovers, cluster, on_node, problems, repairs};
+use crate::common::damage::DAMAGES;
 use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs};
-
-/// Each damage, and the part under which its repair is counted.
-const DAMAGES: [(&str, &str); 24] = [
-    ("nft flush ruleset", "nftables"),
-    ("nft flush chain inet weft postrouting", "nftables"),
-    ("nft flush set inet weft node_ports4", "nftables"),
-    ("nft insert rule inet weft services_in drop", "nftables"),
-    ("ip link set weft0 down; ip link set weft0 up", "interface"),
-    ("ip link set weft0 down", "interface"),
-    ("ip link set weft0 mtu 1000", "interface"),
-    ("ip link set weft0 address 02:00:00:00:00:99", "interface"),
-    ("ip link set weft0 arp off", "interface"),
-    ("ip link set weft0 master bystander", "interface"),
-    ("ip link set weft0 down; ip link set weft0 name renamed", "interface"),
-    ("ip link del weft0", "interface"),
-    ("ip addr flush dev weft0", "interface"),
-    ("ip addr del 10.96.0.10/32 dev weft0", "interface"),
-    ("ip route del 10.96.0.0/12", "interface"),
-    ("ip route replace 10.244.0.0/16 dev weft0", "interface"),
-    ("ip -6 route del fd00:10:244::/56", "interface"),
-    ("sysctl -w net.ipv6.conf.weft0.disable_ipv6=1", "interface"),
-    ("ip route del 192.168.77.240", "routes"),
-    ("sysctl -w net.ipv4.ip_forward=0", "sysctls"),
-    ("sysctl -w net.ipv4.conf.eth0.forwarding=0", "sysctls"),
-    ("sysctl -w net.ipv6.conf.all.forwarding=0", "sysctls"),
-    ("sysctl -w net.ipv4.conf.weft0.accept_local=0", "sysctls"),
-    ("sysctl -w net.ipv4.conf.weft0.rp_filter=1", "sysctls"),
-];
 
 fn damageable(name: &str) -> TestLab {
     let lab = cluster(name, "");

@@ -2,7 +2,7 @@
 
 use cni::link::Netlink;
 
-use super::{assert_no_problems, cluster};
+use super::{assert_no_problems, cluster, resolves};
 use crate::common::place::pod;
 use crate::common::service::{address, tcp};
 use crate::common::{TestLab, eventually, run};
@@ -47,5 +47,37 @@ fn restart_keeps_what_a_pod_changed() {
         in_pod(&lab, &stripped, "ip link").contains("mtu 1390")
     });
     assert!(in_pod(&lab, renamed, "ip link").contains("mtu 1300"));
+    lab.finish();
+}
+
+#[test]
+fn the_cluster_stays_reachable_when_the_default_route_moves() {
+    let lab = cluster("default-moved", "");
+    let second = "ip link add net1 up type veth peer name net2; ip link set net2 up; \
+                  ip address add 192.0.2.2/24 dev net1; ip route replace default via 192.0.2.1; \
+                  ip -6 route replace default dev net1";
+    in_pod(&lab, "n1-p1", second);
+    let client = lab.namespace("n1-p1").unwrap();
+    let pods = pod(&lab, "n2-p1").addresses.into_iter().map(|ip| (ip, super::PORT).into());
+    for to in pods.chain(["10.96.0.80:80", "[fd00:10:96::80]:80"].map(|to| to.parse().unwrap())) {
+        assert_eq!(tcp(&client, to).unwrap().server, "n2-p1");
+    }
+    eventually("DNS answers", || resolves(&client));
+    lab.check_pod("n1-p1").unwrap();
+    lab.finish();
+}
+
+#[test]
+fn the_switch_follows_a_changed_mac_address() {
+    let mut lab = cluster("mac-changed", "");
+    let client = lab.namespace("n1-p1").unwrap();
+    let works = || tcp(&client, "10.96.0.80:80".parse().unwrap()).is_ok();
+    in_pod(&lab, "n1-p1", "ip link set eth0 address c2:00:00:00:00:77");
+    eventually("the pod has a network", works);
+    assert_eq!(lab.admin("n1").unwrap().pods().unwrap()[0].mac.to_string(), "c2:00:00:00:00:77");
+    lab.check_pod("n1-p1").unwrap();
+    lab.kill("n1").unwrap();
+    lab.start("n1").unwrap();
+    eventually("the pod has a network after a restart", works);
     lab.finish();
 }

@@ -3,6 +3,7 @@
 // Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
+mod addresses;
 mod dns;
 mod names;
 mod outage;

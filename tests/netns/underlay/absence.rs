@@ -1,7 +1,7 @@
-//! Service connections while the daemon on the endpoint's node is down.
+//! Connections while the daemon on the server's node is down.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -12,7 +12,7 @@ use weft::lab::probe::Ping;
 use super::config;
 use crate::common::place::pod;
 use crate::common::service::{Connection, serve, tcp};
-use crate::common::{TestLab, eventually, require_labs};
+use crate::common::{NFT, TestLab, eventually, require_labs, require_programs};
 
 const SERVICE: &str = "\
 apiVersion: v1
@@ -58,4 +58,37 @@ fn a_service_connection_survives_a_stopped_daemon() {
 #[test]
 fn a_service_connection_survives_a_killed_daemon() {
     connection_survives("killed", Lab::kill);
+}
+
+#[test]
+fn connections_to_a_node_survive_the_absence_of_either_daemon() {
+    require_labs();
+    require_programs(&[NFT]);
+    let mut lab = TestLab::up(config("to-node", 2));
+    serve(&lab, "n2", 6443);
+    let (client, server) = (pod(&lab, "n1-p1"), SocketAddr::from(([192, 168, 77, 2], 6443)));
+    let open = || Connection::open_within(&client.namespace, server, Duration::from_secs(60));
+    super::wait_for_traffic(&lab);
+    let mut tunneled = open().unwrap();
+    assert_eq!(tunneled.first.seen, client.addresses[0]);
+
+    lab.stop("n2").unwrap();
+    let admin = lab.admin("n1").unwrap();
+    eventually("n1 sees n2 leave", || admin.status().unwrap().nodes_alive == 1);
+    let mut masqueraded = open().unwrap();
+    assert_eq!(masqueraded.first.seen, IpAddr::from([192, 168, 77, 1]));
+    let before = lab.dropped("n1", Reason::Awaited);
+    let request = thread::spawn(move || tunneled.again().map(|_| tunneled));
+    eventually("n1 drops the request", || {
+        request.is_finished() || lab.dropped("n1", Reason::Awaited) > before
+    });
+    lab.start("n2").unwrap();
+    let mut tunneled = request.join().unwrap().unwrap();
+    masqueraded.again().unwrap();
+
+    lab.stop("n1").unwrap();
+    let requests = thread::spawn(move || tunneled.again().and_then(|_| masqueraded.again()));
+    lab.start("n1").unwrap();
+    requests.join().unwrap().unwrap();
+    lab.finish();
 }

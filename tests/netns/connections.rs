@@ -1,0 +1,265 @@
+//! Connections that share ports with Services, pass through the host's conntrack, or outlive a pod
+//! or a daemon.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use etherparse::TcpHeader;
+use socket2::{Domain, Protocol, Socket, Type};
+use weft::lab::probe::Ping;
+use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
+
+use crate::common::place::{add_pod_with_host_port, pod};
+use crate::common::service::{
+    Connection, ask, ask_at_length, serve, tcp, udp, udp_socket, udp_socket_from,
+};
+use crate::common::{
+    IP, NFT, TestLab, counted, eventually, nft, require_labs, require_programs, run,
+    unexpected_problems, within,
+};
+
+const PORT: u16 = 8080;
+const CLIENT: &str = "n1-p1";
+const SERVER: &str = "n2-p1";
+const WORLD_SERVER: &str = "203.0.113.10:8080";
+const LIMIT: Duration = Duration::from_secs(20);
+
+const SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: web, namespace: lab}
+spec:
+  type: NodePort
+  clusterIP: 10.96.0.80
+  sessionAffinity: ClientIP
+  selector: {app: web}
+  ports:
+  - {name: tcp, port: 80, targetPort: 8080, nodePort: 30080}
+  - {name: udp, port: 80, targetPort: 8080, nodePort: 30080, protocol: UDP}
+";
+
+fn cluster(name: &str) -> TestLab {
+    require_labs();
+    let config = LabConfig { nodes: 2, pods_per_node: 0, ipv6: false, ..LabConfig::new(name) };
+    let mut lab = TestLab::up(config);
+    fs::write(lab.manifests().join("web.yaml"), SERVICE).unwrap();
+    lab.add_pod("n1").unwrap();
+    add_endpoint(&mut lab);
+    serve(&lab, WORLD, PORT);
+    let client = lab.namespace(CLIENT).unwrap();
+    eventually("the Service answers", || tcp(&client, at("10.96.0.80:80")).is_ok());
+    lab
+}
+
+fn add_endpoint(lab: &mut Lab) {
+    let pod = lab.add_pod_as("n2", "lab", [("app".into(), "web".into())].into()).unwrap();
+    serve(lab, &pod, PORT);
+}
+
+fn at(address: &str) -> SocketAddr {
+    address.parse().unwrap()
+}
+
+fn address(lab: &Lab, name: &str) -> IpAddr {
+    pod(lab, name).addresses[0]
+}
+
+#[test]
+fn a_source_port_is_shared_by_a_service_and_its_endpoint() {
+    let lab = cluster("reuse");
+    let client = lab.namespace(CLIENT).unwrap();
+    let (direct, service) = (SocketAddr::new(address(&lab, SERVER), PORT), at("10.96.0.80:80"));
+    for order in [[direct, service], [direct, service], [service, direct], [direct, service]] {
+        let open = |to| within(LIMIT, || Connection::open_from(&client, 41_000, to));
+        for mut connection in order.map(open) {
+            connection.again().unwrap_or_else(|error| panic!("{order:?}: {error}"));
+        }
+    }
+    for (port, order) in [(41_001, [service, direct]), (41_002, [direct, service])] {
+        let sockets = order.map(|to| udp_socket_from(&client, port, to));
+        for socket in sockets.iter().chain(&sockets) {
+            ask(socket).unwrap_or_else(|error| panic!("{order:?}: {error}"));
+        }
+    }
+    lab.finish();
+}
+
+#[test]
+fn an_oversized_datagram_to_a_node_port_leaves_the_tunnel_mtu() {
+    require_programs(&[NFT, IP]);
+    let lab = cluster("narrowed");
+    let node = lab.namespace("n1").unwrap();
+    let socket = udp_socket(&node, at("192.168.77.2:30080")).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+    eventually("the datagram is answered", || ask_at_length(&socket, 1472).is_ok());
+    assert!(run(&node, "ip route get 192.168.77.2").contains("mtu 1450"));
+    let full = Ping { payload_len: 1422, dont_fragment: true, ..Ping::new(address(&lab, SERVER)) };
+    eventually("full packets pass", || full.run(&lab.namespace(CLIENT).unwrap()).unwrap().is_ok());
+    lab.finish();
+}
+
+#[test]
+fn a_udp_peer_reaches_whatever_has_the_host_port_now() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("replaced");
+    let (port, peer) = (5060, at("203.0.113.10:5060"));
+    let socket = udp_socket_from(&lab.namespace(WORLD).unwrap(), port, at("192.168.77.1:5060"));
+    let greet = |from: &Namespace| {
+        udp_socket_from(from, port, peer).send(b"hello").unwrap();
+    };
+    // A program on the node, and then each pod, sends from that port first.
+    greet(&lab.namespace("n1").unwrap());
+    socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+    for speaks_first in [false, true, true, false] {
+        let pod = add_pod_with_host_port(&mut lab, "n1", "phone", (port, port));
+        if speaks_first {
+            greet(&lab.namespace(&pod).unwrap());
+        }
+        serve(&lab, &pod, port);
+        eventually(&format!("the peer reaches {pod}"), || {
+            ask_at_length(&socket, 3).is_ok_and(|answer| answer.server == pod)
+        });
+        lab.remove_pod(&pod).unwrap();
+    }
+    lab.finish();
+}
+
+/// Sends TCP segments whose sequence numbers cover all quarters of the sequence space.
+fn send_stray_segments(from: &Namespace, source: SocketAddr, destination: SocketAddr) {
+    let (SocketAddr::V4(source), SocketAddr::V4(destination)) = (source, destination) else {
+        panic!("IPv4 addresses are expected");
+    };
+    let open = || Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::TCP));
+    let socket = from.run(open).unwrap().unwrap();
+    for (seq, ack) in (0..16_u32).map(|n| ((n % 4) << 30, (n / 4) << 30)) {
+        let mut header = TcpHeader::new(source.port(), destination.port(), seq, 500);
+        (header.ack, header.acknowledgment_number) = (true, ack);
+        let ends = (source.ip().octets(), destination.ip().octets());
+        header.checksum = header.calc_checksum_ipv4_raw(ends.0, ends.1, b"xx").unwrap();
+        socket.send_to(&[&header.to_bytes()[..], b"xx"].concat(), &destination.into()).unwrap();
+    }
+}
+
+#[test]
+fn segments_outside_the_window_neither_reset_nor_leak() {
+    require_programs(&[NFT]);
+    let lab = cluster("window");
+    let [client, node, router, world] =
+        [CLIENT, "n1", UNDERLAY, WORLD].map(|name| lab.namespace(name).unwrap());
+    let watch = "table ip t { chain c { type filter hook prerouting priority raw; \
+                 ip saddr 192.168.77.1 tcp flags rst counter; ip saddr 10.244.0.0/16 counter; }; }";
+    nft(&router, watch);
+    let server = at(WORLD_SERVER);
+    let mut connection = Connection::open_from(&client, 41_000, server).unwrap();
+    send_stray_segments(&world, server, at("192.168.77.1:41000"));
+    send_stray_segments(&client, SocketAddr::new(address(&lab, CLIENT), 41_000), server);
+    connection.again().unwrap();
+    assert_eq!(counted(&router, "ip t c"), 0);
+    for chain in ["inet weft invalid_out", "inet weft unmasqueraded"] {
+        assert!(counted(&node, chain) > 0, "no packet was invalid in {chain}");
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_node_connects_from_ports_that_are_also_frontends() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("diverted");
+    let holder = add_pod_with_host_port(&mut lab, "n1", "grpc", (50_051, PORT));
+    serve(&lab, &holder, PORT);
+    serve(&lab, CLIENT, PORT);
+    let [node, world] = ["n1", WORLD].map(|name| lab.namespace(name).unwrap());
+    for port in [50_051, 30_080] {
+        let mut external = Connection::open_from(&node, port, at(WORLD_SERVER)).unwrap();
+        assert_eq!(external.again().unwrap().server, WORLD);
+        assert_eq!(ask(&udp_socket_from(&node, port, at(WORLD_SERVER))).unwrap().server, WORLD);
+        for pod in [CLIENT, SERVER] {
+            let socket =
+                node.run(|| Socket::new(Domain::IPV4, Type::STREAM, None)).unwrap().unwrap();
+            socket.set_reuse_address(true).unwrap();
+            socket.set_read_timeout(Some(LIMIT)).unwrap();
+            socket.bind(&SocketAddr::from(([192, 168, 77, 1], port)).into()).unwrap();
+            let to = SocketAddr::new(address(&lab, pod), PORT);
+            socket.connect_timeout(&to.into(), LIMIT).unwrap();
+            assert_eq!(Connection::of(socket.into()).unwrap().again().unwrap().server, pod);
+        }
+    }
+
+    // After conntrack has lost an entry, the pod may be the first to send.
+    let client = udp_socket(&world, at("192.168.77.1:50051")).unwrap();
+    nft(
+        &node,
+        "table ip t { chain c { type filter hook prerouting priority raw; udp dport 50051 notrack; }; }",
+    );
+    assert_eq!(ask(&client).unwrap().server, holder);
+    nft(&node, "delete table ip t");
+    assert_eq!(ask(&client).unwrap().server, holder);
+    lab.finish();
+}
+
+#[test]
+fn replies_return_through_dnat_rules_of_the_host() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("dnat");
+    let target = lab.add_pod("n1").unwrap();
+    serve(&lab, &target, PORT);
+    let rule = format!(
+        "table ip t {{ chain c {{ type nat hook prerouting priority dstnat; \
+         meta l4proto {{ tcp, udp }} th dport 18080 dnat to {}:{PORT}; }}; }}",
+        address(&lab, &target)
+    );
+    nft(&lab.namespace("n1").unwrap(), &rule);
+    let port = at("192.168.77.1:18080");
+    let n2 = IpAddr::from([192, 168, 77, 2]);
+    let clients = [(CLIENT, address(&lab, CLIENT)), (SERVER, address(&lab, SERVER)), ("n2", n2)];
+    let mut open = Vec::new();
+    for (name, source) in clients {
+        let client = lab.namespace(name).unwrap();
+        assert_eq!(udp(&client, port).unwrap().seen, source);
+        let connection = Connection::open_within(&client, port, LIMIT).unwrap();
+        assert_eq!(connection.first.seen, source);
+        open.push(connection);
+    }
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    open.iter_mut().for_each(|connection| assert_eq!(connection.again().unwrap().server, target));
+
+    // The client address is kept, so policies still apply.
+    let deny = format!(
+        "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: d, namespace: lab}}, \
+         spec: {{podSelector: {{matchLabels: {{lab/pod: {target}}}}}}}}}"
+    );
+    fs::write(lab.manifests().join("deny.yaml"), deny).unwrap();
+    eventually("the policy denies all clients", || {
+        clients.iter().all(|(name, _)| {
+            let client = lab.namespace(name).unwrap();
+            Connection::open_within(&client, port, Duration::from_millis(500)).is_err()
+        })
+    });
+    lab.finish();
+}
+
+#[test]
+fn session_affinity_survives_a_restart_and_a_crash() {
+    let mut lab = cluster("affinity");
+    let clients: Vec<_> = (0..8).map(|_| lab.add_pod("n1").unwrap()).collect();
+    let servers = |lab: &Lab| -> Vec<String> {
+        let ask = |name: &String| {
+            let client = lab.namespace(name).unwrap();
+            within(LIMIT, || tcp(&client, at("10.96.0.80:80"))).server
+        };
+        clients.iter().map(ask).collect()
+    };
+    let before = servers(&lab);
+    (0..3).for_each(|_| add_endpoint(&mut lab));
+    for end in [Lab::stop, Lab::kill] {
+        end(&mut lab, "n1").unwrap();
+        lab.start("n1").unwrap();
+        let admin = lab.admin("n1").unwrap();
+        eventually("n1 knows all endpoints", || admin.services().unwrap()[0].ready == 4);
+        assert_eq!(servers(&lab), before);
+    }
+    eventually("n1 has no problem", || unexpected_problems(&lab, "n1").is_empty());
+    lab.finish();
+}

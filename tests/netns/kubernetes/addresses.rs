@@ -1,0 +1,49 @@
+//! Node objects whose addresses are wrong at first, as under Vagrant.
+
+use serde_json::json;
+
+use super::{Cluster, node};
+use crate::common::{IP, daemon, eventually, require_labs, require_programs, run};
+
+#[test]
+fn nodes_follow_corrected_node_addresses() {
+    require_labs();
+    require_programs(&[IP]);
+    let mut cluster = Cluster::new("node-ip", 2, "");
+    let names = cluster.lab.add_nodes(2).unwrap();
+    let daemons = [1, 2].map(|number| {
+        let name = format!("n{number}");
+        cluster.lab.stop(&name).unwrap();
+        std::fs::remove_dir_all(cluster.lab.config_file(&name).with_file_name("state")).unwrap();
+        let namespace = cluster.lab.namespace(&name).unwrap();
+        run(&namespace, "ip link add nat0 up type veth peer name nat1");
+        run(&namespace, "ip link set nat1 up");
+        run(&namespace, "ip address add 10.0.2.15/24 dev nat0");
+        let mut object = node(number);
+        object["status"]["addresses"][0]["address"] = json!("10.0.2.15");
+        cluster.store.set("nodes", &object);
+        name
+    });
+    let daemons = daemons.map(|name| {
+        daemon::start(&cluster.lab, &name, &[], |text| {
+            let lines = text.lines().filter(|it| !it.starts_with("address"));
+            let lines = lines.map(|it| if it.starts_with("seeds") { "seeds = []" } else { it });
+            lines.collect::<Vec<_>>().join("\n")
+        })
+    });
+    let holds = |what: &str, (alive, is_reported): (usize, bool)| {
+        for name in &names {
+            eventually(&format!("{name} {what}"), || {
+                cluster.lab.admin(name).unwrap().status().is_ok_and(|status| {
+                    let names_fix = status.problems.iter().any(|it| it.text.contains("--node-ip"));
+                    status.ready && (status.nodes_alive, names_fix) == (alive, is_reported)
+                })
+            });
+        }
+    };
+    holds("is alone and reports why", (1, true));
+    (1..=2).for_each(|number| cluster.store.set("nodes", &node(number)));
+    holds("has met the other node", (2, false));
+    daemons.into_iter().for_each(daemon::stop);
+    cluster.lab.finish();
+}

@@ -1,0 +1,282 @@
+//! The operations of the soak. Each records what it is allowed to break.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, io};
+
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use weft::lab::{Family, Plan, UNDERLAY, WORLD};
+
+use super::cluster::{Cluster, HOST_PORT, NODE_PORTS, NODES, PEER_PORT, PORT, SINGLE};
+use super::exchange::{Dependency, STALL_MAX};
+use crate::common::damage::DAMAGES;
+use crate::common::place::add_pod_with_host_port;
+use crate::common::service::{Connection, ask, ask_at_length, serve, udp_socket, udp_socket_from};
+use crate::common::{daemon, eventually, nft, run, within};
+
+/// A pause below this never moves a LoadBalancer IP.
+const FAILOVER_MIN: Duration = Duration::from_millis(400);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Operation {
+    /// Adds or replaces the node's changing pod, which has a host port.
+    ReplacePod(&'static str),
+    RemovePod(&'static str),
+    ChangeService {
+        is_local: bool,
+        is_node_port: bool,
+    },
+    ChangePolicy(Policy),
+    ToggleIngressRoute,
+    Restart(&'static str),
+    Kill(&'static str),
+    HandOver(&'static str),
+    /// Moves `n3` to its other address.
+    Renumber,
+    SetMtu(&'static str, u16),
+    /// Connects to a pod and to its Service from one source port.
+    ReuseSourcePort(&'static str, u16),
+    /// Sends datagrams that exceed the pod MTU to the node's ports.
+    SendOversized(&'static str),
+    /// Blocks the tunnel to a node until `weft status` reports it.
+    BlockTunnel(&'static str),
+    Damage(&'static str, &'static str),
+}
+
+/// The policy in effect. None of them denies a long-lived connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Policy {
+    None,
+    /// Selects all pods, so that all connections are tracked.
+    AllowAll,
+    /// The following select the changing pods.
+    DenyIngress,
+    OnlyFromStablePods,
+    DenyEgress,
+}
+
+impl Operation {
+    pub(super) fn random(rng: &mut StdRng) -> Self {
+        use Policy::{AllowAll, DenyEgress, DenyIngress, OnlyFromStablePods};
+        let node = *NODES.choose(rng).unwrap();
+        let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
+        match rng.random_range(0..19) {
+            0..=2 => Self::ReplacePod(node),
+            3 => Self::RemovePod(node),
+            4 => Self::ChangeService { is_local: rng.random(), is_node_port: rng.random() },
+            5..=7 => Self::ChangePolicy(*policies.choose(rng).unwrap()),
+            8 => Self::ToggleIngressRoute,
+            9 => Self::Restart(node),
+            10 => Self::Kill(node),
+            11 | 12 => Self::HandOver(node),
+            13 => Self::Renumber,
+            14 => Self::SetMtu(node, *[1400, 1500].choose(rng).unwrap()),
+            15 => Self::ReuseSourcePort(node, rng.random_range(20_000..20_004)),
+            16 => Self::SendOversized(node),
+            17 => Self::BlockTunnel(node),
+            _ => Self::Damage(node, DAMAGES.choose(rng).unwrap().0),
+        }
+    }
+}
+
+impl Cluster {
+    pub(super) fn apply(&mut self, operation: Operation) {
+        match operation {
+            Operation::ReplacePod(node) => self.replace_pod(node),
+            Operation::RemovePod(node) => self.remove_pod(node),
+            Operation::ChangeService { is_local, is_node_port } => {
+                self.write_service(is_local, is_node_port);
+            }
+            Operation::ChangePolicy(policy) => self.write_policy(policy),
+            Operation::ToggleIngressRoute => {
+                self.has_second_route ^= true;
+                self.write_routes();
+            }
+            Operation::Restart(node) => {
+                self.wait_until_ready(node);
+                daemon::stop(self.node(node).daemon.take().unwrap());
+                self.launch(node, &[]);
+                self.disturbed.push(Dependency::Membership);
+            }
+            Operation::Kill(node) => self.kill(node),
+            Operation::HandOver(node) => self.hand_over(node),
+            Operation::Renumber => self.renumber(),
+            Operation::SetMtu(node, mtu) => {
+                self.lab.set_mtu(node, mtu).unwrap();
+                self.node(node).mtu = mtu;
+                // The node rejoins with its new MTU.
+                self.disturbed.push(Dependency::Membership);
+            }
+            Operation::ReuseSourcePort(node, port) => self.reuse_source_port(node, port),
+            Operation::SendOversized(node) => self.send_oversized(node),
+            Operation::BlockTunnel(node) => self.block_tunnel(node),
+            Operation::Damage(node, damage) => {
+                // A command fails if an earlier operation has removed its target.
+                let script = format!("PATH=$PATH:/usr/sbin:/sbin; {damage}; true");
+                let mut shell = self.lab.command(node, "sh").unwrap();
+                assert!(shell.args(["-c", &script]).output().unwrap().status.success());
+                self.disturbed.push(Dependency::Kernel(node));
+            }
+        }
+    }
+
+    fn wait_until_ready(&self, node: &str) {
+        let admin = self.lab.admin(node).unwrap();
+        eventually(&format!("{node} is ready"), || admin.status().is_ok_and(|it| it.ready));
+    }
+
+    fn remove_pod(&mut self, node: &'static str) {
+        if let Some(pod) = self.node(node).pod.take() {
+            self.lab.remove_pod(&pod).unwrap();
+        }
+    }
+
+    fn replace_pod(&mut self, node: &'static str) {
+        self.remove_pod(node);
+        self.wait_until_ready(node);
+        let pod = add_pod_with_host_port(&mut self.lab, node, "changing", (PEER_PORT, PEER_PORT));
+        // The pod speaks first, so that the kernel masquerades its port to the host port.
+        let peer = SocketAddr::new(Plan::world(Family::V4).ip(), PEER_PORT);
+        udp_socket_from(&self.namespace(&pod), PEER_PORT, peer).send(b"hello").unwrap();
+        for port in [PORT, PEER_PORT] {
+            serve(&self.lab, &pod, port);
+        }
+        self.node(node).pod = Some(pod);
+    }
+
+    pub(super) fn write_service(&self, is_local: bool, is_node_port: bool) {
+        let policy = if is_local { "Local" } else { "Cluster" };
+        let kind = if is_node_port { "NodePort" } else { "ClusterIP" };
+        let service = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: changing, namespace: lab}}, spec: \
+             {{type: {kind}, clusterIP: 10.96.0.83, internalTrafficPolicy: {policy}, \
+             selector: {{app: changing}}, ports: [{{name: tcp, port: 80, targetPort: 8080}}, \
+             {{name: udp, port: 80, targetPort: 8080, protocol: UDP}}]}}}}"
+        );
+        self.write("service.yaml", &service);
+    }
+
+    fn write_policy(&mut self, policy: Policy) {
+        self.policy = policy;
+        let changing = "podSelector: {matchLabels: {app: changing}}";
+        let spec = match policy {
+            Policy::None => return self.write("policy.yaml", ""),
+            Policy::AllowAll => "podSelector: {}, ingress: [{}], egress: [{}]".to_owned(),
+            Policy::DenyIngress => changing.to_owned(),
+            Policy::OnlyFromStablePods => {
+                format!(
+                    "{changing}, ingress: [{{from: [{{podSelector: {{matchLabels: {{app: web}}}}}}]}}]"
+                )
+            }
+            Policy::DenyEgress => format!("{changing}, policyTypes: [Egress]"),
+        };
+        let policy = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, \
+             metadata: {{name: soak, namespace: lab}}, spec: {{{spec}}}}}"
+        );
+        self.write("policy.yaml", &policy);
+    }
+
+    pub(super) fn write_routes(&self) {
+        let rule = |host| {
+            format!(
+                "{{host: {host}, http: {{paths: [{{path: /, pathType: Prefix, \
+                 backend: {{service: {{name: web, port: {{name: http}}}}}}}}]}}}}"
+            )
+        };
+        let hosts = ["web.test"].into_iter().chain(self.has_second_route.then_some("second.test"));
+        let ingress = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: web, \
+             namespace: lab}}, spec: {{ingressClassName: weft, rules: [{}]}}}}",
+            hosts.map(rule).collect::<Vec<_>>().join(", ")
+        );
+        self.write("ingress.yaml", &ingress);
+    }
+
+    fn kill(&mut self, node: &'static str) {
+        // A crash loses the flows that are younger than the last save.
+        let file = self.lab.config_file(node).with_file_name("run/flows");
+        let since = SystemTime::now() + Duration::from_millis(100);
+        eventually("the flows are saved", || {
+            fs::metadata(&file).is_ok_and(|it| it.modified().unwrap() > since)
+        });
+        let mut daemon = self.node(node).daemon.take().unwrap();
+        daemon.kill().unwrap();
+        daemon.wait().unwrap();
+        self.launch(node, &[]);
+        self.disturbed.push(Dependency::Announcer);
+    }
+
+    fn hand_over(&mut self, node: &'static str) {
+        self.wait_until_ready(node);
+        let mut former = self.launch(node, &["--take-over"]).unwrap();
+        eventually("the old daemon stands by", || {
+            let arguments = fs::read(format!("/proc/{}/cmdline", former.id())).unwrap();
+            String::from_utf8_lossy(&arguments).contains("--stand-by")
+        });
+        let paused = Instant::now();
+        self.wait_until_ready(node);
+        // On a busy machine, the other nodes may detect the pause and fail over.
+        self.disturbed.extend((paused.elapsed() > FAILOVER_MIN).then_some(Dependency::Announcer));
+        former.kill().unwrap();
+        former.wait().unwrap();
+    }
+
+    fn renumber(&mut self) {
+        let (old, namespace) = (self.nodes["n3"].address, self.namespace("n3"));
+        let [first, second] = [3, 13].map(|number| IpAddr::from([192, 168, 77, number]));
+        let new = if old == first { second } else { first };
+        run(&namespace, &format!("ip address del {old}/24 dev eth0"));
+        run(&namespace, &format!("ip address add {new}/24 dev eth0"));
+        run(&namespace, "ip route replace default via 192.168.77.254");
+        self.node("n3").address = new;
+        self.disturbed.extend([Dependency::Address("n3"), Dependency::Membership]);
+    }
+
+    fn reuse_source_port(&mut self, node: &str, port: u16) {
+        self.wait_until_converged();
+        let client = self.namespace(&format!("{node}-p1"));
+        let (direct, service) = (self.pod_address("n2-p1", true, PORT), SINGLE.parse().unwrap());
+        // The previous connection from this port may still be closing.
+        let open = |to| within(STALL_MAX, || Connection::open_from(&client, port, to));
+        for targets in [[direct, service], [direct, service], [service, direct]] {
+            for mut connection in targets.map(open) {
+                assert_eq!(connection.again().unwrap().server, "n2-p1", "{targets:?}");
+            }
+        }
+        let sockets = [service, direct].map(|to| udp_socket_from(&client, port, to));
+        for socket in sockets.iter().chain(&sockets) {
+            assert_eq!(within(STALL_MAX, || ask(socket)).server, "n2-p1");
+        }
+    }
+
+    fn send_oversized(&self, node: &str) {
+        let other = NODES.into_iter().find(|other| *other != node).unwrap();
+        for from in [other, WORLD, &format!("{other}-p1")] {
+            for (port, len) in [(NODE_PORTS[0], 1472), (HOST_PORT, 1472), (HOST_PORT, 4000)] {
+                let to = SocketAddr::new(self.nodes[node].address, port);
+                let socket = udp_socket(&self.namespace(from), to).unwrap();
+                socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
+                // The first datagram may only teach the sender the path MTU.
+                let _answer: io::Result<_> = ask_at_length(&socket, len);
+            }
+        }
+    }
+
+    fn block_tunnel(&mut self, node: &str) {
+        self.wait_until_converged();
+        let (wire, address) = (self.namespace(UNDERLAY), self.nodes[node].address);
+        let block = format!(
+            "table netdev block {{ chain in {{ type filter hook ingress device {node} priority 0; \
+             ip saddr {address} udp dport 4789 drop; }}; }}"
+        );
+        nft(&wire, &block);
+        let admin = self.lab.admin(node).unwrap();
+        eventually("the status reports the blocked tunnel", || {
+            admin.status().unwrap().problems.iter().any(|it| it.text.contains("data path"))
+        });
+        nft(&wire, "delete table netdev block");
+    }
+}
