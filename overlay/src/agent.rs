@@ -67,6 +67,9 @@ pub struct AgentOptions {
     pub device: Option<String>,
     /// How long a node must have been absent before its subnet is taken for lack of a free one.
     pub reclaim_after: Duration,
+    /// The local pods at startup. Peers drop the previous run's pods as soon as this run advertises
+    /// any list, even an empty one.
+    pub pods: Vec<LocalPod>,
 }
 
 /// The gossip task.
@@ -215,6 +218,7 @@ impl Agent {
             counted: Instant::now(),
             suspended: Suspended::new(),
         };
+        agent.set_pods(options.pods.clone());
         if let Some(memory) = agent.gossip.poll_memory() {
             let saved = save(&agent.state_file, id, &memory).map_err(|error| error.to_string());
             if saved.is_err() {

@@ -92,7 +92,6 @@ impl Gossip {
             state_file: config.paths.state.join(STATE_FILE),
             key_file: (!config.overlay.insecure).then(|| config.overlay.key_file.clone()),
         };
-        let mut agent = Agent::spawn_with(agent_config, &options).await?;
         let mut own_pods = control
             .with(|control| {
                 // Refresh the pods' ages, which the agent counts from now.
@@ -100,7 +99,8 @@ impl Gossip {
                 control.advertised_pods()
             })
             .await?;
-        own_pods.mark_changed();
+        options.pods = own_pods.borrow_and_update().clone();
+        let mut agent = Agent::spawn_with(agent_config, &options).await?;
         let (mut map, mut lease) = (agent.map(), agent.lease());
         let pods = agent.pods();
         map.mark_changed();

@@ -55,7 +55,7 @@ impl AgentHandle {
     }
 
     /// Replaces the set of local pods to advertise. Unchanged pods cause no traffic. A new agent
-    /// starts with none, so the caller must set them after each start.
+    /// starts with [`AgentOptions::pods`](super::AgentOptions::pods).
     ///
     /// # Errors
     /// Returns the first pod that cannot be advertised, and changes nothing.

@@ -6,6 +6,7 @@ mod paths;
 mod restart_grace;
 mod tunnel;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,6 +45,9 @@ pub(super) struct NodeState {
     grace: RestartGrace,
     /// When the first of the absent nodes has been gone for [`ABSENCE_MAX`].
     absence_ends: Option<Instant>,
+    /// The underlay addresses of current and recent peers, with the time since which each is none.
+    /// The map does not suffice, because it starts empty whenever gossip is restarted.
+    peer_addresses: BTreeMap<IpAddr, Option<Instant>>,
     underlay: Option<Underlay>,
     tunnel: Option<TunnelStatus>,
     /// The only device through which the tunnel may send.
@@ -72,6 +76,7 @@ impl NodeState {
             tunnel: None,
             tunnel_device: None,
             absence_ends: None,
+            peer_addresses: BTreeMap::new(),
             kernel_drops: 0,
             past_fallbacks: 0,
             paths: paths.0,
@@ -100,15 +105,17 @@ impl NodeState {
 
     /// Returns the pod and underlay addresses of nodes that are absent but may still return.
     pub(super) fn absent(&mut self, now: Instant) -> Vec<IpNetwork> {
-        let (mut prefixes, ends): (Vec<_>, Vec<_>) = self.map.absent(ABSENCE_MAX, now).unzip();
+        let former = self.peer_addresses.iter();
+        let former = former.filter_map(|(ip, since)| Some(((*ip).into(), (*since)? + ABSENCE_MAX)));
+        let (mut prefixes, ends): (Vec<_>, Vec<_>) =
+            self.map.absent(ABSENCE_MAX, now).chain(former).unzip();
         self.absence_ends = ends.into_iter().min();
-        if self.lease.phase == LeasePhase::Returning {
-            prefixes.extend(self.map.members.values().map(|it| IpNetwork::from(it.underlay)));
-            // Before the first sync, any address may be a node's.
-            if self.grace.awaited(false, now) == Awaited::All {
-                let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
-                prefixes.extend(any.into_iter().flat_map(|any| IpNetwork::new(any, 0)));
-            }
+        // Before the first sync, any address may be a node's.
+        if self.lease.phase == LeasePhase::Returning
+            && self.grace.awaited(false, now) == Awaited::All
+        {
+            let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
+            prefixes.extend(any.into_iter().flat_map(|any| IpNetwork::new(any, 0)));
         }
         prefixes
     }
@@ -124,6 +131,8 @@ impl NodeState {
         };
         let peers = self.apply_path_mtus(cx, peers, own_mtu);
         self.grace.set_peers(peers.len(), now);
+        self.peer_addresses.retain(|_, since| now < *since.get_or_insert(now) + ABSENCE_MAX);
+        self.peer_addresses.extend(peers.iter().map(|peer| (peer.underlay.ip(), None)));
         (peers, self.grace.awaited(may_reach_peers, now))
     }
 

@@ -239,6 +239,8 @@ impl Cluster {
             let tcp = Route { from, to, transport: Transport::Tcp, dependencies };
             let mut udp = Route { transport: Transport::Udp, ..tcp.clone() };
             udp.dependencies.extend(is_balanced.then_some(Membership));
+            // While a node has no tunnel for long, its pods' datagrams to nodes are masqueraded.
+            udp.dependencies.extend((to.port() == HOST_PORT).then_some(Address("n3")));
             [tcp, udp]
         });
         let (from, dependencies) = (WORLD.to_owned(), vec![Kernel("n1")]);
