@@ -173,6 +173,6 @@ mod tests {
         assert!(hit.is_established() && hit.is_plain() && !hit.was_admitted());
 
         let error = saved(&table(), "2").resume().unwrap_err();
-        assert_eq!(error.to_string(), "the file is from another version or boot");
+        assert!(error.to_string().ends_with("/flows is from another version or boot"), "{error}");
     }
 }

@@ -8,6 +8,8 @@ extern crate harness;
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../common/group.rs"]
+mod group;
 
 mod bandwidth;
 mod bench;

@@ -2,10 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use vswitch::config::Config;
 use vswitch::counters::Counters;
+use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow};
 use vswitch::frame::{Batch, Frame, Ingress, Pool};
 use vswitch::mac::Mac;
 use vswitch::offload::{self, Coalescer, Options, Segmenter, VnetHeader};
@@ -19,6 +20,7 @@ use vswitch::tables::{Masquerade, Node, Peer, PortEntry, PortKind, Tables, Table
 use vswitch::verdict::Egress;
 use vswitch::wire::checksum::{self, Verification};
 use vswitch::wire::{self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport, flow, tcp};
+use zerocopy::FromBytes;
 
 /// A frame, as a pod or another node may send it.
 pub fn parse(frame: &[u8]) {
@@ -161,6 +163,25 @@ pub fn switch(input: &[u8]) {
         "received + originated = delivered + answered + dropped"
     );
     assert_eq!(pool.in_use(), 0);
+}
+
+/// Restores the input as the records of both the `flows` and the `affinity` file. Whatever is
+/// accepted must survive another save and restore.
+pub fn resume(input: &[u8]) {
+    fn records<T: FromBytes>(input: &[u8]) -> Vec<T> {
+        let records = input.chunks_exact(size_of::<T>()).take(PACKETS_MAX);
+        records.filter_map(|record| T::read_from_bytes(record).ok()).collect()
+    }
+    let now = Instant::now();
+    let restore = |flows: &[SavedFlow], affinity: &[SavedAffinity]| {
+        let table = FlowTable::new(1024, 1, now);
+        table.resume(flows, now);
+        table.affinity().resume(affinity, Duration::from_secs(1), table.ticks(now));
+        (table.save(now), table.affinity().save(table.ticks(now)))
+    };
+    let (flows, affinity) = restore(&records(input), &records(input));
+    let again = restore(&flows, &affinity);
+    assert_eq!((again.0.len(), again.1.len()), (flows.len(), affinity.len()));
 }
 
 /// The host, two pods and another node.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::thread;
 use std::time::Instant;
 
@@ -15,6 +15,7 @@ use super::operations::Policy;
 use crate::common::place::{add_pod_with_host_port, pod};
 use crate::common::service::{address, serve};
 use crate::common::{TestLab, daemon, nft, run};
+use crate::group::Group;
 
 pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -112,7 +113,7 @@ pub(super) struct Cluster {
     pub(super) has_second_route: bool,
     /// The external peer of the changing pods.
     pub(super) peer: UdpSocket,
-    proxy: Child,
+    proxy: Group,
     pub(super) lab: TestLab,
 }
 
@@ -147,7 +148,7 @@ impl Cluster {
             "--config",
         ]);
         proxy.arg(lab.config_file("n1")).arg("--socket").arg(lab.dir().join("ingress.sock"));
-        let proxy = proxy.stdout(Stdio::null()).spawn().unwrap();
+        let proxy = Group::start(&mut proxy);
         let bind = || UdpSocket::bind(("0.0.0.0", PEER_PORT));
         let mut cluster = Self {
             nodes,
@@ -252,7 +253,7 @@ impl Cluster {
     pub(super) fn finish(self) {
         let Self { nodes, exchanges, proxy, lab, .. } = self;
         drop(exchanges);
-        daemon::stop(proxy);
+        assert!(proxy.stop().success());
         nodes.into_values().filter_map(|node| node.daemon).for_each(daemon::stop);
         lab.finish();
     }

@@ -16,6 +16,11 @@ fn parse() {
 }
 
 #[test]
+fn resume() {
+    inputs("resume").for_each(|input| targets::resume(&input));
+}
+
+#[test]
 fn cut() {
     inputs("cut").for_each(|input| targets::cut(&input));
 }
