@@ -297,15 +297,15 @@ fn a_pod_has_several_interfaces() {
         assert_eq!(pod.source_towards("192.0.2.1"), ip("10.244.1.5"));
         assert_eq!(pod.source_towards("2001:db8::1"), ip("fd00:10:244:1::5"));
     }
-    // The check detects a default route moved to another interface, and a secondary interface's
-    // lost route.
+    // The check detects a lost route, and accepts a default route moved to another interface.
     let (eth0, net1) = (netlink.link("eth0").unwrap(), netlink.link("net1").unwrap());
     let default = |index| Route::via(net("0.0.0.0/0"), ip("10.244.1.1"), index);
     netlink.delete_route(&default(eth0.index)).unwrap();
-    netlink.set_route(&default(net1.index)).unwrap();
     let differences = check_pod(&pod.path, "eth0", &dual_stack()).unwrap();
     assert_eq!(differences.len(), 1, "{differences:?}");
     assert_eq!(differences[0].what, "route to 0.0.0.0/0");
+    netlink.set_route(&default(net1.index)).unwrap();
+    assert_eq!(check_pod(&pod.path, "eth0", &dual_stack()).unwrap(), []);
     netlink.set_down(net1.index).unwrap();
     assert!(!check_pod(&pod.path, "net1", &all[1].1).unwrap().is_empty());
 

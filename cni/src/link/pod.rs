@@ -178,11 +178,12 @@ pub fn check_pod(
     if !missing.is_empty() {
         let anywhere = without_mtu(netlink.routes_of_all_tables()?);
         missing.retain(|wanted| {
-            let is_default = wanted.destination.prefix() == 0;
-            let replaces = |route: &Route| {
-                route.destination == wanted.destination && (is_default || route.index == link.index)
-            };
-            !anywhere.iter().any(replaces)
+            let is_same = |route: &Route| route.destination == wanted.destination;
+            let is_on_other_interface =
+                wanted.destination.prefix() == 0 && routes.iter().any(is_same);
+            let is_in_other_table =
+                anywhere.iter().any(|route| is_same(route) && route.index == link.index);
+            !is_on_other_interface && !is_in_other_table
         });
     }
     differences.extend(missing.into_iter().filter_map(|route| compare_route(route, &routes)));
