@@ -12,13 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustix::time::{ClockId, clock_gettime};
 use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 /// Minimum interval between saves.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Ratio of idle time to saving time, which limits saving to 1% of a CPU.
+/// Ratio of the interval to the CPU time of a save, which limits saving to 1% of a CPU.
 const SHARE: u32 = 100;
 
 /// A flow table and the files to which it is saved.
@@ -43,14 +44,18 @@ impl SavedFlows {
     pub async fn run(self) {
         let mut logged = None;
         loop {
-            let (saved, start) = (self.clone(), Instant::now());
-            let written = tokio::task::spawn_blocking(move || saved.write()).await;
-            let problem = written.ok().and_then(Result::err).map(|error| error.to_string());
+            let saved = self.clone();
+            let save = move || with_cpu_time(|| saved.write());
+            let (written, cost) = match tokio::task::spawn_blocking(save).await {
+                Ok(done) => done,
+                Err(panic) => (Err(io::Error::other(panic)), Duration::ZERO),
+            };
+            let problem = written.err().map(|error| error.to_string());
             if problem != logged {
                 self.log(problem.as_deref());
                 logged = problem;
             }
-            tokio::time::sleep(INTERVAL_MIN.max(start.elapsed() * SHARE)).await;
+            tokio::time::sleep(INTERVAL_MIN.max(cost * SHARE)).await;
         }
     }
 
@@ -87,6 +92,15 @@ impl SavedFlows {
         self.flows.affinity().resume(&entries, age, self.flows.ticks(now));
         flows
     }
+}
+
+/// Runs `work` and also returns its CPU time. With elapsed time, one stall of the disk or the
+/// scheduler would postpone the next save by minutes.
+fn with_cpu_time<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let before = clock_gettime(ClockId::ThreadCPUTime);
+    let result = work();
+    let used = clock_gettime(ClockId::ThreadCPUTime) - before;
+    (result, used.try_into().unwrap_or_default())
 }
 
 /// A file with one header line and records of a fixed size.
@@ -147,6 +161,13 @@ mod tests {
     use vswitch::flows::{FlowProtocol, Tuple};
 
     use super::*;
+
+    #[test]
+    fn a_stalled_save_does_not_lengthen_the_interval() {
+        let stall = Duration::from_millis(100);
+        let ((), cost) = with_cpu_time(|| std::thread::sleep(stall));
+        assert!(cost < stall / 2, "{cost:?}");
+    }
 
     #[test]
     fn flows_survive_a_restart() {
