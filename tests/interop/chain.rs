@@ -332,6 +332,10 @@ fn call_one(pod: &Container, verb: &str, plugin: &Value, previous: &Value) -> Re
     };
     let ours = pod.program.parent().unwrap();
     command.env("CNI_PATH", format!("{PLUGINS}:{}", ours.display())).env("PATH", path);
+    if kind == "sbr" {
+        // It logs every step.
+        command.stderr(Stdio::null());
+    }
     call(command, &config)
 }
 

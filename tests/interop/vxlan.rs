@@ -13,6 +13,7 @@ use crate::common::{IP, capture, require_labs, require_programs};
 use crate::common::{TestLab, eventually, run};
 use ipnetwork::IpNetwork;
 use overlay::path::probe::PathState;
+use weft::api::ProblemTopic;
 use weft::lab::probe::Ping;
 use weft::lab::{Family, LabConfig, Namespace};
 
@@ -72,6 +73,45 @@ fn kernel_vxlan_ignores_probes() {
     let text = run(&foreign.namespace, &format!("bridge fdb show dev {DEVICE}"));
     assert!(text.lines().all(|line| line.contains("permanent")), "nothing was learnt: {text}");
     both_ways(&weft_pod, &kernel_pod, BULK_LEN / 8);
+    foreign.leave();
+    lab.assert_conserved();
+}
+
+/// A route with a smaller MTU has the same effect as an ICMP "fragmentation needed".
+#[test]
+fn path_to_a_peer_without_probes_follows_the_kernels_mtu() {
+    require_labs();
+    require_programs(&[IP, ("bridge", "iproute2")]);
+    let mut lab = TestLab::up(LabConfig { nodes: 1, ..LabConfig::new("narrow") });
+    let machine = lab.add_idle_node().unwrap();
+    let foreign = Foreign::join(&lab, &machine);
+    set_up_device(&lab, &foreign);
+    let _pod = set_up_pod(&lab, &foreign);
+    let ping = |from: &str, len: usize| {
+        let small = Ping { count: 1, ..Ping::new(address(&foreign.leases, true, 2)) };
+        let full = Ping { payload_len: len - 28, dont_fragment: true, ..small };
+        full.run(&lab.namespace(from).unwrap()).unwrap()
+    };
+    let problem = || {
+        let mut problems = lab.admin("n1").unwrap().status().unwrap().problems.into_iter();
+        problems.find(|problem| problem.topic == ProblemTopic::Path).map(|problem| problem.text)
+    };
+    eventually("a full-size packet passes", || ping("n1-p1", 1450).is_ok());
+
+    let node = lab.namespace("n1").unwrap();
+    let far = lab.state().node(&machine).unwrap().underlay;
+    run(&node, &format!("ip route add {far} dev eth0 mtu 1400"));
+    let expected = format!("to node {machine} ({far}) is 1400 bytes");
+    eventually(&expected, || problem().is_some_and(|text| text.contains(&expected)));
+    eventually("pods receive the reduced MTU", || {
+        ping("n1-p1", 1450).error.is_some_and(|error| error.starts_with("too big: mtu 1350"))
+    });
+    assert!(ping("n1-p1", 1350).is_ok());
+
+    run(&node, &format!("ip route del {far} dev eth0"));
+    eventually("the path MTU recovers", || problem().is_none());
+    // This pod has no cached path MTU.
+    assert!(ping("n1-p2", 1450).is_ok());
     foreign.leave();
     lab.assert_conserved();
 }

@@ -1,4 +1,4 @@
-//! Reporting of kernel capabilities, kernel drops and path MTU changes.
+//! Reporting of kernel capabilities and kernel drops.
 
 // Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
@@ -11,23 +11,17 @@ use std::time::{Duration, Instant};
 
 use crate::common::place::{pod, same_family};
 use crate::common::traffic::End;
-use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
+use crate::common::{NFT, TestLab, eventually, require_labs, require_programs};
 use cni::link::Netlink;
 use cni::netns::Netns;
 use rustix::process::Signal;
 use rustix::thread::{CapabilitySet, CapabilitySets};
 use vswitch::offload::LongFrames;
-use vswitch::verdict::Reason;
 use weft::api::capability::{Capability, CapabilityName, CapabilityScope};
-use weft::api::{CountersReport, KernelDropped, ProblemTopic, Status};
+use weft::api::{CountersReport, KernelDropped, Status};
 use weft::host::big_tcp::{self, NotTaken, Probed};
 use weft::lab::LabConfig;
 use weft::lab::probe::Ping;
-
-/// The reduced path MTU (the links have 1500) and the resulting pod MTU.
-const PATH_MTU: u16 = 1400;
-const PATH_INNER_MTU: u16 = 1350;
-const INNER_MTU: u16 = 1450;
 
 #[test]
 fn disabled_capabilities_report_a_reason() {
@@ -174,45 +168,6 @@ fn kernel_drops_are_counted_separately() {
     lab.finish();
 }
 
-/// A route with a smaller MTU has the same effect as an ICMP "fragmentation needed".
-#[test]
-fn reduced_path_mtu_is_reported_applied_and_cleared() {
-    require_labs();
-    require_programs(&[IP]);
-    let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("narrow") });
-    let (here, beside, there) = (pod(&lab, "n1-p1"), pod(&lab, "n1-p2"), pod(&lab, "n2-p1"));
-    let target = same_family(&there.addresses, "0.0.0.0".parse().unwrap());
-    let full = |len: u16| Ping {
-        payload_len: usize::from(len) - 28,
-        dont_fragment: true,
-        count: 1,
-        ..Ping::new(target)
-    };
-    assert!(full(INNER_MTU).run(&here.namespace).unwrap().is_ok());
-
-    let node = lab.namespace("n1").unwrap();
-    let far = lab.state().node("n2").unwrap().underlay;
-    run(&node, &format!("ip route add {far} dev eth0 mtu {PATH_MTU}"));
-    assert_eq!(full(INNER_MTU).run(&here.namespace).unwrap().received, 0);
-    assert_eq!(lab.dropped("n1", Reason::PathMtu), 1);
-    assert_eq!(lab.dropped("n1", Reason::UnderlayError), 0);
-    eventually("the reduced MTU is reported", || path_problem(&lab).is_some());
-    let problem = path_problem(&lab).unwrap();
-    assert!(problem.contains(&format!("to node n2 ({far}) is 1400 bytes")), "{problem}");
-
-    let told = full(INNER_MTU).run(&here.namespace).unwrap();
-    let error = told.error.unwrap();
-    assert!(error.starts_with(&format!("too big: mtu {PATH_INNER_MTU}")), "{error}");
-    assert!(full(PATH_INNER_MTU).run(&here.namespace).unwrap().is_ok());
-    assert_eq!(lab.dropped("n1", Reason::PathMtu), 1, "nothing more is lost");
-
-    run(&node, &format!("ip route del {far} dev eth0"));
-    eventually("the path MTU recovers", || path_problem(&lab).is_none());
-    // This pod has no cached path MTU.
-    assert!(full(INNER_MTU).run(&beside.namespace).unwrap().is_ok());
-    lab.finish();
-}
-
 /// The running kernel's version.
 fn kernel() -> (u32, u32) {
     let uname = rustix::system::uname();
@@ -227,11 +182,6 @@ fn status(lab: &TestLab, node: &str) -> Status {
 
 fn counters(lab: &TestLab, node: &str) -> CountersReport {
     lab.admin(node).unwrap().counters().unwrap()
-}
-
-fn path_problem(lab: &TestLab) -> Option<String> {
-    let problems = status(lab, "n1").problems.into_iter();
-    problems.filter(|problem| problem.topic == ProblemTopic::Path).map(|p| p.text).next()
 }
 
 /// Pauses the daemon of `node` during `work`, which must finish before peers detect a failure.

@@ -612,7 +612,15 @@ fn node_takes_a_lease_when_seeds_are_unreachable() {
 fn cloned_node_is_reported_and_the_running_node_keeps_the_id() {
     for seed in seeds(30) {
         let mut network = converged(seed, 4);
-        let held = network.held(2);
+        // Nodes that start together can lose a lease before the clone appears.
+        let losses = |network: &Network| {
+            network
+                .events(2)
+                .iter()
+                .filter(|(_, event)| matches!(event, Event::LeaseLost { .. }))
+                .count()
+        };
+        let (held, lost) = (network.held(2), losses(&network));
         let mut clone = network.next_local();
         clone.id = network.id(2);
         clone.memory = network.disk(2).clone();
@@ -633,7 +641,7 @@ fn cloned_node_is_reported_and_the_running_node_keeps_the_id() {
         let state = network.gossip(twin).unwrap().lease_state();
         assert_eq!(state, LeaseState::Suspended { other: network.address(2) }, "seed {seed}");
         assert_eq!(network.held(2), held, "seed {seed}: {}", dump(&network));
-        assert!(!has_event(&network, 2, |event| matches!(event, Event::LeaseLost { .. })));
+        assert_eq!(losses(&network), lost, "seed {seed}");
         let versions = |network: &Network| -> Vec<u64> {
             network
                 .running()

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use weft::api::{PolicyEnforcement, ProblemTopic};
@@ -15,7 +15,7 @@ use super::dns::asked;
 use super::{CLUSTER_IP, Cluster, is_served, service, slice};
 use crate::common::place::pod;
 use crate::common::traffic::End;
-use crate::common::{daemon, eventually, require_labs};
+use crate::common::{daemon, eventually, require_labs, within};
 
 /// The namespace of a lab's pods.
 const NAMESPACE: &str = "lab";
@@ -210,8 +210,10 @@ fn handover_passes_on_the_latest_objects() {
     cluster.store.hold(&["services"]);
     let next = daemon::start(&cluster.lab, "n1", &["--take-over"], |text| text);
     let log = daemon::log(&cluster.lab, "n1");
-    eventually("the new daemon is running", || {
-        fs::read_to_string(&log).unwrap().contains("daemon-started")
+    // The new daemon first waits 30 s for the Services.
+    within(Duration::from_secs(60), || {
+        let is_started = fs::read_to_string(&log).unwrap().contains("daemon-started");
+        is_started.then_some(()).ok_or("the new daemon is running")
     });
     let was_known = is_known();
     daemon::stop(next);
