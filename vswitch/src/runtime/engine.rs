@@ -1,9 +1,10 @@
 //! The control plane's interface for starting, configuring, monitoring and stopping workers.
 //!
 //! ```text
-//!                    ┌─ worker 0 ──── reads the ports with an even index (of three workers)
+//!                    ┌─ worker 0 ──── reads the ports with an even index (of four workers)
 //!  Engine ─ command ─┼─ worker 1 ──── reads the ports with an odd one
-//!          + eventfd └─ worker 2 ──── the last: reads the tunnel
+//!          + eventfd ├─ worker 2 ──── reads every other socket of the tunnel
+//!                    └─ worker 3 ──── reads the remaining sockets
 //! ```
 //!
 //! At low load, worker 0 reads all sources: see [`crate::runtime::load`]. Each worker has its own
@@ -254,7 +255,7 @@ impl Engine {
         for (worker, sink) in (0..).zip(sinks.by_ref()) {
             answers.push(self.order(worker, Command::AddSink { port: ix, sink }));
         }
-        let reader = self.reader_of(ix);
+        let reader = self.port_reader(ix);
         let source = Command::AddSource { port: Some(ix), source: port.source };
         let added = self.wait_all(answers).and_then(|()| {
             let answer = self.order(reader, source);
@@ -295,14 +296,11 @@ impl Engine {
         for (worker, uplink) in tunnel.uplinks.into_iter().enumerate() {
             answers.push(self.order(worker, Command::SetUplink { uplink }));
         }
-        let sources = tunnel.sources.into_iter();
         let added = self.wait_all(answers).and_then(|()| {
-            sources.map(|source| Command::AddSource { port: None, source }).try_for_each(
-                |command| {
-                    let answer = self.order(self.workers() - 1, command);
-                    self.wait_all(vec![answer])
-                },
-            )
+            tunnel.sources.into_iter().enumerate().try_for_each(|(ix, source)| {
+                let command = Command::AddSource { port: None, source };
+                self.wait(self.order(self.tunnel_reader(ix), command))
+            })
         });
         if added.is_err() {
             self.broadcast(|| Command::RemoveTunnel)?;
@@ -432,9 +430,15 @@ impl Engine {
         if given == workers { Ok(()) } else { Err(EngineError::WrongCount { given, workers }) }
     }
 
-    /// The last worker reads the tunnel and the others share the ports. A single worker does both.
-    fn reader_of(&self, port: PortIx) -> usize {
-        port.ix() % (self.workers() - 1).max(1)
+    /// The first half of the workers, rounded up, shares the ports.
+    fn port_reader(&self, port: PortIx) -> usize {
+        port.ix() % self.workers().div_ceil(2)
+    }
+
+    /// The other workers share the tunnel's sources, so that the two directions of a connection run
+    /// in parallel. A single worker does both.
+    fn tunnel_reader(&self, source: usize) -> usize {
+        self.workers() - 1 - source % (self.workers() / 2).max(1)
     }
 
     fn broadcast(&self, command: impl Fn() -> Command) -> Result<(), EngineError> {
@@ -667,6 +671,28 @@ mod tests {
         eventually(|| (who(&outer) == "weft-0").then_some(()));
         engine.set_tunnel(None).unwrap();
         assert!(outer.send(b"x").is_err(), "the tunnel is closed");
+        engine.stop().unwrap();
+    }
+
+    #[test]
+    fn ports_and_tunnel_sources_are_spread_under_load() {
+        let engine = start(4);
+        let [(busy, busy_outer), (second, port_outer)] = [port(&engine), port(&engine)];
+        let [(mut both, first_outer), (other, other_outer)] = [tunnel(&engine), tunnel(&engine)];
+        both.sources.extend(other.sources);
+        engine.add_port(PortIx(0), busy).unwrap();
+        engine.add_port(PortIx(1), second).unwrap();
+        engine.set_tunnel(Some(both)).unwrap();
+        for (outer, worker) in
+            [(port_outer, "weft-1"), (other_outer, "weft-2"), (first_outer, "weft-3")]
+        {
+            eventually(|| {
+                for _ in 0..4 {
+                    busy_outer.send(&[WORK]).unwrap();
+                }
+                (who(&outer) == worker).then_some(())
+            });
+        }
         engine.stop().unwrap();
     }
 
