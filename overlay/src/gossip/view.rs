@@ -150,9 +150,8 @@ impl Gossip {
             candidate.last = now;
         }
         self.candidates.retain(|conflict, candidate| {
-            // A node that changes its address is briefly a member at both, each time.
-            let may_pause = !matches!(conflict, Conflict::Identity { .. });
-            candidate.last == now || (may_pause && now < candidate.last + CONFLICT_MEMORY)
+            let is_recent = now < candidate.last + CONFLICT_MEMORY;
+            candidate.last == now || (is_recent && may_recur(conflict, map))
         });
         let lasting = self.candidates.iter().filter(|(_, seen)| seen.last >= seen.first + wait);
         let mut conflicts: BTreeSet<_> = lasting.map(|(conflict, _)| conflict.clone()).collect();
@@ -231,6 +230,19 @@ impl Gossip {
         for member in dead.map(|(member, _)| member).collect::<Vec<_>>() {
             self.swim.forget(member, now);
         }
+    }
+}
+
+/// Whether a conflict that is absent from `map` may only have paused. Nodes that change or swap
+/// their addresses cause a brief conflict each time, and those must not add up to a lasting one.
+fn may_recur(conflict: &Conflict, map: &SubnetMap) -> bool {
+    match conflict {
+        Conflict::Identity { .. } => false,
+        Conflict::Address { address, nodes, .. } => {
+            let mut members = nodes.iter().filter_map(|id| map.members.get(id));
+            members.all(|member| member.underlay == *address)
+        }
+        Conflict::Exception { .. } | Conflict::Lease { .. } => true,
     }
 }
 

@@ -736,6 +736,27 @@ fn node_keeps_its_lease_when_its_address_changes() {
 }
 
 #[test]
+fn repeated_address_swaps_leave_no_conflict() {
+    for seed in seeds(10) {
+        let mut network = converged(seed, 3);
+        for _ in 0..6 {
+            let swapped = [(1, network.address(2).ip()), (2, network.address(1).ip())];
+            swapped.iter().for_each(|(ix, _)| network.kill(*ix));
+            for (ix, address) in swapped {
+                network.local(ix).underlay = address;
+                network.start(ix);
+                network.run_for(secs(1));
+            }
+            network.run_for(secs(8));
+        }
+        run_until_or_fail(&mut network, seed, 20, |network| {
+            let is_clear = |ix| network.map(ix).unwrap().conflicts.is_empty();
+            network.agrees_on(3) && network.running().all(is_clear)
+        });
+    }
+}
+
+#[test]
 fn another_network_at_the_same_seed_is_ignored_and_counted() {
     for seed in seeds(20) {
         let mut network = converged(seed, 3);
