@@ -163,6 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "the sleep is the stall")]
     fn a_stalled_save_does_not_lengthen_the_interval() {
         let stall = Duration::from_millis(100);
         let ((), cost) = with_cpu_time(|| std::thread::sleep(stall));
