@@ -14,8 +14,6 @@ fn every_key_parses_and_keeps_its_default() {
     let minimal = conf::NodeConfig::new("fixture", Vec::new());
     let mut released = json("defaults.json");
     released.as_object_mut().unwrap().retain(|key, _| key != "network" && key != "seeds");
-    // This default depends on the machine.
-    released["switch"]["workers"] = minimal.switch.workers.into();
     assert_covers_json("", &released, &serde_json::to_value(minimal).unwrap());
 }
 

@@ -440,10 +440,7 @@ const SWITCH: Section = Section {
         Field {
             name: "workers",
             kind: Kind::Whole { min: 1, max: 64, unit: "threads" },
-            default: Default::Found(
-                "half the CPUs that the affinity mask and cgroup quota allow, from 2 to 8; 1 with \
-                 one CPU",
-            ),
+            default: Default::Fixed,
             doc: "Number of forwarding threads. Half of them, rounded down, share the tunnel's eight \
                   sockets, and the others share the pod ports. A single thread does both. More \
                   workers than CPUs reduces performance.",
