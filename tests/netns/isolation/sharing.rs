@@ -60,6 +60,10 @@ fn large_dns_answers_use_bounded_memory_in_the_cache_and_in_connections() {
         assert_eq!(lookup(&busy, &format!("large{n}.example.")), Some(ResponseCode::NoError));
     }
     assert!(lab.admin("n1").unwrap().dns().unwrap().unwrap().cached < 20);
+    // The counter is shared, so check it while the busy pod has no query in flight.
+    let misses = dns_total(&lab, "cache_misses");
+    assert_eq!(lookup(&quiet, "quiet.example."), Some(ResponseCode::NoError));
+    assert_eq!(dns_total(&lab, "cache_misses"), misses, "the quiet pod's entry is still cached");
     // These connections never read their responses.
     let requests = framed(&query("large39.example.")).repeat(20);
     let connect = |_| {
@@ -69,9 +73,7 @@ fn large_dns_answers_use_bounded_memory_in_the_cache_and_in_connections() {
     };
     let _unread: Vec<TcpStream> = (0..6).map(connect).collect();
     eventually("a connection is closed at the limit", || dns_total(&lab, "overload") > 0);
-    let misses = dns_total(&lab, "cache_misses");
     assert_eq!(lookup(&quiet, "quiet.example."), Some(ResponseCode::NoError));
-    assert_eq!(dns_total(&lab, "cache_misses"), misses, "the quiet pod's entry is still cached");
     assert!(resident_mb(&lab) < before + 40);
     lab.finish();
 }
