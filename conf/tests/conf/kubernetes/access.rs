@@ -151,8 +151,12 @@ fn client_certificate_is_used_when_configured() {
         let tls = authority.server_for_clients(&["127.0.0.1"]);
         let server = ApiServer::serve_tls(setting.store.clone(), listener(), tls).unwrap();
         let api = setting.client(&server, &ca, "token: secret").await;
-        let error = get_nodes(&api).await.unwrap_err();
-        assert!(error.contains("CertificateRequired"), "{error}");
+        // In TLS 1.3 the alert follows the handshake, so a request may see only a closed connection.
+        let mut errors = Vec::new();
+        for _ in 0..20 {
+            errors.push(get_nodes(&api).await.unwrap_err());
+        }
+        assert!(errors.iter().any(|error| error.contains("CertificateRequired")), "{errors:?}");
 
         let (certificate, key) = authority.client("system:node:n1");
         let user = format!(
