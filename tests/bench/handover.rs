@@ -7,6 +7,7 @@
 //! A pod on another node sends a datagram every millisecond to the node's first and last pod. The
 //! pause is the longest time without an answer from one of them. Needs root.
 
+// A benchmark stops at the first failure and prints its table.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::fmt::Write as _;
