@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam::queue::ArrayQueue;
-use vswitch::frame::{Batch, Ingress};
+use vswitch::frame::{Batch, Frame, Ingress};
+use vswitch::mac::Mac;
 use vswitch::offload::{Coalescer, Options};
 use vswitch::port::{Context, NodeIx};
 use vswitch::tables::Tables;
@@ -146,6 +147,27 @@ impl Decapsulator {
             context.counters.received.add(frame.packets());
             context.counters.received_bytes.add(frame.len() as u64);
         }
+    }
+
+    /// Takes over frames that the kernel has decapsulated, and that are already counted as received.
+    /// Their destination MAC address must be the VTEP address of the validated sender.
+    pub(crate) fn adopt(&mut self, context: &mut Context<'_>, batch: &mut Batch) {
+        let tables = context.tables;
+        let is_consumed = |frame: &mut Frame| {
+            let sender = Mac::from_slice(frame.data()).and_then(|mac| tables.peer_by_vtep(mac));
+            let Some(sender) = sender else {
+                context.counters.count_drop(Reason::VxlanNotMember, frame.packets());
+                return true;
+            };
+            frame.data_mut()[..6].copy_from_slice(&tables.node.vtep_mac.0);
+            frame.meta.ingress = Ingress::Node(sender);
+            let is_probe = message::is_probe(frame.data());
+            if is_probe && let Err(reason) = self.probes.push(frame.data(), sender, tables) {
+                context.counters.count_drop(reason, 1);
+            }
+            is_probe
+        };
+        batch.extract_if(.., is_consumed).for_each(|frame| context.pool.put(frame));
     }
 
     /// Returns the queue of received probe replies.

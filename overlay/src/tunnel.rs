@@ -140,10 +140,24 @@ impl Tunnel {
     /// # Errors
     /// As [`Tunnel::open`].
     pub fn open_on(config: &TunnelConfig, device: Option<&str>) -> Result<Self, TunnelError> {
+        Self::open_behind(config, device, None)
+    }
+
+    /// Like [`Tunnel::open_on`]. With `decapsulated`, the kernel owns the UDP port, and that source
+    /// yields the inner frames of members, each with its sender's VTEP address as the destination
+    /// MAC address.
+    ///
+    /// # Errors
+    /// As [`Tunnel::open`].
+    pub fn open_behind(
+        config: &TunnelConfig,
+        device: Option<&str>,
+        decapsulated: Option<Box<dyn Source>>,
+    ) -> Result<Self, TunnelError> {
         let underlay = config.underlay;
         let capabilities =
             udp::probe(underlay).map_err(|source| TunnelError::Probe { underlay, source })?;
-        Self::open_sockets(config, capabilities, device)
+        Self::open_sockets(config, capabilities, device, decapsulated)
     }
 
     /// Like [`Tunnel::open`], but uses `capabilities` instead of probing the kernel.
@@ -154,18 +168,22 @@ impl Tunnel {
         config: &TunnelConfig,
         capabilities: Capabilities,
     ) -> Result<Self, TunnelError> {
-        Self::open_sockets(config, capabilities, None)
+        Self::open_sockets(config, capabilities, None, None)
     }
 
     fn open_sockets(
         config: &TunnelConfig,
         capabilities: Capabilities,
         device: Option<&str>,
+        decapsulated: Option<Box<dyn Source>>,
     ) -> Result<Self, TunnelError> {
         let TunnelConfig { underlay, port, vni, workers, mtu } = *config;
         let address = SocketAddr::new(underlay, port);
-        let sockets = ReceiveSocket::bind_group(address, RECEIVERS)
-            .map_err(|source| TunnelError::Bind { address, source })?;
+        let sockets = match decapsulated {
+            Some(_) => Vec::new(),
+            None => ReceiveSocket::bind_group(address, RECEIVERS)
+                .map_err(|source| TunnelError::Bind { address, source })?,
+        };
         let receivers = sockets.iter().map(ReceiveSocket::watch).collect();
         let offences = Arc::new(ArrayQueue::new(OFFENCES_MAX));
         let decapsulator = Decapsulator::new(vni, mtu, Arc::clone(&offences));
@@ -204,13 +222,14 @@ impl Tunnel {
             narrow,
             activity,
         };
-        let source = |socket| TunnelSource {
-            socket,
+        let source = |input| TunnelSource {
+            input,
             decapsulator: decapsulator.another(),
             sockets: Arc::clone(&probes.sockets),
             next_socket: 0,
         };
-        let sources = sockets.into_iter().map(source).collect();
+        let inputs = sockets.into_iter().map(|socket| Input::Socket(Box::new(socket)));
+        let sources = inputs.chain(decapsulated.map(Input::Kernel)).map(source).collect();
         let granted = (capabilities.receive_buffer, capabilities.send_buffer);
         let status = TunnelStatus {
             opened: Instant::now(),
@@ -259,22 +278,42 @@ impl TunnelStatus {
 /// A receiving half of a tunnel.
 #[derive(Debug)]
 pub struct TunnelSource {
-    socket: ReceiveSocket,
+    input: Input,
     decapsulator: Decapsulator,
     /// Sockets for probe replies, used round-robin.
     sockets: Arc<[ProbeSocket]>,
     next_socket: usize,
 }
 
+#[derive(Debug)]
+enum Input {
+    Socket(Box<ReceiveSocket>),
+    /// Frames that the kernel has decapsulated.
+    Kernel(Box<dyn Source>),
+}
+
 impl Source for TunnelSource {
     fn fd(&self) -> BorrowedFd<'_> {
-        self.socket.fd()
+        match &self.input {
+            Input::Socket(socket) => socket.fd(),
+            Input::Kernel(source) => source.fd(),
+        }
     }
 
     fn receive(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()> {
-        let received = self.receive_batch(context, batch);
         // Frames received before an error must still be finished and counted.
-        self.decapsulator.finish(context, batch);
+        let received = match &mut self.input {
+            Input::Socket(socket) => {
+                let received = receive_batch(socket, &mut self.decapsulator, context, batch);
+                self.decapsulator.finish(context, batch);
+                received
+            }
+            Input::Kernel(source) => {
+                let received = source.receive(context, batch);
+                self.decapsulator.adopt(context, batch);
+                received
+            }
+        };
         if self.decapsulator.has_probes() {
             self.answer_probes(context);
         }
@@ -282,7 +321,7 @@ impl Source for TunnelSource {
     }
 
     fn pending(&self) -> bool {
-        self.socket.pending()
+        matches!(&self.input, Input::Socket(socket) if socket.pending())
     }
 
     fn note_foreign(&mut self, tables: &Tables, node: NodeIx, reason: Reason) {
@@ -302,28 +341,32 @@ impl TunnelSource {
             socket.and_then(|socket| socket.send(to, datagram)).unwrap_or(refused)
         });
     }
+}
 
-    /// One message can add as many frames as it holds datagrams, so the batch may end up longer than
-    /// [`BATCH_MAX`]; a message for which the buffers may not suffice is left for the next batch.
-    fn receive_batch(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()> {
-        let mut taken = 0;
-        while batch.len() < BATCH_MAX && taken < BATCH_BYTES_MAX {
-            if !batch.is_empty() && context.pool.available() < udp::MESSAGE_DATAGRAMS_MAX {
-                break;
-            }
-            let Some(udp::Marked { from, traffic_class, stride, bytes }) =
-                self.socket.receive_marked()?
-            else {
-                break;
-            };
-            taken += bytes.len();
-            self.decapsulator.push_marked((from, traffic_class), stride, bytes, context, batch);
-            if self.socket.is_drained() {
-                break;
-            }
+/// One message can add as many frames as it holds datagrams, so the batch may end up longer than
+/// [`BATCH_MAX`]; a message for which the buffers may not suffice is left for the next batch.
+fn receive_batch(
+    socket: &mut ReceiveSocket,
+    decapsulator: &mut Decapsulator,
+    context: &mut Context<'_>,
+    batch: &mut Batch,
+) -> io::Result<()> {
+    let mut taken = 0;
+    while batch.len() < BATCH_MAX && taken < BATCH_BYTES_MAX {
+        if !batch.is_empty() && context.pool.available() < udp::MESSAGE_DATAGRAMS_MAX {
+            break;
         }
-        Ok(())
+        let Some(udp::Marked { from, traffic_class, stride, bytes }) = socket.receive_marked()?
+        else {
+            break;
+        };
+        taken += bytes.len();
+        decapsulator.push_marked((from, traffic_class), stride, bytes, context, batch);
+        if socket.is_drained() {
+            break;
+        }
     }
+    Ok(())
 }
 
 /// The sending half of a tunnel, of one worker.

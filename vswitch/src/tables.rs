@@ -39,6 +39,7 @@ pub struct Tables {
     ports: Vec<Option<Port>>,
     peers: Vec<Peer>,
     by_underlay: HashMap<IpAddr, NodeIx, RandomState>,
+    by_vtep: HashMap<Mac, NodeIx, RandomState>,
     routes_v4: PrefixMap<u32, Route>,
     routes_v6: PrefixMap<u128, Route>,
     services: Arc<ServiceTable>,
@@ -371,6 +372,16 @@ impl Tables {
         self.by_underlay.get(&address).copied()
     }
 
+    /// The live node with this VTEP MAC address.
+    pub fn peer_by_vtep(&self, mac: Mac) -> Option<NodeIx> {
+        self.by_vtep.get(&mac).copied()
+    }
+
+    /// Whether policies apply to the traffic of a local port, or have yet to be loaded.
+    pub fn is_gated(&self, ix: PortIx) -> bool {
+        self.gated_port(ix).is_none_or(|port| !port.gate.is_open())
+    }
+
     /// All Services.
     #[inline]
     pub fn services(&self) -> &ServiceTable {
@@ -483,6 +494,7 @@ impl TablesBuilder {
             ports: Vec::new(),
             peers: Vec::new(),
             by_underlay: HashMap::default(),
+            by_vtep: HashMap::default(),
             routes_v4: PrefixMap::new(seed),
             routes_v6: PrefixMap::new(seed),
             services: Arc::new(ServiceTable::empty()),
@@ -545,6 +557,7 @@ impl TablesBuilder {
             self.add_route(prefix, Route::Node(ix));
         }
         self.tables.by_underlay.insert(address, ix);
+        self.tables.by_vtep.insert(peer.vtep_mac, ix);
         self.tables.peers.push(peer);
         Some(ix)
     }

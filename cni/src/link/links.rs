@@ -271,6 +271,41 @@ impl Netlink {
         self.create(vxlan, || format!("create the VXLAN interface {name}"))
     }
 
+    /// Creates a VXLAN interface in metadata mode, which receives every VNI on `port` once it is up
+    /// and leaves the choice of peers to eBPF programs.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    pub fn create_external_vxlan(&mut self, name: &str, port: u16) -> Result<(), LinkError> {
+        let vxlan = LinkMessageBuilder::<LinkVxlan>::new(name).port(port).collect_metadata(true);
+        let vxlan = vxlan.learning(false).udp_zero_csum6_rx(true).down();
+        self.create(vxlan, || format!("create {name}, which takes the module vxlan"))
+    }
+
+    /// Sets the length of an interface's transmit queue, in packets.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    pub fn set_queue_len(&mut self, index: u32, len: u32) -> Result<(), LinkError> {
+        let message = LinkUnspec::new_with_index(index)
+            .append_extra_attribute(LinkAttribute::TxQueueLen(len));
+        self.set(message, || format!("set the queue length of interface {index}"))
+    }
+
+    /// Returns the sum of an interface's drop and error counters, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn lost_packets(&mut self, name: &str) -> Result<Option<u64>, LinkError> {
+        let mut attributes = self.query_link(name)?.into_iter().flat_map(|link| link.attributes);
+        Ok(attributes.find_map(|attribute| match attribute {
+            LinkAttribute::Stats64(it) => {
+                Some(it.rx_dropped + it.rx_errors + it.tx_dropped + it.tx_errors)
+            }
+            _ => None,
+        }))
+    }
+
     fn create<T>(
         &mut self,
         message: LinkMessageBuilder<T>,

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod error;
+mod filters;
 mod host;
 mod links;
 mod neighbors;

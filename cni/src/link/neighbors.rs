@@ -2,8 +2,11 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage};
+use netlink_packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
+};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 
 use super::error::unless;
 use super::{LinkError, Netlink};
@@ -17,17 +20,39 @@ impl Netlink {
     /// # Errors
     /// Fails if the kernel rejects the request.
     pub fn forget_neighbor(&mut self, index: u32, neighbor: IpAddr) -> Result<(), LinkError> {
-        let mut message = NeighbourMessage::default();
-        message.header.ifindex = index;
-        let (family, address) = match neighbor {
-            IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(v4)),
-            IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(v6)),
-        };
-        message.header.family = family;
-        message.attributes.push(NeighbourAttribute::Destination(address));
+        let message = neighbor_message(index, neighbor);
         let done = self.execute(RouteNetlinkMessage::DelNeighbour(message), 0, || {
             format!("delete neighbour {neighbor} of interface {index}")
         });
         unless(done, libc::ENOENT)
     }
+
+    /// Adds or replaces a neighbour entry that never expires.
+    pub(super) fn pin_neighbor(
+        &mut self,
+        index: u32,
+        neighbor: IpAddr,
+        mac: [u8; 6],
+    ) -> Result<(), LinkError> {
+        let mut message = neighbor_message(index, neighbor);
+        message.header.state = NeighbourState::Permanent;
+        message.attributes.push(NeighbourAttribute::LinkLayerAddress(mac.to_vec()));
+        self.execute(
+            RouteNetlinkMessage::NewNeighbour(message),
+            NLM_F_CREATE | NLM_F_REPLACE,
+            || format!("add neighbour {neighbor} to interface {index}"),
+        )
+    }
+}
+
+fn neighbor_message(index: u32, neighbor: IpAddr) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.ifindex = index;
+    let (family, address) = match neighbor {
+        IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(v4)),
+        IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(v6)),
+    };
+    message.header.family = family;
+    message.attributes.push(NeighbourAttribute::Destination(address));
+    message
 }

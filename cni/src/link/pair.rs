@@ -34,13 +34,16 @@ impl Pair {
     /// Name prefix of the host end. The capital letter avoids clashes with user-chosen names.
     pub const VETH_PREFIX: &str = "weftV";
 
+    /// Name prefix of the TAP.
+    pub const TAP_PREFIX: &str = "weftT";
+
     /// Derives the names from `id`, which must be unique on the host.
     pub fn new(id: [u8; 5]) -> Self {
         let id = id.map(|byte| format!("{byte:02x}")).concat();
         Self {
             veth: format!("{}{id}", Self::VETH_PREFIX),
             macvlan: format!("weftM{id}"),
-            tap: format!("weftT{id}"),
+            tap: format!("{}{id}", Self::TAP_PREFIX),
         }
     }
 
@@ -52,10 +55,7 @@ impl Pair {
     /// far remain until [`Pair::remove`].
     pub fn connect(&self, netns: &Path, ifname: &str) -> Result<(), LinkError> {
         let mut netlink = Netlink::open()?;
-        if netlink.find_link(&self.veth)?.is_none() {
-            netlink.create_veth(&self.veth, ifname, Some(&Netns::open(netns)?))?;
-        }
-        let veth = prepare(&mut netlink, &self.veth)?;
+        let veth = self.prepare_veth(&mut netlink, netns, ifname)?;
         if netlink.find_link(&self.macvlan)?.is_none() {
             netlink.create_passthru(&self.macvlan, veth)?;
         }
@@ -64,6 +64,40 @@ impl Pair {
         netlink.redirect(macvlan, tap)?;
         netlink.redirect(tap, veth)?;
         [tap, veth, macvlan].into_iter().try_for_each(|index| netlink.set_up(index))
+    }
+
+    /// Like [`Pair::connect`], but leaves the host end and the TAP unconnected, for eBPF programs
+    /// to redirect between them. Returns their indexes. The caller sets them up.
+    ///
+    /// # Errors
+    /// As [`Pair::connect`].
+    pub fn prepare_bare(
+        &self,
+        netlink: &mut Netlink,
+        netns: &Path,
+        ifname: &str,
+    ) -> Result<(u32, u32), LinkError> {
+        let veth = self.prepare_veth(netlink, netns, ifname)?;
+        let tap = prepare(netlink, &self.tap)?;
+        if let Some(macvlan) = netlink.find_link(&self.macvlan)? {
+            netlink.delete_link(macvlan.index)?;
+        }
+        if netlink.is_redirected(tap)? {
+            netlink.delete_ingress_qdisc(tap)?;
+        }
+        Ok((veth, tap))
+    }
+
+    fn prepare_veth(
+        &self,
+        netlink: &mut Netlink,
+        netns: &Path,
+        ifname: &str,
+    ) -> Result<u32, LinkError> {
+        if netlink.find_link(&self.veth)?.is_none() {
+            netlink.create_veth(&self.veth, ifname, Some(&Netns::open(netns)?))?;
+        }
+        prepare(netlink, &self.veth)
     }
 
     /// Returns the differences from the state that [`Pair::connect`] sets up.

@@ -118,6 +118,19 @@ impl ExistingInterface {
         wanted.gateways.iter().try_for_each(|gateway| self.netlink.forget_neighbor(index, *gateway))
     }
 
+    /// Gives the gateways permanent neighbour entries with `mac`, so that the pod can send while no
+    /// daemon answers ARP and neighbor discovery.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn pin_gateways(&mut self, wanted: &PodInterface, mac: [u8; 6]) -> Result<(), LinkError> {
+        let index = self.link.index;
+        wanted
+            .gateways
+            .iter()
+            .try_for_each(|gateway| self.netlink.pin_neighbor(index, *gateway, mac))
+    }
+
     /// Applies a change of the node's MTU, unless the pod has set an MTU of its own.
     ///
     /// # Errors

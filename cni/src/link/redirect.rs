@@ -30,11 +30,7 @@ impl Netlink {
                 "redirect interface {from} to {to}, which takes the modules sch_ingress, cls_u32 and act_mirred"
             )
         };
-        let mut discipline = message(from, TcHandle::INGRESS, INGRESS);
-        discipline.attributes = vec![TcAttribute::Kind("ingress".to_owned())];
-        let discipline = RouteNetlinkMessage::NewQueueDiscipline(discipline);
-        unless(self.execute(discipline, NLM_F_CREATE | NLM_F_EXCL, what), libc::EEXIST)?;
-
+        self.add_ingress_qdisc(from, "ingress", what)?;
         let mut filter = message(from, INGRESS, FILTER);
         filter.header.info = FIRST_FOR_ALL.into();
         filter.attributes = vec![
@@ -48,6 +44,26 @@ impl Netlink {
         self.execute(filter, NLM_F_CREATE | NLM_F_REPLACE, what)
     }
 
+    /// Adds a qdisc of this `kind` for the ingress hook, unless the interface has one of any kind.
+    pub(super) fn add_ingress_qdisc(
+        &mut self,
+        index: u32,
+        kind: &str,
+        what: impl FnOnce() -> String,
+    ) -> Result<(), LinkError> {
+        let mut qdisc = message(index, TcHandle::INGRESS, INGRESS);
+        qdisc.attributes = vec![TcAttribute::Kind(kind.to_owned())];
+        let qdisc = RouteNetlinkMessage::NewQueueDiscipline(qdisc);
+        unless(self.execute(qdisc, NLM_F_CREATE | NLM_F_EXCL, what), libc::EEXIST)
+    }
+
+    /// Deletes the qdisc of the ingress hook with all of its filters.
+    pub(super) fn delete_ingress_qdisc(&mut self, index: u32) -> Result<(), LinkError> {
+        let qdisc =
+            RouteNetlinkMessage::DelQueueDiscipline(message(index, TcHandle::INGRESS, INGRESS));
+        self.execute(qdisc, 0, || format!("delete the ingress qdisc of interface {index}"))
+    }
+
     /// Whether an interface has the filter of [`Netlink::redirect`].
     pub(super) fn is_redirected(&mut self, index: u32) -> Result<bool, LinkError> {
         let request = message(index, INGRESS, TcHandle::UNSPEC);
@@ -59,7 +75,7 @@ impl Netlink {
     }
 }
 
-fn message(index: u32, parent: TcHandle, handle: TcHandle) -> TcMessage {
+pub(super) fn message(index: u32, parent: TcHandle, handle: TcHandle) -> TcMessage {
     let mut message = TcMessage::with_index(index.cast_signed());
     (message.header.parent, message.header.handle) = (parent, handle);
     message

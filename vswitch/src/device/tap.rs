@@ -178,6 +178,16 @@ impl Tap {
         }
     }
 
+    /// Writes one frame that needs no offloads, without counting it.
+    ///
+    /// # Errors
+    /// If the device is down or was removed.
+    pub fn write(&self, frame: &[u8]) -> io::Result<()> {
+        let header = VnetHeader::NONE.to_bytes();
+        rustix::io::writev(&self.fd, &[IoSlice::new(&header), IoSlice::new(frame)])?;
+        Ok(())
+    }
+
     /// Deletes the interface, at the latest when the last source and sink are dropped. This works
     /// even if the namespace's path no longer exists.
     ///

@@ -71,7 +71,7 @@ impl FlowTable {
         }
         let victim = adopted.or_else(|| self.victim(holders, new.original.source.0));
         let (port, holder) = victim.filter(|_| turns > 1).ok_or(Refused::NoPort)?;
-        self.kill(holder.ix, holder.epoch);
+        self.remove(&holder);
         match self.try_insert(new, &original, hash, &reply(port).packed(), now) {
             Attempt::Done(hit) => Ok(hit),
             Attempt::Full => Err(Refused::Full),
@@ -143,6 +143,10 @@ impl FlowTable {
         self.client_count(new.original.source.0).fetch_add(1, Ordering::Relaxed);
         if is_counted {
             self.count_of(new.endpoint).fetch_add(1, Ordering::Relaxed);
+            if let Some(observer) = self.observer.get() {
+                observer.note(&new.original);
+                observer.note(&reply.unpacked());
+            }
         }
         self.set(own, way, own_tag, Position { ix, epoch, direction: Direction::Original });
         self.set(other, other_way, other_tag, Position { ix, epoch, direction: Direction::Reply });

@@ -31,6 +31,7 @@ mod cell;
 mod enter;
 mod evict;
 mod fragments;
+mod observer;
 mod resume;
 mod shortcut;
 mod slot;
@@ -41,7 +42,7 @@ mod zeroed;
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::PoisonError;
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam::utils::CachePadded;
@@ -50,6 +51,7 @@ pub use affinity::{Affinity, Last, SavedAffinity};
 use cell::Words;
 use enter::VICTIMS_MAX;
 pub use fragments::{FragmentKey, Fragments};
+pub use observer::NatObserver;
 pub use resume::SavedFlow;
 pub(crate) use shortcut::Entrance;
 use slot::{
@@ -123,6 +125,7 @@ pub struct FlowTable {
     fragments: Fragments,
     admitted_fragments: Fragments,
     denials: Denials,
+    observer: OnceLock<Arc<dyn NatObserver>>,
 }
 
 /// Slot allocation state. The shard's lock also serializes updates to its buckets.
@@ -345,6 +348,7 @@ impl FlowTable {
             fragments: Fragments::new(),
             admitted_fragments: Fragments::new(),
             denials: Denials::new(),
+            observer: OnceLock::new(),
         }
     }
 
@@ -564,6 +568,9 @@ impl FlowTable {
     /// Removes a flow. The next packet starts a new one.
     pub fn remove(&self, hit: &Hit) {
         self.kill(hit.ix, hit.epoch);
+        if let Some(observer) = self.observer.get().filter(|_| !hit.seen.is_over()) {
+            observer.note_removal();
+        }
     }
 
     /// Returns the bucket and the nonzero one-byte tag for a hash.

@@ -125,6 +125,12 @@ impl<'t> Stage<'t> {
             || (self.tables.established() == Established::Keep && hit.was_admitted())
     }
 
+    /// Whether the flow's next packet would pass, without counting or reporting anything. `tuple`
+    /// and `hit` are those of the client's packets.
+    pub(super) fn allows(&self, hit: &Hit, tuple: &Tuple) -> bool {
+        self.stays(hit) || self.sides(&Ends::of_flow(tuple, hit)).verdict().is_ok()
+    }
+
     /// Whether the packet can only be a reply in a tracked flow, or an ICMP error for one. Later
     /// fragments qualify, because [`Self::admit`] drops them unless their first fragment passed.
     pub(crate) fn is_reply(&self, packet: &Packet<'_>) -> bool {
@@ -237,14 +243,7 @@ impl<'t> Stage<'t> {
         }
         let generation = self.policies().generation();
         let ends = match hit.direction {
-            FlowDirection::Original => Ends {
-                from: tuple.source.0,
-                to: hit.to().destination.0,
-                protocol: tuple.protocol,
-                port: hit.to().destination.1,
-                is_translated: !hit.is_plain(),
-                is_masqueraded: hit.to().source.0 != tuple.source.0,
-            },
+            FlowDirection::Original => Ends::of_flow(tuple, hit),
             FlowDirection::Reply => Ends {
                 from: hit.to().destination.0,
                 to: tuple.source.0,
@@ -435,6 +434,13 @@ impl Ends {
         let (is_translated, is_masqueraded) = (false, false);
         let (from, protocol) = (tuple.source.0, tuple.protocol);
         Self { from, to, protocol, port, is_translated, is_masqueraded }
+    }
+
+    /// The ends of a flow, given the tuple and lookup result of its client's packets.
+    fn of_flow(tuple: &Tuple, hit: &Hit) -> Self {
+        let Tuple { source, destination: (to, port), protocol } = hit.to();
+        let (from, is_translated) = (tuple.source.0, !hit.is_plain());
+        Self { from, to, protocol, port, is_translated, is_masqueraded: source.0 != from }
     }
 
     fn traffic(&self) -> Traffic {

@@ -356,6 +356,17 @@ impl<'t> Stage<'t> {
         matches!(decide(self.tables, class, tuple.source.0, target_of(tuple)), Decision::Pass)
     }
 
+    /// Whether the client's next ordinary packet would use the flow as it is.
+    pub(super) fn keeps(&self, hit: &Hit, tuple: &Tuple) -> bool {
+        if hit.is_plain() { self.is_no_service(tuple) } else { self.stays(hit, tuple, 0) }
+    }
+
+    /// Whether a new connection with this tuple would find an endpoint.
+    pub(super) fn has_endpoint(&self, tuple: &Tuple) -> bool {
+        let (client, target) = (tuple.source.0, target_of(tuple));
+        matches!(decide(self.tables, self.class(client), client, target), Decision::Choose(_))
+    }
+
     /// Whether a client's packet keeps its flow's endpoint.
     fn stays(&self, hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
         let opens = flows::opens(tuple.protocol, mark);

@@ -340,6 +340,11 @@ impl ServiceTable {
                 .is_none_or(|pool| pool.contain(address) || self.ranges.contain(address))
     }
 
+    /// The addresses of all frontends except NodePorts, with repetitions.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.frontends.keys().map(|key| key.address)
+    }
+
     /// Looks up the Service for an address and port.
     pub(crate) fn frontend(
         &self,

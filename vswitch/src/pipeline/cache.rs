@@ -1,0 +1,159 @@
+//! The flows that a cache outside the switch may forward, and for how long.
+//!
+//! The answers come from the Service and policy stages, so that a cache needs no logic of its own.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::flows::{
+    BESIDE_TUNNEL, Direction, FlowProtocol, FlowTable, Hit, Ticks, Tuple, VIA_HOST,
+};
+use crate::ix::PortIx;
+use crate::pipeline::{policy, service};
+use crate::policy::{Enforcement, Subject};
+use crate::tables::{PortKind, Route, Tables};
+
+/// Number of packets from which a flow is worth caching.
+const PACKETS_MIN: u64 = 6;
+
+/// A flow between two pods.
+#[derive(Debug, Clone)]
+pub struct CachedFlow {
+    /// The tuple of the client's packets before NAT.
+    pub original: Tuple,
+    /// The same after NAT. Its inverse is the tuple of the replies.
+    pub translated: Tuple,
+    /// The local ends' policies when the flow was last checked.
+    subjects: Option<[Option<Arc<Subject>>; 2]>,
+}
+
+/// The inputs for checking flows.
+#[derive(Debug, Clone, Copy)]
+pub struct Checker<'t> {
+    /// The active tables.
+    pub tables: &'t Tables,
+    /// The switch's flows.
+    pub flows: &'t FlowTable,
+    /// The current time.
+    pub now: Instant,
+}
+
+impl CachedFlow {
+    /// Describes a flow that an earlier process has cached. It has yet to be checked.
+    pub fn inherited(original: Tuple, translated: Tuple) -> Self {
+        Self { original, translated, subjects: None }
+    }
+
+    /// The real client and endpoint.
+    pub fn ends(&self) -> [IpAddr; 2] {
+        [self.original.source.0, self.translated.destination.0]
+    }
+}
+
+impl Checker<'_> {
+    /// Returns the flow of a packet with `tuple` if it may be cached, and whether that includes its
+    /// replies. The first reply must reach the switch.
+    pub fn admit(&self, tuple: &Tuple) -> Option<(CachedFlow, bool)> {
+        let found = self.find(tuple)?;
+        let original = match found.direction {
+            Direction::Original => *tuple,
+            Direction::Reply => found.to().inverse(),
+        };
+        let hit = self.find(&original)?;
+        let mut flow = CachedFlow::inherited(original, hit.to());
+        let is_worthwhile = hit.is_settled() && self.flows.packets(&hit) >= PACKETS_MIN;
+        (is_worthwhile && self.is_valid(&mut flow)).then_some((flow, hit.is_established()))
+    }
+
+    /// Whether the switch would still forward the flow's packets in the same way.
+    pub fn is_valid(&self, flow: &mut CachedFlow) -> bool {
+        let Some(hit) = self.find_cached(flow) else { return false };
+        let [client, endpoint] = flow.ends();
+        let is_pod = |address| match self.tables.route(address) {
+            Route::Port(port) => !self.is_shut(port),
+            Route::Node(_) => !self.tables.is_node(address),
+            Route::Host | Route::Router | Route::Nobody | Route::Outside => false,
+        };
+        let policy = policy::Stage { tables: self.tables, flows: self.flows, now: self.ticks() };
+        let is_valid = is_pod(client)
+            && is_pod(endpoint)
+            && self.service_stage(client).keeps(&hit, &flow.original)
+            && (self.tables.policies().enforcement() == Enforcement::Off
+                || policy.allows(&hit, &flow.original));
+        if is_valid {
+            flow.subjects = Some(self.subjects(flow));
+        }
+        is_valid
+    }
+
+    /// Whether a flow may continue although the node of its remote end has no daemon. That node's
+    /// pods are unknown, so the flow stays as long as the local pod's rules do. A UDP flow moves to
+    /// another endpoint, if there is one, unless it `has_replies`.
+    pub fn survives_absence(&self, flow: &mut CachedFlow, has_replies: bool) -> bool {
+        let Some(hit) = self.find_cached(flow) else { return false };
+        let [client, _] = flow.ends();
+        let is_local = |address| matches!(self.tables.route(address), Route::Port(port) if !self.is_shut(port));
+        let moves = flow.original.protocol == FlowProtocol::Udp
+            && !has_replies
+            && !hit.is_plain()
+            && !self.service_stage(client).keeps(&hit, &flow.original)
+            && self.service_stage(client).has_endpoint(&flow.original);
+        let (current, has_local_end) = (self.subjects(flow), flow.ends().into_iter().any(is_local));
+        let before = flow.subjects.get_or_insert_with(|| current.clone());
+        has_local_end
+            && !moves
+            && before.iter().zip(&current).all(|(a, b)| has_same_rules(a.as_deref(), b.as_deref()))
+    }
+
+    /// Counts packets with `tuple` that the cache has forwarded, which also keeps their flow alive.
+    pub fn account(&self, tuple: &Tuple, packets: u64, bytes: u64) {
+        if let Some(hit) = self.find(tuple) {
+            self.flows.note_more(&hit, self.ticks(), packets, bytes);
+        }
+    }
+
+    fn ticks(&self) -> Ticks {
+        self.flows.ticks(self.now)
+    }
+
+    fn find(&self, tuple: &Tuple) -> Option<Hit> {
+        self.flows.find(tuple, self.ticks())
+    }
+
+    /// Finds a flow, unless it was closed, has another translation or passes through the host.
+    fn find_cached(&self, flow: &CachedFlow) -> Option<Hit> {
+        self.find(&flow.original).filter(|hit| {
+            hit.direction == Direction::Original
+                && hit.to() == flow.translated
+                && hit.is_settled()
+                && !matches!(hit.service, VIA_HOST | BESIDE_TUNNEL)
+        })
+    }
+
+    fn is_shut(&self, port: PortIx) -> bool {
+        self.tables.gated_port(port).is_none_or(|port| port.gate.is_shut())
+    }
+
+    fn service_stage(&self, client: IpAddr) -> service::Stage<'_> {
+        let client = matches!(self.tables.route(client), Route::Port(_)).then_some(PortKind::Pod);
+        let Self { tables, flows, .. } = *self;
+        service::Stage { tables, flows, now: self.ticks(), client, chance: 0 }
+    }
+
+    fn subjects(&self, flow: &CachedFlow) -> [Option<Arc<Subject>>; 2] {
+        flow.ends().map(|address| {
+            let is_local = matches!(self.tables.route(address), Route::Port(_));
+            self.tables.policies().subject(address).filter(|_| is_local).cloned()
+        })
+    }
+}
+
+fn has_same_rules(one: Option<&Subject>, other: Option<&Subject>) -> bool {
+    let rules = |subject: Option<&Subject>| {
+        subject.map(|it| {
+            ([&it.egress, &it.ingress].map(|rules| rules.as_ref().map(Arc::as_ptr)), it.audit)
+        })
+    };
+    rules(one) == rules(other)
+}
