@@ -9,6 +9,7 @@
 //! | [`control`] | the node's control plane: attaches pods and publishes the switch's tables |
 //! | [`compile`] | compilation of cluster state into those tables |
 //! | [`host`] | host networking: `weft0`, routes, masquerading |
+//! | `fast_path` | the eBPF programs that forward in the kernel, and their maps |
 //! | [`networks`] | conflict checks between several networks on one node |
 //! | [`dns`] | the cluster DNS server |
 //! | [`announce`] | LoadBalancer IP announcements on the local link |
@@ -36,6 +37,8 @@ pub mod daemon;
 pub mod dns;
 pub mod events;
 pub mod explain;
+#[doc(hidden)]
+pub mod fast_path;
 pub mod health_check;
 pub mod host;
 #[doc(hidden)]

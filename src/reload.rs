@@ -26,7 +26,7 @@ impl Origin {
 
     /// Reads every section of the file.
     pub(crate) fn load_settings(&self) -> Result<Settings, conf::Errors> {
-        let mut settings = conf::load_settings(&self.file)?;
+        let mut settings = conf::load_for_this_machine(&self.file)?;
         if let Some(name) = &self.node_name {
             settings.node.name = Some(name.clone());
         }

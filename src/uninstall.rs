@@ -9,7 +9,7 @@ use conf::NodeConfig;
 use ipam::Ipam;
 
 use crate::control::{device, now_unix_s};
-use crate::host;
+use crate::{fast_path, host};
 
 /// Name of the file with the pods' addresses, in the state directory.
 pub const ALLOCATIONS: &str = "pods.json";
@@ -36,6 +36,9 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
         }
         Err(error) => problems.push(format!("pods' interfaces: {error}")),
     }
+    // The pods' programs were deleted with their interfaces.
+    problems
+        .extend(fast_path::remove(config, []).err().map(|error| format!("fast path: {error:#}")));
     problems.extend(host::remove(config));
     let socket = config.paths.socket();
     note(&mut problems, &socket, fs::remove_file(&socket));

@@ -27,7 +27,8 @@ use std::path::Path;
 pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
 pub use node::settings::{
-    AdvertiseConfig, DnsRecursionConfig, FirewallConfig, LinkLocalConfig, ReclaimConfig, Settings,
+    AdvertiseConfig, DnsRecursionConfig, FastPathConfig, FastPathMode, FirewallConfig,
+    LinkLocalConfig, ReclaimConfig, RoutingConfig, Settings,
 };
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,
@@ -58,6 +59,17 @@ pub fn load_settings(path: &Path) -> Result<Settings, Errors> {
 /// Returns every error in the text.
 pub fn parse_settings(path: &Path, text: &str) -> Result<Settings, Errors> {
     node::document::parse(text).map_err(|problems| Errors::new(path, problems))
+}
+
+/// Like [`load_settings`], but derives the defaults that depend on this machine.
+///
+/// # Errors
+/// Returns every error in the file.
+pub fn load_for_this_machine(path: &Path) -> Result<Settings, Errors> {
+    let text = read(path).map_err(|problem| Errors::new(path, vec![problem]))?;
+    // This is the lower of the CPU affinity and the cgroup's CPU quota.
+    let cpus = std::thread::available_parallelism().ok();
+    node::document::parse_for(&text, cpus).map_err(|problems| Errors::new(path, problems))
 }
 
 /// Like [`load_settings`], but returns only the core sections.

@@ -9,6 +9,7 @@ use cni::rpc::{Client, ClientError};
 use conf::source::Listing;
 use ipnetwork::IpNetwork;
 
+use crate::api::fast_path::{self, FastPathStatus};
 use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use crate::api::policy::PolicyStatus;
 use crate::api::services::{EndpointStatus, FlowsQuery, FlowsReport, ServiceStatus};
@@ -48,6 +49,19 @@ impl Admin {
     /// When the daemon does not answer.
     pub fn status(&self) -> Result<Status> {
         wait(self.client.get("/v1/status"))
+    }
+
+    /// Returns the state of the kernel fast path. A daemon of release 0.1.0 has it off.
+    ///
+    /// # Errors
+    /// When the daemon does not answer.
+    pub fn fast_path(&self) -> Result<FastPathStatus> {
+        wait(async {
+            match self.client.get(fast_path::PATH).await {
+                Err(ClientError::Refused { status: 404, .. }) => Ok(FastPathStatus::default()),
+                answer => answer,
+            }
+        })
     }
 
     /// Lists the cluster members.

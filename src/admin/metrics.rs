@@ -20,6 +20,7 @@ use prometheus_client::registry::Registry;
 use vswitch::verdict::Reason;
 
 use crate::api::capability::{CapabilityName, CapabilityScope};
+use crate::api::fast_path::FastPathStatus;
 use crate::api::ipam::IpamPool;
 use crate::api::{KernelDropped, PathStatus, PodStatus, PolicyCounts, ProbesReport};
 pub use crate::control::Report;
@@ -32,31 +33,45 @@ use crate::dns::stats::LATENCY_BOUNDS_US;
 /// # Errors
 /// Never in practice: writing to a `String` cannot fail.
 pub fn encode(report: Report) -> Result<String, fmt::Error> {
-    encode_with_repairs(report, BTreeMap::new())
+    encode_with(report, Extras::default())
 }
 
-/// Like [`encode`], with the number of host repairs by part.
-pub(super) fn encode_with_repairs(
-    report: Report,
-    host_repairs: BTreeMap<&'static str, u64>,
-) -> Result<String, fmt::Error> {
+/// Like [`encode`], with the values that [`Report`] has no field for.
+pub(super) fn encode_with(report: Report, extras: Extras) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(report));
-    registry.register_collector(Box::new(HostRepairs(host_repairs)));
+    registry.register_collector(Box::new(extras));
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry)?;
     Ok(text)
 }
 
-#[derive(Debug)]
-struct HostRepairs(BTreeMap<&'static str, u64>);
+#[derive(Debug, Clone, Default)]
+pub(super) struct Extras {
+    pub(super) host_repairs: BTreeMap<&'static str, u64>,
+    pub(super) fast_path: FastPathStatus,
+}
 
-impl Collector for HostRepairs {
+impl Collector for Extras {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        Writer { encoder }.counters(
+        let mut out = Writer { encoder };
+        out.counters(
             "weft_host_repairs",
             "Changes to the host by other programs that Weft reverted",
-            self.0.iter().map(|(part, count)| ([("part", (*part).to_owned())], *count)),
+            self.host_repairs.iter().map(|(part, count)| ([("part", (*part).to_owned())], *count)),
+        )?;
+        let FastPathStatus { active, flows, packets, direct_packets, .. } = self.fast_path;
+        out.gauge(
+            "weft_fast_path_active",
+            "1 if the kernel fast path is in use",
+            u8::from(active).into(),
+        )?;
+        out.gauge("weft_fast_path_flows", "Connections cached in the kernel", flows as f64)?;
+        out.counter("weft_fast_path_packets", "Packets forwarded in the kernel", packets)?;
+        out.counter(
+            "weft_direct_packets",
+            "Packets sent to other nodes without encapsulation",
+            direct_packets,
         )
     }
 }

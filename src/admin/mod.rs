@@ -98,10 +98,11 @@ pub async fn serve(
         .route("/v1/network", get(move || async move { Json(footprint) }))
         .route(
             HAND_OVER_PATH,
-            post(move || async move {
-                hand_over.notify_one();
-                Json(())
-            }),
+            post(move |State(control), query| request_handover(control, query, hand_over)),
+        )
+        .route(
+            api::fast_path::PATH,
+            get(async |State(control)| read(control, Control::fast_path_status).await),
         )
         .route("/v1/nodes", get(async |State(control)| read(control, Control::nodes).await))
         .route(
@@ -196,6 +197,26 @@ async fn read<T: serde::Serialize + Send + 'static>(
     action: fn(&Control) -> T,
 ) -> Result<Json<T>, Response> {
     blocking(control, move |control| action(control)).await.map(Json)
+}
+
+/// The parameters of a handover request.
+#[derive(Debug, Deserialize)]
+struct HandoverQuery {
+    /// Whether the successor knows the fast path. Release 0.1.0 needs the tunnel's port to be free.
+    #[serde(default)]
+    keep_fast_path: bool,
+}
+
+async fn request_handover(
+    control: SharedControl,
+    Query(query): Query<HandoverQuery>,
+    hand_over: Arc<Notify>,
+) -> Result<Json<()>, Response> {
+    if !query.keep_fast_path {
+        blocking(control, Control::stop_fast_path).await?;
+    }
+    hand_over.notify_one();
+    Ok(Json(()))
 }
 
 /// Streams new events as JSON lines until the client disconnects or the daemon stops.

@@ -3,7 +3,6 @@
 //! The control plane can be blocked for seconds by `nft` or a slow disk. These endpoints wait only
 //! briefly for a fresh snapshot and otherwise serve the previous one.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ struct Snapshot {
     report: Report,
     /// Why allocations cannot be saved, which makes every ADD fail.
     storage: Option<String>,
-    host_repairs: BTreeMap<&'static str, u64>,
+    extras: metrics::Extras,
     /// The encoded metrics, shared by all requests for this snapshot.
     metrics: OnceLock<Result<Bytes, String>>,
 }
@@ -77,7 +76,10 @@ impl Snapshots {
                 health: control.health(),
                 report: control.report(),
                 storage: control.flush_allocations(),
-                host_repairs: control.host_repairs(),
+                extras: metrics::Extras {
+                    host_repairs: control.host_repairs(),
+                    fast_path: control.fast_path_status(),
+                },
                 metrics: OnceLock::new(),
             });
             let snapshot = match taken.await {
@@ -111,8 +113,7 @@ impl Snapshots {
 async fn metrics_text(State(snapshots): State<Arc<Snapshots>>) -> Result<Response, Response> {
     let (snapshot, _) = snapshots.get().await?;
     let encoded = snapshot.metrics.get_or_init(|| {
-        let text =
-            metrics::encode_with_repairs(snapshot.report.clone(), snapshot.host_repairs.clone());
+        let text = metrics::encode_with(snapshot.report.clone(), snapshot.extras.clone());
         text.map(Bytes::from).map_err(|error| error.to_string())
     });
     let text = encoded

@@ -4,6 +4,7 @@
 //! | --- | --- | --- | --- |
 //! | GET | `/v1/status` | | [`Status`] |
 //! | GET | `/v1/network` | | [`Footprint`](crate::networks::Footprint) |
+//! | GET | `/v1/fast-path` | | [`FastPathStatus`](fast_path::FastPathStatus) |
 //! | GET | `/v1/nodes` | | list of [`NodeStatus`] |
 //! | GET | `/v1/leases` | | [`LeasesReport`] |
 //! | GET | `/v1/watch` | | stream of [`crate::events::EventRecord`], one per line |
@@ -29,6 +30,7 @@
 //! Errors have a status of 400 or above and, if the request could be parsed, an [`ErrorBody`].
 
 pub mod capability;
+pub mod fast_path;
 pub mod ipam;
 pub mod policy;
 pub mod services;

@@ -230,7 +230,7 @@ impl CommonArgs {
             text += &format!("\n[services]\nranges = {}\n", json!(self.service_range));
             text += &format!("\n[dns]\naddresses = {}\n", json!(addresses));
         }
-        Ok(text)
+        Ok(text + "\n[fast_path]\nmode = \"auto\"\n")
     }
 
     /// Returns the flags that every host of the network needs.

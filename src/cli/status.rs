@@ -6,11 +6,13 @@ use std::io::{self, Write};
 use anyhow::Result;
 use clap::Args;
 use conf::source::manifests::Counts;
+use serde::Serialize;
 
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::{duration, join};
 use crate::api::capability::Capability;
+use crate::api::fast_path::FastPathStatus;
 use crate::api::{ProblemTopic, Status};
 
 /// Show node health: lease, addresses, and problems with suggested fixes
@@ -27,11 +29,38 @@ pub(super) struct StatusArgs {
 }
 
 pub(super) fn run(arguments: &StatusArgs, out: &mut impl Write) -> Result<()> {
-    let status = arguments.view.target.admin()?.status()?;
-    arguments.view.output.print(&status, out, |out| print_status(&status, out))
+    let admin = arguments.view.target.admin()?;
+    let report = Report { status: admin.status()?, fast_path: admin.fast_path()? };
+    arguments
+        .view
+        .output
+        .print(&report, out, |out| print_status(&report.status, &report.fast_path, out))
 }
 
-fn print_status(status: &Status, out: &mut impl Write) -> io::Result<()> {
+#[derive(Debug, Serialize)]
+struct Report {
+    #[serde(flatten)]
+    status: Status,
+    fast_path: FastPathStatus,
+}
+
+/// Describes which part of the node forwards packets.
+pub(super) fn data_path(fast_path: &FastPathStatus) -> String {
+    let FastPathStatus { pods, flows, packets, .. } = fast_path;
+    match &fast_path.reason {
+        _ if fast_path.active => {
+            format!("kernel (eBPF): {pods} pods, {flows} cached flows, {packets} packets")
+        }
+        Some(reason) => format!("userspace: {reason}"),
+        None => "userspace".to_owned(),
+    }
+}
+
+fn print_status(
+    status: &Status,
+    fast_path: &FastPathStatus,
+    out: &mut impl Write,
+) -> io::Result<()> {
     let mut line = |name: &str, value: String| writeln!(out, "{name:<11}{value}");
     line("node", format!("{} ({})", status.name, status.node_id))?;
     line("network", status.network.clone())?;
@@ -49,6 +78,10 @@ fn print_status(status: &Status, out: &mut impl Write) -> io::Result<()> {
     let underlay = status.underlay.map_or_else(|| "not known yet".to_owned(), |ip| ip.to_string());
     line("underlay", format!("{underlay}, mtu {}", or_dash(status.underlay_mtu)))?;
     line("pods", format!("{}, mtu {}", status.pods, or_dash(status.pod_mtu)))?;
+    line("data path", data_path(fast_path))?;
+    if !fast_path.direct_nodes.is_empty() {
+        line("direct", join(&fast_path.direct_nodes))?;
+    }
     let Counts { accepted, refused, ignored, .. } = status.objects;
     line("objects", format!("{accepted} accepted, {refused} refused, {ignored} ignored"))?;
     if let Some(api) = &status.api_server {
@@ -225,7 +258,7 @@ mod tests {
         };
         let print = |status: &Status| {
             let mut text = Vec::new();
-            print_status(status, &mut text).unwrap();
+            print_status(status, &FastPathStatus::default(), &mut text).unwrap();
             String::from_utf8(text).unwrap()
         };
         assert_eq!(

@@ -8,7 +8,7 @@ use std::slice;
 use cni::config::DeviceKind;
 use cni::journal::Journal;
 use cni::link;
-use ipam::{AddressRequest, Allocation, Attachment, Extras, PortKind, Record};
+use ipam::{AddressRequest, Allocation, Attachment, Extras, Netns, PortKind, Record};
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
@@ -30,7 +30,7 @@ impl Control {
     pub(super) fn attach(
         &mut self,
         attachment: &Attachment,
-        (netns_path, kind): (&Path, DeviceKind),
+        (netns_path, kind): (&Path, Option<DeviceKind>),
         network: &str,
         (pod, labels): (Option<ipam::Pod>, BTreeMap<String, String>),
         (request, extras): (&AddressRequest, Extras),
@@ -44,13 +44,7 @@ impl Control {
             network: network.to_owned(),
             pod,
             labels,
-            port: match kind {
-                DeviceKind::Tap => PortKind::Tap { netns },
-                DeviceKind::Veth => PortKind::Pair {
-                    netns,
-                    id: device::pair_id(&self.cx.config.network, attachment),
-                },
-            },
+            port: self.port_kind(attachment, netns, kind),
             extras,
             created_unix_s: now_unix_s(),
             boot_id: self.cx.identity.boot_id.clone(),
@@ -113,6 +107,31 @@ impl Control {
         }
         self.pods.report_free_addresses(&mut self.cx);
         Ok((allocation, routes))
+    }
+
+    /// Chooses a pod's device. Without a requested `kind`, a running pod keeps its device, and a
+    /// new one gets a veth pair if the fast path is running.
+    fn port_kind(
+        &self,
+        attachment: &Attachment,
+        netns: Netns,
+        kind: Option<DeviceKind>,
+    ) -> PortKind {
+        let network = &self.cx.config.network;
+        let tap = PortKind::Tap { netns: netns.clone() };
+        let pair = |id| PortKind::Pair { netns: netns.clone(), id };
+        let fast = pair(device::fast_pair_id(network, attachment));
+        let known = self.pods.ipam().get(attachment).map(|held| &held.record.port);
+        match kind {
+            Some(DeviceKind::Tap) => tap,
+            Some(DeviceKind::Veth) => pair(device::pair_id(network, attachment)),
+            None if known == Some(&fast)
+                || (self.cx.fast_path.is_some() && known != Some(&tap)) =>
+            {
+                fast
+            }
+            None => tap,
+        }
     }
 
     /// Allocates addresses for an interface that another plugin creates.
@@ -441,7 +460,7 @@ impl Control {
         self.reconcile();
         // If this fails, a hung worker may still use the port number, so it is not freed.
         self.engine.remove_port(attached.port)?;
-        Ok(Some(self.pods.retire_port(attached)))
+        Ok(Some(self.pods.retire_port(&mut self.cx, attached)))
     }
 }
 

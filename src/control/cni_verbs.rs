@@ -26,7 +26,7 @@ impl Control {
         // Apply journaled DELs first, so that they cannot remove what this request creates.
         self.apply_deletions();
         let done = handler::interpret(request).and_then(|verb| match verb {
-            Verb::Add(attach) => self.add(&attach).map(Some),
+            Verb::Add(attach) => self.add(&attach, !request.config["device"].is_null()).map(Some),
             Verb::Del(detach) => self.del(&detach).map(|()| None),
             Verb::Check(check) => self.check(&check).map(|()| None),
             Verb::Gc(collect) => self.collect(&collect).map(|()| None),
@@ -56,7 +56,7 @@ impl Control {
         }
     }
 
-    fn add(&mut self, attach: &Attach) -> Result<serde_json::Value, CniError> {
+    fn add(&mut self, attach: &Attach, names_device: bool) -> Result<serde_json::Value, CniError> {
         let attachment = attachment(attach);
         let pod = attach.pod.as_ref().map(|pod| ipam::Pod {
             namespace: pod.namespace.clone(),
@@ -89,7 +89,7 @@ impl Control {
         let (allocation, routes) = self
             .attach(
                 &attachment,
-                (&attach.netns, attach.conf.device),
+                (&attach.netns, names_device.then_some(attach.conf.device)),
                 &attach.conf.name,
                 (pod, attach.conf.labels.clone()),
                 (&request, extras),
@@ -193,9 +193,7 @@ impl Control {
         };
         let mut found =
             link::check_pod(&check.attach.netns, &attachment.ifname, &interface).map_err(failed)?;
-        if let Some(pair) = device::pair_of(&allocation) {
-            found.extend(pair.check().map_err(failed)?);
-        }
+        found.extend(pods::wiring::check(&mut self.cx, &allocation).map_err(failed)?);
         // A later plugin may have set any MTU. The switch signals the path MTU in either case.
         broken.extend(found.iter().filter(|one| one.what != "MTU").map(ToString::to_string));
         broken.extend(pods::host_ports::differences(
@@ -236,12 +234,14 @@ impl Control {
     }
 
     fn assigned(&self, allocation: &Allocation) -> Assigned {
+        // Chained plugins must not change a host end that has eBPF programs.
+        let is_shared = device::fast_pair(&self.cx.config.network, allocation).is_none();
         Assigned {
             mac: allocation.mac.0,
             mtu: u32::from(self.node.pod_mtu()),
             addresses: allocation.addresses().collect(),
             gateways: gateways_of(&self.node, allocation),
-            host_end: device::pair_of(allocation).map(|pair| pair.veth),
+            host_end: device::pair_of(allocation).filter(|_| is_shared).map(|pair| pair.veth),
         }
     }
 }

@@ -8,6 +8,7 @@ use conf::cluster::Delta;
 use overlay::node_id::NodeId;
 
 use super::problems::Diagnostics;
+use crate::fast_path::FastPath;
 
 /// The identity of this node, fixed for the lifetime of the daemon.
 #[derive(Debug, Clone)]
@@ -27,12 +28,22 @@ pub(super) struct Context {
     pub(super) identity: Identity,
     pub(super) diagnostics: Diagnostics,
     pub(super) dirty: Dirty,
+    pub(super) fast_path: Option<FastPath>,
+    /// Why the fast path is not running although it is enabled.
+    pub(super) fallback_reason: Option<String>,
 }
 
 impl Context {
     pub(super) fn new(config: Settings, identity: Identity) -> Self {
         let diagnostics = Diagnostics::new(&identity.name);
-        Self { config: Arc::new(config), identity, diagnostics, dirty: Dirty::default() }
+        Self {
+            config: Arc::new(config),
+            identity,
+            diagnostics,
+            dirty: Dirty::default(),
+            fast_path: None,
+            fallback_reason: None,
+        }
     }
 }
 

@@ -18,6 +18,7 @@ mod attach;
 mod cluster;
 mod cni_verbs;
 mod context;
+mod fast_path;
 mod host;
 mod node;
 mod pods;
@@ -205,6 +206,9 @@ impl Control {
     /// # Errors
     /// Describes the first worker that has exited or hung.
     pub fn health(&mut self) -> Result<(), String> {
+        if self.cx.fast_path.as_ref().is_some_and(|fast_path| !fast_path.is_healthy()) {
+            return Err("the flow cache thread has exited".to_owned());
+        }
         for (ix, worker) in self.engine.health().into_iter().enumerate() {
             if let Some(why) = worker.ended {
                 return Err(format!("worker {ix} has exited: {why}"));

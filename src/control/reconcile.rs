@@ -19,7 +19,7 @@ use crate::host::reconciler::Part;
 const GROWTH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of log lines about new senders of rejected tunnel packets, per collection.
-const REJECTED_LINES_MAX: u32 = 3;
+pub(super) const REJECTED_LINES_MAX: u32 = 3;
 
 impl Control {
     /// Does the work that the parts recorded as dirty, in this order: DNS, policies, Services, the
@@ -80,7 +80,9 @@ impl Control {
         let tables = tables.with_source_validation(self.host.validates_sources());
         let tables = tables.with_host_addresses(self.host.addresses().clone());
         self.pods.adopt_connections(&tables, self.engine.flows());
-        self.engine.publish(Arc::new(tables));
+        let tables = Arc::new(tables);
+        self.engine.publish(Arc::clone(&tables));
+        self.publish_to_kernel(tables);
         let problem =
             (left_out > 0).then(|| format!("{left_out} nodes exceed the tables' limit of 65536"));
         self.set_problem(Topic::Node(ProblemTopic::Tables), problem);
@@ -91,7 +93,7 @@ impl Control {
         if let Some(lease) = self.node.unsaved_lease() {
             self.set_lease(lease);
         }
-        self.is_reattached = true;
+        self.cx.dirty.tables |= !mem::replace(&mut self.is_reattached, true);
         self.node.reopen_tunnel(&mut self.cx, &self.engine);
         self.node.expire_grace(&mut self.cx, Instant::now());
         self.check_host();
@@ -122,8 +124,9 @@ impl Control {
         if outcome.interface_lost {
             self.recreate_host_interface();
         }
+        self.maintain_fast_path(outcome.links_checked);
         if outcome.links_checked {
-            for port in self.pods.ports_without_pair() {
+            for port in self.pods.ports_without_pair(&mut self.cx) {
                 self.lose_port(port, "its veth pair was deleted");
             }
             self.pods.repair_host_devices(&mut self.cx);

@@ -20,6 +20,9 @@ pub(super) enum Subject {
     /// The underlay's MTU.
     Mtu,
     MetricsPort,
+    /// The fast path's tunnel devices and flow map.
+    FastPath,
+    FastPathRoutes,
 }
 
 impl Subject {
@@ -32,6 +35,7 @@ impl Subject {
             Self::Part(Part::Table) => "nftables",
             Self::Part(Part::AcceptRules | Part::Firewall) => "iptables",
             Self::PodDevices => "pod_devices",
+            Self::FastPath | Self::FastPathRoutes => "fast_path",
         }
     }
 }

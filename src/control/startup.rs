@@ -8,6 +8,7 @@ use ipam::{Attachment, Ipam};
 
 use super::pods::{AttachError, host_ports};
 use super::{Control, Identity, configure_ipam, lease_of};
+use crate::fast_path::Loaded;
 
 /// How much of its work `reconcile` does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,14 +36,20 @@ impl Control {
         Ok(control)
     }
 
-    /// Takes ownership of the node. `locked` replaces read-only allocations.
-    pub(crate) fn activate(&mut self, locked: Option<Ipam>) {
+    /// Takes ownership of the node. `locked` replaces read-only allocations, and `programs` are
+    /// those of the fast path, unless it is off.
+    pub(crate) fn activate(
+        &mut self,
+        locked: Option<Ipam>,
+        programs: Option<anyhow::Result<Loaded>>,
+    ) -> anyhow::Result<()> {
         let loaded: Vec<Attachment> =
             self.pods.ipam().iter().map(|held| held.attachment.clone()).collect();
         if let Some(mut ipam) = locked {
             configure_ipam(&mut ipam, &self.cx.config);
             *self.pods.ipam_mut() = ipam;
         }
+        self.start_fast_path(programs)?;
         self.node.restart(lease_of(self.pods.ipam()));
         self.release_previous();
         for attachment in loaded {
@@ -54,6 +61,7 @@ impl Control {
         self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);
         self.stage = Stage::Attaching;
         self.advertise_pods();
+        Ok(())
     }
 
     /// Configures the host and the pods' interfaces.
@@ -94,6 +102,7 @@ impl Control {
         self.advertise_pods();
         self.plug_missing();
         self.is_reattached = true;
+        self.cx.dirty.tables = true;
         self.reconcile();
         self.configure_due();
         self.pods.report_free_addresses(&mut self.cx);

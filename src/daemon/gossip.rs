@@ -65,7 +65,8 @@ impl Gossip {
         selected: &Selected,
     ) -> Result<Self> {
         let underlay = &selected.underlay;
-        let identity = control.with(|control| control.identity().clone()).await?;
+        let (identity, software) =
+            control.with(|control| (control.identity().clone(), control.software())).await?;
         let mut gossip = GossipConfig::new(&config.network, config.lease.clone());
         gossip.nodes_max = usize::try_from(config.overlay.nodes_max)?;
         gossip.pods_max = usize::try_from(config.overlay.pods_max)?;
@@ -77,7 +78,7 @@ impl Gossip {
             gossip_port: config.overlay.gossip_port,
             vxlan_port: config.overlay.vxlan_port,
             underlay_mtu: underlay.mtu,
-            software: concat!("weft/", env!("CARGO_PKG_VERSION")).to_owned(),
+            software,
             has_seeds: !config.seeds.is_empty(),
             memory: PersistedState::default(),
         };

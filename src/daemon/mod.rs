@@ -1,6 +1,7 @@
 //! The `weftd` program: arguments, logging and exit codes. The main loop is in [`run`].
 
 pub mod cluster;
+mod fast_path;
 mod gossip;
 mod health_file;
 pub(crate) mod logging;
@@ -12,6 +13,7 @@ mod run;
 mod seeds;
 mod servers;
 mod services;
+mod source;
 mod succession;
 mod underlay;
 mod watchdog;
@@ -24,11 +26,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use conf::text::{escape_line, escape_lines};
-use conf::{NodeConfig, NodeName, Settings};
+use conf::{FastPathMode, NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use self::source::Source;
 use self::succession::Handover;
 use crate::api;
 use crate::networks::Collision;
@@ -55,6 +59,9 @@ struct Options {
     #[arg(long, value_name = "NAME")]
     node_name: Option<NodeName>,
 
+    /// Override `fast_path.mode` in the configuration file.
+    #[arg(long, value_name = "MODE", value_parser = PossibleValuesParser::new(FastPathMode::NAMES).try_map(|name| FastPathMode::of_name(&name).ok_or("unknown mode")))]
+    fast_path: Option<FastPathMode>,
     /// Take over from a running daemon in a fraction of a second, for an update. The old daemon
     /// stands by and resumes if this one exits.
     #[arg(long)]
@@ -112,9 +119,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => error.exit(),
     };
     let origin = Origin { file: options.config, node_name: options.node_name };
+    let source = Source { origin, fast_path: options.fast_path };
     let loaded = match &options.in_force {
         Some(file) => succession::in_force(file),
-        None => origin.load_settings().map_err(anyhow::Error::from),
+        None => source.load().map_err(anyhow::Error::from),
     };
     let config = match loaded {
         Ok(config) => config,
@@ -124,7 +132,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     if options.check {
-        return check(&config, &origin.file);
+        return check(&config, &source.origin.file);
     }
     if options.uninstall {
         return report(&uninstall::uninstall(&config, options.files));
@@ -135,7 +143,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         (false, true) => Handover::StandBy,
         (false, false) => Handover::Refuse,
     };
-    match serve(config, origin, succession, options.health_file) {
+    match serve(config, source, succession, options.health_file) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error:#}");
@@ -191,7 +199,7 @@ fn report(problems: &[String]) -> ExitCode {
 
 fn serve(
     config: Settings,
-    origin: Origin,
+    source: Source,
     succession: Handover,
     health_file: Option<PathBuf>,
 ) -> Result<()> {
@@ -203,7 +211,7 @@ fn serve(
         .enable_all()
         .build()
         .context("cannot start the control threads")?;
-    let served = runtime.block_on(run::run(config, origin, succession, health_file));
+    let served = runtime.block_on(run::run(config, source, succession, health_file));
     // A write that hangs in the kernel must not block the exit.
     runtime.shutdown_timeout(STOP_TIMEOUT);
     served

@@ -26,17 +26,18 @@ use super::health_file::{Health, HealthFile};
 use super::names::DnsServer;
 use super::objects::Loaded;
 use super::servers::Servers;
+use super::source::Source;
 use super::succession::{self, Handover};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
-use super::{STOP_TIMEOUT, recovery, services};
+use super::{STOP_TIMEOUT, fast_path, recovery, services};
 use crate::api::{self, LeasePhase, ProblemTopic};
 use crate::control::{Control, SavedFlows, SharedControl, Topic};
 use crate::daemon::cluster::{Cluster, Place};
 use crate::daemon::writer;
 use crate::events::{Code, EventLog};
 use crate::networks;
-use crate::reload::{Origin, Reload};
+use crate::reload::Reload;
 
 /// Interval for checking health, collecting reports and feeding the watchdog.
 const TICK: Duration = Duration::from_secs(1);
@@ -50,10 +51,10 @@ const UNDERLAY_WAIT: Duration = Duration::from_millis(200);
 /// How long configuring the host waits for peers to confirm the lease, which resumes their traffic.
 const LEASE_WAIT: Duration = Duration::from_millis(300);
 
-/// Runs the daemon until it is stopped. `origin` is the source for reloading `config`.
+/// Runs the daemon until it is stopped. `source` is used for reloading `config`.
 pub(super) async fn run(
     config: Settings,
-    origin: Origin,
+    source: Source,
     succession: Handover,
     health_file: Option<PathBuf>,
 ) -> Result<()> {
@@ -66,16 +67,25 @@ pub(super) async fn run(
     check_keys(&config)?;
     networks::check(&config)
         .await
-        .with_context(|| format!("{} cannot be used", origin.file.display()))?;
+        .with_context(|| format!("{} cannot be used", source.origin.file.display()))?;
     // Install the handlers before any slow step, so that a stop is always clean.
     let mut signals = Signals::listen()?;
+    // Loading takes a while, so it precedes a handover. A standby may wait for days, so it loads later.
+    let prepared = match succession {
+        Handover::StandBy => None,
+        Handover::TakeOver | Handover::Refuse => Some(fast_path::prepare(&config).await?),
+    };
     let acquired = tokio::select! {
         acquired = succession.acquire(&config) => acquired?,
         () = signals.stop.recv() => return Ok(()),
     };
     let watchdog = Watchdog::start(Arc::clone(&status)).context("cannot start the watchdog")?;
-    let loaded = acquired.activate(&config).await?;
-    let mut daemon = Daemon::start(config, origin, loaded).await?;
+    let programs = match prepared {
+        Some(programs) => programs,
+        None => fast_path::prepare(&config).await?,
+    };
+    let loaded = acquired.activate(&config, programs).await?;
+    let mut daemon = Daemon::start(config, source, loaded).await?;
     match daemon.main_loop(&mut signals, &watchdog, &status).await? {
         End::Stop => daemon.stop().await,
         End::HandOver => daemon.hand_over(health_file.as_deref()).await,
@@ -105,7 +115,7 @@ fn check_keys(config: &NodeConfig) -> Result<()> {
 
 /// A running daemon.
 struct Daemon {
-    origin: Arc<Origin>,
+    source: Arc<Source>,
     /// The active configuration.
     settings: Settings,
     control: SharedControl,
@@ -130,7 +140,7 @@ struct Daemon {
 }
 
 impl Daemon {
-    async fn start(settings: Settings, origin: Origin, loaded: Loaded) -> Result<Self> {
+    async fn start(settings: Settings, source: Source, loaded: Loaded) -> Result<Self> {
         let Loaded { control, watcher, cluster } = loaded;
         let config = Arc::new(settings.node.clone());
         let placed = match &cluster {
@@ -186,7 +196,7 @@ impl Daemon {
             tasks.spawn(endless("API server writer", writer));
         }
         Ok(Self {
-            origin: Arc::new(origin),
+            source: Arc::new(source),
             settings,
             control,
             events,
@@ -258,8 +268,8 @@ impl Daemon {
 
     /// Reloads the configuration file and applies its `[lease]` section.
     async fn reload(&mut self) -> Result<()> {
-        let (origin, current) = (Arc::clone(&self.origin), self.settings.clone());
-        let changed = self.control.with(move |control| reload(control, &origin, &current)).await?;
+        let (source, current) = (Arc::clone(&self.source), self.settings.clone());
+        let changed = self.control.with(move |control| reload(control, &source, &current)).await?;
         let Some(config) = changed else { return Ok(()) };
         self.placed = match &mut self.cluster {
             None => Some(Arc::clone(&config)),
@@ -366,7 +376,7 @@ impl Daemon {
         tokio::task::spawn_blocking(move || flows.finish())
             .await
             .context("the flow saver panicked")?;
-        succession::stand_by(&self.settings, &self.origin, health_file)
+        succession::stand_by(&self.settings, &self.source, health_file)
             .context("cannot stand by for the next daemon")
     }
 
@@ -468,8 +478,8 @@ async fn next_update(cluster: &mut Option<Cluster>) -> Update {
 }
 
 /// Reloads the file and applies `[lease]`. Returns the new configuration if that section changed.
-fn reload(control: &mut Control, origin: &Origin, current: &Settings) -> Option<Arc<NodeConfig>> {
-    let read = match origin.load_settings() {
+fn reload(control: &mut Control, source: &Source, current: &Settings) -> Option<Arc<NodeConfig>> {
+    let read = match source.load() {
         Ok(read) => read,
         Err(errors) => {
             let text = format!(

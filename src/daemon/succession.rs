@@ -28,8 +28,9 @@ use tokio::time::{Instant, sleep};
 
 use super::objects::Loaded;
 use super::recovery;
+use super::source::Source;
 use crate::api::HAND_OVER_PATH;
-use crate::reload::Origin;
+use crate::fast_path;
 use crate::uninstall::FORMER_CONFIG;
 
 /// Interval for polling the lock during a takeover. Pod traffic is interrupted meanwhile.
@@ -103,12 +104,16 @@ pub(super) struct Acquired {
 
 impl Acquired {
     /// Returns the control plane, with its objects loaded and in charge of the node.
-    pub(super) async fn activate(self, settings: &Settings) -> Result<Loaded> {
+    pub(super) async fn activate(
+        self,
+        settings: &Settings,
+        programs: Option<Result<fast_path::Loaded>>,
+    ) -> Result<Loaded> {
         let (loaded, locked) = match self.loaded {
             Some(loaded) => (loaded, Some(self.ipam)),
             None => (Loaded::from_disk(settings, self.ipam).await?, None),
         };
-        loaded.control.with(move |control| control.activate(locked)).await?;
+        loaded.control.with(move |control| control.activate(locked, programs)).await??;
         Ok(loaded)
     }
 }
@@ -127,7 +132,9 @@ impl Request {
             return;
         }
         let client = Client::new(config.paths.socket());
-        let answer = client.post::<()>(HAND_OVER_PATH, &()).await;
+        // This daemon adopts or removes the eBPF programs itself.
+        let path = format!("{HAND_OVER_PATH}?keep_fast_path=true");
+        let answer = client.post::<()>(&path, &()).await;
         if self.asked.replace(Instant::now()).is_none() {
             match answer {
                 Ok(()) => tracing::info!("taking over from the running daemon"),
@@ -143,25 +150,22 @@ impl Request {
 /// Re-executes this program in standby mode, which releases the daemon's threads, sockets, pod
 /// devices and lock.
 ///
-/// The standby process keeps the active `config`. The file of `origin` may already be the new
+/// The standby process keeps the active `config`. The file of `source` may already be the new
 /// daemon's, so it is read only on an explicit reload.
 ///
 /// # Errors
 /// Returns only if saving the configuration or the exec fails.
 pub(super) fn stand_by(
     config: &Settings,
-    origin: &Origin,
+    source: &Source,
     health_file: Option<&Path>,
 ) -> Result<()> {
     let in_force = config.paths.run.join(FORMER_CONFIG);
     state_file::write_with_mode(&in_force, &serde_json::to_vec(config)?, 0o600)?;
     // This works even if an update has replaced the executable.
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("weftd").arg("--config").arg(&origin.file);
+    command.arg0("weftd").args(source.flags());
     command.arg("--stand-by").arg("--in-force").arg(in_force);
-    if let Some(name) = &origin.node_name {
-        command.arg("--node-name").arg(name.as_str());
-    }
     if let Some(file) = health_file {
         command.arg("--health-file").arg(file);
     }

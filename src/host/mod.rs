@@ -7,6 +7,7 @@ pub(crate) mod conntrack;
 pub(crate) mod desired;
 mod firewall_drops;
 mod invalid_packets;
+pub(crate) mod ipsec;
 pub(crate) mod iptables;
 pub(crate) mod link_local;
 pub(crate) mod local_sockets;

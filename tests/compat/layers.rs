@@ -21,7 +21,7 @@ const WEFT: Layers = Layers {
         "announce api bench dns events health_check kubernetes networks reload",
         "compile",
         "host policy",
-        "explain",
+        "explain fast_path",
         "control",
         "admin sim uninstall",
         "daemon lab",

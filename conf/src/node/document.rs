@@ -1,6 +1,7 @@
 //! Parser that turns TOML text into [`Settings`] and collects all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZero;
 use std::ops::Range;
 
 use serde::Deserialize as _;
@@ -18,6 +19,26 @@ const PROBLEMS_MAX: usize = 100;
 
 /// Validates `text` and builds the configuration.
 pub(crate) fn parse(text: &str) -> Result<Settings, Vec<Problem>> {
+    parse_for(text, None)
+}
+
+/// Returns the default number of workers: half of the CPUs, in pairs, because one of each pair reads
+/// the tunnel. The other CPUs are left to the pods.
+fn workers_for(cpus: NonZero<usize>) -> u16 {
+    match cpus.get() {
+        1 => 1,
+        2..8 => 2,
+        8..12 => 4,
+        12..16 => 6,
+        _ => 8,
+    }
+}
+
+/// Like [`parse`], for a machine with this many `cpus`.
+pub(crate) fn parse_for(
+    text: &str,
+    cpus: Option<NonZero<usize>>,
+) -> Result<Settings, Vec<Problem>> {
     let lines = Lines::of(text);
     let (mut document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
@@ -35,6 +56,9 @@ pub(crate) fn parse(text: &str) -> Result<Settings, Vec<Problem>> {
     };
     if config.secondary {
         config.node.apply_secondary_defaults(|path| findings.is_set(path));
+    }
+    if let Some(cpus) = cpus.filter(|_| !findings.is_set("switch.workers")) {
+        config.node.switch.workers = workers_for(cpus);
     }
     relations::check(&config, &mut findings);
     if findings.problems.is_empty() { Ok(config) } else { Err(findings.into_problems()) }
@@ -390,6 +414,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn workers_follow_the_cpus_unless_they_are_set() {
+        let workers = |more: &str, cpus| {
+            let text = format!("network = \"a\"\nseeds = []\n{more}");
+            parse_for(&text, NonZero::new(cpus)).unwrap().switch.workers
+        };
+        assert_eq!([0, 1, 2, 4, 8, 12, 96].map(|cpus| workers("", cpus)), [2, 1, 2, 2, 4, 6, 8]);
+        assert_eq!(workers("[switch]\nworkers = 2", 96), 2);
+    }
 
     const START: &str = "network = \"prod\"\nseeds = []\n";
 

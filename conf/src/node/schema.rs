@@ -4,6 +4,7 @@
 //! Default values are defined only in [`crate::NodeConfig`] and are read from there.
 
 mod check;
+mod data_path;
 
 use std::net::IpAddr;
 
@@ -103,6 +104,8 @@ pub static SECTIONS: &[Section] = &[
     RECLAIM,
     IPAM,
     SWITCH,
+    data_path::FAST_PATH,
+    data_path::ROUTING,
     HOST,
     FIREWALL,
     LINK_LOCAL,
@@ -440,7 +443,9 @@ const SWITCH: Section = Section {
         Field {
             name: "workers",
             kind: Kind::Whole { min: 1, max: 64, unit: "threads" },
-            default: Default::Fixed,
+            default: Default::Found(
+                "half of the CPUs that the cgroup's quota allows, from 2 to 8; 1 on a single CPU",
+            ),
             doc: "Number of forwarding threads. Half of them, rounded down, share the tunnel's eight \
                   sockets, and the others share the pod ports. A single thread does both. More \
                   workers than CPUs reduces performance.",

@@ -33,6 +33,12 @@ pub struct Settings {
     /// Reassignment of the subnets of absent nodes.
     #[serde(default)]
     pub reclaim: ReclaimConfig,
+    /// Forwarding in the kernel.
+    #[serde(default)]
+    pub fast_path: FastPathConfig,
+    /// How pod traffic travels between nodes.
+    #[serde(default)]
+    pub routing: RoutingConfig,
 }
 
 impl From<NodeConfig> for Settings {
@@ -45,6 +51,8 @@ impl From<NodeConfig> for Settings {
             link_local: LinkLocalConfig::default(),
             dns_recursion: DnsRecursionConfig::default(),
             reclaim: ReclaimConfig::default(),
+            fast_path: FastPathConfig::default(),
+            routing: RoutingConfig::default(),
         }
     }
 }
@@ -55,6 +63,53 @@ impl Deref for Settings {
     fn deref(&self) -> &NodeConfig {
         &self.node
     }
+}
+
+/// The `[fast_path]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct FastPathConfig {
+    /// Whether eBPF programs forward packets.
+    pub mode: FastPathMode,
+}
+
+/// Whether the kernel fast path is used.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum FastPathMode {
+    /// The switch forwards every packet.
+    #[default]
+    Off,
+    /// The fast path is used where it is available.
+    Auto,
+    /// The daemon does not start without it.
+    Required,
+}
+
+impl FastPathMode {
+    /// The names in the configuration file.
+    pub const NAMES: [&str; 3] = ["off", "auto", "required"];
+
+    /// Returns the name in the configuration file.
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+
+    /// Looks up a mode by its name.
+    pub fn of_name(name: &str) -> Option<Self> {
+        [Self::Off, Self::Auto, Self::Required].into_iter().find(|mode| mode.name() == name)
+    }
+}
+
+/// The `[routing]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct RoutingConfig {
+    /// Whether nodes on one subnet exchange pod traffic without encapsulation.
+    pub direct: bool,
 }
 
 /// The `[advertise]` section.

@@ -147,6 +147,7 @@ fn build(
         nodes: arguments.nodes,
         pods_per_node: arguments.pods,
         keep: arguments.keep,
+        extra: "[fast_path]\nmode = \"auto\"\n".to_owned(),
         ..LabConfig::new(name)
     };
     let mut lab = progress.step("underlay network created", |_| match arguments.keep {
@@ -255,6 +256,14 @@ fn show(
     progress.step("HTTPS routed by host and path", |outcome| {
         report.ingress = ingress::show(lab, &endpoints, interrupt)?;
         outcome.detail = format!("{} routes through the Ingress proxy", report.ingress.len());
+        Ok(())
+    })?;
+    progress.step("data path", |outcome| {
+        let fast_path = report.fast_path.insert(lab.admin(&first)?.fast_path()?);
+        outcome.detail = super::status::data_path(fast_path);
+        outcome.require(!fast_path.active || fast_path.packets > 0, || {
+            "the fast path is active but has forwarded nothing".to_owned()
+        });
         Ok(())
     })?;
     fail_a_node(lab, &endpoints, interrupt, progress, report)?;

@@ -9,6 +9,7 @@ use super::measure::{Account, Pair, Seen, Speed};
 use super::policy::Denied;
 use super::service::ServiceShown;
 use crate::api::NodeStatus;
+use crate::api::fast_path::FastPathStatus;
 use crate::cli::nodes::nodes_table;
 use crate::cli::table::Table;
 
@@ -49,6 +50,8 @@ pub(super) struct Report {
     pub(super) ingress: Vec<Routed>,
     /// The result of the NetworkPolicy step.
     pub(super) denied: Option<Denied>,
+    /// The first node's data path.
+    pub(super) fast_path: Option<FastPathStatus>,
     /// The result of the node failure steps.
     pub(super) failure: Option<NodeFailure>,
     /// Each node's packet counters.

@@ -62,17 +62,7 @@ impl NodeState {
             workers: engine.workers(),
             mtu: self.pod_mtu(),
         };
-        let opened = Tunnel::open_on(&config, self.tunnel_device.as_deref())
-            .map_err(anyhow::Error::from)
-            .and_then(|tunnel| {
-                let uplinks =
-                    tunnel.uplinks.into_iter().map(|uplink| Box::new(uplink) as _).collect();
-                let sources =
-                    tunnel.sources.into_iter().map(|source| Box::new(source) as _).collect();
-                let port = TunnelPort { sources, uplinks };
-                engine.set_tunnel(Some(port))?;
-                Ok(tunnel.status)
-            });
+        let opened = self.open_port(cx, engine, &config);
         match opened {
             Ok(status) => {
                 self.paths.set_port(Some(status.probes().clone()));
@@ -85,6 +75,37 @@ impl NodeState {
                 Err(error)
             }
         }
+    }
+
+    fn open_port(
+        &self,
+        cx: &mut Context,
+        engine: &Engine,
+        config: &TunnelConfig,
+    ) -> anyhow::Result<TunnelStatus> {
+        let mut decapsulated = None;
+        if let (Some(fast_path), Some(underlay)) = (&mut cx.fast_path, &self.underlay) {
+            // After a failure, the workers may still hold the tunnel's TAP.
+            engine.set_tunnel(None)?;
+            decapsulated = Some(fast_path.open_tunnel(underlay)?);
+        }
+        let tunnel = Tunnel::open_behind(config, self.tunnel_device.as_deref(), decapsulated)?;
+        let uplinks = tunnel.uplinks.into_iter().map(|uplink| match &cx.fast_path {
+            Some(fast_path) => fast_path.uplink(Box::new(uplink)),
+            None => Box::new(uplink),
+        });
+        let sources = tunnel.sources.into_iter().map(|source| Box::new(source) as _).collect();
+        engine.set_tunnel(Some(TunnelPort { sources, uplinks: uplinks.collect() }))?;
+        Ok(tunnel.status)
+    }
+
+    /// Whether the tunnel may send through only one device.
+    pub(in crate::control) fn is_tunnel_bound(&self) -> bool {
+        self.tunnel_device.is_some()
+    }
+
+    pub(in crate::control) fn add_kernel_drops(&mut self, packets: u64) {
+        self.kernel_drops += packets;
     }
 
     /// Drops the status of a closed tunnel and keeps its counters.

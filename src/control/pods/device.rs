@@ -8,9 +8,7 @@ use std::thread;
 use std::time::Instant;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use cni::link::{
-    ExistingInterface, LinkError, Netlink, Pair, is_host_off, keep_host_off, set_ipv6,
-};
+use cni::link::{ExistingInterface, LinkError, Netlink, Pair, keep_host_off, set_ipv6};
 use cni::netns::{self, NetnsError};
 use ipam::{Allocation, Attachment, Netns, PortKind};
 use vswitch::device::shape::{Limits, Shaper};
@@ -87,6 +85,9 @@ pub enum DeviceError {
         /// How the host uses it.
         why: String,
     },
+    /// The eBPF programs could not be attached.
+    #[error("cannot connect the pod to the fast path: {0}")]
+    FastPath(String),
     /// A link could not be queried or changed.
     #[error(transparent)]
     Link(#[from] LinkError),
@@ -246,23 +247,6 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
     }
 }
 
-/// Restores the host's devices of an allocation. Returns what had been changed, if anything.
-pub(super) fn repair_host_side(allocation: &Allocation) -> Result<Option<String>, DeviceError> {
-    match &allocation.record.port {
-        PortKind::Pair { netns, id } => {
-            let pair = Pair::new(*id);
-            let Some(difference) = pair.check()?.into_iter().next() else { return Ok(None) };
-            pair.connect(&netns.path, &allocation.attachment.ifname)?;
-            Ok(Some(difference.to_string()))
-        }
-        PortKind::AfPacket { device, .. } if !is_host_off(device) => {
-            keep_host_off(device)?;
-            Ok(Some(format!("rp_filter or disable_ipv6 of {device} was changed")))
-        }
-        PortKind::AfPacket { .. } | PortKind::Tap { .. } | PortKind::Foreign { .. } => Ok(None),
-    }
-}
-
 /// Returns the host's interfaces for an allocation, if it has a veth pair.
 pub(in crate::control) fn pair_of(allocation: &Allocation) -> Option<Pair> {
     let PortKind::Pair { id, .. } = allocation.record.port else { return None };
@@ -273,6 +257,18 @@ pub(in crate::control) fn pair_of(allocation: &Allocation) -> Option<Pair> {
 pub(in crate::control) fn pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
     let hash = digest(&SHA256, format!("{network}/{attachment}").as_bytes());
     *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}
+
+/// Like [`pair_id`], for a pair that was created for the fast path. No chained plugin uses its host
+/// end. Without the fast path, and in release 0.1.0, it works like any other pair.
+pub(in crate::control) fn fast_pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
+    pair_id(&format!("{network}/fast"), attachment)
+}
+
+/// Like [`pair_of`], for a pair that was created for the fast path.
+pub(in crate::control) fn fast_pair(network: &str, allocation: &Allocation) -> Option<Pair> {
+    pair_of(allocation)
+        .filter(|pair| *pair == Pair::new(fast_pair_id(network, &allocation.attachment)))
 }
 
 /// Identifies the network namespace at `path`.

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use cni::link::{self, ExistingInterface, PodInterface};
 use ipam::{Allocation, Attachment};
 use ipnetwork::IpNetwork;
+use vswitch::mac::Mac;
 
-use super::{AttachError, LocalPods, device};
+use super::{AttachError, LocalPods, wiring};
 use crate::control::cluster::ClusterView;
 use crate::control::context::Context;
 use crate::control::node::NodeState;
@@ -125,9 +126,8 @@ impl LocalPods {
             return Self::configure(cx, node, cluster, allocation).map(drop);
         };
         let wanted = pod_interface(cx, node, allocation);
-        if let Some(pair) = device::pair_of(allocation) {
-            pair.connect(&netns.path, &allocation.attachment.ifname)?;
-        }
+        wiring::connect_macvlan(cx, allocation)?;
+        let is_fast = wiring::is_fast(cx, allocation);
         if existing.has_stale_gateways(&wanted) {
             let (name, pinned) = (&existing.link().name, cluster_ranges(cx, cluster));
             link::configure_pod_with(&netns.path, name, &wanted, &pinned)?;
@@ -135,7 +135,11 @@ impl LocalPods {
             // An MTU that is too small for IPv6 would remove the pod's IPv6 addresses for good.
             existing.update_mtu(&wanted)?;
         }
-        Ok(existing.forget_gateways(&wanted)?)
+        // A pod that has set its interface down cannot have neighbours.
+        match is_fast && existing.link().is_up {
+            true => Ok(existing.pin_gateways(&wanted, Mac::ROUTER.0)?),
+            false => Ok(existing.forget_gateways(&wanted)?),
+        }
     }
 
     /// Sets the addresses, routes and MTU of a pod's interface. Returns the routes.
@@ -147,11 +151,16 @@ impl LocalPods {
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
         let Some(netns) = allocation.record.port.netns() else { return Ok(Vec::new()) };
         let ifname = &allocation.attachment.ifname;
-        if let Some(pair) = device::pair_of(allocation) {
-            pair.connect(&netns.path, ifname)?;
-        }
+        wiring::connect_macvlan(cx, allocation)?;
         let wanted = pod_interface(cx, node, allocation);
-        Ok(link::configure_pod_with(&netns.path, ifname, &wanted, &cluster_ranges(cx, cluster))?)
+        let routes =
+            link::configure_pod_with(&netns.path, ifname, &wanted, &cluster_ranges(cx, cluster))?;
+        if wiring::is_fast(cx, allocation)
+            && let Some(mut interface) = ExistingInterface::find(&netns.path, allocation.mac.0)?
+        {
+            interface.pin_gateways(&wanted, Mac::ROUTER.0)?;
+        }
+        Ok(routes)
     }
 
     /// Restores the host's devices of veth pods and added ports, where they were changed.
@@ -161,7 +170,7 @@ impl LocalPods {
             if self.attached.get(&held.attachment).is_none_or(|port| port.configure_at.is_some()) {
                 continue;
             }
-            match device::repair_host_side(held) {
+            match wiring::repair_host_side(cx, held) {
                 Ok(Some(drift)) => {
                     cx.diagnostics.repaired(Subject::PodDevices, &drift, Instant::now());
                 }

@@ -10,6 +10,7 @@ mod interfaces;
 mod macs;
 mod numbers;
 mod ports;
+pub(super) mod wiring;
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,6 +1,6 @@
 //! The switch ports of local pods.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -14,9 +14,10 @@ use vswitch::port::PortIx;
 use vswitch::runtime::engine::Port;
 
 use super::device::{self, Device, DeviceError};
-use super::{AttachError, LocalPods};
+use super::{AttachError, LocalPods, wiring};
 use crate::compile;
 use crate::control::context::Context;
+use crate::fast_path::Wiring;
 
 /// Maximum number of ports whose kernel drops are read per poll. With more ports, each one's
 /// counter lags by a few seconds.
@@ -31,6 +32,8 @@ pub(in crate::control) struct Attached {
     pub(in crate::control) opened: Instant,
     /// The rate limiter, if the pod has limits.
     shaper: Option<Shaper>,
+    /// The interfaces that have eBPF programs, if any.
+    wiring: Option<Wiring>,
     /// Packets of the pod that the kernel dropped before the switch saw them.
     pub(in crate::control) kernel_dropped: u64,
     /// The interface's current MAC address, and when it was last read.
@@ -116,8 +119,9 @@ impl LocalPods {
             true => Ok((halves, None)),
             false => device.shaped(port, halves, limits, long),
         };
-        let (halves, shaper) = match shaped {
-            Ok(shaped) => shaped,
+        let wired = shaped.and_then(|shaped| Ok((shaped, wiring::connect_fast(cx, allocation)?)));
+        let ((halves, shaper), wiring) = match wired {
+            Ok(wired) => wired,
             Err(error) => {
                 self.numbers.put(port);
                 return Err(error.into());
@@ -137,6 +141,7 @@ impl LocalPods {
             device,
             opened: Instant::now(),
             shaper,
+            wiring,
             kernel_dropped: 0,
         };
         self.attached.insert(attachment.clone(), attached);
@@ -160,8 +165,17 @@ impl LocalPods {
     }
 
     /// Frees the number of a port that the engine no longer uses and keeps its counters.
-    pub(in crate::control) fn retire_port(&mut self, attached: Attached) -> Device {
-        let Attached { port, mut device, .. } = attached;
+    pub(in crate::control) fn retire_port(
+        &mut self,
+        cx: &mut Context,
+        attached: Attached,
+    ) -> Device {
+        let Attached { port, mut device, wiring, .. } = attached;
+        if let (Some(fast_path), Some(wiring)) = (&mut cx.fast_path, wiring)
+            && let Err(error) = fast_path.disconnect(wiring)
+        {
+            tracing::warn!("cannot remove a pod from the eBPF maps: {error:#}");
+        }
         self.numbers.put(port);
         self.counts.kernel_drops += device.take_kernel_drops();
         self.counts.add_fallbacks(&device);
@@ -224,18 +238,24 @@ impl LocalPods {
         self.attached.values().map(|pod| pod.to_table(cut_off, is_synced)).collect()
     }
 
+    /// Returns the host ends of the pods that the kernel may forward for. It cannot limit rates.
+    pub(in crate::control) fn fast_veths(&self) -> BTreeMap<PortIx, u32> {
+        let unlimited = self.attached.values().filter(|pod| pod.shaper.is_none());
+        unlimited.filter_map(|pod| Some((pod.port, pod.wiring?.veth))).collect()
+    }
+
     pub(in crate::control) fn attachment_at(&self, port: PortIx) -> Option<Attachment> {
         let found = self.attached.iter().find(|(_, attached)| attached.port == port);
         found.map(|(attachment, _)| attachment.clone())
     }
 
     /// Returns the ports whose veth pair was deleted, which their TAP device does not report.
-    pub(in crate::control) fn ports_without_pair(&self) -> Vec<PortIx> {
+    pub(in crate::control) fn ports_without_pair(&self, cx: &mut Context) -> Vec<PortIx> {
         let lost = self.ipam.iter().filter_map(|held| {
             let port =
                 self.attached.get(&held.attachment).filter(|it| it.configure_at.is_none())?;
             // If the query fails, the next call retries.
-            device::pair_of(held)?.is_gone().ok()?.then_some(port.port)
+            wiring::is_gone(cx, held).ok()?.then_some(port.port)
         });
         lost.collect()
     }

@@ -12,7 +12,9 @@ use ::ipam::{Allocation, PortKind};
 use overlay::gossip::{Refused, UnauthenticatedPeer};
 use overlay::path::peers::ProbeCounters;
 use overlay::subnet::{Claim, MemberState};
+use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
+use vswitch::port::PortIx;
 use vswitch::runtime::engine::Engine;
 use vswitch::verdict::Reason;
 
@@ -235,7 +237,8 @@ impl View<'_> {
 
     /// Returns the packet counters.
     pub(super) fn counters(&self) -> CountersReport {
-        let totals = self.engine.counters().sum();
+        let mut totals = self.engine.counters().sum();
+        self.cx.read_fast_path(|fast_path| fast_path.add_totals(&mut totals));
         let dropped =
             Reason::ALL.iter().map(|reason| (reason.to_string(), totals.dropped(*reason)));
         CountersReport {
@@ -295,12 +298,16 @@ impl View<'_> {
             gateways: gateways_of(self.node, allocation),
             mtu: attached.map_or_else(|| self.node.pod_mtu(), |attached| attached.mtu),
             port: attached.map(|attached| attached.port.0),
-            traffic: attached
-                .map(|attached| self.engine.counters().port(attached.port))
-                .unwrap_or_default(),
+            traffic: attached.map(|attached| self.traffic(attached.port)).unwrap_or_default(),
             kernel_dropped: attached.map_or(0, |attached| attached.kernel_dropped),
             host_ports: host_ports::statuses(self.cluster, allocation),
         }
+    }
+
+    fn traffic(&self, port: PortIx) -> PortTotals {
+        let mut totals = self.engine.counters().port(port);
+        self.cx.read_fast_path(|fast_path| fast_path.add_port_totals(port, &mut totals));
+        totals
     }
 
     fn pools(&self) -> Vec<PoolStatus> {

@@ -1,0 +1,30 @@
+//! The sections that select how packets are forwarded.
+
+use super::{Default, Field, Kind, Section};
+use crate::node::settings::FastPathMode;
+
+pub(super) const FAST_PATH: Section = Section {
+    name: "fast_path",
+    doc: "The [kernel fast path](fast-path.md): eBPF programs that forward what the switch has decided.",
+    fields: &[Field {
+        name: "mode",
+        kind: Kind::Choice(&FastPathMode::NAMES),
+        default: Default::Fixed,
+        doc: "With `auto`, the switch forwards every packet where eBPF is unavailable, and `weft \
+              status` gives the reason. With `required`, the daemon does not start there. The flag \
+              `weftd --fast-path` overrides this field.",
+    }],
+};
+
+pub(super) const ROUTING: Section = Section {
+    name: "routing",
+    doc: "How pod traffic travels between nodes.",
+    fields: &[Field {
+        name: "direct",
+        kind: Kind::Switch,
+        default: Default::Fixed,
+        doc: "Send pod traffic [without encapsulation](fast-path.md#direct-routing) to nodes on the \
+              same subnet. Both nodes need this setting and the fast path. VXLAN is used wherever \
+              probes of the direct path fail.",
+    }],
+};

@@ -1,0 +1,29 @@
+//! The state of the kernel fast path.
+
+use conf::FastPathMode;
+use serde::{Deserialize, Serialize};
+
+/// The route of [`FastPathStatus`]. Release 0.1.0 does not have it.
+pub(crate) const PATH: &str = "/v1/fast-path";
+
+/// Whether and how much the kernel forwards.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FastPathStatus {
+    /// The configured mode.
+    pub mode: FastPathMode,
+    /// Whether the eBPF programs are in use.
+    pub active: bool,
+    /// Why they are not, in the mode `auto`.
+    pub reason: Option<String>,
+    /// Local pods that the kernel forwards for. The switch serves the others.
+    pub pods: usize,
+    /// Cached connections of Services and policies.
+    pub flows: usize,
+    /// Packets that the kernel forwarded since the daemon started.
+    pub packets: u64,
+    /// Packets that left without encapsulation, including those of the switch.
+    pub direct_packets: u64,
+    /// The nodes that are reached without encapsulation.
+    pub direct_nodes: Vec<String>,
+}

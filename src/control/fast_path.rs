@@ -1,0 +1,146 @@
+//! The control plane's use of the kernel fast path.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::Result;
+use conf::FastPathMode;
+use vswitch::tables::Tables;
+
+use super::Control;
+use super::context::Context;
+use super::pods::device;
+use super::repairs::Subject;
+use crate::api::fast_path::FastPathStatus;
+use crate::fast_path::{self, FastPath, Links, Loaded};
+
+/// Suffixes of the advertised software version, which is the one field that all releases relay.
+const FAST: &str = "+ebpf";
+const DIRECT: &str = ".direct";
+
+impl Control {
+    /// Starts the fast path with `programs`, or removes that of a previous daemon.
+    ///
+    /// # Errors
+    /// Fails if the fast path is required and unavailable.
+    pub(super) fn start_fast_path(&mut self, programs: Option<Result<Loaded>>) -> Result<()> {
+        let (config, vtep) = (&self.cx.config, self.cx.identity.id.vtep_mac());
+        let started =
+            programs.map(|loaded| FastPath::start(loaded?, config, vtep, self.engine.flows()));
+        match started.transpose() {
+            Ok(fast_path) => self.cx.fast_path = fast_path,
+            Err(error) if config.fast_path.mode == FastPathMode::Required => {
+                self.stop_fast_path();
+                return Err(error.context("the fast path is required but unavailable"));
+            }
+            Err(error) => {
+                tracing::info!(
+                    "forwarding in userspace, because the fast path is unavailable: {error:#}"
+                );
+                self.cx.fallback_reason = Some(format!("{error:#}"));
+            }
+        }
+        if self.cx.fast_path.is_none() {
+            self.stop_fast_path();
+        }
+        Ok(())
+    }
+
+    /// Removes the programs and frees the tunnel's port.
+    pub(crate) fn stop_fast_path(&mut self) {
+        self.cx.fast_path = None;
+        let pairs = self
+            .pods
+            .ipam()
+            .iter()
+            .filter_map(|held| device::fast_pair(&self.cx.config.network, held));
+        let problem = match fast_path::remove(&self.cx.config, pairs) {
+            Err(error) => Some(format!("cannot remove the eBPF programs of the previous daemon: {error:#}. Restart weftd")),
+            Ok(()) => self.cx.config.routing.direct.then(|| {
+                "direct routing needs the fast path, so VXLAN is used: set `mode` under [fast_path] \
+                 to \"auto\", and see the data path in `weft status`"
+                    .to_owned()
+            }),
+        };
+        self.cx.diagnostics.set_host_problem(Subject::FastPath, problem);
+    }
+
+    /// Returns the software version to advertise, which includes this node's data path.
+    pub(crate) fn software(&self) -> String {
+        let suffix = match (&self.cx.fast_path, self.cx.config.routing.direct) {
+            (None, _) => String::new(),
+            (Some(_), false) => FAST.to_owned(),
+            (Some(_), true) => format!("{FAST}{DIRECT}"),
+        };
+        format!("weft/{}{suffix}", env!("CARGO_PKG_VERSION"))
+    }
+
+    /// Passes tables on to the kernel. The previous daemon's routes stay until its pods are back.
+    pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
+        let Some(fast_path) = self.cx.fast_path.as_mut().filter(|_| self.is_reattached) else {
+            return;
+        };
+        let peers_with = |suffix| {
+            let peers = self.node.map().reachable(self.cx.identity.id);
+            peers.filter(|peer| peer.software.contains(suffix)).map(|peer| peer.vtep_mac).collect()
+        };
+        let links = Links {
+            veths: self.pods.fast_veths(),
+            fast_peers: peers_with(FAST),
+            direct_peers: peers_with(DIRECT),
+            is_bound: self.node.is_tunnel_bound(),
+        };
+        let published = fast_path.publish(tables, links);
+        report(&mut self.cx, Subject::FastPathRoutes, published);
+    }
+
+    /// Runs the fast path's periodic work. Also restores its devices if links have changed.
+    pub(super) fn maintain_fast_path(&mut self, have_links_changed: bool) {
+        let Some(fast_path) = &mut self.cx.fast_path else { return };
+        let diagnostics = &mut self.cx.diagnostics;
+        let mut maintain = || {
+            if (have_links_changed || diagnostics.host_problems.contains_key(&Subject::FastPath))
+                && let Some(drift) = fast_path.repair_tunnel()?
+            {
+                diagnostics.repaired(Subject::FastPath, &drift, Instant::now());
+            }
+            let activity = self.node.tunnel().map(|tunnel| &*tunnel.probes().activity);
+            self.cx.dirty.tables |= fast_path.tick(&self.engine.tables(), activity)?;
+            let mut lines = super::reconcile::REJECTED_LINES_MAX;
+            for rejected in fast_path.take_rejected()? {
+                diagnostics.refused.note(&rejected, &mut lines, &diagnostics.events);
+            }
+            self.node.add_kernel_drops(fast_path.take_kernel_drops()?);
+            fast_path.take_cache_error()
+        };
+        let maintained = maintain();
+        report(&mut self.cx, Subject::FastPath, maintained);
+    }
+
+    /// Returns the state of the kernel fast path.
+    pub fn fast_path_status(&self) -> FastPathStatus {
+        let mut status = FastPathStatus {
+            mode: self.cx.config.fast_path.mode,
+            reason: self.cx.fallback_reason.clone(),
+            ..FastPathStatus::default()
+        };
+        self.cx.read_fast_path(|fast_path| fast_path.describe(&mut status));
+        status
+    }
+}
+
+impl Context {
+    /// Reads counters of the fast path, if it is running. A report is still useful without them.
+    pub(super) fn read_fast_path(&self, read: impl FnOnce(&FastPath) -> Result<()>) {
+        if let Some(Err(error)) = self.fast_path.as_ref().map(read) {
+            tracing::warn!("cannot read the counters of the fast path: {error:#}");
+        }
+    }
+}
+
+fn report(cx: &mut Context, subject: Subject, result: Result<()>) {
+    let problem = result
+        .err()
+        .map(|error| format!("the fast path may not forward correctly: {error:#}. Retrying"));
+    cx.diagnostics.set_host_problem(subject, problem);
+}

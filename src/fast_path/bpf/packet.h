@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
+//
+// Parsing and rewriting of frames. Headers are copied to the stack and written back.
+
+enum { FIN_SYN_RST = 7, FRAME_MIN = 60, DONT_FRAGMENT = 0x4000, FRAGMENT_BITS = 0x3fff };
+
+struct packet {
+    __u16 pad;  // Aligns the IP header.
+    struct ethhdr eth;
+    union { struct iphdr v4; struct ipv6hdr v6; };
+    struct tuple tuple;
+    __u32 ip_len;
+    __u32 longest;  // The IP length of the longest segment.
+    __u32 packets;
+    __u8 is_ipv6, traffic_class, has_ports, changes_state;
+};
+
+INLINE int is_same_mac(const void *one, const void *other) {
+    const __u16 *a = one, *b = other;
+    return !((a[0] ^ b[0]) | (a[1] ^ b[1]) | (a[2] ^ b[2]));
+}
+
+INLINE int is_same_address(const struct address *a, const struct address *b) {
+    return !((a->word[0] ^ b->word[0]) | (a->word[1] ^ b->word[1]) | (a->word[2] ^ b->word[2]) |
+             (a->word[3] ^ b->word[3]));
+}
+
+INLINE struct address mapped(__be32 v4) { return (struct address){ { 0, 0, be32(0xffff), v4 } }; }
+
+INLINE int is_mapped(const struct address *address) {
+    return !(address->word[0] | address->word[1] | (address->word[2] ^ be32(0xffff)));
+}
+
+INLINE __u16 header_checksum(const struct iphdr *ip) {
+    const __u16 *word = (const void *)ip;
+    __u32 sum = 0;
+    for (int i = 0; i < 10; i++) sum += word[i];
+    sum = (sum & 0xffff) + (sum >> 16);
+    return ~(sum + (sum >> 16));
+}
+
+// Reads the Ethernet and IP headers at `at`. Returns whether the frame has an IP header.
+INLINE int read_addresses(skb_t *skb, __u32 at, struct packet *p) {
+    if (skb->vlan_present || bpf_skb_load_bytes(skb, at, &p->eth, ETH_HLEN + 20)) return 0;
+    if (p->eth.h_proto == be16(ETH_P_IP)) {
+        p->tuple.source = mapped(p->v4.saddr);
+        p->tuple.destination = mapped(p->v4.daddr);
+        p->tuple.protocol = p->v4.protocol;
+        p->ip_len = be16(p->v4.tot_len);
+        p->traffic_class = p->v4.tos;
+        return 1;
+    }
+    if (p->eth.h_proto != be16(ETH_P_IPV6) || bpf_skb_load_bytes(skb, at + ETH_HLEN, &p->v6, 40)) return 0;
+    copy(&p->tuple.source, &p->v6.saddr, 32);
+    p->tuple.protocol = p->v6.nexthdr;
+    p->ip_len = 40 + be16(p->v6.payload_len);
+    p->traffic_class = p->v6.priority << 4 | p->v6.flow_lbl[0] >> 4;
+    p->is_ipv6 = 1;
+    // A mapped address would match the routes of IPv4.
+    return !is_mapped(&p->tuple.source) && !is_mapped(&p->tuple.destination);
+}
+
+// Reads the rest after `read_addresses`. Returns whether the packet is ordinary: a whole TCP, UDP or
+// echo packet without options that can take another hop. A batch of several VXLAN datagrams fails
+// the length check.
+INLINE int read_transport(skb_t *skb, __u32 at, struct packet *p, int may_be_padded) {
+    __u32 ip_header = 20, header = 8;
+    if (p->is_ipv6) {
+        if (p->v6.version != 6 || p->v6.hop_limit <= 1) return 0;
+        ip_header = 40;
+    } else if (*(__u8 *)&p->v4 != 0x45 || p->v4.frag_off & be16(FRAGMENT_BITS) || p->v4.ttl <= 1 ||
+               header_checksum(&p->v4)) {
+        return 0;
+    }
+    __u32 end = at + ETH_HLEN + p->ip_len, transport = at + ETH_HLEN + ip_header;
+    if (end != skb->len && !(may_be_padded && skb->len == FRAME_MIN && end < FRAME_MIN)) return 0;
+
+    struct { __be16 ports[2], udp_len, unused[3]; __u8 offset, flags; } __attribute__((aligned(4))) l4;
+    if (p->tuple.protocol == TCP) {
+        if (bpf_skb_load_bytes(skb, transport, &l4, 14)) return 0;
+        header = (l4.offset >> 4) * 4;
+        if (header < 20) return 0;
+        p->changes_state = l4.flags & FIN_SYN_RST;
+    } else if (bpf_skb_load_bytes(skb, transport, &l4, 8)) {
+        return 0;
+    } else if (p->tuple.protocol == UDP) {
+        if (ip_header + be16(l4.udp_len) != p->ip_len) return 0;
+    } else {
+        __u8 type = *(__u8 *)&l4;
+        int is_echo = p->is_ipv6 ? p->tuple.protocol == ICMPV6 && (type == 128 || type == 129)
+                                 : p->tuple.protocol == ICMP && (type == 0 || type == 8);
+        if (!is_echo) return 0;
+    }
+    __u32 headers = ip_header + header, segment = skb->gso_size;
+    if (headers > p->ip_len) return 0;
+    p->has_ports = p->tuple.protocol == TCP || p->tuple.protocol == UDP;
+    if (p->has_ports) copy(p->tuple.ports, l4.ports, 4);
+    p->longest = p->ip_len;
+    p->packets = 1;
+    if (segment && headers + segment < p->ip_len) {
+        p->longest = headers + segment;
+        p->packets = (p->ip_len - headers + segment - 1) / segment;
+    }
+    return 1;
+}
+
+// Gives the frame at `at` the addresses and ports of `to`. `rewrite` stores the addresses.
+INLINE void translate(skb_t *skb, __u32 at, struct packet *p, const struct tuple *to) {
+    int is_udp = p->tuple.protocol == UDP;
+    __u32 transport = at + ETH_HLEN + (p->is_ipv6 ? 40 : 20), checksum = transport + (is_udp ? 6 : 16);
+    __u64 flags = (is_udp ? BPF_F_MARK_MANGLED_0 : 0) | 4;
+    const __u32 *old = (const void *)&p->tuple, *new = (const void *)to;
+    for (int i = 0; i < 8; i++) {
+        if (old[i] != new[i]) bpf_l4_csum_replace(skb, checksum, old[i], new[i], flags | BPF_F_PSEUDO_HDR);
+    }
+    if (old[8] != new[8]) {
+        bpf_l4_csum_replace(skb, checksum, old[8], new[8], flags);
+        bpf_skb_store_bytes(skb, transport, to->ports, 4, 0);
+    }
+    if (p->is_ipv6) {
+        copy(&p->v6.saddr, &to->source, 32);
+    } else {
+        p->v4.saddr = to->source.word[3];
+        p->v4.daddr = to->destination.word[3];
+    }
+}
+
+// Decrements the TTL and stores the Ethernet and IP headers at `at`.
+INLINE void rewrite(skb_t *skb, __u32 at, struct packet *p, const void *destination, const void *source) {
+    copy(p->eth.h_dest, (const __u16 *)destination, 6);
+    copy(p->eth.h_source, (const __u16 *)source, 6);
+    if (p->is_ipv6) {
+        p->v6.hop_limit--;
+        bpf_skb_store_bytes(skb, at, &p->eth, ETH_HLEN, 0);
+        // A checksum of the whole packet, as some NICs provide, covers this header.
+        bpf_skb_store_bytes(skb, at + ETH_HLEN, &p->v6, 40, BPF_F_RECOMPUTE_CSUM);
+    } else {
+        p->v4.ttl--;
+        p->v4.check = 0;
+        p->v4.check = header_checksum(&p->v4);
+        bpf_skb_store_bytes(skb, at, &p->eth, ETH_HLEN + 20, 0);
+    }
+}

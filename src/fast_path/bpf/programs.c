@@ -1,0 +1,397 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
+//
+// The tc programs of the kernel fast path. They forward what the switch has decided and pass
+// everything else to it unchanged. After an edit, run ./build.
+
+#include "helpers.h"
+#include "maps.h"
+#include "packet.h"
+
+enum { OVERHEAD = 50, VXLAN_FLAGS = 1 << 27, ECN = 3, PROBE_PORT = 7, REPLY_PORT = 9 };
+// One miss in this many is reported to the daemon.
+enum { MISSES_PER_REQUEST = 4 };
+#define ROUTER_MAC { 2, 'W', 'E', 'F', 'T', 1 }
+
+// The headers between the outer and the inner Ethernet header.
+struct outer { struct iphdr ip; struct udphdr udp; __be32 flags, vni; };
+// Where a packet goes, and its cached flow if it needs one.
+struct decision { struct route *to; struct flow *flow; struct usage *usage; };
+
+INLINE void *element(void *array, __u32 index) { return bpf_map_lookup_elem(array, &index); }
+
+INLINE struct route *find_route(const struct address *address) {
+    struct prefix key = { 128, *address };
+    return bpf_map_lookup_elem(&routes_1, &key);
+}
+
+INLINE void add(struct traffic *traffic, __u32 packets, __u32 bytes) {
+    traffic->packets += packets;
+    traffic->bytes += bytes;
+}
+
+INLINE void count(enum statistic statistic, __u32 packets, __u32 bytes) {
+    struct traffic *traffic = element(&statistics_1, statistic);
+    if (traffic) add(traffic, packets, bytes);
+}
+
+INLINE int drop(skb_t *skb, enum statistic reason) {
+    count(reason, skb->gso_segs ?: 1, skb->len);
+    return TC_ACT_SHOT;
+}
+
+INLINE void notify(void *set, const struct address *address, enum statistic statistic) {
+    struct notice notice = { *address, statistic };
+    __u8 present = 1;
+    if (!bpf_map_lookup_elem(set, &notice)) bpf_map_update_elem(set, &notice, &present, BPF_ANY);
+}
+
+// Must equal `hash` in ../marks.rs.
+INLINE __u64 hash_end(const struct address *a, __be16 port) {
+    __u64 folded = be32(a->word[0] ^ a->word[1] ^ a->word[2] ^ a->word[3]);
+    __u64 hash = (folded << 16 | be16(port)) * 0x9e3779b97f4a7c15;
+    return hash ^ hash >> 29;
+}
+
+// The same for both directions of a connection.
+INLINE __u32 hash_tuple(const struct tuple *t) {
+    __u64 ends = hash_end(&t->source, t->ports[0]) + hash_end(&t->destination, t->ports[1]);
+    return (ends + t->protocol) * 0x9e3779b97f4a7c15 >> 42;
+}
+
+INLINE int is_marked(__u32 hash) {
+    __u64 *word = element(&marks_1, hash >> 5);
+    return word && *word & 0x100000001ULL << (hash & 31);
+}
+
+INLINE void close_inverse(const struct tuple *t) {
+    struct tuple inverse = { t->destination, t->source, { t->ports[1], t->ports[0] }, t->protocol };
+    const struct flow *flow = bpf_map_lookup_elem(&flows_1, &inverse);
+    struct usage *usage = flow ? element(&usage_1, flow->slot) : 0;
+    if (usage) usage->is_open = 0;
+}
+
+// Looks up the cached flow of a packet that needs one.
+INLINE int find_flow(struct packet *p, __u32 hash, struct decision *d) {
+    if (!p->has_ports) return 0;
+    d->flow = bpf_map_lookup_elem(&flows_1, &p->tuple);
+    d->usage = d->flow ? element(&usage_1, d->flow->slot) : 0;
+    if (p->changes_state) {
+        // The switch may bind the tuple to another endpoint, so both directions stop.
+        if (d->flow && d->usage) {
+            d->usage->is_open = 0;
+            close_inverse(&d->flow->to);
+        }
+        return 0;
+    }
+    if (d->usage && d->usage->is_open) return 1;
+    struct misses *misses = element(&misses_1, 0);
+    if (misses && ++misses->count[hash % MISS_COUNTS] % MISSES_PER_REQUEST == 0) {
+        bpf_ringbuf_output(&requests_1, &p->tuple, sizeof p->tuple, 0);
+    }
+    return 0;
+}
+
+// Decides on an ordinary packet with a valid source. Returns 0 if the switch has to.
+INLINE int decide(struct packet *p, const struct route *from, struct decision *d) {
+    __u32 hash = hash_tuple(&p->tuple);
+    int needs_flow = from->flags & GATED || (p->has_ports && is_marked(hash));
+    if (!needs_flow) {
+        d->to = find_route(&p->tuple.destination);
+        if (!d->to) return 0;
+        needs_flow = d->to->flags & GATED;
+    }
+    if (needs_flow) {
+        if (!find_flow(p, hash, d) || !d->flow) return 0;
+        d->to = find_route(&d->flow->to.destination);
+    }
+    return d->to && p->longest <= d->to->mtu;
+}
+
+// Applies NAT and the hop to the frame at `at`, and counts it.
+INLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct route *from, const struct decision *d,
+                    const void *destination, const void *source) {
+    __u32 bytes = ETH_HLEN + p->ip_len;
+    if (d->flow && d->usage) {
+        __sync_fetch_and_add(&d->usage->packets, p->packets);
+        __sync_fetch_and_add(&d->usage->bytes, bytes);
+        translate(skb, at, p, &d->flow->to);
+    }
+    rewrite(skb, at, p, destination, source);
+    count(FORWARDED, p->packets, bytes);
+    struct port_traffic *port;
+    if (from->kind == POD && (port = element(&ports_1, from->index))) add(&port->received, p->packets, bytes);
+    if (d->to->kind == POD) {
+        if ((port = element(&ports_1, d->to->index))) add(&port->delivered, p->packets, bytes);
+    } else {
+        __u64 *is_active = element(&activity_1, d->to->index);
+        if (is_active && !*is_active) *is_active = 1;
+    }
+}
+
+INLINE int to_pod(skb_t *skb, struct packet *p, const struct route *from, const struct decision *d) {
+    const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
+    forward(skb, 0, p, from, d, d->to->mac, router);
+    // The type was set by the MAC address of the device that received the frame.
+    bpf_skb_change_type(skb, TYPE_HOST);
+    return bpf_redirect_peer(d->to->veth, 0);
+}
+
+// Passes a frame of another node to the switch. The destination MAC address names the sender.
+INLINE int to_switch(skb_t *skb, const struct config *c, const struct route *sender) {
+    bpf_skb_store_bytes(skb, 0, sender->mac, 6, 0);
+    return bpf_redirect(c->tap_index, 0);
+}
+
+// Returns whether the host routes to the peer through the underlay interface and knows the next
+// hop's MAC address.
+INLINE int find_next_hop(skb_t *skb, const struct config *c, const struct route *peer, struct bpf_fib_lookup *hop) {
+    if (!c->may_bypass) return 0;
+    hop->ifindex = c->underlay_index;
+    hop->l4_protocol = UDP;
+    hop->dport = peer->port;
+    if (c->is_ipv6) {
+        hop->family = FAMILY_IPV6;
+        copy(hop->ipv6_src, &c->underlay, 16);
+        copy(hop->ipv6_dst, &peer->underlay, 16);
+    } else {
+        hop->family = FAMILY_IPV4;
+        hop->ipv4_src = c->underlay.word[3];
+        hop->ipv4_dst = peer->underlay.word[3];
+    }
+    return !bpf_fib_lookup(skb, hop, sizeof *hop, 0) && hop->ifindex == c->underlay_index;
+}
+
+// Whether the next hop is the peer itself, and not a router.
+INLINE int is_on_link(const struct config *c, const struct route *peer, const struct bpf_fib_lookup *hop) {
+    return c->is_ipv6 ? is_same_address((const void *)hop->ipv6_dst, &peer->underlay)
+                      : hop->ipv4_dst == peer->underlay.word[3];
+}
+
+INLINE int set_tunnel_key(skb_t *skb, const struct config *c, const struct route *peer, __u8 traffic_class) {
+    struct bpf_tunnel_key key = { .tunnel_id = c->vni, .tunnel_tos = traffic_class, .tunnel_ttl = 64 };
+    if (c->is_ipv6) {
+        copy(key.remote_ipv6, &peer->underlay, 16);
+        copy(key.local_ipv6, &c->underlay, 16);
+    } else {
+        key.remote_ipv4 = be32(peer->underlay.word[3]);
+        key.local_ipv4 = be32(c->underlay.word[3]);
+    }
+    return !bpf_skb_set_tunnel_key(skb, &key, sizeof key, c->is_ipv6 ? BPF_F_TUNINFO_IPV6 : 0);
+}
+
+// Inserts the outer headers. The inner Ethernet header is left to `rewrite`. This fails, without a
+// change, for the packets of a pod's own tunnel.
+INLINE int encapsulate(skb_t *skb, const struct config *c, const struct route *peer, const struct packet *p,
+                       const struct bpf_fib_lookup *hop) {
+    __u32 len = skb->len + sizeof(struct outer);
+    __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO | BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP |
+                  BPF_F_ADJ_ROOM_ENCAP_L2_ETH | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN);
+    if (len > 0xffff || bpf_skb_adjust_room(skb, OVERHEAD, BPF_ADJ_ROOM_MAC, flags)) return 0;
+    struct { __u16 pad; struct ethhdr eth; struct outer o; } head = {
+        .eth.h_proto = be16(ETH_P_IP),
+        .o.ip = { .version = 4, .ihl = 5, .tos = p->traffic_class, .tot_len = be16(len),
+                  .frag_off = be16(DONT_FRAGMENT), .ttl = 64, .protocol = UDP },
+        .o.udp = { be16(hash_tuple(&p->tuple) | 0xc000), peer->port, be16(len - 20), 0 },
+        .o.flags = be32(VXLAN_FLAGS),
+        .o.vni = be32(c->vni << 8),
+    };
+    copy(head.eth.h_dest, hop->dmac, 6);
+    copy(head.eth.h_source, hop->smac, 6);
+    head.o.ip.saddr = c->underlay.word[3];
+    head.o.ip.daddr = peer->underlay.word[3];
+    head.o.ip.check = header_checksum(&head.o.ip);
+    bpf_skb_store_bytes(skb, 0, &head.eth, OVERHEAD, 0);
+    return 1;
+}
+
+// Sends a pod's packet to another node. Returns TC_ACT_UNSPEC if the switch has to.
+INLINE int to_peer(skb_t *skb, const struct config *c, struct packet *p, const struct route *from,
+                   const struct decision *d) {
+    const struct route *peer = d->to;
+    struct bpf_fib_lookup hop = {};
+    int has_hop = peer->flags & (OWN_HEADER | DIRECT) && find_next_hop(skb, c, peer, &hop);
+    __u32 at = 0, device = c->underlay_index;
+    __u16 destination[3], source[3];
+    copy(destination, peer->mac, 6);
+    copy(source, c->vtep, 6);
+    if (has_hop && peer->flags & DIRECT && is_on_link(c, peer, &hop)) {
+        copy(destination, hop.dmac, 6);
+        copy(source, hop.smac, 6);
+        count(SENT_DIRECT, p->packets, skb->len);
+    } else if (has_hop && peer->flags & OWN_HEADER) {
+        if (!encapsulate(skb, c, peer, p, &hop)) return TC_ACT_UNSPEC;
+        at = OVERHEAD;
+    } else {
+        // Over a link with offloads, a socket would receive a UDP GSO frame as one datagram.
+        int is_udp_gso = skb->gso_size && p->tuple.protocol == UDP;
+        if (!(peer->flags & VIA_DEVICE) || is_udp_gso || !set_tunnel_key(skb, c, peer, p->traffic_class)) {
+            return TC_ACT_UNSPEC;
+        }
+        device = c->vxlan_index;
+    }
+    forward(skb, at, p, from, d, destination, source);
+    return bpf_redirect(device, 0);
+}
+
+// Ingress of the host end of a pod's veth pair.
+SECTION("classifier") int weft_pod(skb_t *skb) {
+    const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
+    const struct config *c = element(&config_1, 0);
+    struct packet p = {};
+    struct decision d = {};
+    if (c && read_addresses(skb, 0, &p) && is_same_mac(p.eth.h_dest, router) && read_transport(skb, 0, &p, 0)) {
+        const struct route *from = find_route(&p.tuple.source);
+        if (from && from->kind == POD && from->veth == skb->ifindex && is_same_mac(p.eth.h_source, from->mac) &&
+            decide(&p, from, &d)) {
+            if (d.to->kind == POD) return to_pod(skb, &p, from, &d);
+            int action = d.to->kind == PEER ? to_peer(skb, c, &p, from, &d) : TC_ACT_UNSPEC;
+            if (action != TC_ACT_UNSPEC) return action;
+        }
+    }
+    __u32 *tap = element(&partners_1, skb->ifindex);
+    return tap ? bpf_redirect(*tap, 0) : drop(skb, PORT_GONE);
+}
+
+// Ingress of a pod's TAP: the frames that the switch delivers.
+SECTION("classifier") int weft_deliver(skb_t *skb) {
+    __u32 *veth = element(&partners_1, skb->ifindex);
+    if (!veth) return TC_ACT_SHOT;  // The pod is being removed, and the switch has counted the frame.
+    bpf_skb_change_type(skb, TYPE_HOST);
+    return bpf_redirect_peer(*veth, 0);
+}
+
+// Decides on the tunnelled frame at `at`. One lookup shows both that `sender` is a member and that
+// it owns the inner source. Returns that route if the frame goes to a pod.
+INLINE const struct route *decide_tunnel(skb_t *skb, __u32 at, const struct config *c, const struct address *sender,
+                                         struct packet *p, struct decision *d) {
+    if (!read_addresses(skb, at, p) || !is_same_mac(p->eth.h_dest, c->vtep) || !read_transport(skb, at, p, 0)) return 0;
+    const struct route *from = find_route(&p->tuple.source);
+    if (!from || from->kind != PEER || !is_same_address(&from->underlay, sender)) return 0;
+    return decide(p, from, d) && d->to->kind == POD ? from : 0;
+}
+
+INLINE int reject(skb_t *skb, const struct address *sender, enum statistic reason) {
+    notify(&rejected_1, sender, reason);
+    return drop(skb, reason);
+}
+
+// Ingress of the vxlan device, which has removed the outer headers.
+SECTION("classifier") int weft_vxlan(skb_t *skb) {
+    const struct config *c = element(&config_1, 0);
+    struct bpf_tunnel_key key = {};
+    struct address sender, receiver;
+    if (!c || bpf_skb_get_tunnel_key(skb, &key, sizeof key, c->is_ipv6 ? BPF_F_TUNINFO_IPV6 : 0)) {
+        return drop(skb, NOT_FOR_US);
+    }
+    if (c->is_ipv6) {
+        copy(&sender, key.remote_ipv6, 16);
+        copy(&receiver, key.local_ipv6, 16);
+    } else {
+        sender = mapped(be32(key.remote_ipv4));
+        receiver = mapped(be32(key.local_ipv4));
+    }
+    // The device listens on every address of the node.
+    if (!is_same_address(&receiver, &c->underlay)) return drop(skb, NOT_FOR_US);
+
+    struct packet p = {};
+    struct decision d = {};
+    const struct route *from = key.tunnel_id == c->vni ? decide_tunnel(skb, 0, c, &sender, &p, &d) : 0;
+    if (from) return to_pod(skb, &p, from, &d);
+
+    const struct route *node = find_route(&sender);
+    if (!node || node->kind != NODE) return reject(skb, &sender, NOT_MEMBER);
+    if (key.tunnel_id != c->vni) return reject(skb, &sender, WRONG_VNI);
+    if (bpf_skb_load_bytes(skb, 0, &p.eth, ETH_HLEN) || !is_same_mac(p.eth.h_dest, c->vtep)) {
+        return reject(skb, &sender, WRONG_VTEP);
+    }
+    return to_switch(skb, c, node);
+}
+
+// Delivers a VXLAN packet without the host's IP stack. The vxlan device gets those with an outer
+// checksum or a congestion mark, and UDP GSO frames, which would keep their tunnel GSO type.
+INLINE int from_tunnel(skb_t *skb, const struct config *c, const struct outer *o) {
+    int is_plain = *(__u8 *)&o->ip == 0x45 && !(o->ip.frag_off & be16(FRAGMENT_BITS)) && !o->udp.check &&
+                   o->flags == be32(VXLAN_FLAGS) && o->vni == be32(c->vni << 8) && !header_checksum(&o->ip);
+    if (!is_plain) return TC_ACT_UNSPEC;
+    struct address sender = mapped(o->ip.saddr);
+    struct packet p = {};
+    struct decision d = {};
+    const struct route *from = decide_tunnel(skb, OVERHEAD, c, &sender, &p, &d);
+    if (!from || (o->ip.tos ^ p.traffic_class) & ECN || (skb->gso_size && p.tuple.protocol != TCP)) return TC_ACT_UNSPEC;
+    __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO | (p.is_ipv6 ? DECAP_L3_IPV6 : 0);
+    if (bpf_skb_adjust_room(skb, -OVERHEAD, BPF_ADJ_ROOM_MAC, flags)) return TC_ACT_UNSPEC;
+    return to_pod(skb, &p, from, &d);
+}
+
+// Returns a probe to its sender. Swapping fields leaves the checksums valid.
+INLINE int answer_probe(skb_t *skb, struct packet *p) {
+    struct tuple reply = { p->tuple.destination, p->tuple.source, { p->tuple.ports[1], p->tuple.ports[0] }, UDP };
+    struct ethhdr eth __attribute__((aligned(2))) = p->eth;
+    translate(skb, 0, p, &reply);
+    rewrite(skb, 0, p, eth.h_source, eth.h_dest);
+    return bpf_redirect(skb->ifindex, 0);
+}
+
+// Accepts an unencapsulated packet whose source MAC address is that of the node that owns its source.
+INLINE int from_link(skb_t *skb, const struct config *c) {
+    struct packet p = {};
+    struct decision d = {};
+    struct bpf_fib_lookup hop = {};
+    if (!read_addresses(skb, 0, &p)) return TC_ACT_UNSPEC;
+    const struct route *from = find_route(&p.tuple.source);
+    if (!from || from->kind != PEER) return TC_ACT_UNSPEC;
+    const struct route *own = find_route(&p.tuple.destination);
+    if (!own || (own->kind != POD && own->kind != LOCAL)) return TC_ACT_UNSPEC;
+    if (!find_next_hop(skb, c, from, &hop) || !is_on_link(c, from, &hop) || !is_same_mac(hop.dmac, p.eth.h_source)) {
+        return reject(skb, &p.tuple.source, NOT_MEMBER);
+    }
+    if (read_transport(skb, 0, &p, 1)) {
+        // Probes travel between the nodes' SNAT addresses, which have no MAC address.
+        if (p.tuple.protocol == UDP && !*(const __u32 *)own->mac) {
+            if (p.tuple.ports[1] == be16(PROBE_PORT)) return answer_probe(skb, &p);
+            if (p.tuple.ports[1] == be16(REPLY_PORT)) {
+                notify(&answered_1, &p.tuple.source, FORWARDED);
+                return TC_ACT_SHOT;
+            }
+        }
+        if (decide(&p, from, &d) && d.to->kind == POD) return to_pod(skb, &p, from, &d);
+    }
+    return to_switch(skb, c, from);
+}
+
+// Ingress of the underlay interface. TC_ACT_UNSPEC leaves a packet to other filters and the host.
+SECTION("classifier") int weft_underlay(skb_t *skb) {
+    const struct config *c = element(&config_1, 0);
+    struct outer o;
+    if (!c || !c->may_bypass || skb->pkt_type != TYPE_HOST || skb->vlan_present) return TC_ACT_UNSPEC;
+    if (!c->is_ipv6 && skb->protocol == be16(ETH_P_IP) && !bpf_skb_load_bytes(skb, ETH_HLEN, &o, sizeof o) &&
+        o.ip.daddr == c->underlay.word[3]) {
+        return o.ip.protocol == UDP && o.udp.dest == c->port ? from_tunnel(skb, c, &o) : TC_ACT_UNSPEC;
+    }
+    return c->is_direct ? from_link(skb, c) : TC_ACT_UNSPEC;
+}
+
+// Ingress of the tunnel's TAP: frames of the switch for directly reachable nodes, and probes of the
+// direct path, which have a group address as their destination MAC address.
+SECTION("classifier") int weft_send(skb_t *skb) {
+    const struct config *c = element(&config_1, 0);
+    struct packet p = {};
+    struct bpf_fib_lookup hop = {};
+    const struct route *peer = read_addresses(skb, 0, &p) ? find_route(&p.tuple.destination) : 0;
+    int is_probe = p.eth.h_dest[0] & 1;
+    if (c && peer && peer->kind == PEER) {
+        if ((is_probe || peer->flags & DIRECT) && find_next_hop(skb, c, peer, &hop) && is_on_link(c, peer, &hop)) {
+            bpf_skb_store_bytes(skb, 0, hop.dmac, 6, 0);
+            bpf_skb_store_bytes(skb, 6, hop.smac, 6, 0);
+            if (!is_probe) count(SENT_DIRECT, skb->gso_size ? skb->len / skb->gso_size : 1, skb->len);
+            return bpf_redirect(c->underlay_index, 0);
+        }
+        if (!is_probe && peer->flags & VIA_DEVICE && set_tunnel_key(skb, c, peer, p.traffic_class)) {
+            return bpf_redirect(c->vxlan_index, 0);
+        }
+    }
+    return is_probe ? TC_ACT_SHOT : drop(skb, UNSENT);
+}
+
+// bpf_fib_lookup is available only to programs with a GPL-compatible licence.
+char _license[] SECTION("license") = "Dual BSD/GPL";

@@ -1,0 +1,230 @@
+//! The fast path's interfaces and tc filters on the host.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow};
+use aws_lc_rs::digest::{SHA256, digest};
+use cni::link::{Difference, Link, LinkError, Netlink, Pair, is_host_off, keep_host_off};
+use conf::NodeConfig;
+
+use super::programs::{Hook, Programs};
+
+/// Only the pods' MTU and the path MTU limit packet size. Both kinds of device accept this.
+const MTU: u32 = 65_000;
+/// Queue length of the tunnel's TAP, which all peers share.
+const QUEUE_LEN: u32 = 4096;
+
+/// The interface indexes of a pod's host end and TAP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Wiring {
+    pub(crate) veth: u32,
+    pub(super) tap: u32,
+}
+
+/// The devices of one network. Their names and the ID of their filters derive from its name.
+#[derive(Debug)]
+pub(super) struct Devices {
+    netlink: Netlink,
+    filter: u16,
+    port: u16,
+    /// The name of the vxlan device without the port.
+    stem: String,
+    vxlan: String,
+    pub(super) tap: String,
+}
+
+impl Devices {
+    pub(super) fn new(config: &NodeConfig) -> Result<Self> {
+        let hash = digest(&SHA256, config.network.as_bytes());
+        let [a, b, c] = *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+        let (id, port) = (format!("{a:02x}{b:02x}{c:02x}"), config.overlay.vxlan_port);
+        Ok(Self {
+            netlink: Netlink::open()?,
+            filter: u16::from_be_bytes([a, b]).max(1),
+            port,
+            stem: format!("weftX{id}"),
+            vxlan: format!("weftX{id}{port:04x}"),
+            tap: format!("weftU{id}"),
+        })
+    }
+
+    /// Creates the vxlan device without binding its port, and deletes one for another port. Returns
+    /// the ID of the program that a previous daemon attached to it.
+    pub(super) fn create(&mut self) -> Result<Option<u32>> {
+        for link in self.netlink.links()? {
+            if link.name.starts_with(&self.stem) && link.name != self.vxlan {
+                self.netlink.delete_link(link.index)?;
+            }
+        }
+        let vxlan = self.vxlan_index()?;
+        Ok(self.netlink.attached_program(vxlan, self.filter)?)
+    }
+
+    fn vxlan_index(&mut self) -> Result<u32, LinkError> {
+        if self.netlink.find_link(&self.vxlan)?.is_none() {
+            self.netlink.create_external_vxlan(&self.vxlan, self.port)?;
+        }
+        Ok(self.netlink.link(&self.vxlan)?.index)
+    }
+
+    /// Returns the indexes of the vxlan device and the existing TAP, and the underlay interface.
+    pub(super) fn find(&mut self, underlay: &str) -> Result<(u32, u32, Link)> {
+        Ok((self.vxlan_index()?, self.netlink.link(&self.tap)?.index, self.netlink.link(underlay)?))
+    }
+
+    /// Attaches the tunnel's programs and binds the UDP port. `underlay` is `None` for an interface
+    /// that the programs do not support.
+    pub(super) fn open_tunnel(
+        &mut self,
+        programs: &Programs,
+        vxlan: u32,
+        tap: u32,
+        underlay: Option<u32>,
+    ) -> Result<()> {
+        for (name, index, hook) in
+            [(self.tap.clone(), tap, Hook::Send), (self.vxlan.clone(), vxlan, Hook::Vxlan)]
+        {
+            keep_host_off(&name)?;
+            self.netlink.set_no_arp(index)?;
+            self.netlink.set_mtu(index, MTU)?;
+            self.attach(programs, index, hook)?;
+        }
+        self.netlink.set_queue_len(tap, QUEUE_LEN)?;
+        self.netlink.set_up(tap)?;
+        self.netlink.set_up(vxlan).map_err(|error| {
+            anyhow!(
+                "cannot receive VXLAN on UDP port {}: {error}. If another program or vxlan device has the \
+                 port, find it with `ss -ulnp` or `ip -d link show type vxlan` and remove it, or set \
+                 another `vxlan_port` on this node",
+                self.port
+            )
+        })?;
+        if let Some(index) = underlay {
+            self.attach(programs, index, Hook::Underlay)?;
+        }
+        self.detach_from_underlays(underlay)
+    }
+
+    fn attach(&mut self, programs: &Programs, index: u32, hook: Hook) -> Result<()> {
+        Ok(self.netlink.attach_program(index, self.filter, hook.name(), programs.fd(hook)?)?)
+    }
+
+    fn detach_from_underlays(&mut self, except: Option<u32>) -> Result<()> {
+        let own = [Pair::VETH_PREFIX, Pair::TAP_PREFIX, &self.stem, &self.tap];
+        for link in self.netlink.links()? {
+            if Some(link.index) != except && !own.iter().any(|name| link.name.starts_with(name)) {
+                self.netlink.detach_program(link.index, self.filter)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes how the tunnel differs from the result of [`Devices::open_tunnel`].
+    pub(super) fn tunnel_drift(
+        &mut self,
+        programs: &Programs,
+        underlay: Option<&str>,
+    ) -> Result<Option<String>> {
+        for (name, hook) in [(self.vxlan.clone(), Hook::Vxlan), (self.tap.clone(), Hook::Send)] {
+            if let Some(difference) = self.difference(programs, &name, hook)? {
+                return Ok(Some(difference.to_string()));
+            }
+        }
+        let Some(link) = underlay.map(|name| self.netlink.find_link(name)).transpose()?.flatten()
+        else {
+            return Ok(None);
+        };
+        let is_attached = self.has_program(programs, link.index, Hook::Underlay)?;
+        Ok((!is_attached).then(|| format!("the eBPF filter of {} was removed", link.name)))
+    }
+
+    fn has_program(
+        &mut self,
+        programs: &Programs,
+        index: u32,
+        hook: Hook,
+    ) -> Result<bool, LinkError> {
+        Ok(self.netlink.attached_program(index, self.filter)? == Some(programs.id(hook)))
+    }
+
+    fn difference(
+        &mut self,
+        programs: &Programs,
+        name: &str,
+        hook: Hook,
+    ) -> Result<Option<Difference>, LinkError> {
+        let (expected, found) = match self.netlink.find_link(name)? {
+            None => ("present", "none"),
+            Some(link) if !link.is_up => ("up", "down"),
+            Some(link) if !self.has_program(programs, link.index, hook)? => {
+                ("an eBPF filter", "none")
+            }
+            Some(_) if !is_host_off(name) => ("rp_filter=1 and IPv6 disabled", "other sysctls"),
+            Some(_) => return Ok(None),
+        };
+        let what = format!("the host's interface {name}");
+        Ok(Some(Difference { what, expected: expected.into(), found: found.into() }))
+    }
+
+    /// Creates a pod's veth pair, if it is missing, for its existing TAP.
+    pub(super) fn prepare_pod(
+        &mut self,
+        pair: &Pair,
+        netns: &Path,
+        ifname: &str,
+    ) -> Result<Wiring> {
+        let (veth, tap) = pair.prepare_bare(&mut self.netlink, netns, ifname)?;
+        Ok(Wiring { veth, tap })
+    }
+
+    pub(super) fn open_pod(&mut self, programs: &Programs, wiring: Wiring) -> Result<()> {
+        for (index, hook) in [(wiring.tap, Hook::Deliver), (wiring.veth, Hook::Pod)] {
+            self.attach(programs, index, hook)?;
+            self.netlink.set_up(index)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the differences from the result of [`Devices::open_pod`].
+    pub(super) fn check_pod(
+        &mut self,
+        programs: &Programs,
+        pair: &Pair,
+    ) -> Result<Vec<Difference>, LinkError> {
+        let (veth, tap) = (
+            self.difference(programs, &pair.veth, Hook::Pod)?,
+            self.difference(programs, &pair.tap, Hook::Deliver)?,
+        );
+        Ok(veth.into_iter().chain(tap).collect())
+    }
+
+    pub(super) fn has_link(&mut self, name: &str) -> Result<bool, LinkError> {
+        Ok(self.netlink.find_link(name)?.is_some())
+    }
+
+    /// Returns the total of the packets that the tunnel's devices have dropped.
+    pub(super) fn lost_packets(&mut self) -> Result<u64> {
+        let (vxlan, tap) =
+            (self.netlink.lost_packets(&self.vxlan)?, self.netlink.tx_dropped(&self.tap)?);
+        Ok(vxlan.unwrap_or(0) + tap.unwrap_or(0))
+    }
+}
+
+/// Removes a network's programs and tunnel devices, which frees its UDP port. `pairs` are the pods
+/// that may have programs.
+pub(crate) fn remove(config: &NodeConfig, pairs: impl IntoIterator<Item = Pair>) -> Result<()> {
+    let mut devices = Devices::new(config)?;
+    for name in pairs.into_iter().flat_map(|pair| [pair.veth, pair.tap]) {
+        if let Some(link) = devices.netlink.find_link(&name)? {
+            devices.netlink.detach_program(link.index, devices.filter)?;
+        }
+    }
+    let mut links = devices.netlink.links()?;
+    links.retain(|link| link.name.starts_with(&devices.stem) || link.name == devices.tap);
+    if !links.is_empty() {
+        devices.detach_from_underlays(None)?;
+    }
+    let delete =
+        |link: &Link| devices.netlink.delete_link(link.index).with_context(|| link.name.clone());
+    links.iter().try_for_each(delete)
+}

@@ -1,0 +1,131 @@
+//! The programs without devices, for tests that compare them with the switch.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result};
+use aya::maps::{MapData, RingBuf};
+use aya::programs::{TestRun as _, TestRunOptions};
+use vswitch::flows::FlowTable;
+use vswitch::port::PortIx;
+use vswitch::tables::Tables;
+
+use super::abi::{self, Config};
+use super::cache_thread::read_requests;
+use super::flows::{FlowCache, View};
+use super::marks::Marks;
+use super::programs::{Hook, Loaded, Maps, Programs};
+use super::routes::{Links, Routes};
+
+/// The interface index of a test run: that of the loopback device.
+const LOOPBACK: u32 = 1;
+
+/// Loaded programs that run on single frames (`BPF_PROG_TEST_RUN`).
+pub struct DryRun {
+    programs: Programs,
+    maps: Maps,
+    routes: Routes,
+    cache: FlowCache,
+    requests: RingBuf<MapData>,
+    marks: Arc<Marks>,
+    view: Option<View>,
+}
+
+impl std::fmt::Debug for DryRun {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DryRun").finish_non_exhaustive()
+    }
+}
+
+impl DryRun {
+    /// Loads the programs for a switch with these flows.
+    ///
+    /// # Errors
+    /// Fails if the kernel or the privileges do not allow it.
+    pub fn new(flows: &Arc<FlowTable>) -> Result<Self> {
+        let Loaded { programs, maps, state, requests } = Loaded::new(64)?;
+        flows.set_observer(Arc::clone(&state.marks) as _);
+        let cache = FlowCache::new(state.flows, state.usage, Arc::clone(flows));
+        Ok(Self {
+            programs,
+            maps,
+            routes: Routes::new(state.routes),
+            cache,
+            requests,
+            marks: state.marks,
+            view: None,
+        })
+    }
+
+    /// Applies tables for VNI 1. The pod at `sender` is the ingress of [`DryRun::receive_from_pod`].
+    ///
+    /// # Errors
+    /// Fails if a map cannot be written.
+    pub fn publish(&mut self, tables: Arc<Tables>, sender: PortIx, now: Instant) -> Result<()> {
+        let config = Config {
+            underlay: abi::address(tables.node.underlay.context("the node has no underlay")?),
+            vni: 1,
+            vtep: tables.node.vtep_mac.0,
+            port: tables.node.vxlan_port.to_be_bytes(),
+            may_bypass: 1,
+            ..Config::default()
+        };
+        self.maps.config.set(0, config, 0)?;
+        self.maps.partners.insert(LOOPBACK, LOOPBACK, 0)?;
+        let pods = tables.ports().map(|(ix, _)| ix).filter(|ix| *ix != PortIx::HOST);
+        let veths = pods.map(|ix| (ix, LOOPBACK + u32::from(ix != sender))).collect();
+        self.routes.update(&tables, &Links { veths, ..Links::default() }, &BTreeSet::new(), now)?;
+        let view = self.view.insert(View {
+            tables,
+            pods: self.routes.pods(),
+            absent: Vec::new(),
+            returned: Vec::new(),
+        });
+        self.cache.check(view, now)
+    }
+
+    /// Serves the programs' requests for flows, and returns the number of cached flows.
+    ///
+    /// # Errors
+    /// Fails if a map cannot be written.
+    pub fn serve_requests(&mut self, now: Instant) -> Result<usize> {
+        let view = self.view.as_ref().context("no tables were published")?;
+        if self.marks.has_removal() {
+            self.marks.clear_removal();
+            self.cache.check(view, now)?;
+        }
+        read_requests(&mut self.requests)
+            .iter()
+            .try_for_each(|tuple| self.cache.request(view, tuple, now))?;
+        Ok(self.cache.len())
+    }
+
+    /// Returns a pod's frame as the program leaves it. An unchanged frame goes to the switch.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the frame.
+    pub fn receive_from_pod(&self, frame: &[u8]) -> Result<Vec<u8>> {
+        self.run(Hook::Pod, frame)
+    }
+
+    /// The same for a frame on the underlay, whose destination MAC address must be zero.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the frame.
+    pub fn receive_from_underlay(&self, frame: &[u8]) -> Result<Vec<u8>> {
+        self.run(Hook::Underlay, frame)
+    }
+
+    fn run(&self, hook: Hook, frame: &[u8]) -> Result<Vec<u8>> {
+        let mut out = vec![0; frame.len() + 128];
+        let options = TestRunOptions {
+            data_in: Some(frame),
+            data_out: Some(&mut out),
+            ..TestRunOptions::new()
+        };
+        let len = self.programs.get(hook)?.test_run(options)?.data_size_out;
+        out.truncate(len as usize);
+        Ok(out)
+    }
+}

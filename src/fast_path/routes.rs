@@ -1,0 +1,277 @@
+//! The route map: the switch's addresses and peers, in the form that the programs look up.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use aya::maps::{LpmTrie, MapData};
+use ipnetwork::IpNetwork;
+use vswitch::mac::Mac;
+use vswitch::port::PortIx;
+use vswitch::tables::{self, Tables};
+
+use super::abi::{self, Address, Route, flag, kind};
+
+/// How long the routes to a node that forwards without its daemon outlast its membership.
+const GRACE: Duration = Duration::from_secs(60);
+/// How long gossip may take to list the pods of a node that has returned.
+const SETTLING: Duration = Duration::from_secs(2);
+
+type Entries = BTreeMap<IpNetwork, Route>;
+
+/// What the switch's tables do not say about ports and peers.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    /// The host end of each pod that the programs may forward for.
+    pub(crate) veths: BTreeMap<PortIx, u32>,
+    /// The peers that run the fast path, by VTEP address.
+    pub(crate) fast_peers: BTreeSet<Mac>,
+    /// Those of them that have direct routing enabled.
+    pub(crate) direct_peers: BTreeSet<Mac>,
+    /// Whether only the switch's sockets may send, because they are bound to a VPN device.
+    pub(crate) is_bound: bool,
+}
+
+/// The route map and a copy of its contents.
+#[derive(Debug)]
+pub(super) struct Routes {
+    map: LpmTrie<MapData, Address, Route>,
+    entries: Entries,
+    /// The end of the grace period of each route that the tables no longer have.
+    retained: BTreeMap<IpNetwork, Instant>,
+    /// The end of the settling time of each retained route that is back with the same node.
+    returned: BTreeMap<IpNetwork, Instant>,
+}
+
+impl Routes {
+    pub(super) fn new(map: LpmTrie<MapData, Address, Route>) -> Self {
+        Self { map, entries: Entries::new(), retained: BTreeMap::new(), returned: BTreeMap::new() }
+    }
+
+    /// Copies the routes of a previous daemon. Its peers are retained until gossip knows them.
+    pub(super) fn inherit(
+        &mut self,
+        previous: &LpmTrie<MapData, Address, Route>,
+        now: Instant,
+    ) -> Result<()> {
+        for entry in previous.iter() {
+            let (key, route) = entry?;
+            let prefix = abi::prefix(&key).context("a route has an invalid prefix")?;
+            self.map.insert(&key, route, 0)?;
+            self.entries.insert(prefix, route);
+            if matches!(route.kind, kind::PEER | kind::NODE) {
+                self.retained.insert(prefix, now + GRACE);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the map match `tables`. Continues after an error, and the next call retries.
+    pub(super) fn update(
+        &mut self,
+        tables: &Tables,
+        links: &Links,
+        direct: &BTreeSet<IpNetwork>,
+        now: Instant,
+    ) -> Result<()> {
+        let mut wanted = compile(tables, links, direct);
+        let has_same_node = |prefix: &IpNetwork| {
+            self.entries
+                .get(prefix)
+                .zip(wanted.get(prefix))
+                .is_some_and(|(old, new)| old.mac == new.mac)
+        };
+        self.returned.extend(self.retained.keys().map(|prefix| (*prefix, now + SETTLING)));
+        self.returned.retain(|prefix, end| now < *end && has_same_node(prefix));
+        self.retained = retain(&self.entries, &self.retained, tables, now);
+        self.retained.retain(|prefix, _| !wanted.contains_key(prefix));
+        wanted.extend(
+            self.retained.keys().filter_map(|prefix| Some((*prefix, *self.entries.get(prefix)?))),
+        );
+
+        let mut result = Ok(());
+        let mut stale: Vec<_> =
+            self.entries.keys().filter(|it| !wanted.contains_key(it)).copied().collect();
+        for (prefix, route) in wanted {
+            if self.entries.get(&prefix) == Some(&route) {
+                continue;
+            }
+            match self.map.insert(&abi::key(prefix), route, 0) {
+                Ok(()) => drop(self.entries.insert(prefix, route)),
+                Err(error) => {
+                    // The old entry may allow more than the new one.
+                    stale.extend(self.entries.contains_key(&prefix).then_some(prefix));
+                    result =
+                        Err(error).with_context(|| format!("cannot add the route to {prefix}"));
+                }
+            }
+        }
+        for prefix in stale {
+            match self.map.remove(&abi::key(prefix)) {
+                Ok(()) => drop(self.entries.remove(&prefix)),
+                Err(error) => {
+                    result =
+                        Err(error).with_context(|| format!("cannot remove the route to {prefix}"));
+                }
+            }
+        }
+        result
+    }
+
+    /// Whether a grace period has ended since the last update.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.retained.values().chain(self.returned.values()).any(|end| *end <= now)
+    }
+
+    /// The addresses of the nodes that are in their grace period.
+    pub(super) fn absent(&self) -> Vec<IpNetwork> {
+        self.retained.keys().copied().collect()
+    }
+
+    /// The addresses of the nodes that have just returned.
+    pub(super) fn returned(&self) -> Vec<IpNetwork> {
+        self.returned.keys().copied().collect()
+    }
+
+    /// The addresses of the local pods that the programs forward for.
+    pub(super) fn pods(&self) -> HashSet<IpAddr> {
+        let pods = self.entries.iter().filter(|(_, route)| route.kind == kind::POD);
+        pods.map(|(prefix, _)| prefix.ip()).collect()
+    }
+}
+
+/// Returns the entries that are in their grace period, with its end. An address that has a new
+/// owner gets none.
+fn retain(
+    entries: &Entries,
+    before: &BTreeMap<IpNetwork, Instant>,
+    tables: &Tables,
+    now: Instant,
+) -> BTreeMap<IpNetwork, Instant> {
+    let unowned = entries.iter().filter(|(prefix, _)| {
+        matches!(tables.route(prefix.network()), tables::Route::Nobody | tables::Route::Outside)
+    });
+    let ends = unowned.filter_map(|(prefix, route)| {
+        let fresh = (route.flags & flag::OUTLIVES != 0).then_some(now + GRACE);
+        Some((*prefix, before.get(prefix).copied().or(fresh)?))
+    });
+    ends.filter(|(_, end)| now < *end).collect()
+}
+
+/// Returns the routes for `tables`. `direct` lists the subnets whose direct path works.
+fn compile(tables: &Tables, links: &Links, direct: &BTreeSet<IpNetwork>) -> Entries {
+    let mut entries = Entries::new();
+    let mut peers = Vec::new();
+    for (index, peer) in (0..=u16::MAX).zip(tables.peers()) {
+        let is_fast = links.fast_peers.contains(&peer.vtep_mac);
+        let flags = [
+            (flag::VIA_DEVICE, !links.is_bound && peer.underlay.port() == tables.node.vxlan_port),
+            // IPv6 routers may drop UDP packets without a checksum.
+            (flag::OWN_HEADER, !links.is_bound && is_fast && peer.underlay.is_ipv4()),
+            (flag::OUTLIVES, is_fast),
+        ];
+        let route = Route {
+            underlay: abi::address(peer.underlay.ip()),
+            mac: peer.vtep_mac.0,
+            mtu: peer.mtu,
+            index,
+            port: peer.underlay.port().to_be_bytes(),
+            kind: kind::PEER,
+            flags: flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).sum(),
+            ..Route::default()
+        };
+        for lease in &peer.leases {
+            let direct = if direct.contains(lease) { flag::DIRECT } else { 0 };
+            entries.insert(*lease, Route { flags: route.flags | direct, ..route });
+        }
+        entries.insert(peer.underlay.ip().into(), Route { kind: kind::NODE, ..route });
+        peers.push(route);
+    }
+    let masquerade = tables.masquerade();
+    for address in masquerade.v4.map(IpAddr::V4).into_iter().chain(masquerade.v6.map(IpAddr::V6)) {
+        entries.insert(address.into(), Route { kind: kind::LOCAL, ..Route::default() });
+    }
+    for (ix, port) in tables.ports() {
+        let veth = links.veths.get(&ix).copied();
+        let route = Route {
+            veth: veth.unwrap_or(0),
+            mac: port.mac.0,
+            mtu: port.mtu,
+            index: ix.0,
+            kind: if veth.is_some() { kind::POD } else { kind::LOCAL },
+            flags: if tables.is_gated(ix) { flag::GATED } else { 0 },
+            ..Route::default()
+        };
+        let own = if ix == PortIx::HOST { tables::Route::Host } else { tables::Route::Port(ix) };
+        // Packets to the underlay address belong to the host.
+        let is_routed =
+            |ip: &&IpAddr| tables.route(**ip) == own && Some(**ip) != tables.node.underlay;
+        entries.extend(port.addresses.iter().filter(is_routed).map(|ip| ((*ip).into(), route)));
+    }
+    // An external IP of a Service can be any address, even that of a pod.
+    for address in tables.services().addresses() {
+        let route = match tables.route(address) {
+            tables::Route::Port(_) => entries.get(&address.into()),
+            tables::Route::Node(node) if !tables.is_node(address) => peers.get(node.ix()),
+            tables::Route::Node(_)
+            | tables::Route::Host
+            | tables::Route::Router
+            | tables::Route::Nobody
+            | tables::Route::Outside => None,
+        };
+        if let Some(route) = route.copied() {
+            entries.insert(address.into(), Route { flags: route.flags | flag::GATED, ..route });
+        }
+    }
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use vswitch::tables::{Node, Peer, TablesBuilder};
+
+    use super::*;
+
+    fn tables(peer: Option<u8>) -> Tables {
+        let node = Node {
+            vtep_mac: Mac([2; 6]),
+            gateway_v4: None,
+            gateway_v6: None,
+            underlay: None,
+            vxlan_port: 4789,
+            gossip_port: 7946,
+        };
+        let mut builder = TablesBuilder::new(1, node, &["10.244.0.0/16".parse().unwrap()]);
+        if let Some(number) = peer {
+            let (underlay, leases) =
+                (([192, 0, 2, number], 4789).into(), vec!["10.244.2.0/24".parse().unwrap()]);
+            builder.peer(Peer {
+                name: String::new(),
+                underlay,
+                vtep_mac: Mac([number; 6]),
+                mtu: 1450,
+                leases,
+            });
+        }
+        builder.build()
+    }
+
+    #[test]
+    fn only_fast_peers_are_retained_until_their_grace_period_ends_or_their_subnet_is_reused() {
+        let (now, none) = (Instant::now(), BTreeMap::new());
+        let of = |links| compile(&tables(Some(4)), &links, &BTreeSet::new());
+        assert_eq!(retain(&of(Links::default()), &none, &tables(None), now), none);
+
+        let entries = of(Links { fast_peers: [Mac([4; 6])].into(), ..Links::default() });
+        let retained = retain(&entries, &none, &tables(None), now);
+        assert_eq!(retained.len(), 2, "the subnet and the underlay address");
+        assert_eq!(retain(&entries, &retained, &tables(None), now + GRACE / 2), retained);
+        assert_eq!(retain(&entries, &retained, &tables(None), now + GRACE), none);
+        let reused = retain(&entries, &retained, &tables(Some(6)), now);
+        assert_eq!(
+            Vec::from_iter(reused.keys().map(IpNetwork::ip)),
+            [IpAddr::from([192, 0, 2, 4])]
+        );
+    }
+}
