@@ -23,14 +23,17 @@ use std::fs;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use harness::Program;
 pub(crate) use harness::{Missing, find, require_programs, skip};
 use tempfile::TempDir;
+use vswitch::flows::FlowTable;
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
 use weft::api::{Problem, ProblemTopic};
+use weft::fast_path::DryRun;
 use weft::lab::{Lab, LabConfig, Labs, Namespace, sandbox};
 
 pub(crate) const DNSMASQ: Program = ("dnsmasq", "dnsmasq-base");
@@ -56,7 +59,11 @@ impl TestLab {
 
     /// Creates a lab with all its files under `directory`.
     #[track_caller]
-    pub(crate) fn up_in(directory: &Path, config: LabConfig) -> Self {
+    pub(crate) fn up_in(directory: &Path, mut config: LabConfig) -> Self {
+        // CI repeats the traffic, Service and policy tests with the kernel fast path.
+        if let Ok(mode) = std::env::var("WEFT_TEST_FAST_PATH") {
+            config.extra += &format!("\n[fast_path]\nmode = \"{mode}\"\n");
+        }
         let place = tempfile::Builder::new().prefix("weft-test-").tempdir_in(directory).unwrap();
         let program = Some(PathBuf::from(env!("CARGO_BIN_EXE_weft")));
         let lab = Lab::up(&Labs::under(place.path()), LabConfig { program, ..config });
@@ -131,6 +138,21 @@ pub(crate) fn require_labs() {
             let reason = "nft cannot rewrite packets in a user namespace here; run as root";
             skip(Missing::Privilege, reason);
         }
+    }
+}
+
+/// Returns why the kernel fast path cannot run here, if it cannot.
+pub(crate) fn fast_path_obstacle() -> Option<String> {
+    let flows = Arc::new(FlowTable::new(1, 0, Instant::now()));
+    DryRun::new(&flows).err().map(|error| format!("{error:#}"))
+}
+
+/// Like [`require_labs`], for labs with the kernel fast path.
+#[track_caller]
+pub(crate) fn require_fast_path() {
+    require_labs();
+    if let Some(obstacle) = fast_path_obstacle() {
+        skip(Missing::Privilege, &obstacle);
     }
 }
 

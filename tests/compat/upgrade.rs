@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use weft::lab::probe::Ping;
 use weft::lab::{Lab, Labs, sandbox};
 
 use crate::traffic::{DEADLINE, NODES, Traffic, eventually};
@@ -66,7 +67,30 @@ impl Cluster {
             end(new, Signal::KILL)
         })?;
 
+        self.roll_back_from_the_fast_path(current)?;
         println!("no connection was lost: {}", self.traffic.finish()?);
+        Ok(())
+    }
+
+    /// The release must get the tunnel's port and serve the pods that were created for the kernel.
+    fn roll_back_from_the_fast_path(&mut self, current: &Path) -> Result<()> {
+        let released = &self.released.clone();
+        let mut new = self.step("n1", "start with the fast path", current, |it| {
+            it.lab.stop("n1")?;
+            it.take_over(current)
+        })?;
+        println!("n1: {:?}", self.lab.admin("n1")?.fast_path()?);
+        let old =
+            self.step("n1", "roll back with --take-over", released, |it| it.take_over(released))?;
+        new.kill()?;
+        new.wait()?;
+        let (_, target) = self.lab.state().pod("n2-p1")?;
+        for pod in &self.lab.state().node("n1")?.pods {
+            let report = Ping::new(target.addresses[0]).run(&self.lab.namespace(&pod.name)?)?;
+            ensure!(report.is_ok(), "{} is unreachable: {report:?}", pod.name);
+        }
+        // It keeps carrying traffic until the lab is removed.
+        drop(old);
         Ok(())
     }
 
@@ -135,6 +159,8 @@ impl Cluster {
         let log = self.lab.log_path("n1");
         let mut command = Command::new(program);
         command.args(["daemon", "--take-over", "--config"]).arg(log.with_file_name("weft.toml"));
+        // As in the shipped DaemonSet.
+        command.args((program != self.released).then_some("--fast-path=auto"));
         command.stderr(File::options().append(true).open(log)?);
         self.lab.namespace("n1")?.start_inside(&mut command, true)?;
         Ok(command.spawn()?)

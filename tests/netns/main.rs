@@ -30,6 +30,7 @@ mod connections;
 mod control_plane;
 mod dns;
 mod explain;
+mod fast_path;
 mod health;
 mod host;
 mod image;

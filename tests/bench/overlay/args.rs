@@ -10,7 +10,7 @@ use super::wire::Wire;
 
 /// Compare Weft with the kernel's bridge and vxlan device on this machine.
 ///
-/// Needs root or unprivileged user namespaces, and an otherwise idle machine.
+/// Needs root and an otherwise idle machine.
 #[derive(Debug, Parser)]
 #[command(name = "overlay", bin_name = "cargo bench --bench overlay --", max_term_width = 100)]
 pub(crate) struct Args {
@@ -43,7 +43,11 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) policies: bool,
 
-    /// Also measure another build of Weft, given the path of its `weft` binary.
+    /// Also measure this build with direct routing.
+    #[arg(long)]
+    pub(crate) direct: bool,
+
+    /// Also measure another build of Weft in userspace, given the path of its `weft` binary.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) against: Option<PathBuf>,
 
@@ -53,7 +57,7 @@ pub(crate) struct Args {
 
     /// Merge and print results saved with `--json` instead of measuring, for machines that are only
     /// idle for short periods. If several files have a figure, the last one wins.
-    #[arg(long, value_delimiter = ',', value_name = "FILE,...", conflicts_with_all = ["only", "quick", "all", "policies", "against"])]
+    #[arg(long, value_delimiter = ',', value_name = "FILE,...", conflicts_with_all = ["only", "quick", "all", "policies", "direct", "against"])]
     pub(crate) join: Vec<PathBuf>,
 
     /// Write all values to this file.

@@ -165,6 +165,8 @@ fn draw_bar(text: &mut String, bar: &Bar, y: usize, largest: f64) {
     let (middle, low, high) = (y + ROW / 2, x(value.min), x(value.max));
     let class = match contestant {
         Contestant::Weft
+        | Contestant::WeftUserspace
+        | Contestant::WeftDirect
         | Contestant::WeftPolicies
         | Contestant::WeftOverV4
         | Contestant::OtherWeft(_) => "weft",

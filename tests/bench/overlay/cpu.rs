@@ -91,6 +91,19 @@ pub(crate) fn resident(pid: i32) -> Result<f64> {
     Ok(kib.with_context(|| format!("no VmRSS in {path}"))? * 1024.0)
 }
 
+/// Kernel memory of the eBPF maps and programs that a process holds, in bytes.
+pub(crate) fn ebpf_memory(pid: i32) -> Result<f64> {
+    let mut sum = 0.0;
+    for entry in fs::read_dir(format!("/proc/{pid}/fdinfo"))? {
+        // A descriptor may be closed during the scan.
+        let text = fs::read_to_string(entry?.path()).unwrap_or_default();
+        for bytes in text.lines().filter_map(|line| line.strip_prefix("memlock:")) {
+            sum += bytes.trim().parse::<f64>()?;
+        }
+    }
+    Ok(sum)
+}
+
 /// Background load: one spinning process per CPU, at normal priority. Stops when dropped.
 #[derive(Debug)]
 pub(crate) struct OtherWork(Vec<Child>);

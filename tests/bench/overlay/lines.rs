@@ -116,7 +116,11 @@ impl Job {
     pub(crate) fn suits(self, contestant: &Contestant) -> bool {
         let is_weft = matches!(
             contestant,
-            Contestant::Weft | Contestant::WeftPolicies | Contestant::OtherWeft(_)
+            Contestant::Weft
+                | Contestant::WeftUserspace
+                | Contestant::WeftDirect
+                | Contestant::WeftPolicies
+                | Contestant::OtherWeft(_)
         );
         if matches!(self, Self::Idle | Self::Full) {
             return is_weft;
@@ -235,16 +239,20 @@ fn on_main(wire: Wire, target: Option<Target>) -> Option<Target> {
 /// All rows, in table order.
 pub(crate) const LINES: [Line; 40] = [
     line("tcp1", "TCP 1 stream", "Gbit/s", |wire| {
-        by_wire(wire, at_least(0.95, 1.15), at_least(1.10, 1.25))
+        by_wire(wire, at_least(1.1, 1.5), at_least(0.85, 1.1))
     }),
     line("tcp4", "TCP 4 streams", "Gbit/s", |wire| {
-        by_wire(wire, at_least(0.80, 1.0), at_least(1.0, 1.15))
+        by_wire(wire, at_least(1.1, 1.5), at_least(0.85, 1.1))
     }),
     line("bidir", "TCP both ways, sum", "Gbit/s", |wire| on_main(wire, at_least(0.80, 1.0))),
-    line("udp64", "UDP 64 B, delivered", "kpps", |wire| on_main(wire, at_least(4.0, 6.0))),
-    line("rtt-tcp-p50", "round trip TCP 64 B, p50", "µs", |wire| on_main(wire, at_most(0.5, 0.4))),
+    line("udp64", "UDP 64 B, delivered", "kpps", |wire| on_main(wire, at_least(1.3, 2.5))),
+    line("rtt-tcp-p50", "round trip TCP 64 B, p50", "µs", |wire| {
+        on_main(wire, at_most(1.0, 0.55))
+    }),
     line("rtt-tcp-p99", "round trip TCP 64 B, p99", "µs", |wire| on_main(wire, at_most(1.0, 0.7))),
-    line("rtt-udp-p50", "round trip UDP 64 B, p50", "µs", |wire| on_main(wire, at_most(0.5, 0.4))),
+    line("rtt-udp-p50", "round trip UDP 64 B, p50", "µs", |wire| {
+        on_main(wire, at_most(1.0, 0.55))
+    }),
     line("rtt-udp-p99", "round trip UDP 64 B, p99", "µs", |wire| on_main(wire, at_most(1.0, 0.7))),
     line("busy-tcp-p50", "round trip TCP, CPUs busy, p50", "µs", |wire| {
         on_main(wire, at_most(3.0, 1.5))
@@ -258,15 +266,17 @@ pub(crate) const LINES: [Line; 40] = [
     line("busy-udp-p99", "round trip UDP, CPUs busy, p99", "µs", |wire| {
         on_main(wire, absolute(5_000.0, Some(2_000.0)))
     }),
-    line("connect", "TCP connections", "1000/s", |wire| on_main(wire, at_least(1.0, 1.5))),
+    line("connect", "TCP connections", "1000/s", |wire| on_main(wire, at_least(1.2, 2.0))),
     line("service-connect", "TCP connections, to a Service", "1000/s", |wire| {
-        on_main(wire, at_least(1.0, 1.5))
+        on_main(wire, at_least(0.5, 1.2))
     }),
     Line {
         baseline: Baseline::Own("connect"),
         ..line("service-connect", "TCP connections, Service to plain", "1000/s", |_| None)
     },
-    line("service-tcp1", "TCP 1 stream, to a Service", "Gbit/s", |_| None),
+    line("service-tcp1", "TCP 1 stream, to a Service", "Gbit/s", |wire| {
+        by_wire(wire, at_least(1.1, 1.5), at_least(0.8, 1.1))
+    }),
     Line {
         baseline: Baseline::Own("tcp1"),
         ..line("service-tcp1", "TCP 1 stream, Service to plain", "Gbit/s", |_| at_least(0.95, 1.0))
@@ -282,27 +292,25 @@ pub(crate) const LINES: [Line; 40] = [
         ..line("service-rtt-p50", "round trip TCP, Service to plain", "µs", |_| at_most(1.05, 1.0))
     },
     line("local-tcp1", "same node: TCP 1 stream", "Gbit/s", |wire| {
-        on_main(wire, at_least(0.90, 1.05))
+        on_main(wire, at_least(1.0, 1.2))
     }),
     line("local-udp64", "same node: UDP 64 B, delivered", "kpps", |wire| {
-        on_main(wire, at_least(2.0, 3.0))
+        on_main(wire, at_least(1.0, 1.3))
     }),
     line("local-rtt-p50", "same node: round trip TCP, p50", "µs", |wire| {
-        on_main(wire, at_most(0.65, 0.5))
+        on_main(wire, at_most(1.0, 0.55))
     }),
     line("local-rtt-p99", "same node: round trip TCP, p99", "µs", |_| None),
     line("tcp1-cpu", "CPU, TCP 1 stream, whole machine", "s/GB", |wire| {
-        by_wire(wire, at_most(1.4, 1.0), at_most(1.3, 1.0))
+        by_wire(wire, at_most(1.0, 0.7), at_most(1.45, 1.0))
     }),
-    line("tcp1-reordered", "out-of-order arrivals, TCP 1 stream", "events", |wire| {
-        on_main(wire, absolute(0.0, None))
-    }),
+    line("tcp1-reordered", "out-of-order arrivals, TCP 1 stream", "events", |_| None),
     line("fair-p50", "round trip TCP beside a stream, p50", "µs", |wire| {
-        on_main(wire, at_most(3.0, 1.0))
+        on_main(wire, at_most(1.0, 0.55))
     }),
     line("fair-p99", "round trip TCP beside a stream, p99", "µs", |_| None),
     line("mesh", "8 pods × 3 nodes all to all, TCP sum", "Gbit/s", |wire| {
-        by_wire(wire, at_least(0.80, 1.0), at_least(1.0, 1.15))
+        by_wire(wire, at_least(1.1, 1.5), at_least(0.85, 1.1))
     }),
     line("tcp1-v6", "IPv6 inside: TCP 1 stream", "Gbit/s", |_| None),
     line("rtt-v6-p50", "IPv6 inside: round trip TCP, p50", "µs", |_| None),
@@ -327,7 +335,7 @@ pub(crate) const LINES: [Line; 40] = [
     alone("idle-cpu", "idle daemon, 10 pods: CPU", "%", |_| absolute(0.3, None)),
     alone("idle-memory", "idle daemon, 10 pods: memory", "MB", |_| absolute(40.0, None)),
     alone("full-cpu", "idle daemon, 250 pods: CPU", "%", |_| None),
-    alone("full-memory", "idle daemon, 250 pods: memory", "MB", |_| absolute(120.0, None)),
+    alone("full-memory", "idle daemon, 250 pods: memory", "MB", |_| absolute(100.0, Some(60.0))),
 ];
 
 const fn line(

@@ -249,7 +249,7 @@ fn idle(figures: [&'static str; 2], stage: &Stage, interrupt: &Interrupt) -> Res
     let (start, before) = (Instant::now(), cpu::of_process(daemon.pid)?);
     pass(IDLE_TIME, interrupt)?;
     let share = (cpu::of_process(daemon.pid)? - before) / start.elapsed().as_secs_f64();
-    let memory = cpu::resident(daemon.pid)?;
+    let memory = cpu::resident(daemon.pid)? + cpu::ebpf_memory(daemon.pid)?;
     Ok(vec![(figures[0], share * 100.0), (figures[1], memory / 1e6)])
 }
 

@@ -104,7 +104,8 @@ impl Schedule {
 
 /// Returns the requested contestants that are available, and records the others.
 fn contestants(args: &Args, results: &mut Results) -> Vec<Contestant> {
-    let mut contestants = vec![Contestant::Kernel, Contestant::Weft];
+    let mut contestants = vec![Contestant::Kernel, Contestant::Weft, Contestant::WeftUserspace];
+    contestants.extend(args.direct.then_some(Contestant::WeftDirect));
     contestants.extend(args.policies.then_some(Contestant::WeftPolicies));
     contestants.extend(args.against.clone().map(Contestant::OtherWeft));
     if args.all {

@@ -14,7 +14,7 @@ use super::exchange::{Dependency, Exchange, Route, Transport, serve_http};
 use super::operations::Policy;
 use crate::common::place::{add_pod_with_host_port, pod};
 use crate::common::service::{address, serve};
-use crate::common::{TestLab, daemon, nft, run};
+use crate::common::{TestLab, daemon, fast_path_obstacle, nft, run};
 use crate::group::Group;
 
 pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -46,6 +46,9 @@ ranges = ["10.96.0.0/12", "fd00:10:96::/112"]
 load_balancer_pool = ["192.168.77.240/32"]
 balancing = "random"
 "#;
+
+/// Added on two of the nodes, where the kernel allows it.
+const FAST_PATH: &str = "[fast_path]\nmode = \"required\"\n";
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -119,7 +122,14 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start() -> Self {
-        let config = LabConfig { pods_per_node: 0, extra: CONFIG.into(), ..LabConfig::new("soak") };
+        let fast = ["n1", "n3"].into_iter().filter(|_| fast_path_obstacle().is_none());
+        let extra_of_node = fast.map(|node| (node.to_owned(), FAST_PATH.to_owned())).collect();
+        let config = LabConfig {
+            pods_per_node: 0,
+            extra: CONFIG.into(),
+            extra_of_node,
+            ..LabConfig::new("soak")
+        };
         let mut lab = TestLab::up(config);
         fs::write(lab.manifests().join("stable.yaml"), SERVICES).unwrap();
         nft(&lab.namespace(UNDERLAY).unwrap(), LEAKS);

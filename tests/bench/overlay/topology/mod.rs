@@ -44,9 +44,13 @@ pub(crate) const LINK: &str = "eth0";
 pub(crate) enum Contestant {
     /// Bridge, vxlan device and static routes, as flannel's vxlan backend sets them up.
     Kernel,
-    /// This tree's daemon and plugin.
+    /// This tree's daemon and plugin, with the kernel fast path.
     Weft,
-    /// The same with policies that isolate every pod and allow the test traffic.
+    /// The same without the fast path.
+    WeftUserspace,
+    /// [`Self::Weft`] with direct routing.
+    WeftDirect,
+    /// [`Self::Weft`] with policies that isolate every pod and allow the test traffic.
     WeftPolicies,
     /// [`Self::Weft`] over IPv4 where the others run over IPv6.
     WeftOverV4,
@@ -69,6 +73,8 @@ impl Contestant {
         match self {
             Self::Kernel => "kernel",
             Self::Weft => "weft",
+            Self::WeftUserspace => "weft-userspace",
+            Self::WeftDirect => "weft-direct",
             Self::WeftPolicies => "weft-policies",
             Self::WeftOverV4 => "weft-over-v4",
             Self::OtherWeft(_) => "other-weft",
@@ -83,6 +89,8 @@ impl Contestant {
         let others = [
             Self::Kernel,
             Self::Weft,
+            Self::WeftUserspace,
+            Self::WeftDirect,
             Self::WeftPolicies,
             Self::WeftOverV4,
             Self::OtherWeft(PathBuf::new()),
@@ -96,8 +104,12 @@ impl Contestant {
             Self::Kernel => {
                 "K: the kernel's bridge and vxlan device, set up as flannel does".to_owned()
             }
-            Self::Weft => "this tree's daemon, pods attached by its CNI plugin".to_owned(),
-            Self::WeftPolicies => "the same, every pod isolated both ways by policies".to_owned(),
+            Self::Weft => "this tree's daemon with the kernel fast path".to_owned(),
+            Self::WeftUserspace => "the same without the fast path".to_owned(),
+            Self::WeftDirect => "the fast path with direct routing".to_owned(),
+            Self::WeftPolicies => {
+                "the fast path, every pod isolated both ways by policies".to_owned()
+            }
             Self::WeftOverV4 => "this tree's daemon with an IPv4 underlay".to_owned(),
             Self::OtherWeft(path) => format!("the Weft at {}", path.display()),
             Self::Plain => {
@@ -116,6 +128,8 @@ impl Contestant {
         match self {
             Self::Kernel
             | Self::Weft
+            | Self::WeftUserspace
+            | Self::WeftDirect
             | Self::WeftPolicies
             | Self::WeftOverV4
             | Self::OtherWeft(_)
@@ -130,10 +144,31 @@ impl Contestant {
         !(Self::OTHERS.contains(self) && wire.underlay() == Family::V6)
     }
 
+    /// Returns the sections of `weft.toml` that select the data path.
+    fn data_path(&self) -> String {
+        let fast_path = "\n[fast_path]\nmode = \"required\"\n";
+        match self {
+            Self::Weft | Self::WeftPolicies | Self::WeftOverV4 => fast_path.to_owned(),
+            Self::WeftDirect => format!("{fast_path}[routing]\ndirect = true\n"),
+            Self::WeftUserspace
+            | Self::OtherWeft(_)
+            | Self::Kernel
+            | Self::Plain
+            | Self::Ovs
+            | Self::WireguardGo => String::new(),
+        }
+    }
+
     fn join_pods(&self, ground: &mut Ground, interrupt: &Interrupt) -> Result<()> {
         match self {
             Self::Kernel => kernel::join(ground),
-            Self::Weft | Self::WeftOverV4 | Self::OtherWeft(_) => weft::join(ground),
+            Self::Weft | Self::WeftUserspace | Self::WeftOverV4 | Self::OtherWeft(_) => {
+                weft::join(ground)
+            }
+            Self::WeftDirect => {
+                weft::join(ground)?;
+                weft::wait_for_direct_routing(ground, interrupt)
+            }
             Self::WeftPolicies => {
                 weft::join(ground)?;
                 policies::apply(ground, interrupt)
@@ -258,7 +293,7 @@ impl Ground {
             pods_per_node: layout.pods_per_node,
             underlay,
             underlay_mtu: wire.mtu(),
-            extra: site.weft_extra.clone(),
+            extra: site.weft_extra.clone() + &contestant.data_path(),
             program: Some(program),
             ..LabConfig::new(name)
         };

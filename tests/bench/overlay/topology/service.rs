@@ -45,7 +45,11 @@ impl<'s> Service<'s> {
         let address = target.address(Family::V4)?;
         match &stage.contestant {
             Contestant::Kernel => service.translate(address)?,
-            Contestant::Weft | Contestant::WeftPolicies | Contestant::OtherWeft(_) => {
+            Contestant::Weft
+            | Contestant::WeftUserspace
+            | Contestant::WeftDirect
+            | Contestant::WeftPolicies
+            | Contestant::OtherWeft(_) => {
                 service.declare(address)?;
             }
             other @ (Contestant::WeftOverV4

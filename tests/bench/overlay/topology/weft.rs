@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ::weft::lab::{Interrupt, Wait};
 use anyhow::Result;
 
 use super::{Ground, Pod};
@@ -30,4 +31,17 @@ pub(super) fn join(ground: &mut Ground) -> Result<()> {
         ground.pods.push(pods);
     }
     Ok(())
+}
+
+pub(super) fn wait_for_direct_routing(ground: &Ground, interrupt: &Interrupt) -> Result<()> {
+    let nodes = ground.lab.nodes();
+    nodes.iter().try_for_each(|node| {
+        interrupt.wait_for(MAP_LIMIT, || {
+            let direct = ground.lab.admin(&node.name)?.fast_path()?.direct_nodes;
+            Ok(match direct.len() + 1 == nodes.len() {
+                true => Wait::Done(()),
+                false => Wait::NotYet(format!("{} reaches only {direct:?} directly", node.name)),
+            })
+        })
+    })
 }

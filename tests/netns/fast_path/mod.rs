@@ -1,0 +1,110 @@
+//! The kernel fast path with real pods. CI also repeats the traffic, Service and policy tests with it.
+
+mod differential;
+mod direct;
+mod forwarding;
+mod lifecycle;
+
+use std::fs;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use weft::api::fast_path::FastPathStatus;
+use weft::lab::probe::Ping;
+use weft::lab::{Lab, LabConfig};
+
+use crate::common::place::pod;
+use crate::common::service::{Connection, address, serve};
+use crate::common::{IP, TestLab, eventually, require_fast_path, require_programs, within};
+
+const PORT: u16 = 8080;
+const REQUIRED: &str = "[fast_path]\nmode = \"required\"\n";
+const RANGES: &str = "[services]\nranges = [\"10.96.0.0/12\", \"fd00:10:96::/112\"]\n";
+const SERVICE: [&str; 2] = ["10.96.0.80:80", "[fd00:10:96::80]:80"];
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Two nodes with two pods each, and a Service for `n2-p1`. `extra` is added to every node's file.
+fn cluster(name: &str, extra: &str) -> TestLab {
+    start(LabConfig {
+        nodes: 2,
+        extra: format!("{REQUIRED}{RANGES}{extra}"),
+        ..LabConfig::new(name)
+    })
+}
+
+fn start(config: LabConfig) -> TestLab {
+    require_fast_path();
+    require_programs(&[IP]);
+    let lab = TestLab::up(config);
+    for (_, pod) in lab.state().pods() {
+        serve(&lab, &pod.name, PORT);
+    }
+    select(&lab, "n2-p1");
+    for service in SERVICE {
+        connect(&lab, "n1-p1", service.parse().unwrap());
+    }
+    lab
+}
+
+/// Makes `endpoint` the Service's only endpoint.
+fn select(lab: &Lab, endpoint: &str) {
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: web, namespace: lab}}, spec: {{\
+         ipFamilyPolicy: RequireDualStack, clusterIPs: [10.96.0.80, 'fd00:10:96::80'], \
+         selector: {{lab/pod: {endpoint}}}, ports: [{{name: tcp, port: 80, targetPort: {PORT}}}, \
+         {{name: udp, port: 80, targetPort: {PORT}, protocol: UDP}}]}}}}"
+    );
+    write(lab, "service.yaml", &service);
+}
+
+/// Isolates every pod, and allows connections from `client` only.
+fn allow_only(lab: &Lab, client: &str) {
+    let policy = format!(
+        "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: only, namespace: lab}}, \
+         spec: {{podSelector: {{}}, ingress: [{{from: [{{podSelector: {{matchLabels: {{lab/pod: {client}}}}}}}]}}]}}}}"
+    );
+    let generations = || {
+        lab.nodes().iter().map(|node| lab.admin(&node.name).unwrap().policies().unwrap().generation)
+    };
+    let before: Vec<_> = generations().collect();
+    write(lab, "policy.yaml", &policy);
+    eventually("the policy applies", || generations().zip(&before).all(|(now, old)| now != *old));
+}
+
+fn write(lab: &Lab, name: &str, text: &str) {
+    let new = lab.dir().join("new.yaml");
+    fs::write(&new, text).unwrap();
+    fs::rename(new, lab.manifests().join(name)).unwrap();
+}
+
+fn status(lab: &Lab, node: &str) -> FastPathStatus {
+    lab.admin(node).unwrap().fast_path().unwrap()
+}
+
+fn server(lab: &Lab, name: &str, is_ipv4: bool) -> SocketAddr {
+    SocketAddr::new(address(&pod(lab, name).addresses, is_ipv4), PORT)
+}
+
+#[track_caller]
+fn connect(lab: &Lab, from: &str, to: SocketAddr) -> Connection {
+    within(PATIENCE, || Connection::open(&lab.namespace(from).unwrap(), to))
+}
+
+fn reaches(lab: &Lab, from: &str, to: &str) -> bool {
+    let ping = |address| Ping::new(address).run(&lab.namespace(from).unwrap()).unwrap().is_ok();
+    pod(lab, to).addresses.into_iter().all(ping)
+}
+
+/// Repeats `exchange`, a request and its response, until the kernels of `nodes` forward it.
+#[track_caller]
+fn until_cached(lab: &Lab, nodes: &[&str], mut exchange: impl FnMut()) {
+    const ROUNDS: u64 = 20;
+    eventually("the kernel forwards the flow", || {
+        let before: Vec<_> = nodes.iter().map(|node| status(lab, node).packets).collect();
+        (0..ROUNDS).for_each(|_| exchange());
+        nodes
+            .iter()
+            .zip(before)
+            .all(|(node, before)| status(lab, node).packets >= before + 2 * ROUNDS)
+    });
+}
