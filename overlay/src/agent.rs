@@ -8,6 +8,7 @@ mod contact;
 mod handle;
 mod keys;
 mod seeds;
+mod sharing;
 mod suspended;
 
 use std::collections::BTreeSet;
@@ -27,6 +28,7 @@ use self::handle::Command;
 use self::keys::{load_keys, watch_keys};
 pub use self::seeds::resolve;
 use self::seeds::{Resolved, spawn_resolver};
+pub use self::sharing::Sharing;
 use self::suspended::Suspended;
 use crate::error::Error;
 use crate::gossip::{
@@ -70,6 +72,8 @@ pub struct AgentOptions {
     /// The local pods at startup. Peers drop the previous run's pods as soon as this run advertises
     /// any list, even an empty one.
     pub pods: Vec<LocalPod>,
+    /// The channels for replicated entries. Without them, the agent ignores entries.
+    pub sharing: Option<Sharing>,
 }
 
 /// The gossip task.
@@ -108,6 +112,7 @@ pub struct Agent {
     events: mpsc::Sender<Event>,
     counted: Instant,
     suspended: Suspended,
+    sharing: Option<sharing::Link>,
 }
 
 /// Capacity of the event queue. Further events are logged and dropped.
@@ -217,6 +222,7 @@ impl Agent {
             events: events_in,
             counted: Instant::now(),
             suspended: Suspended::new(),
+            sharing: options.sharing.clone().map(sharing::Link::new),
         };
         agent.set_pods(options.pods.clone());
         if let Some(memory) = agent.gossip.poll_memory() {
@@ -288,6 +294,7 @@ impl Agent {
                     self.join_seeds();
                 }
                 pods = next_pods(&mut self.own_pods) => self.set_pods(pods),
+                input = sharing::Link::next(&mut self.sharing) => input.apply(&mut self.gossip),
                 keys = new_keys(&mut self.keys) => self.gossip.set_keys(&keys, Instant::now()),
                 readable = self.socket.readable() => {
                     if let Err(error) = readable {
@@ -398,6 +405,9 @@ impl Agent {
     }
 
     fn publish(&mut self) {
+        if let Some(link) = &self.sharing {
+            link.publish(&mut self.gossip);
+        }
         let map = self.gossip.map();
         self.map.send_if_modified(|published| {
             let newer = published.generation != map.generation;

@@ -17,6 +17,7 @@ pub mod buffers;
 pub mod config;
 pub mod decap;
 pub mod encap;
+pub mod entries;
 pub mod error;
 pub mod gossip;
 pub mod interfaces;

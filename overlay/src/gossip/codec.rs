@@ -111,6 +111,18 @@ impl Field {
     /// The sender's claim to a duplicate node ID, as 8 big-endian bytes: see [`super::twin`].
     const SENIORITY: u16 = 1;
 
+    /// A message of [`super::entry_sync`].
+    const NOTE: u16 = 2;
+
+    pub(super) fn note(note: &impl Serialize) -> Self {
+        let value = postcard::to_extend(note, Vec::new()).expect("encoding to a Vec cannot fail");
+        Self { tag: Self::NOTE, value }
+    }
+
+    pub(super) fn as_note(&self) -> Option<&[u8]> {
+        (self.tag == Self::NOTE).then_some(&self.value)
+    }
+
     pub(super) fn seniority(seniority: u64) -> Self {
         Self { tag: Self::SENIORITY, value: seniority.to_be_bytes().to_vec() }
     }

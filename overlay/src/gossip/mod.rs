@@ -21,6 +21,7 @@ mod appeal;
 mod claim;
 mod codec;
 mod counters;
+mod entry_sync;
 mod envelope;
 mod event;
 #[cfg(test)]
@@ -63,6 +64,8 @@ pub use self::codec::DATAGRAM_MAX;
 pub(crate) use self::codec::pod_len;
 use self::codec::{Envelope, Message, View};
 pub use self::counters::{Ages, Counters, Refused};
+use self::entry_sync::EntrySync;
+pub use self::entry_sync::{MESSAGE_LEN_MAX, replicates_entries};
 pub use self::envelope::Protection;
 use self::envelope::{Envelopes, Outgoing};
 pub use self::event::{Event, Holdings, LeaseState, PersistedState};
@@ -171,6 +174,7 @@ pub struct Gossip {
     store: Store,
     pods: PodStore,
     pod_sync: PodSync,
+    entry_sync: Option<EntrySync>,
     claims: Claims,
     appeals: ConfirmationProbes,
     origin: Origin,
@@ -320,6 +324,7 @@ impl Gossip {
             store: Store::new(config.nodes_max),
             pods: PodStore::new(config.pods_max),
             pod_sync: PodSync::new(now),
+            entry_sync: None,
             envelopes,
             started: now,
             now,
@@ -573,6 +578,7 @@ impl Gossip {
             self.forget_expired();
             self.remember_peers();
             self.start_sync(None);
+            self.start_entry_sync();
             self.notice_suspicions();
             self.send_seniority();
         }
@@ -580,6 +586,7 @@ impl Gossip {
             self.spread_rumors();
         }
         self.tend_pods();
+        self.tend_entries();
         self.tend_appeals();
         self.settle();
     }
@@ -593,7 +600,7 @@ impl Gossip {
     }
 
     /// Returns the name and deadline of each timer.
-    fn timers(&self) -> [(&'static str, Option<Instant>); 11] {
+    fn timers(&self) -> [(&'static str, Option<Instant>); 12] {
         let (was_informed, could_claim) = self.claims_evaluated;
         let waits = (!was_informed && self.claims.is_returning())
             || (!could_claim && self.save_backoff.is_none());
@@ -612,6 +619,7 @@ impl Gossip {
             ("claims", self.claims.poll_timeout()),
             ("appeals", self.appeals.poll_timeout()),
             ("pods", self.pod_sync.poll_timeout()),
+            ("entries", self.entry_sync.as_ref().and_then(EntrySync::poll_timeout)),
             ("claim", claim_at),
             ("save", save_at),
             ("view", view_at),

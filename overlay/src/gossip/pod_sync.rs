@@ -181,8 +181,11 @@ impl Gossip {
         self.pod_sync.told = false;
     }
 
-    /// Removes a node's pods.
+    /// Removes a node's pods and attributes.
     pub(super) fn forget_pods(&mut self, id: NodeId) {
+        if let Some(sync) = self.entry_sync.as_mut().filter(|_| id != self.local.id) {
+            sync.forget(id);
+        }
         self.pods.remove(id);
         self.pod_sync.dirty.insert(id);
     }

@@ -149,7 +149,8 @@ impl Gossip {
                 if let Some(theirs) = seniority.filter(|_| sender.id == self.local.id) {
                     self.compare_seniority(sender.address, theirs);
                 }
-                Ok(())
+                let notes = fields.iter().filter_map(Field::as_note);
+                notes.map(|note| self.receive_note(sender, note)).fold(Ok(()), Result::and)
             }
         }
     }

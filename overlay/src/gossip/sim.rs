@@ -380,6 +380,16 @@ impl Network {
         self.drain(ix);
     }
 
+    /// Adds a running node's objects and attributes to the replicated table. Repeat this after a
+    /// restart.
+    pub fn contribute(&mut self, ix: usize, own: &crate::entries::Contribution) {
+        let node = &mut self.nodes[ix];
+        if let Some(gossip) = &mut node.gossip {
+            gossip.contribute(own, node.clock.read(self.now));
+        }
+        self.drain(ix);
+    }
+
     /// Returns a node's pod map, or `None` if it is not running.
     pub fn pods(&self, ix: usize) -> Option<&PodMap> {
         self.gossip(ix).map(|gossip| &**gossip.pods())

@@ -381,6 +381,7 @@ impl Gossip {
         if informed {
             self.synced = true;
             self.newcomers.clear();
+            self.hurry_entries();
             self.event(Event::Synced { with });
         } else if self.newcomers.insert(with)
             && let Some(next) = self.pick_sync_peer()

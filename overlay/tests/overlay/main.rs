@@ -8,6 +8,7 @@ mod common;
 
 mod cases;
 mod corpus;
+mod entries;
 mod field_failures;
 mod gossip;
 mod leases;

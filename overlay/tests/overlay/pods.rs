@@ -11,12 +11,12 @@ use overlay::pods::{LocalPod, Pod};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-fn secs(seconds: u64) -> Duration {
+pub(crate) fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
 /// Returns `count` seeds, multiplied by `WEFT_SIM_FACTOR` if set.
-fn seeds(count: u64) -> std::ops::Range<u64> {
+pub(crate) fn seeds(count: u64) -> std::ops::Range<u64> {
     let factor = std::env::var("WEFT_SIM_FACTOR")
         .map_or(1, |factor| factor.parse().expect("WEFT_SIM_FACTOR is a number"));
     0..count * factor

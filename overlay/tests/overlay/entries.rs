@@ -1,0 +1,161 @@
+//! Simulation tests of the replicated table. `WEFT_SIM_FACTOR=25` runs 500 seeds of each.
+
+#![allow(clippy::unwrap_used, reason = "test code")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay::entries::{Contribution, Entry, Key, Replica, VALUE_LEN_MAX};
+use overlay::gossip::DATAGRAM_MAX;
+use overlay::gossip::sim::Network;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::pods::{secs, seeds};
+
+fn add(network: &mut Network, software: &str) -> usize {
+    let (mut local, is_first) = (network.next_local(), network.running().next().is_none());
+    software.clone_into(&mut local.software);
+    let seeds = if is_first { Vec::new() } else { vec![network.address(0)] };
+    local.has_seeds = !is_first;
+    let ix = network.add(local, seeds);
+    if software != "weft/0.1.0" {
+        network.contribute(ix, &Contribution::default());
+    }
+    ix
+}
+
+fn cluster(seed: u64, nodes: usize) -> Network {
+    let mut network = Network::new(seed);
+    (0..nodes).for_each(|_| _ = add(&mut network, "weft/0.1.1"));
+    assert!(
+        network
+            .run_until(secs(60), |it| it.agrees_on(nodes) && replicas(it).all(|it| it.is_synced)),
+        "seed {seed}"
+    );
+    network
+}
+
+fn replicas(network: &Network) -> impl Iterator<Item = &Replica> {
+    network.running().filter_map(|ix| network.gossip(ix)?.replica())
+}
+
+fn replica(network: &Network, ix: usize) -> &Replica {
+    network.gossip(ix).unwrap().replica().unwrap()
+}
+
+fn agree(network: &Network) -> bool {
+    replicas(network)
+        .all(|it| it.entries.objects_digest() == replica(network, 0).entries.objects_digest())
+}
+
+fn write(
+    network: &mut Network,
+    ix: usize,
+    writes: impl IntoIterator<Item = (String, Option<String>)>,
+) {
+    let mut own = Contribution::default();
+    for (key, value) in writes {
+        let key = Key::Object(key);
+        let previous = replica(network, ix).entries.get(&key).map(|it| &**it);
+        own.objects.merge(Arc::new(Entry::after(previous, key, value, network.id(ix))));
+    }
+    network.contribute(ix, &own);
+}
+
+#[test]
+fn writes_on_both_sides_of_a_partition_converge_and_deletions_stay() {
+    for seed in seeds(20) {
+        let (mut network, mut rng) = (cluster(seed, 5), StdRng::seed_from_u64(seed));
+        write(&mut network, 0, [("doomed".to_owned(), Some("0".to_owned()))]);
+        assert!(network.run_until(secs(5), agree), "seed {seed}");
+        (network.faults.loss, network.faults.duplication) = (0.1, 0.05);
+        network.isolate(&[3, 4]);
+        write(&mut network, 1, [("doomed".to_owned(), None)]);
+        for step in 0..20 {
+            let len = if rng.random_bool(0.1) { VALUE_LEN_MAX } else { rng.random_range(0..2000) };
+            let value = rng.random_bool(0.8).then(|| "x".repeat(len));
+            write(
+                &mut network,
+                rng.random_range(0..5),
+                [(format!("key{}", rng.random_range(0..6)), value)],
+            );
+            write(&mut network, 4, [("doomed".to_owned(), Some(step.to_string()))]);
+            network.run_for(Duration::from_millis(rng.random_range(0..800)));
+        }
+        network.heal();
+        assert!(network.run_until(secs(120), agree), "seed {seed}");
+        assert_eq!(
+            replica(&network, 4).entries.get(&Key::Object("doomed".into())).unwrap().value(),
+            None
+        );
+        assert!(network.longest_sent <= DATAGRAM_MAX);
+    }
+}
+
+#[test]
+fn new_nodes_count_as_synced_only_with_all_objects() {
+    for seed in seeds(20) {
+        let mut network = cluster(seed, 2);
+        write(&mut network, 0, (0..200).map(|number| (number.to_string(), Some("x".repeat(300)))));
+        assert!(network.run_until(secs(5), agree), "seed {seed}");
+        network.faults.loss = 0.05;
+        for software in ["weft/0.1.1", "weft/0.1.0", "weft/0.1.1"] {
+            add(&mut network, software);
+        }
+        let all_synced = network.run_until(secs(60), |network| {
+            assert!(
+                replicas(network).all(|it| !it.is_synced || it.entries.len() == 200),
+                "seed {seed}"
+            );
+            replicas(network).all(|it| it.is_synced)
+        });
+        assert!(all_synced, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_restart_replaces_the_attributes_of_the_earlier_run() {
+    for seed in seeds(20) {
+        let mut network = cluster(seed, 4);
+        for attributes in ["first", "second", ""] {
+            network.kill(2);
+            network.start(2);
+            let mut own = Contribution::default();
+            attributes.clone_into(&mut own.attributes);
+            network.contribute(2, &own);
+            let key = Key::Node(network.id(2));
+            let is_known = |it: &Replica| {
+                it.entries.get(&key).is_some_and(|it| it.value() == Some(attributes))
+            };
+            assert!(network.run_until(secs(10), |it| replicas(it).all(is_known)), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn an_object_reaches_100_nodes_within_two_seconds() {
+    let mut network = cluster(1, 100);
+    network.faults.loss = 0.01;
+    for writer in 0..5 {
+        write(&mut network, writer * 7, [(writer.to_string(), Some("x".repeat(2000)))]);
+        assert!(network.run_until(secs(2), agree), "write {writer}");
+    }
+}
+
+#[test]
+fn ten_thousand_objects_add_no_traffic_at_rest() {
+    let mut network = cluster(2, 3);
+    let traffic = |network: &mut Network| {
+        network.run_for(secs(20));
+        let before = network.bytes_sent;
+        network.run_for(secs(60));
+        network.bytes_sent - before
+    };
+    write(&mut network, 0, [("first".to_owned(), Some(String::new()))]);
+    let before = traffic(&mut network);
+    write(&mut network, 0, (0..10_000).map(|number| (number.to_string(), Some("x".repeat(400)))));
+    assert!(network.run_until(secs(20), agree));
+    let after = traffic(&mut network);
+    assert!(after < before + before / 20, "{before} bytes before, {after} after");
+}
