@@ -23,6 +23,7 @@ pub mod frame;
 #[doc(hidden)]
 pub mod ix;
 pub mod mac;
+pub mod observe;
 pub mod offload;
 pub mod pipeline;
 pub mod policy;

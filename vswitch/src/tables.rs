@@ -3,6 +3,8 @@
 //! The control plane builds a complete [`Tables`] and swaps it in. A worker borrows it for one
 //! batch. A snapshot is never modified in place.
 
+mod guests;
+
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,8 +15,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use foldhash::fast::RandomState;
 use ipnetwork::IpNetwork;
 
+pub use self::guests::Guest;
 use crate::ix::{NodeIx, PortIx};
 use crate::mac::Mac;
+use crate::observe::Observer;
 use crate::policy::{Enforcement, Established, PolicyTable};
 use crate::prefix_map::PrefixMap;
 use crate::service::{AddressFilter, ServiceTable, seen_as};
@@ -24,6 +28,9 @@ pub const ROUTER_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 
 /// The switch's own IPv6 address on every port.
 pub const ROUTER_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+
+/// Maximum number of concurrent captures.
+pub const OBSERVERS_MAX: usize = 8;
 
 /// An immutable snapshot of the forwarding state.
 #[derive(Debug, Clone)]
@@ -53,6 +60,11 @@ pub struct Tables {
     link_local: LinkLocal,
     host_validates_sources: bool,
     host_addresses: BTreeSet<IpAddr>,
+    guests: Vec<(PortIx, Guest)>,
+    routed_prefixes: Vec<IpNetwork>,
+    pub(crate) observers: Vec<Arc<Observer>>,
+    /// The port of L2 segments, or the tunnel's port if this node has none.
+    pub(crate) segment_port: u16,
 }
 
 /// The IPv4 link-local addresses (169.254.0.0/16) to which pods may open connections.
@@ -287,6 +299,20 @@ impl Tables {
         self
     }
 
+    /// Sets the running captures, of which the first [`OBSERVERS_MAX`] get packets.
+    #[must_use]
+    pub fn with_observers(mut self, observers: Vec<Arc<Observer>>) -> Self {
+        self.observers = observers;
+        self
+    }
+
+    /// Blocks pods from the nodes' port for L2 segments, as from the tunnel's.
+    #[must_use]
+    pub fn with_segment_port(mut self, port: Option<u16>) -> Self {
+        self.segment_port = port.unwrap_or(self.node.vxlan_port);
+        self
+    }
+
     pub(crate) fn is_host_address(&self, address: IpAddr) -> bool {
         self.host_addresses.contains(&address)
     }
@@ -487,6 +513,10 @@ impl TablesBuilder {
         let tables = Tables {
             generation,
             stamp: Stamp::new(),
+            segment_port: node.vxlan_port,
+            guests: Vec::new(),
+            routed_prefixes: Vec::new(),
+            observers: Vec::new(),
             node,
             awaited: Awaited::Nobody,
             absent_v4: PrefixMap::new(seed),

@@ -120,6 +120,9 @@ impl Tap {
         let set = |what| move |source| TapError::Set { what, name: name.to_owned(), source };
         set_header_len(&fd).map_err(set("the length of the virtio-net header"))?;
         let offloads = set_offloads(&fd).map_err(set("the offloads"))?;
+        // Any user can attach to a persistent TAP that has no owner.
+        let owner = rustix::process::geteuid().as_raw();
+        set_value(&fd, libc::TUNSETOWNER, owner.into()).map_err(set("the owner"))?;
         set_value(&fd, libc::TUNSETPERSIST, 1).map_err(set("the persistence"))?;
         Ok(Self {
             name: name.to_owned(),
@@ -186,6 +189,15 @@ impl Tap {
         let header = VnetHeader::NONE.to_bytes();
         rustix::io::writev(&self.fd, &[IoSlice::new(&header), IoSlice::new(frame)])?;
         Ok(())
+    }
+
+    /// Closes the device for a hypervisor, which may open it as the user `owner`.
+    ///
+    /// # Errors
+    /// If the user ID is invalid.
+    pub fn release_to(self, owner: u32) -> io::Result<()> {
+        set_value(&self.fd, libc::TUNSETOFFLOAD, 0)?;
+        set_value(&self.fd, libc::TUNSETOWNER, owner.into())
     }
 
     /// Deletes the interface, at the latest when the last source and sink are dropped. This works
@@ -298,7 +310,7 @@ fn set_offloads(fd: &OwnedFd) -> io::Result<Offloads> {
 
 /// An ioctl whose argument is the value itself.
 fn set_value(fd: &OwnedFd, request: libc::Ioctl, value: c_ulong) -> io::Result<()> {
-    // SAFETY: TUNSETOFFLOAD and TUNSETPERSIST take a number, not a pointer.
+    // SAFETY: TUNSETOFFLOAD, TUNSETOWNER and TUNSETPERSIST take a number, not a pointer.
     check(unsafe { libc::ioctl(fd.as_raw_fd(), request, value) })
 }
 

@@ -13,6 +13,8 @@
 // them.
 #![allow(unsafe_code)]
 
+mod packets;
+
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use libc::{c_int, c_short, c_ushort, c_void, socklen_t};
 use rustix::io::Errno;
 use zerocopy::FromBytes;
 
+pub use self::packets::PacketBuffers;
 use crate::device::port_io::{self, GsoRefusals, Received};
 use crate::device::tap::interface_request;
 use crate::frame::{Batch, Frame};
@@ -53,8 +56,8 @@ struct AuxiliaryData {
     _snaplen: u32,
     _mac: u16,
     _net: u16,
-    _vlan_tci: u16,
-    _vlan_tpid: u16,
+    vlan_tci: u16,
+    vlan_tpid: u16,
 }
 
 /// `struct tpacket_stats` (`linux/if_packet.h`). Reading it resets the counters.
@@ -256,6 +259,12 @@ impl Sink for VethSink {
 
 /// Receives one frame with its virtio-net header.
 fn receive_frame(fd: &OwnedFd, buffer: &mut [u8]) -> Result<Received, Errno> {
+    let (len, tag) = receive_tagged(fd, buffer)?;
+    Ok(if tag.is_some() { Received::Tagged(len) } else { Received::Frame(len) })
+}
+
+/// Like [`receive_frame`], and returns the VLAN tag that the kernel has stripped.
+fn receive_tagged(fd: &OwnedFd, buffer: &mut [u8]) -> Result<(usize, Option<[u8; 4]>), Errno> {
     let mut vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
     let mut control = [0_u64; CONTROL_WORDS];
     // SAFETY: `msghdr` is plain integers and pointers, for which all zeroes are valid.
@@ -270,10 +279,10 @@ fn receive_frame(fd: &OwnedFd, buffer: &mut [u8]) -> Result<Received, Errno> {
     let Ok(len) = usize::try_from(len) else {
         return Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO));
     };
-    Ok(if is_tagged(&message) { Received::Tagged(len) } else { Received::Frame(len) })
+    Ok((len, tag_of(&message)))
 }
 
-fn is_tagged(message: &libc::msghdr) -> bool {
+fn tag_of(message: &libc::msghdr) -> Option<[u8; 4]> {
     // SAFETY: the kernel has filled `msg_control` with well-formed messages up to `msg_controllen`,
     // and both still describe the buffer that the message was set up with. PACKET_AUXDATA carries a
     // `tpacket_auxdata`, for which any bytes are valid.
@@ -282,12 +291,13 @@ fn is_tagged(message: &libc::msghdr) -> bool {
         while let Some(header) = control.as_ref() {
             if header.cmsg_level == libc::SOL_PACKET && header.cmsg_type == PACKET_AUXDATA {
                 let data = libc::CMSG_DATA(control).cast::<AuxiliaryData>().read_unaligned();
-                return data.status & TP_STATUS_VLAN_VALID != 0;
+                let tag = u32::from(data.vlan_tpid) << 16 | u32::from(data.vlan_tci);
+                return (data.status & TP_STATUS_VLAN_VALID != 0).then_some(tag.to_be_bytes());
             }
             control = libc::CMSG_NXTHDR(message, control);
         }
     }
-    false
+    None
 }
 
 fn interface_index(fd: &OwnedFd, mut request: libc::ifreq) -> io::Result<c_int> {

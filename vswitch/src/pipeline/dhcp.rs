@@ -74,6 +74,16 @@ pub fn answer(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut Frame) ->
         if !servers.is_empty() {
             reply.option(NAME_SERVERS, servers.as_flattened());
         }
+        if let Some(guest) = tables.guest(asker) {
+            let names: [(u8, &[u8]); 3] = [
+                (HOST_NAME, &guest.host_name),
+                (DOMAIN_NAME, &guest.domain),
+                (DOMAIN_SEARCH, &guest.search),
+            ];
+            for (code, value) in names.into_iter().filter(|(_, value)| !value.is_empty()) {
+                reply.option(code, value);
+            }
+        }
     }
     let target = match kind {
         NAK => Ipv4Addr::BROADCAST,
@@ -253,8 +263,8 @@ const NAME_SERVERS_MAX: usize = 3;
 /// Maximum length of an option value.
 const OPTION_LEN_MAX: usize = 255;
 
-/// Room for the header, the client identifier, and about 60 bytes of other options.
-const REPLY_LEN_MAX: usize = OPTIONS + 2 + OPTION_LEN_MAX + 80;
+/// Room for the header, the client identifier, three names, and about 60 bytes of other options.
+const REPLY_LEN_MAX: usize = OPTIONS + 4 * (2 + OPTION_LEN_MAX) + 80;
 
 /// RFC 1542 §2.1.
 const MESSAGE_LEN_MIN: usize = 300;
@@ -284,17 +294,20 @@ const ACK: u8 = 5;
 const NAK: u8 = 6;
 const INFORM: u8 = 8;
 
-// Options of RFC 2132, and of RFC 3442.
+// Options of RFC 2132, RFC 3397 and RFC 3442.
 const PAD: u8 = 0;
 const SUBNET_MASK: u8 = 1;
 const ROUTER: u8 = 3;
 const NAME_SERVERS: u8 = 6;
+const HOST_NAME: u8 = 12;
+const DOMAIN_NAME: u8 = 15;
 const INTERFACE_MTU: u8 = 26;
 const REQUESTED_ADDRESS: u8 = 50;
 const LEASE_TIME: u8 = 51;
 const MESSAGE_TYPE: u8 = 53;
 const SERVER_IDENTIFIER: u8 = 54;
 const CLIENT_IDENTIFIER: u8 = 61;
+const DOMAIN_SEARCH: u8 = 119;
 const CLASSLESS_ROUTES: u8 = 121;
 const END: u8 = 255;
 

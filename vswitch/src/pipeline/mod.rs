@@ -1,5 +1,6 @@
 //! The packet pipeline and its stages. No I/O; the time is an argument.
 
+pub mod autoconf;
 pub mod cache;
 pub mod connections;
 #[doc(hidden)]

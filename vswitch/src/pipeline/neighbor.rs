@@ -37,7 +37,7 @@ pub fn answer_arp(tables: &Tables, asker: &PortEntry, frame: &mut Frame) -> Verd
     }
     // A sender of 0.0.0.0 probes whether an address is taken (RFC 5227 §2.1.1).
     let sender = Ipv4Addr::from(request.sender);
-    let is_own = sender.is_unspecified() || may_use(asker, sender.into());
+    let is_own = sender.is_unspecified() || may_use(tables, asker, sender.into());
     if request.sender_mac != asker.mac.0 || !is_own {
         return Verdict::Drop(Reason::Spoofed);
     }
@@ -50,13 +50,14 @@ pub fn answer_arp(tables: &Tables, asker: &PortEntry, frame: &mut Frame) -> Verd
 
 /// Answers the neighbor solicitation in `frame` in place, for the port that it came from.
 ///
-/// Other discovery messages are dropped. Pod addresses and routes are static, so router
-/// solicitations are unnecessary and advertisements from pods are not trusted.
+/// Virtual machines also get an answer to router solicitations. Other discovery messages are
+/// dropped: pods have static routes, and their advertisements are not trusted.
 pub fn answer_discovery(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut Frame) -> Verdict {
     match ip.transport {
         Transport::Icmp { kind: NEIGHBOR_SOLICITATION, .. } => {}
         Transport::Icmp { kind: ROUTER_SOLICITATION, .. } => {
-            return Verdict::Drop(Reason::Multicast);
+            let is_answered = super::autoconf::advertise(tables, asker, frame);
+            return if is_answered { Verdict::Answered } else { Verdict::Drop(Reason::Multicast) };
         }
         Transport::Icmp { .. }
         | Transport::Tcp { .. }
@@ -68,8 +69,9 @@ pub fn answer_discovery(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut
         return Verdict::Drop(Reason::NeighborIgnored);
     };
     let source = solicitation.source;
-    let own =
-        source.is_unspecified() || source.is_unicast_link_local() || may_use(asker, source.into());
+    let own = source.is_unspecified()
+        || source.is_unicast_link_local()
+        || may_use(tables, asker, source.into());
     if !own {
         return Verdict::Drop(Reason::Spoofed);
     }
@@ -95,13 +97,13 @@ fn is_held_by_another(tables: &Tables, asker: &PortEntry, target: IpAddr) -> boo
         Route::Port(_) | Route::Node(_) | Route::Host | Route::Router => true,
         Route::Nobody | Route::Outside => is_next_hop,
     };
-    is_held && !asker.addresses.contains(&target)
+    is_held && !asker.addresses.contains(&target) && !tables.is_behind(asker, target)
 }
 
 /// Whether the port may use `source`. The host may use any address.
-fn may_use(asker: &PortEntry, source: IpAddr) -> bool {
+fn may_use(tables: &Tables, asker: &PortEntry, source: IpAddr) -> bool {
     match asker.kind {
-        PortKind::Pod => asker.addresses.contains(&source),
+        PortKind::Pod => asker.addresses.contains(&source) || tables.is_behind(asker, source),
         PortKind::Host => true,
     }
 }

@@ -8,7 +8,7 @@
 //! that stage, packets of established flows may skip the rest: see `fast_path`.
 //!
 //! [`Switch::forward`] drains a batch and updates the counters, and `decide` runs the stages for
-//! one frame. Nothing here allocates, logs or reads the clock, and only flow table updates and
+//! one frame. Nothing here allocates or logs, only captures read the clock, and only flow table updates and
 //! fragment or affinity lookups take a lock.
 //!
 //! Per-frame functions are always inlined, because the call overhead would equal their work.
@@ -21,12 +21,13 @@ use crate::config::Config;
 use crate::flows::{self, Entrance, FlowTable, Hit, Ticks};
 use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress, Meta};
 use crate::mac::Mac;
+use crate::observe::Record;
 use crate::pipeline::icmp_error::{self, Ends, Error, ErrorBudget};
 use crate::pipeline::service::{Rejection, Served, Stage, Translated};
-use crate::pipeline::{dhcp, fragment, nat, neighbor, policy, reset};
+use crate::pipeline::{autoconf, dhcp, fragment, nat, neighbor, policy, reset};
 use crate::port::{Context, NodeIx, PortIx};
 use crate::tables::{
-    Awaited, Gate, Port, PortEntry, PortKind, ROUTER_V4, ROUTER_V6, Route, Tables,
+    Awaited, Gate, OBSERVERS_MAX, Port, PortEntry, PortKind, ROUTER_V4, ROUTER_V6, Route, Tables,
 };
 use crate::verdict::{Egress, Reason, Verdict};
 use crate::wire::{self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport, checksum, udp};
@@ -77,11 +78,34 @@ impl Switch {
         self.foreign.clear();
         let ticks = self.flows.ticks(now);
         let mut round = Round { context, now, ticks, out };
+        if !round.context.tables.observers.is_empty() {
+            return self.forward_observed(&mut round, batch);
+        }
         for mut frame in batch.drain(..) {
             self.chances = self.chances.wrapping_add(1);
             let (ingress, packets) = (frame.meta.ingress, frame.packets());
             let verdict = self.decide(&mut round, &mut frame);
             self.apply_verdict(&mut round, verdict, ingress, packets, frame);
+        }
+    }
+
+    /// Like [`Switch::forward`], and passes each frame and its verdict to the observers.
+    #[cold]
+    #[inline(never)]
+    fn forward_observed(&mut self, round: &mut Round<'_, '_>, batch: &mut Batch) {
+        let tables = round.context.tables;
+        for mut frame in batch.drain(..) {
+            self.chances = self.chances.wrapping_add(1);
+            let (ingress, packets) = (frame.meta.ingress, frame.packets());
+            let mut record = Record::begin(tables, &frame, Instant::now());
+            let copies: [_; OBSERVERS_MAX] =
+                std::array::from_fn(|ix| tables.observers.get(ix)?.copy(&frame));
+            let verdict = self.decide(round, &mut frame);
+            record.finish(tables, &frame, verdict);
+            for (observer, copy) in tables.observers.iter().zip(copies) {
+                observer.offer(tables, &record, copy);
+            }
+            self.apply_verdict(round, verdict, ingress, packets, frame);
         }
     }
 
@@ -98,6 +122,7 @@ impl Switch {
 
     /// Runs the pipeline for one frame. On [`Verdict::Answered`], `frame` holds the reply for the
     /// ingress port. ICMP errors are appended directly to the round's output.
+    #[inline(always)]
     fn decide(&mut self, round: &mut Round<'_, '_>, frame: &mut Frame) -> Verdict {
         let tables = round.context.tables;
         let sender = match find_sender(tables, frame.meta.ingress) {
@@ -136,7 +161,8 @@ impl Switch {
                 Sender::Port(asker) if dhcp::is_question(asker, ip) => {
                     dhcp::answer(tables, asker, ip, frame)
                 }
-                Sender::Port(_) | Sender::Node(_) => Verdict::Drop(Reason::Multicast),
+                Sender::Port(asker) => autoconf::answer(tables, asker, ip, frame),
+                Sender::Node(_) => Verdict::Drop(Reason::Multicast),
             };
         }
         // Strip link-layer padding, which could make a short packet exceed the MTU.
@@ -548,6 +574,7 @@ impl Switch {
     }
 
     /// Applies the verdict and updates the counters.
+    #[inline(always)]
     fn apply_verdict(
         &mut self,
         round: &mut Round<'_, '_>,
@@ -701,6 +728,7 @@ fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), Reason> {
         Sender::Port(_) if is_to_router_on_link(ip) => Ok(()),
         Sender::Port(entry) => match entry.kind {
             PortKind::Pod if entry.addresses.contains(&ip.source) => Ok(()),
+            PortKind::Pod if tables.is_behind(entry, ip.source) => Ok(()),
             PortKind::Pod => Err(Reason::Spoofed),
             PortKind::Host if is_martian(tables, ip.source) => Err(Reason::Martian),
             PortKind::Host if !tables.host_validates_sources() && is_of_pods(tables, ip.source) => {
@@ -784,7 +812,9 @@ fn is_for_tunnel(tables: &Tables, ip: &Ip) -> bool {
 #[inline(always)]
 fn is_tunnel(tables: &Tables, ip: &Ip, address: IpAddr, port: u16) -> bool {
     let suspicious = match ip.transport {
-        Transport::Udp { .. } => [tables.node.vxlan_port, tables.node.gossip_port].contains(&port),
+        Transport::Udp { .. } => {
+            [tables.node.vxlan_port, tables.node.gossip_port, tables.segment_port].contains(&port)
+        }
         Transport::Other => ip.protocol == udp::PROTOCOL && ip.fragment != Fragment::Later,
         Transport::Tcp { .. } | Transport::Sctp { .. } | Transport::Icmp { .. } => false,
     };

@@ -277,6 +277,15 @@ impl Host {
     /// # Panics
     /// If `port` is zero.
     pub fn udp_bind(&mut self, port: u16) -> UdpHandle {
+        self.bind(port.into())
+    }
+
+    /// Like [`Host::udp_bind`], for one of the host's addresses, which is then the source of replies.
+    pub fn udp_bind_at(&mut self, address: SocketAddr) -> UdpHandle {
+        self.bind(address.into())
+    }
+
+    fn bind(&mut self, port: smoltcp::wire::IpListenEndpoint) -> UdpHandle {
         let buffer = || {
             let metadata = vec![udp::PacketMetadata::EMPTY; DATAGRAMS_MAX];
             udp::PacketBuffer::new(metadata, vec![0; BUFFER_LEN])

@@ -1,0 +1,181 @@
+//! Copies of packets with their verdicts, for `weft capture` and `weft trace`.
+//!
+//! An [`Observer`] owns a fixed number of buffers, so the workers neither allocate nor wait for its
+//! reader. Without an observer, the switch pays one branch per batch.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use crossbeam::queue::ArrayQueue;
+use ipnetwork::IpNetwork;
+
+use crate::frame::{Frame, Ingress};
+use crate::ix::PortIx;
+use crate::tables::Tables;
+use crate::verdict::{Egress, Reason, Verdict};
+use crate::wire::{self, Network, Transport};
+
+/// Selects packets. Each condition that is set must hold before or after NAT.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Filter {
+    /// The packet has one of these addresses, or was sent by the local port that has one.
+    pub pod: Vec<IpAddr>,
+    /// The source or destination is in this range.
+    pub range: Option<IpNetwork>,
+    /// The source or destination port.
+    pub port: Option<u16>,
+    /// The packet was dropped.
+    pub is_dropped: bool,
+}
+
+/// Where a packet entered or left the switch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Place {
+    /// A local port, and whether policies apply to it.
+    Port(PortIx, bool),
+    /// The node with this underlay address.
+    Node(IpAddr),
+    /// The switch itself.
+    Switch,
+}
+
+/// A packet as it entered the switch, and what became of it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Record {
+    /// When the switch received it.
+    pub at: Instant,
+    /// The start of the frame.
+    pub bytes: Vec<u8>,
+    /// The length of the whole frame.
+    pub len: usize,
+    /// Where it came from.
+    pub from: Place,
+    /// Where it went, or why it was dropped.
+    pub to: Result<Place, Reason>,
+    /// Its source and destination. The ports are zero for protocols without ports.
+    pub before: Option<[SocketAddr; 2]>,
+    /// The same after NAT, if it was forwarded.
+    pub after: Option<[SocketAddr; 2]>,
+}
+
+/// A running capture.
+#[derive(Debug)]
+pub struct Observer {
+    filter: Filter,
+    snap_len: usize,
+    free: ArrayQueue<Vec<u8>>,
+    records: ArrayQueue<Record>,
+    missed: AtomicU64,
+}
+
+impl Observer {
+    /// Creates an observer that holds up to `records_max` unread packets of `snap_len` bytes.
+    pub fn new(filter: Filter, snap_len: usize, records_max: usize) -> Self {
+        let free = ArrayQueue::new(records_max.max(1));
+        while free.push(Vec::with_capacity(snap_len)).is_ok() {}
+        let records = ArrayQueue::new(free.capacity());
+        Self { filter, snap_len, free, records, missed: AtomicU64::new(0) }
+    }
+
+    /// The filter.
+    pub fn filter(&self) -> &Filter {
+        &self.filter
+    }
+
+    /// Passes the oldest record to `read`.
+    pub fn take<T>(&self, read: impl FnOnce(&Record) -> T) -> Option<T> {
+        let record = self.records.pop()?;
+        let value = read(&record);
+        self.recycle(record.bytes);
+        Some(value)
+    }
+
+    /// Number of matching packets for which no buffer was free.
+    pub fn missed(&self) -> u64 {
+        self.missed.load(Ordering::Relaxed)
+    }
+
+    /// Copies a frame before the pipeline changes it.
+    pub(crate) fn copy(&self, frame: &Frame) -> Option<Vec<u8>> {
+        let mut bytes = self.free.pop()?;
+        bytes.extend_from_slice(&frame.data()[..frame.len().min(self.snap_len)]);
+        Some(bytes)
+    }
+
+    /// Stores `record` with the result of [`Observer::copy`] if it matches the filter.
+    pub(crate) fn offer(&self, tables: &Tables, record: &Record, copy: Option<Vec<u8>>) {
+        match (self.matches(tables, record), copy) {
+            (true, Some(bytes)) => {
+                // There are as many slots as buffers.
+                _ = self.records.push(Record { bytes, ..*record });
+            }
+            (true, None) => _ = self.missed.fetch_add(1, Ordering::Relaxed),
+            (false, Some(bytes)) => self.recycle(bytes),
+            (false, None) => {}
+        }
+    }
+
+    fn recycle(&self, mut bytes: Vec<u8>) {
+        bytes.clear();
+        // The buffer came from this queue.
+        _ = self.free.push(bytes);
+    }
+
+    fn matches(&self, tables: &Tables, record: &Record) -> bool {
+        let Filter { pod, range, port, is_dropped } = &self.filter;
+        let ends = || record.before.iter().chain(&record.after).flatten();
+        let is_sender = matches!(record.from, Place::Port(ix, _)
+            if tables.port(ix).is_some_and(|it| it.addresses.iter().any(|own| pod.contains(own))));
+        (pod.is_empty() || is_sender || ends().any(|end| pod.contains(&end.ip())))
+            && range.is_none_or(|range| ends().any(|end| range.contains(end.ip())))
+            && port.is_none_or(|port| ends().any(|end| end.port() == port))
+            && (!is_dropped || record.to.is_err())
+    }
+}
+
+impl Record {
+    /// Describes a frame before the pipeline has run.
+    pub(crate) fn begin(tables: &Tables, frame: &Frame, at: Instant) -> Self {
+        let from = match frame.meta.ingress {
+            Ingress::Port(port) => place(tables, Egress::Port(port)),
+            Ingress::Node(node) => place(tables, Egress::Node(node)),
+            Ingress::Switch => Place::Switch,
+        };
+        let (bytes, to) = (Vec::new(), Ok(Place::Switch));
+        Self { at, bytes, len: frame.len(), from, to, before: ends(frame), after: None }
+    }
+
+    pub(crate) fn finish(&mut self, tables: &Tables, frame: &Frame, verdict: Verdict) {
+        match verdict {
+            Verdict::Forward(egress) => {
+                (self.to, self.after) = (Ok(place(tables, egress)), ends(frame));
+            }
+            Verdict::Answered => {}
+            Verdict::Drop(reason) => self.to = Err(reason),
+        }
+    }
+}
+
+fn place(tables: &Tables, egress: Egress) -> Place {
+    match egress {
+        Egress::Port(port) => Place::Port(port, tables.is_gated(port)),
+        Egress::Node(node) => {
+            tables.peer(node).map_or(Place::Switch, |it| Place::Node(it.underlay.ip()))
+        }
+    }
+}
+
+fn ends(frame: &Frame) -> Option<[SocketAddr; 2]> {
+    let Network::Ip(ip) = wire::parse(frame.data()).ok()?.network else { return None };
+    let (from, to) = match ip.transport {
+        Transport::Tcp { source, destination, .. }
+        | Transport::Udp { source, destination }
+        | Transport::Sctp { source, destination } => (source, destination),
+        Transport::Icmp { .. } | Transport::Other => (0, 0),
+    };
+    Some([SocketAddr::new(ip.source, from), SocketAddr::new(ip.destination, to)])
+}

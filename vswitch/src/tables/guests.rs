@@ -1,0 +1,85 @@
+//! The table entries of virtual machines: DHCP settings and routed prefixes.
+
+use std::net::IpAddr;
+
+use arrayvec::ArrayVec;
+use ipnetwork::IpNetwork;
+
+use super::{PortEntry, Route, Tables, TablesBuilder};
+use crate::ix::PortIx;
+use crate::verdict::Egress;
+
+/// What DHCP offers a port besides its addresses.
+#[derive(Debug, Clone, Default)]
+pub struct Guest {
+    pub(crate) host_name: ArrayVec<u8, 63>,
+    /// The first search domain, for clients that take only one.
+    pub(crate) domain: ArrayVec<u8, 255>,
+    /// The search domains in DNS wire format (RFC 1035 §3.1).
+    pub(crate) search: ArrayVec<u8, 255>,
+}
+
+impl Guest {
+    /// Creates the settings. Names that do not fit their DHCP option are omitted.
+    pub fn new(host_name: &str, search: &[String]) -> Self {
+        let mut guest = Self {
+            host_name: host_name.as_bytes().try_into().unwrap_or_default(),
+            ..Self::default()
+        };
+        for domain in search {
+            let labels = domain.split_terminator('.');
+            let encoded =
+                labels.flat_map(|it| u8::try_from(it.len()).into_iter().chain(it.bytes()));
+            let encoded = Vec::from_iter(encoded.chain([0]));
+            if guest.search.try_extend_from_slice(&encoded).is_ok() && guest.domain.is_empty() {
+                guest.domain.extend(domain.trim_end_matches('.').bytes());
+            }
+        }
+        guest
+    }
+}
+
+impl Tables {
+    /// Marks ports as virtual machines, which get IPv6 autoconfiguration and a search list.
+    #[must_use]
+    pub fn with_guests(mut self, guests: Vec<(PortIx, Guest)>) -> Self {
+        self.guests = guests;
+        self
+    }
+
+    /// Routes prefixes outside the cluster's ranges to ports or nodes, which may also send from
+    /// them. Of equal prefixes, the first local one wins, or else the last.
+    #[must_use]
+    pub fn with_prefixes(self, prefixes: impl IntoIterator<Item = (IpNetwork, Egress)>) -> Self {
+        let mut builder = TablesBuilder { tables: self, exempt: Vec::new() };
+        for (prefix, egress) in prefixes {
+            let route = match egress {
+                Egress::Port(port) => Route::Port(port),
+                Egress::Node(node) => Route::Node(node),
+            };
+            builder.add_route(prefix, route);
+            builder.tables.routed_prefixes.push(prefix);
+        }
+        builder.tables
+    }
+
+    /// Whether `address` is in one of the prefixes of [`Tables::with_prefixes`].
+    pub fn is_in_routed_prefix(&self, address: IpAddr) -> bool {
+        self.routed_prefixes.iter().any(|prefix| prefix.contains(address))
+    }
+
+    /// Looks up the settings of a port of these tables.
+    pub(crate) fn guest(&self, port: &PortEntry) -> Option<&Guest> {
+        self.guests.iter().find(|(ix, _)| self.is_port(*ix, port)).map(|(_, guest)| guest)
+    }
+
+    /// Whether `address` is routed to a port of these tables.
+    #[cold]
+    pub(crate) fn is_behind(&self, port: &PortEntry, address: IpAddr) -> bool {
+        matches!(self.route(address), Route::Port(ix) if self.is_port(ix, port))
+    }
+
+    fn is_port(&self, ix: PortIx, port: &PortEntry) -> bool {
+        self.port(ix).is_some_and(|entry| std::ptr::eq(entry, port))
+    }
+}
