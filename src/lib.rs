@@ -48,6 +48,7 @@ pub mod lab;
 pub mod networks;
 pub mod policy;
 pub mod reload;
+mod segments;
 mod share;
 pub mod sim;
 pub mod uninstall;

@@ -8,7 +8,7 @@ use cni::plugin::PODS_MARKER;
 use conf::NodeConfig;
 use ipam::Ipam;
 
-use crate::control::{device, now_unix_s};
+use crate::control::{device, now_unix_s, remove_ports};
 use crate::{fast_path, host};
 
 /// Name of the file with the pods' addresses, in the state directory.
@@ -39,6 +39,8 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
     // The pods' programs were deleted with their interfaces.
     problems
         .extend(fast_path::remove(config, []).err().map(|error| format!("fast path: {error:#}")));
+    problems
+        .extend(remove_ports(&config.paths.state).err().map(|error| format!("ports: {error:#}")));
     problems.extend(host::remove(config));
     let socket = config.paths.socket();
     note(&mut problems, &socket, fs::remove_file(&socket));

@@ -90,7 +90,7 @@ pub const CAPABILITIES: [&str; 5] = ["ips", "mac", "dns", "bandwidth", PORT_MAPP
 pub const PORT_MAPPINGS: &str = "portMappings";
 
 /// The supported top-level keys. Unknown keys inside `args` are ignored.
-const READ: [&str; 11] = [
+const READ: [&str; 12] = [
     "cniVersion",
     "name",
     "type",
@@ -98,6 +98,7 @@ const READ: [&str; 11] = [
     "socket",
     "network",
     "device",
+    "segment",
     "ipam",
     "runtimeConfig",
     "args",

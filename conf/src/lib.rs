@@ -28,7 +28,7 @@ pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
 pub use node::settings::{
     AdvertiseConfig, DnsRecursionConfig, FastPathConfig, FastPathMode, FirewallConfig,
-    LinkLocalConfig, ReclaimConfig, RoutingConfig, Settings,
+    LinkLocalConfig, ReclaimConfig, RoutingConfig, SegmentsConfig, Settings,
 };
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,

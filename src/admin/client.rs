@@ -11,7 +11,9 @@ use ipnetwork::IpNetwork;
 
 use crate::api::fast_path::{self, FastPathStatus};
 use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
+use crate::api::observe::{CaptureLine, CaptureQuery, Trace};
 use crate::api::policy::PolicyStatus;
+use crate::api::ports::{AddedPort, PortSpec, SegmentStatus};
 use crate::api::services::{EndpointStatus, FlowsQuery, FlowsReport, ServiceStatus};
 use crate::api::{
     CountersReport, LeasesReport, MapPod, NodeStatus, PodStatus, PoliciesReport, PortRequest,
@@ -262,12 +264,60 @@ impl Admin {
         wait(self.client.post("/v1/ports", request))
     }
 
+    /// Like [`Admin::add_port`], with all settings.
+    ///
+    /// # Errors
+    /// When the daemon does not answer or refuses.
+    pub fn add_port_with(&self, spec: &PortSpec) -> Result<AddedPort> {
+        wait(self.client.post("/v1/ports", spec))
+    }
+
+    /// Lists the L2 segments that have members on the node.
+    ///
+    /// # Errors
+    /// When the daemon does not answer.
+    pub fn segments(&self) -> Result<Vec<SegmentStatus>> {
+        wait(self.client.get("/v1/segments"))
+    }
+
+    /// Streams captured packets to `each` until it breaks or the daemon exits. There are at least
+    /// two lines per second.
+    ///
+    /// # Errors
+    /// When the daemon does not answer or refuses, or the connection breaks.
+    pub fn capture(
+        &self,
+        query: &CaptureQuery,
+        each: impl FnMut(CaptureLine) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let CaptureQuery { pod, address, port, dropped, snaplen } = query;
+        let given = [
+            ("pod", pod.clone()),
+            ("address", address.map(|it| it.to_string())),
+            ("port", port.map(|it| it.to_string())),
+            ("snaplen", snaplen.map(|it| it.to_string())),
+        ];
+        let given: String = given
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("&{name}={}", escaped(&value?))))
+            .collect();
+        wait(self.client.lines(&format!("/v1/capture?dropped={dropped}{given}"), || (), each))
+    }
+
+    /// Sends a probe from a local pod and reports its way.
+    ///
+    /// # Errors
+    /// When the daemon does not answer or the query is invalid.
+    pub fn trace(&self, query: &Query) -> Result<Trace> {
+        wait(self.client.post("/v1/trace", query))
+    }
+
     /// Detaches a host interface.
     ///
     /// # Errors
     /// When the daemon does not answer or refuses.
     pub fn remove_port(&self, device: &str) -> Result<()> {
-        let path = format!("/v1/ports/{device}");
+        let path = format!("/v1/ports/{}", escaped(device));
         wait(self.client.delete::<serde_json::Value>(&path)).map(drop)
     }
 }

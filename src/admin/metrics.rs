@@ -22,6 +22,7 @@ use vswitch::verdict::Reason;
 use crate::api::capability::{CapabilityName, CapabilityScope};
 use crate::api::fast_path::FastPathStatus;
 use crate::api::ipam::IpamPool;
+use crate::api::ports::SegmentStatus;
 use crate::api::{KernelDropped, PathStatus, PodStatus, PolicyCounts, ProbesReport};
 pub use crate::control::Report;
 use crate::control::{PodNumbers, is_up};
@@ -50,6 +51,8 @@ pub(super) fn encode_with(report: Report, extras: Extras) -> Result<String, fmt:
 pub(super) struct Extras {
     pub(super) host_repairs: BTreeMap<&'static str, u64>,
     pub(super) fast_path: FastPathStatus,
+    pub(super) segments: Vec<SegmentStatus>,
+    pub(super) segment_strays: u64,
 }
 
 impl Collector for Extras {
@@ -59,6 +62,15 @@ impl Collector for Extras {
             "weft_host_repairs",
             "Changes to the host by other programs that Weft reverted",
             self.host_repairs.iter().map(|(part, count)| ([("part", (*part).to_owned())], *count)),
+        )?;
+        let mut dropped = BTreeMap::from([("unknown_vni", self.segment_strays)]);
+        for (reason, count) in self.segments.iter().flat_map(|segment| &segment.dropped) {
+            *dropped.entry(reason).or_default() += count;
+        }
+        out.counters(
+            "weft_segment_dropped",
+            "Frames dropped in L2 segments",
+            dropped.into_iter().map(|(reason, count)| ([("reason", reason.to_owned())], count)),
         )?;
         let FastPathStatus { active, flows, packets, direct_packets, .. } = self.fast_path;
         out.gauge(

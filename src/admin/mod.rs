@@ -2,6 +2,7 @@
 
 pub mod client;
 pub mod metrics;
+mod observe;
 mod probes;
 
 use std::fs;
@@ -25,10 +26,11 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 use vswitch::service::Protocol;
 
+use crate::api::ErrorBody;
 use crate::api::HAND_OVER_PATH;
 use crate::api::ipam::{ReclaimRequest, ReleaseRequest};
+use crate::api::ports::{AddedPort, PortSpec};
 use crate::api::services::{FlowsQuery, FlowsReport};
-use crate::api::{ErrorBody, PortRequest};
 use crate::compile::policies::Scope;
 use crate::control::{Control, ServiceViews, SharedControl};
 use crate::dns;
@@ -91,7 +93,7 @@ pub async fn serve(
     hand_over: Arc<Notify>,
     stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let (watched, logged) = (stop.clone(), stop.clone());
+    let (watched, logged, captured) = (stop.clone(), stop.clone(), stop.clone());
     let router = Router::new()
         .route("/v1/status", get(async |State(control)| read(control, Control::status).await))
         // Bypasses the control plane, which may be busy, because a starting daemon waits for this.
@@ -133,6 +135,12 @@ pub async fn serve(
         .route("/v1/objects", get(async |State(control)| read(control, Control::objects).await))
         .route("/v1/policy/list", get(policy_list))
         .route("/v1/policy/matrix", get(policy_matrix))
+        .route(
+            "/v1/capture",
+            get(move |State(control), query| observe::capture(control, query, captured)),
+        )
+        .route("/v1/trace", post(observe::trace))
+        .route("/v1/segments", get(async |State(control)| read(control, Control::segments).await))
         .route("/v1/ports", post(add_port))
         .route("/v1/ports/{device}", delete(remove_port))
         .route("/v1/cni", post(cni))
@@ -320,24 +328,20 @@ async fn reclaim(
 
 async fn add_port(
     State(control): State<SharedControl>,
-    Json(request): Json<PortRequest>,
-) -> Result<Response, Response> {
-    let added =
-        blocking(control, move |control| control.attach_device(&request.device, request.mac))
-            .await?;
-    added
-        .map(|pod| Json(pod).into_response())
-        .map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
+    Json(spec): Json<PortSpec>,
+) -> Result<Json<AddedPort>, Response> {
+    let added = blocking(control, move |control| control.add_port(spec)).await?;
+    added.map(Json).map_err(|error| failure(StatusCode::CONFLICT, format!("{error:#}")))
 }
 
 async fn remove_port(
     State(control): State<SharedControl>,
     UrlPath(device): UrlPath<String>,
 ) -> Result<StatusCode, Response> {
-    let removed = blocking(control, move |control| control.detach_device(&device)).await?;
+    let removed = blocking(control, move |control| control.remove_port(&device)).await?;
     removed
         .map(|()| StatusCode::NO_CONTENT)
-        .map_err(|error| failure(StatusCode::NOT_FOUND, error.to_string()))
+        .map_err(|error| failure(StatusCode::NOT_FOUND, format!("{error:#}")))
 }
 
 /// The parameters of a DNS query.

@@ -32,7 +32,9 @@
 pub mod capability;
 pub mod fast_path;
 pub mod ipam;
+pub mod observe;
 pub mod policy;
+pub mod ports;
 pub mod services;
 
 use std::collections::BTreeMap;

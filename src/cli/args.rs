@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
@@ -61,8 +62,14 @@ impl TargetArgs {
 
     /// Returns the name of the selected lab.
     pub(super) fn lab_name(&self) -> &str {
-        self.lab.as_deref().unwrap_or("lab")
+        self.lab.as_deref().unwrap_or_else(|| default_lab())
     }
+}
+
+/// Returns the lab that commands use without `--lab`. `weft lab run` sets the variable.
+pub(super) fn default_lab() -> &'static str {
+    static NAME: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("WEFT_LAB").ok());
+    NAME.as_deref().filter(|name| !name.is_empty()).unwrap_or("lab")
 }
 
 /// Returns a client for the daemon of the secondary `network` if given, otherwise for `socket`.
@@ -76,7 +83,7 @@ pub(super) fn admin_of(socket: &Path, network: Option<&str>) -> Admin {
 #[derive(Debug, Args)]
 pub(super) struct OutputArgs {
     /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
+    #[arg(short, long, global = true, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
     output: Format,
 }
 

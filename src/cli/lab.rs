@@ -3,6 +3,9 @@
 //! Each command loads the lab's state from disk, enters the lab's namespaces if it has its own,
 //! performs one operation and exits.
 
+mod faults;
+mod run;
+
 use std::ffi::OsString;
 use std::fs;
 use std::io::Write;
@@ -12,14 +15,16 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
+use serde_json::json;
 
-use super::args::OutputArgs;
+use super::args::{OutputArgs, default_lab};
 use super::signals;
 use super::table::Table;
 use super::text::join;
 use crate::lab::{
-    Family, Interrupt, Lab, LabConfig, LabState, Labs, Namespace, ProcessId, hosts, namespace_in,
-    resolv_conf, sandbox,
+    Family, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState, Labs, Namespace, ProcessId,
+    emulate, hosts, impairments, namespace_in, resolv_conf_of, sandbox,
 };
 
 /// Create local test clusters, inject faults and remove them
@@ -36,9 +41,11 @@ Examples:
   weft lab heal n2
   weft lab down")]
 pub(super) struct LabArgs {
-    /// Name of the lab
-    #[arg(long, global = true, default_value = "lab", value_name = "NAME")]
-    lab: String,
+    /// Name of the lab [default: $WEFT_LAB, or else lab]
+    #[arg(long, global = true, value_name = "NAME")]
+    lab: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
 
     #[command(subcommand)]
     command: LabCommand,
@@ -51,9 +58,16 @@ pub(super) enum LabCommand {
     #[command(after_help = "\
 Examples:
   weft lab up
+  weft lab up -f lab.toml
   weft lab up --lab big --nodes 10 --pods 5
   weft lab up --underlay v6 --mtu 9000")]
     Up(LabUpArgs),
+    /// Create a lab, run a command, remove the lab and return the command's exit code
+    ///
+    /// The command runs outside the lab's namespaces, and its `weft` commands use this lab. The exit
+    /// code is 125 if the lab cannot be created or removed, and 127 if the command cannot be started.
+    #[command(after_help = "Example:\n  weft lab run -f lab.toml -- pytest")]
+    Run(run::RunArgs),
 
     /// Remove a lab with its daemons, pods, namespaces and files
     #[command(after_help = "Examples:\n  weft lab down\n  weft lab down --all")]
@@ -65,19 +79,13 @@ Examples:
 
     /// List the labs of the current user
     #[command(after_help = "Example:\n  weft lab list")]
-    List {
-        #[command(flatten)]
-        output: OutputArgs,
-    },
+    List,
 
     /// Show the nodes, pods, addresses, faults and log directory of a lab
     #[command(
         after_help = "Examples:\n  weft lab show\n  weft lab show -o json | jq -r '.nodes[].pods[].name'"
     )]
-    Show {
-        #[command(flatten)]
-        output: OutputArgs,
-    },
+    Show,
 
     /// Run a command in a pod, a node, `underlay` or `world`
     ///
@@ -101,6 +109,12 @@ Examples:
     /// Keep the namespaces of an unprivileged lab alive
     #[command(hide = true)]
     Hold,
+    /// Create a lab, and remove it when standard input closes
+    #[command(hide = true)]
+    Guard { file: PathBuf },
+    /// Apply the faults of the lab in a directory
+    #[command(hide = true)]
+    Emulate { dir: PathBuf },
 }
 
 /// Changes to a running lab.
@@ -138,13 +152,29 @@ pub(super) enum LabChange {
         node: String,
     },
 
-    /// Reconnect a node's underlay link
-    #[command(after_help = "Example:\n  weft lab heal n2")]
+    /// Reconnect a node's underlay link, or end a partition
+    #[command(after_help = "Examples:\n  weft lab heal n2\n  weft lab heal")]
     Heal {
-        /// Node name
-        node: String,
+        /// Node name [default: end the partition]
+        node: Option<String>,
     },
-
+    /// Add loss, delay and other faults to the links between nodes
+    ///
+    /// Replaces the earlier faults of the selected links, in both directions unless --one-way is
+    /// given.
+    #[command(after_help = "\
+Examples:
+  weft lab impair --loss 5% --delay 20ms --seed 7
+  weft lab impair n1 n2 --cut --one-way
+  weft lab impair --clear")]
+    Impair(faults::ImpairArgs),
+    /// Split the nodes into groups that cannot reach each other
+    #[command(after_help = "Example:\n  weft lab partition n1,n2 n3")]
+    Partition {
+        /// Comma-separated node names. Nodes in no group form one more group
+        #[arg(required = true, value_name = "GROUP")]
+        groups: Vec<String>,
+    },
     /// Set the MTU of a node's underlay link
     #[command(after_help = "Example:\n  weft lab set-mtu n2 1400")]
     SetMtu {
@@ -178,6 +208,9 @@ pub(super) enum LabChange {
 
 #[derive(Debug, Args)]
 pub(super) struct LabUpArgs {
+    /// Lab file that declares the nodes, pods, segments and manifests
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["nodes", "pods", "mtu", "underlay", "no_ipv6", "extra"])]
+    file: Option<PathBuf>,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=50))]
     nodes: u8,
@@ -218,15 +251,26 @@ pub(super) enum UnderlayFamily {
 pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
     // Must precede entering the user namespace, where every user appears as root.
     let labs = Labs::of_user();
-    let name = arguments.lab;
+    let (name, output) =
+        (arguments.lab.clone().unwrap_or_else(|| default_lab().to_owned()), &arguments.output);
     match arguments.command {
-        LabCommand::Up(arguments) => up(&labs, &name, arguments, out)?,
-        LabCommand::Down { all: true } => down_all(&labs, out)?,
-        LabCommand::Down { all: false } => down(&labs, &name, out)?,
-        LabCommand::List { output } => list(&labs, &output, out)?,
-        LabCommand::Show { output } => {
-            let state = labs.read(&name)?;
-            output.print(&state, out, |out| show(&labs, &state, out))?;
+        LabCommand::Up(arguments) => up(&labs, &name, arguments, output, out)?,
+        LabCommand::Run(run) => {
+            let name = arguments.lab.unwrap_or_else(|| format!("run-{}", std::process::id()));
+            let code = run::run(&labs, &name, &run);
+            output.print(&json!({ "lab": name, "exit_code": code }), out, |_| Ok(()))?;
+            return Ok(code.into());
+        }
+        LabCommand::Guard { file } => return run::guard(&name, &file),
+        LabCommand::Emulate { dir } => emulate(&dir)?,
+        LabCommand::Down { all: true } => print_removed(&down_all(&labs)?, output, out)?,
+        LabCommand::Down { all: false } => {
+            print_removed(&down(&labs, &name).map(|()| [name])?, output, out)?;
+        }
+        LabCommand::List => list(&labs, output, out)?,
+        LabCommand::Show => {
+            let report = Report::of(&labs, labs.read(&name)?)?;
+            output.print(&report, out, |out| show(&report, out))?;
         }
         LabCommand::Exec { place, command } => {
             let state = labs.read(&name)?;
@@ -236,69 +280,113 @@ pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> 
             command.args(arguments);
             let dir = labs.dir(&name);
             namespace_in(&dir, &state, &place)?.start_inside(&mut command, false)?;
-            if state.pod(&place).is_ok() {
-                Namespace::show_resolv_conf(&mut command, &resolv_conf(&dir))?;
+            if let Ok((_, pod)) = state.pod(&place) {
+                Namespace::show_resolv_conf(&mut command, &resolv_conf_of(&dir, &pod.namespace))?;
             }
             if let Err(error) = sandbox::mount_hosts(&hosts(&dir)) {
                 eprintln!("weft: node and pod names will not resolve: {error:#}");
+            }
+            if output.is_json() {
+                let done = command
+                    .stdin(std::process::Stdio::inherit())
+                    .output()
+                    .with_context(|| format!("cannot run {program:?}"))?;
+                let [stdout, stderr] =
+                    [&done.stdout, &done.stderr].map(|it| String::from_utf8_lossy(it));
+                let code = run::code_of(done.status);
+                output.print(
+                    &json!({ "exit_code": code, "stdout": stdout, "stderr": stderr }),
+                    out,
+                    |_| Ok(()),
+                )?;
+                return Ok(code.into());
             }
             // `exec` returns only on failure.
             let error = command.exec();
             return Err(error).with_context(|| format!("cannot run {}", program.to_string_lossy()));
         }
         LabCommand::Hold => sandbox::hold()?,
-        LabCommand::Change(change) => apply(&labs, &name, change, out)?,
+        LabCommand::Change(change) => apply(&labs, &name, change, output, out)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn apply(labs: &Labs, name: &str, change: LabChange, out: &mut impl Write) -> Result<()> {
-    enter(&labs.read(name)?)?;
-    let mut lab = Lab::open(labs, name)?;
-    match change {
-        LabChange::AddNode => writeln!(out, "added {}", lab.add_node()?)?,
-        LabChange::RemoveNode { node } => {
-            lab.remove_node(&node)?;
-            writeln!(out, "removed {node}")?;
-        }
-        LabChange::AddPod { node } => {
-            let pod = lab.add_pod(&node)?;
-            let (_, pod) = lab.state().pod(&pod)?;
-            writeln!(out, "added {}: {}", pod.name, join(&pod.addresses))?;
-        }
-        LabChange::RemovePod { pod } => {
-            lab.remove_pod(&pod)?;
-            writeln!(out, "removed {pod}")?;
-        }
-        LabChange::Cut { node } => {
-            lab.cut(&node)?;
-            writeln!(out, "disconnected {node}")?;
-        }
-        LabChange::Heal { node } => {
-            lab.heal(&node)?;
-            writeln!(out, "reconnected {node}")?;
-        }
-        LabChange::SetMtu { node, mtu } => {
-            lab.set_mtu(&node, mtu)?;
-            writeln!(out, "set the link MTU of {node} to {mtu}")?;
-        }
-        LabChange::Kill { node } => {
-            lab.kill(&node)?;
-            writeln!(out, "killed the daemon of {node}")?;
-        }
-        LabChange::Stop { node } => {
-            lab.stop(&node)?;
-            writeln!(out, "stopped the daemon of {node}")?;
-        }
-        LabChange::Start { node } => {
-            lab.start(&node)?;
-            writeln!(out, "started the daemon of {node}")?;
-        }
-    }
-    Ok(())
+/// A lab as the commands print it.
+#[derive(Debug, Serialize)]
+struct Report {
+    #[serde(flatten)]
+    state: LabState,
+    dir: PathBuf,
+    impairments: Impairments,
+    /// The node or pod that the command added.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    added: Option<String>,
 }
 
-fn up(labs: &Labs, name: &str, arguments: LabUpArgs, out: &mut impl Write) -> Result<()> {
+impl Report {
+    fn of(labs: &Labs, state: LabState) -> Result<Self> {
+        let dir = labs.dir(&state.config.name);
+        Ok(Self { impairments: impairments(&dir)?, state, dir, added: None })
+    }
+}
+
+fn apply(
+    labs: &Labs,
+    name: &str,
+    change: LabChange,
+    output: &OutputArgs,
+    out: &mut impl Write,
+) -> Result<()> {
+    enter(&labs.read(name)?)?;
+    let (mut lab, mut added) = (Lab::open(labs, name)?, None);
+    let message = match change {
+        LabChange::AddNode => format!("added {}", added.insert(lab.add_node()?)),
+        LabChange::RemoveNode { node } => {
+            lab.remove_node(&node).map(|()| format!("removed {node}"))?
+        }
+        LabChange::AddPod { node } => {
+            let name = added.insert(lab.add_pod(&node)?);
+            format!("added {name}: {}", join(&lab.state().pod(name)?.1.addresses))
+        }
+        LabChange::RemovePod { pod } => lab.remove_pod(&pod).map(|()| format!("removed {pod}"))?,
+        LabChange::Cut { node } => lab.cut(&node).map(|()| format!("disconnected {node}"))?,
+        LabChange::Heal { node: Some(node) } => {
+            lab.heal(&node).map(|()| format!("reconnected {node}"))?
+        }
+        LabChange::Heal { node: None } => {
+            lab.impair(|all| all.groups.clear()).map(|()| "ended the partition".to_owned())?
+        }
+        LabChange::Impair(arguments) => {
+            faults::impair(&mut lab, &arguments).map(|()| "changed the links' faults".to_owned())?
+        }
+        LabChange::Partition { groups } => {
+            faults::partition(&mut lab, &groups).map(|()| "partitioned the nodes".to_owned())?
+        }
+        LabChange::SetMtu { node, mtu } => {
+            lab.set_mtu(&node, mtu).map(|()| format!("set the link MTU of {node} to {mtu}"))?
+        }
+        LabChange::Kill { node } => {
+            lab.kill(&node).map(|()| format!("killed the daemon of {node}"))?
+        }
+        LabChange::Stop { node } => {
+            lab.stop(&node).map(|()| format!("stopped the daemon of {node}"))?
+        }
+        LabChange::Start { node } => {
+            lab.start(&node).map(|()| format!("started the daemon of {node}"))?
+        }
+    };
+    let report = Report { added, ..Report::of(labs, lab.state().clone())? };
+    output.print(&report, out, |out| writeln!(out, "{message}"))
+}
+
+fn up(
+    labs: &Labs,
+    name: &str,
+    arguments: LabUpArgs,
+    output: &OutputArgs,
+    out: &mut impl Write,
+) -> Result<()> {
+    let file = arguments.file.as_deref().map(LabFile::load).transpose()?;
     if labs.names()?.iter().any(|other| other == name) {
         bail!("lab `{name}` already exists: remove it with `weft lab down --lab {name}`");
     }
@@ -318,20 +406,29 @@ fn up(labs: &Labs, name: &str, arguments: LabUpArgs, out: &mut impl Write) -> Re
             UnderlayFamily::V6 => Family::V6,
         },
         extra,
-        log: arguments.log,
-        keep: true,
         ..LabConfig::new(name)
     };
-    let mut lab = make_kept(labs, config, &Interrupt::default())?;
-    lab.add_nodes(arguments.nodes)?;
-    let nodes: Vec<String> = lab.nodes().iter().map(|node| node.name.clone()).collect();
-    for node in &nodes {
-        for _ in 0..arguments.pods {
-            lab.add_pod(node)?;
+    let config = file.as_ref().map_or(config, |file| file.config(name));
+    let mut lab = make_kept(
+        labs,
+        LabConfig { log: arguments.log, keep: true, ..config },
+        &Interrupt::default(),
+    )?;
+    match file {
+        Some(file) => file.build(&mut lab)?,
+        None => {
+            for node in lab.add_nodes(arguments.nodes)? {
+                (0..arguments.pods).try_for_each(|_| lab.add_pod(&node).map(drop))?;
+            }
         }
     }
+    lab.wait_for_pods()?;
     lab.finish_up()?;
-    show(labs, lab.state(), out)?;
+    let report = Report::of(labs, lab.state().clone())?;
+    output.print(&report, out, |out| show(&report, out).and_then(|()| suggest(&lab, name, out)))
+}
+
+fn suggest(lab: &Lab, name: &str, out: &mut impl Write) -> std::io::Result<()> {
     let mut pods = lab.state().pods().map(|(_, pod)| pod.name.as_str());
     if let Some(first) = pods.next() {
         let lab = if name == "lab" { String::new() } else { format!(" --lab {name}") };
@@ -381,7 +478,7 @@ pub(super) fn enter(state: &LabState) -> Result<()> {
     }
 }
 
-fn down(labs: &Labs, name: &str, out: &mut impl Write) -> Result<()> {
+fn down(labs: &Labs, name: &str) -> Result<()> {
     let state = labs.read(name);
     // If the holder is dead, the namespaces are already gone and the files can be removed from
     // outside.
@@ -390,14 +487,18 @@ fn down(labs: &Labs, name: &str, out: &mut impl Write) -> Result<()> {
     {
         sandbox::join(holder)?;
     }
-    Lab::remove(labs, name)?;
-    writeln!(out, "removed lab {name}")?;
-    Ok(())
+    Lab::remove(labs, name)
 }
 
-fn down_all(labs: &Labs, out: &mut impl Write) -> Result<()> {
+fn print_removed(names: &[String], output: &OutputArgs, out: &mut impl Write) -> Result<()> {
+    output.print(&json!({ "removed": names }), out, |out| {
+        names.iter().try_for_each(|name| writeln!(out, "removed lab {name}"))
+    })
+}
+
+fn down_all(labs: &Labs) -> Result<Vec<String>> {
     let program = std::env::current_exe().context("cannot locate the weft executable")?;
-    let mut failed = Vec::new();
+    let (mut removed, mut failed) = (Vec::new(), Vec::new());
     for name in labs.names()? {
         // Use one process per lab: a process cannot leave a lab's namespaces once it has entered
         // them.
@@ -407,7 +508,7 @@ fn down_all(labs: &Labs, out: &mut impl Write) -> Result<()> {
             .status()
             .context("cannot run `weft lab down`")?;
         if status.success() {
-            writeln!(out, "removed lab {name}")?;
+            removed.push(name);
         } else {
             failed.push(name);
         }
@@ -415,7 +516,7 @@ fn down_all(labs: &Labs, out: &mut impl Write) -> Result<()> {
     if !failed.is_empty() {
         bail!("cannot remove labs: {}", failed.join(", "));
     }
-    Ok(())
+    Ok(removed)
 }
 
 fn list(labs: &Labs, output: &OutputArgs, out: &mut impl Write) -> Result<()> {
@@ -445,7 +546,10 @@ fn list(labs: &Labs, output: &OutputArgs, out: &mut impl Write) -> Result<()> {
     output.print(&states, out, |out| write!(out, "{table}"))
 }
 
-fn show(labs: &Labs, state: &LabState, out: &mut impl Write) -> std::io::Result<()> {
+fn show(
+    Report { state, dir, impairments, .. }: &Report,
+    out: &mut impl Write,
+) -> std::io::Result<()> {
     let mut table = Table::new(["NODE", "UNDERLAY", "MTU", "LINK", "DAEMON", "PODS"]).right([2]);
     for node in &state.nodes {
         let daemon = match node.daemon {
@@ -468,6 +572,6 @@ fn show(labs: &Labs, state: &LabState, out: &mut impl Write) -> std::io::Result<
         table.row([pod.name.clone(), node.name.clone(), join(&pod.addresses)]);
     }
     writeln!(out, "{table}")?;
-    let dir = labs.dir(&state.config.name);
+    faults::show(impairments, out)?;
     writeln!(out, "Files, logs and sockets: {}/nodes/NODE", dir.display())
 }

@@ -2,6 +2,7 @@
 
 mod args;
 mod bench;
+mod capture;
 mod cni;
 mod counters;
 mod demo;
@@ -20,12 +21,14 @@ mod offline;
 mod pods;
 mod policy;
 mod port;
+mod segments;
 mod services;
 mod setup;
 mod signals;
 mod status;
 mod table;
 mod text;
+mod trace;
 mod uninstall;
 mod watch;
 
@@ -79,6 +82,8 @@ enum Command {
     Endpoints(services::EndpointsArgs),
     Flows(services::FlowsArgs),
     Explain(explain::ExplainArgs),
+    Trace(trace::TraceArgs),
+    Capture(capture::CaptureArgs),
     Dns(dns::DnsArgs),
     Ingress(ingress::IngressArgs),
     Objects(objects::ObjectsArgs),
@@ -87,6 +92,7 @@ enum Command {
     Policy(policy::PolicyArgs),
     Key(key::KeyArgs),
     Port(port::PortArgs),
+    Segments(segments::SegmentsArgs),
     Bench(bench::BenchArgs),
     Uninstall(uninstall::UninstallArgs),
     Completion(generate::CompletionArgs),
@@ -159,6 +165,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Endpoints(arguments) => services::endpoints(&arguments, &mut out)?,
         Command::Flows(arguments) => services::flows(&arguments, &mut out)?,
         Command::Explain(arguments) => explain::run(&arguments, &mut out)?,
+        Command::Trace(arguments) => return trace::run(&arguments, &mut out),
+        Command::Capture(arguments) => capture::run(&arguments, &mut out)?,
+        Command::Segments(arguments) => segments::run(&arguments, &mut out)?,
         Command::Dns(arguments) => dns::run(&arguments, &mut out)?,
         Command::Ingress(arguments) => return ingress::run(&arguments, &mut out),
         Command::Bench(arguments) => bench::run(&arguments, &mut out)?,

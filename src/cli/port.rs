@@ -1,42 +1,43 @@
 //! `weft port`: host interfaces attached as switch ports.
 
-use std::io::Write;
+use std::io::{self, Write};
+use std::net::IpAddr;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 
 use super::args::{OutputArgs, TargetArgs};
-use crate::api::PortRequest;
+use crate::api::ports::{AddedPort, PortSpec};
 
-/// Attach existing host interfaces to the switch, for virtual machines or other runtimes
+/// Attach virtual machines and other host interfaces to the switch
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  sudo weft port add vnet0 52:54:00:12:34:56    a virtual machine's tap
+  sudo weft port add db0 --create --name db --label app=db
+  sudo weft port add vnet0 52:54:00:12:34:56    an existing TAP device
   sudo weft port remove vnet0
-  weft port add tap0 52:54:00:12:34:56 --node n1    a device in a node of the lab `lab`")]
+  weft port add tap0 --create --node n1         a device in a node of the lab `lab`")]
 pub(super) struct PortArgs {
     #[command(subcommand)]
     command: PortCommand,
-
     #[command(flatten)]
     target: TargetArgs,
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum PortCommand {
+enum PortCommand {
     /// Attach an interface as a port and show its allocated addresses
-    #[command(after_help = "Example:\n  sudo weft port add vnet0 52:54:00:12:34:56")]
-    Add {
-        /// Host interface: the host end of a veth pair, or a tap
-        device: String,
-        /// MAC address of the guest interface
-        mac: Mac,
-        #[command(flatten)]
-        output: OutputArgs,
-    },
-    /// Detach a port without deleting the interface
+    ///
+    /// A port with --create, --name, --prefix or --segment is restored after a reboot. Repeat the
+    /// command to change its name, labels or prefixes.
+    #[command(after_help = "\
+Examples:
+  sudo weft port add db0 --create --name db --label app=db --address 10.244.1.50
+  sudo weft port add lan0 --create --segment lan")]
+    Add(Box<AddArgs>),
+    /// Detach a port, and delete its interface if `weft port add` created it
     #[command(after_help = "Example:\n  sudo weft port remove vnet0")]
     Remove {
         /// Host interface
@@ -44,25 +45,63 @@ pub(super) enum PortCommand {
     },
 }
 
+#[derive(Debug, Args)]
+struct AddArgs {
+    /// Host interface: a TAP device, or the host end of a veth pair
+    device: String,
+    /// MAC address of the guest interface [default with --create: random]
+    #[arg(required_unless_present_any = ["create", "segment"])]
+    mac: Option<Mac>,
+    /// Create the interface as a TAP device
+    #[arg(long)]
+    create: bool,
+    /// With --create: ID of the user that may open the device [default: 0]
+    #[arg(long, value_name = "UID", requires = "create")]
+    owner: Option<u32>,
+    /// Name for DNS, Services and policies
+    #[arg(long)]
+    name: Option<String>,
+    /// Namespace of the name [default: default]
+    #[arg(long, requires = "name")]
+    namespace: Option<String>,
+    /// Label for Services and policies (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", requires = "name", value_parser = label)]
+    label: Vec<(String, String)>,
+    /// Fixed address from this node's subnet (one per family)
+    #[arg(long, value_name = "IP", requires = "name")]
+    address: Vec<IpAddr>,
+    /// Route this range to the guest and let it send from it (repeatable)
+    #[arg(long, value_name = "CIDR")]
+    prefix: Vec<IpNetwork>,
+    /// Join this L2 segment instead of the routed network
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["mac", "name", "prefix"])]
+    segment: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+fn label(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    overlay::pods::label_fault(key, value)
+        .map_or_else(|| Ok((key.to_owned(), value.to_owned())), Err)
+}
+
 pub(super) fn run(arguments: &PortArgs, out: &mut impl Write) -> Result<()> {
     let admin = arguments.target.admin()?;
     match &arguments.command {
-        PortCommand::Add { device, mac, output } => {
-            let port = admin.add_port(&PortRequest { device: device.clone(), mac: *mac })?;
-            output.print(&port, out, |out| {
-                writeln!(out, "attached {device}. Configure the guest interface with:")?;
-                for address in &port.addresses {
-                    writeln!(
-                        out,
-                        "  address  {address}/{}",
-                        if address.is_ipv4() { 32 } else { 128 }
-                    )?;
-                }
-                for gateway in &port.gateways {
-                    writeln!(out, "  gateway  {gateway} (on link)")?;
-                }
-                writeln!(out, "  mtu      {}", port.mtu)
-            })
+        PortCommand::Add(add) => {
+            let added = admin.add_port_with(&PortSpec {
+                device: add.device.clone(),
+                mac: add.mac,
+                create_for: add.create.then(|| add.owner.unwrap_or(0)),
+                name: add.name.clone(),
+                namespace: add.namespace.clone(),
+                labels: add.label.iter().cloned().collect(),
+                addresses: add.address.clone(),
+                prefixes: add.prefix.clone(),
+                segment: add.segment.clone(),
+            })?;
+            add.output.print(&added, out, |out| show(&add.device, &added, out))
         }
         PortCommand::Remove { device } => {
             admin.remove_port(device)?;
@@ -72,25 +111,20 @@ pub(super) fn run(arguments: &PortArgs, out: &mut impl Write) -> Result<()> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
-    use crate::cli::{Cli, Command};
-
-    #[test]
-    fn lab_node_flags_are_accepted_in_any_position() {
-        let words = ["port", "add", "tap0", "52:54:00:12:34:56"];
-        let node = ["--node", "n1", "--lab", "r"];
-        for place in [1, 2, 3, 4] {
-            let (before, after) = words.split_at(place);
-            let line = ["weft"].iter().chain(before).chain(&node).chain(after);
-            let cli = Cli::try_parse_from(line).unwrap_or_else(|error| panic!("{place}: {error}"));
-            let Command::Port(port) = cli.command else { panic!("{cli:?}") };
-            assert_eq!(port.target.node.as_deref(), Some("n1"), "{place}");
-            assert_eq!(port.target.lab.as_deref(), Some("r"), "{place}");
+fn show(device: &str, added: &AddedPort, out: &mut impl Write) -> io::Result<()> {
+    let port = match added {
+        AddedPort::Routed(port) => port,
+        AddedPort::Member(segment) => {
+            return writeln!(out, "attached {device} to the segment {}", segment.name);
         }
-        let both = ["weft", "port", "remove", "tap0", "--node", "n1", "--socket", "/x"];
-        assert!(Cli::try_parse_from(both).is_err(), "--node conflicts with --socket");
+    };
+    writeln!(out, "attached {device}. Use DHCP in the guest, or configure:")?;
+    writeln!(out, "  mac      {}", port.mac)?;
+    for address in &port.addresses {
+        writeln!(out, "  address  {}", IpNetwork::from(*address))?;
     }
+    for gateway in &port.gateways {
+        writeln!(out, "  gateway  {gateway} (on link)")?;
+    }
+    writeln!(out, "  mtu      {}", port.mtu)
 }

@@ -24,6 +24,12 @@ use crate::events::Code;
 /// The `container_id` of a host device's attachment, whose `ifname` names the device.
 const DEVICE_CONTAINER: &str = "host-device";
 
+/// The addresses of a host device.
+pub(super) struct DeviceAllocation {
+    pub(super) allocation: Allocation,
+    is_new: bool,
+}
+
 impl Control {
     /// Attaches a pod. Idempotent. Returns the allocation and the interface's routes with their
     /// gateways: see [`link::configure_pod`].
@@ -246,7 +252,7 @@ impl Control {
             // is harmless.
             let applied = match known {
                 true => self.detach(&attachment).map_err(|error| error.to_string()),
-                false => Ok(()),
+                false => self.leave_segment(&attachment).map_err(|error| format!("{error:#}")),
             };
             match applied.and_then(|()| journal.done(&deletion).map_err(|e| e.to_string())) {
                 Ok(()) if known => {
@@ -332,36 +338,84 @@ impl Control {
     /// # Errors
     /// Fails if the device does not exist or is in use, or if no address or port is free.
     pub fn attach_device(&mut self, device: &str, mac: Mac) -> Result<PodStatus, AttachError> {
+        let allocation = self.allocate_device(
+            device,
+            mac,
+            (None, BTreeMap::new()),
+            &AddressRequest::default(),
+            true,
+        )?;
+        self.plug_device(&allocation)
+    }
+
+    /// Allocates the addresses of a host device, or updates its name and labels. Unless it
+    /// `must_exist`, the device may appear later.
+    pub(super) fn allocate_device(
+        &mut self,
+        device: &str,
+        mac: Mac,
+        (pod, labels): (Option<ipam::Pod>, BTreeMap<String, String>),
+        request: &AddressRequest,
+        must_exist: bool,
+    ) -> Result<DeviceAllocation, AttachError> {
         self.check_ready()?;
         check_mac(mac)?;
         let attachment = device_attachment(device);
-        if let Some(known) = self.pods.ipam().get(&attachment).cloned() {
-            if known.mac.0 != mac.0 {
-                let mac = Mac(known.mac.0);
-                return Err(AttachError::OtherMac { device: device.to_owned(), mac });
+        let known = self.pods.ipam().get(&attachment).cloned();
+        let record = match &known {
+            Some(known) if known.mac.0 != mac.0 => {
+                return Err(AttachError::OtherMac {
+                    device: device.to_owned(),
+                    mac: Mac(known.mac.0),
+                });
             }
-            self.plug_or_release(false, &known)?;
-            return Ok(self.view().pod(&known));
-        }
-        let underlay = self.node.underlay().into_iter().map(|underlay| underlay.interface.as_str());
-        let own: Vec<_> = underlay.chain([self.cx.config.host.interface.as_str()]).collect();
-        let had_ipv6 = device::check_host_device(device, &own)?;
-        let (name, mac) = (device.to_owned(), ipam::Mac(mac.0));
-        let record = Record {
-            network: self.cx.config.network.clone(),
-            pod: None,
-            labels: BTreeMap::new(),
-            port: PortKind::AfPacket { device: name, mac, had_ipv6 },
-            extras: Extras::default(),
-            created_unix_s: now_unix_s(),
-            boot_id: self.cx.identity.boot_id.clone(),
+            Some(known) => Record { pod, labels, ..known.record.clone() },
+            None => {
+                let had_ipv6 = must_exist && self.check_host_device(device)?;
+                Record {
+                    network: self.cx.config.network.clone(),
+                    pod,
+                    labels,
+                    port: PortKind::AfPacket {
+                        device: device.to_owned(),
+                        mac: ipam::Mac(mac.0),
+                        had_ipv6,
+                    },
+                    extras: Extras::default(),
+                    created_unix_s: now_unix_s(),
+                    boot_id: self.cx.identity.boot_id.clone(),
+                }
+            }
         };
-        let allocation =
-            self.pods.ipam_mut().allocate(&attachment, record, &AddressRequest::default())?;
-        self.plug_or_release(true, &allocation)?;
+        self.pods.check_advertisable(&self.node, &attachment, &record)?;
+        // An operator's choice overrides the reuse delay.
+        for address in &request.addresses {
+            self.pods.ipam_mut().wake(*address)?;
+        }
+        let is_renamed = known.as_ref().is_some_and(|known| known.record.pod != record.pod);
+        let allocation = self.pods.ipam_mut().allocate(&attachment, record, request)?;
+        if is_renamed {
+            self.unplug(&attachment)?;
+        }
+        // The guest's policies must apply to its first frame.
         self.advertise_pods();
         self.pods.report_free_addresses(&mut self.cx);
-        Ok(self.view().pod(&allocation))
+        Ok(DeviceAllocation { allocation, is_new: known.is_none() })
+    }
+
+    pub(super) fn plug_device(
+        &mut self,
+        device: &DeviceAllocation,
+    ) -> Result<PodStatus, AttachError> {
+        self.plug_or_release(device.is_new, &device.allocation)?;
+        Ok(self.view().pod(&device.allocation))
+    }
+
+    /// Checks that the host does not use `device`. Returns whether IPv6 is enabled on it.
+    pub(super) fn check_host_device(&self, device: &str) -> Result<bool, AttachError> {
+        let underlay = self.node.underlay().into_iter().map(|underlay| underlay.interface.as_str());
+        let own: Vec<_> = underlay.chain([self.cx.config.host.interface.as_str()]).collect();
+        Ok(device::check_host_device(device, &own)?)
     }
 
     /// Detaches a host device from the switch.
@@ -377,7 +431,7 @@ impl Control {
     }
 
     /// Checks that addresses can be allocated. A lost lease must not be used for new pods.
-    fn check_ready(&self) -> Result<(), AttachError> {
+    pub(super) fn check_ready(&self) -> Result<(), AttachError> {
         if self.node.underlay().is_none() {
             return Err(AttachError::NoUnderlay);
         }
@@ -473,6 +527,6 @@ fn check_mac(mac: Mac) -> Result<(), AttachError> {
     }
 }
 
-fn device_attachment(device: &str) -> Attachment {
+pub(super) fn device_attachment(device: &str) -> Attachment {
     Attachment { container_id: DEVICE_CONTAINER.to_owned(), ifname: device.to_owned() }
 }

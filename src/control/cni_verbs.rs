@@ -25,7 +25,19 @@ impl Control {
     pub fn cni(&mut self, request: &CniRequest) -> CniResponse {
         // Apply journaled DELs first, so that they cannot remove what this request creates.
         self.apply_deletions();
+        let is_segment = !request.config["segment"].is_null();
         let done = handler::interpret(request).and_then(|verb| match verb {
+            Verb::Add(attach) if is_segment => {
+                self.add_to_segment(&attach, &request.config).map(Some)
+            }
+            Verb::Check(check) if is_segment => {
+                match self.is_in_segment(&attachment(&check.attach)) {
+                    true => Ok(None),
+                    false => {
+                        Err(CniError::new(Code::CHECK_FAILED, "the interface is not in a segment"))
+                    }
+                }
+            }
             Verb::Add(attach) => self.add(&attach, !request.config["device"].is_null()).map(Some),
             Verb::Del(detach) => self.del(&detach).map(|()| None),
             Verb::Check(check) => self.check(&check).map(|()| None),
@@ -131,7 +143,8 @@ impl Control {
             let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
             self.cx.diagnostics.events.emit(EventCode::PodDetached, "pod detached", &about);
         }
-        Ok(())
+        self.leave_segment(&attachment)
+            .map_err(|error| CniError::new(Code::IO_FAILURE, format!("{error:#}")))
     }
 
     /// Releases every attachment of the network that is not listed as valid. Continues after
@@ -147,6 +160,15 @@ impl Control {
         });
         let gone: Vec<_> = gone.map(|held| held.attachment.clone()).collect();
         let mut faults = Vec::new();
+        for attachment in
+            self.segment_attachments(&collect.network).iter().filter(|it| !valid.contains(it))
+        {
+            faults.extend(
+                self.leave_segment(attachment)
+                    .err()
+                    .map(|error| format!("{attachment}: {error:#}")),
+            );
+        }
         for attachment in gone {
             match self.detach(&attachment) {
                 Ok(()) => {

@@ -7,6 +7,7 @@ use conf::Settings;
 use conf::cluster::Delta;
 use overlay::node_id::NodeId;
 
+use super::attributes::NodeAttributes;
 use super::problems::Diagnostics;
 use crate::fast_path::FastPath;
 
@@ -28,6 +29,7 @@ pub(super) struct Context {
     pub(super) identity: Identity,
     pub(super) diagnostics: Diagnostics,
     pub(super) dirty: Dirty,
+    pub(super) attributes: NodeAttributes,
     pub(super) fast_path: Option<FastPath>,
     /// Why the fast path is not running although it is enabled.
     pub(super) fallback_reason: Option<String>,
@@ -41,6 +43,7 @@ impl Context {
             identity,
             diagnostics,
             dirty: Dirty::default(),
+            attributes: NodeAttributes::default(),
             fast_path: None,
             fallback_reason: None,
         }

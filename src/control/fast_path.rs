@@ -85,10 +85,10 @@ impl Control {
             peers.filter(|peer| peer.software.contains(suffix)).map(|peer| peer.vtep_mac).collect()
         };
         let links = Links {
-            veths: self.pods.fast_veths(),
+            veths: self.observers.without_observed(&tables, self.pods.fast_veths()),
             fast_peers: peers_with(FAST),
             direct_peers: peers_with(DIRECT),
-            is_bound: self.node.is_tunnel_bound(),
+            is_bound: self.node.tunnel_device().is_some(),
         };
         let published = fast_path.publish(tables, links);
         report(&mut self.cx, Subject::FastPathRoutes, published);

@@ -15,13 +15,16 @@
 //! Methods sync files and call the kernel, so they must run on threads that may block.
 
 mod attach;
+mod attributes;
 mod cluster;
 mod cni_verbs;
 mod context;
 mod fast_path;
 mod host;
 mod node;
+mod observe;
 mod pods;
+mod ports;
 mod problems;
 mod reconcile;
 mod refused;
@@ -66,8 +69,10 @@ use self::host::HostNetwork;
 pub use self::node::HeldLease;
 use self::node::NodeState;
 pub(crate) use self::node::is_up;
+pub(crate) use self::observe::{Names, Probe};
 use self::pods::LocalPods;
 pub use self::pods::{AttachError, MapPods, PodNumbers, ReleaseError, device};
+pub(crate) use self::ports::remove_all as remove_ports;
 pub use self::problems::Topic;
 use self::report::View;
 pub use self::report::{Report, ServiceViews};
@@ -109,6 +114,8 @@ pub struct Control {
     cluster: ClusterView,
     pods: LocalPods,
     host: HostNetwork,
+    ports: ports::Ports,
+    observers: observe::Observers,
     stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
@@ -165,6 +172,8 @@ impl Control {
             cluster: ClusterView::new(&cx, random()?, started),
             pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
             host: HostNetwork::new(&cx, started),
+            ports: ports::Ports::default(),
+            observers: observe::Observers::default(),
             cx,
             engine,
             started,
@@ -260,6 +269,7 @@ impl Control {
     pub fn set_map(&mut self, map: Arc<SubnetMap>) {
         self.cluster.set_nodes(&mut self.cx, &map);
         self.node.set_map(&mut self.cx, map, self.pods.ipam());
+        self.configure_segments();
         self.reconcile();
     }
 
@@ -271,6 +281,7 @@ impl Control {
             self.pods.schedule_all(&mut self.cx, &self.node);
             self.configure_due();
         }
+        self.maintain_ports();
         self.reconcile();
     }
 

@@ -79,6 +79,7 @@ impl Control {
         let tables = tables.with_link_local(self.host.link_local().clone());
         let tables = tables.with_source_validation(self.host.validates_sources());
         let tables = tables.with_host_addresses(self.host.addresses().clone());
+        let tables = self.with_ports(tables).with_observers(self.observers.running());
         self.pods.adopt_connections(&tables, self.engine.flows());
         let tables = Arc::new(tables);
         self.engine.publish(Arc::clone(&tables));
@@ -100,6 +101,8 @@ impl Control {
         self.reconcile();
         self.apply_deletions();
         self.scan_for_gone_pods();
+        self.maintain_ports();
+        self.expire_observers();
         self.plug_missing();
         self.configure_due();
         let spoofed = self.engine.counters().sum().dropped(Reason::Spoofed);

@@ -23,6 +23,9 @@ pub(super) enum Subject {
     /// The fast path's tunnel devices and flow map.
     FastPath,
     FastPathRoutes,
+    /// The saved ports, and the bridges of L2 segments.
+    Ports,
+    Segments,
 }
 
 impl Subject {
@@ -34,7 +37,7 @@ impl Subject {
             Self::Part(Part::Sysctls) => "sysctls",
             Self::Part(Part::Table) => "nftables",
             Self::Part(Part::AcceptRules | Part::Firewall) => "iptables",
-            Self::PodDevices => "pod_devices",
+            Self::PodDevices | Self::Ports | Self::Segments => "pod_devices",
             Self::FastPath | Self::FastPathRoutes => "fast_path",
         }
     }

@@ -60,6 +60,7 @@ impl Control {
         }
         self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);
         self.stage = Stage::Attaching;
+        self.load_ports();
         self.advertise_pods();
         Ok(())
     }
@@ -100,6 +101,7 @@ impl Control {
     /// Reattaches the pods of the previous run.
     pub fn reattach(&mut self) {
         self.advertise_pods();
+        self.maintain_ports();
         self.plug_missing();
         self.is_reattached = true;
         self.cx.dirty.tables = true;

@@ -85,6 +85,7 @@ impl Gossip {
         let mut options = AgentOptions::default();
         options.address = Some(underlay.address);
         options.device = selected.device();
+        options.sharing = Some(control.with(|control| control.sharing()).await?);
         options.reclaim_after = Duration::from_secs(reclaim.after_s.into());
         let agent_config = AgentConfig {
             gossip,

@@ -13,6 +13,7 @@ mod run;
 mod seeds;
 mod servers;
 mod services;
+mod sharing;
 mod source;
 mod succession;
 mod underlay;

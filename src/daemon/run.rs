@@ -30,7 +30,7 @@ use super::source::Source;
 use super::succession::{self, Handover};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
-use super::{STOP_TIMEOUT, fast_path, recovery, services};
+use super::{STOP_TIMEOUT, fast_path, recovery, services, sharing};
 use crate::api::{self, LeasePhase, ProblemTopic};
 use crate::control::{Control, SavedFlows, SharedControl, Topic};
 use crate::daemon::cluster::{Cluster, Place};
@@ -179,6 +179,7 @@ impl Daemon {
             .await?
             .context("the path monitor was already taken")?;
         tasks.spawn(endless("path monitor", monitor.run()));
+        tasks.spawn(sharing::run(control.clone()));
         services::start(&control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;
         tasks.spawn(endless("flow saver", flows.clone().run()));

@@ -186,7 +186,13 @@ impl ClusterZones {
         };
         match undashed(label).filter(exists) {
             Some(address) => self.addresses(name, kind, [address]),
-            None => self.no_name(),
+            None => match directory
+                .named_pod(namespace, label)
+                .filter(|_| self.pods != PodNames::Disabled)
+            {
+                Some(pod) => self.addresses(name, kind, pod.addresses.iter().copied()),
+                None => self.no_name(),
+            },
         }
     }
 

@@ -89,9 +89,15 @@ pub struct Directory {
     names: HashMap<IpAddr, Vec<String>>,
     /// Cluster IPs of the DNS Service.
     servers: Vec<IpAddr>,
+    /// Whether pods resolve by name, which Kubernetes does not specify.
+    pub(super) has_pod_names: bool,
 }
 
 impl Directory {
+    pub(super) fn named_pod(&self, namespace: &str, name: &str) -> Option<&Pod> {
+        self.pod(namespace, name).filter(|pod| self.has_pod_names && !pod.addresses.is_empty())
+    }
+
     /// Sets whether a namespace exists.
     pub fn set_namespace(&mut self, namespace: &str, exists: bool) {
         let namespace = namespace.to_ascii_lowercase();

@@ -98,6 +98,20 @@ pub fn resolver(config: &DnsConfig, ranges: &[IpNetwork], secret: u64) -> Resolv
     )
 }
 
+/// Returns the search list for a container or virtual machine in `namespace`: the kubelet's, and
+/// the domain of the pods' names.
+pub(crate) fn search_domains(config: &NodeConfig, namespace: &str) -> Vec<String> {
+    let domain = config.dns.domain.to_string();
+    let prefixes = [
+        format!("{namespace}.svc."),
+        "svc.".to_owned(),
+        String::new(),
+        format!("{namespace}.pod."),
+    ];
+    let domains = prefixes.into_iter().map(|prefix| prefix + domain.trim_end_matches('.'));
+    domains.filter(|_| config.dns.enabled).collect()
+}
+
 /// Parses a query from user input. The name is treated as fully qualified.
 ///
 /// # Errors

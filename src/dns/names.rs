@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conf::cluster::{ClusterState, Delta, PodView, ServiceType, ServiceView};
+use conf::cluster::{Authority, ClusterState, Delta, PodView, ServiceType, ServiceView};
 use hickory_proto::rr::Name;
 
 use super::directory::{Directory, Endpoint, Pod, Port, Target};
@@ -10,6 +10,7 @@ use super::place;
 
 /// Applies the changes listed in `delta` to `directory`.
 pub fn update(directory: &mut Directory, state: &ClusterState, delta: &Delta) {
+    directory.has_pod_names = state.config().authority == Authority::Weft;
     for id in &delta.services {
         let view = state.service(&id.namespace, &id.name);
         let target = view.and_then(|view| target(view));

@@ -70,6 +70,34 @@ pub fn explain(known: &Known<'_>, query: &Query) -> Result<Explained, String> {
     }
 }
 
+/// Returns the protocol, source and destination of the packet that a query describes.
+pub(crate) fn resolve(
+    known: &Known<'_>,
+    query: &Query,
+) -> Result<(Protocol, [SocketAddr; 2]), String> {
+    let caller = ends::caller(known, &query.from)?;
+    let destination = ends::destination(known, &query.to)?;
+    let (addresses, named) = match &destination {
+        Destination::Addresses { addresses, service: Some(view), .. } => {
+            (&addresses[..], ends::service_ports(view))
+        }
+        Destination::Addresses { addresses, pod, .. } => {
+            (&addresses[..], pod.as_deref().map(ends::pod_ports).unwrap_or_default())
+        }
+        Destination::Service(view) if view.cluster_ips.is_empty() => {
+            return Err(format!(
+                "Service {} has no cluster IP: name one of its endpoints",
+                view.service.id
+            ));
+        }
+        Destination::Service(view) => (&view.cluster_ips[..], ends::service_ports(view)),
+    };
+    let protocol = query.protocol.as_deref().map(ends::protocol).transpose()?;
+    let (protocol, port) = ends::port(&query.port, protocol, &named)?;
+    let (from, to) = ends::pair(&caller, addresses, &query.to)?;
+    Ok((protocol, [(from, 0).into(), (to, port).into()]))
+}
+
 fn to_service(
     known: &Known<'_>,
     query: &Query,

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::explain::SideAnswer;
 
+pub(crate) use evaluate::resolve;
 pub use evaluate::{Known, explain};
 
 /// The packet to explain, as entered by the user.

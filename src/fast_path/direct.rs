@@ -116,13 +116,14 @@ impl Uplink for DirectUplink {
     fn send(&mut self, context: &mut Context<'_>, node: NodeIx, frame: Frame) {
         let is_direct =
             self.nodes.0.get(node.ix()).is_some_and(|flag| flag.load(Ordering::Relaxed));
-        // Packets from or to an underlay address would bypass the receiving switch.
-        let has_pod_addresses = |tables: &Tables| match wire::parse(frame.data())
-            .map(|it| it.network)
-        {
-            Ok(Network::Ip(ip)) => !tables.is_node(ip.source) && !tables.is_node(ip.destination),
-            Ok(Network::Arp) | Err(_) => false,
-        };
+        // Packets from or to an underlay address or a routed prefix would bypass the receiving switch.
+        let has_pod_addresses =
+            |tables: &Tables| match wire::parse(frame.data()).map(|it| it.network) {
+                Ok(Network::Ip(ip)) => [ip.source, ip.destination]
+                    .iter()
+                    .all(|it| !tables.is_node(*it) && !tables.is_in_routed_prefix(*it)),
+                Ok(Network::Arp) | Err(_) => false,
+            };
         if is_direct && has_pod_addresses(context.tables) {
             self.tap.send(context, frame);
         } else {

@@ -31,10 +31,10 @@ pub const WORLD: &str = "world";
 const SECOND_BRIDGE: &str = "divided";
 
 /// The bridge in the underlay.
-const BRIDGE: &str = "br0";
+pub(super) const BRIDGE: &str = "br0";
 
 /// Name of the underlay interface inside a node.
-const NODE_LINK: &str = "eth0";
+pub(super) const NODE_LINK: &str = "eth0";
 
 /// Maximum length of a Unix socket path (`sun_path`, unix(7)), without the trailing NUL.
 const SOCKET_PATH_LEN_MAX: usize = 107;
@@ -59,7 +59,7 @@ pub struct Lab {
     dir: PathBuf,
     interrupt: Interrupt,
     /// Daemons started by this process, which must be reaped.
-    children: BTreeMap<String, Child>,
+    pub(super) children: BTreeMap<String, Child>,
     remove_on_drop: bool,
     /// Held for its lock.
     _lock: File,
@@ -198,7 +198,8 @@ impl Lab {
         for name in ["weft", "weftd", "weft-cni"] {
             symlink(&program, self.dir.join("bin").join(name))?;
         }
-        hosts::write_resolv_conf(&self.dir).context("writing pods' resolv.conf")?;
+        hosts::write_resolv_conf(&self.dir, plugin::NAMESPACE)
+            .context("writing pods' resolv.conf")?;
         namespace::make_private(&self.dir.join("ns"))
             .context("mounting the namespace directory")?;
         let mtu = self.state.config.underlay_mtu;
@@ -279,8 +280,11 @@ impl Lab {
     pub fn command(&self, name: &str, program: &str) -> Result<Command> {
         let mut command = Command::new(program);
         self.namespace(name)?.start_inside(&mut command, false)?;
-        if self.state.pod(name).is_ok() {
-            Namespace::show_resolv_conf(&mut command, &hosts::resolv_conf(&self.dir))?;
+        if let Ok((_, pod)) = self.state.pod(name) {
+            Namespace::show_resolv_conf(
+                &mut command,
+                &hosts::resolv_conf_of(&self.dir, &pod.namespace),
+            )?;
         }
         Ok(command)
     }
@@ -332,6 +336,25 @@ impl Lab {
             Ok(Wait::Done(()))
         })?;
         Ok(start.elapsed())
+    }
+
+    /// Waits until every node knows all pods, and every segment all of its nodes.
+    pub(crate) fn wait_for_pods(&self) -> Result<()> {
+        self.interrupt.wait_for(READY_LIMIT, || {
+            let mut segments = Vec::new();
+            for node in &self.state.nodes {
+                let admin = self.admin(&node.name)?;
+                if admin.map_pods()?.len() < self.state.pods().count() {
+                    return Ok(Wait::NotYet(format!("{} does not know all pods", node.name)));
+                }
+                segments.extend(admin.segments()?);
+            }
+            let nodes_of = |name: &str| segments.iter().filter(|it| it.name == name).count();
+            Ok(match segments.iter().find(|it| it.nodes.len() + 1 < nodes_of(&it.name)) {
+                Some(segment) => Wait::NotYet(format!("the segment {} lacks nodes", segment.name)),
+                None => Wait::Done(()),
+            })
+        })
     }
 
     /// Fails with the log tail if the node's daemon is not running.
@@ -432,6 +455,7 @@ impl Lab {
             let gateway = Plan::router(family).ip();
             netlink::add_route(&node, NODE_LINK, Plan::anywhere(family), gateway)?;
         }
+        self.impair(|_| ())?;
         Ok(name)
     }
 
@@ -472,13 +496,50 @@ impl Lab {
         namespace: &str,
         labels: BTreeMap<String, String>,
     ) -> Result<String> {
-        self.interrupt.check()?;
         let state = self.state.node_mut(node)?;
         let name = format!("{node}-p{}", state.next_pod);
         state.next_pod += 1;
+        self.add_named_pod(node, &name, namespace, labels).map(|()| name)
+    }
+
+    /// Gives a pod another interface, named `segment`, in that L2 segment.
+    ///
+    /// # Errors
+    /// Fails if there is no such pod or the plugin fails.
+    pub fn join_segment(
+        &self,
+        pod: &str,
+        segment: &str,
+        addresses: &[ipnetwork::IpNetwork],
+    ) -> Result<()> {
+        let (node, state) = self.state.pod(pod)?;
+        let namespace = self.namespace(pod)?;
+        let call = plugin::Call::new(
+            &self.dir,
+            self.namespace(&node.name)?,
+            &node.name,
+            state,
+            &namespace,
+        );
+        call.join(segment, addresses)
+            .with_context(|| format!("adding pod {pod} to the segment {segment}"))
+    }
+
+    pub(super) fn add_named_pod(
+        &mut self,
+        node: &str,
+        name: &str,
+        namespace: &str,
+        labels: BTreeMap<String, String>,
+    ) -> Result<()> {
+        self.interrupt.check()?;
+        if !hosts::resolv_conf_of(&self.dir, namespace).exists() {
+            hosts::write_resolv_conf(&self.dir, namespace)
+                .context("writing the pod's resolv.conf")?;
+        }
         let container_id = format!("{}-{name}", self.state.config.name);
         let pod = PodState {
-            name: name.clone(),
+            name: name.to_owned(),
             namespace: namespace.to_owned(),
             labels,
             container_id,
@@ -496,8 +557,7 @@ impl Lab {
         if let Some(pod) = pods.iter_mut().find(|pod| pod.name == name) {
             (pod.addresses, pod.mac) = (attachment.addresses, attachment.mac);
         }
-        self.save()?;
-        Ok(name)
+        self.save()
     }
 
     /// Cleans up after a failed ADD, as a runtime does. Returns `error` with any cleanup errors
@@ -584,6 +644,7 @@ impl Lab {
     /// # Errors
     /// Fails if there is no such node or the underlay is already partitioned.
     pub fn divide(&self, nodes: &[&str]) -> Result<()> {
+        self.require_bridge()?;
         let underlay = self.namespace(UNDERLAY)?;
         netlink::add_bridge(&underlay, SECOND_BRIDGE, self.state.config.underlay_mtu)?;
         self.move_to(&underlay, nodes, SECOND_BRIDGE)

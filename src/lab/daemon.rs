@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -10,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result};
 use overlay::seal::KeyFile;
 
-use super::config::{Family, Plan};
+use super::config::{Family, LabConfig, Plan};
 use super::namespace::Namespace;
 use super::state::{LabState, NodeState};
 
@@ -83,9 +84,25 @@ pub(super) const MANIFESTS: &str = "manifests";
 
 /// The node's `weft.toml`.
 fn config_text(lab: &Path, state: &LabState, node: &NodeState) -> String {
-    let config = &state.config;
-    let dir = dir(lab, &node.name);
-    let seeds: Vec<String> = seeds(state, node).into_iter().map(|seed| quote(&seed)).collect();
+    settings_text(lab, &state.config, (&node.name, node.underlay), &seeds(state, node))
+}
+
+/// Returns the settings that a node of such a lab would have, or the first error in them.
+pub(super) fn check_extra(config: &LabConfig) -> Result<conf::Settings, String> {
+    let text =
+        settings_text(Path::new("/lab"), config, ("n1", Plan::node(config.underlay, 1).ip()), &[]);
+    conf::parse_settings(Path::new("weft.toml"), &text)
+        .map_err(|errors| errors.to_string().replace('\n', "; "))
+}
+
+fn settings_text(
+    lab: &Path,
+    config: &LabConfig,
+    (name, underlay): (&str, IpAddr),
+    seeds: &[String],
+) -> String {
+    let dir = dir(lab, name);
+    let seeds: Vec<String> = seeds.iter().map(|seed| quote(seed)).collect();
     let lease = match (&config.lease, config.ipv6) {
         (Some(lease), _) => lease,
         (None, true) => r#"ranges = ["10.244.0.0/16", "fd00:10:244::/56"]"#,
@@ -105,21 +122,21 @@ fn config_text(lab: &Path, state: &LabState, node: &NodeState) -> String {
          [metrics]\nlisten = \"127.0.0.1:9144\"\n\n\
          [log]\nlevel = {}\n\n",
         quote(&format!("lab-{}", config.name)),
-        quote(&node.name),
+        quote(name),
         seeds.join(", "),
-        quote(&node.underlay.to_string()),
+        quote(&underlay.to_string()),
         objects,
         quote_path(&dir.join("state")),
         quote_path(&dir.join("run")),
         quote(&config.log),
     );
-    let of_node = config.extra_of_node.get(&node.name).map_or("", String::as_str);
+    let of_node = config.extra_of_node.get(name).map_or("", String::as_str);
     let extra = format!("{}\n{of_node}", config.extra);
     if !extra.lines().any(|line| line.trim() == "[dns]") {
         // The host's resolvers are unreachable from a lab.
         text.push_str("[dns]\nresolv_conf = \"/dev/null\"\n\n");
     }
-    text.push_str(&with_keys(&extra, &key_file(lab, &node.name)));
+    text.push_str(&with_keys(&extra, &key_file(lab, name)));
     text
 }
 

@@ -23,17 +23,26 @@ pub fn resolv_conf(dir: &Path) -> PathBuf {
     dir.join("resolv.conf")
 }
 
+/// The same for the pods in a Kubernetes namespace.
+pub(crate) fn resolv_conf_of(dir: &Path, namespace: &str) -> PathBuf {
+    if namespace == NAMESPACE {
+        resolv_conf(dir)
+    } else {
+        dir.join(format!("resolv.{namespace}.conf"))
+    }
+}
+
 /// Writes pods' `resolv.conf` as a kubelet composes it for `dnsPolicy: ClusterFirst`.
-pub(super) fn write_resolv_conf(dir: &Path) -> io::Result<()> {
+pub(super) fn write_resolv_conf(dir: &Path, namespace: &str) -> io::Result<()> {
     let dns = DnsConfig::default();
     let (domain, mut text) = (dns.domain, String::new());
     for address in &dns.addresses {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "nameserver {address}");
     }
-    let _ = writeln!(text, "search {NAMESPACE}.svc.{domain} svc.{domain} {domain}");
+    let _ = writeln!(text, "search {namespace}.svc.{domain} svc.{domain} {domain}");
     text.push_str("options ndots:5\n");
-    fs::write(resolv_conf(dir), text)
+    fs::write(resolv_conf_of(dir, namespace), text)
 }
 
 /// Rewrites the hosts file in place, so that existing bind mounts see the change.

@@ -128,6 +128,13 @@ impl Namespace {
     }
 }
 
+/// Configures `command` to be killed when the spawning thread exits.
+pub(crate) fn die_with_parent(command: &mut Command) {
+    let arm = || Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?);
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(arm) };
+}
+
 /// Turns `dir` into a private mount. If `/` is shared, as under systemd, the lab's mounts would
 /// otherwise propagate to other mount namespaces and keep its network namespaces alive.
 ///

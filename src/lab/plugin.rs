@@ -78,6 +78,13 @@ impl<'a> Call<'a> {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Value::Null,
             Err(error) => return Err(error.into()),
         };
+        let segments = self.segments()?;
+        for segment in segments.lines() {
+            self.run_for(segment, "DEL", &self.config(&Value::Null)?)?;
+        }
+        if !segments.is_empty() {
+            fs::remove_file(self.segments_path())?;
+        }
         self.run("DEL", &cached)?;
         if !cached.is_null() {
             fs::remove_file(self.cache_path())?;
@@ -85,8 +92,31 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
+    /// Runs ADD for an interface in an L2 segment.
+    pub(super) fn join(&self, segment: &str, addresses: &[IpNetwork]) -> Result<()> {
+        let mut config = self.config(&Value::Null)?;
+        (config["segment"], config["args"]["cni"]["ips"]) = (json!(segment), json!(addresses));
+        self.run_for(segment, "ADD", &config)?;
+        Ok(fs::write(self.segments_path(), format!("{}{segment}\n", self.segments()?))?)
+    }
+
+    /// Returns the segments that the pod has joined, one per line.
+    fn segments(&self) -> Result<String> {
+        match fs::read_to_string(self.segments_path()) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
+            text => Ok(text?),
+        }
+    }
+
+    fn segments_path(&self) -> PathBuf {
+        daemon::dir(self.lab, self.node).join(format!("{}.segments", self.pod.name))
+    }
+
     fn run(&self, verb: &str, previous: &Value) -> Result<String> {
-        let config = self.config(previous)?;
+        self.run_for(INTERFACE, verb, &self.config(previous)?)
+    }
+
+    fn run_for(&self, interface: &str, verb: &str, config: &Value) -> Result<String> {
         let mut command = Command::new(self.lab.join("bin/weft-cni"));
         command
             .env_clear()
@@ -94,7 +124,7 @@ impl<'a> Call<'a> {
             .env("CNI_COMMAND", verb)
             .env("CNI_CONTAINERID", &self.pod.container_id)
             .env("CNI_NETNS", self.namespace.path())
-            .env("CNI_IFNAME", INTERFACE)
+            .env("CNI_IFNAME", interface)
             .env("CNI_PATH", self.lab.join("bin"))
             .env(
                 "CNI_ARGS",

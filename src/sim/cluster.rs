@@ -46,6 +46,8 @@ pub struct Cluster {
     random: StdRng,
     settings: ClusterBuilder,
     pub(super) ping_sequence: u16,
+    /// The objects for new nodes, once manifests are in use.
+    pub(super) manifests: Option<Vec<conf::cluster::Change>>,
 }
 
 impl Cluster {
@@ -72,6 +74,7 @@ impl Cluster {
             random,
             settings,
             ping_sequence: 0,
+            manifests: None,
         };
         for _ in 0..nodes {
             cluster.add_node();
@@ -110,6 +113,9 @@ impl Cluster {
         let switch = self.settings.switch.clone();
         let offload = options.offload;
         self.machines.push(Machine::new(Parts { node, local, seeds, gossip, switch, offload }));
+        if let Some(changes) = self.manifests.clone() {
+            self.machines[ix].apply_objects(changes, self.underlay.clock.now());
+        }
         self.start(node);
         node
     }
@@ -174,7 +180,7 @@ impl Cluster {
     pub fn remove_pod(&mut self, pod: Pod) {
         if let Some((node, port)) = self.pods[pod.0].take() {
             self.note(TraceEvent::PodRemoved(pod));
-            self.machines[node].remove_pod(port);
+            self.machines[node].remove_pod(port, self.underlay.clock.now());
         }
     }
 
@@ -535,7 +541,11 @@ impl Cluster {
         true
     }
 
-    fn locate(&self, place: Place) -> (usize, PortIx) {
+    pub(super) fn pod_ranges(&self) -> &[IpNetwork] {
+        &self.settings.lease.ranges
+    }
+
+    pub(super) fn locate(&self, place: Place) -> (usize, PortIx) {
         match place {
             Place::Machine(node) => (node.0, PortIx::HOST),
             Place::Pod(pod) => self.pods[pod.0].expect("the pod was not removed"),

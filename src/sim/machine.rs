@@ -3,6 +3,8 @@
 //! A [`Daemon`] is the in-memory state of one daemon process. Across restarts, a [`Machine`] keeps
 //! what is on disk (gossip state, addresses) and in the kernel (pods and their interfaces).
 
+mod named;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,9 +29,8 @@ use vswitch::config::Config;
 use vswitch::counters::Totals;
 use vswitch::frame::{BATCH_MAX, Batch, Frame, Ingress};
 use vswitch::mac::Mac;
-use vswitch::policy::{Established, PolicyTable};
+use vswitch::policy::Established;
 use vswitch::port::{NodeIx, PortIx};
-use vswitch::service::ServiceTable;
 use vswitch::sim::{Host, HostConfig, SwitchSim};
 use vswitch::tables::{Awaited, Node as OwnNode, ROUTER_V6, Tables, TablesBuilder};
 use vswitch::verdict::Reason;
@@ -90,6 +91,7 @@ pub(super) struct Machine {
     has_host_port: bool,
     daemon: Option<Daemon>,
     runs: u64,
+    named: named::Named,
     offences: VecDeque<RejectedDatagram>,
     /// Accounting violations from earlier daemon runs.
     pub(super) violations: Vec<String>,
@@ -141,6 +143,7 @@ impl Machine {
             has_host_port: false,
             daemon: None,
             runs: 0,
+            named: named::Named::default(),
             offences: VecDeque::new(),
             violations: Vec::new(),
         }
@@ -183,7 +186,7 @@ impl Machine {
             needs_poll: true,
             hosts_wake: None,
         });
-        self.publish();
+        self.advertise_pods(now);
         self.poll(underlay);
     }
 
@@ -300,23 +303,24 @@ impl Machine {
         }
         let host = self.make_pod_host(&addresses, seed);
         let addresses: Vec<_> = addresses.into_iter().map(|(_, address)| address).collect();
-        let pod = compile::Pod { port, mac: host.mac, mtu: host.mtu, addresses, is_pod: true };
+        let pod = compile::Pod { port, mac: host.mac, mtu: host.mtu, addresses, is_pod: false };
         self.pods.insert(port, pod);
         if let Some(daemon) = &mut self.daemon {
             daemon.switch.attach(port, Host::new(&host, now));
         }
-        self.publish();
+        self.publish(now);
         Ok(port)
     }
 
     /// Removes a pod and releases its addresses.
-    pub(super) fn remove_pod(&mut self, port: PortIx) {
+    pub(super) fn remove_pod(&mut self, port: PortIx, now: Instant) {
+        self.named.pods.remove(&port);
         self.pods.remove(&port);
         self.hosts.remove(&port);
         if let Some(daemon) = &mut self.daemon {
             daemon.switch.detach(port);
         }
-        self.publish();
+        self.advertise_pods(now);
     }
 
     /// Queues a received datagram. Returns whether its port has a listener.
@@ -381,6 +385,7 @@ impl Machine {
             let offences = Arc::clone(&daemon.offences);
             self.record_rejections(&offences);
         }
+        self.serve_dns();
     }
 
     /// Persists, sends and applies gossip's output, as the gossip agent does.
@@ -402,7 +407,8 @@ impl Machine {
         let is_new =
             daemon.published.as_ref().is_none_or(|map| !Arc::ptr_eq(map, daemon.gossip.map()));
         let is_proven = daemon.gossip.lease_state().may_reach_peers();
-        let is_new = is_new || is_proven != daemon.was_proven;
+        let is_new =
+            is_new || is_proven != daemon.was_proven || self.named.is_behind(&daemon.gossip);
         daemon.was_proven = is_proven;
         let held = match daemon.gossip.lease_state() {
             LeaseState::Held { prefixes } => Some(prefixes),
@@ -419,9 +425,9 @@ impl Machine {
             self.lease = HeldLease::new(&prefixes);
             underlay.trace.note(underlay.clock.elapsed(), TraceEvent::Lease(self.node, prefixes));
             self.set_up_host(now);
-            self.publish();
+            self.publish(now);
         } else if is_new {
-            self.publish();
+            self.publish(now);
         }
         if is_over {
             underlay.trace.note(underlay.clock.elapsed(), TraceEvent::Left(self.node));
@@ -454,11 +460,14 @@ impl Machine {
     /// Creates the host's network stack behind `weft0` for the current lease.
     fn set_up_host(&mut self, now: Instant) {
         self.has_host_port = true;
-        let addresses = self.own_addresses().into_iter().map(|address| match address {
-            // smoltcp routes need a gateway, so make everything on-link; the switch answers ARP.
-            IpAddr::V4(_) => IpNetwork::new(address, 0),
-            IpAddr::V6(_) => IpNetwork::new(address, 128),
-        });
+        let addresses =
+            self.own_addresses().into_iter().chain(self.named.dns_address()).map(|address| {
+                match address {
+                    // smoltcp routes need a gateway, so make everything on-link; the switch answers ARP.
+                    IpAddr::V4(_) => IpNetwork::new(address, 0),
+                    IpAddr::V6(_) => IpNetwork::new(address, 128),
+                }
+            });
         let config = HostConfig {
             mac: Mac::HOST,
             mtu: self.pod_mtu(),
@@ -468,7 +477,9 @@ impl Machine {
             seed: self.runs,
         };
         if let Some(daemon) = &mut self.daemon {
-            daemon.switch.attach(PortIx::HOST, Host::new(&config, now));
+            let mut host = Host::new(&config, now);
+            self.named.listen(&mut host);
+            daemon.switch.attach(PortIx::HOST, host);
         }
     }
 
@@ -496,7 +507,8 @@ impl Machine {
     }
 
     /// Rebuilds and applies the switch tables.
-    fn publish(&mut self) {
+    fn publish(&mut self, now: Instant) {
+        let (services, policies) = self.compile_objects(now);
         let mut pods: Vec<_> = self.pods.values().cloned().collect();
         let (node, mtu) = (self.own_node(), self.pod_mtu());
         let Some(daemon) = &mut self.daemon else { return };
@@ -520,8 +532,8 @@ impl Machine {
             } else {
                 Vec::new()
             },
-            services: Arc::new(ServiceTable::empty()),
-            policies: Arc::new(PolicyTable::off()),
+            services,
+            policies,
             established: Established::default(),
         };
         let (tables, left_out) = compile::compile(inputs);

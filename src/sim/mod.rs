@@ -52,6 +52,7 @@
 //! | add, crash, restart or remove nodes | [`Cluster::add_node`], [`Cluster::kill`], [`Cluster::start`], [`Cluster::leave`] |
 //! | manage pods | [`Cluster::add_pod`], [`Cluster::remove_pod`]; [`Cluster::host`] is a pod's network stack |
 //! | send traffic | [`Cluster::ping`], [`Cluster::udp`], [`Cluster::tcp`], or directly through [`Cluster::host`] |
+//! | test Services, policies and DNS | [`Cluster::set_manifests`], [`Cluster::add_named_pod`], [`Cluster::resolve`], [`Cluster::connect`] |
 //! | inject network faults | [`Cluster::set_faults`], [`Cluster::set_link`], [`Cluster::set_link_mtu`], [`Cluster::partition`] |
 //! | inject arbitrary frames and datagrams | [`Cluster::inject_frame`], [`Cluster::inject_datagram`] |
 //! | capture underlay traffic | [`Cluster::start_capture`], [`Cluster::take_capture`], [`pcap::write`] |
@@ -61,7 +62,7 @@
 //!
 //! Differences from a real node:
 //!
-//! - There are no Services or network policies.
+//! - Nodes have the default settings for Services, policies and DNS. DNS has no upstream servers.
 //! - Pods use smoltcp, which fragments only IPv4 and treats the node's whole subnet as on-link.
 //! - Each node has one worker.
 //! - Packets that pods send while their daemon is down are lost.
@@ -70,6 +71,8 @@ mod builder;
 mod check;
 mod cluster;
 mod machine;
+mod manifests;
+mod objects;
 pub mod pcap;
 mod place;
 mod trace;
@@ -79,6 +82,7 @@ mod underlay;
 pub use self::builder::{ClusterBuilder, NodeOptions};
 pub use self::cluster::Cluster;
 pub use self::machine::PodError;
+pub use self::manifests::ManifestError;
 pub use self::place::{Family, Node, Place, Pod};
 pub use self::trace::{Trace, TraceEvent};
 pub use self::traffic::{Heard, Transfer};

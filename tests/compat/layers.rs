@@ -19,7 +19,7 @@ const WEFT: Layers = Layers {
     modules: &[
         "share",
         "announce api bench dns events health_check kubernetes networks reload",
-        "compile",
+        "compile segments",
         "host policy",
         "explain fast_path",
         "control",
@@ -35,7 +35,7 @@ const VSWITCH: Layers = Layers {
     source: "vswitch/src",
     modules: &[
         "config counters frame ix mac sync verdict wire",
-        "flows offload policy port prefix_map service share tables",
+        "flows observe offload policy port prefix_map service share tables",
         "device pipeline",
         "runtime sim",
     ],

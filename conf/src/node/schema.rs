@@ -106,6 +106,7 @@ pub static SECTIONS: &[Section] = &[
     SWITCH,
     data_path::FAST_PATH,
     data_path::ROUTING,
+    data_path::SEGMENTS,
     HOST,
     FIREWALL,
     LINK_LOCAL,

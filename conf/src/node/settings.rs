@@ -39,6 +39,9 @@ pub struct Settings {
     /// How pod traffic travels between nodes.
     #[serde(default)]
     pub routing: RoutingConfig,
+    /// Ethernet broadcast domains across nodes.
+    #[serde(default)]
+    pub segments: SegmentsConfig,
 }
 
 impl From<NodeConfig> for Settings {
@@ -53,6 +56,7 @@ impl From<NodeConfig> for Settings {
             reclaim: ReclaimConfig::default(),
             fast_path: FastPathConfig::default(),
             routing: RoutingConfig::default(),
+            segments: SegmentsConfig::default(),
         }
     }
 }
@@ -110,6 +114,21 @@ impl FastPathMode {
 pub struct RoutingConfig {
     /// Whether nodes on one subnet exchange pod traffic without encapsulation.
     pub direct: bool,
+}
+
+/// The `[segments]` section.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct SegmentsConfig {
+    /// The UDP port that carries L2 segments.
+    pub port: u16,
+}
+
+impl Default for SegmentsConfig {
+    fn default() -> Self {
+        Self { port: 4788 }
+    }
 }
 
 /// The `[advertise]` section.

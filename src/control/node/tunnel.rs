@@ -99,9 +99,9 @@ impl NodeState {
         Ok(tunnel.status)
     }
 
-    /// Whether the tunnel may send through only one device.
-    pub(in crate::control) fn is_tunnel_bound(&self) -> bool {
-        self.tunnel_device.is_some()
+    /// The only device through which the tunnel may send.
+    pub(in crate::control) fn tunnel_device(&self) -> Option<&str> {
+        self.tunnel_device.as_deref()
     }
 
     pub(in crate::control) fn add_kernel_drops(&mut self, packets: u64) {

@@ -1,6 +1,7 @@
 //! The node's status reports for the admin API and metrics.
 
 mod capabilities;
+mod explain;
 mod ipam;
 mod leases;
 mod policies;
@@ -32,8 +33,6 @@ use crate::api::{
     PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
 };
 use crate::dns::report::DnsStatus;
-use crate::explain::world::Topology;
-use crate::explain::{self, Explained, Known, Query};
 
 /// Maximum number of unauthenticated senders listed as problems.
 const UNAUTHENTICATED_SHOWN: usize = 8;
@@ -185,23 +184,6 @@ impl View<'_> {
     pub(super) fn dns_status(&self) -> Option<DnsStatus> {
         let resolver = self.cluster.resolver()?;
         Some(DnsStatus::of(resolver, &self.cx.config.dns, &self.cluster.dns_addresses().borrow()))
-    }
-
-    pub(super) fn explain(&self, query: &Query) -> Result<Explained, String> {
-        let state = self.cluster.shared().read();
-        let mut world = Topology::of_map(self.node.map(), &state);
-        world.add_unnamed(self.pods.pod_map());
-        world.add(&self.cx.identity.name);
-        let tables = self.engine.tables();
-        explain::explain(
-            &Known {
-                config: &self.cx.config,
-                state: &state,
-                world: &world,
-                own: Some((&self.cx.identity.name, &tables)),
-            },
-            query,
-        )
     }
 
     /// Returns all known nodes, sorted by name.

@@ -28,3 +28,15 @@ pub(super) const ROUTING: Section = Section {
               probes of the direct path fail.",
     }],
 };
+
+pub(super) const SEGMENTS: Section = Section {
+    name: "segments",
+    doc: "[L2 segments](vms.md#l2-segments): Ethernet broadcast domains across nodes.",
+    fields: &[Field {
+        name: "port",
+        kind: Kind::Whole { min: 1, max: 65_535, unit: "" },
+        default: Default::Fixed,
+        doc: "UDP port of the segments' VXLAN traffic. It is open only while this node has a member \
+              of a segment. Use the same port on all nodes.",
+    }],
+};

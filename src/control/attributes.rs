@@ -1,0 +1,85 @@
+//! The attributes that nodes share through the replicated table.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnetwork::IpNetwork;
+use overlay::agent::Sharing;
+use overlay::entries::{Entries, Key, Replica};
+use overlay::node_id::NodeId;
+use overlay::subnet::{Member, SubnetMap};
+use serde::{Deserialize, Serialize};
+
+use super::Control;
+
+/// What a node advertises besides its record. Readers ignore unknown fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Attributes {
+    /// The L2 segments in which it has members, and the port that carries them.
+    pub(super) segments: BTreeSet<String>,
+    pub(super) segment_port: u16,
+    /// The prefixes that are routed to its ports.
+    pub(super) prefixes: Vec<IpNetwork>,
+}
+
+/// This node's attributes and those of the others.
+#[derive(Debug, Default)]
+pub(super) struct NodeAttributes {
+    pub(super) channels: Sharing,
+    own: Attributes,
+    seen: Entries,
+    others: BTreeMap<NodeId, Attributes>,
+}
+
+impl NodeAttributes {
+    /// Changes this node's attributes, and advertises them if they differ.
+    pub(super) fn edit(&mut self, change: impl FnOnce(&mut Attributes)) {
+        let before = self.own.clone();
+        change(&mut self.own);
+        if self.own != before {
+            let text = serde_json::to_string(&self.own).expect("attributes have only string keys");
+            self.channels.own.send_modify(|own| own.attributes = text);
+        }
+    }
+
+    /// Iterates over the reachable peers that have attributes.
+    pub(super) fn peers<'a>(
+        &'a self,
+        map: &'a SubnetMap,
+        own: NodeId,
+    ) -> impl Iterator<Item = (&'a Member, &'a Attributes)> {
+        let has_any = !self.others.is_empty();
+        let peers = has_any.then(|| map.reachable(own)).into_iter().flatten();
+        peers.filter_map(|member| Some((member, self.others.get(&member.id)?)))
+    }
+
+    fn update(&mut self, entries: &Entries) {
+        self.others.retain(|id, _| entries.get(&Key::Node(*id)).is_some());
+        for entry in entries.differing(&self.seen) {
+            let Key::Node(id) = entry.key() else { continue };
+            let text = entry.value().filter(|text| !text.is_empty()).unwrap_or("{}");
+            let attributes = serde_json::from_str(text).unwrap_or_else(|error| {
+                tracing::warn!(node = %id, "ignoring a node's attributes: {error}");
+                Attributes::default()
+            });
+            self.others.insert(*id, attributes);
+        }
+        self.seen = entries.clone();
+    }
+}
+
+impl Control {
+    /// Returns the channels for the gossip agent.
+    pub(crate) fn sharing(&self) -> Sharing {
+        self.cx.attributes.channels.clone()
+    }
+
+    /// Applies gossip's view of the replicated table.
+    pub(crate) fn set_replica(&mut self, replica: &Replica) {
+        let before = self.remote_prefixes();
+        self.cx.attributes.update(&replica.entries);
+        self.cx.dirty.tables |= before != self.remote_prefixes();
+        self.configure_segments();
+        self.reconcile();
+    }
+}

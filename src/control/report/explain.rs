@@ -1,0 +1,67 @@
+//! Explanations from the live state, including the health of this node's tunnels.
+
+use std::net::SocketAddr;
+
+use conf::cluster::Protocol;
+
+use super::View;
+use crate::control::problems::Topic;
+use crate::explain::world::Topology;
+use crate::explain::{self, Explained, Known, Query, Verdict};
+
+impl View<'_> {
+    pub(in crate::control) fn explain(&self, query: &Query) -> Result<Explained, String> {
+        let mut explained = self.with_known(|known| explain::explain(known, query))?;
+        let Explained { answer, details } = &mut explained;
+        let down =
+            |endpoint: &String| self.dead_tunnel(details.node.as_deref()?, endpoint.parse().ok()?);
+        let down = Vec::from_iter(answer.endpoints.iter().filter_map(down));
+        if let (Verdict::Forward, Some(node)) = (answer.verdict, down.first()) {
+            let text = format!(
+                "the tunnel between {} and {node} is down (`weft nodes`)",
+                self.cx.identity.name
+            );
+            match down.len() == answer.endpoints.len() {
+                true => (answer.verdict, answer.reason) = (Verdict::Drop, text),
+                false => details
+                    .notes
+                    .push(format!("{} of the endpoints are unreachable: {text}", down.len())),
+            }
+        }
+        Ok(explained)
+    }
+
+    pub(in crate::control) fn resolve(
+        &self,
+        query: &Query,
+    ) -> Result<(Protocol, [SocketAddr; 2]), String> {
+        self.with_known(|known| explain::resolve(known, query))
+    }
+
+    /// Returns the other node, if the way from the node `from` to `to` is one of this node's tunnels
+    /// and is down.
+    fn dead_tunnel(&self, from: &str, to: SocketAddr) -> Option<&str> {
+        let (own, map) = (self.cx.identity.id, self.node.map());
+        let mut members = map.members.values().filter(|it| it.state.is_active());
+        let source = members.clone().find(|it| it.name == from)?;
+        let target = members
+            .find(|it| it.underlay == to.ip() || it.prefixes().any(|net| net.contains(to.ip())))?;
+        let other =
+            [(source, target), (target, source)].into_iter().find(|(one, _)| one.id == own)?.1;
+        self.cx
+            .diagnostics
+            .problems
+            .contains_key(&Topic::Data(other.underlay))
+            .then_some(&other.name)
+    }
+
+    fn with_known<T>(&self, evaluate: impl FnOnce(&Known<'_>) -> T) -> T {
+        let state = self.cluster.shared().read();
+        let mut world = Topology::of_map(self.node.map(), &state);
+        world.add_unnamed(self.pods.pod_map());
+        world.add(&self.cx.identity.name);
+        let tables = self.engine.tables();
+        let own = Some((self.cx.identity.name.as_str(), &*tables));
+        evaluate(&Known { config: &self.cx.config, state: &state, world: &world, own })
+    }
+}

@@ -1,0 +1,264 @@
+//! `lab.toml`: a lab's nodes, pods, segments and manifests.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use conf::cluster::names;
+use conf::source::scan::Found;
+use ipnetwork::IpNetwork;
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::cluster::{Lab, UNDERLAY, WORLD};
+use super::config::{Family, LabConfig};
+use super::{daemon, plugin};
+
+const FILE_LEN_MAX: u64 = 1 << 20;
+const NODES_MAX: u8 = 50;
+const PODS_PER_NODE_MAX: usize = 250;
+
+/// A validated lab file.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LabFile {
+    nodes: Spanned<u8>,
+    mtu: Option<Spanned<u16>>,
+    ipv6: Option<bool>,
+    #[serde(default)]
+    underlay: Family,
+    /// Sections for every node's `weft.toml`.
+    config: Option<Spanned<String>>,
+    #[serde(default)]
+    manifests: Vec<Spanned<PathBuf>>,
+    #[serde(default)]
+    pods: BTreeMap<Spanned<String>, Pod>,
+    #[serde(default)]
+    segments: BTreeMap<Spanned<String>, Members>,
+    /// The contents of the manifests.
+    #[serde(skip)]
+    texts: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Pod {
+    node: Spanned<String>,
+    namespace: Option<Spanned<String>>,
+    #[serde(default)]
+    labels: BTreeMap<Spanned<String>, String>,
+}
+
+/// The addresses of each pod in a segment.
+type Members = BTreeMap<Spanned<String>, Vec<Spanned<String>>>;
+
+/// An error and its byte offset.
+type Fault = (usize, String);
+
+fn check<T>(value: &Spanned<T>, result: Result<(), impl ToString>) -> Result<(), Fault> {
+    result.map_err(|why| (value.span().start, why.to_string()))
+}
+
+fn require<T>(value: &Spanned<T>, holds: bool, why: &str) -> Result<(), Fault> {
+    check(value, if holds { Ok(()) } else { Err(why) })
+}
+
+impl LabFile {
+    /// Reads a lab file and its manifests.
+    ///
+    /// # Errors
+    /// Names the file and line of the first error.
+    pub fn load(path: &Path) -> Result<Self> {
+        let (mut bytes, name) = (Vec::new(), path.display());
+        let read =
+            File::open(path).and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut bytes));
+        ensure!(
+            read.with_context(|| format!("cannot read {name}"))? as u64 <= FILE_LEN_MAX,
+            "{name} exceeds 1 MiB"
+        );
+        let text = conf::text::decode(&bytes)
+            .map_err(|error| anyhow!("{name}:{}: invalid {}", error.line, error.encoding))?;
+        let mut file = Self::parse(path, &text)?;
+        for manifest in file.manifests.clone() {
+            let read = read_manifests(&path.with_file_name(manifest.get_ref()), &file);
+            file.texts.extend(read.map_err(|why| at(path, &text, (manifest.span().start, why)))?);
+        }
+        Ok(file)
+    }
+
+    /// Validates the text of the lab file at `path`, without reading its manifests.
+    ///
+    /// # Errors
+    /// Names the file and line of the first error.
+    pub fn parse(path: &Path, text: &str) -> Result<Self> {
+        let parsed = toml::from_str::<Self>(text);
+        let parsed = parsed
+            .map_err(|error| (error.span().map_or(0, |it| it.start), error.message().to_owned()));
+        parsed
+            .and_then(|file| file.validate().map(|()| file))
+            .map_err(|fault| at(path, text, fault))
+    }
+
+    /// Returns the settings of the lab `name`, which has no pods yet.
+    pub fn config(&self, name: &str) -> LabConfig {
+        let default = LabConfig::new(name);
+        LabConfig {
+            nodes: *self.nodes.get_ref(),
+            pods_per_node: 0,
+            ipv6: self.ipv6.unwrap_or(default.ipv6),
+            underlay_mtu: self.mtu.as_ref().map_or(default.underlay_mtu, |mtu| *mtu.get_ref()),
+            underlay: self.underlay,
+            extra: self.config.as_ref().map(|it| it.get_ref().clone()).unwrap_or_default(),
+            ..default
+        }
+    }
+
+    fn validate(&self) -> Result<(), Fault> {
+        let (config, count) = (self.config("lab"), *self.nodes.get_ref());
+        require(&self.nodes, (1..=NODES_MAX).contains(&count), "nodes: expected 1 to 50")?;
+        self.mtu.as_ref().map_or(Ok(()), |mtu| check(mtu, config.check()))?;
+        if let Some(extra) = &self.config {
+            let settings = daemon::check_extra(&config);
+            check(extra, settings.map(drop).map_err(|why| format!("config: {why}")))?;
+        }
+        let mut pods_on = BTreeMap::from_iter((1..=count).map(|number| (format!("n{number}"), 0)));
+        for (name, pod) in &self.pods {
+            check(
+                name,
+                names::dns1123_label(name.get_ref()).map_err(|why| format!("pod name: {why}")),
+            )?;
+            let is_numbered = name
+                .get_ref()
+                .strip_prefix('n')
+                .is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()));
+            let is_reserved =
+                is_numbered || [UNDERLAY, WORLD, "localhost"].contains(&name.get_ref().as_str());
+            require(name, !is_reserved, "this name is reserved for the lab's own hosts and pods")?;
+            let pods = pods_on.get_mut(pod.node.get_ref());
+            let pods = pods
+                .ok_or_else(|| (pod.node.span().start, format!("node: expected n1 to n{count}")))?;
+            *pods += 1;
+            require(name, *pods <= PODS_PER_NODE_MAX, "a node has at most 250 pods")?;
+            if let Some(namespace) = &pod.namespace {
+                check(
+                    namespace,
+                    names::dns1123_label(namespace.get_ref())
+                        .map_err(|why| format!("namespace: {why}")),
+                )?;
+            }
+            for (key, value) in &pod.labels {
+                check(key, overlay::pods::label_fault(key.get_ref(), value).map_or(Ok(()), Err))?;
+            }
+        }
+        for (name, members) in &self.segments {
+            check(
+                name,
+                names::dns1123_label(name.get_ref()).map_err(|why| format!("segment name: {why}")),
+            )?;
+            let is_free =
+                name.get_ref().len() < 16 && !["lo", "eth0"].contains(&name.get_ref().as_str());
+            require(
+                name,
+                is_free,
+                "a segment names an interface: use at most 15 characters, and not `lo` or `eth0`",
+            )?;
+            for (pod, addresses) in members {
+                require(pod, self.pods.contains_key(pod), "there is no such pod under [pods]")?;
+                let mut families = Vec::new();
+                for text in addresses {
+                    let address = text
+                        .get_ref()
+                        .parse::<IpNetwork>()
+                        .ok()
+                        .filter(|_| text.get_ref().contains('/'));
+                    require(
+                        text,
+                        address.is_some(),
+                        "expected an address with a prefix length, such as 192.168.50.2/24",
+                    )?;
+                    let family = address.map(|it| it.is_ipv4());
+                    require(
+                        text,
+                        !families.contains(&family),
+                        "a pod has at most one address per family",
+                    )?;
+                    families.push(family);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the manifests, nodes, pods and segments to an empty lab.
+    ///
+    /// # Errors
+    /// Fails if a node or a pod cannot be created.
+    pub fn build(&self, lab: &mut Lab) -> Result<()> {
+        for (number, text) in self.texts.iter().enumerate() {
+            fs::write(lab.manifests().join(format!("lab-{number:04}.yaml")), text)?;
+        }
+        lab.add_nodes(*self.nodes.get_ref())?;
+        for (name, Pod { node, namespace, labels }) in &self.pods {
+            let namespace = namespace.as_ref().map_or(plugin::NAMESPACE, |it| it.get_ref());
+            let labels =
+                labels.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
+            lab.add_named_pod(node.get_ref(), name.get_ref(), namespace, labels)?;
+        }
+        for (segment, members) in &self.segments {
+            for (pod, addresses) in members {
+                let addresses: Result<Vec<_>, _> =
+                    addresses.iter().map(|it| it.get_ref().parse()).collect();
+                lab.join_segment(pod.get_ref(), segment.get_ref(), &addresses?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the texts of a manifest file or directory, if all of its objects are valid.
+fn read_manifests(path: &Path, file: &LabFile) -> Result<Vec<String>, String> {
+    let (directory, state) =
+        conf::source::load(path, daemon::check_extra(&file.config("lab"))?.allocation())?;
+    if let Some(refused) = directory.refused(&state).first() {
+        return Err(refused.to_string());
+    }
+    let texts = conf::source::read(path)?.into_iter();
+    Ok(texts
+        .filter_map(|found| if let Found::Text { text, .. } = found { Some(text) } else { None })
+        .collect())
+}
+
+fn at(path: &Path, text: &str, (offset, why): Fault) -> anyhow::Error {
+    let line = text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
+    anyhow!("{}:{line}: {why:.500}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_file_and_line() {
+        for (rest, expected) in [
+            ("node = 1", "lab.toml:2: unknown field"),
+            ("mtu = 100", "lab.toml:2: the underlay's MTU"),
+            ("config = '[nonsense]'", "lab.toml:2: config:"),
+            ("config = '[paths]'", "lab.toml:2: config:"),
+            ("[pods.a]\nnode = 'n3'", "lab.toml:3: node: expected n1 to n2"),
+            ("[pods.n1]\nnode = 'n1'", "lab.toml:2: this name is reserved"),
+            ("[pods.'../a']\nnode = 'n1'", "lab.toml:2: pod name"),
+            ("[pods.a]\nnode = 'n1'\nlabels = { a = 'b c' }", "lab.toml:4: label a"),
+            ("[segments.lan]\na = []", "lab.toml:3: there is no such pod"),
+            (
+                "[pods.a]\nnode = 'n1'\n[segments.lan]\na = ['10.0.0.1']",
+                "lab.toml:5: expected an address",
+            ),
+        ] {
+            let error =
+                LabFile::parse(Path::new("lab.toml"), &format!("nodes = 2\n{rest}")).unwrap_err();
+            assert!(error.to_string().starts_with(expected), "{error}");
+        }
+    }
+}
