@@ -12,6 +12,7 @@ pub(crate) mod daemon;
 pub(crate) mod damage;
 pub(crate) mod foreign;
 pub(crate) mod frames;
+pub(crate) mod manual;
 pub(crate) mod ovs;
 pub(crate) mod place;
 pub(crate) mod service;

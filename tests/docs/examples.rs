@@ -27,6 +27,10 @@ fn configuration_examples_are_valid() {
             toml::from_str::<toml::Table>(&text).unwrap();
             continue;
         }
+        if text.starts_with("nodes = ") {
+            weft::lab::LabFile::parse(&path, &text).unwrap();
+            continue;
+        }
         for (key, value) in [("network", "\"example\""), ("seeds", "[]")] {
             if !text.lines().any(|line| line.starts_with(&format!("{key} "))) {
                 text.insert_str(0, &format!("{key} = {value}\n"));

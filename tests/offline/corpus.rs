@@ -17,6 +17,11 @@ fn ingress() {
     replay("ingress", targets::ingress);
 }
 
+#[test]
+fn lab_file() {
+    replay("lab_file", targets::lab_file);
+}
+
 fn replay(name: &str, target: fn(&[u8])) {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(name);
     let mut inputs = 0;

@@ -1,4 +1,4 @@
-//! Fuzz targets for policies and Ingresses, from manifests to verdicts.
+//! Fuzz targets for lab files, and for policies and Ingresses from manifests to verdicts.
 
 use std::net::IpAddr;
 
@@ -69,5 +69,13 @@ pub fn ingress(input: &[u8]) {
         let path = target.split('?').next().unwrap_or_default();
         assert!(path.starts_with('/') && !path.split('/').any(|it| it == ".."), "{target}");
         assert!(!target.contains(['\r', '\n', ' ']), "{target}");
+    }
+}
+
+/// A lab file is either valid or rejected with its name.
+pub fn lab_file(input: &[u8]) {
+    match weft::lab::LabFile::parse("lab.toml".as_ref(), &String::from_utf8_lossy(input)) {
+        Ok(file) => assert_ne!(file.config("lab").nodes, 0),
+        Err(error) => assert!(error.to_string().starts_with("lab.toml:"), "{error}"),
     }
 }

@@ -1,12 +1,14 @@
 //! The operations of the soak. Each records what it is allowed to break.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
+use weft::api::observe::CaptureQuery;
 use weft::lab::{Family, Plan, UNDERLAY, WORLD};
 
 use super::cluster::{Cluster, HOST_PORT, NODE_PORTS, NODES, PEER_PORT, PORT, SINGLE};
@@ -43,6 +45,8 @@ pub(super) enum Operation {
     /// Blocks the tunnel to a node until `weft status` reports it.
     BlockTunnel(&'static str),
     Damage(&'static str, &'static str),
+    /// Captures on a node, which moves its cached flows to the switch and back.
+    Capture(&'static str),
 }
 
 /// The policy in effect. None of them denies a long-lived connection.
@@ -62,7 +66,7 @@ impl Operation {
         use Policy::{AllowAll, DenyEgress, DenyIngress, OnlyFromStablePods};
         let node = *NODES.choose(rng).unwrap();
         let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
-        match rng.random_range(0..19) {
+        match rng.random_range(0..20) {
             0..=2 => Self::ReplacePod(node),
             3 => Self::RemovePod(node),
             4 => Self::ChangeService { is_local: rng.random(), is_node_port: rng.random() },
@@ -76,6 +80,7 @@ impl Operation {
             15 => Self::ReuseSourcePort(node, rng.random_range(20_000..20_004)),
             16 => Self::SendOversized(node),
             17 => Self::BlockTunnel(node),
+            18 => Self::Capture(node),
             _ => Self::Damage(node, DAMAGES.choose(rng).unwrap().0),
         }
     }
@@ -112,6 +117,13 @@ impl Cluster {
             Operation::ReuseSourcePort(node, port) => self.reuse_source_port(node, port),
             Operation::SendOversized(node) => self.send_oversized(node),
             Operation::BlockTunnel(node) => self.block_tunnel(node),
+            Operation::Capture(node) => {
+                self.wait_until_ready(node);
+                let mut lines = 0..50;
+                let each =
+                    |_| lines.next().map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(()));
+                self.lab.admin(node).unwrap().capture(&CaptureQuery::default(), each).unwrap();
+            }
             Operation::Damage(node, damage) => {
                 // A command fails if an earlier operation has removed its target.
                 let script = format!("PATH=$PATH:/usr/sbin:/sbin; {damage}; true");

@@ -3,6 +3,7 @@
 mod forwarding;
 mod hostile;
 mod leases;
+mod manifests;
 mod membership;
 mod support;
 mod sweep;
