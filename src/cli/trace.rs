@@ -71,7 +71,10 @@ fn show(trace: &Trace, out: &mut impl Write) -> io::Result<()> {
             Reason::ALL.iter().find(|reason| Some(reason.as_str()) == hop.dropped.as_deref());
         reason.map_or(Ok(()), |reason| writeln!(out, "{}", reason.describe()))?;
         if let Some(node) = hop.to.as_deref().filter(|to| to.starts_with("node ")) {
-            writeln!(out, "The probe was not seen on {node}.")?;
+            writeln!(
+                out,
+                "No report from {node}: the probe or the report was lost, or the node runs too many captures."
+            )?;
         }
     }
     if !trace.silent_nodes.is_empty() {

@@ -164,6 +164,7 @@ impl LabFile {
                 is_free,
                 "a segment names an interface: use at most 15 characters, and not `lo` or `eth0`",
             )?;
+            let mut used = Vec::new();
             for (pod, addresses) in members {
                 require(pod, self.pods.contains_key(pod), "there is no such pod under [pods]")?;
                 let mut families = Vec::new();
@@ -185,6 +186,9 @@ impl LabFile {
                         "a pod has at most one address per family",
                     )?;
                     families.push(family);
+                    let ip = address.map(|it| it.ip());
+                    require(text, !used.contains(&ip), "another member has this address")?;
+                    used.push(ip);
                 }
             }
         }

@@ -87,6 +87,11 @@ impl Control {
         if added.is_err() && is_new {
             self.close_saved(&port)?;
         }
+        if added.is_ok() {
+            let mut netlink = Netlink::open()?;
+            let index = netlink.link(&device)?.index;
+            netlink.set_up(index)?;
+        }
         added
     }
 
