@@ -102,7 +102,7 @@ pub(crate) enum Translated {
 impl Translated {
     /// The destination after DNAT. It includes the port, so that a pod cannot use a Service to
     /// reach a blocked one.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn destination(&self) -> (IpAddr, u16) {
         let to = match self {
             Self::Packet(hit) | Self::Error(_, hit) => hit.packed(),
@@ -129,7 +129,7 @@ impl Translated {
     }
 
     /// Whether the packet must pass through the host, whatever its destination.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_for_host(&self) -> bool {
         match self {
             Self::Packet(hit) | Self::Error(_, hit) => is_for_host(hit),
@@ -160,7 +160,7 @@ impl Translated {
 impl<'t> Stage<'t> {
     /// Load balances the packet in `frame`. `found` is its flow, if it is unfragmented and has
     /// ports.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn serve(&self, frame: &Frame, ip: &Ip, found: Option<&Hit>) -> Served {
         match found {
             // Most packets take this arm or the next.
@@ -368,6 +368,7 @@ impl<'t> Stage<'t> {
     }
 
     /// Whether a client's packet keeps its flow's endpoint.
+    #[inline(always)]
     fn stays(&self, hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
         let opens = flows::opens(tuple.protocol, mark);
         let generation = self.tables.services().generation();
@@ -396,6 +397,7 @@ impl<'t> Stage<'t> {
     }
 
     /// Implements the revalidation table in the module documentation.
+    #[inline(always)]
     fn is_right(&self, hit: &Hit, tuple: &Tuple, opens: bool) -> bool {
         if opens && hit.is_closing() {
             return false;
@@ -607,7 +609,7 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
     is_tcp && is_asked && !answers && !is_masqueraded
 }
 
-#[inline]
+#[inline(always)]
 fn is_for_host(hit: &Hit) -> bool {
     matches!(
         (hit.service, hit.direction),

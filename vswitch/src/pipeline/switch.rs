@@ -8,8 +8,8 @@
 //! that stage, packets of established flows may skip the rest: see `fast_path`.
 //!
 //! [`Switch::forward`] drains a batch and updates the counters, and `decide` runs the stages for
-//! one frame. Nothing here allocates or logs, only captures read the clock, and only flow table updates and
-//! fragment or affinity lookups take a lock.
+//! one frame. Nothing here allocates or logs, only captures read the clock, and only flow table
+//! updates and fragment or affinity lookups take a lock.
 //!
 //! Per-frame functions are always inlined, because the call overhead would equal their work.
 
@@ -354,7 +354,7 @@ impl Switch {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn serve(
         &self,
         round: &Round<'_, '_>,
@@ -720,7 +720,15 @@ fn check_link(tables: &Tables, sender: Sender<'_>, headers: &Headers) -> Result<
     }
 }
 
+/// Admits a source address that is not the port's own, if it is routed to the port.
+#[cold]
+#[inline(never)]
+fn admit_routed(tables: &Tables, entry: &PortEntry, ip: &Ip) -> Result<(), Reason> {
+    if tables.is_behind(entry, ip.source) { Ok(()) } else { Err(Reason::Spoofed) }
+}
+
 /// Whether the sender may use the packet's source address.
+#[inline(always)]
 fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), Reason> {
     match sender {
         Sender::Node(node) if tables.route(ip.source) == Route::Node(node) => Ok(()),
@@ -728,8 +736,7 @@ fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), Reason> {
         Sender::Port(_) if is_to_router_on_link(ip) => Ok(()),
         Sender::Port(entry) => match entry.kind {
             PortKind::Pod if entry.addresses.contains(&ip.source) => Ok(()),
-            PortKind::Pod if tables.is_behind(entry, ip.source) => Ok(()),
-            PortKind::Pod => Err(Reason::Spoofed),
+            PortKind::Pod => admit_routed(tables, entry, ip),
             PortKind::Host if is_martian(tables, ip.source) => Err(Reason::Martian),
             PortKind::Host if !tables.host_validates_sources() && is_of_pods(tables, ip.source) => {
                 Err(Reason::Spoofed)
@@ -813,7 +820,9 @@ fn is_for_tunnel(tables: &Tables, ip: &Ip) -> bool {
 fn is_tunnel(tables: &Tables, ip: &Ip, address: IpAddr, port: u16) -> bool {
     let suspicious = match ip.transport {
         Transport::Udp { .. } => {
-            [tables.node.vxlan_port, tables.node.gossip_port, tables.segment_port].contains(&port)
+            port == tables.node.vxlan_port
+                || port == tables.node.gossip_port
+                || port == tables.segment_port
         }
         Transport::Other => ip.protocol == udp::PROTOCOL && ip.fragment != Fragment::Later,
         Transport::Tcp { .. } | Transport::Sctp { .. } | Transport::Icmp { .. } => false,
