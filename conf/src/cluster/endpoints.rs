@@ -70,12 +70,12 @@ pub struct EndpointPort {
     pub targets: Box<[(u32, u16)]>,
 }
 
-/// Collects a Service's endpoints. Pod addresses are limited to `families`. An endpoint in a slice
-/// is explicit, so it takes precedence over a pod with the same address.
+/// Collects a Service's endpoints. Each pod comes with its readiness, and its addresses are limited
+/// to `families`. An endpoint in a slice takes precedence over a pod with the same address.
 pub(super) fn gather<'a>(
     service: &Service,
     families: &[IpFamily],
-    pods: impl IntoIterator<Item = &'a PodView>,
+    pods: impl IntoIterator<Item = (&'a PodView, bool)>,
     slices: impl IntoIterator<Item = &'a EndpointSlice>,
 ) -> ServiceEndpoints {
     let mut gathering = Gathering::default();
@@ -89,7 +89,7 @@ pub(super) fn gather<'a>(
         }
     }
     let from_slices = gathering.endpoints.len();
-    for pod in pods.into_iter().filter(|pod| !pod.is_finished()) {
+    for (pod, serving) in pods.into_iter().filter(|(pod, _)| !pod.is_finished()) {
         // Additional addresses belong to secondary interfaces.
         let addresses = one_of_each(&pod.addresses);
         for address in addresses.iter().filter(|ip| families.contains(&IpFamily::of(**ip))) {
@@ -106,7 +106,7 @@ pub(super) fn gather<'a>(
             if gathering.is_known(*address, from_slices) {
                 continue;
             }
-            gathering.add(from_pod(service, pod, *address), ports);
+            gathering.add(from_pod(service, pod, serving, *address), ports);
         }
     }
     gathering.finish()
@@ -128,8 +128,8 @@ fn from_slice(endpoint: &SliceEndpoint) -> Endpoint {
 }
 
 /// Builds the endpoint that the Kubernetes EndpointSlice controller would write for a pod.
-fn from_pod(service: &Service, pod: &PodView, address: IpAddr) -> Endpoint {
-    let (serving, terminating) = (pod.is_ready(), pod.is_terminating());
+fn from_pod(service: &Service, pod: &PodView, serving: bool, address: IpAddr) -> Endpoint {
+    let terminating = pod.is_terminating();
     let one = |name: &Option<Arc<str>>| name.iter().cloned().collect::<Box<[_]>>();
     let hints = match service.distribution {
         None => Hints::default(),

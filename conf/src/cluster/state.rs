@@ -102,6 +102,8 @@ pub struct ClusterState {
     pods_by_node: BTreeMap<Arc<str>, BTreeSet<ObjectName>>,
     pods_by_address: BTreeMap<IpAddr, BTreeSet<ObjectName>>,
     services_by_address: BTreeMap<IpAddr, BTreeSet<ObjectName>>,
+    /// Why the pod at each of these addresses fails its readiness probe.
+    unready: BTreeMap<IpAddr, String>,
 }
 
 type ByLabel = BTreeMap<(Arc<str>, Arc<str>), BTreeSet<Arc<str>>>;
@@ -160,6 +162,7 @@ impl ClusterState {
             pods_by_node: BTreeMap::new(),
             pods_by_address: BTreeMap::new(),
             services_by_address: BTreeMap::new(),
+            unready: BTreeMap::new(),
         }
     }
 
@@ -181,6 +184,24 @@ impl ClusterState {
             self.refresh_service(&id, &mut work.delta);
         }
         work.delta
+    }
+
+    /// Replaces the addresses of the pods that fail a readiness probe, each with the reason.
+    pub fn set_unready(&mut self, unready: BTreeMap<IpAddr, String>) -> Delta {
+        let before = std::mem::replace(&mut self.unready, unready);
+        let changed = (before.keys().chain(self.unready.keys()))
+            .filter(|address| before.contains_key(address) != self.unready.contains_key(address));
+        let pods = changed.flat_map(|address| self.pods_at(*address));
+        let services: BTreeSet<_> =
+            pods.flat_map(|pod| self.selecting(&pod.id.namespace, &pod.labels)).collect();
+        let mut delta = Delta::default();
+        services.iter().for_each(|id| self.refresh_service(id, &mut delta));
+        delta
+    }
+
+    /// Returns why a pod fails its readiness probe, if it does.
+    pub fn probe_failure(&self, pod: &PodView) -> Option<&str> {
+        pod.addresses.iter().find_map(|address| self.unready.get(address)).map(String::as_str)
     }
 
     fn apply_change(&mut self, change: Change, work: &mut Work) {
@@ -467,7 +488,9 @@ impl ClusterState {
         let slices = slices.map(AsRef::as_ref).filter(|slice| slice.proxied || !is_proxied);
         // Kubernetes overwrites the Endpoints object of a Service that has a selector.
         let slices = slices.filter(|slice| !computes || source_of(&slice.id.name).is_none());
-        endpoints::gather(service, families, selected.into_iter().flatten(), slices)
+        let pods = selected.into_iter().flatten();
+        let pods = pods.map(|pod| (pod, pod.is_ready() && self.probe_failure(pod).is_none()));
+        endpoints::gather(service, families, pods, slices)
     }
 
     /// Returns the Services in `namespace` whose selector matches `labels`.

@@ -12,9 +12,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::parse::probe::ProbeRule;
 use crate::cluster::parse::{Accepted, FieldProblem, Manifests, Refused, Title, mirror};
 use crate::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName, Pod, ServiceView};
 use crate::suggest::nearest;
+
+/// The prefix of the names under which applied objects appear as files. It sorts last, so the
+/// directory's own files take precedence.
+pub const APPLIED: &str = "~applied/";
 
 /// The files of a directory, and the objects that they define.
 #[derive(Debug, Default)]
@@ -26,6 +31,8 @@ pub struct Directory {
     problem: Option<String>,
     /// Whether that is because it does not exist.
     is_missing: bool,
+    /// By file.
+    probes: BTreeMap<String, Vec<ProbeRule>>,
 }
 
 #[derive(Debug, Default)]
@@ -33,6 +40,7 @@ struct File {
     manifests: Manifests,
     /// The read error, if any. The file's previous objects stay active.
     unreadable: Option<String>,
+    hash: u64,
 }
 
 impl Directory {
@@ -49,7 +57,7 @@ impl Directory {
         let closed = closed(&kept, &mut manifests.refused);
         manifests.accepted.extend(kept);
         manifests.accepted.extend(closed);
-        let new = File { manifests, unreadable: None };
+        let new = File { manifests, ..File::default() };
         self.replace(file, Some(new))
     }
 
@@ -60,6 +68,7 @@ impl Directory {
 
     /// Removes a file and its objects.
     pub fn remove_file(&mut self, file: &str) -> Vec<Change> {
+        self.probes.remove(file);
         self.replace(file, None)
     }
 
@@ -78,7 +87,7 @@ impl Directory {
     /// existed is not an error: it has no objects.
     pub fn read_error(&self) -> Option<String> {
         if let Some(problem) = &self.problem {
-            return (!self.is_missing || !self.files.is_empty()).then(|| problem.clone());
+            return (!self.is_missing || self.own_files() > 0).then(|| problem.clone());
         }
         self.files.iter().find_map(|(name, file)| {
             Some(format!("cannot read manifest {name:?}: {}", file.unreadable.as_ref()?))
@@ -133,6 +142,52 @@ impl Directory {
             Some((file.as_str(), *ix, found))
         });
         found.min_by_key(|(file, ix, found)| (found.is_kept, found.object.is_closed(), *file, *ix))
+    }
+
+    fn own_files(&self) -> usize {
+        self.files.keys().filter(|name| !name.starts_with(APPLIED)).count()
+    }
+
+    /// Replaces each change with the object's current state. Changes to files and to applied
+    /// objects come from different threads, and may arrive out of order.
+    pub fn refresh(&self, changes: &mut [Change]) {
+        for change in changes {
+            let key = match &*change {
+                Change::Set(object) => object.key(),
+                Change::Remove(key) => key.clone(),
+                Change::SetPod(_)
+                | Change::RemovePod { .. }
+                | Change::SetNode(_)
+                | Change::RemoveNode(_) => continue,
+            };
+            *change = match self.active(&key) {
+                Some(found) => Change::Set(found.object.clone()),
+                None => Change::Remove(key),
+            };
+        }
+    }
+
+    /// Records the probes and the hash of a file's text. Call this after [`Directory::set_file`].
+    pub(super) fn set_text(&mut self, file: &str, probes: Vec<ProbeRule>, hash: u64) {
+        let Some(known) = self.files.get_mut(file) else { return };
+        known.hash = hash;
+        // A rejected update leaves the previous probes active, like the previous objects.
+        if probes.is_empty() && known.manifests.refused.is_empty() {
+            self.probes.remove(file);
+        } else if !probes.is_empty() {
+            self.probes.insert(file.to_owned(), probes);
+        }
+    }
+
+    /// Iterates over the readiness probes of all objects.
+    pub fn probes(&self) -> impl Iterator<Item = &ProbeRule> {
+        self.probes.values().flatten()
+    }
+
+    /// A hash of the contents of the directory's own files, whatever their names. Zero without any.
+    pub fn digest(&self) -> u64 {
+        let own = self.files.iter().filter(|(name, _)| !name.starts_with(APPLIED));
+        own.fold(0, |sum, (_, file)| sum.wrapping_add(file.hash))
     }
 
     fn active(&self, key: &ObjectKey) -> Option<&Accepted> {
@@ -255,7 +310,7 @@ impl Directory {
 
     /// Counts objects by status. Cheaper than building a [`Listing`].
     pub fn counts(&self, state: &ClusterState) -> Counts {
-        let mut counts = Counts { files: self.files.len(), ..Counts::default() };
+        let mut counts = Counts { files: self.own_files(), ..Counts::default() };
         for file in self.files.values() {
             let Manifests { refused, ignored, accepted } = &file.manifests;
             counts.refused += refused.len() + usize::from(file.unreadable.is_some());

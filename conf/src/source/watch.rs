@@ -8,6 +8,7 @@ use super::manifests::Directory;
 use super::scan::Found;
 use super::scan_loop::{Scan, ScanLoop, ScanThread};
 use crate::cluster::Change;
+use crate::cluster::parse::probe::probes;
 use crate::cluster::parse::{Manifests, parse};
 
 /// A batch of changes from a source.
@@ -101,23 +102,43 @@ impl SharedDirectory {
     fn apply_files(
         &self,
         found: Vec<Found>,
-        mut parse: impl FnMut(&str, &str) -> Manifests,
+        parse: impl FnMut(&str, &str) -> Manifests,
     ) -> Option<Update> {
         let differs = self.lock().problem().is_some() || !found.is_empty();
         self.lock().set_problem(None);
+        differs.then_some(self.set_files(found, parse))
+    }
+
+    /// Changes files without affecting the state of the scan. This is also how
+    /// [applied objects](super::manifests::APPLIED) are added.
+    pub fn set_files(
+        &self,
+        found: Vec<Found>,
+        mut parse: impl FnMut(&str, &str) -> Manifests,
+    ) -> Update {
         let mut update = Update { changes: Vec::new(), files: 0 };
         for found in found {
             match found {
                 Found::Text { file, text } => {
                     // Parse outside the lock, since a large file takes a while.
-                    let manifests = parse(&file, &text);
-                    update.changes.extend(self.lock().set_file(&file, manifests));
+                    let (manifests, probes, hash) =
+                        (parse(&file, &text), probes(&text), fnv(&text));
+                    let mut directory = self.lock();
+                    update.changes.extend(directory.set_file(&file, manifests));
+                    directory.set_text(&file, probes, hash);
                     update.files += 1;
                 }
                 Found::Unreadable { file, reason } => self.lock().set_unreadable(&file, reason),
                 Found::Gone { file } => update.changes.extend(self.lock().remove_file(&file)),
             }
         }
-        differs.then_some(update)
+        update
     }
+}
+
+/// FNV-1a from zero. Nodes compare the result, so it must not change between releases.
+fn fnv(text: &str) -> u64 {
+    text.trim_end()
+        .bytes()
+        .fold(0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }

@@ -11,6 +11,7 @@
 
 mod closed;
 mod cluster_policy;
+mod document;
 mod guess;
 pub mod ingress;
 mod json;
@@ -20,6 +21,7 @@ pub(crate) mod mirror;
 mod plain;
 mod pod;
 mod policy;
+pub mod probe;
 mod reader;
 mod service;
 mod slice;
@@ -38,6 +40,7 @@ use std::sync::Arc;
 
 use serde::de::{Deserialize, Deserializer};
 
+pub use self::document::{Document, documents};
 use self::ingress::HttpObject;
 use self::json::Json;
 use self::reader::{Findings, Item, Report, shorten};
