@@ -29,6 +29,7 @@
 pub mod admin;
 pub mod announce;
 pub mod api;
+mod applied;
 pub mod bench;
 pub mod cli;
 pub mod compile;

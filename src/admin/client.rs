@@ -1,5 +1,6 @@
 //! A blocking client for the daemon's admin socket.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,6 +10,8 @@ use cni::rpc::{Client, ClientError};
 use conf::source::Listing;
 use ipnetwork::IpNetwork;
 
+use crate::api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
+use crate::api::containers::{Container, IDENTIFY_PATH};
 use crate::api::fast_path::{self, FastPathStatus};
 use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use crate::api::observe::{CaptureLine, CaptureQuery, Trace};
@@ -27,6 +30,9 @@ use crate::policy::matrix::{Matrix, Probe};
 
 /// Response timeout. Short, because the daemon responds from memory and the CLI should not hang.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Response timeout for requests that validate and store up to 10,000 objects.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client for a daemon's admin socket.
 #[derive(Debug, Clone)]
@@ -310,6 +316,45 @@ impl Admin {
     /// When the daemon does not answer or the query is invalid.
     pub fn trace(&self, query: &Query) -> Result<Trace> {
         wait(self.client.post("/v1/trace", query))
+    }
+
+    /// Applies objects, all or none.
+    pub(crate) fn apply(&self, request: &ApplyRequest) -> Result<Vec<Outcome>> {
+        self.write_objects(applied::PATH, request)
+    }
+
+    /// Deletes applied objects, all or none.
+    pub(crate) fn delete(&self, request: &DeleteRequest) -> Result<Vec<Outcome>> {
+        self.write_objects(applied::DELETE_PATH, request)
+    }
+
+    fn write_objects(
+        &self,
+        path: &str,
+        request: &(impl serde::Serialize + Sync),
+    ) -> Result<Vec<Outcome>> {
+        let client = self.client.clone().with_answer_timeout(WRITE_TIMEOUT);
+        wait(client.post(path, request)).map_err(|error| match error.downcast_ref() {
+            Some(ClientError::Refused { status: 400 | 409, message, .. }) => {
+                anyhow::anyhow!("nothing was changed:\n{message}")
+            }
+            _ => error,
+        })
+    }
+
+    /// Lists the applied objects, with the values of Secrets if `secrets` is set.
+    pub(crate) fn applied(&self, secrets: bool) -> Result<AppliedList> {
+        wait(self.client.get(&format!("{}?secrets={secrets}", applied::PATH)))
+    }
+
+    /// Returns whether each node has stored this node's applied objects.
+    pub(crate) fn replication(&self) -> Result<BTreeMap<String, Replication>> {
+        wait(self.client.get(applied::NODES_PATH))
+    }
+
+    /// Supplies the labels of a container that was attached without them.
+    pub(crate) fn identify(&self, container: &Container) -> Result<()> {
+        wait(self.client.post(IDENTIFY_PATH, container))
     }
 
     /// Detaches a host interface.

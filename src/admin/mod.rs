@@ -1,6 +1,8 @@
 //! The HTTP servers for the admin socket and for the metrics and health port.
 
+mod applied;
 pub mod client;
+pub(crate) mod docker;
 pub mod metrics;
 mod observe;
 mod probes;
@@ -144,6 +146,13 @@ pub async fn serve(
         .route("/v1/ports", post(add_port))
         .route("/v1/ports/{device}", delete(remove_port))
         .route("/v1/cni", post(cni))
+        .route(api::containers::IDENTIFY_PATH, post(identify_container))
+        .route(
+            api::containers::UNREADY_PATH,
+            get(async |State(control)| read(control, Control::unready).await),
+        )
+        .merge(applied::routes())
+        .merge(docker::routes())
         .with_state(control);
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await
 }
@@ -305,6 +314,14 @@ async fn cni(
     Json(request): Json<CniRequest>,
 ) -> Result<Json<CniResponse>, Response> {
     blocking(control, move |control| control.cni(&request)).await.map(Json)
+}
+
+async fn identify_container(
+    State(control): State<SharedControl>,
+    Json(container): Json<api::containers::Container>,
+) -> Result<Json<()>, Response> {
+    let done = blocking(control, move |control| control.identify(&container)).await?;
+    done.map(Json).map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
 }
 
 async fn release_address(

@@ -29,7 +29,9 @@
 //!
 //! Errors have a status of 400 or above and, if the request could be parsed, an [`ErrorBody`].
 
+pub(crate) mod applied;
 pub mod capability;
+pub(crate) mod containers;
 pub mod fast_path;
 pub mod ipam;
 pub mod observe;

@@ -132,7 +132,7 @@ fn wait_until_ready(admin: &Admin, timeout: Duration) -> Result<Status> {
 
 /// Sleeps between polls: the daemon sends no readiness notification.
 #[allow(clippy::disallowed_methods)]
-fn pause() {
+pub(super) fn pause() {
     std::thread::sleep(POLL_INTERVAL);
 }
 
@@ -165,7 +165,7 @@ fn file_of(list: &Value) -> String {
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, mode: u32, mut content: impl Read) -> Result<()> {
+pub(super) fn replace(path: &Path, mode: u32, mut content: impl Read) -> Result<()> {
     let directory = path.parent().unwrap_or_else(|| Path::new("/"));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let new = directory.join(format!(".{name}.{}.new", std::process::id()));

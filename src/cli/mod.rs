@@ -1,14 +1,18 @@
-//! The `weft` command line, which also runs as `weftd` or `weft-cni` when invoked by those names.
+//! The `weft` command line, which also runs as `weftd`, `weft-cni` or `weft-podman` under those
+//! names.
 
+mod apply;
 mod args;
 mod bench;
 mod capture;
 mod cni;
+mod containers;
 mod counters;
 mod demo;
 mod dns;
 mod explain;
 mod generate;
+mod get;
 mod ingress;
 mod ipam;
 mod key;
@@ -18,6 +22,7 @@ mod lines;
 mod nodes;
 mod objects;
 mod offline;
+mod podman;
 mod pods;
 mod policy;
 mod port;
@@ -75,6 +80,7 @@ enum Command {
     Leases(leases::LeasesArgs),
     Watch(watch::WatchArgs),
     Pods(pods::PodsArgs),
+    Containers(containers::ContainersArgs),
     Cni(cni::CniArgs),
     Ipam(ipam::IpamArgs),
     Counters(counters::CountersArgs),
@@ -86,6 +92,10 @@ enum Command {
     Capture(capture::CaptureArgs),
     Dns(dns::DnsArgs),
     Ingress(ingress::IngressArgs),
+    Apply(apply::ApplyArgs),
+    Get(get::GetArgs),
+    Diff(apply::DiffArgs),
+    Delete(apply::DeleteArgs),
     Objects(objects::ObjectsArgs),
     Validate(objects::ValidateArgs),
     Policies(policy::PoliciesArgs),
@@ -117,12 +127,13 @@ enum Command {
     Version,
 }
 
-/// Runs `weft`, `weftd` or `weft-cni`, depending on the name the program was invoked by.
+/// Runs `weft`, the daemon or a plugin, depending on the name the program was invoked by.
 pub fn main() -> ExitCode {
     let name = std::env::args_os().next().unwrap_or_default();
     match Path::new(&name).file_name().and_then(|name| name.to_str()) {
         Some("weftd") => crate::daemon::main(std::env::args_os()),
         Some("weft-cni") => ::cni::plugin::main(),
+        Some(podman::PLUGIN) => podman::main(),
         Some(_) | None => weft(),
     }
 }
@@ -156,6 +167,11 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Ipam(arguments) => ipam::run(&arguments, &mut out)?,
         Command::Counters(arguments) => counters::run(&arguments, &mut out)?,
         Command::Key(arguments) => key::run(&arguments, &mut out)?,
+        Command::Apply(arguments) => apply::apply(&arguments, &mut out)?,
+        Command::Get(arguments) => get::run(&arguments, &mut out)?,
+        Command::Diff(arguments) => return Ok(apply::diff(&arguments, &mut out)),
+        Command::Delete(arguments) => apply::delete(&arguments, &mut out)?,
+        Command::Containers(arguments) => containers::run(&arguments, &mut out)?,
         Command::Objects(arguments) => objects::objects(&arguments, &mut out)?,
         Command::Policies(arguments) => policy::policies(&arguments, &mut out)?,
         Command::Policy(arguments) => return policy::run(&arguments, &mut out),

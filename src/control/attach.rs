@@ -482,7 +482,7 @@ impl Control {
     }
 
     /// Opens the port and configures the interface. Releases a new allocation on failure.
-    fn plug_or_release(
+    pub(super) fn plug_or_release(
         &mut self,
         is_new: bool,
         allocation: &Allocation,

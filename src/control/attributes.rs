@@ -1,6 +1,7 @@
 //! The attributes that nodes share through the replicated table.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use overlay::agent::Sharing;
@@ -20,15 +21,20 @@ pub(super) struct Attributes {
     pub(super) segment_port: u16,
     /// The prefixes that are routed to its ports.
     pub(super) prefixes: Vec<IpNetwork>,
+    /// The digests of the applied objects that it has stored, and of its manifest files.
+    pub(super) objects: u64,
+    pub(super) manifests: u64,
+    /// Why the pod at each of these addresses fails its readiness probe.
+    pub(super) unready: BTreeMap<IpAddr, String>,
 }
 
 /// This node's attributes and those of the others.
 #[derive(Debug, Default)]
 pub(super) struct NodeAttributes {
     pub(super) channels: Sharing,
-    own: Attributes,
+    pub(super) own: Attributes,
     seen: Entries,
-    others: BTreeMap<NodeId, Attributes>,
+    pub(super) others: BTreeMap<NodeId, Attributes>,
 }
 
 impl NodeAttributes {
@@ -80,6 +86,8 @@ impl Control {
         self.cx.attributes.update(&replica.entries);
         self.cx.dirty.tables |= before != self.remote_prefixes();
         self.configure_segments();
+        self.receive_applied(replica);
+        self.apply_readiness();
         self.reconcile();
     }
 }

@@ -10,6 +10,7 @@ use cni::link::{self, LinkError, PodInterface};
 use cni::rpc::{CniRequest, CniResponse};
 use conf::ObjectSource;
 use ipam::{AddressRequest, Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind};
+use serde::Deserialize as _;
 
 use super::Control;
 use super::pods::{self, AttachError, device, gateways_of};
@@ -38,7 +39,16 @@ impl Control {
                     }
                 }
             }
-            Verb::Add(attach) => self.add(&attach, !request.config["device"].is_null()).map(Some),
+            Verb::Add(mut attach) => {
+                let container =
+                    Option::deserialize(&request.config["args"]["weft"]).map_err(|why| {
+                        CniError::new(Code::INVALID_CONFIG, format!("invalid `args.weft`: {why}"))
+                    })?;
+                if let Some(container) = container {
+                    self.complete_attach(&mut attach, &container);
+                }
+                self.add(&attach, !request.config["device"].is_null()).map(Some)
+            }
             Verb::Del(detach) => self.del(&detach).map(|()| None),
             Verb::Check(check) => self.check(&check).map(|()| None),
             Verb::Gc(collect) => self.collect(&collect).map(|()| None),

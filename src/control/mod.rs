@@ -14,11 +14,14 @@
 //!
 //! Methods sync files and call the kernel, so they must run on threads that may block.
 
+mod applied;
 mod attach;
 mod attributes;
 mod cluster;
 mod cni_verbs;
+mod containers;
 mod context;
+mod docker;
 mod fast_path;
 mod host;
 mod node;
@@ -26,6 +29,7 @@ mod observe;
 mod pods;
 mod ports;
 mod problems;
+mod readiness;
 mod reconcile;
 mod refused;
 mod repairs;
@@ -65,6 +69,7 @@ pub use self::cluster::{SharedCluster, WriteBack};
 use self::context::Context;
 pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;
+pub(crate) use self::docker::{DockerEndpoint, docker_peer};
 use self::host::HostNetwork;
 pub use self::node::HeldLease;
 use self::node::NodeState;
@@ -74,6 +79,7 @@ use self::pods::LocalPods;
 pub use self::pods::{AttachError, MapPods, PodNumbers, ReleaseError, device};
 pub(crate) use self::ports::remove_all as remove_ports;
 pub use self::problems::Topic;
+pub(crate) use self::readiness::Target;
 use self::report::View;
 pub use self::report::{Report, ServiceViews};
 pub use self::saved_flows::SavedFlows;
@@ -116,6 +122,8 @@ pub struct Control {
     host: HostNetwork,
     ports: ports::Ports,
     observers: observe::Observers,
+    applied: applied::Applied,
+    readiness: readiness::Readiness,
     stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
@@ -174,6 +182,8 @@ impl Control {
             host: HostNetwork::new(&cx, started),
             ports: ports::Ports::default(),
             observers: observe::Observers::default(),
+            applied: applied::Applied::default(),
+            readiness: readiness::Readiness::default(),
             cx,
             engine,
             started,
@@ -270,6 +280,7 @@ impl Control {
         self.cluster.set_nodes(&mut self.cx, &map);
         self.node.set_map(&mut self.cx, map, self.pods.ipam());
         self.configure_segments();
+        self.apply_readiness();
         self.reconcile();
     }
 
@@ -365,13 +376,15 @@ impl Control {
 
     /// Sets a manifest directory as the source of objects and applies its initial contents.
     pub fn set_directory(&mut self, directory: SharedDirectory, first: Update) {
-        self.cluster.set_directory(&mut self.cx, directory, first);
+        self.cluster.set_directory(&mut self.cx, directory, first, self.applied.files());
+        self.select_probes();
         self.reconcile();
     }
 
     /// Applies changes in the manifest directory.
     pub fn update_objects(&mut self, update: Update) {
         self.cluster.update_objects(&mut self.cx, update);
+        self.select_probes();
         self.reconcile();
     }
 
@@ -406,6 +419,7 @@ impl Control {
 
     /// Applies the local pods to DNS, policies and Services, and passes them to gossip.
     pub fn advertise_pods(&mut self) {
+        self.select_probes();
         self.pods.advertise(&mut self.cx, &mut self.cluster);
         self.reconcile();
     }

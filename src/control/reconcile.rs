@@ -63,13 +63,15 @@ impl Control {
     fn publish(&mut self) {
         self.generation += 1;
         let (peers, awaited) = self.node.peers(&mut self.cx, Instant::now());
+        let mut blocked = self.node.cut_off().clone();
+        blocked.extend(self.unidentified().flat_map(ipam::Allocation::addresses));
         let (tables, left_out) = compile::compile(compile::Inputs {
             generation: self.generation,
             node: self.node.table_entry(&self.cx),
             ranges: self.cx.config.lease.ranges.clone(),
             awaited,
             host_mtu: self.host.device().map(|_| self.node.pod_mtu()),
-            pods: self.pods.table_entries(self.node.cut_off(), self.cluster.is_synced()),
+            pods: self.pods.table_entries(&blocked, self.cluster.is_synced()),
             peers,
             services: Arc::clone(self.cluster.services()),
             policies: Arc::clone(self.cluster.policies()),
@@ -103,6 +105,8 @@ impl Control {
         self.scan_for_gone_pods();
         self.maintain_ports();
         self.expire_observers();
+        self.maintain_applied();
+        self.maintain_containers();
         self.plug_missing();
         self.configure_due();
         let spoofed = self.engine.counters().sum().dropped(Reason::Spoofed);

@@ -30,6 +30,7 @@ impl Control {
     ) -> anyhow::Result<Self> {
         let mut control = Self::with_settings(config, identity, ipam)?;
         control.stage = Stage::Loading;
+        control.load_applied()?;
         // Host ports take precedence over Services, so they come first.
         control.pods.restore_host_ports(&mut control.cx, &mut control.cluster);
         control.advertise_pods();
@@ -48,6 +49,8 @@ impl Control {
         if let Some(mut ipam) = locked {
             configure_ipam(&mut ipam, &self.cx.config);
             *self.pods.ipam_mut() = ipam;
+            // The other daemon may have stored objects meanwhile.
+            self.load_applied()?;
         }
         self.start_fast_path(programs)?;
         self.node.restart(lease_of(self.pods.ipam()));

@@ -8,6 +8,7 @@ pub(crate) mod logging;
 mod names;
 mod node_names;
 mod objects;
+mod probes;
 mod recovery;
 mod run;
 mod seeds;

@@ -180,6 +180,8 @@ impl Daemon {
             .context("the path monitor was already taken")?;
         tasks.spawn(endless("path monitor", monitor.run()));
         tasks.spawn(sharing::run(control.clone()));
+        tasks.spawn(super::probes::run(control.clone()));
+        tasks.spawn(crate::admin::docker::identify_containers(control.clone()));
         services::start(&control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;
         tasks.spawn(endless("flow saver", flows.clone().run()));

@@ -82,6 +82,9 @@ codes! {
     HostRepaired = "host-repaired", Warn:
         "Another program changed a device, route, sysctl or firewall rule that Weft needs, and Weft restored it." =>
         "If this repeats, exclude Weft's devices and tables from the program that changes them.";
+    ObjectConflict = "object-conflict", Warn:
+        "An object was applied on two nodes concurrently, and this node's version was discarded." =>
+        "Compare it with `weft diff`, and apply the intended version again.";
 }
 
 codes! {

@@ -14,6 +14,7 @@
 //! The daemon passes its live state, including the active tables of its own node; the CLI can pass
 //! manifests instead and needs no daemon.
 
+mod endpoints;
 mod ends;
 mod evaluate;
 mod policies;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::explain::SideAnswer;
 
+pub(crate) use endpoints::why_no_endpoints;
 pub(crate) use evaluate::resolve;
 pub use evaluate::{Known, explain};
 

@@ -7,6 +7,7 @@ mod shared;
 mod source;
 mod write_back;
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -133,6 +134,11 @@ impl ClusterView {
     ) {
         let changes = self.facts.set_own(pods, Instant::now());
         self.apply(cx, changes);
+    }
+
+    /// Replaces the addresses of the pods that fail their readiness probes.
+    pub(super) fn set_unready(&self, cx: &mut Context, unready: BTreeMap<IpAddr, String>) {
+        cx.dirty.objects.merge(self.shared.write().set_unready(unready));
     }
 
     fn apply(&self, cx: &mut Context, changes: Vec<Change>) {

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use conf::cluster::parse::parse;
 use conf::cluster::{Object, ObjectName};
 use conf::source::kubernetes::snapshot::Snapshot;
 use conf::source::kubernetes::{Health, SharedObjects};
 use conf::source::manifests::Counts;
+use conf::source::scan::Found;
 use conf::source::{self, Listing, SharedDirectory, Update};
 use overlay::subnet::SubnetMap;
 
@@ -37,16 +39,23 @@ pub(super) struct SourceState {
     /// The Unix time of the restored snapshot, until the initial sync with the API server
     /// completes.
     snapshot_unix_s: Option<u64>,
+    /// Whether the manifest directory has been read completely.
+    is_whole: bool,
+    /// Whether the node has yet to receive the applied objects for the first time.
+    awaits_applied: bool,
 }
 
 impl ClusterView {
-    /// Sets a manifest directory as the source and applies its initial contents.
+    /// Sets a manifest directory as the source and applies its initial contents and the applied
+    /// objects.
     pub(in crate::control) fn set_directory(
         &mut self,
         cx: &mut Context,
         directory: SharedDirectory,
-        first: Update,
+        mut first: Update,
+        applied: Vec<Found>,
     ) {
+        first.changes.extend(directory.set_files(applied, |_, text| parse(text)).changes);
         self.source.objects = Some(source::Objects::Manifests(directory));
         self.update_objects(cx, first);
     }
@@ -202,12 +211,41 @@ impl ClusterView {
 
     /// Applies changes in the manifest directory. The initial sync is complete once all of it has
     /// been read, because any part of it may contain a policy.
-    pub(in crate::control) fn update_objects(&mut self, cx: &mut Context, update: Update) {
+    pub(in crate::control) fn update_objects(&mut self, cx: &mut Context, mut update: Update) {
+        if let Some(directory) = self.directory().cloned() {
+            self.source.is_whole |= directory.is_delivered_whole();
+            let directory = directory.lock();
+            directory.refresh(&mut update.changes);
+            cx.attributes.edit(|own| own.manifests = directory.digest());
+        }
+        self.apply_update(cx, update);
+    }
+
+    /// Applies changes in the applied objects. Until they are complete, the node is not synced.
+    pub(in crate::control) fn update_applied(
+        &mut self,
+        cx: &mut Context,
+        files: Vec<Found>,
+        is_complete: bool,
+    ) {
+        self.source.awaits_applied = !is_complete;
+        if let Some(directory) = self.directory() {
+            let update = directory.set_files(files, |_, text| parse(text));
+            self.apply_update(cx, update);
+        }
+    }
+
+    pub(in crate::control) fn directory(&self) -> Option<&SharedDirectory> {
+        match &self.source.objects {
+            Some(source::Objects::Manifests(directory)) => Some(directory),
+            Some(source::Objects::Kubernetes(_)) | None => None,
+        }
+    }
+
+    fn apply_update(&mut self, cx: &mut Context, update: Update) {
         let changes = update.changes.len();
-        let is_whole = matches!(&self.source.objects,
-            Some(source::Objects::Manifests(directory)) if directory.is_delivered_whole());
         self.apply(cx, update.changes);
-        if is_whole && !self.shared.is_synced() {
+        if self.source.is_whole && !self.source.awaits_applied && !self.shared.is_synced() {
             self.set_synced(cx);
         }
         self.report_rejected(cx);
@@ -281,6 +319,9 @@ impl ClusterView {
             object.notes.extend(found.map(|text| (*text).to_owned()));
             object.notes.extend(self.balancers.describe(cx, map, &id));
         }
+        if let Some(directory) = self.directory() {
+            note_unsupported_probes(&directory.lock(), &mut listing);
+        }
         listing
     }
 
@@ -288,5 +329,25 @@ impl ClusterView {
     pub(in crate::control) fn object_counts(&self) -> Counts {
         let Some(source) = &self.source.objects else { return Counts::default() };
         source.counts(&self.shared.read())
+    }
+}
+
+fn note_unsupported_probes(directory: &source::Directory, listing: &mut Listing) {
+    for rule in directory.probes() {
+        let (Err(why), source) = (&rule.probe, &rule.source) else { continue };
+        let is_source = |kind: &str, namespace: &str, name: &str| {
+            let namespace = if namespace.is_empty() { "default" } else { namespace };
+            [kind, namespace, name] == [&source.kind, &source.namespace, &source.name]
+        };
+        for it in
+            listing.accepted.iter_mut().filter(|it| is_source(&it.kind, &it.namespace, &it.name))
+        {
+            it.notes.push(why.clone());
+        }
+        for it in
+            listing.ignored.iter_mut().filter(|it| is_source(&it.kind, &it.namespace, &it.name))
+        {
+            it.reason = format!("{}; {why}", it.reason);
+        }
     }
 }

@@ -11,7 +11,7 @@ fn sync(view: &mut ClusterView, cx: &mut Context, manifest: &str) {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("objects.yaml"), manifest).unwrap();
     let (watcher, first) = Watcher::start(dir.path(), |_| {}).unwrap();
-    view.set_directory(cx, watcher.directory(), first);
+    view.set_directory(cx, watcher.directory(), first, Vec::new());
     view.reconcile(cx, None);
 }
 
@@ -56,7 +56,7 @@ fn directory_that_cannot_be_read_whole_does_not_count_as_empty() {
         let mut view = ClusterView::new(&cx, 1, Instant::now());
         damage(&dir.path().join("manifests"));
         let (watcher, first) = Watcher::start(dir.path().join("manifests"), |_| {}).unwrap();
-        view.set_directory(&mut cx, watcher.directory(), first);
+        view.set_directory(&mut cx, watcher.directory(), first, Vec::new());
         (view.is_synced(), cx.diagnostics.problems.into_values().collect::<String>())
     };
     for (ix, damage) in damages.into_iter().enumerate() {

@@ -244,6 +244,14 @@ impl LocalPods {
         unlimited.filter_map(|pod| Some((pod.port, pod.wiring?.veth))).collect()
     }
 
+    /// Records that an attached container has received its name.
+    pub(in crate::control) fn set_named(&mut self, cx: &mut Context, attachment: &Attachment) {
+        if let Some(port) = self.attached.get_mut(attachment) {
+            port.is_pod = true;
+        }
+        cx.dirty.tables = true;
+    }
+
     pub(in crate::control) fn attachment_at(&self, port: PortIx) -> Option<Attachment> {
         let found = self.attached.iter().find(|(_, attached)| attached.port == port);
         found.map(|(attachment, _)| attachment.clone())

@@ -28,6 +28,11 @@ impl View<'_> {
                     .push(format!("{} of the endpoints are unreachable: {text}", down.len())),
             }
         }
+        let state = self.cluster.shared().read();
+        let service = answer.service.as_deref().filter(|_| answer.endpoints.is_empty());
+        let service = service.and_then(|name| name.split(':').next()?.split_once('/'));
+        let view = service.and_then(|(namespace, name)| state.service(namespace, name));
+        details.notes.extend(view.and_then(|view| explain::why_no_endpoints(&state, view)));
         Ok(explained)
     }
 

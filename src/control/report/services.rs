@@ -16,6 +16,7 @@ use crate::api::services::{
 };
 use crate::compile::endpoints::port_name;
 use crate::control::cluster::SharedCluster;
+use crate::explain::why_no_endpoints;
 use crate::explain::world::pod_at;
 
 /// Maximum number of flows per response, about ten megabytes.
@@ -43,7 +44,8 @@ impl View<'_> {
 impl ServiceViews {
     /// Returns all Services, sorted by namespace and name.
     pub fn services(&self) -> Vec<ServiceStatus> {
-        self.cluster.read().services().map(|view| service_status(view)).collect()
+        let state = self.cluster.read();
+        state.services().map(|view| service_status(&state, view)).collect()
     }
 
     /// Returns the endpoints of all Services, in Service order.
@@ -131,7 +133,7 @@ fn clients(state: &ClusterState, text: &str) -> Result<Vec<IpAddr>, String> {
     Ok(pod.addresses.to_vec())
 }
 
-fn service_status(view: &ServiceView) -> ServiceStatus {
+fn service_status(state: &ClusterState, view: &ServiceView) -> ServiceStatus {
     let service = &view.service;
     let node_port = |ix: usize| view.node_ports.get(ix).copied().flatten();
     let port = |(ix, port): (usize, &conf::cluster::ServicePort)| ServicePortStatus {
@@ -157,7 +159,7 @@ fn service_status(view: &ServiceView) -> ServiceStatus {
         ready: endpoints.iter().filter(|endpoint| endpoint.ready).count(),
         endpoints: endpoints.len(),
         refused: view.refused.as_ref().map(describe),
-        problems: view.problems.iter().map(describe).collect(),
+        problems: view.problems.iter().map(describe).chain(why_no_endpoints(state, view)).collect(),
     }
 }
 
@@ -247,7 +249,7 @@ spec: {clusterIP: 10.96.0.7, ports: [{port: 80}]}
 ";
         let mut state = ClusterState::default();
         state.apply(Directory::new().set_file("all.yaml", parse(text)));
-        let services: Vec<_> = state.services().map(|view| service_status(view)).collect();
+        let services: Vec<_> = state.services().map(|view| service_status(&state, view)).collect();
         let [all, web, again] = services.as_slice() else { panic!("{services:?}") };
         assert!(all.headless && all.cluster_ips.is_empty());
         assert!(again.refused.as_ref().unwrap().contains("default/web"), "{again:?}");

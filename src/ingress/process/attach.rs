@@ -1,7 +1,8 @@
 //! The proxy's attachment to a node without Kubernetes. As a pod, it is subject to NetworkPolicies
 //! and can be selected by them.
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +10,17 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use cni::args::{Command, Environment};
 use cni::netns::Netns;
-use cni::rpc::{Client, CniRequest, CniResponse};
+use cni::rpc::{Client, ClientError, CniRequest, CniResponse};
 use conf::NodeConfig;
+use conf::source::manifests::APPLIED;
+use conf::source::scan::Found;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::api::applied::{self, AppliedList};
+use crate::api::containers::UNREADY_PATH;
 use crate::api::{MapPod, Status};
 use crate::dns::report::DnsStatus;
 
@@ -29,6 +35,20 @@ const POLL: Duration = Duration::from_millis(250);
 pub(super) struct Network {
     pub(super) pods: Arc<[MapPod]>,
     pub(super) name_servers: Vec<SocketAddr>,
+    /// The applied objects as manifest files, and their digest.
+    pub(super) applied: Arc<BTreeMap<String, String>>,
+    digest: String,
+    /// The addresses of the pods that fail a readiness probe.
+    pub(super) unready: BTreeMap<IpAddr, String>,
+}
+
+impl Network {
+    pub(super) fn applied_since(&self, before: &BTreeMap<String, String>) -> Vec<Found> {
+        let gone = before.keys().filter(|file| !self.applied.contains_key(*file));
+        let new = self.applied.iter().filter(|(file, text)| before.get(*file) != Some(text));
+        let new = new.map(|(file, text)| Found::Text { file: file.clone(), text: text.clone() });
+        new.chain(gone.map(|file| Found::Gone { file: file.clone() })).collect()
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -81,7 +101,20 @@ impl Attachment {
         // A remote pod of a headless Service changes neither generation, so the time counts too.
         let generations =
             Some([status.map_generation, status.tables_generation, status.uptime_s / 2]);
-        if generations != previous {
+        let (known, applied) = network
+            .borrow()
+            .as_ref()
+            .map(|it| (it.digest.clone(), Arc::clone(&it.applied)))
+            .unwrap_or_default();
+        let path = format!("{}?secrets=true&unless={known}", applied::PATH);
+        let AppliedList { digest, objects } = self.get_optional(&path).await?;
+        let unready = self.get_optional(UNREADY_PATH).await?;
+        let is_same = network.borrow().as_ref().is_some_and(|it| it.unready == unready);
+        if generations != previous || digest != known || !is_same {
+            let files = objects
+                .iter()
+                .map(|it| (format!("{APPLIED}{}", it.id.key()), it.object.to_string()));
+            let applied = if digest == known { applied } else { Arc::new(files.collect()) };
             let pods: Arc<[MapPod]> = self.daemon.get("/v1/map/pods").await?;
             let is_own = |pod: &MapPod| {
                 pod.namespace.as_deref() == Some(NAME)
@@ -100,10 +133,18 @@ impl Attachment {
                 .flat_map(|dns| dns.addresses)
                 .map(|ip| SocketAddr::new(ip, 53))
                 .collect();
-            network.send_replace(Some(Network { pods, name_servers }));
+            network.send_replace(Some(Network { pods, name_servers, applied, digest, unready }));
         }
         *seen = generations;
         Ok(())
+    }
+
+    /// Queries a route that a daemon of release 0.1.0 lacks.
+    async fn get_optional<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
+        match self.daemon.get(path).await {
+            Err(ClientError::Refused { status: 404, .. }) => Ok(T::default()),
+            response => Ok(response?),
+        }
     }
 
     pub(super) async fn detach(&self) -> Result<()> {

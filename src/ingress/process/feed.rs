@@ -5,15 +5,17 @@
 //! the child finish its requests and exit. After an upgrade the supervisor is older than the child,
 //! so this protocol may only be extended.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use conf::cluster::{Change, ObjectName, PodFact};
+use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -41,6 +43,10 @@ pub(super) enum Message {
     Scan(Scan),
     /// All pods that the daemon knows. They come before the first scan.
     Pods(Arc<[MapPod]>),
+    /// Changes in the daemon's applied objects, which also come before the first scan.
+    Applied(Vec<Found>),
+    /// The addresses of the pods that fail a readiness probe.
+    Unready(BTreeMap<IpAddr, String>),
 }
 
 pub(super) fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -94,6 +100,13 @@ impl Feed {
         while let Some(message) = self.next()? {
             let is_changed = match message {
                 Message::Scan(scan) => manifests.apply(scan) || !is_loaded,
+                Message::Applied(found) => {
+                    manifests.set_applied(found);
+                    true
+                }
+                Message::Unready(all) => {
+                    publisher.compiler.depends_on(&manifests.objects.state.set_unready(all))
+                }
                 Message::Pods(all) => publisher
                     .compiler
                     .depends_on(&manifests.objects.state.apply(pod_changes(&mut pods, &all))),

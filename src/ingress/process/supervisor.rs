@@ -1,10 +1,12 @@
 //! The process that keeps the privileges. It reads no network traffic.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -147,10 +149,17 @@ async fn feed(
     is_ready: oneshot::Sender<()>,
 ) -> Result<()> {
     socket.write_all(&feed::line(&hello)?).await?;
-    let pods = |network: &mut watch::Receiver<Option<Network>>| {
-        network.borrow_and_update().clone().map(|it| Message::Pods(it.pods))
+    let (mut sent, mut has_unready) = (Arc::new(BTreeMap::new()), false);
+    let mut changes = |network: &mut watch::Receiver<Option<Network>>| {
+        let Some(network) = network.borrow_and_update().clone() else { return Vec::new() };
+        let applied = network.applied_since(&sent);
+        sent = Arc::clone(&network.applied);
+        let applied = (!applied.is_empty()).then_some(Message::Applied(applied));
+        let had_unready = std::mem::replace(&mut has_unready, !network.unready.is_empty());
+        let unready = (had_unready || has_unready).then_some(Message::Unready(network.unready));
+        Vec::from_iter([Some(Message::Pods(network.pods)), applied, unready].into_iter().flatten())
     };
-    for message in pods(&mut network).into_iter().chain([Message::Scan(scans.scan())]) {
+    for message in changes(&mut network).into_iter().chain([Message::Scan(scans.scan())]) {
         socket.write_all(&feed::line(&message)?).await?;
     }
     // Declared first, so that the thread is joined after the channel has closed.
@@ -160,17 +169,17 @@ async fn feed(
     _thread = scans.spawn(move |scan| drop(sender.blocking_send(scan)))?;
     let mut is_ready = Some(is_ready);
     loop {
-        let message = tokio::select! {
-            Some(scan) = found.recv() => Some(Message::Scan(scan)),
-            Ok(()) = network.changed() => pods(&mut network),
+        let messages = tokio::select! {
+            Some(scan) = found.recv() => vec![Message::Scan(scan)],
+            Ok(()) = network.changed() => changes(&mut network),
             byte = socket.read_u8() => {
                 byte.context("it has exited")?;
                 // The supervisor waits only for the first child and for upgrades.
                 let _ = is_ready.take().map(|sender| sender.send(()));
-                None
+                Vec::new()
             }
         };
-        if let Some(message) = message {
+        for message in messages {
             socket.write_all(&feed::line(&message)?).await?;
         }
     }

@@ -38,28 +38,30 @@ impl Manifests {
     /// Applies a scan, and returns whether anything changed.
     pub(in crate::ingress) fn apply(&mut self, scan: Scan) -> bool {
         if let Scan::Found(found) = &scan {
-            for found in found {
-                if let Found::Gone { file } = found {
-                    self.files.remove(file);
-                }
-            }
+            self.forget_removed(found);
         }
-        let update = self.directory.apply(scan, |file, text| {
-            let (manifests, found) = parse_with_ingresses(text);
-            let is_unidentified = manifests
-                .refused
-                .iter()
-                .any(|it| it.title.kind.is_empty() || it.title.name.is_empty());
-            let found = merged(self.files.remove(file).unwrap_or_default(), found, is_unidentified);
-            if !found.is_empty() {
-                self.files.insert(file.to_owned(), found);
-            }
-            manifests
-        });
+        let update = self.directory.apply(scan, |file, text| read(&mut self.files, file, text));
         let Some(update) = update else { return false };
         self.objects.state.apply(update.changes);
         self.collect();
         true
+    }
+
+    /// Applies changes in the daemon's applied objects.
+    pub(in crate::ingress) fn set_applied(&mut self, found: Vec<Found>) {
+        self.forget_removed(&found);
+        let update =
+            self.directory.set_files(found, |file, text| read(&mut self.files, file, text));
+        self.objects.state.apply(update.changes);
+        self.collect();
+    }
+
+    fn forget_removed(&mut self, found: &[Found]) {
+        for found in found {
+            if let Found::Gone { file } = found {
+                self.files.remove(file);
+            }
+        }
     }
 
     /// Gathers the objects of all files and their errors. The first definition by file name wins.
@@ -99,6 +101,22 @@ impl Manifests {
             }
         }
     }
+}
+
+/// Parses a file. Its Ingresses and IngressClasses go to `files`, and the rest is returned.
+fn read(
+    files: &mut BTreeMap<String, Vec<HttpObject>>,
+    file: &str,
+    text: &str,
+) -> conf::cluster::parse::Manifests {
+    let (manifests, found) = parse_with_ingresses(text);
+    let is_unidentified =
+        manifests.refused.iter().any(|it| it.title.kind.is_empty() || it.title.name.is_empty());
+    let found = merged(files.remove(file).unwrap_or_default(), found, is_unidentified);
+    if !found.is_empty() {
+        files.insert(file.to_owned(), found);
+    }
+    manifests
 }
 
 /// Returns the objects of a changed file. As with an API server, an invalid update leaves the

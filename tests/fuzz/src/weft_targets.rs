@@ -20,6 +20,9 @@ pub fn policies(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else {
         return;
     };
+    for rule in conf::cluster::parse::probe::probes(text) {
+        assert!(rule.probe.is_err() || rule.probe.is_ok_and(|probe| probe.port != 0));
+    }
     let mut middle = text.len() / 2;
     while !text.is_char_boundary(middle) {
         middle += 1;

@@ -1,0 +1,186 @@
+//! The conversion of manifest files into objects to store, and of those for display. No I/O.
+
+use std::collections::BTreeSet;
+
+use conf::cluster::parse::probe::probes;
+use conf::cluster::parse::{documents, parse};
+use conf::cluster::{Change, ClusterState, Object, ObjectKind};
+use overlay::entries::VALUE_LEN_MAX;
+use serde_json::{Value, json};
+
+use crate::api::applied::{ApplyRequest, ObjectId};
+
+/// What is shown in place of a Secret's value.
+const REDACTED: &str = "***";
+const SECRET_FIELDS: [&str; 2] = ["data", "stringData"];
+
+/// Maximum number of errors in a response.
+const ERRORS_MAX: usize = 20;
+
+/// A valid object of a request.
+#[derive(Debug)]
+pub(crate) struct Submitted {
+    pub(crate) id: ObjectId,
+    /// `None` for a kind that Weft does not use.
+    pub(crate) object: Option<Value>,
+    pub(crate) warnings: Vec<String>,
+}
+
+pub(crate) fn is_namespaced(kind: &str) -> bool {
+    let known = ObjectKind::ALL.into_iter().find(|known| known.as_str() == kind);
+    known.map_or(kind != "IngressClass", ObjectKind::is_namespaced)
+}
+
+/// Returns the identity of an object. `namespace` is the default, which it must not contradict.
+pub(crate) fn identify(object: &Value, namespace: Option<&str>) -> Result<ObjectId, String> {
+    let text = |path| object.pointer(path).and_then(Value::as_str).filter(|it| !it.is_empty());
+    let (Some(kind), Some(name)) = (text("/kind"), text("/metadata/name")) else {
+        return Err("kind and metadata.name are required".to_owned());
+    };
+    let namespace = match (text("/metadata/namespace"), namespace) {
+        _ if !is_namespaced(kind) => "",
+        (Some(own), Some(given)) if own != given => {
+            return Err(format!("the object's namespace {own:?} does not match {given:?}"));
+        }
+        (own, given) => own.or(given).unwrap_or("default"),
+    };
+    Ok(ObjectId { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() })
+}
+
+/// Validates the files of a request. One invalid object rejects them all.
+pub(crate) fn prepare(request: &ApplyRequest) -> Result<Vec<Submitted>, String> {
+    let (mut all, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (file, text) in &request.files {
+        let refused = parse(text).refused;
+        let problems = refused.iter().flat_map(|it| &it.problems);
+        errors.extend(problems.map(|problem| format!("{file}:{}: {problem}", problem.line)));
+        for document in if refused.is_empty() { documents(text) } else { Vec::new() } {
+            match submit(json!(document), request.namespace.as_deref()) {
+                Ok(one) if one.object.is_none() || seen.insert(one.id.clone()) => all.push(one),
+                Ok(one) => {
+                    errors.push(format!("{file}:{}: {} is defined twice", document.line(), one.id));
+                }
+                Err(why) => errors.push(format!("{file}:{}: {why}", document.line())),
+            }
+        }
+    }
+    errors.truncate(ERRORS_MAX);
+    match (errors.is_empty(), all.is_empty()) {
+        (true, false) => Ok(all),
+        (true, true) => Err("the files contain no objects".to_owned()),
+        (false, _) => Err(errors.join("\n")),
+    }
+}
+
+fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, String> {
+    let id = identify(&object, namespace)?;
+    if !id.namespace.is_empty() {
+        object["metadata"]["namespace"] = json!(id.namespace);
+    }
+    // This is a copy of the whole object, including a Secret's values.
+    if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
+        annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+    }
+    let text = object.to_string();
+    let manifests = parse(&text);
+    if let Some(problem) = manifests.refused.iter().flat_map(|it| &it.problems).next() {
+        return Err(problem.to_string());
+    }
+    let is_proxied = ["Ingress", "IngressClass"].contains(&id.kind.as_str());
+    if let Some(unused) = manifests.ignored.iter().find(|it| it.pod.is_none() && !is_proxied) {
+        return Ok(Submitted { id, object: None, warnings: vec![unused.reason.clone()] });
+    }
+    if text.len() > VALUE_LEN_MAX {
+        return Err(format!("{id} has {} bytes as JSON; the limit is {VALUE_LEN_MAX}", text.len()));
+    }
+    if secret_values(&mut object)
+        .any(|(_, value)| value.as_str().is_some_and(|it| it.starts_with(REDACTED)))
+    {
+        return Err(format!("{id} has redacted values; export it with --show-secrets"));
+    }
+    let notes = manifests.accepted.iter().flat_map(|it| &it.notes).map(ToString::to_string);
+    let warnings = notes.chain(probes(&text).into_iter().filter_map(|it| it.probe.err())).collect();
+    Ok(Submitted { id, object: Some(object), warnings })
+}
+
+/// Writes each Service's cluster IPs into its object, so that other Services cannot displace it.
+/// Fails if a Service would be rejected, or would take something from another one.
+pub(crate) fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Result<(), String> {
+    let mut services = Vec::from_iter(
+        all.iter_mut()
+            .filter(|it| it.id.kind == "Service")
+            .filter_map(|it| Some((&it.id, it.object.as_mut()?))),
+    );
+    if services.is_empty() {
+        return Ok(());
+    }
+    let (mut trial, mut changes) = (state.clone(), Vec::new());
+    for (id, object) in &mut services {
+        if let Some(known) = state.service(&id.namespace, &id.name) {
+            pin(object, &known.cluster_ips[..known.cluster_ips.len().min(1)]);
+        }
+        let accepted = parse(&object.to_string()).accepted.into_iter();
+        changes.extend(
+            accepted
+                .map(|it| it.object)
+                .filter(|it| matches!(it, Object::Service(_)))
+                .map(Change::Set),
+        );
+    }
+    let mut affected = trial.apply(changes).services;
+    for (id, object) in services {
+        let Some(view) = trial.service(&id.namespace, &id.name) else { continue };
+        if let Some(refused) = &view.refused {
+            return Err(format!("{id}: {}: {}", refused.field, refused.reason));
+        }
+        affected.remove(&view.service.id);
+        pin(object, &view.cluster_ips);
+    }
+    let held = |state: &ClusterState, id: &conf::cluster::ObjectName| {
+        let view = state.service(&id.namespace, &id.name)?;
+        view.refused.is_none().then(|| (view.cluster_ips.clone(), view.node_ports.clone()))
+    };
+    match affected.iter().find(|id| held(state, id).is_some_and(|it| Some(it) != held(&trial, id)))
+    {
+        Some(other) => Err(format!(
+            "Service {other} would lose its address or node port; set another clusterIP or nodePort"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Sets the cluster IPs of a Service that has none, or adds the second one.
+fn pin(service: &mut Value, addresses: &[std::net::IpAddr]) {
+    let (Some(first), Some(spec)) = (addresses.first(), service.get_mut("spec")) else { return };
+    if spec["type"] == "ExternalName" || spec["clusterIPs"][0].is_string() {
+        return;
+    }
+    if spec["clusterIP"].as_str().is_none_or(str::is_empty) {
+        spec["clusterIP"] = json!(first);
+    }
+    if addresses.len() > 1 {
+        spec["clusterIPs"] = json!(addresses);
+    }
+}
+
+/// Iterates over the values of a Secret, each with its field and key.
+fn secret_values(object: &mut Value) -> impl Iterator<Item = ([&str; 2], &mut Value)> {
+    let is_secret = object["kind"] == "Secret";
+    let fields = object.as_object_mut().filter(|_| is_secret).into_iter().flatten();
+    fields.filter(|(field, _)| SECRET_FIELDS.contains(&field.as_str())).flat_map(|(field, map)| {
+        map.as_object_mut()
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| ([field.as_str(), key.as_str()], value))
+    })
+}
+
+/// Hides the values of a Secret, and marks those that differ in `before`.
+pub(crate) fn redacted(mut object: Value, before: Option<&Value>) -> Value {
+    for ([field, key], value) in secret_values(&mut object) {
+        let is_changed = before.is_some_and(|it| !it.is_null() && it[field][key] != *value);
+        *value =
+            json!(if is_changed { format!("{REDACTED} (changed)") } else { REDACTED.to_owned() });
+    }
+    object
+}

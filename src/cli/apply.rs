@@ -1,0 +1,230 @@
+//! `weft apply`, `diff` and `delete`: changes to the objects that all nodes share.
+
+use std::io::{self, Read as _, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use clap::Args;
+use conf::cluster::parse::{documents, parse};
+use conf::source::scan::Found;
+use conf::text::{decode, escape_lines};
+use serde_json::{Value, json};
+use similar::TextDiff;
+
+use super::args::{TargetArgs, ViewArgs};
+use super::get::{named, yaml};
+use crate::admin::client::Admin;
+use crate::api::applied::{ApplyRequest, BYTES_MAX, DeleteRequest, Outcome, Replication};
+use crate::applied::identify;
+
+#[derive(Debug, Args)]
+struct FileArgs {
+    /// A manifest file, a directory of them, or - for standard input
+    #[arg(short, long, value_name = "PATH")]
+    filename: Vec<PathBuf>,
+    /// The namespace of the objects that have none [default: default]
+    #[arg(short, long)]
+    namespace: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct WaitArgs {
+    /// Wait until every reachable node has stored the change, and list the nodes
+    #[arg(long)]
+    wait: bool,
+    /// How long to wait
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    timeout: u16,
+}
+
+/// Create or replace Services, policies and other objects on all nodes
+///
+/// For clusters without Kubernetes. Either all objects are valid and stored, or nothing changes.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  sudo weft apply -f web.yaml --wait\n  sudo weft apply -f manifests/ --dry-run"
+)]
+#[command(mut_arg("filename", |it| it.required(true)))]
+pub(super) struct ApplyArgs {
+    #[command(flatten)]
+    files: FileArgs,
+    /// Validate the objects without storing them
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
+/// Show what `weft apply` would change
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  sudo weft diff -f web.yaml\n\nExit codes: 0 no differences, 1 differences, 2 error."
+)]
+#[command(mut_arg("filename", |it| it.required(true)))]
+pub(super) struct DiffArgs {
+    #[command(flatten)]
+    files: FileArgs,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// Delete applied objects from all nodes
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  sudo weft delete service web\n  sudo weft delete -f web.yaml --wait"
+)]
+pub(super) struct DeleteArgs {
+    /// KIND NAME... or KIND/NAME...
+    #[arg(required_unless_present = "filename", conflicts_with = "filename")]
+    objects: Vec<String>,
+    #[command(flatten)]
+    files: FileArgs,
+    /// Succeed if an object does not exist
+    #[arg(long)]
+    ignore_not_found: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
+impl FileArgs {
+    fn read(&self, dry_run: bool) -> Result<ApplyRequest> {
+        let mut files = Vec::new();
+        for path in &self.filename {
+            if path.as_os_str() == "-" {
+                let mut bytes = Vec::new();
+                io::stdin().take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+                let text = decode(&bytes)
+                    .map_err(|it| anyhow!("stdin:{}: invalid {}", it.line, it.encoding))?;
+                files.push(("stdin".to_owned(), text));
+                continue;
+            }
+            for found in conf::source::read(path).map_err(anyhow::Error::msg)? {
+                let name = |file| {
+                    if path.is_dir() { path.join(file) } else { path.clone() }.display().to_string()
+                };
+                match found {
+                    Found::Text { file, text } => files.push((name(file), text)),
+                    Found::Unreadable { file, reason } => bail!("{}: {reason}", name(file)),
+                    Found::Gone { .. } => {}
+                }
+            }
+        }
+        ensure!(
+            files.iter().map(|(_, text)| text.len()).sum::<usize>() <= BYTES_MAX,
+            "the files exceed {BYTES_MAX} bytes"
+        );
+        Ok(ApplyRequest { files, namespace: self.namespace.clone(), dry_run })
+    }
+}
+
+pub(super) fn apply(arguments: &ApplyArgs, out: &mut impl Write) -> Result<()> {
+    let (request, admin) =
+        (arguments.files.read(arguments.dry_run)?, arguments.view.target.admin()?);
+    let suffix = if arguments.dry_run { " (dry run)" } else { "" };
+    report(&admin, (&admin.apply(&request)?, suffix), &arguments.wait, &arguments.view, out)
+}
+
+pub(super) fn delete(arguments: &DeleteArgs, out: &mut impl Write) -> Result<()> {
+    let namespace = arguments.files.namespace.as_deref();
+    let mut objects = named(&arguments.objects, namespace)?;
+    for (file, text) in arguments.files.read(false)?.files {
+        let manifests = parse(&text);
+        if let Some(problem) = manifests
+            .refused
+            .iter()
+            .filter(|it| it.title.kind.is_empty())
+            .flat_map(|it| &it.problems)
+            .next()
+        {
+            bail!("{file}:{}: {problem}", problem.line);
+        }
+        for document in documents(&text) {
+            let id = identify(&json!(document), namespace)
+                .map_err(|why| anyhow!("{file}:{}: {why}", document.line()))?;
+            // `apply` has ignored the other kinds.
+            objects.extend(super::get::kind_of(&id.kind).is_ok().then_some(id));
+        }
+    }
+    ensure!(!objects.is_empty(), "no objects were named");
+    let admin = arguments.view.target.admin()?;
+    let outcomes =
+        admin.delete(&DeleteRequest { objects, ignore_not_found: arguments.ignore_not_found })?;
+    report(&admin, (&outcomes, ""), &arguments.wait, &arguments.view, out)
+}
+
+fn report(
+    admin: &Admin,
+    (outcomes, suffix): (&[Outcome], &str),
+    wait: &WaitArgs,
+    view: &ViewArgs,
+    out: &mut impl Write,
+) -> Result<()> {
+    for Outcome { id, warnings, .. } in outcomes {
+        warnings
+            .iter()
+            .for_each(|it| eprintln!("{}", escape_lines(&format!("warning: {id}: {it}"))));
+    }
+    let deadline = Instant::now() + Duration::from_secs(wait.timeout.into());
+    let nodes = loop {
+        let nodes = if wait.wait { admin.replication()? } else { [].into() };
+        if Instant::now() >= deadline || nodes.values().all(|it| *it != Replication::Differs) {
+            break nodes;
+        }
+        super::cni::pause();
+    };
+    let having = |state| {
+        Vec::from_iter(nodes.iter().filter(|it| *it.1 == state).map(|it| it.0.as_str())).join(", ")
+    };
+    view.output.print(&json!({ "objects": outcomes, "nodes": nodes }), out, |out| {
+        for Outcome { id, action, .. } in outcomes {
+            writeln!(out, "{id} {}{suffix}", format!("{action:?}").to_lowercase())?;
+        }
+        let lines = [
+            (Replication::Current, "stored on"),
+            (Replication::Unreachable, "unreachable, updated on their return:"),
+        ];
+        let mut lines = lines
+            .into_iter()
+            .map(|(state, text)| (text, having(state)))
+            .filter(|it| !it.1.is_empty());
+        lines.try_for_each(|(text, names)| writeln!(out, "{text} {names}"))
+    })?;
+    for (state, text) in [
+        (Replication::Differs, "has not reached"),
+        (Replication::TooOld, "needs a newer release on"),
+    ] {
+        ensure!(having(state).is_empty(), "the change is stored, but {text} {}", having(state));
+    }
+    Ok(())
+}
+
+pub(super) fn diff(arguments: &DiffArgs, out: &mut impl Write) -> ExitCode {
+    let mut print = || {
+        let mut differs = false;
+        for outcome in arguments.target.admin()?.apply(&arguments.files.read(true)?)? {
+            let Some([before, after]) = outcome.versions else { continue };
+            let text =
+                |object: &Value| if object.is_null() { Ok(String::new()) } else { yaml(object) };
+            let (before, after, key) = (text(&before)?, text(&after)?, outcome.id.key());
+            let diff = TextDiff::from_lines(&before, &after);
+            write!(
+                out,
+                "{}",
+                diff.unified_diff().header(&format!("applied/{key}"), &format!("new/{key}"))
+            )?;
+            differs = true;
+        }
+        out.flush()?;
+        anyhow::Ok(u8::from(differs))
+    };
+    ExitCode::from(print().unwrap_or_else(|error| {
+        eprintln!("weft: {}", escape_lines(&format!("{error:#}")));
+        2
+    }))
+}

@@ -1,0 +1,164 @@
+//! `weft containers setup`: the network `weft` in podman or Docker.
+
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::symlink;
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{Args, Subcommand, ValueEnum};
+use cni::config::CAPABILITIES;
+use serde_json::{Value, json};
+
+use super::args::TargetArgs;
+use super::cni::replace;
+use super::podman::PLUGIN;
+use crate::admin::client::Admin;
+
+/// Connect podman or Docker to this node
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  sudo weft containers setup podman")]
+pub(super) struct ContainersArgs {
+    #[command(subcommand)]
+    command: ContainersCommand,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum ContainersCommand {
+    /// Install the runtime's plugin and create its network. Can be repeated
+    #[command(
+        after_help = "Examples:\n  sudo weft containers setup podman\n  sudo weft containers setup docker"
+    )]
+    Setup {
+        /// The container runtime, which must run as root
+        runtime: Runtime,
+        /// The network's name in the runtime
+        #[arg(long, default_value = "weft")]
+        name: String,
+    },
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Runtime {
+    Podman,
+    Docker,
+}
+
+pub(super) fn run(arguments: &ContainersArgs, out: &mut impl Write) -> Result<()> {
+    let ContainersCommand::Setup { runtime, name } = &arguments.command;
+    ensure!(
+        cni::args::is_name(name),
+        "invalid --name {name:?}: use letters, digits, `_`, `.` and `-`"
+    );
+    let admin = arguments.target.admin()?;
+    let example = match runtime {
+        Runtime::Podman => podman(&admin, name)?,
+        Runtime::Docker => docker(&admin, name)?,
+    };
+    Ok(writeln!(
+        out,
+        "The network {name} is ready. Start a container with:\n  {example} --name web --label app=web IMAGE"
+    )?)
+}
+
+fn podman(admin: &Admin, name: &str) -> Result<String> {
+    let (network, socket) = (admin.status()?.network, path::absolute(admin.socket())?);
+    let search = std::env::var_os("PATH").unwrap_or_default();
+    let program =
+        std::env::split_paths(&search).map(|it| it.join("podman")).find(|it| it.is_file());
+    let program = path::absolute(program.context("podman is not installed")?)?;
+    let exists = output(&program, &["network", "exists", name]).is_ok();
+    if output(&program, &["info", "--format", "{{.Host.NetworkBackend}}"])? == "cni" {
+        let file = PathBuf::from(format!("/etc/cni/net.d/95-{PLUGIN}-{name}.conflist"));
+        ensure!(
+            !exists || file.exists(),
+            "podman has another network named {name}: remove it, or use --name"
+        );
+        link_plugin("/usr/local/libexec/cni")?;
+        let capabilities: Value = CAPABILITIES.into_iter().map(|it| (it, true)).collect();
+        let options = json!({ "podman": program, "socket": socket, "network": network });
+        let plugin =
+            json!({ "type": PLUGIN, "capabilities": capabilities, "args": { "podman": options } });
+        let list = json!({ "cniVersion": "1.0.0", "name": name, "plugins": [plugin] });
+        replace(&file, 0o644, format!("{list:#}\n").as_bytes())?;
+    } else {
+        link_plugin("/usr/local/libexec/netavark")?;
+        let options = [
+            format!("podman={}", program.display()),
+            format!("socket={}", socket.display()),
+            format!("network={network}"),
+        ];
+        let options = options.iter().flat_map(|it| ["--opt", it]);
+        let create = Vec::from_iter(["--disable-dns"].into_iter().chain(options));
+        create_network(&program, (name, PLUGIN), &create)
+            .context("netavark plugins need podman 4.6 and netavark 1.6")?;
+    }
+    Ok(format!("podman run --network {name}"))
+}
+
+fn docker(admin: &Admin, name: &str) -> Result<String> {
+    let (dns, program) = (admin.dns()?, Path::new("docker"));
+    let host = output(program, &["context", "inspect", "--format", "{{.Endpoints.docker.Host}}"])?;
+    let engine = host
+        .strip_prefix("unix://")
+        .with_context(|| format!("{host} is not a Docker Engine on this host"))?;
+    let address = format!("unix://{}", path::absolute(admin.socket())?.display());
+    replace(Path::new(&format!("/etc/docker/plugins/{name}.spec")), 0o644, address.as_bytes())?;
+    create_network(
+        program,
+        (name, name),
+        &["--ipam-driver", "null", "--opt", &format!("engine={engine}")],
+    )?;
+    // A driver cannot set the container's resolver.
+    let resolver = dns.and_then(|dns| {
+        let domain = dns.domain.trim_end_matches('.');
+        Some(format!(
+            " --dns {} --dns-search default.svc.{domain} --dns-search default.pod.{domain}",
+            dns.addresses.first()?
+        ))
+    });
+    Ok(format!("docker run --network {name}{}", resolver.unwrap_or_default()))
+}
+
+/// Creates a network, unless it exists with this driver.
+fn create_network(program: &Path, (name, driver): (&str, &str), options: &[&str]) -> Result<()> {
+    if let Ok(known) = output(program, &["network", "inspect", "--format", "{{.Driver}}", name]) {
+        ensure!(
+            known == driver,
+            "the network {name} exists with the driver {known}: remove it, or use --name"
+        );
+        return Ok(());
+    }
+    output(program, &[&["network", "create", "--driver", driver], options, &[name]].concat())
+        .map(drop)
+}
+
+/// Links the plugin to this executable, so that it follows upgrades.
+fn link_plugin(directory: &str) -> Result<()> {
+    let path = Path::new(directory).join(PLUGIN);
+    let link = || {
+        fs::create_dir_all(directory)?;
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => symlink(std::env::current_exe()?, &path),
+        }
+    };
+    link().with_context(|| format!("cannot create {}", path.display()))
+}
+
+fn output(program: &Path, arguments: &[&str]) -> Result<String> {
+    let line = format!("{} {}", program.display(), arguments.join(" "));
+    let output = Command::new(program)
+        .args(arguments)
+        .output()
+        .with_context(|| format!("cannot run `{line}`"))?;
+    ensure!(
+        output.status.success(),
+        "`{line}` failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

@@ -1,0 +1,376 @@
+//! The objects of `weft apply`: their file, their changes and their state on other nodes.
+//!
+//! A local write is stored before it takes effect or is passed to gossip. A node advertises the
+//! digest of what it has stored, so an equal digest means that it holds the same objects durably.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io, mem};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use conf::ObjectSource;
+use conf::source::manifests::APPLIED;
+use conf::source::scan::Found;
+use overlay::entries::{Entries, Entry, Key, Merge, Replica};
+use overlay::gossip::replicates_entries;
+use overlay::node_id::NodeId;
+use overlay::state_file;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Control, Topic};
+use crate::api::applied::{
+    Action, AppliedList, AppliedObject, BYTES_MAX, DeleteRequest, ListQuery, ObjectId, Outcome,
+    Replication,
+};
+use crate::applied::{Submitted, pin_addresses, redacted};
+use crate::events::ExtraCode;
+
+const FILE: &str = "applied.json";
+const FORMAT: u32 = 1;
+
+/// Maximum number of objects, and of names that were ever used.
+const OBJECTS_MAX: usize = 10_000;
+const NAMES_MAX: usize = 90_000;
+
+/// How long a node's objects may differ before that is a problem.
+const DIFFERENCE_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Serialize, Deserialize)]
+struct Document {
+    format: u32,
+    objects: Vec<Entry>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Applied {
+    objects: Entries,
+    /// Whether the node has ever had the cluster's objects.
+    is_complete: bool,
+    is_unsaved: bool,
+    /// The discarded concurrent write of each object, until its next change.
+    conflicts: BTreeMap<Key, String>,
+    /// Since when each peer has differed, and how.
+    differences: BTreeMap<(String, &'static str), Instant>,
+}
+
+impl Applied {
+    /// Returns all objects as manifest files.
+    pub(super) fn files(&self) -> Vec<Found> {
+        self.objects.iter().filter_map(|entry| as_file(entry)).collect()
+    }
+
+    fn get(&self, id: &ObjectId) -> Result<Value> {
+        let text = self.objects.get(&Key::Object(id.key())).and_then(|entry| entry.value());
+        Ok(text.map(serde_json::from_str).transpose()?.unwrap_or_default())
+    }
+}
+
+fn as_file(entry: &Entry) -> Option<Found> {
+    let Key::Object(key) = entry.key() else { return None };
+    let file = format!("{APPLIED}{key}");
+    Some(match entry.value() {
+        Some(text) => Found::Text { file, text: text.to_owned() },
+        None => Found::Gone { file },
+    })
+}
+
+impl Control {
+    /// Reads the stored objects. Without them policies would be missing, so an error is fatal.
+    pub(super) fn load_applied(&mut self) -> Result<()> {
+        let path = self.cx.config.paths.state.join(FILE);
+        let mut objects = self.applied.objects.clone();
+        let mut read = || {
+            let bytes = match fs::read(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+                bytes => bytes?,
+            };
+            let Document { format, objects: stored } = serde_json::from_slice(&bytes)?;
+            ensure!(format == FORMAT, "its format {format} is from a newer release");
+            for entry in stored {
+                ensure!(objects.merge(Arc::new(entry)) != Merge::Rejected, "an object is invalid");
+            }
+            Ok(true)
+        };
+        let exists = self.applies_objects()
+            && read().with_context(|| {
+                format!("cannot read {} (another node's copy can replace it)", path.display())
+            })?;
+        // A node that is upgraded from release 0.1.0 must keep its pods connected.
+        let is_complete =
+            exists || !self.applies_objects() || self.pods.ipam().iter().next().is_some();
+        self.use_objects(objects, is_complete);
+        Ok(())
+    }
+
+    fn applies_objects(&self) -> bool {
+        self.cx.config.objects.source == ObjectSource::Manifests
+    }
+
+    fn save_applied(&self, objects: &Entries) -> Result<()> {
+        let objects = objects.iter().map(|entry| Entry::clone(entry)).collect();
+        let bytes = serde_json::to_vec(&Document { format: FORMAT, objects })?;
+        Ok(state_file::write_with_mode(&self.cx.config.paths.state.join(FILE), &bytes, 0o600)?)
+    }
+
+    /// Puts `objects` into effect and passes them to gossip.
+    fn use_objects(&mut self, objects: Entries, is_complete: bool) {
+        let before = mem::replace(&mut self.applied.objects, objects.clone());
+        self.applied.is_complete |= is_complete;
+        let (digest, was_synced) = (objects.objects_digest(), self.applied.is_complete);
+        let files = objects.differing(&before).filter_map(|entry| as_file(entry)).collect();
+        self.cluster.update_applied(&mut self.cx, files, was_synced);
+        self.cx.attributes.channels.own.send_modify(|own| {
+            (own.objects, own.was_synced) = (objects, was_synced);
+        });
+        if !self.applied.is_unsaved {
+            self.cx.attributes.edit(|own| own.objects = digest);
+        }
+        self.select_probes();
+    }
+
+    /// Merges the objects that gossip has received.
+    pub(super) fn receive_applied(&mut self, replica: &Replica) {
+        let (known, is_first) =
+            (self.applied.objects.clone(), replica.is_synced && !self.applied.is_complete);
+        if !self.applies_objects()
+            || (!is_first && replica.entries.objects_digest() == known.objects_digest())
+        {
+            return;
+        }
+        let mut objects = known.clone();
+        for new in replica.entries.differing(&known) {
+            let Key::Object(key) = new.key() else { continue };
+            let Merge::Stored(Some(old)) = objects.merge(Arc::clone(new)) else { continue };
+            self.applied.conflicts.remove(new.key());
+            if !new.follows(&old) && new.value() != old.value() {
+                let [loser, winner] = [&old, new].map(|it| self.node_name(it.writer()));
+                let what = if new.value().is_some() { "write" } else { "deletion" };
+                let text =
+                    format!("the change made on {loser} lost to a concurrent {what} on {winner}");
+                self.events().emit_extra(
+                    ExtraCode::ObjectConflict,
+                    format!("{key}: {text}"),
+                    &[("object", key)],
+                );
+                self.applied.conflicts.insert(new.key().clone(), text);
+            }
+        }
+        if is_first || objects.objects_digest() != known.objects_digest() {
+            // A policy must take effect even if the disk is full.
+            self.applied.is_unsaved = true;
+            self.use_objects(objects, replica.is_synced);
+            self.reconcile();
+            self.flush_applied();
+        }
+    }
+
+    /// Stores received objects. An existing file means that they were complete.
+    fn flush_applied(&mut self) {
+        if !self.applied.is_unsaved || !self.applied.is_complete {
+            return;
+        }
+        let error = self.save_applied(&self.applied.objects).err();
+        self.applied.is_unsaved = error.is_some();
+        if error.is_none() {
+            let digest = self.applied.objects.objects_digest();
+            self.cx.attributes.edit(|own| own.objects = digest);
+        }
+        let error = error.filter(|_| !self.applied.objects.is_empty());
+        self.set_problem(
+            Topic::Services("applied-file"),
+            error.map(|it| format!("cannot store the applied objects: {it}. Retrying")),
+        );
+    }
+
+    fn node_name(&self, id: NodeId) -> String {
+        self.node.map().members.get(&id).map_or_else(|| id.to_string(), |it| it.name.clone())
+    }
+
+    fn check_writable(&self) -> Result<()> {
+        ensure!(self.applies_objects(), "this node takes its objects from Kubernetes: use kubectl");
+        ensure!(
+            self.cluster.is_synced(),
+            "this node has not loaded the cluster's objects yet: see `weft status`"
+        );
+        Ok(())
+    }
+
+    /// Applies all objects or none.
+    pub(crate) fn apply_objects(
+        &mut self,
+        mut all: Vec<Submitted>,
+        dry_run: bool,
+    ) -> Result<Vec<Outcome>> {
+        self.check_writable()?;
+        pin_addresses(&mut all, &self.cluster.shared().read()).map_err(anyhow::Error::msg)?;
+        let (mut outcomes, mut writes) = (Vec::new(), Vec::new());
+        for Submitted { id, object, warnings } in all {
+            let before = self.applied.get(&id)?;
+            let action = match &object {
+                None => Action::Ignored,
+                Some(object) if *object == before => Action::Unchanged,
+                Some(_) if before.is_null() => Action::Created,
+                Some(_) => Action::Configured,
+            };
+            let changed = object.filter(|_| action != Action::Unchanged);
+            writes.extend(changed.as_ref().map(|object| (id.key(), Some(object.to_string()))));
+            let versions = changed.filter(|_| dry_run).map(|after| {
+                let after = redacted(after, Some(&before));
+                [redacted(before, None), after]
+            });
+            outcomes.push(Outcome { id, action, warnings, versions });
+        }
+        self.write_objects(writes, dry_run).map(|()| outcomes)
+    }
+
+    /// Deletes all objects or none.
+    pub(crate) fn delete_objects(&mut self, request: DeleteRequest) -> Result<Vec<Outcome>> {
+        self.check_writable()?;
+        let mut outcomes = Vec::new();
+        for id in std::collections::BTreeSet::from_iter(request.objects) {
+            if !self.applied.get(&id)?.is_null() {
+                outcomes.push(Outcome {
+                    id,
+                    action: Action::Deleted,
+                    warnings: Vec::new(),
+                    versions: None,
+                });
+            } else if !request.ignore_not_found {
+                bail!(
+                    "{id} not found among the applied objects; `weft objects` also lists those from files"
+                );
+            }
+        }
+        self.write_objects(outcomes.iter().map(|it| (it.id.key(), None)).collect(), false)
+            .map(|()| outcomes)
+    }
+
+    fn write_objects(
+        &mut self,
+        writes: Vec<(String, Option<String>)>,
+        dry_run: bool,
+    ) -> Result<()> {
+        let size = |all: &Entries| {
+            [all.iter().filter(|it| it.value().is_some()).count(), all.len(), all.bytes()]
+        };
+        let (mut objects, is_empty) = (self.applied.objects.clone(), writes.is_empty());
+        for (name, value) in writes {
+            let key = Key::Object(name.clone());
+            let entry =
+                Entry::after(objects.get(&key).map(|it| &**it), key, value, self.cx.identity.id);
+            ensure!(
+                matches!(objects.merge(Arc::new(entry)), Merge::Stored(_)),
+                "{name} is too large"
+            );
+        }
+        let limits = [
+            (OBJECTS_MAX, "objects"),
+            (NAMES_MAX, "names, including deleted ones"),
+            (BYTES_MAX, "bytes"),
+        ];
+        // Merged partitions can exceed a limit, and must still be able to shrink.
+        for ((new, old), (max, unit)) in
+            size(&objects).into_iter().zip(size(&self.applied.objects)).zip(limits)
+        {
+            ensure!(
+                new <= max.max(old),
+                "the limit is {max} {unit}; for a larger cluster, store the objects in a Kubernetes API server"
+            );
+        }
+        if !dry_run && !is_empty {
+            self.save_applied(&objects)?;
+            for entry in objects.differing(&self.applied.objects) {
+                self.applied.conflicts.remove(entry.key());
+            }
+            self.use_objects(objects, true);
+            self.reconcile();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn applied_objects(&self, query: &ListQuery) -> Result<AppliedList> {
+        let digest = format!("{:016x}", self.applied.objects.objects_digest());
+        let mut objects = Vec::new();
+        for entry in
+            self.applied.objects.iter().take_while(|_| query.unless.as_ref() != Some(&digest))
+        {
+            let (Key::Object(key), Some(text)) = (entry.key(), entry.value()) else { continue };
+            let object = serde_json::from_str(text)?;
+            objects.push(AppliedObject {
+                id: ObjectId::of_key(key),
+                writer: self.node_name(entry.writer()),
+                conflict: self.applied.conflicts.get(entry.key()).cloned(),
+                object: if query.secrets { object } else { redacted(object, None) },
+            });
+        }
+        objects.sort_by(|a, b| a.id.cmp(&b.id));
+        Ok(AppliedList { digest, objects })
+    }
+
+    /// Returns whether each node, by name, has stored this node's objects.
+    pub(crate) fn replication(&self) -> BTreeMap<String, Replication> {
+        let (attributes, own) = (&self.cx.attributes, self.cx.identity.id);
+        let mut members = Vec::from_iter(self.node.map().members.values());
+        // An active node replaces an absent one of the same name.
+        members.sort_by_key(|member| member.state.is_active());
+        let states = members.into_iter().map(|member| {
+            let theirs = if member.id == own {
+                Some(&attributes.own)
+            } else {
+                attributes.others.get(&member.id)
+            };
+            let state =
+                if theirs.map_or(0, |it| it.objects) == self.applied.objects.objects_digest() {
+                    Replication::Current
+                } else if !member.state.is_active() {
+                    Replication::Unreachable
+                } else if replicates_entries(&member.software) {
+                    Replication::Differs
+                } else {
+                    Replication::TooOld
+                };
+            (member.name.clone(), state)
+        });
+        states.collect()
+    }
+
+    /// Retries storing the objects, and reports the nodes whose objects differ.
+    pub(super) fn maintain_applied(&mut self) {
+        if !self.applies_objects() {
+            return;
+        }
+        self.flush_applied();
+        let mut found = Vec::from_iter(self.replication().into_iter().filter_map(
+            |(name, state)| match state {
+                Replication::Differs => Some((name, "has other applied objects")),
+                Replication::TooOld => Some((name, "is too old to receive applied objects")),
+                Replication::Current | Replication::Unreachable => None,
+            },
+        ));
+        let attributes = &self.cx.attributes;
+        for member in self
+            .node
+            .map()
+            .reachable(self.cx.identity.id)
+            .filter(|it| replicates_entries(&it.software))
+        {
+            if attributes.others.get(&member.id).map_or(0, |it| it.manifests)
+                != attributes.own.manifests
+            {
+                found.push((member.name.clone(), "has other files in its manifests directory"));
+            }
+        }
+        let known = mem::take(&mut self.applied.differences);
+        let since = |it| known.get(&it).map_or_else(Instant::now, |since| *since);
+        self.applied.differences = found.into_iter().map(|it| (it.clone(), since(it))).collect();
+        let lasting =
+            self.applied.differences.iter().filter(|(_, since)| since.elapsed() > DIFFERENCE_MAX);
+        let lasting =
+            Vec::from_iter(lasting.take(10).map(|((name, how), _)| format!("{name} {how}")));
+        let problem =
+            format!("Services and policies may differ between nodes: {}", lasting.join("; "));
+        self.set_problem(Topic::Services("applied"), (!lasting.is_empty()).then_some(problem));
+    }
+}

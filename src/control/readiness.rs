@@ -1,0 +1,119 @@
+//! The readiness probes of local pods, and the results of all nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use conf::cluster::parse::probe::Probe;
+use conf::cluster::{Labels, ObjectName};
+use tokio::sync::watch;
+
+use super::{Control, now_unix_s};
+
+/// Number of failing pods that are advertised with their reason, which bounds the attributes' size.
+const REASONS_MAX: usize = 100;
+
+/// A pod up to this age in seconds is not ready before its first probe. An older one was serving
+/// before the daemon started or the probe was declared.
+const STARTING_S: u64 = 2;
+
+/// A probe of one pod.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Target {
+    pub(crate) address: IpAddr,
+    pub(crate) created_unix_s: u64,
+    pub(crate) probe: Probe,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Readiness {
+    targets: watch::Sender<BTreeSet<Target>>,
+    failing: BTreeMap<Target, String>,
+}
+
+impl Control {
+    /// Subscribes to the probes that have to run.
+    pub(crate) fn probe_targets(&self) -> watch::Receiver<BTreeSet<Target>> {
+        self.readiness.targets.subscribe()
+    }
+
+    /// Records that a probe passes, or why it fails.
+    pub(crate) fn set_probe_result(&mut self, target: Target, failure: Option<String>) {
+        match failure.filter(|_| self.readiness.targets.borrow().contains(&target)) {
+            Some(why) => self.readiness.failing.insert(target, why),
+            None => self.readiness.failing.remove(&target),
+        };
+        self.apply_readiness();
+        self.reconcile();
+    }
+
+    /// Matches the declared probes with the local pods.
+    pub(super) fn select_probes(&mut self) {
+        let Some(directory) = self.cluster.directory() else { return };
+        let rules = Vec::from_iter(directory.lock().probes().cloned());
+        let (state, mut targets) = (self.cluster.shared().read(), BTreeSet::new());
+        for held in self.pods.ipam().iter().take_while(|_| !rules.is_empty()) {
+            let (Some(pod), Some(address)) = (&held.record.pod, held.addresses().next()) else {
+                continue;
+            };
+            let declared = state.pod(&pod.namespace, &pod.name).and_then(|it| it.manifest.as_ref());
+            let own = || {
+                held.record
+                    .labels
+                    .iter()
+                    .map(|(key, value)| (key.as_str(), value.as_str()))
+                    .collect()
+            };
+            let labels: Labels = declared.map_or_else(own, |it| it.labels.clone());
+            let id = ObjectName::new(pod.namespace.as_str(), pod.name.as_str());
+            let probes = rules
+                .iter()
+                .filter(|it| it.selects(&id, &labels))
+                .filter_map(|it| it.probe.clone().ok());
+            targets.extend(probes.map(|probe| Target {
+                address,
+                created_unix_s: held.record.created_unix_s,
+                probe,
+            }));
+        }
+        drop(state);
+        let Readiness { targets: running, failing } = &mut self.readiness;
+        if *running.borrow() == targets {
+            return;
+        }
+        failing.retain(|target, _| targets.contains(target));
+        for new in targets
+            .difference(&running.borrow())
+            .filter(|it| it.created_unix_s + STARTING_S >= now_unix_s())
+        {
+            failing.insert(new.clone(), "it has not passed yet".to_owned());
+        }
+        running.send_replace(targets);
+        self.apply_readiness();
+    }
+
+    /// Advertises the local results, and removes the failing pods of all nodes from their Services.
+    pub(super) fn apply_readiness(&mut self) {
+        let own = self.readiness.failing.iter().enumerate();
+        let own = own.map(|(ix, (target, why))| {
+            (target.address, if ix < REASONS_MAX { why.clone() } else { String::new() })
+        });
+        let unready = own.collect();
+        self.cx.attributes.edit(|own| own.unready = unready);
+        let all = self.unready();
+        self.cluster.set_unready(&mut self.cx, all);
+    }
+
+    /// Returns why the pod at each address fails its probe, for all nodes.
+    pub(crate) fn unready(&self) -> BTreeMap<IpAddr, String> {
+        let mut all = self.cx.attributes.own.unready.clone();
+        for (id, attributes) in &self.cx.attributes.others {
+            let member = self.node.map().members.get(id);
+            if *id != self.cx.identity.id
+                && member.is_some_and(|it| it.state.is_active() && !it.shadowed)
+            {
+                all.extend(attributes.unready.clone());
+            }
+        }
+        all
+    }
+}
