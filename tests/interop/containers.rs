@@ -467,13 +467,13 @@ impl Drop for Podman {
 }
 
 /// Builds a root file system with a web server that reports its location.
-fn make_rootfs(root: &Path, page: &str) {
+pub(crate) fn make_rootfs(root: &Path, page: &str) {
     for directory in ["bin", "dev", "etc", "proc", "sys", "tmp", "run", "www"] {
         fs::create_dir_all(root.join(directory)).unwrap();
     }
     fs::copy(find("busybox").unwrap(), root.join("bin/busybox")).unwrap();
     fs::set_permissions(root.join("bin/busybox"), fs::Permissions::from_mode(0o755)).unwrap();
-    for applet in ["httpd", "wget", "sh", "ip", "true", "sleep"] {
+    for applet in ["httpd", "wget", "sh", "ip", "true", "sleep", "grep", "timeout"] {
         symlink("busybox", root.join("bin").join(applet)).unwrap();
     }
     let mut file = fs::File::create(root.join("www/index.html")).unwrap();

@@ -17,6 +17,7 @@ mod ovs;
 mod runtimes;
 mod sandboxes;
 mod sizes;
+mod tutorial;
 mod vxlan;
 
 fn main() -> std::process::ExitCode {

@@ -20,6 +20,7 @@ mod group;
 #[path = "../common/role.rs"]
 mod role;
 
+mod applied;
 mod changes;
 mod cni;
 mod cni_faults;

@@ -14,6 +14,7 @@ use weft::lab::{Family, Plan, UNDERLAY, WORLD};
 use super::cluster::{Cluster, HOST_PORT, NODE_PORTS, NODES, PEER_PORT, PORT, SINGLE};
 use super::exchange::{Dependency, STALL_MAX};
 use crate::common::damage::DAMAGES;
+use crate::common::manual::shell;
 use crate::common::place::add_pod_with_host_port;
 use crate::common::service::{Connection, ask, ask_at_length, serve, udp_socket, udp_socket_from};
 use crate::common::{daemon, eventually, nft, run, within};
@@ -47,6 +48,8 @@ pub(super) enum Operation {
     Damage(&'static str, &'static str),
     /// Captures on a node, which moves its cached flows to the switch and back.
     Capture(&'static str),
+    /// Applies a Service with this port, and waits until all nodes have stored it.
+    Apply(&'static str, u16),
 }
 
 /// The policy in effect. None of them denies a long-lived connection.
@@ -66,7 +69,7 @@ impl Operation {
         use Policy::{AllowAll, DenyEgress, DenyIngress, OnlyFromStablePods};
         let node = *NODES.choose(rng).unwrap();
         let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
-        match rng.random_range(0..20) {
+        match rng.random_range(0..21) {
             0..=2 => Self::ReplacePod(node),
             3 => Self::RemovePod(node),
             4 => Self::ChangeService { is_local: rng.random(), is_node_port: rng.random() },
@@ -81,6 +84,7 @@ impl Operation {
             16 => Self::SendOversized(node),
             17 => Self::BlockTunnel(node),
             18 => Self::Capture(node),
+            19 => Self::Apply(node, rng.random_range(1..1000)),
             _ => Self::Damage(node, DAMAGES.choose(rng).unwrap().0),
         }
     }
@@ -123,6 +127,16 @@ impl Cluster {
                 let each =
                     |_| lines.next().map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(()));
                 self.lab.admin(node).unwrap().capture(&CaptureQuery::default(), each).unwrap();
+            }
+            Operation::Apply(node, port) => {
+                self.wait_until_ready(node);
+                let service = format!(
+                    "{{apiVersion: v1, kind: Service, metadata: {{name: applied}}, spec: {{clusterIP: None, ports: [{{port: {port}}}]}}}}"
+                );
+                shell(
+                    &self.lab,
+                    &format!("echo '{service}' | weft apply -f - --wait --node {node}"),
+                );
             }
             Operation::Damage(node, damage) => {
                 // A command fails if an earlier operation has removed its target.

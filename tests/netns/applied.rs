@@ -1,0 +1,208 @@
+//! `weft apply`, its replication, and readiness probes.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+
+use weft::lab::{Lab, LabConfig};
+
+use crate::common::manual::shell;
+use crate::common::service::{serve, tcp};
+use crate::common::{TestLab, eventually, require_labs, require_programs};
+
+/// `service NAME PORT` prints a manifest, and `has TEXT COMMAND...` polls for output.
+const HELPERS: &str = r#"
+service() { echo "{apiVersion: v1, kind: Service, metadata: {name: $1}, spec: {ports: [{port: $2}]}}"; echo ---; }
+has() { for _ in $(seq 300); do "${@:2}" >out 2>&1 || true; ! grep -q -- "$1" out || return 0; sleep 0.1; done; cat out; return 1; }
+fails() { ! "${@:2}" >out 2>&1 && grep -- "$1" out; }
+"#;
+
+fn cluster(name: &str, nodes: u8) -> TestLab {
+    require_labs();
+    require_programs(&[("pkill", "procps"), ("nsenter", "util-linux")]);
+    TestLab::up(LabConfig { nodes, pods_per_node: 1, ..LabConfig::new(name) })
+}
+
+fn run(lab: &Lab, script: &str) -> String {
+    shell(lab, &format!("{HELPERS}{script}"))
+}
+
+#[test]
+fn the_commands_follow_kubectl() {
+    let lab = cluster("commands", 2);
+    run(
+        &lab,
+        r#"
+        service web 80 >web.yaml
+        (service good 80; service bad 0) >bad.yaml
+        fails 'bad.yaml:3: spec.ports.0..port' weft apply -f bad.yaml --node n1
+        fails 'not found' weft get svc good --node n1
+        fails '+kind: Service' weft diff -f web.yaml --node n1
+        has 'created (dry run)' weft apply -f web.yaml --dry-run --node n1
+        weft apply -f web.yaml --wait --node n1 | grep 'stored on n1, n2'
+        weft apply -f web.yaml --node n2 | grep 'service/web unchanged'
+        weft diff -f web.yaml --node n2
+        address=$(weft get service/web -o yaml --node n2 | sed -n 's/.*clusterIP: "\(.*\)"/\1/p')
+        service web 81 | weft apply -f - --wait --node n2 | grep configured
+        has "$address.*81/TCP" weft services --node n1
+        service a 80 | sed "s/spec: {/&clusterIP: $address, /" >thief.yaml
+        fails 'default/web' weft apply -f thief.yaml --node n1
+
+        echo '{apiVersion: v1, kind: Secret, metadata: {name: s}, stringData: {key: hunter2}}' >secret.yaml
+        weft apply -f secret.yaml -n other --wait --node n1
+        weft get secrets -A -o yaml --node n2 >listed.yaml
+        sed s/hunter2/hunter3/ secret.yaml >new.yaml
+        fails changed weft diff -f new.yaml -n other --node n2
+        if grep hunter listed.yaml out; then exit 1; fi
+        fails redacted weft apply -f listed.yaml --node n2
+        weft get -A -o yaml --show-secrets --node n2 | tee all.yaml | grep hunter2
+        weft diff -f all.yaml --node n1
+
+        service web 82 >"$WEFT_LAB_DIR/$WEFT_LAB/manifests/web.yaml"
+        has 82/TCP weft services --node n1
+        rm "$WEFT_LAB_DIR/$WEFT_LAB/manifests/web.yaml"
+        has 81/TCP weft services --node n1
+
+        weft delete svc web --wait --node n1
+        fails 'not found' weft delete -f web.yaml --node n2
+        weft delete -f web.yaml --ignore-not-found --node n2
+        set +x; for ix in $(seq 10001); do service "s$ix" 80; done >many.yaml
+        fails 'limit is 10000 objects' weft apply -f many.yaml --node n1
+    "#,
+    );
+    let file = lab.config_file("n2").with_file_name("state/applied.json");
+    assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+    lab.finish();
+}
+
+#[test]
+fn partitions_merge_and_report_the_losing_write() {
+    let mut lab = cluster("merge", 3);
+    run(
+        &lab,
+        r"
+        (service both 80; service gone 80) | weft apply -f - --wait --node n1
+    ",
+    );
+    lab.impair(|all| all.groups = vec![vec!["n3".to_owned()]]).unwrap();
+    run(
+        &lab,
+        r"
+        (service both 81; service left 80) | weft apply -f - --node n1
+        service both 82 | weft apply -f - --node n1
+        weft delete svc gone --node n1
+        (service both 83; service gone 83; service right 80) | weft apply -f - --node n3
+    ",
+    );
+    lab.impair(|all| all.groups.clear()).unwrap();
+    run(
+        &lab,
+        r#"
+        has 'service/both.*made on n3 lost to a concurrent write on n1' weft get --node n3
+        for node in n1 n2 n3; do
+            has right weft get --node $node; has left weft get --node $node; has 82/TCP weft services --node $node
+            has 'not found' weft get svc gone --node $node
+            weft get -o json --node $node >$node.json
+        done
+        cmp n1.json n2.json; cmp n1.json n3.json
+    "#,
+    );
+    lab.finish();
+}
+
+#[test]
+fn a_crash_loses_no_acknowledged_object() {
+    let mut lab = cluster("crash", 1);
+    for round in 1..=3 {
+        let script = r#"
+            (for ix in $(seq 1000); do service "s$round-$ix" 80 | weft apply -f - --node n1 || break; done >>"$done") &
+            has "s$round-5 " cat "$done"
+            pkill -KILL -f "weftd --config $WEFT_LAB_DIR/"
+            wait
+        "#;
+        let done = lab.dir().join("acknowledged");
+        run(&lab, &format!("round={round} done={done:?}{script}"));
+        lab.kill("n1").unwrap();
+        lab.start("n1").unwrap();
+        run(&lab, &format!("weft get --node n1 $(cut -d' ' -f1 {done:?})"));
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_new_node_enforces_policies_from_its_first_pod() {
+    let mut lab = cluster("joiner", 1);
+    run(
+        &lab,
+        r#"
+        set +x; for ix in $(seq 2000); do service "s$ix" 80; done >all.yaml
+        echo '{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny, namespace: lab}, spec: {podSelector: {}}}' >>all.yaml
+        weft apply -f all.yaml --node n1 >/dev/null
+    "#,
+    );
+    let node = lab.add_node().unwrap();
+    lab.add_pod(&node).unwrap();
+    let admin = lab.admin(&node).unwrap();
+    assert_eq!((admin.policy_list().unwrap().len(), admin.services().unwrap().len()), (1, 2000));
+    lab.finish();
+}
+
+#[test]
+fn probes_decide_the_endpoints_and_failures_are_explained() {
+    let mut lab = cluster("probes", 2);
+    run(
+        &lab,
+        r#"
+        cat >all.yaml <<END
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {clusterIP: 10.96.0.80, selector: {app: lab}, ports: [{port: 80}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: typo}, spec: {selector: {app: lba}, ports: [{port: 80}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: named}, spec: {selector: {app: lab}, ports: [{port: 80, targetPort: http}]}}
+---
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {template: {metadata: {labels: {app: lab}}, spec: {containers: [
+  {name: a, readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}}, {name: b, readinessProbe: {exec: {command: [ls]}}}]}}}}
+END
+        has 'warning: deployment/web.*exec is not supported' weft apply -f all.yaml -n lab --wait --node n1
+        has 'exec is not supported' weft objects --node n2
+        has 'no pod in the namespace lab has the labels app=lba' weft services --node n2
+        has '0/4 .*fails its readiness probe: port 80: Connection refused' weft services --node n2
+        has 'fails its readiness probe' weft explain --from lab/n1-p1 --to lab/web --port 80 --lab probes --node n1
+    "#,
+    );
+    serve(&lab, "n2-p1", 80);
+    let (client, service) =
+        (lab.namespace("n1-p1").unwrap(), SocketAddr::from(([10, 96, 0, 80], 80)));
+    let works = || (0..20).all(|_| tcp(&client, service).is_ok_and(|it| it.server == "n2-p1"));
+    eventually("only the ready pod gets requests", works);
+    run(&lab, "has 'port named http' weft services --node n1");
+    lab.kill("n1").unwrap();
+    lab.start("n1").unwrap();
+    eventually("the probes resume", works);
+    lab.finish();
+}
+
+#[test]
+fn a_node_with_other_manifest_files_is_reported() {
+    let mut lab = cluster("differ", 2);
+    fs::write(
+        lab.manifests().join("a.yaml"),
+        "{apiVersion: v1, kind: Namespace, metadata: {name: a}}",
+    )
+    .unwrap();
+    lab.stop("n2").unwrap();
+    let config = fs::read_to_string(lab.config_file("n2")).unwrap();
+    fs::write(lab.config_file("n2"), config.replace("/manifests", "/missing")).unwrap();
+    run(
+        &lab,
+        r#"
+        nsenter --net="$WEFT_LAB_DIR/$WEFT_LAB/ns/n2" weft daemon --config "$WEFT_LAB_DIR/$WEFT_LAB/nodes/n2/weft.toml" 2>log &
+        trap 'kill $!; wait' EXIT
+        has 'n2 has other files in its manifests directory' weft status --node n1
+        service web 80 | weft apply -f - --wait --node n2
+        has web weft services --node n2
+    "#,
+    );
+    lab.start("n2").unwrap();
+    lab.finish();
+}
