@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
-use conf::cluster::names;
+use conf::cluster::{Labels, names};
 use ipam::{AddressRequest, Allocation, Record};
 
 use super::pods::{AttachError, host_ports};
@@ -40,6 +40,7 @@ impl Control {
             key != UNIDENTIFIED
                 && names::qualified_name(key).and_then(|()| names::label_value(value)).is_ok()
         });
+        labels.insert(Labels::CONTAINER.to_owned(), "true".to_owned());
         // Runtimes keep names unique only on one host, and only before they are normalized.
         let (name, uid) = (dns_label(&container.name), Some(container.id.clone()));
         let own = || self.pods.ipam().iter().filter_map(|held| held.record.pod.as_ref());

@@ -56,14 +56,9 @@ impl Control {
                 continue;
             };
             let declared = state.pod(&pod.namespace, &pod.name).and_then(|it| it.manifest.as_ref());
-            let own = || {
-                held.record
-                    .labels
-                    .iter()
-                    .map(|(key, value)| (key.as_str(), value.as_str()))
-                    .collect()
-            };
-            let labels: Labels = declared.map_or_else(own, |it| it.labels.clone());
+            let own = held.record.labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+            let own: Labels = own.collect();
+            let labels = declared.map_or_else(|| own.clone(), |it| it.labels.over(&own));
             let id = ObjectName::new(pod.namespace.as_str(), pod.name.as_str());
             let probes = rules
                 .iter()

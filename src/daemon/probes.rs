@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
+use conf::cluster::parse::probe::Probe;
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::{Request, header};
+use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, JoinSet};
@@ -16,6 +18,8 @@ use crate::control::{SharedControl, Target, now_unix_s};
 
 /// Maximum interval between probes of a pod that has not passed yet.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+
+const REDIRECTS_MAX: usize = 10;
 
 pub(super) async fn run(control: SharedControl) -> Result<()> {
     let mut targets = control.with(|control| control.probe_targets()).await?;
@@ -66,8 +70,29 @@ async fn watch(control: SharedControl, target: Target) -> Result<()> {
 
 async fn check(Target { address, probe, .. }: &Target) -> Result<()> {
     let address = SocketAddr::new(*address, probe.port);
+    let Some(mut path) = probe.path.clone() else {
+        return Ok(TcpStream::connect(address).await.map(drop)?);
+    };
+    for _ in 0..=REDIRECTS_MAX {
+        let response = get(address, &path, probe).await?;
+        let status = response.status();
+        ensure!(status.is_success() || status.is_redirection(), "HTTP status {}", status.as_u16());
+        let location = response.headers().get(header::LOCATION).and_then(|it| it.to_str().ok());
+        let location =
+            location.map(|it| it.strip_prefix(&format!("http://{address}")).unwrap_or(it));
+        // As in Kubernetes, a redirect to another host counts as a success.
+        match location
+            .filter(|it| status.is_redirection() && it.starts_with('/') && !it.starts_with("//"))
+        {
+            Some(next) => next.clone_into(&mut path),
+            None => return Ok(()),
+        }
+    }
+    bail!("too many redirects")
+}
+
+async fn get(address: SocketAddr, path: &str, probe: &Probe) -> Result<Response<Incoming>> {
     let stream = TcpStream::connect(address).await?;
-    let Some(path) = &probe.path else { return Ok(()) };
     let request =
         probe.headers.iter().fold(Request::get(path), |it, (name, value)| it.header(name, value));
     let mut request = request.header(header::CONNECTION, "close").body(String::new())?;
@@ -78,10 +103,8 @@ async fn check(Target { address, probe, .. }: &Target) -> Result<()> {
         drop(connection.await);
         std::future::pending().await
     };
-    let status = tokio::select! {
-        response = sender.send_request(request) => response?.status(),
+    tokio::select! {
+        response = sender.send_request(request) => Ok(response?),
         never = driver => never,
-    };
-    ensure!(status.is_success() || status.is_redirection(), "HTTP status {}", status.as_u16());
-    Ok(())
+    }
 }

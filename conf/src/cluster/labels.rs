@@ -12,6 +12,20 @@ use serde::{Deserialize, Serialize};
 pub struct Labels(Arc<[(Arc<str>, Arc<str>)]>);
 
 impl Labels {
+    /// The label that marks a podman or Docker container.
+    pub const CONTAINER: &str = "weft.io/container";
+
+    /// Returns the labels of a pod whose manifest has these. They replace the labels from the
+    /// runtime, except that they add to those of a [container](Self::CONTAINER).
+    #[must_use]
+    pub fn over(&self, runtime: &Self) -> Self {
+        if runtime.get(Self::CONTAINER).is_none() {
+            return self.clone();
+        }
+        let kept = runtime.iter().filter(|(key, _)| self.get(key).is_none());
+        kept.chain(self.iter()).map(|(key, value)| (&**key, &**value)).collect()
+    }
+
     /// Returns the value of a label.
     pub fn get(&self, key: &str) -> Option<&Arc<str>> {
         let ix = self.0.binary_search_by(|(known, _)| known.as_ref().cmp(key)).ok()?;

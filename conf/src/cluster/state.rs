@@ -428,7 +428,8 @@ impl ClusterState {
             (None, None) => Box::default(),
         };
         let labels = match (manifest, latest) {
-            (Some(pod), _) => pod.labels.clone(),
+            (Some(pod), Some(fact)) => pod.labels.over(&fact.labels),
+            (Some(pod), None) => pod.labels.clone(),
             (None, Some(fact)) => fact.labels.clone(),
             (None, None) => Labels::default(),
         };

@@ -13,6 +13,7 @@ const FAULTS: [&str; 7] = ["loss", "delay", "jitter", "reorder", "duplicate", "r
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").args(FAULTS).arg("clear").multiple(true).required(true))]
+#[command(override_usage = "weft lab impair [OPTIONS] [FROM] [TO]")]
 pub(in crate::cli) struct ImpairArgs {
     /// Only the links of this node [default: all nodes]
     from: Option<String>,

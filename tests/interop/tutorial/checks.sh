@@ -27,6 +27,13 @@ eventually answers 6/6 n3 weft services
 on n2 docker rm -f web2
 eventually answers 4/4 n3 weft services
 
+# A Pod that only declares a probe keeps the container's labels. Its redirect leads to an error.
+on n1 podman exec web1 busybox mkdir /empty
+echo '{apiVersion: v1, kind: Pod, metadata: {name: web1}, spec: {containers: [{readinessProbe: {httpGet: {port: 80, path: /empty}}}]}}' >pod.yaml
+on n1 weft apply -f pod.yaml --wait
+eventually answers 'web1 .*not ready' n3 weft endpoints
+on n1 weft delete -f pod.yaml --wait
+
 # podman's event log is lost, as after a reboot.
 on n1 podman stop -t 0 web1
 find /run -name events.log -delete
