@@ -1,4 +1,5 @@
-//! Anti-entropy for [`Entries`], and direct messages. Both travel in [`Message::Extended`].
+//! Anti-entropy for the [table](crate::entries), and direct messages.
+//! Both travel in [`Message::Extended`].
 //!
 //! ```text
 //!  A ── Root: one digest ──────────────► B   equal: the end, whatever the table's size
