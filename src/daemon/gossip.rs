@@ -199,7 +199,15 @@ impl Gossip {
     ) -> Result<()> {
         match update {
             GossipUpdate::Map(map) => self.apply_map(map, control).await,
-            GossipUpdate::Pods(pods) => control.with(|control| control.set_pods(pods)).await,
+            GossipUpdate::Pods(pods) => {
+                // The pods of a node that died must not vanish before the node does: they would
+                // count as deleted, which ends their flows.
+                if self.map.has_changed().unwrap_or(false) {
+                    let map = Arc::clone(&self.map.borrow_and_update());
+                    self.apply_map(map, control).await?;
+                }
+                control.with(|control| control.set_pods(pods)).await
+            }
             GossipUpdate::Lease(lease) => {
                 // A confirmed lease lets traffic flow, so the nodes and pods must be known.
                 let map = Arc::clone(&self.map.borrow_and_update());
