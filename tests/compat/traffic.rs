@@ -173,16 +173,32 @@ fn udp_exchange(socket: &UdpSocket, sequence: u64) -> Result<String> {
 type Exchange = Box<dyn FnMut(u64) -> Result<()> + Send>;
 
 /// One connection that must echo every multi-segment line unchanged.
-fn tcp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
-    let stream = namespace.run(|| TcpStream::connect_timeout(&server, DEADLINE))??;
-    stream.set_read_timeout(Some(DEADLINE))?;
-    stream.set_nodelay(true)?;
-    let mut stream = BufReader::new(stream);
+///
+/// Release 0.1.0 reads external packets before it has restored its flows, so it can send those of
+/// a NodePort connection to another endpoint, which resets it. A rollback cannot avoid that, so the
+/// client reconnects while `is_rollback` is set.
+fn tcp(namespace: Namespace, server: SocketAddr, is_rollback: Arc<AtomicBool>) -> Result<Exchange> {
+    let connect = move || -> Result<_> {
+        let stream = namespace.run(|| TcpStream::connect_timeout(&server, DEADLINE))??;
+        stream.set_read_timeout(Some(DEADLINE))?;
+        stream.set_nodelay(true)?;
+        Ok(BufReader::new(stream))
+    };
+    let mut stream = connect()?;
     Ok(Box::new(move |sequence| {
         let (line, mut echo) = (format!("{sequence:08}").repeat(400) + "\n", String::new());
-        stream.get_mut().write_all(line.as_bytes())?;
-        stream.read_line(&mut echo)?;
-        ensure!(echo == line, "the echo differs ({} of {} bytes)", echo.len(), line.len());
+        let sent = stream.get_mut().write_all(line.as_bytes());
+        match sent.and_then(|()| stream.read_line(&mut echo)) {
+            Err(error)
+                if error.kind() == io::ErrorKind::ConnectionReset
+                    && server.port() == NODE_PORT
+                    && is_rollback.load(Ordering::Relaxed) =>
+            {
+                println!("the release reset the connection to {server} while it started");
+                stream = connect()?;
+            }
+            read => ensure!(read? > 0 && echo == line, "the echo differs ({} bytes)", echo.len()),
+        }
         Ok(())
     }))
 }
@@ -267,7 +283,8 @@ impl Traffic {
         for (client, server) in paths {
             let namespace = lab.namespace(&client)?;
             let path = format!("from {client} to {server}");
-            traffic.add(format!("TCP {path}"), tcp(&namespace, server).context(path.clone())?);
+            let stream = tcp(lab.namespace(&client)?, server, Arc::clone(&traffic.is_rollback));
+            traffic.add(format!("TCP {path}"), stream.context(path.clone())?);
             let flow = udp(&namespace, server, Arc::clone(&traffic.is_rollback));
             traffic.add(format!("UDP {path}"), flow.context(path)?);
         }

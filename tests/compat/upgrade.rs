@@ -75,16 +75,22 @@ impl Cluster {
     /// The release must get the tunnel's port and serve the pods that were created for the kernel.
     fn roll_back_from_the_fast_path(&mut self, current: &Path) -> Result<()> {
         let released = &self.released.clone();
-        let mut new = self.step("n1", "start with the fast path", current, |it| {
-            it.lab.stop("n1")?;
-            it.take_over(current)
+        self.step("n1", "upgrade by stop and start", current, |it| it.restart("n1", current))?;
+        let mut new = self.step("n1", "turn the fast path on", current, |it| {
+            let (new, admin) = (it.take_over(current)?, it.lab.admin("n1")?);
+            eventually(|| {
+                let status = admin.fast_path()?;
+                ensure!(status.active, "the fast path is inactive: {:?}", status.reason);
+                Ok(())
+            })?;
+            Ok(new)
         })?;
-        println!("n1: {:?}", self.lab.admin("n1")?.fast_path()?);
         let old =
             self.step("n1", "roll back with --take-over", released, |it| it.take_over(released))?;
         new.kill()?;
         new.wait()?;
-        let (_, target) = self.lab.state().pod("n2-p1")?;
+        // The policy does not apply to the pods that the steps have added.
+        let target = self.lab.state().node("n2")?.pods.last().context("n2 has no pod")?;
         for pod in &self.lab.state().node("n1")?.pods {
             let report = Ping::new(target.addresses[0]).run(&self.lab.namespace(&pod.name)?)?;
             ensure!(report.is_ok(), "{} is unreachable: {report:?}", pod.name);
