@@ -1,6 +1,7 @@
-//! Docker's remote network driver protocol, and the queries that identify a container.
+//! Docker's remote network and IPAM driver protocols, and the queries that identify a container.
 //!
-//! The driver allocates the addresses itself, so the network uses Docker's `null` IPAM driver.
+//! The IPAM driver serves IPv4. Docker requests each family separately and without naming the
+//! endpoint, while Weft allocates both together, so the network driver adds the IPv6 address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -13,7 +14,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use cni::rpc::Client;
 use ipam::HostPort;
-use ipnetwork::IpNetwork;
+use ipnetwork::{IpNetwork, Ipv4Network};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
@@ -24,6 +25,8 @@ use crate::control::{DockerEndpoint, SharedControl, docker_peer};
 /// Timeout of a query. A starting Docker Engine does not respond while it restarts containers.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(1);
 
+const SETUP: &str = "create the network with `weft containers setup docker`";
+
 #[derive(Debug, Clone, Copy)]
 enum Call {
     Activate,
@@ -32,6 +35,9 @@ enum Call {
     CreateEndpoint,
     Join,
     DeleteEndpoint,
+    AddressSpaces,
+    RequestPool,
+    RequestAddress,
     Ignored,
 }
 
@@ -46,14 +52,19 @@ pub(super) fn routes() -> Router<SharedControl> {
         ("/NetworkDriver.Leave", Call::Ignored),
         ("/NetworkDriver.DeleteNetwork", Call::Ignored),
         ("/NetworkDriver.EndpointOperInfo", Call::Ignored),
+        ("/IpamDriver.GetCapabilities", Call::Ignored),
+        ("/IpamDriver.GetDefaultAddressSpaces", Call::AddressSpaces),
+        ("/IpamDriver.RequestPool", Call::RequestPool),
+        ("/IpamDriver.RequestAddress", Call::RequestAddress),
+        // An address is released with its endpoint.
+        ("/IpamDriver.ReleaseAddress", Call::Ignored),
+        ("/IpamDriver.ReleasePool", Call::Ignored),
     ];
     calls.into_iter().fold(Router::new(), |router, (path, call)| {
         let handler = move |State(control), body: Bytes| async move {
-            Json(
-                respond(control, call, &body)
-                    .await
-                    .unwrap_or_else(|why| json!({ "Err": format!("{why:#}") })),
-            )
+            let field = if path.starts_with("/Ipam") { "Error" } else { "Err" };
+            let response = respond(control, call, &body).await;
+            Json(response.unwrap_or_else(|why| json!({ field: format!("{why:#}") })))
         };
         router.route(path, post(handler))
     })
@@ -68,25 +79,22 @@ async fn respond(control: SharedControl, call: Call, body: &[u8]) -> Result<Valu
         id.map(str::to_owned).with_context(|| format!("invalid {name}"))
     };
     match call {
-        Call::Activate => return Ok(json!({ "Implements": ["NetworkDriver"] })),
+        Call::Activate => return Ok(json!({ "Implements": ["NetworkDriver", "IpamDriver"] })),
         Call::Capabilities => {
             return Ok(json!({ "Scope": "local", "ConnectivityScope": "global" }));
         }
         Call::CreateNetwork => {
             let socket = request["Options"]["com.docker.network.generic"]["engine"].as_str();
-            let socket = socket
-                .context("create the network with `weft containers setup docker`")?
-                .to_owned();
+            let socket = socket.context(SETUP)?.to_owned();
             control.with(move |control| control.set_docker_socket(&socket)).await??;
         }
         Call::CreateEndpoint => {
             let (network, endpoint, given) =
                 (id("NetworkID")?, id("EndpointID")?, &request["Interface"]);
             let text = |name: &str| given[name].as_str().filter(|it| !it.is_empty());
-            ensure!(
-                text("Address").or_else(|| text("AddressIPv6")).is_none(),
-                "Weft assigns the addresses: the network needs `--ipam-driver null`"
-            );
+            ensure!(text("AddressIPv6").is_none(), "{SETUP}");
+            let address = text("Address").map(str::parse::<IpNetwork>).transpose()?;
+            let address = address.map(|it| it.ip());
             let mac = text("MacAddress")
                 .map(|it| {
                     it.parse::<Mac>()
@@ -97,11 +105,17 @@ async fn respond(control: SharedControl, call: Call, body: &[u8]) -> Result<Valu
                 .transpose()?;
             let ports = published(&request["Options"]["com.docker.network.portmap"])?;
             let created = control.with(move |control| {
-                control.create_docker_endpoint((&network, &endpoint), mac.map(|it| it.0), ports)
+                control.create_docker_endpoint(
+                    (&network, &endpoint),
+                    address,
+                    mac.map(|it| it.0),
+                    ports,
+                )
             });
             let DockerEndpoint { mac: own, addresses, .. } = created.await??;
             let [v4, v6] = by_family(&addresses).map(|it| it.map(IpNetwork::from));
             // Docker rejects a value that it has supplied itself.
+            let v4 = v4.filter(|_| address.is_none());
             let mac = mac.is_none().then(|| Mac(own.0).to_string());
             return Ok(
                 json!({ "Interface": { "Address": v4, "AddressIPv6": v6, "MacAddress": mac } }),
@@ -131,6 +145,26 @@ async fn respond(control: SharedControl, call: Call, body: &[u8]) -> Result<Valu
         Call::DeleteEndpoint => {
             let endpoint = id("EndpointID")?;
             control.with(move |control| control.delete_docker_endpoint(&endpoint)).await??;
+        }
+        Call::AddressSpaces => {
+            let spaces = ["LocalDefaultAddressSpace", "GlobalDefaultAddressSpace"];
+            return Ok(spaces.into_iter().map(|space| (space, "weft")).collect());
+        }
+        Call::RequestPool => {
+            // Docker would repeat a request without a subnet forever, because the node's subnet
+            // overlaps a route of the host.
+            let pool = request["Pool"].as_str().and_then(|it| it.parse::<Ipv4Network>().ok());
+            let pool = pool.context(SETUP)?;
+            let gateway = IpNetwork::from(IpAddr::from(pool.nth(1).context(SETUP)?));
+            let data = json!({ "com.docker.network.gateway": gateway });
+            return Ok(json!({ "PoolID": pool, "Pool": pool, "Data": data }));
+        }
+        Call::RequestAddress => {
+            let wanted = request["Address"].as_str().filter(|it| !it.is_empty());
+            let wanted = wanted.map(str::parse).transpose()?;
+            let offered =
+                control.with(move |control| control.offer_docker_address(wanted)).await??;
+            return Ok(json!({ "Address": IpNetwork::from(offered) }));
         }
         Call::Ignored => {}
     }

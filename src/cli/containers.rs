@@ -107,11 +107,16 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
         .with_context(|| format!("{host} is not a Docker Engine on this host"))?;
     let address = format!("unix://{}", path::absolute(admin.socket())?.display());
     replace(Path::new(&format!("/etc/docker/plugins/{name}.spec")), 0o644, address.as_bytes())?;
-    create_network(
-        program,
-        (name, name),
-        &["--ipam-driver", "null", "--opt", &format!("engine={engine}")],
-    )?;
+    let status = admin.status()?;
+    ensure!(!status.addresses.is_empty(), "this node has no subnet yet: see `weft status`");
+    let mut options = vec![format!("--opt=engine={engine}")];
+    match status.addresses.iter().find(|pool| pool.prefix.is_ipv4()) {
+        Some(pool) => {
+            options.extend([format!("--ipam-driver={name}"), format!("--subnet={}", pool.prefix)])
+        }
+        None => options.push("--ipam-driver=null".to_owned()),
+    }
+    create_network(program, (name, name), &Vec::from_iter(options.iter().map(String::as_str)))?;
     // A driver cannot set the container's resolver.
     let resolver = dns.and_then(|dns| {
         let domain = dns.domain.trim_end_matches('.');

@@ -42,6 +42,12 @@ fn attachment(endpoint: &str) -> Attachment {
     Attachment { container_id: endpoint.to_owned(), ifname: format!("{PORT}{endpoint:.10}") }
 }
 
+/// Requests `address` regardless of the reuse delay, or any free one.
+fn request(address: Option<IpAddr>) -> AddressRequest {
+    let addresses = Vec::from_iter(address);
+    AddressRequest { is_delegated: address.is_some(), addresses, ..AddressRequest::default() }
+}
+
 impl Control {
     pub(crate) fn set_docker_socket(&self, path: &str) -> Result<()> {
         Ok(state_file::write(&self.cx.config.paths.state.join(ENGINE_FILE), path.as_bytes())?)
@@ -52,10 +58,38 @@ impl Control {
         Ok(path.context("Docker's socket is unknown: run `weft containers setup docker`")?.into())
     }
 
+    /// Returns a free IPv4 address for an endpoint that Docker is about to create: `wanted`, if given.
+    ///
+    /// The address is allocated and released again. The reuse delay keeps it from other pods, and
+    /// nothing leaks if the endpoint is never created.
+    pub(crate) fn offer_docker_address(&mut self, wanted: Option<IpAddr>) -> Result<IpAddr> {
+        self.check_ready()?;
+        let (offer, now) = (attachment("offer"), now_unix_s());
+        let record = self.docker_record("", offer.ifname.clone(), ipam::Mac([2, 0, 0, 0, 0, 1]));
+        let ipam = self.pods.ipam_mut();
+        ipam.release(&offer, now)?;
+        let allocation = ipam.allocate(&offer, record, &request(wanted))?;
+        ipam.release(&offer, now)?;
+        allocation.addresses().find(IpAddr::is_ipv4).context("this node has no IPv4 subnet")
+    }
+
+    fn docker_record(&self, network: &str, device: String, mac: ipam::Mac) -> Record {
+        Record {
+            network: "docker".to_owned(),
+            pod: None,
+            labels: [(UNIDENTIFIED.to_owned(), format!("{network:.12}"))].into(),
+            port: PortKind::AfPacket { device, mac, had_ipv6: false },
+            extras: Extras::default(),
+            created_unix_s: now_unix_s(),
+            boot_id: self.cx.identity.boot_id.clone(),
+        }
+    }
+
     /// Creates a blocked endpoint on the Docker network `network`.
     pub(crate) fn create_docker_endpoint(
         &mut self,
         (network, endpoint): (&str, &str),
+        address: Option<IpAddr>,
         mac: Option<[u8; 6]>,
         host_ports: Vec<HostPort>,
     ) -> Result<DockerEndpoint> {
@@ -73,15 +107,8 @@ impl Control {
             }
             netlink.set_up(port.index)?;
             let mac = ipam::Mac(mac.or(peer.mac).context("the interface has no MAC address")?);
-            let record = Record {
-                network: "docker".to_owned(),
-                pod: None,
-                labels: [(UNIDENTIFIED.to_owned(), format!("{network:.12}"))].into(),
-                port: PortKind::AfPacket { device: port.name, mac, had_ipv6: false },
-                extras: Extras { host_ports, ..Extras::default() },
-                created_unix_s: now_unix_s(),
-                boot_id: self.cx.identity.boot_id.clone(),
-            };
+            let mut record = self.docker_record(network, port.name, mac);
+            record.extras.host_ports = host_ports;
             self.pods.check_advertisable(&self.node, &attachment, &record)?;
             self.pods.check_host_ports(
                 &mut self.cx,
@@ -91,7 +118,7 @@ impl Control {
                 &record,
             )?;
             let allocation =
-                self.pods.ipam_mut().allocate(&attachment, record, &AddressRequest::default())?;
+                self.pods.ipam_mut().allocate(&attachment, record, &request(address))?;
             host_ports::apply(&mut self.cx, &mut self.cluster, &allocation)?;
             self.plug_or_release(false, &allocation)?;
             self.pods.report_free_addresses(&mut self.cx);

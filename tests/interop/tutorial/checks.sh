@@ -21,6 +21,14 @@ on n2 docker run -d --restart always --stop-timeout 0 --network weft --name web1
 eventually answers web1-n2 n3 weft pods
 answers other-1 n3 weft pods
 
+# A fixed address is exclusive, and can be used again at once.
+fixed=$(on n2 docker network inspect weft -f '{{(index .IPAM.Config 0).Subnet}}' | sed 's,0/24,77,')
+on n2 docker run -d --stop-timeout 0 --network weft --name fixed --ip "$fixed" bb httpd -f -h /www
+eventually answers page "${client[@]}" "$fixed"
+if on n2 docker run --rm --network weft --ip "$fixed" bb true; then false; fi
+on n2 docker rm -f fixed
+answers "$fixed" n2 docker run --rm --network weft --ip "$fixed" bb busybox ip address
+
 # A removed container leaves its Service. Each has two addresses.
 on n1 weft apply -f web.yaml --wait
 eventually answers 6/6 n3 weft services
