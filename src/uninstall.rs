@@ -8,7 +8,7 @@ use cni::plugin::PODS_MARKER;
 use conf::NodeConfig;
 use ipam::Ipam;
 
-use crate::control::{device, now_unix_s, remove_ports};
+use crate::control::{TUNNEL_KEY_FILE, device, now_unix_s, remove_ports};
 use crate::{fast_path, host};
 
 /// Name of the file with the pods' addresses, in the state directory.
@@ -45,7 +45,8 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
     let socket = config.paths.socket();
     note(&mut problems, &socket, fs::remove_file(&socket));
     let saved = ["flows", "flows.new", "affinity", "affinity.new"];
-    for name in [PODS_MARKER, "deletions", FORMER_CONFIG].into_iter().chain(saved) {
+    for name in [PODS_MARKER, "deletions", FORMER_CONFIG, TUNNEL_KEY_FILE].into_iter().chain(saved)
+    {
         let path = socket.with_file_name(name);
         let removed =
             if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };

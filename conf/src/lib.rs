@@ -27,8 +27,9 @@ use std::path::Path;
 pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
 pub use node::settings::{
-    AdvertiseConfig, DnsRecursionConfig, FastPathConfig, FastPathMode, FirewallConfig,
-    LinkLocalConfig, ReclaimConfig, RoutingConfig, SegmentsConfig, Settings,
+    AdvertiseConfig, DnsRecursionConfig, EncryptionConfig, EncryptionMode, FastPathConfig,
+    FastPathMode, FirewallConfig, LinkLocalConfig, ReclaimConfig, RoutingConfig, SegmentsConfig,
+    Settings,
 };
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,

@@ -19,7 +19,7 @@ use vswitch::tables::Peer;
 use vswitch::verdict::Reason;
 use vswitch::wire::{Headers, Network};
 
-use crate::udp::PAYLOAD_MAX;
+use crate::udp::{PAYLOAD_MAX, SEGMENTS_MAX};
 use crate::vxlan::{self, HEADER_LEN, Vni, marks};
 
 /// The datagrams of one send call.
@@ -76,6 +76,14 @@ impl Encapsulator {
             buffer: vec![0; PAYLOAD_MAX].into_boxed_slice(),
             run: None,
         }
+    }
+
+    /// Like [`Encapsulator::new`], but a run still fits one send after each datagram has grown by
+    /// `overhead` bytes.
+    pub(crate) fn with_overhead(vni: Vni, segments_max: usize, overhead: usize) -> Self {
+        let segments_max = segments_max.clamp(1, SEGMENTS_MAX[0]);
+        let buffer = vec![0; PAYLOAD_MAX - segments_max * overhead].into_boxed_slice();
+        Self { buffer, ..Self::new(vni, segments_max) }
     }
 
     /// Encapsulates `frame`, with its parsed `headers`, for `peer`. Segments GSO frames and

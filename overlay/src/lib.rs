@@ -7,7 +7,8 @@
 //! - **Control plane**: [`gossip`] tracks nodes and negotiates leases, producing the
 //!   [`subnet::SubnetMap`]. [`agent`] provides its socket, timers and storage.
 //!
-//! [`seal`] encrypts and authenticates gossip, and manages the cluster keys.
+//! [`seal`] encrypts and authenticates gossip, and manages the cluster keys. [`wireguard`] encrypts
+//! the tunnel.
 //!
 //! [`underlay`] selects the address that both planes use. [`send_offload`], [`buffers`] and
 //! [`path`] track UDP GSO support, socket buffers and drops, and path health and MTU.
@@ -35,3 +36,4 @@ pub mod udp;
 pub mod underlay;
 pub mod underlay_pin;
 pub mod vxlan;
+pub mod wireguard;

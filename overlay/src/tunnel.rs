@@ -16,7 +16,7 @@ use vswitch::frame::{BATCH_MAX, Batch, Frame};
 use vswitch::port::{Context, NodeIx, Source, Uplink};
 use vswitch::tables::Tables;
 use vswitch::verdict::Reason;
-use vswitch::wire::{self, Fragment, Headers, Ip, Network, Transport};
+use vswitch::wire::{self, Fragment, Headers, Ip, Network};
 
 use crate::buffers::Buffers;
 use crate::decap::{Decapsulator, OFFENCES_MAX, RejectedDatagram};
@@ -26,6 +26,7 @@ use crate::path::monitor::ProbePort;
 use crate::send_offload::{Fallbacks, SendOffload};
 use crate::udp::{self, Capabilities, ProbeSocket, ReceiveSocket, SendSocket, Sent};
 use crate::vxlan::Vni;
+use crate::wireguard::{self, Links, Scratch};
 
 /// Source sockets per worker: enough that flows rarely share a network queue, and few enough that
 /// runs of small datagrams stay long.
@@ -103,6 +104,19 @@ fn port_hint(source: &io::Error) -> &'static str {
     }
 }
 
+/// How VXLAN datagrams travel.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Transport {
+    /// In plaintext, through this process's sockets.
+    Plain,
+    /// The kernel owns the UDP port. This source yields the inner frames of members, each with its
+    /// sender's VTEP address as the destination MAC address.
+    Kernel(Box<dyn Source>),
+    /// Inside WireGuard messages.
+    Encrypted(Arc<Links>),
+}
+
 /// The parts of an open tunnel.
 #[derive(Debug)]
 pub struct Tunnel {
@@ -140,24 +154,22 @@ impl Tunnel {
     /// # Errors
     /// As [`Tunnel::open`].
     pub fn open_on(config: &TunnelConfig, device: Option<&str>) -> Result<Self, TunnelError> {
-        Self::open_behind(config, device, None)
+        Self::open_as(config, device, Transport::Plain)
     }
 
-    /// Like [`Tunnel::open_on`]. With `decapsulated`, the kernel owns the UDP port, and that source
-    /// yields the inner frames of members, each with its sender's VTEP address as the destination
-    /// MAC address.
+    /// Like [`Tunnel::open_on`], with another transport.
     ///
     /// # Errors
     /// As [`Tunnel::open`].
-    pub fn open_behind(
+    pub fn open_as(
         config: &TunnelConfig,
         device: Option<&str>,
-        decapsulated: Option<Box<dyn Source>>,
+        transport: Transport,
     ) -> Result<Self, TunnelError> {
         let underlay = config.underlay;
         let capabilities =
             udp::probe(underlay).map_err(|source| TunnelError::Probe { underlay, source })?;
-        Self::open_sockets(config, capabilities, device, decapsulated)
+        Self::open_sockets(config, capabilities, device, transport)
     }
 
     /// Like [`Tunnel::open`], but uses `capabilities` instead of probing the kernel.
@@ -168,16 +180,22 @@ impl Tunnel {
         config: &TunnelConfig,
         capabilities: Capabilities,
     ) -> Result<Self, TunnelError> {
-        Self::open_sockets(config, capabilities, None, None)
+        Self::open_sockets(config, capabilities, None, Transport::Plain)
     }
 
     fn open_sockets(
         config: &TunnelConfig,
         capabilities: Capabilities,
         device: Option<&str>,
-        decapsulated: Option<Box<dyn Source>>,
+        transport: Transport,
     ) -> Result<Self, TunnelError> {
         let TunnelConfig { underlay, port, vni, workers, mtu } = *config;
+        let (decapsulated, links) = match transport {
+            Transport::Plain => (None, None),
+            Transport::Kernel(source) => (Some(source), None),
+            Transport::Encrypted(links) => (None, Some(links)),
+        };
+        let cipher = || links.clone().map(|links| Box::new((links, Scratch::default())));
         let address = SocketAddr::new(underlay, port);
         let sockets = match decapsulated {
             Some(_) => Vec::new(),
@@ -205,13 +223,21 @@ impl Tunnel {
                         .map_err(|source| TunnelError::BindSource { underlay, source })?;
                 }
                 senders.push(socket.watch());
-                probe_sockets.push(socket.probe_socket());
+                probe_sockets.push(socket.probe_socket().with_links(links.as_ref()));
                 sockets.push(socket);
             }
-            let encapsulator = Encapsulator::new(vni, capabilities.segments_max);
+            let mut encapsulator = Encapsulator::new(vni, capabilities.segments_max);
+            if let (Some(links), Some(socket)) = (&links, sockets.first()) {
+                let overhead = wireguard::OVERHEAD.into();
+                encapsulator =
+                    Encapsulator::with_overhead(vni, capabilities.segments_max, overhead);
+                // A cookie is valid for one source port. A lost handshake is retried.
+                let socket = socket.probe_socket();
+                links.set_output(move |to, message| _ = socket.send(to, message));
+            }
             let offload = SendOffload::new(&capabilities);
             fallbacks.push(offload.fallbacks());
-            let sender = Sender { sockets, offload, narrow: Arc::clone(&narrow) };
+            let sender = Sender { sockets, offload, narrow: Arc::clone(&narrow), cipher: cipher() };
             uplinks.push(TunnelUplink { encapsulator, sender, activity: Arc::clone(&activity) });
         }
         let probes = ProbePort {
@@ -228,7 +254,7 @@ impl Tunnel {
             sockets: Arc::clone(&probes.sockets),
             next_socket: 0,
         };
-        let inputs = sockets.into_iter().map(|socket| Input::Socket(Box::new(socket)));
+        let inputs = sockets.into_iter().map(|socket| Input::Socket(Box::new(socket), cipher()));
         let sources = inputs.chain(decapsulated.map(Input::Kernel)).map(source).collect();
         let granted = (capabilities.receive_buffer, capabilities.send_buffer);
         let status = TunnelStatus {
@@ -285,9 +311,11 @@ pub struct TunnelSource {
     next_socket: usize,
 }
 
+type Cipher = Box<(Arc<Links>, Scratch)>;
+
 #[derive(Debug)]
 enum Input {
-    Socket(Box<ReceiveSocket>),
+    Socket(Box<ReceiveSocket>, Option<Cipher>),
     /// Frames that the kernel has decapsulated.
     Kernel(Box<dyn Source>),
 }
@@ -295,7 +323,7 @@ enum Input {
 impl Source for TunnelSource {
     fn fd(&self) -> BorrowedFd<'_> {
         match &self.input {
-            Input::Socket(socket) => socket.fd(),
+            Input::Socket(socket, _) => socket.fd(),
             Input::Kernel(source) => source.fd(),
         }
     }
@@ -303,8 +331,9 @@ impl Source for TunnelSource {
     fn receive(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()> {
         // Frames received before an error must still be finished and counted.
         let received = match &mut self.input {
-            Input::Socket(socket) => {
-                let received = receive_batch(socket, &mut self.decapsulator, context, batch);
+            Input::Socket(socket, cipher) => {
+                let received =
+                    receive_batch(socket, cipher, &mut self.decapsulator, context, batch);
                 self.decapsulator.finish(context, batch);
                 received
             }
@@ -321,7 +350,7 @@ impl Source for TunnelSource {
     }
 
     fn pending(&self) -> bool {
-        matches!(&self.input, Input::Socket(socket) if socket.pending())
+        matches!(&self.input, Input::Socket(socket, _) if socket.pending())
     }
 
     fn note_foreign(&mut self, tables: &Tables, node: NodeIx, reason: Reason) {
@@ -347,6 +376,7 @@ impl TunnelSource {
 /// [`BATCH_MAX`]; a message for which the buffers may not suffice is left for the next batch.
 fn receive_batch(
     socket: &mut ReceiveSocket,
+    cipher: &mut Option<Cipher>,
     decapsulator: &mut Decapsulator,
     context: &mut Context<'_>,
     batch: &mut Batch,
@@ -361,7 +391,13 @@ fn receive_batch(
             break;
         };
         taken += bytes.len();
-        decapsulator.push_marked((from, traffic_class), stride, bytes, context, batch);
+        match cipher.as_deref_mut() {
+            None => decapsulator.push_marked((from, traffic_class), stride, bytes, context, batch),
+            Some((links, scratch)) => links.open(from, (stride, bytes), scratch, |datagram| {
+                let len = datagram.len();
+                decapsulator.push_marked((from, traffic_class), len, datagram, context, batch);
+            }),
+        }
         if socket.is_drained() {
             break;
         }
@@ -383,6 +419,7 @@ struct Sender {
     sockets: Vec<SendSocket>,
     offload: SendOffload,
     narrow: Arc<ArrayQueue<SocketAddr>>,
+    cipher: Option<Cipher>,
 }
 
 impl Uplink for TunnelUplink {
@@ -420,10 +457,16 @@ impl TunnelUplink {
 impl Sender {
     fn send(&mut self, context: &Context<'_>, transmit: Transmit<'_>) {
         let Transmit { to, socket_ix, segment_len, bytes, .. } = transmit;
-        let Self { sockets, offload, narrow } = self;
-        let marked = (to, transmit.traffic_class());
-        let sent =
-            sockets[socket_ix].send_marked(offload, marked, segment_len, bytes, Instant::now);
+        let Self { sockets, offload, narrow, cipher } = self;
+        let (socket, marked) = (&sockets[socket_ix], (to, transmit.traffic_class()));
+        let mut send =
+            |len, bytes: &[u8]| socket.send_marked(offload, marked, len, bytes, Instant::now);
+        let sent = match cipher.as_deref_mut() {
+            None => send(segment_len, bytes),
+            Some((links, scratch)) => {
+                udp::send_sealed(links, to.ip(), (segment_len, bytes), scratch, send)
+            }
+        };
         sent.count(context.counters);
         if sent.too_long > 0 {
             // If the queue is full, the next oversized send reports the path again.
@@ -442,7 +485,8 @@ pub fn source_of(headers: &Headers, sockets: usize) -> usize {
     let ports = match (ip.fragment, ip.transport) {
         (
             Fragment::Whole,
-            Transport::Tcp { source, destination, .. } | Transport::Udp { source, destination },
+            wire::Transport::Tcp { source, destination, .. }
+            | wire::Transport::Udp { source, destination },
         ) => (source, destination),
         _ => (0, 0),
     };

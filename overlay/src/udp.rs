@@ -37,6 +37,7 @@ use vswitch::verdict::Reason;
 use crate::buffers::{grow_receive_buffer, grow_send_buffer};
 use crate::send_offload::SendOffload;
 use crate::vxlan;
+use crate::wireguard::{Links, OVERHEAD, Scratch, Sealed};
 
 /// The longest UDP payload over IPv4 (RFC 768, RFC 791: 65 535 − 20 − 8).
 pub const PAYLOAD_MAX: usize = 65_507;
@@ -328,13 +329,42 @@ pub struct SendSocket {
 
 /// A weak handle for sending through a [`SendSocket`] while it is open.
 #[derive(Debug, Clone)]
-pub struct ProbeSocket(Weak<Socket>);
+pub struct ProbeSocket(Weak<Socket>, Option<Arc<Links>>);
 
 impl ProbeSocket {
     /// Sends one datagram; `None` once the socket is closed.
     pub fn send(&self, destination: SocketAddr, bytes: &[u8]) -> Option<Sent> {
         let socket = self.0.upgrade()?;
-        Some(Sent::of(send_message(&socket, &SockAddr::from(destination), 0, bytes, None), bytes))
+        let to = SockAddr::from(destination);
+        let send = |_, bytes: &[u8]| Sent::of(send_message(&socket, &to, 0, bytes, None), bytes);
+        let (run, mut scratch) = ((bytes.len(), bytes), Scratch::default());
+        Some(match &self.1 {
+            Some(links) => send_sealed(links, destination.ip(), run, &mut scratch, send),
+            None => send(run.0, bytes),
+        })
+    }
+
+    /// Makes the handle encrypt what it sends.
+    pub(crate) fn with_links(self, links: Option<&Arc<Links>>) -> Self {
+        Self(self.0, links.cloned())
+    }
+}
+
+/// Passes a run of datagrams and their length to `send`, encrypted if the link to `to` is.
+pub(crate) fn send_sealed(
+    links: &Links,
+    to: IpAddr,
+    (stride, bytes): (usize, &[u8]),
+    scratch: &mut Scratch,
+    send: impl FnOnce(usize, &[u8]) -> Sent,
+) -> Sent {
+    match links.seal(to, (stride, bytes), scratch) {
+        Sealed::Plaintext => send(stride, bytes),
+        Sealed::Encrypted(sealed) => {
+            let sent = send(stride + usize::from(OVERHEAD), sealed);
+            Sent { bytes: sent.bytes - sent.taken * u64::from(OVERHEAD), ..sent }
+        }
+        Sealed::Dropped => Sent { refused: bytes.chunks(stride).len() as u64, ..Sent::default() },
     }
 }
 
@@ -396,7 +426,7 @@ impl SendSocket {
 
     /// Returns a handle for sending probes through this socket.
     pub fn probe_socket(&self) -> ProbeSocket {
-        ProbeSocket(self.watch())
+        ProbeSocket(self.watch(), None)
     }
 
     /// Sends `bytes` as datagrams of `segment_len` bytes, the last of which may be shorter. Uses

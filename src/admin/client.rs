@@ -12,6 +12,7 @@ use ipnetwork::IpNetwork;
 
 use crate::api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
 use crate::api::containers::{Container, IDENTIFY_PATH};
+use crate::api::encryption::EncryptionStatus;
 use crate::api::fast_path::{self, FastPathStatus};
 use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use crate::api::observe::{CaptureLine, CaptureQuery, Trace};
@@ -276,6 +277,19 @@ impl Admin {
     /// When the daemon does not answer or refuses.
     pub fn add_port_with(&self, spec: &PortSpec) -> Result<AddedPort> {
         wait(self.client.post("/v1/ports", spec))
+    }
+
+    /// Returns the state of tunnel encryption, which is off in release 0.1.0.
+    ///
+    /// # Errors
+    /// When the daemon does not answer.
+    pub fn encryption(&self) -> Result<EncryptionStatus> {
+        wait(async {
+            match self.client.get(crate::api::encryption::PATH).await {
+                Err(ClientError::Refused { status: 404, .. }) => Ok(EncryptionStatus::default()),
+                answer => answer,
+            }
+        })
     }
 
     /// Lists the L2 segments that have members on the node.

@@ -20,6 +20,7 @@ use prometheus_client::registry::Registry;
 use vswitch::verdict::Reason;
 
 use crate::api::capability::{CapabilityName, CapabilityScope};
+use crate::api::encryption::{EncryptionStatus, LinkState};
 use crate::api::fast_path::FastPathStatus;
 use crate::api::ipam::IpamPool;
 use crate::api::ports::SegmentStatus;
@@ -53,6 +54,7 @@ pub(super) struct Extras {
     pub(super) fast_path: FastPathStatus,
     pub(super) segments: Vec<SegmentStatus>,
     pub(super) segment_strays: u64,
+    pub(super) encryption: EncryptionStatus,
 }
 
 impl Collector for Extras {
@@ -71,6 +73,20 @@ impl Collector for Extras {
             "weft_segment_dropped",
             "Frames dropped in L2 segments",
             dropped.into_iter().map(|(reason, count)| ([("reason", reason.to_owned())], count)),
+        )?;
+        let EncryptionStatus { links, dropped, .. } = &self.encryption;
+        out.gauges(
+            "weft_encryption_links",
+            "Links to live peers, by state",
+            LinkState::ALL.map(|state| {
+                let count = links.values().filter(|link| link.state == state).count();
+                ([("state", state.name().to_owned())], count as f64)
+            }),
+        )?;
+        out.counters(
+            "weft_encryption_dropped",
+            "Datagrams dropped by tunnel encryption, by reason",
+            dropped.iter().map(|(reason, count)| ([("reason", reason.clone())], *count)),
         )?;
         let FastPathStatus { active, flows, packets, direct_packets, .. } = self.fast_path;
         out.gauge(

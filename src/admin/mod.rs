@@ -143,6 +143,10 @@ pub async fn serve(
         )
         .route("/v1/trace", post(observe::trace))
         .route("/v1/segments", get(async |State(control)| read(control, Control::segments).await))
+        .route(
+            api::encryption::PATH,
+            get(async |State(control)| read(control, Control::encryption_status).await),
+        )
         .route("/v1/ports", post(add_port))
         .route("/v1/ports/{device}", delete(remove_port))
         .route("/v1/cni", post(cni))

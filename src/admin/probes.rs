@@ -79,6 +79,7 @@ impl Snapshots {
                 extras: metrics::Extras {
                     host_repairs: control.host_repairs(),
                     fast_path: control.fast_path_status(),
+                    encryption: control.encryption_status(),
                     segments: control.segments(),
                     segment_strays: control.segment_strays(),
                 },

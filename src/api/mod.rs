@@ -32,6 +32,7 @@
 pub(crate) mod applied;
 pub mod capability;
 pub(crate) mod containers;
+pub mod encryption;
 pub mod fast_path;
 pub mod ipam;
 pub mod observe;

@@ -1,5 +1,6 @@
 //! `weft counters`: packet counters and drop reasons.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use anyhow::Result;
@@ -24,8 +25,27 @@ pub(super) struct CountersArgs {
 }
 
 pub(super) fn run(arguments: &CountersArgs, out: &mut impl Write) -> Result<()> {
-    let counters = arguments.view.target.admin()?.counters()?;
-    arguments.view.output.print(&counters, out, |out| print_counters(&counters, out))
+    let admin = arguments.view.target.admin()?;
+    let (counters, mut rejected) = (admin.counters()?, admin.encryption()?.dropped);
+    rejected.retain(|_, count| *count > 0);
+    let mut all = serde_json::to_value(&counters)?;
+    all["encryption_dropped"] = serde_json::to_value(&rejected)?;
+    arguments.view.output.print(&all, out, |out| {
+        print_counters(&counters, out)?;
+        print_reasons("DROPPED BY ENCRYPTION", &rejected, out)
+    })
+}
+
+fn print_reasons(
+    title: &str,
+    counts: &BTreeMap<String, u64>,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let mut table = Table::new([title, ""]).right([1]);
+    for (reason, count) in counts {
+        table.row([reason.clone(), count.to_string()]);
+    }
+    if counts.is_empty() { Ok(()) } else { write!(out, "\n{table}") }
 }
 
 fn print_counters(counters: &CountersReport, out: &mut impl Write) -> io::Result<()> {
@@ -100,14 +120,7 @@ fn print_counters(counters: &CountersReport, out: &mut impl Write) -> io::Result
         }
         write!(out, "\n{table}")?;
     }
-    if !counters.gossip_refused.is_empty() {
-        let mut table = Table::new(["GOSSIP REFUSED", ""]).right([1]);
-        for (reason, count) in &counters.gossip_refused {
-            table.row([reason.clone(), count.to_string()]);
-        }
-        write!(out, "\n{table}")?;
-    }
-    Ok(())
+    print_reasons("GOSSIP REFUSED", &counters.gossip_refused, out)
 }
 
 #[cfg(test)]

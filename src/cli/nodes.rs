@@ -1,15 +1,18 @@
 //! `weft nodes`: cluster members and the state of the paths to them.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::Result;
 use clap::Args;
 use overlay::path::probe::PathState;
 use overlay::seal::KeyId;
+use serde::Serialize;
 
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::short_duration;
+use crate::api::encryption::{LinkState, LinkStatus};
 use crate::api::{NodeStatus, PathStatus};
 
 /// List the known nodes and their leases
@@ -25,21 +28,35 @@ pub(super) struct NodesArgs {
 }
 
 pub(super) fn run(arguments: &NodesArgs, out: &mut impl Write) -> Result<()> {
-    let nodes = arguments.view.target.admin()?.nodes()?;
-    arguments.view.output.print(&nodes, out, |out| write!(out, "{}", nodes_table(&nodes)))
+    #[derive(Serialize)]
+    struct Row<'a> {
+        #[serde(flatten)]
+        node: &'a NodeStatus,
+        link: Option<&'a LinkStatus>,
+    }
+    let admin = arguments.view.target.admin()?;
+    let (nodes, links) = (admin.nodes()?, admin.encryption()?.links);
+    let rows =
+        Vec::from_iter(nodes.iter().map(|node| Row { node, link: links.get(&node.node_id) }));
+    arguments.view.output.print(&rows, out, |out| write!(out, "{}", nodes_table(&nodes, &links)))
 }
 
-pub(super) fn nodes_table(nodes: &[NodeStatus]) -> Table {
+pub(super) fn nodes_table(nodes: &[NodeStatus], links: &BTreeMap<String, LinkStatus>) -> Table {
     let heading = [
         "NODE", "STATE", "SINCE", "DATA", "RTT", "LOSS", "MTU", "LEASE", "UNDERLAY", "VERSION",
         "KEY",
     ];
-    let mut table = Table::new(heading).right(4..7);
+    let has_links = links.values().any(|link| link.state != LinkState::Plaintext);
+    let mut table = Table::wide(
+        heading.into_iter().chain(has_links.then_some("LINK")).map(str::to_owned).collect(),
+    )
+    .right(4..7);
     for node in nodes {
         let mark = if node.this_node { "*" } else { "" };
         let path = node.path.as_ref();
         let mut leases = node.leases.iter().map(ToString::to_string);
-        table.row([
+        let link = links.get(&node.node_id).filter(|_| has_links);
+        let cells = [
             format!("{}{mark}", node.name),
             node.state.name().to_owned(),
             short_duration(node.since_s),
@@ -51,7 +68,8 @@ pub(super) fn nodes_table(nodes: &[NodeStatus]) -> Table {
             node.underlay.to_string(),
             node.software.strip_prefix("weft/").unwrap_or(&node.software).to_owned(),
             node.keys.first().map_or_else(|| "NONE".to_owned(), short_key),
-        ]);
+        ];
+        table.row(cells.into_iter().chain(link.map(|link| link.state.name().to_owned())));
         // One lease per line: two would make the table too wide.
         for lease in leases {
             table.below(7, lease);
@@ -149,7 +167,7 @@ mod tests {
                 ..other("d", path(PathState::Down, 1500))
             },
         ];
-        let text = nodes_table(&nodes).to_string();
+        let text = nodes_table(&nodes, &BTreeMap::new()).to_string();
         assert_eq!(
             text,
             "\

@@ -26,6 +26,8 @@ pub(super) struct Attributes {
     pub(super) manifests: u64,
     /// Why the pod at each of these addresses fails its readiness probe.
     pub(super) unready: BTreeMap<IpAddr, String>,
+    /// Its WireGuard public key in Base64, if it encrypts.
+    pub(super) tunnel_key: String,
 }
 
 /// This node's attributes and those of the others.
@@ -85,6 +87,7 @@ impl Control {
         let before = self.remote_prefixes();
         self.cx.attributes.update(&replica.entries);
         self.cx.dirty.tables |= before != self.remote_prefixes();
+        self.update_links();
         self.configure_segments();
         self.receive_applied(replica);
         self.apply_readiness();

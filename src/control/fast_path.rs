@@ -68,7 +68,9 @@ impl Control {
     /// Returns the software version to advertise, which includes this node's data path.
     pub(crate) fn software(&self) -> String {
         let suffix = match (&self.cx.fast_path, self.cx.config.routing.direct) {
-            (None, _) => String::new(),
+            (None, _) => {
+                super::encryption::software_suffix(self.cx.config.encryption.mode).to_owned()
+            }
             (Some(_), false) => FAST.to_owned(),
             (Some(_), true) => format!("{FAST}{DIRECT}"),
         };

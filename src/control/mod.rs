@@ -22,6 +22,7 @@ mod cni_verbs;
 mod containers;
 mod context;
 mod docker;
+mod encryption;
 mod fast_path;
 mod host;
 mod node;
@@ -70,6 +71,7 @@ use self::context::Context;
 pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;
 pub(crate) use self::docker::{DockerEndpoint, docker_peer};
+pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;
 use self::host::HostNetwork;
 pub use self::node::HeldLease;
 use self::node::NodeState;
@@ -176,7 +178,7 @@ impl Control {
         );
         let cx = Context::new(config, identity);
         Ok(Self {
-            node: NodeState::new(held, paths, started),
+            node: NodeState::new(held, paths, encryption::open_links(&cx.config)?, started),
             cluster: ClusterView::new(&cx, random()?, started),
             pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
             host: HostNetwork::new(&cx, started),
@@ -279,6 +281,7 @@ impl Control {
     pub fn set_map(&mut self, map: Arc<SubnetMap>) {
         self.cluster.set_nodes(&mut self.cx, &map);
         self.node.set_map(&mut self.cx, map, self.pods.ipam());
+        self.update_links();
         self.configure_segments();
         self.apply_readiness();
         self.reconcile();

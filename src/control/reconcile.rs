@@ -63,12 +63,13 @@ impl Control {
     fn publish(&mut self) {
         self.generation += 1;
         let (peers, awaited) = self.node.peers(&mut self.cx, Instant::now());
+        let absent = self.node.absent(Instant::now());
         let mut blocked = self.node.cut_off().clone();
         blocked.extend(self.unidentified().flat_map(ipam::Allocation::addresses));
         let (tables, left_out) = compile::compile(compile::Inputs {
             generation: self.generation,
             node: self.node.table_entry(&self.cx),
-            ranges: self.cx.config.lease.ranges.clone(),
+            ranges: [self.cx.config.lease.ranges.clone(), self.node.withheld(&absent)].concat(),
             awaited,
             host_mtu: self.host.device().map(|_| self.node.pod_mtu()),
             pods: self.pods.table_entries(&blocked, self.cluster.is_synced()),
@@ -77,7 +78,7 @@ impl Control {
             policies: Arc::clone(self.cluster.policies()),
             established: self.cx.config.policy.established,
         });
-        let tables = tables.with_absent(self.node.absent(Instant::now()));
+        let tables = tables.with_absent(absent);
         let tables = tables.with_link_local(self.host.link_local().clone());
         let tables = tables.with_source_validation(self.host.validates_sources());
         let tables = tables.with_host_addresses(self.host.addresses().clone());

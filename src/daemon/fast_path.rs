@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use cni::rpc::{Client, ClientError};
-use conf::{FastPathMode, Settings};
+use conf::{EncryptionMode, FastPathMode, Settings};
 
 use crate::api::fast_path::{FastPathStatus, PATH};
 use crate::fast_path::Loaded;
@@ -24,6 +24,7 @@ pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>
 }
 
 async fn load(settings: &Settings) -> Result<Loaded> {
+    ensure!(settings.encryption.mode == EncryptionMode::Off, "it does not support encryption");
     let running = Client::new(settings.paths.socket()).get::<FastPathStatus>(PATH).await;
     ensure!(
         !matches!(running, Err(ClientError::Refused { status: 404, .. })),

@@ -42,6 +42,9 @@ use crate::reload::Reload;
 /// Interval for checking health, collecting reports and feeding the watchdog.
 const TICK: Duration = Duration::from_secs(1);
 
+/// Interval for the timers of encrypted sessions.
+const SESSION_TICK: Duration = Duration::from_millis(250);
+
 /// Interval for checking or selecting the underlay.
 const UNDERLAY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -180,6 +183,14 @@ impl Daemon {
             .context("the path monitor was already taken")?;
         tasks.spawn(endless("path monitor", monitor.run()));
         tasks.spawn(sharing::run(control.clone()));
+        if let Some(links) = control.with(|control| control.links()).await? {
+            tasks.spawn(async move {
+                loop {
+                    tokio::time::sleep(SESSION_TICK).await;
+                    links.tick(Instant::now());
+                }
+            });
+        }
         tasks.spawn(super::probes::run(control.clone()));
         tasks.spawn(crate::admin::docker::identify_containers(control.clone()));
         services::start(&control, &mut tasks).await?;

@@ -739,6 +739,16 @@ impl Lab {
         self.save()
     }
 
+    /// Replaces a node's own configuration sections, and restarts its daemon.
+    ///
+    /// # Errors
+    /// Fails if the daemon does not stop or become ready.
+    pub fn restart_with(&mut self, node: &str, extra: &str) -> Result<()> {
+        self.stop(node)?;
+        self.state.config.extra_of_node.insert(node.to_owned(), extra.to_owned());
+        self.start(node)
+    }
+
     /// Waits until a node's daemon is ready for pods.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use overlay::vxlan::{self, HEADER_LEN, Vni};
+use overlay::wireguard::{Links, Scratch, Sealed};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
@@ -57,6 +58,9 @@ struct Wake(Arc<OwnedFd>);
 #[derive(Debug, Default)]
 struct State {
     socket: Option<Arc<UdpSocket>>,
+    /// `None` if encryption is off.
+    links: Option<Arc<Links>>,
+    scratch: Scratch,
     /// By VNI.
     segments: BTreeMap<u32, Segment>,
     /// Datagrams that belong to no local segment.
@@ -74,9 +78,9 @@ struct Segment {
 }
 
 impl Segments {
-    pub(crate) fn start() -> io::Result<Self> {
+    pub(crate) fn start(links: Option<Arc<Links>>) -> io::Result<Self> {
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
-        let state = Arc::default();
+        let state = Arc::new(Mutex::new(State { links, ..State::default() }));
         let (shared, woken) = (Arc::downgrade(&state), Arc::clone(&wake));
         let thread = thread::Builder::new()
             .name("weft-segments".to_owned())
@@ -204,7 +208,16 @@ impl State {
         now: Instant,
     ) {
         let Some(segment) = self.segments.get_mut(&vni) else { return };
-        let socket = self.socket.as_deref();
+        let Self { socket, links, scratch, .. } = self;
+        let mut send = |to: SocketAddr, datagram: &[u8]| {
+            let run = (datagram.len(), datagram);
+            let datagram = match links.as_ref().map(|links| links.seal(to.ip(), run, scratch)) {
+                None | Some(Sealed::Plaintext) => datagram,
+                Some(Sealed::Encrypted(sealed)) => sealed,
+                Some(Sealed::Dropped) => return false,
+            };
+            socket.as_ref().is_some_and(|socket| socket.send_to(datagram, to).is_ok())
+        };
         let mut forward = |packet: Result<&[u8], _>| {
             let Some((packet, datagram)) =
                 packet.ok().and_then(|it| Some((it, datagram.get_mut(..HEADER_LEN + it.len())?)))
@@ -213,7 +226,7 @@ impl State {
             };
             datagram[..HEADER_LEN].copy_from_slice(&segment.header);
             datagram[HEADER_LEN..].copy_from_slice(packet);
-            segment.forward(Place::Member(device.index()), datagram, socket, now);
+            segment.forward(Place::Member(device.index()), datagram, &mut send, now);
         };
         for _ in 0..BATCH_MAX {
             // The control plane notices a device that was removed.
@@ -224,20 +237,28 @@ impl State {
     }
 
     fn read_nodes(&mut self, socket: &UdpSocket, buffer: &mut [u8], now: Instant) {
+        let Self { links, scratch, segments, strays, .. } = self;
         for _ in 0..BATCH_MAX {
             let Ok((len, from)) = socket.recv_from(buffer) else { return };
-            let datagram = &buffer[..len];
-            let vni = datagram
-                .first_chunk()
-                .map(|[_, _, _, _, a, b, c]| u32::from_be_bytes([0, *a, *b, *c]));
-            let is_vxlan =
-                |vni: &u32| Vni::new(*vni).is_some_and(|vni| vxlan::decode(datagram, vni).is_ok());
-            match vni.filter(is_vxlan).and_then(|vni| self.segments.get_mut(&vni)) {
-                Some(segment) if segment.members.nodes.contains_key(&from.ip()) => {
-                    segment.forward(Place::Node(from.ip()), datagram, None, now);
+            let mut receive = |datagram: &mut [u8]| {
+                let vni = datagram
+                    .first_chunk()
+                    .map(|[_, _, _, _, a, b, c]| u32::from_be_bytes([0, *a, *b, *c]));
+                let is_vxlan = |vni: &u32| {
+                    Vni::new(*vni).is_some_and(|vni| vxlan::decode(datagram, vni).is_ok())
+                };
+                match vni.filter(is_vxlan).and_then(|vni| segments.get_mut(&vni)) {
+                    Some(segment) if segment.members.nodes.contains_key(&from.ip()) => {
+                        // Split horizon: a frame from a node goes to no other node.
+                        segment.forward(Place::Node(from.ip()), datagram, |_, _| false, now);
+                    }
+                    Some(segment) => segment.count(Drop::NotMember),
+                    None => *strays += 1,
                 }
-                Some(segment) => segment.count(Drop::NotMember),
-                None => self.strays += 1,
+            };
+            match links {
+                Some(links) => links.open(from, (len, &mut buffer[..len]), scratch, receive),
+                None => receive(&mut buffer[..len]),
             }
         }
     }
@@ -245,7 +266,13 @@ impl State {
 
 impl Segment {
     /// Forwards the frame in a VXLAN datagram.
-    fn forward(&mut self, from: Place, datagram: &[u8], socket: Option<&UdpSocket>, now: Instant) {
+    fn forward(
+        &mut self,
+        from: Place,
+        datagram: &[u8],
+        mut send: impl FnMut(SocketAddr, &[u8]) -> bool,
+        now: Instant,
+    ) {
         let frame = &datagram[HEADER_LEN..];
         let target = match self.bridge.forward(from, frame, now) {
             Ok(target) => target,
@@ -259,9 +286,7 @@ impl Segment {
         };
         let devices = self.members.devices.iter().filter(|it| is_target(Place::Member(it.index())));
         let nodes = self.members.nodes.iter().filter(|(ip, _)| is_target(Place::Node(**ip)));
-        let sent = nodes.map(|(ip, (port, _))| {
-            socket.is_some_and(|it| it.send_to(datagram, (*ip, *port)).is_ok())
-        });
+        let sent = nodes.map(|(ip, (port, _))| send((*ip, *port).into(), datagram));
         let failures = devices
             .map(|it| it.write(frame).is_ok())
             .chain(sent)

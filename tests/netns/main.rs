@@ -30,6 +30,7 @@ mod conflict;
 mod connections;
 mod control_plane;
 mod dns;
+mod encryption;
 mod explain;
 mod fast_path;
 mod guests;

@@ -126,7 +126,8 @@ reasons! {
     /// The packet fits both nodes' interfaces but exceeds the path MTU between them (`weft
     /// status`).
     PathMtu => "path_mtu",
-    /// The kernel could not send to the other node (no route, or a firewall).
+    /// The kernel could not send to the other node (no route, or a firewall), or there is no
+    /// encrypted session with it.
     UnderlayError => "underlay_error",
     /// The node was removed while the frame was in flight.
     NodeGone => "node_gone",

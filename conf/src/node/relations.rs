@@ -8,11 +8,12 @@ use overlay::underlay::UnderlaySelector;
 
 use crate::node::document::Findings;
 use crate::node::schema::Section;
-use crate::node::settings::Settings;
+use crate::node::settings::{EncryptionMode, FastPathMode, Settings};
 use crate::node::{NodeConfig, ObjectSource};
 
 pub(crate) fn check(config: &Settings, findings: &mut Findings) {
     advertise(config, findings);
+    encryption(config, findings);
     ports(config, findings);
     ranges(config, findings);
     services(config, findings);
@@ -31,6 +32,21 @@ pub(crate) fn check(config: &Settings, findings: &mut Findings) {
         for (field, why) in problems {
             let path = format!("{section}.{field}");
             findings.contradiction(&[&path], format!("{path} cannot be used"), why, "change it");
+        }
+    }
+}
+
+fn encryption(config: &Settings, findings: &mut Findings) {
+    const IN_KERNEL: &str = "the kernel fast path does not encrypt";
+    let conflicts = [
+        ("overlay.insecure", config.overlay.insecure, "the nodes exchange their keys by gossip"),
+        ("fast_path.mode", config.fast_path.mode == FastPathMode::Required, IN_KERNEL),
+        ("routing.direct", config.routing.direct, IN_KERNEL),
+    ];
+    for (path, is_set, why) in conflicts {
+        if is_set && config.encryption.mode != EncryptionMode::Off {
+            let what = format!("{path} conflicts with encryption.mode");
+            findings.contradiction(&[path, "encryption.mode"], what, why, format!("remove {path}"));
         }
     }
 }
@@ -262,13 +278,15 @@ const IPV6_MTU_MIN: u16 = 1280;
 const OVERHEAD_V4: u16 = 50;
 const OVERHEAD_V6: u16 = 70;
 
-fn mtu(config: &NodeConfig, findings: &mut Findings) {
+fn mtu(config: &Settings, findings: &mut Findings) {
     let over_v6 = match &config.underlay.address {
         UnderlaySelector::Address(address) => address.is_ipv6(),
         UnderlaySelector::Cidr(range) => range.is_ipv6(),
         UnderlaySelector::Auto | UnderlaySelector::Interface(_) => false,
     };
     let overhead = if over_v6 { OVERHEAD_V6 } else { OVERHEAD_V4 };
+    let is_plain = config.encryption.mode == EncryptionMode::Off;
+    let overhead = overhead + if is_plain { 0 } else { overlay::wireguard::OVERHEAD };
     let Some(mtu) = config.underlay.mtu else { return };
     if over_v6 && mtu < IPV6_MTU_MIN {
         findings.contradiction(

@@ -107,6 +107,7 @@ pub static SECTIONS: &[Section] = &[
     data_path::FAST_PATH,
     data_path::ROUTING,
     data_path::SEGMENTS,
+    data_path::ENCRYPTION,
     HOST,
     FIREWALL,
     LINK_LOCAL,

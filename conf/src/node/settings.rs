@@ -42,6 +42,9 @@ pub struct Settings {
     /// Ethernet broadcast domains across nodes.
     #[serde(default)]
     pub segments: SegmentsConfig,
+    /// Encryption of the tunnel.
+    #[serde(default)]
+    pub encryption: EncryptionConfig,
 }
 
 impl From<NodeConfig> for Settings {
@@ -57,6 +60,7 @@ impl From<NodeConfig> for Settings {
             fast_path: FastPathConfig::default(),
             routing: RoutingConfig::default(),
             segments: SegmentsConfig::default(),
+            encryption: EncryptionConfig::default(),
         }
     }
 }
@@ -105,6 +109,29 @@ impl FastPathMode {
     pub fn of_name(name: &str) -> Option<Self> {
         [Self::Off, Self::Auto, Self::Required].into_iter().find(|mode| mode.name() == name)
     }
+}
+
+/// The `[encryption]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct EncryptionConfig {
+    /// Whether the tunnel is encrypted.
+    pub mode: EncryptionMode,
+}
+
+/// Whether the tunnel is encrypted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum EncryptionMode {
+    /// All traffic is plaintext.
+    #[default]
+    Off,
+    /// Traffic to nodes that support it is encrypted. Plaintext is accepted.
+    Prefer,
+    /// Plaintext is neither sent nor accepted.
+    Require,
 }
 
 /// The `[routing]` section.

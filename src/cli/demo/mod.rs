@@ -1,5 +1,6 @@
 //! `weft demo`: a temporary cluster on this machine, with connectivity and failure checks.
 
+mod encryption;
 mod ingress;
 mod measure;
 mod policy;
@@ -277,6 +278,10 @@ fn show(
                 account.node, account.counters.queued
             ));
         }
+        Ok(())
+    })?;
+    progress.step("encryption turned on", |outcome| {
+        outcome.detail = encryption::show(lab, &endpoints, interrupt)?;
         Ok(())
     })
 }

@@ -18,6 +18,7 @@ use overlay::path::probe::PathEvent;
 use overlay::subnet::SubnetMap;
 use overlay::tunnel::TunnelStatus;
 use overlay::underlay::Underlay;
+use overlay::wireguard::Links;
 use tokio::sync::mpsc;
 use vswitch::tables::{Awaited, Node, Peer};
 
@@ -50,6 +51,8 @@ pub(super) struct NodeState {
     peer_addresses: BTreeMap<IpAddr, Option<Instant>>,
     underlay: Option<Underlay>,
     tunnel: Option<TunnelStatus>,
+    /// `None` if encryption is off.
+    links: Option<Arc<Links>>,
     /// The only device through which the tunnel may send.
     tunnel_device: Option<String>,
     /// Packets that the kernel dropped at the tunnel's sockets since startup.
@@ -65,7 +68,12 @@ type PathEvents = mpsc::Receiver<(NodeId, PathEvent)>;
 
 impl NodeState {
     /// Starts with the lease of the previous run, which gossip has yet to confirm.
-    pub(super) fn new(held: HeldLease, paths: (PathMonitor, PathEvents), now: Instant) -> Self {
+    pub(super) fn new(
+        held: HeldLease,
+        paths: (PathMonitor, PathEvents),
+        links: Option<Arc<Links>>,
+        now: Instant,
+    ) -> Self {
         Self {
             lease: OwnLease::of_last_run(held),
             exceptions: Exceptions::default(),
@@ -74,6 +82,7 @@ impl NodeState {
             grace: RestartGrace::new(held != HeldLease::default(), now),
             underlay: None,
             tunnel: None,
+            links,
             tunnel_device: None,
             absence_ends: None,
             peer_addresses: BTreeMap::new(),
@@ -118,6 +127,20 @@ impl NodeState {
             prefixes.extend(any.into_iter().flat_map(|any| IpNetwork::new(any, 0)));
         }
         prefixes
+    }
+
+    /// Returns the addresses that pods must not reach through the host, which would bypass required
+    /// encryption: those of the nodes that are `absent` or known without being peers.
+    pub(super) fn withheld(&self, absent: &[IpNetwork]) -> Vec<IpNetwork> {
+        if !self.links.as_ref().is_some_and(|links| links.is_required()) {
+            return Vec::new();
+        }
+        let known = self.map.members.values().map(|member| member.underlay.into());
+        absent.iter().copied().chain(known).collect()
+    }
+
+    pub(super) fn links(&self) -> Option<&Arc<Links>> {
+        self.links.as_ref()
     }
 
     /// Returns the peers for the switch's tables, and the destinations that are in their restart

@@ -14,8 +14,10 @@ use overlay::subnet::{Member, Profile, inner_mtu};
 use vswitch::tables::Peer;
 
 use super::NodeState;
+use super::tunnel::before_encryption;
 use crate::api::PathStatus;
 use crate::control::context::Context;
+use crate::control::encryption::is_mismatch;
 use crate::control::problems::Topic;
 use crate::events::Code;
 
@@ -53,6 +55,12 @@ impl NodeState {
         }
     }
 
+    /// The bytes that encryption adds to packets for `member`. Path MTUs exclude them.
+    fn overhead(&self, member: &Member) -> u16 {
+        let is_encrypted = self.links.as_ref().is_some_and(|links| links.encrypts(member.underlay));
+        if is_encrypted { overlay::wireguard::OVERHEAD } else { 0 }
+    }
+
     /// Derives the path problems from the current state. Events alone would leave a problem behind
     /// when another node takes over its address.
     fn report_paths(&self, cx: &mut Context) {
@@ -65,11 +73,14 @@ impl NodeState {
             };
             let to = member.underlay;
             peers.insert(to);
-            if *state == PathState::Down {
+            let is_blocked = is_mismatch(cx.config.encryption.mode, member);
+            if is_blocked || *state == PathState::Down {
                 down.insert(to);
-                cx.diagnostics.raise(Topic::Data(to), describe_down(member));
+                let describe = if is_blocked { describe_blocked } else { describe_down };
+                cx.diagnostics.raise(Topic::Data(to), describe(member));
             }
-            let reduced = (mtu < max).then(|| describe_reduced_mtu(&member.name, to, *mtu, *max));
+            let [mtu, max] = [mtu, max].map(|it| it + self.overhead(member));
+            let reduced = (mtu < max).then(|| describe_reduced_mtu(&member.name, to, mtu, max));
             cx.diagnostics.set_problem(Topic::Path(to), reduced);
         }
         cx.diagnostics.problems.retain(|topic, _| {
@@ -88,7 +99,8 @@ impl NodeState {
         own_mtu: u16,
     ) -> Vec<Peer> {
         let targets = self.map.reachable(cx.identity.id).take(peers.len());
-        let targets: Vec<_> = targets.map(|member| target(member, own_mtu)).collect();
+        let targets: Vec<_> =
+            targets.map(|member| target(member, own_mtu, self.overhead(member) > 0)).collect();
         let ids: Vec<_> = targets.iter().map(|target| target.id).collect();
         self.paths.set_targets(targets);
         for (id, peer) in ids.into_iter().zip(&mut peers) {
@@ -119,15 +131,24 @@ pub(in crate::control) fn path_status(
     }
 }
 
-fn target(member: &Member, own_mtu: u16) -> PathTarget {
+fn target(member: &Member, own_mtu: u16, is_encrypted: bool) -> PathTarget {
+    let max = own_mtu.min(member.underlay_mtu);
     PathTarget {
         id: member.id,
         to: SocketAddr::new(member.underlay, member.vxlan_port),
         vtep_mac: member.vtep_mac,
-        max: own_mtu.min(member.underlay_mtu),
+        max: if is_encrypted { before_encryption(max) } else { max },
         // A VXLAN endpoint that is not a Weft daemon does not answer probes.
         answers: !member.software.is_empty(),
     }
+}
+
+fn describe_blocked(member: &Member) -> String {
+    format!(
+        "the pods of node {} are unreachable, because one of the two nodes requires encryption and \
+         the other has none: set `mode` under [encryption] on both",
+        member.name
+    )
 }
 
 fn describe_down(member: &Member) -> String {

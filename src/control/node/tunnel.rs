@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::Context as _;
 use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
 use overlay::subnet::inner_mtu;
-use overlay::tunnel::{Tunnel, TunnelConfig, TunnelStatus};
+use overlay::tunnel::{Transport, Tunnel, TunnelConfig, TunnelStatus};
 use overlay::underlay::Underlay;
 use overlay::vxlan::Vni;
 use vswitch::runtime::engine::{Engine, TunnelPort};
@@ -83,13 +83,13 @@ impl NodeState {
         engine: &Engine,
         config: &TunnelConfig,
     ) -> anyhow::Result<TunnelStatus> {
-        let mut decapsulated = None;
+        let mut transport = self.links.clone().map_or(Transport::Plain, Transport::Encrypted);
         if let (Some(fast_path), Some(underlay)) = (&mut cx.fast_path, &self.underlay) {
             // After a failure, the workers may still hold the tunnel's TAP.
             engine.set_tunnel(None)?;
-            decapsulated = Some(fast_path.open_tunnel(underlay)?);
+            transport = Transport::Kernel(fast_path.open_tunnel(underlay)?);
         }
-        let tunnel = Tunnel::open_behind(config, self.tunnel_device.as_deref(), decapsulated)?;
+        let tunnel = Tunnel::open_as(config, self.tunnel_device.as_deref(), transport)?;
         let uplinks = tunnel.uplinks.into_iter().map(|uplink| match &cx.fast_path {
             Some(fast_path) => fast_path.uplink(Box::new(uplink)),
             None => Box::new(uplink),
@@ -164,11 +164,19 @@ impl NodeState {
     /// Returns the MTU of pod interfaces and `weft0`. Assumes Ethernet until the underlay is known.
     pub(in crate::control) fn pod_mtu(&self) -> u16 {
         const ETHERNET_MTU: u16 = 1500;
-        match &self.underlay {
-            Some(underlay) => inner_mtu(underlay.mtu, underlay.address),
-            None => inner_mtu(ETHERNET_MTU, IpAddr::from([0; 4])),
-        }
+        let (mtu, address) = match &self.underlay {
+            Some(underlay) => (underlay.mtu, underlay.address),
+            None => (ETHERNET_MTU, IpAddr::from([0; 4])),
+        };
+        inner_mtu(if self.links.is_some() { before_encryption(mtu) } else { mtu }, address)
     }
+}
+
+/// Returns the length of the longest VXLAN packet that fits `mtu` once it is encrypted.
+pub(super) fn before_encryption(mtu: u16) -> u16 {
+    /// The encapsulator reserves room for the overhead of a whole run of datagrams.
+    const MTU_MAX: u16 = 63_000;
+    mtu.min(MTU_MAX).saturating_sub(overlay::wireguard::OVERHEAD)
 }
 
 fn fallbacks_of(tunnel: &TunnelStatus) -> u64 {

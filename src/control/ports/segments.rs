@@ -124,7 +124,8 @@ impl Control {
         if wanted.is_empty() {
             return Ok(());
         }
-        let segments = self.ports.segments.insert(running.map_or_else(Segments::start, Ok)?);
+        let running = running.map_or_else(|| Segments::start(self.links()), Ok)?;
+        let segments = self.ports.segments.insert(running);
         segments.configure(wanted, Instant::now())?;
         let Some(underlay) = self.node.underlay_address() else { return Ok(()) };
         let address = SocketAddr::new(underlay, self.cx.config.segments.port);

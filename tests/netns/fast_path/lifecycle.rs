@@ -12,7 +12,7 @@ use super::{
     until_cached,
 };
 use crate::common::service::{Connection, ask, udp_socket};
-use crate::common::{daemon, eventually, run, unexpected_problems, within};
+use crate::common::{StopOnDrop, daemon, eventually, run, unexpected_problems, within};
 
 /// Opens UDP flows from `n1-p1` to a pod and to the Service, and waits until they are cached.
 fn cached_flows(lab: &Lab) -> Vec<UdpSocket> {
@@ -37,12 +37,6 @@ fn cached_flows(lab: &Lab) -> Vec<UdpSocket> {
 /// Runs `change` while every socket sends requests. UDP does not retry, so each loss is a failure.
 #[track_caller]
 fn without_loss(sockets: &[UdpSocket], change: impl FnOnce()) {
-    struct StopOnDrop<'a>(&'a AtomicBool);
-    impl Drop for StopOnDrop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {

@@ -40,3 +40,17 @@ pub(super) const SEGMENTS: Section = Section {
               of a segment. Use the same port on all nodes.",
     }],
 };
+
+pub(super) const ENCRYPTION: Section = Section {
+    name: "encryption",
+    doc: "[Encryption](encryption.md) of the traffic between nodes with the WireGuard protocol.",
+    fields: &[Field {
+        name: "mode",
+        kind: Kind::Choice(&["off", "prefer", "require"]),
+        default: Default::Fixed,
+        doc: "`prefer` encrypts traffic to the nodes that support it and also accepts plaintext. \
+              `require` neither sends nor accepts plaintext. Both lower the pod MTU by 32 bytes and \
+              disable the fast path. In a running cluster, set `prefer` on all nodes before \
+              `require` on any.",
+    }],
+};

@@ -1,0 +1,144 @@
+use std::sync::mpsc::{Receiver, channel};
+
+use super::session::RENEW_AFTER;
+use super::*;
+
+struct Node {
+    links: Links,
+    address: SocketAddr,
+    sent: Receiver<Vec<u8>>,
+}
+
+impl Node {
+    fn new(number: u8, is_required: bool) -> Self {
+        let (links, (output, sent)) = (Links::new([number; 32], is_required), channel());
+        links.set_output(move |_, message| output.send(message.to_vec()).unwrap());
+        Self { links, address: ([10, 0, 0, number], 4789).into(), sent }
+    }
+
+    fn learn(&self, peer: &Self) {
+        let peers = [(peer.address, Some(peer.links.public_key()))];
+        self.links.set_peers(peers.into_iter(), Instant::now());
+    }
+
+    fn seal(&self, to: &Self, datagram: &[u8]) -> Option<Vec<u8>> {
+        match self.links.seal(to.address.ip(), (datagram.len(), datagram), &mut Scratch::default())
+        {
+            Sealed::Plaintext => Some(datagram.to_vec()),
+            Sealed::Encrypted(message) => Some(message.to_vec()),
+            Sealed::Dropped => None,
+        }
+    }
+
+    fn open(&self, from: &Self, message: &[u8]) -> Option<Vec<u8>> {
+        let (mut opened, run) = (None, (message.len(), &mut message.to_vec()[..]));
+        self.links
+            .open(from.address, run, &mut Scratch::default(), |it| opened = Some(it.to_vec()));
+        opened
+    }
+
+    /// Delivers one message of a handshake. Returns whether there was any.
+    fn step(&self, to: &Self) -> bool {
+        self.sent.try_recv().map(|message| assert_eq!(to.open(self, &message), None)).is_ok()
+    }
+
+    fn reaches(&self, to: &Self) -> bool {
+        self.seal(to, DATA).and_then(|message| to.open(self, &message)).as_deref() == Some(DATA)
+    }
+}
+
+const DATA: &[u8] = b"\x08 a VXLAN datagram";
+
+fn settle(a: &Node, b: &Node) {
+    while a.step(b) | b.step(a) {}
+}
+
+/// Both sides start a handshake at the same time.
+fn connected() -> (Node, Node) {
+    let (a, b) = (Node::new(1, true), Node::new(2, true));
+    a.learn(&b);
+    b.learn(&a);
+    assert_eq!(a.seal(&b, DATA), None);
+    settle(&a, &b);
+    assert!(a.reaches(&b) && b.reaches(&a));
+    (a, b)
+}
+
+#[test]
+fn a_run_keeps_its_stride() {
+    let ((a, b), run) = (connected(), Vec::from_iter((0..250).map(|it: u8| it | 8)));
+    let mut scratch = Scratch::default();
+    let Sealed::Encrypted(sealed) = a.links.seal(b.address.ip(), (100, &run), &mut scratch) else {
+        panic!("not encrypted")
+    };
+    let (mut sealed, mut opened) = (sealed.to_vec(), Vec::new());
+    assert_eq!(sealed.len(), 250 + 3 * usize::from(OVERHEAD));
+    b.links.open(a.address, (132, &mut sealed), &mut scratch, |it| opened.extend_from_slice(it));
+    assert_eq!(opened, run);
+}
+
+#[test]
+fn replayed_modified_and_plaintext_datagrams_are_counted() {
+    let (a, b) = connected();
+    let message = a.seal(&b, DATA).unwrap();
+    for at in 0..message.len() {
+        let mut modified = message.clone();
+        modified[at] ^= 0x40;
+        assert_eq!(b.open(&a, &modified), None, "byte {at}");
+    }
+    assert_eq!(b.open(&a, &message).as_deref(), Some(DATA));
+    assert_eq!(b.open(&a, &message), None);
+    assert_eq!(b.open(&a, DATA), None);
+    // The first byte is the type, and four are the session's index.
+    let expected = [4, 2, 1, message.len() as u64 - 5];
+    assert_eq!(Rejection::ALL.map(|reason| b.links.dropped(reason)), expected);
+}
+
+#[test]
+fn rekeying_loses_nothing() {
+    let (a, b) = connected();
+    let index = |message: Vec<u8>| message[4..8].to_vec();
+    let (before, late) = (index(a.seal(&b, DATA).unwrap()), a.seal(&b, DATA).unwrap());
+    a.links.tick(Instant::now());
+    assert!(!a.step(&b), "the session is fresh");
+    a.links.tick(Instant::now() + RENEW_AFTER * 2);
+    while a.step(&b) || b.step(&a) {
+        assert!(b.reaches(&a) && a.reaches(&b));
+    }
+    assert_ne!(index(a.seal(&b, DATA).unwrap()), before);
+    assert_eq!(b.open(&a, &late).as_deref(), Some(DATA));
+}
+
+#[test]
+fn a_restarted_peer_gets_a_new_session_and_a_removed_one_none() {
+    let (a, _) = connected();
+    let b = Node::new(2, true);
+    b.learn(&a);
+    settle(&a, &b);
+    assert!(a.reaches(&b) && b.reaches(&a));
+    a.links.set_peers([].into_iter(), Instant::now());
+    assert!(!a.reaches(&b) && !b.reaches(&a));
+}
+
+#[test]
+fn a_lost_handshake_is_retried_and_a_wrong_key_fails() {
+    let (a, b, other) = (Node::new(1, true), Node::new(2, true), Node::new(3, true));
+    a.learn(&b);
+    b.links.set_peers([(a.address, Some(other.links.public_key()))].into_iter(), Instant::now());
+    settle(&a, &b);
+    assert_eq!(a.links.session_age(b.address.ip()), None);
+    b.learn(&a);
+    b.sent.try_recv().unwrap();
+    a.links.tick(Instant::now() + Duration::from_secs(1));
+    settle(&a, &b);
+    assert!(a.reaches(&b));
+}
+
+#[test]
+fn plaintext_goes_only_to_peers_that_do_not_encrypt() {
+    let (a, b) = (Node::new(1, false), Node::new(2, false));
+    assert!(a.reaches(&b));
+    a.links.set_peers([(b.address, None)].into_iter(), Instant::now());
+    assert!(!a.reaches(&b) && b.reaches(&a));
+    assert_eq!(Node::new(3, true).seal(&b, DATA), None);
+}

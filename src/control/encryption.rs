@@ -1,0 +1,110 @@
+//! Tunnel encryption: this node's key, the peers' keys, and the state of the links.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use conf::{EncryptionMode, Settings};
+use overlay::state_file;
+use overlay::subnet::Member;
+use overlay::wireguard::{Key, Links, Rejection};
+use rand::TryRng as _;
+use rand::rngs::SysRng;
+
+use super::Control;
+use crate::api::encryption::{EncryptionStatus, LinkState, LinkStatus};
+
+/// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
+/// a new public key, and it does not reach a disk. Session keys are never stored.
+pub(crate) const KEY_FILE: &str = "tunnel-key";
+
+/// Suffixes of the advertised software version. Unlike the key, which is an attribute, they arrive
+/// together with the node itself, and vanish when it is rolled back to an older release.
+const ENCRYPTS: &str = "+wg";
+const REQUIRES: &str = "+wg.only";
+
+pub(super) fn software_suffix(mode: EncryptionMode) -> &'static str {
+    match mode {
+        EncryptionMode::Off => "",
+        EncryptionMode::Prefer => ENCRYPTS,
+        EncryptionMode::Require | _ => REQUIRES,
+    }
+}
+
+/// Whether one of this node and `peer` requires encryption and the other has none.
+pub(super) fn is_mismatch(mode: EncryptionMode, peer: &Member) -> bool {
+    match mode {
+        EncryptionMode::Off => peer.software.contains(REQUIRES),
+        EncryptionMode::Prefer => false,
+        EncryptionMode::Require | _ => !peer.software.contains(ENCRYPTS),
+    }
+}
+
+/// Loads or generates the private key, unless encryption is off.
+pub(super) fn open_links(config: &Settings) -> Result<Option<Arc<Links>>> {
+    let (mode, path) = (config.encryption.mode, config.paths.run.join(KEY_FILE));
+    if mode == EncryptionMode::Off {
+        return Ok(None);
+    }
+    let saved = match fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        read => read.with_context(|| format!("cannot read {}", path.display()))?,
+    };
+    let key = Key::try_from(saved).or_else(|_| {
+        let mut key = Key::default();
+        SysRng.try_fill_bytes(&mut key).context("cannot generate the tunnel's key")?;
+        state_file::write_with_mode(&path, &key, 0o600)?;
+        anyhow::Ok(key)
+    })?;
+    Ok(Some(Arc::new(Links::new(key, mode == EncryptionMode::Require))))
+}
+
+impl Control {
+    pub(crate) fn links(&self) -> Option<Arc<Links>> {
+        self.node.links().cloned()
+    }
+
+    /// Advertises the public key, and keeps one link per live peer that encrypts.
+    pub(super) fn update_links(&mut self) {
+        let Some(links) = self.node.links() else { return };
+        self.cx.attributes.edit(|own| own.tunnel_key = BASE64_STANDARD.encode(links.public_key()));
+        let key_of = |peer: &Member| {
+            let text = &self.cx.attributes.others.get(&peer.id)?.tunnel_key;
+            BASE64_STANDARD.decode(text).ok()?.try_into().ok()
+        };
+        let peers = self.node.map().reachable(self.cx.identity.id);
+        let peers = peers.filter(|peer| peer.software.contains(ENCRYPTS));
+        let peers =
+            peers.map(|peer| (SocketAddr::new(peer.underlay, peer.vxlan_port), key_of(peer)));
+        links.set_peers(peers, Instant::now());
+    }
+
+    pub(crate) fn encryption_status(&self) -> EncryptionStatus {
+        let (mode, links) = (self.cx.config.encryption.mode, self.node.links());
+        let link = |peer: &Member| {
+            let age = links.and_then(|links| links.session_age(peer.underlay));
+            let state = match age {
+                Some(_) => LinkState::Encrypted,
+                None if is_mismatch(mode, peer) => LinkState::Blocked,
+                None if links.is_some_and(|links| links.encrypts(peer.underlay)) => {
+                    LinkState::Handshake
+                }
+                None => LinkState::Plaintext,
+            };
+            (peer.id.to_string(), LinkStatus { state, session_age_s: age.map(|age| age.as_secs()) })
+        };
+        let dropped = |reason: Rejection| {
+            (reason.name().to_owned(), links.map_or(0, |it| it.dropped(reason)))
+        };
+        EncryptionStatus {
+            mode,
+            links: self.node.map().reachable(self.cx.identity.id).map(link).collect(),
+            dropped: Rejection::ALL.map(dropped).into(),
+        }
+    }
+}

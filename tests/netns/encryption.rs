@@ -1,0 +1,220 @@
+//! Encrypted tunnels, observed on the underlay.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{fs, thread};
+
+use vswitch::device::veth::{PacketBuffers, Veth};
+use weft::api::encryption::LinkState;
+use weft::lab::probe::Ping;
+use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
+
+use crate::common::place::{node, pod};
+use crate::common::service::{Connection, serve};
+use crate::common::traffic::both_ways;
+use crate::common::{
+    StopOnDrop, TestLab, daemon, eventually, fast_path_obstacle, require_labs, unexpected_problems,
+    within,
+};
+
+const NODES: [&str; 2] = ["n1", "n2"];
+const REQUIRE: &str = "[encryption]\nmode = \"require\"\n";
+const SECRET: &[u8] = b"attack at dawn";
+const PATIENCE: Duration = Duration::from_secs(30);
+
+fn cluster(name: &str, underlay: Family, extra: &str) -> TestLab {
+    require_labs();
+    let extra_of_node = NODES.map(|node| (node.to_owned(), extra.to_owned())).into();
+    TestLab::up(LabConfig {
+        nodes: 2,
+        pods_per_node: 1,
+        underlay,
+        extra_of_node,
+        ..LabConfig::new(name)
+    })
+}
+
+fn states(lab: &Lab, node: &str) -> Vec<LinkState> {
+    let links = lab.admin(node).unwrap().encryption().map(|it| it.links).unwrap_or_default();
+    links.values().map(|link| link.state).collect()
+}
+
+#[track_caller]
+fn wait_for(lab: &Lab, state: LinkState) {
+    eventually("the link has its state", || NODES.iter().all(|node| states(lab, node) == [state]));
+}
+
+/// Opens a packet socket that receives what `node` sends.
+fn tap_wire(lab: &Lab, node: &str) -> Veth {
+    lab.namespace(UNDERLAY).unwrap().run(|| Veth::open(node).unwrap()).unwrap()
+}
+
+/// Runs `during` while the pods send [`SECRET`] to each other, to the other node and to their
+/// segment. Its argument is the number of frames on the underlay that contain the secret.
+fn with_secrets(lab: &mut Lab, during: impl FnOnce(&mut Lab, &AtomicUsize)) {
+    let mut senders = Vec::new();
+    for (from, to, member) in [("n1-p1", "n2", 2), ("n2-p1", "n1", 1)] {
+        let others = [lab.state().node(to).unwrap().underlay, [192, 168, 50, member].into()];
+        for address in pod(lab, &format!("{to}-p1")).addresses.into_iter().chain(others) {
+            let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+            let socket =
+                lab.namespace(from).unwrap().run(|| UdpSocket::bind(any)).unwrap().unwrap();
+            socket.set_nonblocking(true).unwrap();
+            senders.push((socket, SocketAddr::new(address, 9)));
+        }
+    }
+    let wires = NODES.map(|node| tap_wire(lab, node));
+    let (is_over, leaks) = (AtomicBool::new(false), AtomicUsize::new(0));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut buffers = PacketBuffers::default();
+            let mut inspect = |frame: Result<&[u8], _>| {
+                let is_leak = frame.is_ok_and(|it| it.windows(SECRET.len()).any(|it| it == SECRET));
+                leaks.fetch_add(is_leak.into(), Ordering::Relaxed);
+            };
+            while !is_over.load(Ordering::Relaxed) {
+                for (socket, to) in &senders {
+                    // Sends may fail while a daemon is down.
+                    _ = socket.send_to(SECRET, to);
+                }
+                for wire in &wires {
+                    while wire.read_packets(&mut buffers, &mut inspect).unwrap() {}
+                }
+                // Sets the packet rate.
+                thread::park_timeout(Duration::from_millis(2));
+            }
+        });
+        let _stop = StopOnDrop(&is_over);
+        during(lab, &leaks);
+    });
+}
+
+fn segment_works(lab: &Lab) -> bool {
+    Ping::new([192, 168, 50, 2].into()).run(&lab.namespace("n1-p1").unwrap()).unwrap().is_ok()
+}
+
+#[test]
+fn a_running_cluster_goes_from_off_to_require_and_then_leaks_nothing() {
+    let direct = if fast_path_obstacle().is_none() { "[routing]\ndirect = true\n" } else { "" };
+    let auto = "[fast_path]\nmode = \"auto\"\n";
+    let mut lab = cluster("rollout", Family::V4, &format!("{auto}{direct}"));
+    for (number, pod) in [(1, "n1-p1"), (2, "n2-p1")] {
+        lab.join_segment(pod, "lan", &[format!("192.168.50.{number}/24").parse().unwrap()])
+            .unwrap();
+    }
+    serve(&lab, "n2-p1", 80);
+    let client = lab.namespace("n1-p1").unwrap();
+    let open =
+        |address| within(PATIENCE, || Connection::open(&client, SocketAddr::new(address, 80)));
+    let mut connections = Vec::from_iter(pod(&lab, "n2-p1").addresses.into_iter().map(open));
+    with_secrets(&mut lab, |_, leaks| {
+        eventually("the observer sees plaintext", || leaks.load(Ordering::Relaxed) > 0);
+    });
+
+    for mode in ["prefer", "require"] {
+        for node in NODES {
+            lab.restart_with(node, &format!("{auto}[encryption]\nmode = \"{mode}\"\n")).unwrap();
+            eventually("the segment works", || segment_works(&lab));
+            // These connections negotiated their segment size before the MTU shrank.
+            connections.iter_mut().for_each(|connection| connection.many(5000).unwrap());
+        }
+        wait_for(&lab, LinkState::Encrypted);
+    }
+    assert_eq!(lab.admin("n1").unwrap().pods().unwrap()[0].mtu, 1418);
+
+    with_secrets(&mut lab, |lab, leaks| {
+        let mut check = |lab: &Lab, stage: &str| {
+            wait_for(lab, LinkState::Encrypted);
+            eventually("the segment works", || segment_works(lab));
+            connections.iter_mut().for_each(|connection| connection.many(10).unwrap());
+            assert_eq!(leaks.load(Ordering::Relaxed), 0, "{stage}");
+        };
+        check(lab, "running");
+        let new = daemon::start(lab, "n1", &["--take-over"], |text| text);
+        eventually("the new daemon runs", || {
+            fs::read_to_string(daemon::log(lab, "n1")).unwrap().contains("daemon-started")
+        });
+        check(lab, "handover");
+        daemon::stop(new);
+        check(lab, "rollback");
+        lab.kill("n2").unwrap();
+        lab.wait_for_map(&["n1"], PATIENCE).unwrap();
+        lab.stop("n1").unwrap();
+        NODES.iter().for_each(|node| lab.start(node).unwrap());
+        check(lab, "outage");
+    });
+    lab.finish();
+}
+
+#[test]
+fn full_size_packets_and_streams_pass_on_both_underlays() {
+    for underlay in Family::ALL {
+        let lab = cluster("bulk", underlay, REQUIRE);
+        wait_for(&lab, LinkState::Encrypted);
+        both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 8 << 20);
+        both_ways(&node(&lab, "n1"), &pod(&lab, "n2-p1"), 1 << 20);
+        eventually("there is no problem", || unexpected_problems(&lab, "n1").is_empty());
+        lab.finish();
+    }
+}
+
+#[test]
+fn replayed_modified_and_plaintext_datagrams_are_dropped() {
+    let lab = cluster("replay", Family::V4, REQUIRE);
+    wait_for(&lab, LinkState::Encrypted);
+    let (wire, mut buffers, mut message) =
+        (tap_wire(&lab, "n1"), PacketBuffers::default(), Vec::new());
+    eventually("n1 sends a transport message", || {
+        let mut keep = |frame: Result<&[u8], _>| match frame {
+            Ok(frame) if frame.len() > 80 && frame[36..38] == [0x12, 0xb5] && frame[42] == 4 => {
+                message = frame[42..].to_vec();
+            }
+            _ => {}
+        };
+        while wire.read_packets(&mut buffers, &mut keep).unwrap() {}
+        !message.is_empty()
+    });
+    // Another counter passes the replay check, but not authentication.
+    let mut modified = message.clone();
+    modified[12] ^= 1;
+    let plain = [&[8, 0, 0, 0, 0, 0, 1, 0][..], &[0; 60]].concat();
+    let socket =
+        lab.namespace("n1").unwrap().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+    for (datagram, reason) in
+        [(message, "replayed"), (modified, "unauthentic"), (plain, "plaintext")]
+    {
+        let dropped = || lab.admin("n2").unwrap().encryption().unwrap().dropped[reason];
+        let before = dropped();
+        socket.send_to(&datagram, "192.168.77.2:4789").unwrap();
+        eventually(reason, || dropped() > before);
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_node_without_encryption_or_without_the_gossip_key_is_cut_off() {
+    let mut lab = cluster("excluded", Family::V4, REQUIRE);
+    let target = pod(&lab, "n2-p1").addresses[0];
+    let reaches =
+        |lab: &Lab| Ping::new(target).run(&lab.namespace("n1-p1").unwrap()).unwrap().received > 0;
+    lab.restart_with("n2", "").unwrap();
+    wait_for(&lab, LinkState::Blocked);
+    for node in NODES {
+        let problems = || lab.admin(node).unwrap().status().unwrap().problems;
+        eventually("it is reported", || {
+            problems().iter().any(|it| it.text.contains("requires encryption"))
+        });
+    }
+    assert!(!reaches(&lab));
+
+    lab.restart_with("n2", REQUIRE).unwrap();
+    eventually("the pods connect", || reaches(&lab));
+    fs::remove_file(lab.key_file("n1")).unwrap();
+    let mut generate = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
+    generate.args(["key", "generate", "--file"]).arg(lab.key_file("n1"));
+    assert!(generate.output().unwrap().status.success());
+    eventually("the session ends", || states(&lab, "n1").is_empty());
+    assert!(!reaches(&lab));
+    lab.finish();
+}
