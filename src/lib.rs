@@ -13,6 +13,7 @@
 //! | [`networks`] | conflict checks between several networks on one node |
 //! | [`dns`] | the cluster DNS server |
 //! | [`announce`] | LoadBalancer IP announcements on the local link |
+//! | `bgp` | announcements of pod subnets and LoadBalancer IPs to routers |
 //! | [`health_check`] | health check endpoints for external load balancers |
 //! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
 //! | `ingress` | the Ingress controller and its HTTP proxy, a separate process |
@@ -31,6 +32,8 @@ pub mod announce;
 pub mod api;
 mod applied;
 pub mod bench;
+#[doc(hidden)]
+pub mod bgp;
 pub mod cli;
 pub mod compile;
 pub mod control;

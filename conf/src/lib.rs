@@ -26,6 +26,7 @@ use std::path::Path;
 
 pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
+pub use node::peers::{BgpConfig, BgpRouter, Community, PeersConfig, StaticPeer};
 pub use node::settings::{
     AdvertiseConfig, DnsRecursionConfig, EncryptionConfig, EncryptionMode, FastPathConfig,
     FastPathMode, FirewallConfig, LinkLocalConfig, ReclaimConfig, RoutingConfig, SegmentsConfig,

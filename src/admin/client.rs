@@ -11,6 +11,7 @@ use conf::source::Listing;
 use ipnetwork::IpNetwork;
 
 use crate::api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
+use crate::api::bgp::BgpStatus;
 use crate::api::containers::{Container, IDENTIFY_PATH};
 use crate::api::encryption::EncryptionStatus;
 use crate::api::fast_path::{self, FastPathStatus};
@@ -290,6 +291,14 @@ impl Admin {
                 answer => answer,
             }
         })
+    }
+
+    /// Returns the BGP sessions and routes.
+    ///
+    /// # Errors
+    /// When the daemon does not answer.
+    pub fn bgp(&self) -> Result<BgpStatus> {
+        wait(self.client.get(crate::api::bgp::PATH))
     }
 
     /// Lists the L2 segments that have members on the node.

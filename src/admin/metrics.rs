@@ -19,6 +19,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use vswitch::verdict::Reason;
 
+use crate::api::bgp::BgpSession;
 use crate::api::capability::{CapabilityName, CapabilityScope};
 use crate::api::encryption::{EncryptionStatus, LinkState};
 use crate::api::fast_path::FastPathStatus;
@@ -54,6 +55,7 @@ pub(super) struct Extras {
     pub(super) fast_path: FastPathStatus,
     pub(super) segments: Vec<SegmentStatus>,
     pub(super) segment_strays: u64,
+    pub(super) bgp: Vec<BgpSession>,
     pub(super) encryption: EncryptionStatus,
 }
 
@@ -73,6 +75,19 @@ impl Collector for Extras {
             "weft_segment_dropped",
             "Frames dropped in L2 segments",
             dropped.into_iter().map(|(reason, count)| ([("reason", reason.to_owned())], count)),
+        )?;
+        let by_router = |value: fn(&BgpSession) -> usize| {
+            self.bgp.iter().map(move |it| ([("router", it.router.to_string())], value(it) as f64))
+        };
+        out.gauges(
+            "weft_bgp_session_up",
+            "1 if the BGP session is established",
+            by_router(|it| it.established.into()),
+        )?;
+        out.gauges(
+            "weft_bgp_announced_prefixes",
+            "Prefixes announced to the router",
+            by_router(|it| it.announced),
         )?;
         let EncryptionStatus { links, dropped, .. } = &self.encryption;
         out.gauges(

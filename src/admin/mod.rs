@@ -147,6 +147,7 @@ pub async fn serve(
             api::encryption::PATH,
             get(async |State(control)| read(control, Control::encryption_status).await),
         )
+        .route(api::bgp::PATH, get(async |State(control)| read(control, Control::bgp_status).await))
         .route("/v1/ports", post(add_port))
         .route("/v1/ports/{device}", delete(remove_port))
         .route("/v1/cni", post(cni))

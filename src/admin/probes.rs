@@ -80,6 +80,7 @@ impl Snapshots {
                     host_repairs: control.host_repairs(),
                     fast_path: control.fast_path_status(),
                     encryption: control.encryption_status(),
+                    bgp: control.bgp_status().sessions,
                     segments: control.segments(),
                     segment_strays: control.segment_strays(),
                 },

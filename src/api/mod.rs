@@ -30,6 +30,7 @@
 //! Errors have a status of 400 or above and, if the request could be parsed, an [`ErrorBody`].
 
 pub(crate) mod applied;
+pub mod bgp;
 pub mod capability;
 pub(crate) mod containers;
 pub mod encryption;

@@ -112,7 +112,7 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
     let mut options = vec![format!("--opt=engine={engine}")];
     match status.addresses.iter().find(|pool| pool.prefix.is_ipv4()) {
         Some(pool) => {
-            options.extend([format!("--ipam-driver={name}"), format!("--subnet={}", pool.prefix)])
+            options.extend([format!("--ipam-driver={name}"), format!("--subnet={}", pool.prefix)]);
         }
         None => options.push("--ipam-driver=null".to_owned()),
     }

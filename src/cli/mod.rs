@@ -4,6 +4,7 @@
 mod apply;
 mod args;
 mod bench;
+mod bgp;
 mod capture;
 mod cni;
 mod containers;
@@ -103,6 +104,7 @@ enum Command {
     Key(key::KeyArgs),
     Port(port::PortArgs),
     Segments(segments::SegmentsArgs),
+    Bgp(bgp::BgpArgs),
     Bench(bench::BenchArgs),
     Uninstall(uninstall::UninstallArgs),
     Completion(generate::CompletionArgs),
@@ -183,6 +185,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Explain(arguments) => explain::run(&arguments, &mut out)?,
         Command::Trace(arguments) => return trace::run(&arguments, &mut out),
         Command::Capture(arguments) => capture::run(&arguments, &mut out)?,
+        Command::Bgp(arguments) => bgp::run(&arguments, &mut out)?,
         Command::Segments(arguments) => segments::run(&arguments, &mut out)?,
         Command::Dns(arguments) => dns::run(&arguments, &mut out)?,
         Command::Ingress(arguments) => return ingress::run(&arguments, &mut out),

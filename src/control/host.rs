@@ -232,6 +232,7 @@ impl HostNetwork {
             let host = TableHost {
                 interface: interface.clone(),
                 masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
+                exempt: config.routing.no_masquerade.clone(),
                 ranges: config.lease.ranges.clone(),
                 service_ranges: service_ranges.to_vec(),
                 dns: dns.clone(),

@@ -17,6 +17,7 @@
 mod applied;
 mod attach;
 mod attributes;
+mod bgp;
 mod cluster;
 mod cni_verbs;
 mod containers;
@@ -126,6 +127,7 @@ pub struct Control {
     observers: observe::Observers,
     applied: applied::Applied,
     readiness: readiness::Readiness,
+    speaker: crate::bgp::Speaker,
     stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
@@ -186,6 +188,7 @@ impl Control {
             observers: observe::Observers::default(),
             applied: applied::Applied::default(),
             readiness: readiness::Readiness::default(),
+            speaker: crate::bgp::Speaker::default(),
             cx,
             engine,
             started,

@@ -56,6 +56,7 @@ impl Control {
                 &self.node,
                 self.host.device().is_some(),
             );
+            self.reconcile_bgp();
         }
     }
 
@@ -133,6 +134,7 @@ impl Control {
             self.recreate_host_interface();
         }
         self.maintain_fast_path(outcome.links_checked);
+        self.maintain_bgp(outcome.links_checked);
         if outcome.links_checked {
             for port in self.pods.ports_without_pair(&mut self.cx) {
                 self.lose_port(port, "its veth pair was deleted");

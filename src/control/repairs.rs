@@ -26,6 +26,8 @@ pub(super) enum Subject {
     /// The saved ports, and the bridges of L2 segments.
     Ports,
     Segments,
+    BgpSessions,
+    BgpTable,
 }
 
 impl Subject {
@@ -33,7 +35,9 @@ impl Subject {
     fn label(self) -> &'static str {
         match self {
             Self::Part(Part::Interface) | Self::Mtu | Self::MetricsPort => "interface",
-            Self::Part(Part::Routes | Part::Conflicts) => "routes",
+            Self::Part(Part::Routes | Part::Conflicts) | Self::BgpSessions | Self::BgpTable => {
+                "routes"
+            }
             Self::Part(Part::Sysctls) => "sysctls",
             Self::Part(Part::Table) => "nftables",
             Self::Part(Part::AcceptRules | Part::Firewall) => "iptables",

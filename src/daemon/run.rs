@@ -194,6 +194,7 @@ impl Daemon {
         tasks.spawn(super::probes::run(control.clone()));
         tasks.spawn(crate::admin::docker::identify_containers(control.clone()));
         services::start(&control, &mut tasks).await?;
+        services::start_bgp(&settings.bgp, &control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;
         tasks.spawn(endless("flow saver", flows.clone().run()));
         let servers = Servers::start(&config, &control).await?;

@@ -1,6 +1,10 @@
-//! The tasks that support Services: the LoadBalancer IP announcer and the health check server.
+//! The tasks that support Services: the LoadBalancer IP announcers and the health check server.
+
+use std::net::Ipv4Addr;
 
 use anyhow::Result;
+use conf::BgpConfig;
+use overlay::node_id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -35,5 +39,21 @@ pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()
         }
         Ok(())
     });
+    Ok(())
+}
+
+/// Starts one task per configured BGP router.
+pub(super) async fn start_bgp(
+    config: &BgpConfig,
+    control: &SharedControl,
+    tasks: &mut JoinSet<Result<()>>,
+) -> Result<()> {
+    let (speaker, NodeId([.., a, b, c, d])) =
+        control.with(|control| (control.speaker(), control.identity().id)).await?;
+    for router in &config.routers {
+        // Some routers reject an identifier that is not a unicast address.
+        let id = Ipv4Addr::new(1 + a % 126, b, c, d);
+        tasks.spawn(endless("BGP session", speaker.clone().run(config.clone(), *router, id)));
+    }
     Ok(())
 }

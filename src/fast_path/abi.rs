@@ -32,7 +32,7 @@ pub(super) type Address = [u8; 16];
 layouts! {
     Config {
         underlay: Address, underlay_index: u32, vxlan_index: u32, tap_index: u32, vni: u32,
-        vtep: [u8; 6], port: [u8; 2], is_ipv6: u8, may_bypass: u8, is_direct: u8, pad: u8,
+        vtep: [u8; 6], port: [u8; 2], is_ipv6: u8, may_bypass: u8, is_direct: u8, is_routed: u8,
     }
     Route {
         underlay: Address, veth: u32, mac: [u8; 6], mtu: u16, index: u16, port: [u8; 2],

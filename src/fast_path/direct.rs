@@ -2,7 +2,7 @@
 //!
 //! A probe is a UDP datagram between the SNAT addresses of two nodes, so it meets the same source
 //! checks as pod traffic, such as a cloud's anti-spoofing filter. The peer's program returns it the
-//! same way. A peer behind a router gets no probe, because the sending program drops it.
+//! same way. Without BGP, the sending program drops the probes for a peer behind a router.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -117,6 +117,7 @@ impl FastPath {
             vtep: vtep.0,
             port: settings.overlay.vxlan_port.to_be_bytes(),
             is_direct: settings.routing.direct.into(),
+            is_routed: (settings.bgp.is_enabled() && settings.bgp.announce_pods).into(),
             ..Config::default()
         };
         Ok(Self {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::iptables::AcceptRules;
-use super::nft::{HostRules, Ruleset};
+use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::sysctl::Sysctls;
 use super::{firewall_drops, invalid_packets, link_local, local_sockets, source_validation};
@@ -53,6 +53,8 @@ pub(crate) struct Table {
 pub(crate) struct TableHost {
     pub(crate) interface: String,
     pub(crate) masqueraded: Vec<IpNetwork>,
+    /// The external destinations that are exempt from masquerading.
+    pub(crate) exempt: Vec<IpNetwork>,
     pub(crate) ranges: Vec<IpNetwork>,
     pub(crate) service_ranges: Vec<IpNetwork>,
     pub(crate) dns: Vec<IpAddr>,
@@ -115,8 +117,13 @@ impl Table {
         let sources = sources.unwrap_or_default();
         let replies = features.conntrack_labels.then(|| steering::reply_rules(host.interface));
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
+        let exempt =
+            self.host.iter().filter(|it| !it.masqueraded.is_empty()).flat_map(|it| &it.exempt);
+        let exempt = String::from_iter(exempt.map(|range| {
+            format!("insert rule inet {name} postrouting {} daddr {range} return\n", family(range))
+        }));
         format!(
-            "{script}table inet {name} {{\n\
+            "{script}{exempt}table inet {name} {{\n\
              {sockets}{counters}{link_local}{sources}{replies}{invalid}}}\n"
         )
     }

@@ -19,7 +19,7 @@ const WEFT: Layers = Layers {
     modules: &[
         "share",
         "announce api bench dns events health_check kubernetes networks reload",
-        "applied compile segments",
+        "applied bgp compile segments",
         "host policy",
         "explain fast_path",
         "control",

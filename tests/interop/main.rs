@@ -1,4 +1,4 @@
-//! Interoperability tests: kernel VXLAN, Open vSwitch, containerd, podman, the reference CNI
+//! Interoperability tests: kernel VXLAN, Open vSwitch, BIRD, FRR, containerd, podman, the reference CNI
 //! plugins, tshark and Helm.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
@@ -8,7 +8,10 @@ extern crate harness;
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../common/group.rs"]
+mod group;
 
+mod bgp;
 mod capture;
 mod chain;
 mod chart;

@@ -22,6 +22,11 @@ fn lab_file() {
     replay("lab_file", targets::lab_file);
 }
 
+#[test]
+fn bgp() {
+    replay("bgp", targets::bgp);
+}
+
 fn replay(name: &str, target: fn(&[u8])) {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(name);
     let mut inputs = 0;

@@ -2,6 +2,7 @@
 // Only a few variants of the netlink enums are relevant here.
 #![allow(clippy::wildcard_enum_match_arm)]
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
@@ -191,12 +192,27 @@ impl Netlink {
 
     /// Adds or replaces a route in `table`, which Weft must own exclusively.
     pub(super) fn set_route_in(&mut self, table: u32, route: &Route) -> Result<(), LinkError> {
-        let mut message = route_message(route);
-        // The table number does not fit the 8-bit header field.
-        message.header.table = RouteHeader::RT_TABLE_UNSPEC;
-        message.attributes.push(RouteAttribute::Table(table));
-        let message = RouteNetlinkMessage::NewRoute(message);
+        let message = RouteNetlinkMessage::NewRoute(route_message_in(table, route));
         self.execute(message, NLM_F_CREATE | NLM_F_REPLACE, || describe("add", route))
+    }
+
+    /// Makes `wanted` the only routes of the interface `index` in `table`.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn replace_routes(
+        &mut self,
+        table: u32,
+        index: u32,
+        wanted: &BTreeSet<Route>,
+    ) -> Result<(), LinkError> {
+        let found =
+            BTreeSet::from_iter(self.routes_in(table)?.into_iter().filter(|it| it.index == index));
+        for route in found.difference(wanted) {
+            let message = RouteNetlinkMessage::DelRoute(route_message_in(table, route));
+            unless(self.execute(message, 0, || describe("delete", route)), libc::ESRCH)?;
+        }
+        wanted.difference(&found).try_for_each(|route| self.set_route_in(table, route))
     }
 
     /// Builds the error for a conflict with the route `other`.
@@ -286,6 +302,14 @@ fn read_ip(address: &RouteAddress) -> Option<IpAddr> {
         RouteAddress::Inet6(v6) => Some((*v6).into()),
         _ => None,
     }
+}
+
+fn route_message_in(table: u32, route: &Route) -> RouteMessage {
+    let mut message = route_message(route);
+    // The table number does not fit the 8-bit header field.
+    message.header.table = RouteHeader::RT_TABLE_UNSPEC;
+    message.attributes.push(RouteAttribute::Table(table));
+    message
 }
 
 fn route_message(route: &Route) -> RouteMessage {

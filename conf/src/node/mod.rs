@@ -2,6 +2,7 @@
 
 pub(crate) mod dns;
 pub(crate) mod document;
+pub(crate) mod peers;
 pub mod reference;
 mod relations;
 pub mod schema;

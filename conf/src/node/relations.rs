@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use overlay::config::overlaps;
+use overlay::config::{covers, overlaps};
 use overlay::underlay::UnderlaySelector;
 
 use crate::node::document::Findings;
@@ -14,6 +14,8 @@ use crate::node::{NodeConfig, ObjectSource};
 pub(crate) fn check(config: &Settings, findings: &mut Findings) {
     advertise(config, findings);
     encryption(config, findings);
+    bgp(config, findings);
+    static_peers(config, findings);
     ports(config, findings);
     ranges(config, findings);
     services(config, findings);
@@ -48,6 +50,62 @@ fn encryption(config: &Settings, findings: &mut Findings) {
             let what = format!("{path} conflicts with encryption.mode");
             findings.contradiction(&[path, "encryption.mode"], what, why, format!("remove {path}"));
         }
+    }
+}
+
+fn bgp(config: &Settings, findings: &mut Findings) {
+    let routers = &config.bgp.routers;
+    if config.bgp.asn.is_none() && !routers.is_empty() {
+        let (why, fix) = ("a session needs this node's AS number", "add asn = 64512");
+        findings.contradiction(&["bgp.routers", "bgp.asn"], "bgp.asn is missing", why, fix);
+    }
+    for (ix, router) in routers.iter().enumerate() {
+        if routers[..ix].iter().any(|other| other.address == router.address) {
+            let what = format!("bgp.routers has {} twice", router.address);
+            let why = "a router accepts one session per node";
+            findings.contradiction(&[&entry("bgp.routers", ix)], what, why, "remove one entry");
+        }
+    }
+}
+
+fn static_peers(config: &Settings, findings: &mut Findings) {
+    let peers = &config.peers.vxlan;
+    for (ix, peer) in peers.iter().enumerate() {
+        let is_in = |ranges: &[IpNetwork]| ranges.iter().any(|range| covers(*range, peer.subnet));
+        let rival = peers[..ix].iter().find(|other| {
+            let is_same = other.address == peer.address;
+            overlaps(other.subnet, peer.subnet)
+                || is_same != (other.mac == peer.mac)
+                || (is_same && other.port != peer.port)
+        });
+        let (what, why, fix) = if !is_in(&config.lease.ranges) {
+            (
+                "is outside lease.ranges".into(),
+                "only those are routed to the overlay",
+                "add a range",
+            )
+        } else if !is_in(&config.lease.reserved) {
+            ("is not reserved".into(), "a node could claim it", "add it to lease.reserved")
+        } else if config.lease.ranges.iter().any(|range| range.contains(peer.address)) {
+            (
+                "has its endpoint in lease.ranges".into(),
+                "that is a pod range",
+                "use its underlay address",
+            )
+        } else if let Some(rival) = rival {
+            let why =
+                "subnets must not overlap, and each endpoint has its own MAC address and one port";
+            (format!("conflicts with {rival}"), why, "correct one entry")
+        } else {
+            continue;
+        };
+        let what = format!("the static peer {} {what}", peer.subnet);
+        findings.contradiction(
+            &[&entry("peers.vxlan", ix), "lease.ranges", "lease.reserved"],
+            what,
+            why,
+            fix,
+        );
     }
 }
 
@@ -87,7 +145,7 @@ fn secondary(config: &NodeConfig, findings: &mut Findings) {
             "set a VNI that no other network uses, such as overlay.vni = 2",
         );
     }
-    let of_host = ["host", "firewall", "link_local", "dns", "dns_recursion"]
+    let of_host = ["host", "firewall", "link_local", "dns", "dns_recursion", "bgp"]
         .into_iter()
         .filter_map(Section::find);
     let of_host = of_host.flat_map(|section| {

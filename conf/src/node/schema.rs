@@ -5,6 +5,7 @@
 
 mod check;
 mod data_path;
+mod peers;
 
 use std::net::IpAddr;
 
@@ -108,6 +109,8 @@ pub static SECTIONS: &[Section] = &[
     data_path::ROUTING,
     data_path::SEGMENTS,
     data_path::ENCRYPTION,
+    peers::BGP,
+    peers::PEERS,
     HOST,
     FIREWALL,
     LINK_LOCAL,
@@ -167,7 +170,7 @@ const TOP: Section = Section {
             doc: "Run this network as a secondary, pod-only network; see [several \
                   networks](cni.md#several-networks). A secondary network has its own daemon, \
                   configuration file and `vni`. It has no host interface, so `[host]`, \
-                  `[firewall]`, `[link_local]`, `[dns]`, `[dns_recursion]` and `load_balancer_pool` \
+                  `[firewall]`, `[link_local]`, `[dns]`, `[dns_recursion]`, `[bgp]` and `load_balancer_pool` \
                   are rejected. For a network named \
                   NAME, the defaults change: `state` is `/var/lib/weft-NAME`, `run` is \
                   `/run/weft-NAME`, `dir` is `/etc/weft/manifests-NAME`, `vxlan_port` is 20000 + 2 \

@@ -10,6 +10,7 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::NodeConfig;
+use super::peers::{BgpConfig, PeersConfig};
 
 /// Every section of `weft.toml`. Dereferences to the sections in [`NodeConfig`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -45,6 +46,12 @@ pub struct Settings {
     /// Encryption of the tunnel.
     #[serde(default)]
     pub encryption: EncryptionConfig,
+    /// Announcements to routers.
+    #[serde(default)]
+    pub bgp: BgpConfig,
+    /// VXLAN endpoints that do not run Weft.
+    #[serde(default)]
+    pub peers: PeersConfig,
 }
 
 impl From<NodeConfig> for Settings {
@@ -61,6 +68,8 @@ impl From<NodeConfig> for Settings {
             routing: RoutingConfig::default(),
             segments: SegmentsConfig::default(),
             encryption: EncryptionConfig::default(),
+            bgp: BgpConfig::default(),
+            peers: PeersConfig::default(),
         }
     }
 }
@@ -141,6 +150,8 @@ pub enum EncryptionMode {
 pub struct RoutingConfig {
     /// Whether nodes on one subnet exchange pod traffic without encapsulation.
     pub direct: bool,
+    /// External ranges that see the pods' own addresses.
+    pub no_masquerade: Vec<IpNetwork>,
 }
 
 /// The `[segments]` section.

@@ -38,6 +38,8 @@ pub(super) struct Balancer {
     addresses: Vec<IpAddr>,
     /// The nodes with endpoints under traffic policy `Local`; `None` if every node is eligible.
     nodes: Option<BTreeSet<Arc<str>>>,
+    /// Whether any endpoint can serve a connection.
+    has_endpoints: bool,
     /// The health check node port and the number of ready local endpoints.
     health: Option<(u16, usize)>,
 }
@@ -75,7 +77,14 @@ impl Balancer {
                 here.filter(|end| end.ready).map(|end| end.address).collect();
             (port, ready.len())
         });
-        (!addresses.is_empty() || health.is_some()).then_some(Self { addresses, nodes, health })
+        let has_endpoints =
+            endpoints.iter().any(|end| end.ready || (end.serving && end.terminating));
+        (!addresses.is_empty() || health.is_some()).then_some(Self {
+            addresses,
+            nodes,
+            has_endpoints,
+            health,
+        })
     }
 }
 
@@ -122,6 +131,16 @@ impl Balancers {
 
     pub(in crate::control) fn health_checks(&self) -> watch::Receiver<HealthChecks> {
         self.health_checks.subscribe()
+    }
+
+    /// Returns the LoadBalancer IPs that have endpoints and whose traffic the node `id` may receive.
+    pub(in crate::control) fn served(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
+        let plan = Arc::clone(&self.plans.borrow());
+        let live = self.services.values().filter(|balancer| balancer.has_endpoints);
+        let addresses = live.flat_map(|balancer| &balancer.addresses).copied();
+        addresses.filter(move |it| {
+            plan.wanted.addresses.get(it).is_some_and(|nodes| nodes.contains(&id))
+        })
     }
 
     /// Re-reads the external addresses and health checks of `services`.

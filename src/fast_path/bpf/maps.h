@@ -14,7 +14,7 @@ struct config {
     __u8 is_ipv6;
     __u8 may_bypass;  // Packets may skip the host's IP stack on the underlay interface.
     __u8 is_direct;   // Unencapsulated packets are accepted.
-    __u8 pad;
+    __u8 is_routed;   // They may pass routers, which have the pod subnets from BGP.
 };
 
 enum kind {

@@ -162,7 +162,9 @@ INLINE int find_next_hop(skb_t *skb, const struct config *c, const struct route 
 }
 
 // Whether the next hop is the peer itself, and not a router.
-INLINE int is_on_link(const struct config *c, const struct route *peer, const struct bpf_fib_lookup *hop) {
+// Whether `hop` delivers packets for the peer's pods: it is the peer, or a router that has their routes.
+INLINE int reaches_pods(const struct config *c, const struct route *peer, const struct bpf_fib_lookup *hop) {
+    if (c->is_routed) return 1;
     return c->is_ipv6 ? is_same_address((const void *)hop->ipv6_dst, &peer->underlay)
                       : hop->ipv4_dst == peer->underlay.word[3];
 }
@@ -214,7 +216,7 @@ INLINE int to_peer(skb_t *skb, const struct config *c, struct packet *p, const s
     __u16 destination[3], source[3];
     copy(destination, peer->mac, 6);
     copy(source, c->vtep, 6);
-    if (has_hop && peer->flags & DIRECT && is_on_link(c, peer, &hop)) {
+    if (has_hop && peer->flags & DIRECT && reaches_pods(c, peer, &hop)) {
         copy(destination, hop.dmac, 6);
         copy(source, hop.smac, 6);
         count(SENT_DIRECT, p->packets, skb->len);
@@ -332,7 +334,7 @@ INLINE int answer_probe(skb_t *skb, struct packet *p) {
     return bpf_redirect(skb->ifindex, 0);
 }
 
-// Accepts an unencapsulated packet whose source MAC address is that of the node that owns its source.
+// Accepts an unencapsulated packet whose source MAC address is that of the next hop to its source.
 INLINE int from_link(skb_t *skb, const struct config *c) {
     struct packet p = {};
     struct decision d = {};
@@ -342,7 +344,7 @@ INLINE int from_link(skb_t *skb, const struct config *c) {
     if (!from || from->kind != PEER) return TC_ACT_UNSPEC;
     const struct route *own = find_route(&p.tuple.destination);
     if (!own || (own->kind != POD && own->kind != LOCAL)) return TC_ACT_UNSPEC;
-    if (!find_next_hop(skb, c, from, &hop) || !is_on_link(c, from, &hop) || !is_same_mac(hop.dmac, p.eth.h_source)) {
+    if (!find_next_hop(skb, c, from, &hop) || !reaches_pods(c, from, &hop) || !is_same_mac(hop.dmac, p.eth.h_source)) {
         return reject(skb, &p.tuple.source, NOT_MEMBER);
     }
     if (read_transport(skb, 0, &p, 1)) {
@@ -380,7 +382,7 @@ SECTION("classifier") int weft_send(skb_t *skb) {
     const struct route *peer = read_addresses(skb, 0, &p) ? find_route(&p.tuple.destination) : 0;
     int is_probe = p.eth.h_dest[0] & 1;
     if (c && peer && peer->kind == PEER) {
-        if ((is_probe || peer->flags & DIRECT) && find_next_hop(skb, c, peer, &hop) && is_on_link(c, peer, &hop)) {
+        if ((is_probe || peer->flags & DIRECT) && find_next_hop(skb, c, peer, &hop) && reaches_pods(c, peer, &hop)) {
             bpf_skb_store_bytes(skb, 0, hop.dmac, 6, 0);
             bpf_skb_store_bytes(skb, 6, hop.smac, 6, 0);
             if (!is_probe) count(SENT_DIRECT, skb->gso_size ? skb->len / skb->gso_size : 1, skb->len);

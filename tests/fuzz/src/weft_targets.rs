@@ -82,3 +82,17 @@ pub fn lab_file(input: &[u8]) {
         Err(error) => assert!(error.to_string().starts_with("lab.toml:"), "{error}"),
     }
 }
+
+/// Feeds a router's bytes to a BGP session, which must end with an error or keep running.
+pub fn bgp(input: &[u8]) {
+    let (mut config, now) = (conf::BgpConfig::default(), std::time::Instant::now());
+    config.asn = Some(1);
+    let next_hops = vec![[10, 0, 0, 1].into()];
+    let local =
+        weft::bgp::Local { config, id: [10, 0, 0, 1].into(), next_hops, has_restarted: false };
+    let mut session = weft::bgp::Session::new(local, 2, now).expect("the OPEN is valid");
+    if session.receive(input, now).is_ok() {
+        let routes = ["10.244.1.0/24".parse().expect("a prefix")].into();
+        session.poll(&routes, now).expect("no time has passed");
+    }
+}

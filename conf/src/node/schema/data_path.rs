@@ -1,5 +1,6 @@
 //! The sections that select how packets are forwarded.
 
+use super::check::check_prefix;
 use super::{Default, Field, Kind, Section};
 use crate::node::settings::FastPathMode;
 
@@ -19,14 +20,29 @@ pub(super) const FAST_PATH: Section = Section {
 pub(super) const ROUTING: Section = Section {
     name: "routing",
     doc: "How pod traffic travels between nodes.",
-    fields: &[Field {
-        name: "direct",
-        kind: Kind::Switch,
-        default: Default::Fixed,
-        doc: "Send pod traffic [without encapsulation](fast-path.md#direct-routing) to nodes on the \
-              same subnet. Both nodes need this setting and the fast path. VXLAN is used wherever \
-              probes of the direct path fail.",
-    }],
+    fields: &[
+        Field {
+            name: "direct",
+            kind: Kind::Switch,
+            default: Default::Fixed,
+            doc: "Send pod traffic [without encapsulation](fast-path.md#direct-routing) to nodes on the \
+              same subnet, or [on any subnet](bgp.md#pod-traffic-without-encapsulation) with BGP. Both \
+              nodes need this setting and the fast path. VXLAN is used wherever probes of the direct \
+              path fail.",
+        },
+        Field {
+            name: "no_masquerade",
+            kind: Kind::List {
+                form: "ranges like 10.0.0.0/8",
+                check: check_prefix,
+                count_min: 0,
+                count_max: 64,
+            },
+            default: Default::Fixed,
+            doc: "External ranges that pods reach without SNAT. They need routes back to the pods, for \
+              example from [BGP](bgp.md).",
+        },
+    ],
 };
 
 pub(super) const SEGMENTS: Section = Section {

@@ -1,0 +1,298 @@
+//! The BGP state machine (RFC 4271 §8) of one connection, for a speaker that only announces.
+//! Performs no I/O.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Error, Result, anyhow, bail};
+use bytes::BytesMut;
+use conf::BgpConfig;
+use ipnetwork::IpNetwork;
+use netgauze_bgp_pkt::BgpMessage;
+use netgauze_bgp_pkt::capabilities::BgpCapability;
+use netgauze_bgp_pkt::codec::{BgpCodec, BgpCodecDecoderError};
+use netgauze_bgp_pkt::notification::{
+    BgpNotificationMessage as Notification, FiniteStateMachineError, HoldTimerExpiredError,
+    MessageHeaderError, OpenMessageError,
+};
+use netgauze_bgp_pkt::open::BgpOpenMessage;
+use tokio_util::codec::{Decoder as _, Encoder as _};
+
+use super::messages::{self, Local, PREFIXES_MAX, family};
+
+/// How long the router may take to send its OPEN.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// RFC 4271 §4.1.
+const HEADER_LEN: usize = 19;
+const MESSAGE_LEN_MAX: usize = 4096;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    OpenSent,
+    OpenConfirm,
+    Established,
+}
+
+/// One connection to a router. After an error, send the remaining output and close it.
+#[derive(Debug)]
+pub struct Session {
+    local: Local,
+    peer_asn: u32,
+    state: State,
+    codec: BgpCodec,
+    input: BytesMut,
+    output: BytesMut,
+    /// Zero disables both timers.
+    hold_time: Duration,
+    last_received: Instant,
+    last_keepalive: Instant,
+    /// What the router has, once it has received the initial routes.
+    announced: Option<BTreeSet<IpNetwork>>,
+    needs_refresh: bool,
+    has_graceful_restart: bool,
+}
+
+impl Session {
+    /// Starts a session with a router in the AS `peer_asn`.
+    ///
+    /// # Errors
+    /// Fails if the OPEN cannot be encoded.
+    pub fn new(local: Local, peer_asn: u32, now: Instant) -> Result<Self> {
+        let open = local.open();
+        let mut session = Self {
+            local,
+            peer_asn,
+            state: State::OpenSent,
+            codec: BgpCodec::new(true),
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            hold_time: OPEN_TIMEOUT,
+            last_received: now,
+            last_keepalive: now,
+            announced: None,
+            needs_refresh: false,
+            has_graceful_restart: false,
+        };
+        session.send(open)?;
+        Ok(session)
+    }
+
+    /// Takes the bytes to send.
+    pub fn take_output(&mut self) -> BytesMut {
+        self.output.split()
+    }
+
+    /// The number of announced prefixes, and whether the router keeps them during a restart. `None`
+    /// until the session is established.
+    pub(super) fn progress(&self) -> Option<(usize, bool)> {
+        Some((self.announced.as_ref()?.len(), self.has_graceful_restart))
+    }
+
+    fn send(&mut self, message: BgpMessage) -> Result<()> {
+        Ok(self.codec.encode(message, &mut self.output)?)
+    }
+
+    /// Queues a NOTIFICATION, and returns the error that ends the session.
+    fn fail(&mut self, notification: Notification, why: &str) -> Error {
+        self.send(BgpMessage::Notification(notification)).err().unwrap_or_else(|| anyhow!("{why}"))
+    }
+
+    /// Processes received bytes. The router's routes are checked and discarded.
+    ///
+    /// # Errors
+    /// Fails on a NOTIFICATION, or on a malformed or unexpected message.
+    pub fn receive(&mut self, bytes: &[u8], now: Instant) -> Result<()> {
+        self.input.extend_from_slice(bytes);
+        while let Some(&[.., high, low, _]) = self.input.first_chunk::<HEADER_LEN>() {
+            if !(HEADER_LEN..=MESSAGE_LEN_MAX).contains(&u16::from_be_bytes([high, low]).into()) {
+                let error = MessageHeaderError::BadMessageLength { value: [high, low].into() };
+                let why = "malformed message: invalid length";
+                return Err(self.fail(Notification::MessageHeaderError(error), why));
+            }
+            match self.codec.decode(&mut self.input) {
+                Ok(None) => break,
+                Ok(Some((message, _))) => self.handle(message, now)?,
+                Err(BgpCodecDecoderError::BgpMessageParsingError(error)) => {
+                    let why = format!("malformed message: {error}");
+                    return Err(self.fail(error.into(), &why));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, message: BgpMessage, now: Instant) -> Result<()> {
+        self.last_received = now;
+        match (self.state, message) {
+            (_, BgpMessage::Notification(error)) => {
+                bail!("the router closed the session: {error:?}")
+            }
+            (State::OpenSent, BgpMessage::Open(open)) => self.accept(&open)?,
+            (State::OpenConfirm, BgpMessage::KeepAlive) => self.state = State::Established,
+            (State::Established, BgpMessage::KeepAlive | BgpMessage::Update(_)) => {}
+            (State::Established, BgpMessage::RouteRefresh(_)) => self.needs_refresh = true,
+            (state, _) => {
+                let error = FiniteStateMachineError::Unspecific { value: [].into() };
+                let why = format!("unexpected message in the state {state:?}");
+                return Err(self.fail(Notification::FiniteStateMachineError(error), &why));
+            }
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, open: &BgpOpenMessage) -> Result<()> {
+        let (capabilities, value) = (open.capabilities(), Box::default());
+        let families = Vec::from_iter(capabilities.iter().filter_map(|capability| {
+            let BgpCapability::MultiProtocolExtensions(it) = capability else { return None };
+            Some(it.address_type())
+        }));
+        // A router without the multiprotocol extensions has IPv4.
+        self.local.next_hops.retain(|hop| {
+            families.contains(&family(*hop)) || (families.is_empty() && hop.is_ipv4())
+        });
+        let (error, why) = if open.my_asn4() != self.peer_asn {
+            let why = format!("the router is in AS {}, not {}", open.my_asn4(), self.peer_asn);
+            (OpenMessageError::BadPeerAs { value }, why)
+        } else if !capabilities.iter().any(|it| matches!(it, BgpCapability::FourOctetAs(_))) {
+            let why = "the router does not support 4-byte AS numbers";
+            (OpenMessageError::UnsupportedCapability { value }, why.to_owned())
+        } else if self.local.next_hops.is_empty() {
+            let why = "the router has no address family of this node";
+            (OpenMessageError::UnsupportedCapability { value }, why.to_owned())
+        } else if matches!(open.hold_time(), 1 | 2) {
+            let why = "the router's hold time is below 3 s";
+            (OpenMessageError::UnacceptableHoldTime { value }, why.to_owned())
+        } else {
+            let BgpConfig { hold_time_s, restart_time_s, .. } = self.local.config;
+            self.hold_time = Duration::from_secs(open.hold_time().min(hold_time_s).into());
+            self.has_graceful_restart = restart_time_s > 0
+                && capabilities
+                    .iter()
+                    .any(|it| matches!(it, BgpCapability::GracefulRestartCapability(_)));
+            self.state = State::OpenConfirm;
+            return self.send(BgpMessage::KeepAlive);
+        };
+        Err(self.fail(Notification::OpenMessageError(error), &why))
+    }
+
+    /// Runs the timers, and makes the router's routes match `wanted`. Call this after
+    /// [`Session::receive`], and at least twice a second.
+    ///
+    /// # Errors
+    /// Fails if the hold timer has expired.
+    pub fn poll(&mut self, wanted: &BTreeSet<IpNetwork>, now: Instant) -> Result<()> {
+        if !self.hold_time.is_zero() {
+            if now >= self.last_received + self.hold_time {
+                let error = HoldTimerExpiredError::Unspecific { sub_code: 0, value: [].into() };
+                return Err(
+                    self.fail(Notification::HoldTimerExpiredError(error), "the hold timer expired")
+                );
+            }
+            if self.state != State::OpenSent && now >= self.last_keepalive + self.hold_time / 3 {
+                self.last_keepalive = now;
+                self.send(BgpMessage::KeepAlive)?;
+            }
+        }
+        if self.state == State::Established { self.update(wanted) } else { Ok(()) }
+    }
+
+    fn update(&mut self, wanted: &BTreeSet<IpNetwork>) -> Result<()> {
+        let (is_first, is_internal) = (self.announced.is_none(), self.peer_asn == self.local.asn());
+        let mut announced = self.announced.take().unwrap_or_default();
+        let needs_all = std::mem::take(&mut self.needs_refresh);
+        for hop in self.local.next_hops.clone() {
+            let of_family = |prefix: &&IpNetwork| prefix.is_ipv4() == hop.is_ipv4();
+            let gone = Vec::from_iter(announced.difference(wanted).filter(of_family).copied());
+            let new =
+                wanted.iter().filter(of_family).filter(|it| announced.insert(**it) || needs_all);
+            let new = Vec::from_iter(new.copied());
+            for prefixes in gone.chunks(PREFIXES_MAX) {
+                self.send(messages::withdraw(hop, prefixes)?)?;
+            }
+            for prefixes in new.chunks(PREFIXES_MAX) {
+                self.send(self.local.announce(is_internal, hop, prefixes)?)?;
+            }
+            if is_first {
+                self.send(messages::withdraw(hop, &[])?)?;
+            }
+        }
+        announced.retain(|prefix| wanted.contains(prefix));
+        self.announced = Some(announced);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use conf::Community;
+
+    use super::*;
+
+    fn session(asn: u32, peer_asn: u32, now: Instant) -> Session {
+        let mut config = BgpConfig::default();
+        (config.asn, config.communities) = (Some(asn), vec![Community::Large(1, 2, 3); 16]);
+        let next_hops = vec![[10, 0, 0, 1].into(), "fd00::1".parse().unwrap()];
+        let local = Local { config, id: [10, 0, 0, 1].into(), next_hops, has_restarted: true };
+        Session::new(local, peer_asn, now).unwrap()
+    }
+
+    fn established(now: Instant) -> (Session, Session) {
+        let (mut node, mut router) =
+            (session(4_200_000_000, 7, now), session(7, 4_200_000_000, now));
+        for _ in 0..2 {
+            // One byte at a time, as TCP may deliver them.
+            node.take_output().iter().for_each(|byte| router.receive(&[*byte], now).unwrap());
+            node.receive(&router.take_output(), now).unwrap();
+        }
+        assert_eq!([node.state, router.state], [State::Established; 2]);
+        (node, router)
+    }
+
+    #[test]
+    fn large_tables_are_split_and_only_changes_are_sent() {
+        let now = Instant::now();
+        let (mut node, mut router) = established(now);
+        let address = |ix| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, ix]).into();
+        let mut wanted = BTreeSet::from_iter((0..5000).map(address));
+        node.poll(&wanted, now).unwrap();
+        router.receive(&node.take_output(), now).unwrap();
+        assert_eq!(node.progress(), Some((5000, true)));
+        node.poll(&wanted, now).unwrap();
+        assert!(node.take_output().is_empty());
+        wanted.pop_first();
+        node.poll(&wanted, now).unwrap();
+        assert_eq!((node.take_output().len(), node.progress()), (47, Some((4999, true))));
+    }
+
+    /// Returns the error and the code of the NOTIFICATION.
+    fn failure(session: &mut Session, result: Result<()>) -> (String, u8) {
+        let output = session.take_output();
+        assert_eq!(output[18], 3);
+        (result.unwrap_err().to_string(), output[19])
+    }
+
+    #[test]
+    fn errors_end_with_a_notification() {
+        let now = Instant::now();
+        let (mut node, _) = established(now);
+        let result = node.poll(&BTreeSet::new(), now + Duration::from_secs(9));
+        assert_eq!(failure(&mut node, result), ("the hold timer expired".to_owned(), 4));
+
+        let short_update = [&[0xff; 16][..], &[0, 23, 2, 0, 9, 0, 0]].concat();
+        for (message, code) in [(vec![0xff; 19], 1), (vec![0; 19], 1), (short_update, 3)] {
+            let (mut node, _) = established(now);
+            let result = node.receive(&message, now);
+            let (why, sent) = failure(&mut node, result);
+            assert!(why.starts_with("malformed") && sent == code, "{why} {sent}");
+        }
+
+        let mut node = session(1, 2, now);
+        node.take_output();
+        let result = node.receive(&session(3, 1, now).take_output(), now);
+        assert_eq!(failure(&mut node, result), ("the router is in AS 3, not 2".to_owned(), 2));
+    }
+}

@@ -1,0 +1,51 @@
+//! `weft bgp`: BGP sessions and announced routes.
+
+use std::io::Write;
+
+use anyhow::Result;
+use clap::Args;
+
+use super::args::ViewArgs;
+use super::table::Table;
+use super::text::short_duration;
+
+/// Show the BGP sessions and the routes that this node announces
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  sudo weft bgp\n  sudo weft bgp -o json | jq .routes")]
+pub(super) struct BgpArgs {
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
+pub(super) fn run(arguments: &BgpArgs, out: &mut impl Write) -> Result<()> {
+    let status = arguments.view.target.admin()?.bgp()?;
+    let mut sessions = Table::new(["ROUTER", "AS", "STATE", "SINCE", "ROUTES", "NOTE"]).right([4]);
+    for it in &status.sessions {
+        let restart = if it.graceful_restart { "graceful restart" } else { "no graceful restart" };
+        sessions.row([
+            it.router.to_string(),
+            it.asn.to_string(),
+            if it.established { "established" } else { "down" }.to_owned(),
+            short_duration(it.since_s),
+            it.announced.to_string(),
+            it.error.as_deref().unwrap_or(restart).to_owned(),
+        ]);
+    }
+    let mut routes = Table::new(["PREFIX"]);
+    status.routes.iter().for_each(|prefix| routes.row([prefix.to_string()]));
+    arguments.view.output.print(&status, out, |out| {
+        if status.sessions.is_empty() && status.kernel_table.is_none() {
+            return writeln!(
+                out,
+                "No BGP sessions: no router under [bgp] applies, or the node is not ready."
+            );
+        }
+        if !status.sessions.is_empty() {
+            writeln!(out, "{sessions}")?;
+        }
+        if let Some(table) = status.kernel_table {
+            writeln!(out, "Exported to the kernel routing table {table}.\n")?;
+        }
+        write!(out, "{routes}")
+    })
+}

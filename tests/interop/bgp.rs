@@ -1,0 +1,417 @@
+//! BGP against BIRD and FRR, which run on the lab's router.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
+
+use crate::common::place::{leases, pod};
+use crate::common::service::{serve, tcp};
+use crate::common::traffic::both_ways;
+use crate::common::{
+    IP, Missing, NFT, TestLab, counted, daemon, eventually, find, nft, require_fast_path,
+    require_labs, require_programs, run, skip, unexpected_problems, within,
+};
+use crate::group::Group;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+const BALANCED: [&str; 2] = ["198.51.100.1", "2001:db8:100::1"];
+const SERVICES: &str = "[services]\nranges = ['10.96.0.0/12', 'fd00:10:96::/112']\n\
+    load_balancer_pool = ['198.51.100.1/32', '2001:db8:100::1/128']\n";
+const SPEAKER: &str = "[bgp]\nasn = 4200000001\nrouters = ['192.168.77.254 as 65001']\n";
+
+#[derive(Clone, Copy)]
+enum Software {
+    Bird,
+    Frr,
+}
+
+/// A running routing daemon.
+struct Router {
+    _processes: Vec<Group>,
+    dir: TempDir,
+    software: Software,
+}
+
+impl Software {
+    fn require(self) {
+        require_labs();
+        require_programs(&[IP, NFT]);
+        match self {
+            Self::Bird => require_programs(&[("bird", "bird2")]),
+            Self::Frr => require_programs(&[("vtysh", "frr")]),
+        }
+        // Both change their user or its groups.
+        if fs::read_to_string("/proc/self/setgroups").unwrap().trim() != "allow" {
+            skip(Missing::Program, "routing daemons need root");
+        }
+    }
+
+    fn start(self, lab: &Lab, place: &str, config: &str) -> Router {
+        let dir = tempfile::Builder::new().prefix("weft-bgp-").tempdir_in("/tmp").unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        fs::write(dir.path().join("conf"), config).unwrap();
+        let at = dir.path().display();
+        let start = |line: String| {
+            let mut words = line.split(' ');
+            let mut command = lab.command(place, words.next().unwrap()).unwrap();
+            Group::start_logging(command.args(words), File::create(dir.path().join("log")).unwrap())
+        };
+        let frr = |name| {
+            let process = start(format!(
+                "/usr/lib/frr/{name} -f {at}/conf -i {at}/{name}.pid -z {at}/zserv --vty_socket {at} -P 0 --log stdout"
+            ));
+            eventually("FRR starts", || dir.path().join(format!("{name}.vty")).exists());
+            process
+        };
+        let processes = match self {
+            Self::Bird => vec![start(format!(
+                "{} -f -c {at}/conf -s {at}/ctl",
+                find("bird").unwrap().display()
+            ))],
+            Self::Frr => vec![frr("zebra"), frr("bgpd")],
+        };
+        Router { _processes: processes, dir, software: self }
+    }
+
+    /// Starts the lab's router, which installs the nodes' routes with ECMP.
+    fn route(self, lab: &Lab, password: Option<&str>) -> Router {
+        for family in ["ipv4", "ipv6"] {
+            let set =
+                || fs::write(format!("/proc/sys/net/{family}/fib_multipath_hash_policy"), "1");
+            lab.namespace(UNDERLAY).unwrap().run(set).unwrap().unwrap();
+        }
+        let nodes = lab.nodes().iter().map(|node| node.underlay);
+        let config = match self {
+            Self::Bird => {
+                let password = password.map(|it| format!("password \"{it}\";")).unwrap_or_default();
+                let sessions = String::from_iter(nodes.map(|node| {
+                    format!(
+                        "protocol bgp {{ local 192.168.77.254 as 65001; neighbor {node} as 4200000001; {password} \
+                         passive; graceful restart on; ipv4 {{ import all; export all; }}; ipv6 {{ import all; export none; }}; }}\n"
+                    )
+                }));
+                let kernel = |family| {
+                    format!("protocol kernel {{ merge paths on; {family} {{ export all; }}; }}\n")
+                };
+                format!(
+                    "router id 192.168.77.254;\nprotocol device {{}}\n{}{}{sessions}",
+                    kernel("ipv4"),
+                    kernel("ipv6")
+                )
+            }
+            Self::Frr => {
+                let password = password
+                    .map(|it| format!("neighbor nodes password {it}\n"))
+                    .unwrap_or_default();
+                let sessions = String::from_iter(
+                    nodes.map(|node| format!("neighbor {node} peer-group nodes\n")),
+                );
+                format!(
+                    "router bgp 65001\nbgp router-id 192.168.77.254\nno bgp ebgp-requires-policy\nneighbor nodes peer-group\n\
+                     neighbor nodes remote-as 4200000001\nneighbor nodes passive\n{password}{sessions}\
+                     address-family ipv6 unicast\nneighbor nodes activate\n"
+                )
+            }
+        };
+        self.start(lab, UNDERLAY, &config)
+    }
+}
+
+impl Router {
+    fn describe(&self, lab: &Lab, prefix: &str) -> String {
+        let (at, mut command);
+        at = self.dir.path().display();
+        match self.software {
+            Software::Bird => {
+                command = lab.command(UNDERLAY, find("birdc").unwrap().to_str().unwrap()).unwrap();
+                command.args(["-s", &format!("{at}/ctl"), "show route all for", prefix])
+            }
+            Software::Frr => {
+                command = lab.command(UNDERLAY, "vtysh").unwrap();
+                command.args([
+                    "--vty_socket",
+                    &at.to_string(),
+                    "-c",
+                    &format!("show ip bgp {prefix}"),
+                ])
+            }
+        };
+        String::from_utf8(command.output().unwrap().stdout).unwrap()
+    }
+}
+
+/// Waits until the router's next hops for each prefix are exactly the nodes with these numbers.
+#[track_caller]
+fn wait_for_hops(lab: &Lab, prefixes: &[impl ToString], nodes: &[u8]) {
+    for prefix in prefixes.iter().map(ToString::to_string) {
+        let family = if prefix.contains(':') { "-6" } else { "-4" };
+        within(PATIENCE, || {
+            let listed =
+                run(&lab.namespace(UNDERLAY).unwrap(), &format!("ip {family} route show {prefix}"));
+            let hops = listed
+                .split("via ")
+                .skip(1)
+                .filter_map(|it| it.split(' ').next()?.rsplit(['.', ':']).next()?.parse().ok());
+            let hops: BTreeSet<u8> = hops.collect();
+            if hops.iter().eq(nodes) {
+                Ok(())
+            } else {
+                Err(format!("{prefix}: {listed} {:?}", lab.admin("n1").unwrap().bgp()))
+            }
+        });
+    }
+}
+
+/// Two nodes with one server each, behind a LoadBalancer Service.
+fn cluster(name: &str, extra: &str) -> TestLab {
+    let extra = format!("{SERVICES}{extra}");
+    let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, extra, ..LabConfig::new(name) });
+    ["n1-p1", "n2-p1"].iter().for_each(|pod| serve(&lab, pod, 80));
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: web, namespace: lab}, spec: {type: LoadBalancer, \
+        ipFamilyPolicy: RequireDualStack, externalTrafficPolicy: Local, selector: {app: web}, ports: [{port: 80}]}}";
+    fs::write(lab.manifests().join("web.yaml"), service).unwrap();
+    lab
+}
+
+fn add_server(lab: &mut Lab, node: &str) -> String {
+    let name = lab.add_pod_as(node, "lab", [("app".into(), "web".into())].into()).unwrap();
+    serve(lab, &name, 80);
+    name
+}
+
+fn routes_follow_endpoints_upgrades_and_failures(software: Software) {
+    software.require();
+    let password = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&password, "wrong\n").unwrap();
+    let more =
+        format!("password_file = {:?}\ncommunities = ['65001:7', '1:2:3']\n", password.path());
+    let exempt = "[routing]\nno_masquerade = ['203.0.113.0/24']\n";
+    let mut lab = cluster("bgp", &format!("{exempt}{SPEAKER}{more}"));
+    let router = software.route(&lab, Some("secret"));
+    let is_reported =
+        |lab: &Lab| unexpected_problems(lab, "n1").iter().any(|it| it.text.contains("BGP session"));
+    eventually("the wrong password is reported", || is_reported(&lab));
+    fs::write(&password, "secret\n").unwrap();
+    wait_for_hops(&lab, &leases(&lab, "n1"), &[1]);
+    eventually("the problem is gone", || !is_reported(&lab));
+    let described = router
+        .describe(&lab, &leases(&lab, "n1")[0].to_string())
+        .replace(", ", ":")
+        .replace(',', ":");
+    assert!(
+        ["4200000001", "65001:7", "1:2:3"].iter().all(|it| described.contains(it)),
+        "{described}"
+    );
+
+    // External hosts reach pods, and only the exempt range sees their addresses.
+    serve(&lab, WORLD, 80);
+    let (world, client) = (lab.namespace(WORLD).unwrap(), pod(&lab, "n1-p1"));
+    for (own, (external, is_exempt)) in
+        client.addresses.iter().zip([("203.0.113.10:80", true), ("[2001:db8:113::10]:80", false)])
+    {
+        assert_eq!(within(PATIENCE, || tcp(&world, SocketAddr::new(*own, 80))).server, "n1-p1");
+        let seen = tcp(&lab.namespace("n1-p1").unwrap(), external.parse().unwrap()).unwrap().seen;
+        assert_eq!(seen.to_canonical() == *own, is_exempt);
+    }
+
+    wait_for_hops(&lab, &BALANCED, &[]);
+    let servers = ["n1", "n2"].map(|node| add_server(&mut lab, node));
+    wait_for_hops(&lab, &BALANCED, &[1, 2]);
+    for address in BALANCED.map(|it| SocketAddr::new(it.parse().unwrap(), 80)) {
+        let mut seen = BTreeSet::new();
+        eventually("ECMP uses both nodes", || {
+            seen.extend(tcp(&world, address).map(|answer| answer.server));
+            seen.len() == 2
+        });
+    }
+
+    let changes = lab.dir().join("changes");
+    let mut monitor = lab.command(UNDERLAY, "ip").unwrap();
+    let mut monitor =
+        monitor.args(["monitor", "route"]).stdout(File::create(&changes).unwrap()).spawn().unwrap();
+    let router_namespace = lab.namespace(UNDERLAY).unwrap();
+    let mark = |address: &str| {
+        eventually("the monitor runs", || {
+            run(&router_namespace, &format!("ip route add blackhole {address}"));
+            run(&router_namespace, &format!("ip route del blackhole {address}"));
+            fs::read_to_string(&changes).unwrap().contains(address)
+        });
+    };
+    let is_up = |lab: &Lab| {
+        let status = lab.admin("n1").unwrap().bgp();
+        status.is_ok_and(|it| {
+            it.sessions.iter().any(|it| it.graceful_restart && it.announced == 4 && it.since_s > 0)
+        })
+    };
+    mark("192.0.2.1");
+    let new = daemon::start(&lab, "n1", &["--take-over"], |text| text);
+    eventually("the new daemon announces", || {
+        fs::read_to_string(daemon::log(&lab, "n1")).unwrap().contains("session established")
+            && is_up(&lab)
+    });
+    lab.stop("n1").unwrap();
+    daemon::stop(new);
+    lab.start("n1").unwrap();
+    eventually("the restarted daemon announces", || is_up(&lab));
+    mark("192.0.2.2");
+    monitor.kill().and_then(|()| monitor.wait()).unwrap();
+    let changes = fs::read_to_string(changes).unwrap();
+    let is_harmless = |line: &str| {
+        line.contains("blackhole")
+            || !(line.starts_with("Deleted")
+                || BALANCED.iter().any(|it| line.contains(it) && line.contains("via")))
+    };
+    assert!(changes.lines().all(is_harmless), "{changes}");
+
+    lab.remove_pod(&servers[0]).unwrap();
+    wait_for_hops(&lab, &BALANCED, &[2]);
+    let lost = leases(&lab, "n2");
+    lab.cut("n2").unwrap();
+    wait_for_hops(&lab, &BALANCED, &[]);
+    wait_for_hops(&lab, &lost, &[]);
+    drop(router);
+    lab.finish();
+}
+
+#[test]
+fn bird_follows_endpoints_upgrades_and_failures() {
+    routes_follow_endpoints_upgrades_and_failures(Software::Bird);
+}
+
+#[test]
+fn frr_follows_endpoints_upgrades_and_failures() {
+    routes_follow_endpoints_upgrades_and_failures(Software::Frr);
+}
+
+#[test]
+fn a_malformed_message_resets_only_its_session() {
+    Software::Bird.require();
+    let lab = cluster(
+        "malformed",
+        &SPEAKER.replace("65001'", "65001', '192.168.77.254:1179 as 7 for 192.168.77.1/32'"),
+    );
+    let router = Software::Bird.route(&lab, None);
+    let sessions = |node| lab.admin(node).unwrap().bgp().unwrap().sessions;
+    eventually("the session is a second old", || {
+        sessions("n1")[0].established && sessions("n1")[0].since_s > 0
+    });
+    let listener = lab
+        .namespace(UNDERLAY)
+        .unwrap()
+        .run(|| TcpListener::bind("0.0.0.0:1179"))
+        .unwrap()
+        .unwrap();
+    for _ in 0..2 {
+        let (mut stream, mut received) = (listener.accept().unwrap().0, Vec::new());
+        stream.write_all(&[&[0xff; 16][..], &[0, 19, 99]].concat()).unwrap();
+        stream.read_to_end(&mut received).unwrap();
+        // After the OPEN comes a NOTIFICATION of a message header error.
+        assert_eq!(received[usize::from(received[17]) + 18..][..2], [3, 1]);
+    }
+    let [good, bad] = &sessions("n1")[..] else { panic!("n1 has two sessions") };
+    assert!(good.established && good.since_s > 0 && !bad.established, "{good:?} {bad:?}");
+    assert_eq!(sessions("n2").len(), 1);
+    drop(router);
+    lab.finish();
+}
+
+/// The configurations are those of `docs/bgp.md`.
+fn the_hosts_daemon_announces_the_kernel_table(software: Software, language: &str) {
+    Software::Bird.require();
+    software.require();
+    let mut lab = cluster("export", "[bgp]\nkernel_table = 100\n");
+    let page = include_str!("../../docs/bgp.md");
+    let config =
+        page.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
+    let config = config
+        .replace("10.0.1.1", "192.168.77.254")
+        .replace("10.0.1.5", "192.168.77.1")
+        .replace("64512", "4200000001");
+    let daemons = [Software::Bird.route(&lab, None), software.start(&lab, "n1", &config)];
+    let server = add_server(&mut lab, "n1");
+    wait_for_hops(&lab, &leases(&lab, "n1")[..1], &[1]);
+    wait_for_hops(&lab, &BALANCED[..1], &[1]);
+    let balanced = SocketAddr::new(BALANCED[0].parse().unwrap(), 80);
+    assert_eq!(within(PATIENCE, || tcp(&lab.namespace(WORLD).unwrap(), balanced)).server, server);
+
+    let node = lab.namespace("n1").unwrap();
+    let table =
+        || run(&node, "ip route show table 100") + &run(&node, "ip -6 route show table 100");
+    let exported = table();
+    assert_eq!(exported.lines().count(), 4, "{exported}");
+    run(&node, "ip route flush table 100");
+    eventually("the table is repaired", || table() == exported);
+    lab.stop("n1").unwrap();
+    assert_eq!(table().lines().count(), 4);
+    lab.start("n1").unwrap();
+    lab.remove_pod(&server).unwrap();
+    wait_for_hops(&lab, &BALANCED[..1], &[]);
+    assert_eq!(unexpected_problems(&lab, "n1"), []);
+    drop(daemons);
+    lab.finish();
+}
+
+#[test]
+fn bird_on_the_host_announces_the_kernel_table() {
+    the_hosts_daemon_announces_the_kernel_table(Software::Bird, "bird");
+}
+
+#[test]
+fn frr_on_the_host_announces_the_kernel_table() {
+    the_hosts_daemon_announces_the_kernel_table(Software::Frr, "frr");
+}
+
+#[test]
+fn pods_behind_a_router_talk_without_encapsulation() {
+    Software::Bird.require();
+    require_fast_path();
+    let lab = cluster(
+        "routed",
+        &format!("[fast_path]\nmode = 'required'\n[routing]\ndirect = true\n{SPEAKER}"),
+    );
+    // Each node reaches the other only through the router.
+    let underlay = lab.namespace(UNDERLAY).unwrap();
+    nft(
+        &underlay,
+        "table inet router { chain out { type filter hook output priority 0; icmp type redirect drop; icmpv6 type nd-redirect drop; }; }",
+    );
+    for (node, other) in [("n1", 2), ("n2", 1)] {
+        run(
+            &lab.namespace(node).unwrap(),
+            &format!("ip route add 192.168.77.{other} via 192.168.77.254"),
+        );
+    }
+    let direct_nodes = |node| lab.admin(node).unwrap().fast_path().unwrap().direct_nodes;
+    eventually("the router has no pod routes", || {
+        direct_nodes("n1").is_empty() && direct_nodes("n2").is_empty()
+    });
+    let router = Software::Bird.route(&lab, None);
+    ["n1", "n2"]
+        .iter()
+        .zip(1..)
+        .for_each(|(node, number)| wait_for_hops(&lab, &leases(&lab, node), &[number]));
+    let forwarded = |rule: &str| {
+        nft(
+            &underlay,
+            &format!(
+                "table inet seen {{}}\ndelete table inet seen\ntable inet seen {{ chain all {{ type filter hook forward priority 0; {rule} counter; }}; }}"
+            ),
+        );
+        both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 1 << 20);
+        counted(&underlay, "inet seen all")
+    };
+    // Tunnel packets with an inner IPv4 or IPv6 packet.
+    eventually("VXLAN is not used", || {
+        forwarded("udp dport 4789 @th,224,16 { 0x0800, 0x86dd }") == 0
+    });
+    let own: IpAddr = pod(&lab, "n1-p1").addresses[0];
+    assert!(forwarded(&format!("ip saddr {own}")) > 0);
+    drop(router);
+    lab.finish();
+}
