@@ -14,6 +14,7 @@
 //! | [`dns`] | the cluster DNS server |
 //! | [`announce`] | LoadBalancer IP announcements on the local link |
 //! | `bgp` | announcements of pod subnets and LoadBalancer IPs to routers |
+//! | `flannel` | the formats that make a node a peer of flannel nodes |
 //! | [`health_check`] | health check endpoints for external load balancers |
 //! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
 //! | `ingress` | the Ingress controller and its HTTP proxy, a separate process |
@@ -43,6 +44,8 @@ pub mod events;
 pub mod explain;
 #[doc(hidden)]
 pub mod fast_path;
+#[doc(hidden)]
+pub mod flannel;
 pub mod health_check;
 pub mod host;
 #[doc(hidden)]

@@ -12,6 +12,11 @@ spec:
   matchConditions:
     - name: weft
       expression: request.userInfo.username == "system:serviceaccount:kube-system:weft"
+  variables:
+    # The prefix of the annotations that a node may change. No key starts with a space.
+    - {name: writable, expression: '" "'}
+    - {name: before, expression: "oldObject.metadata.?annotations.orValue({})"}
+    - {name: after, expression: "object.metadata.?annotations.orValue({})"}
   validations:
     - expression: >-
         request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([]) == [object.metadata.name]
@@ -19,7 +24,10 @@ spec:
       message: a Weft token may update only the Node that its pod runs on
     # The status subresource also accepts changes to metadata.
     - expression: >-
-        ["labels", "annotations", "ownerReferences", "finalizers"].all(field,
+        variables.before.all(key, key in variables.after) &&
+        variables.after.all(key, key.startsWith(variables.writable) ||
+          key in variables.before && variables.before[key] == variables.after[key]) &&
+        ["labels", "ownerReferences", "finalizers"].all(field,
           dyn(object.metadata)[?field] == dyn(oldObject.metadata)[?field]) &&
         dyn(object.status).all(field, field == "conditions" || field in dyn(oldObject.status)) &&
         dyn(oldObject.status).all(field, field == "conditions" ||

@@ -402,9 +402,14 @@ fn nodes_after_reload(arguments: &KeyArgs, id: KeyId) -> Result<Vec<NodeStatus>>
     )
 }
 
+/// Whether a node is alive, and neither a static peer nor a flannel node. Those have no record.
+fn gossips(node: &NodeStatus) -> bool {
+    node.state.is_active() && !(node.software.is_empty() && node.version == 0)
+}
+
 /// Live nodes that do not accept a key.
 fn lacking(nodes: &[NodeStatus], id: KeyId) -> Vec<String> {
-    let lacking = nodes.iter().filter(|node| node.state.is_active() && !node.keys.contains(&id));
+    let lacking = nodes.iter().filter(|node| gossips(node) && !node.keys.contains(&id));
     lacking.map(title).collect()
 }
 
@@ -459,7 +464,7 @@ fn listing(path: &Path, file: &KeyFile, nodes: Result<Vec<NodeStatus>, String>) 
     let alive = nodes
         .as_ref()
         .ok()
-        .map(|nodes| nodes.iter().filter(|node| node.state.is_active()).collect::<Vec<_>>());
+        .map(|nodes| nodes.iter().filter(|node| gossips(node)).collect::<Vec<_>>());
     let names = |test: &dyn Fn(&NodeStatus) -> bool| {
         alive.as_ref().map(|alive| {
             alive.iter().filter(|node| test(node)).map(|node| node.name.clone()).collect()

@@ -291,7 +291,9 @@ fn wait_for_peer(config: &NodeConfig) -> Result<NodeStatus> {
     let admin = Admin::new(config.paths.socket());
     let peer = Interrupt::default().wait_for(JOIN_TIMEOUT, || {
         let nodes = admin.nodes()?;
-        let peer = nodes.into_iter().find(|node| !node.this_node && node.state.is_active());
+        let peer = nodes
+            .into_iter()
+            .find(|node| !node.this_node && node.state.is_active() && !node.software.is_empty());
         Ok(peer.map_or_else(|| Wait::NotYet("no seed answered".to_owned()), Wait::Done))
     });
     peer.with_context(|| {

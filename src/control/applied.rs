@@ -312,7 +312,7 @@ impl Control {
     /// Returns whether each node, by name, has stored this node's objects.
     pub(crate) fn replication(&self) -> BTreeMap<String, Replication> {
         let (attributes, own) = (&self.cx.attributes, self.cx.identity.id);
-        let mut members = Vec::from_iter(self.node.map().members.values());
+        let mut members = Vec::from_iter(self.foreign.gossip.members.values());
         // An active node replaces an absent one of the same name.
         members.sort_by_key(|member| member.state.is_active());
         let states = members.into_iter().map(|member| {

@@ -1,5 +1,6 @@
 //! Tunnel encryption: this node's key, the peers' keys, and the state of the links.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -16,12 +17,15 @@ use overlay::wireguard::{Key, Links, Rejection};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
-use super::Control;
+use super::{Control, Topic};
 use crate::api::encryption::{EncryptionStatus, LinkState, LinkStatus};
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
 /// a new public key, and it does not reach a disk. Session keys are never stored.
 pub(crate) const KEY_FILE: &str = "tunnel-key";
+
+/// The file in the state directory with one node address per line.
+const NODES_FILE: &str = "node-addresses";
 
 /// Suffixes of the advertised software version. Unlike the key, which is an attribute, they arrive
 /// together with the node itself, and vanish when it is rolled back to an older release.
@@ -67,6 +71,31 @@ pub(super) fn open_links(config: &Settings) -> Result<Option<Arc<Links>>> {
 impl Control {
     pub(crate) fn links(&self) -> Option<Arc<Links>> {
         self.node.links().cloned()
+    }
+
+    /// Tracks the addresses that pods may reach only through the tunnel. They are saved, because a
+    /// node that starts alone would not know them.
+    pub(super) fn update_node_addresses(&mut self) {
+        if self.cx.config.encryption.mode != EncryptionMode::Require {
+            return;
+        }
+        let path = self.cx.config.paths.state.join(NODES_FILE);
+        let (members, known) = (&self.foreign.gossip.members, &mut self.node.node_addresses);
+        let mut update = || -> Result<()> {
+            if known.is_empty() && path.exists() {
+                *known = fs::read_to_string(&path)?.lines().flat_map(str::parse).collect();
+            }
+            let mut current = BTreeSet::from_iter(members.values().map(|member| member.underlay));
+            // Once a peer has answered, the map also has the nodes that are down.
+            current.extend(known.iter().filter(|_| members.len() < 2));
+            if std::mem::replace(known, current) != *known {
+                let text = String::from_iter(known.iter().map(|ip| format!("{ip}\n")));
+                state_file::write(&path, text.as_bytes())?;
+            }
+            Ok(())
+        };
+        let problem = update().err().map(|why| format!("cannot use {}: {why:#}", path.display()));
+        self.set_problem(Topic::Services("encrypted nodes"), problem);
     }
 
     /// Advertises the public key, and keeps one link per live peer that encrypts.

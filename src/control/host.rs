@@ -80,7 +80,12 @@ impl HostNetwork {
             return;
         }
         match Host::open(&cx.config.host.interface) {
-            Ok(host) => self.device = Some(host),
+            Ok(mut host) => {
+                if cx.config.bgp.kernel_table.is_some() {
+                    host.precedence = cni::link::Precedence::Last;
+                }
+                self.device = Some(host);
+            }
             Err(error) => return raise_unusable(cx, &error),
         }
         self.needs_port = true;

@@ -25,6 +25,7 @@ mod context;
 mod docker;
 mod encryption;
 mod fast_path;
+mod foreign;
 mod host;
 mod node;
 mod observe;
@@ -128,6 +129,7 @@ pub struct Control {
     applied: applied::Applied,
     readiness: readiness::Readiness,
     speaker: crate::bgp::Speaker,
+    foreign: foreign::ForeignPeers,
     stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
@@ -189,6 +191,7 @@ impl Control {
             applied: applied::Applied::default(),
             readiness: readiness::Readiness::default(),
             speaker: crate::bgp::Speaker::default(),
+            foreign: foreign::ForeignPeers::default(),
             cx,
             engine,
             started,
@@ -282,9 +285,12 @@ fn lease_of(ipam: &Ipam) -> HeldLease {
 impl Control {
     /// Applies a new view of the nodes and their subnets.
     pub fn set_map(&mut self, map: Arc<SubnetMap>) {
+        self.foreign.gossip = map;
+        let map = self.map_with_foreign_peers();
         self.cluster.set_nodes(&mut self.cx, &map);
         self.node.set_map(&mut self.cx, map, self.pods.ipam());
         self.update_links();
+        self.update_node_addresses();
         self.configure_segments();
         self.apply_readiness();
         self.reconcile();

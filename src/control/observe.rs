@@ -222,9 +222,10 @@ impl Control {
         let candidates = candidates.filter_map(|text| text.parse::<SocketAddr>().ok());
         let endpoints = Vec::from_iter(candidates.chain([ends[1]]).map(|it| it.ip()));
         let peers = self.node.map().reachable(self.cx.identity.id).filter(|node| {
-            endpoints
-                .iter()
-                .any(|ip| *ip == node.underlay || node.prefixes().any(|it| it.contains(*ip)))
+            !node.software.is_empty()
+                && endpoints
+                    .iter()
+                    .any(|ip| *ip == node.underlay || node.prefixes().any(|it| it.contains(*ip)))
         });
         let sides = [("egress", explained.answer.egress), ("ingress", explained.answer.ingress)];
         Ok(Probe {

@@ -55,6 +55,7 @@ impl Control {
         self.start_fast_path(programs)?;
         self.node.restart(lease_of(self.pods.ipam()));
         self.update_links();
+        self.update_node_addresses();
         self.release_previous();
         for attachment in loaded {
             let held = self.pods.ipam().get(&attachment);

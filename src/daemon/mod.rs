@@ -2,6 +2,7 @@
 
 pub mod cluster;
 mod fast_path;
+mod flannel;
 mod gossip;
 mod health_file;
 pub(crate) mod logging;
@@ -64,6 +65,11 @@ struct Options {
     /// Override `fast_path.mode` in the configuration file.
     #[arg(long, value_name = "MODE", value_parser = PossibleValuesParser::new(FastPathMode::NAMES).try_map(|name| FastPathMode::of_name(&name).ok_or("unknown mode")))]
     fast_path: Option<FastPathMode>,
+
+    /// Be a peer of flannel nodes, with the network of flannel's net-conf.json in FILE.
+    #[arg(long, value_name = "FILE")]
+    flannel: Option<PathBuf>,
+
     /// Take over from a running daemon in a fraction of a second, for an update. The old daemon
     /// stands by and resumes if this one exits.
     #[arg(long)]
@@ -121,10 +127,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => error.exit(),
     };
     let origin = Origin { file: options.config, node_name: options.node_name };
-    let source = Source { origin, fast_path: options.fast_path };
+    let source = Source { origin, fast_path: options.fast_path, flannel: options.flannel };
     let loaded = match &options.in_force {
         Some(file) => succession::in_force(file),
-        None => source.load().map_err(anyhow::Error::from),
+        None => source.load(),
     };
     let config = match loaded {
         Ok(config) => config,

@@ -30,7 +30,7 @@ use super::source::Source;
 use super::succession::{self, Handover};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
-use super::{STOP_TIMEOUT, fast_path, recovery, services, sharing};
+use super::{STOP_TIMEOUT, fast_path, flannel, recovery, services, sharing};
 use crate::api::{self, LeasePhase, ProblemTopic};
 use crate::control::{Control, SavedFlows, SharedControl, Topic};
 use crate::daemon::cluster::{Cluster, Place};
@@ -71,6 +71,9 @@ pub(super) async fn run(
     networks::check(&config)
         .await
         .with_context(|| format!("{} cannot be used", source.origin.file.display()))?;
+    if source.flannel.is_some() {
+        flannel::adopt_mac(&config)?;
+    }
     // Install the handlers before any slow step, so that a stop is always clean.
     let mut signals = Signals::listen()?;
     // Loading takes a while, so it precedes a handover. A standby may wait for days, so it loads later.
@@ -145,6 +148,9 @@ struct Daemon {
 impl Daemon {
     async fn start(settings: Settings, source: Source, loaded: Loaded) -> Result<Self> {
         let Loaded { control, watcher, cluster } = loaded;
+        if source.flannel.is_some() {
+            flannel::take_over(&settings, &control).await?;
+        }
         let config = Arc::new(settings.node.clone());
         let placed = match &cluster {
             Some(cluster) => cluster.config(),
@@ -209,6 +215,9 @@ impl Daemon {
             let name = control.with(|control| control.identity().name.clone()).await?;
             let writer = writer::run(cluster.api().clone(), control.clone(), name);
             tasks.spawn(endless("API server writer", writer));
+            if source.flannel.is_some() {
+                tasks.spawn(flannel::run(settings.clone(), cluster.api().clone(), control.clone()));
+            }
         }
         Ok(Self {
             source: Arc::new(source),
@@ -498,7 +507,7 @@ fn reload(control: &mut Control, source: &Source, current: &Settings) -> Option<
         Ok(read) => read,
         Err(errors) => {
             let text = format!(
-                "cannot reload the configuration, so the previous one stays active: {errors}"
+                "cannot reload the configuration, so the previous one stays active: {errors:#}"
             );
             control.events().emit(Code::ConfigRefused, text, &[]);
             return None;

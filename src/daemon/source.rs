@@ -1,7 +1,11 @@
 //! The daemon's configuration file, with the flags that override it.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::PathBuf;
 
+use anyhow::{Context as _, Result};
 use conf::{FastPathMode, Settings};
 
 use crate::reload::Origin;
@@ -11,12 +15,23 @@ use crate::reload::Origin;
 pub(super) struct Source {
     pub(super) origin: Origin,
     pub(super) fast_path: Option<FastPathMode>,
+    /// flannel's `net-conf.json`.
+    pub(super) flannel: Option<PathBuf>,
 }
 
 impl Source {
-    pub(super) fn load(&self) -> Result<Settings, conf::Errors> {
+    pub(super) fn load(&self) -> Result<Settings> {
         let mut settings = self.origin.load_settings()?;
         settings.fast_path.mode = self.fast_path.unwrap_or(settings.fast_path.mode);
+        if let Some(path) = &self.flannel {
+            let mut apply = || {
+                let mut text = Vec::new();
+                File::open(path)?.take(conf::FILE_LEN_MAX).read_to_end(&mut text)?;
+                crate::flannel::apply_net_conf(&mut settings, &text)
+            };
+            apply()
+                .with_context(|| format!("cannot join flannel's network in {}", path.display()))?;
+        }
         Ok(settings)
     }
 
@@ -28,6 +43,9 @@ impl Source {
         }
         if let Some(mode) = self.fast_path {
             flags.extend(["--fast-path".into(), mode.name().into()]);
+        }
+        if let Some(path) = &self.flannel {
+            flags.extend(["--flannel".into(), path.into()]);
         }
         flags
     }

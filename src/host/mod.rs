@@ -50,6 +50,8 @@ pub struct Host {
     tap: Tap,
     opened: Instant,
     drops: Option<TxDrops>,
+    /// The rank of the single-address routes.
+    pub(crate) precedence: link::Precedence,
 }
 
 /// An error in setting up or removing the host interface.
@@ -72,7 +74,7 @@ impl Host {
     pub fn open(interface: &str) -> Result<Self, HostError> {
         let tap = Tap::open(interface)?;
         let drops = tx_drops::found(interface, TxDrops::open(interface));
-        Ok(Self { tap, opened: Instant::now(), drops })
+        Ok(Self { tap, opened: Instant::now(), drops, precedence: link::Precedence::First })
     }
 
     /// The interface.
@@ -148,7 +150,13 @@ impl Host {
     /// Replaces the single-address routes to the switch with `addresses`. `sources` are the node's
     /// source addresses. Continues past errors and returns all of them.
     pub fn route_only(&self, addresses: &[IpAddr], sources: &[IpAddr]) -> Vec<LinkError> {
-        link::set_single_routes(self.tap.name(), &Self::single_routes(sources), addresses, None)
+        link::set_single_routes_as(
+            self.precedence,
+            self.tap.name(),
+            &Self::single_routes(sources),
+            addresses,
+            None,
+        )
     }
 
     /// Adds routes to the switch for `added` and deletes those for `removed`. Continues past errors
@@ -159,7 +167,8 @@ impl Host {
         removed: &[IpAddr],
         sources: &[IpAddr],
     ) -> Vec<LinkError> {
-        link::set_single_routes(
+        link::set_single_routes_as(
+            self.precedence,
             self.tap.name(),
             &Self::single_routes(sources),
             added,

@@ -291,8 +291,12 @@ impl Reconciler {
 
         if let Some(steering) = &desired.steering {
             let balancers = steering.routed_addresses();
-            let installed =
-                Host::single_routes(&interface.gateways).are_installed(&balancers, index, &routes);
+            let installed = Host::single_routes(&interface.gateways).are_installed_as(
+                host.precedence,
+                &balancers,
+                index,
+                &routes,
+            );
             let errors = if installed {
                 Vec::new()
             } else {

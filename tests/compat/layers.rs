@@ -18,7 +18,7 @@ const WEFT: Layers = Layers {
     source: "src",
     modules: &[
         "share",
-        "announce api bench dns events health_check kubernetes networks reload",
+        "announce api bench dns events flannel health_check kubernetes networks reload",
         "applied bgp compile segments",
         "host policy",
         "explain fast_path",

@@ -172,6 +172,9 @@ fn wait_for_hops(lab: &Lab, prefixes: &[impl ToString], nodes: &[u8]) {
 fn cluster(name: &str, extra: &str) -> TestLab {
     let extra = format!("{SERVICES}{extra}");
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, extra, ..LabConfig::new(name) });
+    for router in ["203.0.113.1", "2001:db8:113::1"] {
+        run(&lab.namespace(WORLD).unwrap(), &format!("ip route add default via {router}"));
+    }
     ["n1-p1", "n2-p1"].iter().for_each(|pod| serve(&lab, pod, 80));
     let service = "{apiVersion: v1, kind: Service, metadata: {name: web, namespace: lab}, spec: {type: LoadBalancer, \
         ipFamilyPolicy: RequireDualStack, externalTrafficPolicy: Local, selector: {app: web}, ports: [{port: 80}]}}";
@@ -400,11 +403,11 @@ fn pods_behind_a_router_talk_without_encapsulation() {
         nft(
             &underlay,
             &format!(
-                "table inet seen {{}}\ndelete table inet seen\ntable inet seen {{ chain all {{ type filter hook forward priority 0; {rule} counter; }}; }}"
+                "table inet wire {{}}\ndelete table inet wire\ntable inet wire {{ chain routed {{ type filter hook forward priority 0; {rule} counter; }}; }}"
             ),
         );
         both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 1 << 20);
-        counted(&underlay, "inet seen all")
+        counted(&underlay, "inet wire routed")
     };
     // Tunnel packets with an inner IPv4 or IPv6 packet.
     eventually("VXLAN is not used", || {

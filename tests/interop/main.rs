@@ -20,6 +20,7 @@ mod ovs;
 mod runtimes;
 mod sandboxes;
 mod sizes;
+mod static_peers;
 mod tutorial;
 mod vxlan;
 

@@ -27,6 +27,11 @@ fn bgp() {
     replay("bgp", targets::bgp);
 }
 
+#[test]
+fn flannel() {
+    replay("flannel", targets::flannel);
+}
+
 fn replay(name: &str, target: fn(&[u8])) {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(name);
     let mut inputs = 0;

@@ -153,6 +153,17 @@ pub fn check_host(
     Ok(differences)
 }
 
+/// How host routes rank among other routes to the same address. The value is their metric.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub enum Precedence {
+    /// Before all others.
+    First = 0,
+    /// After those of a routing daemon. FRR reads the high byte as the administrative distance, and
+    /// announces an imported route only if it is the best one.
+    Last = 250 << 24,
+}
+
 /// Parameters of the host routes (/32 or /128) to the switch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SingleRoutes {
@@ -165,12 +176,23 @@ pub struct SingleRoutes {
 impl SingleRoutes {
     /// Returns whether `routes` sends exactly `addresses` to the interface `index`.
     pub fn are_installed(&self, addresses: &[IpAddr], index: u32, routes: &[Route]) -> bool {
-        let wanted = addresses.iter().filter_map(|address| self.route(*address, index));
+        self.are_installed_as(Precedence::First, addresses, index, routes)
+    }
+
+    /// Like [`SingleRoutes::are_installed`], for routes of this precedence.
+    pub fn are_installed_as(
+        &self,
+        precedence: Precedence,
+        addresses: &[IpAddr],
+        index: u32,
+        routes: &[Route],
+    ) -> bool {
+        let wanted = addresses.iter().filter_map(|address| self.route(*address, index, precedence));
         let found = routes.iter().copied().filter(|route| is_single(route, index));
         wanted.collect::<BTreeSet<_>>() == found.collect()
     }
 
-    fn route(&self, address: IpAddr, index: u32) -> Option<Route> {
+    fn route(&self, address: IpAddr, index: u32, precedence: Precedence) -> Option<Route> {
         let of_family = |list: &[IpAddr]| {
             list.iter().copied().find(|other| other.is_ipv4() == address.is_ipv4())
         };
@@ -179,6 +201,7 @@ impl SingleRoutes {
             // The node cannot reach the address without a source address of its family.
             source: Some(of_family(&self.sources)?),
             onlink: true,
+            metric: precedence as u32,
             ..Route::via(address.into(), address, index)
         })
     }
@@ -188,6 +211,17 @@ impl SingleRoutes {
 /// those for `removed`. `None` deletes all other host routes on the interface. Skips addresses of a
 /// family that the node does not use. Continues after errors and returns all of them.
 pub fn set_single_routes(
+    ifname: &str,
+    routes: &SingleRoutes,
+    added: &[IpAddr],
+    removed: Option<&[IpAddr]>,
+) -> Vec<LinkError> {
+    set_single_routes_as(Precedence::First, ifname, routes, added, removed)
+}
+
+/// Like [`set_single_routes`], for routes of this precedence.
+pub fn set_single_routes_as(
+    precedence: Precedence,
     ifname: &str,
     routes: &SingleRoutes,
     added: &[IpAddr],
@@ -203,10 +237,10 @@ pub fn set_single_routes(
         Err(error) => return vec![error],
     };
     let wanted: BTreeSet<Route> =
-        added.iter().filter_map(|address| routes.route(*address, index)).collect();
+        added.iter().filter_map(|address| routes.route(*address, index, precedence)).collect();
     let gone: Vec<Route> = match removed {
         Some(removed) => {
-            removed.iter().filter_map(|address| routes.route(*address, index)).collect()
+            removed.iter().filter_map(|address| routes.route(*address, index, precedence)).collect()
         }
         None => known
             .iter()
@@ -227,7 +261,11 @@ pub fn set_single_routes(
 /// Returns whether [`set_single_routes`] created this route.
 fn is_single(route: &Route, index: u32) -> bool {
     let destination = route.destination;
-    route.index == index && route.onlink && destination == IpNetwork::from(destination.ip())
+    let is_own = [Precedence::First, Precedence::Last].iter().any(|it| *it as u32 == route.metric);
+    is_own
+        && route.index == index
+        && route.onlink
+        && destination == IpNetwork::from(destination.ip())
 }
 
 /// Deletes the interface with its addresses and routes. Succeeds if it does not exist.

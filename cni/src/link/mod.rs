@@ -23,7 +23,8 @@ mod sysctl;
 pub use addresses::Address;
 pub use error::LinkError;
 pub use host::{
-    HostInterface, SingleRoutes, check_host, configure_host, set_single_routes, unconfigure_host,
+    HostInterface, Precedence, SingleRoutes, check_host, configure_host, set_single_routes,
+    set_single_routes_as, unconfigure_host,
 };
 pub use links::Link;
 pub use netlink::Netlink;

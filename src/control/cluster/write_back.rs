@@ -97,7 +97,10 @@ impl ClusterView {
 
 /// Returns whether this node is among the first live nodes by name.
 fn is_candidate(cx: &Context, map: &SubnetMap) -> bool {
-    let active = map.members.values().filter(|member| member.state.is_active());
+    let active = map
+        .members
+        .values()
+        .filter(|member| member.state.is_active() && !member.software.is_empty());
     let before = active.filter(|member| member.name < cx.identity.name);
     before.count() < CANDIDATES
 }

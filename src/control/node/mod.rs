@@ -6,7 +6,7 @@ mod paths;
 mod restart_grace;
 mod tunnel;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,6 +53,8 @@ pub(super) struct NodeState {
     tunnel: Option<TunnelStatus>,
     /// `None` if encryption is off.
     links: Option<Arc<Links>>,
+    /// The underlay addresses of all known nodes, if encryption is required.
+    pub(super) node_addresses: BTreeSet<IpAddr>,
     /// The only device through which the tunnel may send.
     tunnel_device: Option<String>,
     /// Packets that the kernel dropped at the tunnel's sockets since startup.
@@ -83,6 +85,7 @@ impl NodeState {
             underlay: None,
             tunnel: None,
             links,
+            node_addresses: BTreeSet::new(),
             tunnel_device: None,
             absence_ends: None,
             peer_addresses: BTreeMap::new(),
@@ -135,8 +138,7 @@ impl NodeState {
         if !self.links.as_ref().is_some_and(|links| links.is_required()) {
             return Vec::new();
         }
-        let known = self.map.members.values().map(|member| member.underlay.into());
-        absent.iter().copied().chain(known).collect()
+        absent.iter().copied().chain(self.node_addresses.iter().map(|ip| (*ip).into())).collect()
     }
 
     pub(super) fn links(&self) -> Option<&Arc<Links>> {

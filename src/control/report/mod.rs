@@ -168,7 +168,9 @@ impl View<'_> {
     fn isolation(&self) -> Option<(ProblemTopic, String)> {
         let others =
             self.node.map().members.values().filter(|member| member.id != self.cx.identity.id);
-        let mut others = others.filter(|member| member.state != MemberState::Left).peekable();
+        let mut others = others
+            .filter(|member| member.state != MemberState::Left && !member.software.is_empty())
+            .peekable();
         others.peek()?;
         let port = self.cx.config.overlay.gossip_port;
         (!others.any(|member| member.state.is_active())).then(|| {

@@ -433,6 +433,12 @@ impl ApiObject {
         self.meta("uid")
     }
 
+    /// Returns an annotation, or an empty string if it is missing.
+    pub fn annotation(&self, key: &str) -> &str {
+        let all = self.0.field("metadata").and_then(|meta| meta.field("annotations"));
+        all.and_then(|all| all.field(key)?.as_text()).unwrap_or_default()
+    }
+
     /// Returns a top-level string field, or an empty string if it is missing.
     pub fn text(&self, field: &str) -> &str {
         self.0.field(field).and_then(Node::as_text).unwrap_or_default()

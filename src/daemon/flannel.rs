@@ -1,0 +1,178 @@
+//! The flannel-compatible mode, in which this node is a peer of flannel nodes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use cni::link::{Link, Netlink};
+use conf::Settings;
+use conf::source::kubernetes::{Api, mirror};
+use http::Method;
+use ipnetwork::IpNetwork;
+use overlay::node_id::NodeId;
+use overlay::state_file;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::recovery;
+use crate::control::{SharedControl, Topic};
+use crate::flannel::{self, Endpoint};
+
+/// The flannel nodes in the state directory, for a start without the API server.
+const FILE: &str = "flannel-nodes.json";
+
+/// Interval for publishing this node's state where it differs.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Saved {
+    version: u32,
+    nodes: Vec<Endpoint>,
+}
+
+fn device(settings: &Settings) -> Result<Option<Link>> {
+    Ok(Netlink::open()?.find_link(&format!("flannel.{}", settings.overlay.vni))?)
+}
+
+/// Gives a new node the ID from which the MAC address of flannel's device derives, so that its
+/// peers need no update.
+pub(super) fn adopt_mac(settings: &Settings) -> Result<()> {
+    let path = settings.paths.state.join(recovery::NODE_ID);
+    if let Some(mac) = device(settings)?.and_then(|link| link.mac).filter(|_| !path.exists()) {
+        let mut id = NodeId::generate()?;
+        id.0[..mac.len()].copy_from_slice(&mac);
+        state_file::write(&path, format!("{id}\n").as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Deletes flannel's device, which holds the UDP port, and restores the saved peers.
+pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> Result<()> {
+    if let Some(link) = device(settings)? {
+        Netlink::open()?.delete_link(link.index)?;
+        tracing::info!("deleted flannel's device {}", link.name);
+    }
+    let path = settings.paths.state.join(FILE);
+    let saved = match fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Saved::default()),
+        read => read.map_err(anyhow::Error::from).and_then(|it| Ok(serde_json::from_slice(&it)?)),
+    };
+    let saved = saved.inspect_err(|error| tracing::warn!("ignoring {}: {error}", path.display()));
+    control.with(|control| control.set_flannel_nodes(saved.unwrap_or_default().nodes)).await
+}
+
+/// Follows the Nodes' annotations, and publishes this node's.
+pub(super) async fn run(settings: Settings, api: Api, control: SharedControl) -> Result<()> {
+    let (sender, mut events) = mpsc::channel(16);
+    let watch = mirror::run(api.clone(), ("/api/v1/nodes".to_owned(), ""), sender, |batch| batch);
+    let mut nodes =
+        Nodes { settings, api, control, known: BTreeMap::new(), applied: None, saved: None };
+    let follow = async {
+        let (mut interval, mut is_synced) = (tokio::time::interval(PUBLISH_INTERVAL), false);
+        loop {
+            tokio::select! {
+                Some(batch) = events.recv() => {
+                    is_synced |= nodes.update(batch);
+                    if is_synced {
+                        nodes.apply().await?;
+                    }
+                }
+                _ = interval.tick(), if is_synced => nodes.publish_and_report().await?,
+            }
+        }
+    };
+    tokio::select! {
+        () = watch => anyhow::bail!("the watch of flannel's nodes ended"),
+        failed = follow => failed,
+    }
+}
+
+struct Nodes {
+    settings: Settings,
+    api: Api,
+    control: SharedControl,
+    /// The annotated Nodes by name, or why they are unusable.
+    known: BTreeMap<String, Result<Endpoint>>,
+    applied: Option<Vec<Endpoint>>,
+    saved: Option<Vec<Endpoint>>,
+}
+
+impl Nodes {
+    /// Returns whether the batch completes a list.
+    fn update(&mut self, batch: Vec<mirror::Event>) -> bool {
+        let mut is_synced = false;
+        for event in batch {
+            match event {
+                mirror::Event::Set(id, node) => {
+                    self.known.remove(&*id.name);
+                    let found = flannel::endpoint(&node, &self.settings).transpose();
+                    self.known.extend(found.map(|found| (id.name.to_string(), found)));
+                }
+                mirror::Event::Deleted(id) => drop(self.known.remove(&*id.name)),
+                mirror::Event::Synced => is_synced = true,
+                // The daemon's main watch of the Nodes reports an outage.
+                mirror::Event::Failed(failure) => {
+                    tracing::debug!(%failure, "cannot watch flannel's nodes")
+                }
+            }
+        }
+        is_synced
+    }
+
+    async fn apply(&mut self) -> Result<()> {
+        let nodes = Vec::from_iter(self.known.values().flatten().cloned());
+        if self.applied.replace(nodes.clone()).is_some_and(|before| before == nodes) {
+            return Ok(());
+        }
+        self.control.with(|control| control.set_flannel_nodes(nodes)).await
+    }
+
+    async fn publish_and_report(&mut self) -> Result<()> {
+        let failed = self.publish().await.err().map(|why| format!("{why:#}. Retrying"));
+        let unusable = self.known.iter().filter_map(|(name, found)| {
+            Some(format!("the flannel node {name} is unreachable: {:#}", found.as_ref().err()?))
+        });
+        let problems = Vec::from_iter(failed.into_iter().chain(unusable).take(5));
+        let problem = (!problems.is_empty()).then(|| problems.join("; "));
+        self.control.with(|control| control.set_problem(Topic::Services("flannel"), problem)).await
+    }
+
+    async fn publish(&mut self) -> Result<()> {
+        let (status, settings) =
+            (self.control.with(|control| control.status()).await?, &self.settings);
+        let (Some(&IpNetwork::V4(subnet)), Some(underlay), Some(mtu)) =
+            (status.leases.first(), status.underlay, status.pod_mtu)
+        else {
+            return Ok(());
+        };
+        let address = settings.advertise.address.unwrap_or(underlay);
+        anyhow::ensure!(address.is_ipv4(), "flannel nodes need an IPv4 underlay, not {address}");
+        let own = self.known.get(&status.name).and_then(|found| found.as_ref().ok());
+        if own.is_none_or(|own| (own.address.ip(), own.mac) != (address, status.vtep_mac)) {
+            let patch =
+                flannel::annotations(address, status.vtep_mac, settings.overlay.vni).to_string();
+            let path = format!("/api/v1/nodes/{}/status", status.name);
+            let sent = self
+                .api
+                .send(Method::PATCH, &path, "application/merge-patch+json", patch.into())
+                .await;
+            sent.map_err(|failure| anyhow::anyhow!("cannot set flannel's annotations: {failure}"))?;
+        }
+        let env = flannel::subnet_env(settings, subnet, mtu).context("the subnet is too small")?;
+        let env_file = settings.paths.run.with_file_name("flannel").join("subnet.env");
+        let (file, nodes) = (settings.paths.state.join(FILE), self.applied.clone());
+        let unsaved = nodes.clone().filter(|_| self.saved != nodes);
+        let write = move || -> Result<()> {
+            if !fs::read_to_string(&env_file).is_ok_and(|found| found == env) {
+                state_file::write(&env_file, env.as_bytes())?;
+            }
+            let Some(nodes) = unsaved else { return Ok(()) };
+            Ok(state_file::write(&file, &serde_json::to_vec(&Saved { version: 1, nodes })?)?)
+        };
+        tokio::task::spawn_blocking(write).await??;
+        self.saved = nodes;
+        Ok(())
+    }
+}

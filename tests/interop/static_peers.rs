@@ -1,0 +1,46 @@
+//! A kernel vxlan device as a static peer, set up with the commands of `docs/static-peers.md`.
+
+use weft::lab::LabConfig;
+
+use crate::common::place::{leases, pod};
+use crate::common::traffic::{End, both_ways};
+use crate::common::{
+    IP, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
+};
+
+#[test]
+fn pods_reach_a_static_peer_also_after_a_restart() {
+    require_labs();
+    require_programs(&[IP, ("bridge", "iproute2")]);
+    let mut lab = TestLab::up(LabConfig {
+        nodes: 1,
+        pods_per_node: 1,
+        ipv6: false,
+        lease: Some("ranges = ['10.244.0.0/16']\nreserved = ['10.244.9.0/24']".to_owned()),
+        extra: "[peers]\nvxlan = ['10.244.9.0/24 via 192.168.77.2 mac 02:00:00:00:00:09']\n"
+            .to_owned(),
+        ..LabConfig::new("static")
+    });
+    let name = lab.add_idle_node().unwrap();
+    let namespace = lab.namespace(&name).unwrap();
+    let mac = lab.admin("n1").unwrap().status().unwrap().vtep_mac.to_string();
+    let subnet = leases(&lab, "n1")[0].network().to_string();
+    let page = include_str!("../../docs/static-peers.md");
+    for line in page.lines().filter_map(|line| {
+        line.strip_prefix("# ip ")
+            .map(|it| format!("ip {it}"))
+            .or_else(|| Some(format!("bridge {}", line.strip_prefix("# bridge ")?)))
+    }) {
+        let line =
+            line.replace("192.168.10.9", "192.168.77.2").replace("192.168.10.11", "192.168.77.1");
+        run(&namespace, &line.replace("NODE_MAC", &mac).replace("10.244.1.0", &subnet));
+    }
+    let peer = End { name, namespace, addresses: vec![[10, 244, 9, 2].into()] };
+    for _ in 0..2 {
+        both_ways(&pod(&lab, "n1-p1"), &peer, 1 << 20);
+        lab.stop("n1").unwrap();
+        lab.start("n1").unwrap();
+    }
+    eventually("there is no problem", || unexpected_problems(&lab, "n1").is_empty());
+    lab.finish();
+}
