@@ -119,12 +119,15 @@ impl Table {
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
         let exempt =
             self.host.iter().filter(|it| !it.masqueraded.is_empty()).flat_map(|it| &it.exempt);
-        let exempt = String::from_iter(exempt.map(|range| {
-            format!("insert rule inet {name} postrouting {} daddr {range} return\n", family(range))
+        // Without SNAT, replies may take another path, which makes packets invalid for conntrack.
+        let exempt = String::from_iter(exempt.flat_map(|range| {
+            ["postrouting", "unmasqueraded"].map(|chain| {
+                format!("insert rule inet {name} {chain} {} daddr {range} return\n", family(range))
+            })
         }));
         format!(
-            "{script}{exempt}table inet {name} {{\n\
-             {sockets}{counters}{link_local}{sources}{replies}{invalid}}}\n"
+            "{script}table inet {name} {{\n\
+             {sockets}{counters}{link_local}{sources}{replies}{invalid}}}\n{exempt}"
         )
     }
 

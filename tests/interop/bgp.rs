@@ -216,7 +216,7 @@ fn routes_follow_endpoints_upgrades_and_failures(software: Software) {
     serve(&lab, WORLD, 80);
     let (world, client) = (lab.namespace(WORLD).unwrap(), pod(&lab, "n1-p1"));
     for (own, (external, is_exempt)) in
-        client.addresses.iter().zip([("203.0.113.10:80", true), ("[2001:db8:113::10]:80", false)])
+        client.addresses.iter().zip([("203.0.113.10:80", true), ("[2001:db8:113::a]:80", false)])
     {
         assert_eq!(within(PATIENCE, || tcp(&world, SocketAddr::new(*own, 80))).server, "n1-p1");
         let seen = tcp(&lab.namespace("n1-p1").unwrap(), external.parse().unwrap()).unwrap().seen;

@@ -239,6 +239,11 @@ mod tests {
             ("[bgp]\nasn = 1\nrouters = ['10.0.0.1']".into(), "expected words"),
             ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 0']".into(), "AS number"),
             ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2', '10.0.0.1 as 3']".into(), "twice"),
+            ("[encryption]\nmode = 'prefer'\n[underlay]\nmtu = 626".into(), "IPv4 needs 576"),
+            (
+                format!("{RESERVED}[{}]\n[encryption]\nmode = 'require'", peer(8, 1)),
+                "do not encrypt",
+            ),
             ("[bgp]\ncommunities = ['70000:1']".into(), "16-bit"),
             (format!("{RESERVED}[{}]", peer(1, 1)), "is not reserved"),
             (format!("{RESERVED}[{}, {}]", peer(8, 1), peer(8, 1)), "conflicts with"),

@@ -45,6 +45,11 @@ fn encryption(config: &Settings, findings: &mut Findings) {
         ("fast_path.mode", config.fast_path.mode == FastPathMode::Required, IN_KERNEL),
         ("routing.direct", config.routing.direct, IN_KERNEL),
     ];
+    if config.encryption.mode == EncryptionMode::Require && !config.peers.vxlan.is_empty() {
+        let what = "peers.vxlan conflicts with encryption.mode = \"require\"";
+        let (why, fix) = ("static peers do not encrypt", "use \"prefer\", or remove the peers");
+        findings.contradiction(&["peers.vxlan", "encryption.mode"], what, why, fix);
+    }
     for (path, is_set, why) in conflicts {
         if is_set && config.encryption.mode != EncryptionMode::Off {
             let what = format!("{path} conflicts with encryption.mode");
@@ -355,6 +360,14 @@ fn mtu(config: &Settings, findings: &mut Findings) {
         );
     }
     let inner = mtu.saturating_sub(overhead);
+    if inner < 576 && !is_plain {
+        findings.contradiction(
+            &["underlay.mtu", "encryption.mode"],
+            format!("underlay.mtu = {mtu} leaves pods {inner} bytes with encryption"),
+            "IPv4 needs 576",
+            format!("write {} or more", 576 + overhead),
+        );
+    }
     if inner < IPV6_MTU_MIN && config.lease.ranges.iter().any(IpNetwork::is_ipv6) {
         findings.contradiction(
             &["underlay.mtu", "lease.ranges"],

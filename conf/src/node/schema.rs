@@ -202,7 +202,7 @@ const UNDERLAY: Section = Section {
             kind: Kind::Whole { min: 626, max: 65_535, unit: "bytes" },
             default: Default::Found("the MTU of the interface that holds the underlay address"),
             doc: "MTU of the underlay. The pod MTU is smaller by the VXLAN overhead: 50 bytes over \
-                  IPv4, 70 bytes over IPv6. Set it if a link on the path has a smaller MTU than \
+                  IPv4, 70 bytes over IPv6, and 32 more with encryption. Set it if a link on the path has a smaller MTU than \
                   the node's interface. The minimum of 626 leaves pods the 576 bytes that IPv4 \
                   requires. With an IPv6 range, pods need 1280.",
         },

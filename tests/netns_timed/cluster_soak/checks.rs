@@ -56,7 +56,7 @@ impl Cluster {
         let members = admin.nodes()?;
         for (other, node) in &self.nodes {
             let member = members.iter().find(|member| member.name == *other);
-            let mtu = node.mtu.min(self.nodes[name].mtu);
+            let mtu = node.mtu.min(self.nodes[name].mtu) - encryption_overhead();
             let is_current = member.is_some_and(|member| {
                 let path = member.path.as_ref().map(|path| (path.state, path.mtu));
                 (member.underlay, member.underlay_mtu) == (node.address, node.mtu)
@@ -147,7 +147,9 @@ impl Cluster {
 
     fn full_packets_pass(&self) -> Result<(), String> {
         for (from, to) in NODES.into_iter().zip(NODES.into_iter().cycle().skip(1)) {
-            let mtu = self.nodes[from].mtu.min(self.nodes[to].mtu) - VXLAN_OVERHEAD;
+            let mtu = self.nodes[from].mtu.min(self.nodes[to].mtu)
+                - VXLAN_OVERHEAD
+                - encryption_overhead();
             let pod = self.namespace(&format!("{from}-p1"));
             // The pod remembers a smaller MTU of an earlier round for ten minutes.
             pod.run(|| std::fs::write("/proc/sys/net/ipv4/route/flush", "1")).unwrap().unwrap();
@@ -246,4 +248,8 @@ impl Cluster {
         assert!(is_damaged || leaks == self.leaks, "{} packets leaked", leaks - self.leaks);
         self.leaks = leaks;
     }
+}
+
+fn encryption_overhead() -> u16 {
+    std::env::var_os("WEFT_SOAK_ENCRYPTION").map_or(0, |_| overlay::wireguard::OVERHEAD)
 }

@@ -123,7 +123,12 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn start() -> Self {
         let fast = ["n1", "n3"].into_iter().filter(|_| fast_path_obstacle().is_none());
-        let extra_of_node = fast.map(|node| (node.to_owned(), FAST_PATH.to_owned())).collect();
+        let extra_of_node = match std::env::var("WEFT_SOAK_ENCRYPTION") {
+            Ok(mode) => NODES
+                .map(|node| (node.to_owned(), format!("[encryption]\nmode = \"{mode}\"\n")))
+                .into(),
+            Err(_) => fast.map(|node| (node.to_owned(), FAST_PATH.to_owned())).collect(),
+        };
         let config = LabConfig {
             pods_per_node: 0,
             extra: CONFIG.into(),
