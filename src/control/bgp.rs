@@ -33,8 +33,17 @@ impl Control {
         let mut prefixes = BTreeSet::new();
         if self.node.phase() == LeasePhase::Held {
             prefixes.extend(self.node.leases().into_iter().filter(|_| config.announce_pods));
-            prefixes
-                .extend(self.cluster.balancers().served(self.cx.identity.id).map(IpNetwork::from));
+            // While this node or another restarts, gossip may lack the endpoints for a moment.
+            let before = self.speaker.routes.borrow();
+            let is_kept = |prefix| {
+                self.node.is_in_grace()
+                    && before.as_ref().is_none_or(|it| it.prefixes.contains(&prefix))
+            };
+            for (address, has_endpoints) in self.cluster.balancers().served(self.cx.identity.id) {
+                prefixes.extend(
+                    Some(IpNetwork::from(address)).filter(|it| has_endpoints || is_kept(*it)),
+                );
+            }
         }
         let routes = Some(Routes { underlay, prefixes });
         if *self.speaker.routes.borrow() != routes {

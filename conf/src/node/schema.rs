@@ -653,7 +653,7 @@ const SERVICES: Section = Section {
             default: Default::Fixed,
             doc: "Ranges for LoadBalancer IPs. Every address in a range can be allocated and must \
                   be unused on the node network. Each IP is announced by one node on its underlay \
-                  interface. Without a pool, a LoadBalancer Service has only the IPs listed in its \
+                  interface, and by all eligible nodes over BGP. Without a pool, a LoadBalancer Service has only the IPs listed in its \
                   status.",
         },
         Field {

@@ -133,12 +133,14 @@ impl Balancers {
         self.health_checks.subscribe()
     }
 
-    /// Returns the LoadBalancer IPs that have endpoints and whose traffic the node `id` may receive.
-    pub(in crate::control) fn served(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
+    /// Returns the LoadBalancer IPs whose traffic the node `id` may receive, each with whether its
+    /// Service has endpoints.
+    pub(in crate::control) fn served(&self, id: NodeId) -> impl Iterator<Item = (IpAddr, bool)> {
         let plan = Arc::clone(&self.plans.borrow());
-        let live = self.services.values().filter(|balancer| balancer.has_endpoints);
-        let addresses = live.flat_map(|balancer| &balancer.addresses).copied();
-        addresses.filter(move |it| {
+        let all = self.services.values();
+        let all =
+            all.flat_map(|it| it.addresses.iter().map(|address| (*address, it.has_endpoints)));
+        all.filter(move |(it, _)| {
             plan.wanted.addresses.get(it).is_some_and(|nodes| nodes.contains(&id))
         })
     }

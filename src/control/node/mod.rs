@@ -111,7 +111,9 @@ impl NodeState {
 
     /// Marks the tables dirty when the restart grace period ends.
     pub(super) fn expire_grace(&mut self, cx: &mut Context, now: Instant) {
-        cx.dirty.tables |= self.grace.ends(now);
+        let has_ended = self.grace.ends(now);
+        cx.dirty.tables |= has_ended;
+        cx.dirty.announcements |= has_ended;
         cx.dirty.tables |= self.absence_ends.take_if(|end| *end <= now).is_some();
     }
 
@@ -139,6 +141,11 @@ impl NodeState {
             return Vec::new();
         }
         absent.iter().copied().chain(self.node_addresses.iter().map(|ip| (*ip).into())).collect()
+    }
+
+    /// Whether this daemon has just restarted, or a peer has just disappeared.
+    pub(super) fn is_in_grace(&self) -> bool {
+        self.grace.awaited(true, Instant::now()) != Awaited::Nobody
     }
 
     pub(super) fn links(&self) -> Option<&Arc<Links>> {
