@@ -46,12 +46,12 @@ pub fn apply_net_conf(settings: &mut Settings, net_conf: &[u8]) -> Result<()> {
     {
         ensure!(get(object, option) != true, "the option {option} is not supported");
     }
-    let number = |key: &str, max: u32| match get(&backend, key) {
-        Value::Null => Ok(None),
-        value => match value.as_u64().and_then(|it| u32::try_from(it).ok()) {
-            Some(number) if number <= max => Ok(Some(number).filter(|it| *it != 0)),
-            Some(_) | None => bail!("{key} must be a number from 0 to {max}"),
-        },
+    let number = |key: &str, max: u32| {
+        let value = get(&backend, key);
+        let number = if value.is_null() { Some(0) } else { value.as_u64() };
+        let number = number.and_then(|it| u32::try_from(it).ok()).filter(|it| *it <= max);
+        let number = number.with_context(|| format!("{key} must be a number from 0 to {max}"))?;
+        anyhow::Ok(Some(number).filter(|it| *it != 0))
     };
     let network = get(&conf, "Network").as_str().and_then(|it| it.parse::<Ipv4Network>().ok());
     let network = network.context("Network must be an IPv4 range")?;

@@ -114,7 +114,7 @@ impl Nodes {
                 mirror::Event::Synced => is_synced = true,
                 // The daemon's main watch of the Nodes reports an outage.
                 mirror::Event::Failed(failure) => {
-                    tracing::debug!(%failure, "cannot watch flannel's nodes")
+                    tracing::debug!(%failure, "cannot watch flannel's nodes");
                 }
             }
         }
