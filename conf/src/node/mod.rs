@@ -675,6 +675,7 @@ macro_rules! as_text {
 pub(crate) use as_text;
 
 as_text!(Seed, NodeName, MetricsListen, PortRange, ApiServer);
+as_text!(peers::BgpRouter, peers::Community, peers::StaticPeer);
 
 #[cfg(test)]
 mod tests {

@@ -188,26 +188,6 @@ fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), String> {
     }
 }
 
-macro_rules! as_text {
-    ($($type:ty),+) => {$(
-        impl TryFrom<String> for $type {
-            type Error = String;
-
-            fn try_from(text: String) -> Result<Self, String> {
-                text.parse()
-            }
-        }
-
-        impl From<$type> for String {
-            fn from(value: $type) -> Self {
-                value.to_string()
-            }
-        }
-    )+};
-}
-
-as_text!(BgpRouter, Community, StaticPeer);
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
