@@ -128,6 +128,18 @@ pub fn service_name(text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Validates a key of a ConfigMap or Secret (`IsConfigMapKey`).
+pub(crate) fn data_key(text: &str) -> Result<(), String> {
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if text.is_empty() || text.len() > SUBDOMAIN_MAX || !text.bytes().all(good) {
+        return Err("must be 1 to 253 alphanumeric characters, '-', '_' or '.'".into());
+    }
+    if text == "." || text.starts_with("..") {
+        return Err("must not be '.' or start with '..'".into());
+    }
+    Ok(())
+}
+
 /// Parses an IP address strictly: no zone, IPv4-mapped form or leading zeros.
 ///
 /// # Errors

@@ -11,6 +11,7 @@
 
 mod closed;
 mod cluster_policy;
+pub mod config_map;
 mod document;
 mod guess;
 pub mod ingress;
@@ -40,6 +41,7 @@ use std::sync::Arc;
 
 use serde::de::{Deserialize, Deserializer};
 
+use self::config_map::ConfigMap;
 pub use self::document::{Document, documents};
 use self::ingress::HttpObject;
 use self::json::Json;
@@ -186,18 +188,25 @@ pub fn parse(text: &str) -> Manifests {
 
 /// Like [`parse`], and also returns the workloads.
 pub(crate) fn parse_with_workloads(text: &str) -> (Manifests, Workloads) {
-    let Parser { manifests, workloads, .. } = parse_documents(text);
+    let Parser { manifests, workloads, .. } = parse_documents(text, Parser::default());
     (manifests, workloads)
 }
 
 /// Like [`parse`], and also returns the Ingresses and IngressClasses.
 pub fn parse_with_ingresses(text: &str) -> (Manifests, Vec<HttpObject>) {
-    let Parser { manifests, http, .. } = parse_documents(text);
+    let Parser { manifests, http, .. } = parse_documents(text, Parser::default());
     (manifests, http)
 }
 
-fn parse_documents(text: &str) -> Parser {
-    let mut parser = Parser::default();
+/// Like [`parse_with_ingresses`], and also returns the ConfigMaps. Unlike the other functions, it
+/// rejects invalid ConfigMaps.
+pub fn parse_for_proxy(text: &str) -> (Manifests, Vec<HttpObject>, Vec<ConfigMap>) {
+    let parser = Parser { reads_config_maps: true, ..Parser::default() };
+    let Parser { manifests, http, config_maps, .. } = parse_documents(text, parser);
+    (manifests, http, config_maps)
+}
+
+fn parse_documents(text: &str, mut parser: Parser) -> Parser {
     if text.len() > FILE_LEN_MAX {
         let reason = format!("file exceeds {FILE_LEN_MAX} bytes; split it into smaller files");
         parser.refuse(Title::default(), 1, "", reason);
@@ -234,6 +243,8 @@ struct Parser {
     manifests: Manifests,
     workloads: Workloads,
     http: Vec<HttpObject>,
+    reads_config_maps: bool,
+    config_maps: Vec<ConfigMap>,
 }
 
 impl Parser {
@@ -277,16 +288,10 @@ impl Parser {
         if ingress::is_http_kind(group, kind) {
             let (object, problems) = ingress::read(node, api_version, kind);
             self.http.extend(object);
-            if !problems.is_empty() {
-                return self.manifests.refused.push(Refused { title, problems, closed: None });
-            }
-            let reason = FOR_PROXY.to_owned();
-            return self.manifests.ignored.push(Ignored {
-                title,
-                line: node.line,
-                reason,
-                pod: None,
-            });
+            return self.record_for_proxy(title, node.line, problems);
+        }
+        if self.reads_config_maps && (api_version, kind) == ("v1", config_map::KIND) {
+            return self.read_config_map(node, title);
         }
         let Some(meant) = guess::kind(group, kind) else {
             let pod = workload_pod(group, kind, node);
@@ -351,6 +356,21 @@ impl Parser {
             is_kept: false,
             places: Box::default(),
         }));
+    }
+
+    fn read_config_map(&mut self, node: &Node, title: Title) {
+        let read = config_map::read(node, Origin::File).map(|map| self.config_maps.push(map));
+        self.record_for_proxy(title, node.line, read.err().unwrap_or_default());
+    }
+
+    /// Records an object of the proxy as rejected if it has errors, and otherwise as ignored.
+    fn record_for_proxy(&mut self, title: Title, line: usize, problems: Vec<FieldProblem>) {
+        if problems.is_empty() {
+            let reason = FOR_PROXY.to_owned();
+            self.manifests.ignored.push(Ignored { title, line, reason, pod: None });
+        } else {
+            self.manifests.refused.push(Refused { title, problems, closed: None });
+        }
     }
 
     fn refuse(&mut self, title: Title, line: usize, field: &str, reason: String) {
@@ -533,7 +553,9 @@ fn title_of(node: &Node, kind: &str) -> Title {
         (Some(_), Some(known)) if !known.is_namespaced() => "",
         (Some(namespace), _) => namespace,
         (None, Some(known)) if known.is_namespaced() => meta::DEFAULT_NAMESPACE,
-        (None, None) if kind == mirror::KIND || kind == "Ingress" => meta::DEFAULT_NAMESPACE,
+        (None, None) if [mirror::KIND, config_map::KIND, "Ingress"].contains(&kind) => {
+            meta::DEFAULT_NAMESPACE
+        }
         (None, _) => "",
     };
     Title::new(kind, namespace, meta("name").unwrap_or_default())
@@ -543,6 +565,7 @@ fn title_of(node: &Node, kind: &str) -> Title {
 fn why_ignored(group: &str, kind: &str) -> &'static str {
     match (group, kind) {
         ("gateway.networking.k8s.io", _) => "Gateway API is not supported; use an Ingress",
+        ("", config_map::KIND) => "only `weft ingress serve` reads ConfigMaps",
         _ if is_workload(group, kind) => {
             "Weft does not create pods; the container runtime attaches them"
         }

@@ -123,8 +123,8 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
     let kind = object.get("type").and_then(|item| item.text());
     let mut data: BTreeMap<Arc<str>, Box<[u8]>> = BTreeMap::new();
     for (entry, item) in object.get("data").map(|item| item.entries()).unwrap_or_default() {
-        if let Err(why) = key(&entry.key) {
-            item.refuse(why);
+        if let Err(why) = names::data_key(&entry.key) {
+            item.refuse(format!("Invalid key: {why}"));
             continue;
         }
         // Error messages must not include the secret value.
@@ -137,8 +137,8 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
         }
     }
     for (entry, item) in object.get("stringData").map(|item| item.entries()).unwrap_or_default() {
-        match (key(&entry.key), item.text()) {
-            (Err(why), _) => item.refuse(why),
+        match (names::data_key(&entry.key), item.text()) {
+            (Err(why), _) => item.refuse(format!("Invalid key: {why}")),
             (Ok(()), Some(text)) => {
                 data.insert(entry.key.as_str().into(), text.as_bytes().into());
             }
@@ -154,18 +154,4 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
     }
     let meta = meta?;
     Some(Arc::new(Secret { id: meta.id(), kind: kind.unwrap_or("Opaque").into(), data }))
-}
-
-/// Validates a Secret key (`IsConfigMapKey`).
-fn key(text: &str) -> Result<(), String> {
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if text.is_empty()
-        || text.len() > 253
-        || !text.bytes().all(good)
-        || text == "."
-        || text.starts_with("..")
-    {
-        return Err("Invalid key: must be 1 to 253 alphanumeric characters, '-', '_' or '.'".into());
-    }
-    Ok(())
 }
