@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use conf::cluster::PodView;
-use conf::cluster::names::service_name;
+use conf::cluster::names::port_name;
 use serde::{Deserialize, Serialize};
 use vswitch::policy::Traffic;
 use vswitch::service::Protocol;
@@ -108,7 +108,7 @@ impl Port {
         match self {
             Self::Number(0) => Err("must be 1 to 65535".to_owned()),
             Self::Number(_) => Ok(()),
-            Self::Name(name) => service_name(name).map_err(|why| {
+            Self::Name(name) => port_name(name).map_err(|why| {
                 format!("{name:?} is neither a number from 1 to 65535 nor a port name: {why}")
             }),
         }

@@ -11,7 +11,7 @@ const LABEL_MAX: usize = 63;
 /// Maximum length of a DNS name, excluding the trailing dot (RFC 1035 §2.3.4).
 const SUBDOMAIN_MAX: usize = 253;
 
-/// Validates an RFC 1123 §2.1 label, as used for namespaces, hostnames and port names.
+/// Validates an RFC 1123 §2.1 label, as used for namespaces, hostnames and Service port names.
 ///
 /// # Errors
 /// Returns the violated rule.
@@ -26,7 +26,7 @@ pub fn dns1123_label(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Validates an RFC 1035 §2.3.1 label, as used for Service names.
+/// Validates an RFC 1035 §2.3.1 label, which older API servers require of Service names.
 ///
 /// # Errors
 /// Returns the violated rule.
@@ -109,11 +109,21 @@ pub fn label_value(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Validates a container port name (RFC 6335 §5.1).
+/// Validates the name of a Service. Newer API servers allow it to begin with a digit
+/// (`RelaxedServiceNameValidation`).
+pub(crate) fn service_object_name(text: &str) -> Result<(), String> {
+    dns1123_label(text)
+}
+
+/// The former name of [`port_name`], after the term of RFC 6335.
+#[doc(hidden)]
+pub use self::port_name as service_name;
+
+/// Validates a container port name or a reference to one (`IsValidPortName`, RFC 6335 §5.1).
 ///
 /// # Errors
 /// Returns the violated rule.
-pub fn service_name(text: &str) -> Result<(), String> {
+pub fn port_name(text: &str) -> Result<(), String> {
     let good = (1..=15).contains(&text.len())
         && is_label(text)
         && !text.contains("--")
@@ -260,10 +270,10 @@ mod tests {
     #[test]
     fn validates_port_names() {
         for good in ["http", "a", "h2c", "8080-tcp", "abcdefghijklmno"] {
-            assert!(service_name(good).is_ok(), "{good}");
+            assert!(port_name(good).is_ok(), "{good}");
         }
         for bad in ["", "8080", "a--b", "-a", "a-", "HTTP", "abcdefghijklmnop"] {
-            assert!(service_name(bad).is_err(), "{bad}");
+            assert!(port_name(bad).is_err(), "{bad}");
         }
     }
 

@@ -257,7 +257,7 @@ fn protocol_match(item: &Item<'_>) -> Option<PolicyPort> {
         found.push(ports.map(|ports| PolicyPort::Numbers { protocol, ports }));
     }
     if let Some(item) = fields.get("destinationNamedPort") {
-        let name = item.name(names::service_name);
+        let name = item.name(names::port_name);
         found.push(name.map(|name| PolicyPort::Named { protocol: None, name }));
     }
     fields.finish();
@@ -304,7 +304,7 @@ fn old_port(item: &Item<'_>) -> Option<PolicyPort> {
         );
     }
     if let Some(item) = fields.get("namedPort") {
-        let name = item.name(names::service_name);
+        let name = item.name(names::port_name);
         found.push(name.map(|name| PolicyPort::Named { protocol: None, name }));
     }
     fields.finish();

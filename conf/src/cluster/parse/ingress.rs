@@ -317,7 +317,8 @@ fn backend(item: &Item<'_>, is_beta: bool) -> IngressBackend {
             None
         }
         None if is_beta => {
-            let name = fields.need("serviceName").and_then(|item| item.name(names::service_name));
+            let name =
+                fields.need("serviceName").and_then(|item| item.name(names::service_object_name));
             let port = fields.need("servicePort");
             name.zip(port).and_then(|(name, port)| at_port(name, &port))
         }
@@ -329,7 +330,7 @@ fn backend(item: &Item<'_>, is_beta: bool) -> IngressBackend {
 
 fn service(item: &Item<'_>) -> Option<IngressBackend> {
     let mut fields = item.fields()?;
-    let name = fields.need("name").and_then(|item| item.name(names::service_name));
+    let name = fields.need("name").and_then(|item| item.name(names::service_object_name));
     let port = fields.need("port");
     fields.finish();
     let mut fields = port?.fields()?;

@@ -517,7 +517,7 @@ fn read_kind(kind: ObjectKind, root: &Item<'_>) -> Option<Object> {
         ObjectKind::Node => plain::node(&mut fields).map(Object::Node),
         ObjectKind::ServiceCidr => plain::service_cidr(&mut fields).map(Object::ServiceCidr),
         ObjectKind::Pod => pod::pod(&mut fields).map(Object::Pod),
-        ObjectKind::Service => service::service(&mut fields, root).map(Object::Service),
+        ObjectKind::Service => service::service(&mut fields).map(Object::Service),
         ObjectKind::EndpointSlice => slice::slice(&mut fields).map(Object::EndpointSlice),
         ObjectKind::Secret => plain::secret(&mut fields).map(Object::Secret),
         ObjectKind::NetworkPolicy => policy::network_policy(&mut fields).map(Object::NetworkPolicy),

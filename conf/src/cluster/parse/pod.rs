@@ -99,7 +99,7 @@ fn container_ports(container: &mut Fields<'_>, ports: &mut Vec<ContainerPort>) {
     for item in container.list("ports", PORTS_MAX) {
         let Some(mut fields) = item.fields() else { continue };
         let name = fields.get("name").filter(|item| item.text() != Some(""));
-        let name = name.map_or_else(|| Some("".into()), |item| item.name(names::service_name));
+        let name = name.map_or_else(|| Some("".into()), |item| item.name(names::port_name));
         let protocol =
             fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
         let port = fields.need("containerPort").and_then(|item| item.port());

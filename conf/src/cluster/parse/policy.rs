@@ -140,7 +140,7 @@ fn port(item: &Item<'_>) -> Option<PolicyPort> {
             if let Some(end) = &end {
                 end.refuse("Forbidden: may not be specified for a named port");
             }
-            let name = item.name(names::service_name);
+            let name = item.name(names::port_name);
             name.zip(protocol)
                 .map(|(name, protocol)| PolicyPort::Named { protocol: Some(protocol), name })
         }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use super::Origin;
 use super::meta::{labels, meta};
 use super::reader::{Fields, Item};
 use crate::cluster::labels::Labels;
@@ -40,13 +39,8 @@ const DISTRIBUTIONS: [(&str, TrafficDistribution); 3] = [
     ("PreferSameNode", TrafficDistribution::PreferSameNode),
 ];
 
-pub(super) fn service(object: &mut Fields<'_>, root: &Item<'_>) -> Option<Arc<Service>> {
-    let name_check = match root.origin() {
-        Origin::File => names::dns1035_label,
-        // Newer API servers accept names that begin with a digit (RelaxedServiceNameValidation).
-        Origin::Api => names::dns1123_label,
-    };
-    let meta = meta(object, name_check, true);
+pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
+    let meta = meta(object, names::service_object_name, true);
     let status = status(object);
     let mut spec = object.need("spec")?.fields()?;
 
@@ -272,7 +266,7 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
             Some(port)
         });
         let target = match fields.get("targetPort") {
-            Some(item) if item.is_text() => item.name(names::service_name).map(TargetPort::Name),
+            Some(item) if item.is_text() => item.name(names::port_name).map(TargetPort::Name),
             Some(item) => item.port().map(TargetPort::Number),
             None => port.map(TargetPort::Number),
         };

@@ -406,12 +406,12 @@ fn rejects_invalid_documents() {
             &["3: Service: metadata.generateName: Forbidden: not supported; set metadata.name"],
         ),
         (
-            "apiVersion: v1\nkind: Service\nmetadata: {name: 1a, lables: {}}\nspec: {ports: [{port: 80}]}\n",
+            "apiVersion: v1\nkind: Service\nmetadata: {name: a.b, lables: {}}\nspec: {ports: [{port: 80}]}\n",
             &[
-                "3: Service default/1a: metadata.lables: unknown field; did you mean labels?",
-                "3: Service default/1a: metadata.name: Invalid value: \"1a\": must be an RFC 1035 \
-                 label: at most 63 lowercase alphanumeric characters or '-', starting with a \
-                 letter and ending with an alphanumeric character",
+                "3: Service default/a.b: metadata.lables: unknown field; did you mean labels?",
+                "3: Service default/a.b: metadata.name: Invalid value: \"a.b\": must be an RFC 1123 \
+                 label: at most 63 lowercase alphanumeric characters or '-', starting and ending \
+                 with an alphanumeric character",
             ],
         ),
         (
@@ -474,6 +474,24 @@ metadata: {name: web}
             "9: HTTPRoute web: Gateway API is not supported; use an Ingress",
         ]
     );
+}
+
+#[test]
+fn ingress_backends_take_any_service_name() {
+    let name = "1".repeat(63);
+    for (version, spec) in [
+        ("v1", format!("defaultBackend: {{service: {{name: '{name}', port: {{number: 80}}}}}}")),
+        ("v1beta1", format!("backend: {{serviceName: '{name}', servicePort: 80}}")),
+    ] {
+        let text = format!(
+            "apiVersion: networking.k8s.io/{version}\nkind: Ingress\nmetadata: {{name: a}}\n\
+             spec: {{{spec}}}"
+        );
+        assert_eq!(refused(&text), Vec::<String>::new());
+        let [HttpObject::Ingress(found)] = &parse_with_ingresses(&text).1[..] else { panic!() };
+        let backend = ingress::IngressBackend::Number(name.as_str().into(), 80);
+        assert_eq!(found.default_backend, Some(backend));
+    }
 }
 
 #[test]
