@@ -1,26 +1,68 @@
 //! Recognition of the objects that malformed documents were meant to be.
 
 use super::tree::{Entry, Node, Value};
+use super::{config_map, ingress, mirror};
 use crate::cluster::object::ObjectKind;
 use crate::suggest::nearest;
 
 /// Maximum number of policies recognized in one unparsable document.
 const POLICIES_MAX: usize = 10_000;
 
-/// Returns the supported kind that a misspelled kind or a wrong API group refers to. The same kind
-/// in another project's group, such as a Knative Service, is not a mistake.
-pub(super) fn kind(group: &str, kind: &str) -> Option<ObjectKind> {
-    let names = ObjectKind::ALL.map(|known| known.as_str().to_ascii_lowercase());
+/// The supported kinds that are not an [`ObjectKind`], each with its API version.
+const OTHER_KINDS: [(&str, &str); 4] = [
+    (mirror::KIND, "v1"),
+    (config_map::KIND, "v1"),
+    (ingress::KIND, ingress::API_VERSION),
+    (ingress::CLASS_KIND, ingress::API_VERSION),
+];
+
+/// kubectl's short names, each with its kind in lowercase.
+const SHORT_NAMES: [(&str, &str); 6] = [
+    ("cm", "configmap"),
+    ("ep", "endpoints"),
+    ("ing", "ingress"),
+    ("netpol", "networkpolicy"),
+    ("ns", "namespace"),
+    ("svc", "service"),
+];
+
+/// A supported kind.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KnownKind {
+    pub(super) name: &'static str,
+    pub(super) api_version: &'static str,
+    /// The kind in the cluster state, if it is part of it.
+    pub(super) object: Option<ObjectKind>,
+}
+
+/// Returns the supported kind that a document means, even if its kind is misspelled or its API
+/// group is wrong. The same kind in another project's group, such as a Knative Service, is not a
+/// mistake.
+pub(super) fn meant(group: &str, kind: &str) -> Option<KnownKind> {
+    let objects = ObjectKind::ALL.map(|kind| (kind.as_str(), kind.api_version(), Some(kind)));
+    let others = OTHER_KINDS.map(|(name, api_version)| (name, api_version, None));
+    let all = || objects.into_iter().chain(others);
+    let names: Vec<String> = all().map(|(name, ..)| name.to_ascii_lowercase()).collect();
     let written = kind.to_ascii_lowercase();
-    let written = if written == "netpol" { "networkpolicy" } else { &written };
-    let name = nearest(written, names.iter().map(String::as_str))?;
-    let meant =
-        ObjectKind::ALL.into_iter().find(|known| known.as_str().eq_ignore_ascii_case(name))?;
+    let short = SHORT_NAMES.iter().find(|(short, _)| *short == written);
+    let written = short.map_or(written.as_str(), |(_, long)| long);
+    let nearest_name = nearest(written, names.iter().map(String::as_str))?;
+    let (name, api_version, object) =
+        all().find(|(name, ..)| name.eq_ignore_ascii_case(nearest_name))?;
     let group = group.to_ascii_lowercase();
+    // Other built-in groups have kinds with similar names, such as APIService.
+    let is_same_word = matches!(written.strip_prefix(nearest_name), Some("" | "s" | "es"));
     let is_kubernetes = !group.contains('.')
-        || nearest(&group, [group_of(meant.api_version())]).is_some()
-        || (meant.is_policy() && (group.ends_with("k8s.io") || group.ends_with("kubernetes.io")));
-    is_kubernetes.then_some(meant)
+        || nearest(&group, [group_of(api_version)]).is_some()
+        || (is_same_word && group.ends_with(".k8s.io"))
+        || (object.is_some_and(ObjectKind::is_policy)
+            && (group.ends_with("k8s.io") || group.ends_with("kubernetes.io")));
+    is_kubernetes.then_some(KnownKind { name, api_version, object })
+}
+
+/// Like [`meant`], for the kinds in the cluster state.
+pub(super) fn kind(group: &str, kind: &str) -> Option<ObjectKind> {
+    meant(group, kind)?.object
 }
 
 /// Whether `text` can be an `apiVersion` or a `kind`.

@@ -14,6 +14,11 @@ use super::{ApiObject, FieldProblem, Origin};
 use crate::cluster::names;
 use crate::cluster::object::ObjectName;
 
+/// The manifests' `kind` and `apiVersion` values.
+pub(super) const KIND: &str = "Ingress";
+pub(super) const CLASS_KIND: &str = "IngressClass";
+pub(super) const API_VERSION: &str = "networking.k8s.io/v1";
+
 /// Maximum number of rules, of paths per rule, of TLS entries and of their hosts.
 const LIST_MAX: usize = 10_000;
 
@@ -127,7 +132,7 @@ pub struct IngressTls {
 
 /// Parses an Ingress from an API server. Returns `None` if it has no valid name.
 pub fn ingress_of_api(object: &ApiObject) -> Option<Ingress> {
-    read_ingress(&object.0, false, Origin::Api).ok()
+    read_ingress(&object.0, false, Report::new(Origin::Api)).0
 }
 
 /// Parses an IngressClass from an API server. Returns `None` if it is invalid.
@@ -135,32 +140,29 @@ pub fn class_of_api(object: &ApiObject) -> Option<IngressClass> {
     read_class(&object.0, Origin::Api).ok()
 }
 
-pub(super) fn is_http_kind(group: &str, kind: &str) -> bool {
-    matches!((group, kind), ("networking.k8s.io" | "extensions" | "", "Ingress" | "IngressClass"))
+/// Whether `api_version` is a removed version of `kind` that is still read.
+pub(super) fn is_beta_version(kind: &str, api_version: &str) -> bool {
+    matches!(
+        (kind, api_version),
+        (KIND | CLASS_KIND, "networking.k8s.io/v1beta1") | (KIND, "extensions/v1beta1")
+    )
 }
 
-/// Reads a document for which [`is_http_kind`] holds. Returns the usable object and the errors.
+/// Reads an Ingress from a file, and returns it with its errors. `mistake` is an error in its
+/// `kind` or `apiVersion`.
 pub(super) fn read(
     node: &Node,
     api_version: &str,
-    kind: &str,
-) -> (Option<HttpObject>, Vec<FieldProblem>) {
-    if kind == "IngressClass" {
-        return match read_class(node, Origin::File) {
-            Ok(class) => (Some(HttpObject::Class(class)), Vec::new()),
-            Err(problems) => (None, problems),
-        };
+    mistake: Option<FieldProblem>,
+) -> (Option<Ingress>, Vec<FieldProblem>) {
+    let report = Report::new(Origin::File);
+    if let Some(FieldProblem { line, field, reason }) = mistake {
+        report.refuse(line, field, reason);
     }
-    match read_ingress(node, api_version.ends_with("/v1beta1"), Origin::File) {
-        Ok(ingress) => {
-            let problems = ingress.problems.to_vec();
-            (Some(HttpObject::Ingress(Arc::new(ingress))), problems)
-        }
-        Err(problems) => (None, problems),
-    }
+    read_ingress(node, api_version.ends_with("/v1beta1"), report)
 }
 
-fn read_class(node: &Node, origin: Origin) -> Result<IngressClass, Vec<FieldProblem>> {
+pub(super) fn read_class(node: &Node, origin: Origin) -> Result<IngressClass, Vec<FieldProblem>> {
     let report = Report::new(origin);
     let class = report.root(node).fields().and_then(|mut object| {
         object.pass(&["apiVersion", "kind"]);
@@ -181,24 +183,22 @@ fn read_class(node: &Node, origin: Origin) -> Result<IngressClass, Vec<FieldProb
     class.filter(|_| problems.is_empty()).ok_or(problems)
 }
 
-fn read_ingress(node: &Node, is_beta: bool, origin: Origin) -> Result<Ingress, Vec<FieldProblem>> {
-    let report = Report::new(origin);
+fn read_ingress(
+    node: &Node,
+    is_beta: bool,
+    report: Report,
+) -> (Option<Ingress>, Vec<FieldProblem>) {
     let ingress = report.root(node).fields().and_then(|object| ingress(object, is_beta));
     let Findings { problems, notes, .. } = report.finish();
-    match ingress {
-        Some(ingress) => Ok(Ingress { problems: problems.into(), notes: notes.into(), ..ingress }),
-        None => Err(problems),
-    }
+    let complete =
+        |ingress| Ingress { problems: problems[..].into(), notes: notes.into(), ..ingress };
+    (ingress.map(complete), problems)
 }
 
 fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
     object.pass(&["kind"]);
-    match object.get("apiVersion") {
-        Some(item) if is_beta => {
-            item.note("deprecated, and removed in Kubernetes 1.22; use networking.k8s.io/v1");
-        }
-        Some(item) => drop(item.one_of(&[("networking.k8s.io/v1", ())])),
-        None => {}
+    if let Some(item) = object.get("apiVersion").filter(|_| is_beta) {
+        item.note("deprecated, and removed in Kubernetes 1.22; use networking.k8s.io/v1");
     }
     let meta = meta(&mut object, names::dns1123_subdomain, true)?;
     let mut metadata = object.map("metadata")?;

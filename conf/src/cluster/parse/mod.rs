@@ -43,6 +43,7 @@ use serde::de::{Deserialize, Deserializer};
 
 use self::config_map::ConfigMap;
 pub use self::document::{Document, documents};
+use self::guess::KnownKind;
 use self::ingress::HttpObject;
 use self::json::Json;
 use self::reader::{Findings, Item, Report, shorten};
@@ -278,22 +279,8 @@ impl Parser {
             let of = (!of.is_empty()).then_some(ListOf { api_version, kind: of });
             return self.open(node, of, &title, depth);
         }
-        if group.is_empty() && kind.eq_ignore_ascii_case(mirror::KIND) {
-            if (api_version, kind) == ("v1", mirror::KIND) {
-                return self.read_endpoints(node, title);
-            }
-            let reason = no_such_kind(api_version, mirror::KIND, "v1");
-            return self.refuse(title, line_of("kind"), "kind", reason);
-        }
-        if ingress::is_http_kind(group, kind) {
-            let (object, problems) = ingress::read(node, api_version, kind);
-            self.http.extend(object);
-            return self.record_for_proxy(title, node.line, problems);
-        }
-        if self.reads_config_maps && (api_version, kind) == ("v1", config_map::KIND) {
-            return self.read_config_map(node, title);
-        }
-        let Some(meant) = guess::kind(group, kind) else {
+        let is_read = |meant: &KnownKind| self.reads_config_maps || meant.name != config_map::KIND;
+        let Some(meant) = guess::meant(group, kind).filter(is_read) else {
             let pod = workload_pod(group, kind, node);
             if let Some(pod) = &pod {
                 self.workloads.add(kind, node, Arc::clone(pod));
@@ -301,18 +288,27 @@ impl Parser {
             let reason = why_ignored(group, kind).to_owned();
             return self.manifests.ignored.push(Ignored { title, line: node.line, reason, pod });
         };
-        let (field, reason) = if kind != meant.as_str() {
-            ("kind", no_such_kind(api_version, meant.as_str(), meant.api_version()))
-        } else if api_version != meant.api_version() {
-            let own = format!("{}/", guess::group_of(meant.api_version()));
-            let version = shorten(api_version.strip_prefix(&own).unwrap_or(api_version));
-            let reason =
-                format!("unsupported version {version:?} for {kind}; use {}", meant.api_version());
-            ("apiVersion", reason)
-        } else {
-            return self.read(meant, node);
-        };
-        self.refuse_with(&title, line_of(field), field, &reason, [(meant, node)]);
+        // Consumers select errors by kind, so the title has the correct spelling.
+        let title = title_of(node, meant.name);
+        let mistake = type_mistake(meant, api_version, kind).map(|(field, reason)| FieldProblem {
+            line: line_of(field),
+            field: field.into(),
+            reason,
+        });
+        match (meant.name, meant.object, mistake) {
+            (ingress::KIND, _, mistake) => {
+                let (found, problems) = ingress::read(node, api_version, mistake);
+                self.http.extend(found.map(|found| HttpObject::Ingress(Arc::new(found))));
+                self.record_for_proxy(title, node.line, problems);
+            }
+            (_, object, Some(FieldProblem { line, field, reason })) => {
+                self.refuse_with(&title, line, &field, &reason, object.map(|kind| (kind, node)));
+            }
+            (_, Some(kind), None) => self.read(kind, node),
+            (ingress::CLASS_KIND, None, None) => self.read_class(node, title),
+            (config_map::KIND, None, None) => self.read_config_map(node, title),
+            (_, None, None) => self.read_endpoints(node, title),
+        }
     }
 
     /// Adds the items of a list.
@@ -356,6 +352,12 @@ impl Parser {
             is_kept: false,
             places: Box::default(),
         }));
+    }
+
+    fn read_class(&mut self, node: &Node, title: Title) {
+        let read = ingress::read_class(node, Origin::File);
+        let read = read.map(|class| self.http.push(HttpObject::Class(class)));
+        self.record_for_proxy(title, node.line, read.err().unwrap_or_default());
     }
 
     fn read_config_map(&mut self, node: &Node, title: Title) {
@@ -418,8 +420,20 @@ fn policies_in(node: &Node) -> Vec<(ObjectKind, &Node)> {
     }
 }
 
-fn no_such_kind(api_version: &str, meant: &str, meant_version: &str) -> String {
-    format!("no such kind in {}; did you mean {meant} in {meant_version}?", shorten(api_version))
+/// Returns the field and the error if a document's type is not exactly the one that it means.
+fn type_mistake(meant: KnownKind, api_version: &str, kind: &str) -> Option<(&'static str, String)> {
+    let KnownKind { name, api_version: current, .. } = meant;
+    if kind != name {
+        let written = shorten(api_version);
+        let reason = format!("no such kind in {written}; did you mean {name} in {current}?");
+        return Some(("kind", reason));
+    }
+    if api_version == current || ingress::is_beta_version(kind, api_version) {
+        return None;
+    }
+    let own = format!("{}/", guess::group_of(current));
+    let version = shorten(api_version.strip_prefix(&own).unwrap_or(api_version));
+    Some(("apiVersion", format!("unsupported version {version:?} for {kind}; use {current}")))
 }
 
 /// An object as an API server sends it.
@@ -553,7 +567,7 @@ fn title_of(node: &Node, kind: &str) -> Title {
         (Some(_), Some(known)) if !known.is_namespaced() => "",
         (Some(namespace), _) => namespace,
         (None, Some(known)) if known.is_namespaced() => meta::DEFAULT_NAMESPACE,
-        (None, None) if [mirror::KIND, config_map::KIND, "Ingress"].contains(&kind) => {
+        (None, None) if [mirror::KIND, config_map::KIND, ingress::KIND].contains(&kind) => {
             meta::DEFAULT_NAMESPACE
         }
         (None, _) => "",

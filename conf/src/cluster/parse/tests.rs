@@ -495,6 +495,73 @@ fn ingress_backends_take_any_service_name() {
 }
 
 #[test]
+fn mistyped_kinds_are_rejected_under_the_kind_they_mean() {
+    for (version, kind, meant, field) in [
+        ("networking.k8s.io/v1", "ingress", "Ingress", "kind"),
+        ("networking.k8s.io/v1", "Ingresses", "Ingress", "kind"),
+        ("networking.k8s.io/v1", "Ingres", "Ingress", "kind"),
+        ("networking.k8s.io/v1", "ing", "Ingress", "kind"),
+        ("networking.k8.io/v1", "Ingress", "Ingress", "apiVersion"),
+        ("gateway.networking.k8s.io/v1", "Ingress", "Ingress", "apiVersion"),
+        ("apps/v1", "Ingress", "Ingress", "apiVersion"),
+        ("v1", "Ingress", "Ingress", "apiVersion"),
+        ("networking.k8s.io/v1", "Ingressclass", "IngressClass", "kind"),
+        ("networking.k8s.io/v1", "IngressClasses", "IngressClass", "kind"),
+        ("networking.k8s.io/v2", "IngressClass", "IngressClass", "apiVersion"),
+        ("v1", "secrets", "Secret", "kind"),
+        ("networking.k8s.io/v1", "Secret", "Secret", "apiVersion"),
+        ("networking.k8s.io/v1", "Service", "Service", "apiVersion"),
+        ("v1", "svc", "Service", "kind"),
+        ("v1", "Endpoint", "Endpoints", "kind"),
+        ("core/v1", "Endpoints", "Endpoints", "apiVersion"),
+        ("v1", "Configmap", "ConfigMap", "kind"),
+        ("v1", "ConfigMaps", "ConfigMap", "kind"),
+        ("apps/v1", "ConfigMap", "ConfigMap", "apiVersion"),
+    ] {
+        let text = format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: a}}\n");
+        let manifests = parse_for_proxy(&text).0;
+        let [refused] = &manifests.refused[..] else { panic!("{text}: {manifests:?}") };
+        assert_eq!((refused.title.kind.as_str(), refused.title.name.as_str()), (meant, "a"));
+        let hint = refused.problems.iter().find(|problem| problem.field == field);
+        assert!(hint.is_some_and(|hint| hint.reason.contains(meant)), "{text}: {refused:?}");
+        assert_eq!(parse(&text).refused.is_empty(), meant == "ConfigMap", "{text}");
+    }
+}
+
+#[test]
+fn similar_kinds_of_other_groups_are_ignored() {
+    for (version, kind) in [
+        ("config.openshift.io/v1", "Ingress"),
+        ("networking.internal.knative.dev/v1alpha1", "Ingress"),
+        ("traefik.io/v1alpha1", "IngressRoute"),
+        ("apiregistration.k8s.io/v1", "APIService"),
+        ("networking.k8s.io/v1", "IPAddress"),
+        ("multicluster.x-k8s.io/v1alpha1", "ServiceExport"),
+        ("kubelet.config.k8s.io/v1beta1", "KubeletConfiguration"),
+        ("v1", "Config"),
+    ] {
+        let text = format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: a}}\n");
+        let manifests = parse_for_proxy(&text).0;
+        assert_eq!((manifests.refused.len(), manifests.ignored.len()), (0, 1), "{text}");
+    }
+}
+
+/// Without its paths, requests would fall through to an Ingress with other access controls.
+#[test]
+fn mistyped_ingress_keeps_its_rules() {
+    let text = "apiVersion: networking.k8s.io/v1\nkind: ingress\nmetadata: {name: a}\n\
+                spec: {rules: [{host: shop.test}]}";
+    let [HttpObject::Ingress(found)] = &parse_with_ingresses(text).1[..] else { panic!() };
+    assert_eq!(found.rules[0].host.as_ref(), "shop.test");
+    assert_eq!(
+        found.problems.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        [
+            "kind: no such kind in networking.k8s.io/v1; did you mean Ingress in networking.k8s.io/v1?"
+        ]
+    );
+}
+
+#[test]
 fn lists_are_expanded() {
     let text = "\
 apiVersion: v1
