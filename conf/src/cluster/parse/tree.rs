@@ -1,5 +1,6 @@
 //! A YAML and JSON value tree with line numbers.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
@@ -17,6 +18,9 @@ const ALIASED_MAX: usize = 10_000;
 
 /// Maximum number of items in a list. Parsing stops at the limit.
 const ITEMS_MAX: usize = 250_000;
+
+/// The maps that Helm charts assemble from several sources, which can repeat an entry.
+const LABEL_MAPS: [&str; 4] = ["annotations", "labels", "matchLabels", "selector"];
 
 /// A value and its location.
 #[derive(Debug, Clone, PartialEq)]
@@ -168,6 +172,21 @@ impl Document<'_> {
     }
 
     fn deserialize(text: &str) -> Result<Option<Node>, serde_saphyr::Error> {
+        let read = Self::deserialize_with(text, DuplicateKeyPolicy::Error);
+        if matches!(read, Err(serde_saphyr::Error::DuplicateMappingKey { .. }))
+            && let Ok(Some(mut node)) =
+                Self::deserialize_with(text, DuplicateKeyPolicy::PassThrough)
+            && node.merge_duplicates(false)
+        {
+            return Ok(Some(node));
+        }
+        read
+    }
+
+    fn deserialize_with(
+        text: &str,
+        policy: DuplicateKeyPolicy,
+    ) -> Result<Option<Node>, serde_saphyr::Error> {
         // Every value takes at least one byte, except those expanded from aliases.
         let len = text.len();
         let options = serde_saphyr::options! {
@@ -178,7 +197,7 @@ impl Document<'_> {
                 max_events: len.saturating_mul(2).saturating_add(ALIASED_MAX),
                 max_total_scalar_bytes: len.saturating_mul(2).saturating_add(ALIASED_MAX),
             },
-            duplicate_keys: DuplicateKeyPolicy::Error,
+            duplicate_keys: policy,
             alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: ALIASED_MAX },
             strict_booleans: true,
             // As in `kubectl`, `0120` is 80.
@@ -192,6 +211,32 @@ impl Document<'_> {
 }
 
 impl Node {
+    /// Removes the entries that repeat a string in one of the [`LABEL_MAPS`]. Returns whether these
+    /// were the only duplicate keys.
+    fn merge_duplicates(&mut self, is_label_map: bool) -> bool {
+        match &mut self.value {
+            Value::List(items) => items.iter_mut().all(|item| item.merge_duplicates(false)),
+            Value::Map(entries) => {
+                if is_label_map {
+                    let mut pairs = BTreeSet::new();
+                    entries.retain(|Entry { key, value, .. }| {
+                        value
+                            .as_text()
+                            .is_none_or(|text| pairs.insert((key.clone(), text.to_owned())))
+                    });
+                }
+                let mut keys = BTreeSet::new();
+                entries.iter_mut().all(|Entry { key, value, .. }| {
+                    keys.insert(key.as_str())
+                        && value.merge_duplicates(LABEL_MAPS.contains(&key.as_str()))
+                })
+            }
+            Value::Null | Value::Bool(_) | Value::Whole(_) | Value::Float(_) | Value::Text(_) => {
+                true
+            }
+        }
+    }
+
     fn move_down(&mut self, lines: usize) {
         self.line += lines;
         match &mut self.value {
@@ -383,6 +428,15 @@ mod tests {
         let (line, reason) = read("a: 1\nb: 2\na: 3\n").remove(0).unwrap_err();
         assert_eq!(line, 3);
         assert!(reason.starts_with("duplicate mapping key: a"), "{reason}");
+    }
+
+    #[test]
+    fn merges_repeated_labels_only_if_they_agree() {
+        let labels = |pairs: &str| read(&format!("items: [{{labels: {{{pairs}}}}}]"));
+        assert!(labels("a: x, b: y")[0].is_ok());
+        assert_eq!(labels("a: x, b: y, a: 'x'"), labels("a: x, b: y"));
+        assert!(labels("a: x, a: y")[0].is_err());
+        assert!(read("labels: {a: x, a: x}\nkind: A\nkind: A\n")[0].is_err());
     }
 
     #[test]
