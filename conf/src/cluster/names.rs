@@ -3,7 +3,7 @@
 //! Each error is a phrase of the form "must be ..." that the caller puts after the value.
 
 use std::borrow::Cow;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 /// Maximum length of a DNS label (RFC 1035 §2.3.4).
 const LABEL_MAX: usize = 63;
@@ -138,6 +138,16 @@ pub fn port_name(text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Validates a name such as `example.com/a/b` (`IsDomainPrefixedPath`).
+pub(crate) fn domain_prefixed_path(text: &str) -> Result<(), String> {
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
+    let (domain, path) = text.split_once('/').unwrap_or_default();
+    if dns1123_subdomain(domain).is_err() || path.is_empty() || !path.bytes().all(good) {
+        return Err("must be a domain-prefixed path, such as example.com/name".into());
+    }
+    Ok(())
+}
+
 /// Validates a key of a ConfigMap or Secret (`IsConfigMapKey`).
 pub(crate) fn data_key(text: &str) -> Result<(), String> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -169,6 +179,15 @@ pub fn address(text: &str) -> Result<IpAddr, String> {
 /// stored objects may still contain them.
 pub fn canonical_address(text: &str) -> Cow<'_, str> {
     let (address, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
+    if let Some(v4) = address.parse::<Ipv6Addr>().ok().and_then(|v6| v6.to_ipv4_mapped()) {
+        let prefix =
+            rest.strip_prefix('/').map(|prefix| prefix.parse::<u8>().ok()?.checked_sub(96));
+        return match prefix {
+            None => v4.to_string().into(),
+            Some(Some(prefix)) => format!("{v4}/{prefix}").into(),
+            Some(None) => text.into(),
+        };
+    }
     let address = address.strip_prefix("::ffff:").filter(|_| rest.is_empty()).unwrap_or(address);
     let is_v4 = address.contains('.') && !address.contains(':');
     if !is_v4 {
@@ -307,7 +326,9 @@ mod tests {
             ("10.96.0.011", "10.96.0.11"),
             ("010.000.0.0/08", "10.0.0.0/08"),
             ("::ffff:192.0.2.1", "192.0.2.1"),
-            ("::ffff:c000:201", "::ffff:c000:201"),
+            ("::ffff:c000:201", "192.0.2.1"),
+            ("::ffff:10.0.0.0/104", "10.0.0.0/8"),
+            ("::ffff:10.0.0.0/64", "::ffff:10.0.0.0/64"),
             ("fd00::1/64", "fd00::1/64"),
             ("10..0.1", "10..0.1"),
             ("None", "None"),

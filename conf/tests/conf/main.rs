@@ -3,6 +3,7 @@
 //! They share one binary because each test binary is compiled and linked separately.
 
 mod corpus;
+mod field_rules;
 #[cfg(feature = "kube")]
 mod kubernetes;
 mod samples;

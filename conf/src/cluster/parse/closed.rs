@@ -149,7 +149,10 @@ fn cluster_policy(
     };
     let tier = cluster_policy::tier(&mut spec, kind);
     let priority = cluster_policy::priority(&mut spec, kind);
-    let subject = spec.get("subject").and_then(|item| item.alone(subject)).flatten();
+    let subject = spec
+        .get("subject")
+        .and_then(|item| item.alone(|item| subject(item, shape(kind))))
+        .flatten();
     // Otherwise a rule could override another policy's Deny, or accept for the wrong pods.
     let may_accept = tier.is_some() && priority.is_some() && subject.is_some();
     let sides = [cluster_policy::INGRESS, cluster_policy::EGRESS];
@@ -203,7 +206,7 @@ fn salvage_rule(item: &Item<'_>, side: Side, shape: &Shape) -> PolicyRule {
     let peers = fields.list(side.1, usize::MAX);
     let peers: Vec<Option<Vec<PolicyPeer>>> = peers
         .iter()
-        .map(|item| item.alone(|item| peer(item, side)).filter(|found| !found.is_empty()))
+        .map(|item| item.alone(|item| peer(item, side, shape)).filter(|found| !found.is_empty()))
         .collect();
     let has_ports = fields.get(shape.ports_field).is_some();
     let ports = fields.list(shape.ports_field, usize::MAX);

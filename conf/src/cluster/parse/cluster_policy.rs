@@ -47,6 +47,8 @@ pub(super) struct Shape {
     /// The tier implied by the kind, or `None` if `spec.tier` sets it.
     tier: Option<PolicyTier>,
     list_max: usize,
+    /// Whether `pods` requires a `namespaceSelector`. Without one it selects all namespaces.
+    needs_namespaces: bool,
     pub(super) actions: &'static [(&'static str, PolicyAction)],
     pub(super) ports_field: &'static str,
     pub(super) port: fn(&Item<'_>) -> Option<PolicyPort>,
@@ -55,6 +57,7 @@ pub(super) struct Shape {
 const CLUSTER_NETWORK_POLICY: Shape = Shape {
     tier: None,
     list_max: LIST_MAX,
+    needs_namespaces: false,
     actions: &ACTIONS,
     ports_field: "protocols",
     port: protocol_match,
@@ -63,6 +66,7 @@ const CLUSTER_NETWORK_POLICY: Shape = Shape {
 const ADMIN_NETWORK_POLICY: Shape = Shape {
     tier: Some(PolicyTier::Admin),
     list_max: OLD_LIST_MAX,
+    needs_namespaces: true,
     actions: &OLD_ACTIONS,
     ports_field: "ports",
     port: old_port,
@@ -94,7 +98,7 @@ pub(super) fn cluster_policy(
     let mut spec = object.need("spec")?.fields()?;
     let tier = tier(&mut spec, kind);
     let priority = priority(&mut spec, kind);
-    let subject = spec.need("subject").and_then(|item| subject(&item));
+    let subject = spec.need("subject").and_then(|item| subject(&item, shape));
     let ingress = rules(&mut spec, INGRESS, shape);
     let egress = rules(&mut spec, EGRESS, shape);
     spec.finish();
@@ -139,22 +143,27 @@ fn only_baseline(name: &str) -> Result<(), String> {
 }
 
 /// `subject`, which has exactly one of `namespaces` and `pods`.
-pub(super) fn subject(item: &Item<'_>) -> Option<PodSelection> {
+pub(super) fn subject(item: &Item<'_>, shape: &Shape) -> Option<PodSelection> {
     let mut fields = item.fields()?;
-    let found = pods_of(&mut fields);
+    let found = pods_of(&mut fields, shape);
     fields.finish();
     exactly_one(item, found.into_iter().collect(), "namespaces, pods")
 }
 
 /// Reads the `namespaces` and `pods` selectors.
-fn pods_of(fields: &mut Fields<'_>) -> Vec<PodSelection> {
+fn pods_of(fields: &mut Fields<'_>, shape: &Shape) -> Vec<PodSelection> {
     let namespaces = fields.get("namespaces").map(|item| PodSelection {
         namespaces: NamespaceSelection::Selected(selector(&item)),
         pods: LabelSelector::default(),
     });
     let pods = fields.get("pods").and_then(|item| {
         let mut fields = item.fields()?;
-        let namespaces = fields.need("namespaceSelector").map(|item| selector(&item));
+        let namespaces = match shape.needs_namespaces {
+            true => fields.need("namespaceSelector").map(|item| selector(&item)),
+            false => Some(
+                fields.get("namespaceSelector").map(|item| selector(&item)).unwrap_or_default(),
+            ),
+        };
         let pods = fields.need("podSelector").map(|item| selector(&item));
         fields.finish();
         Some(PodSelection { namespaces: NamespaceSelection::Selected(namespaces?), pods: pods? })
@@ -201,7 +210,7 @@ pub(super) fn rule(item: &Item<'_>, side: Side, shape: &Shape) -> Option<PolicyR
             list.refuse("Required value: must contain at least one peer");
         }
         for item in list.list(shape.list_max) {
-            let found = peer(&item, side);
+            let found = peer(&item, side, shape);
             let is_address = found
                 .iter()
                 .any(|peer| matches!(peer, PolicyPeer::Block(_) | PolicyPeer::Nodes(_)));
@@ -217,9 +226,9 @@ pub(super) fn rule(item: &Item<'_>, side: Side, shape: &Shape) -> Option<PolicyR
 }
 
 /// Reads one entry of `from` or `to`. A `networks` entry may yield several blocks.
-pub(super) fn peer(item: &Item<'_>, side: Side) -> Vec<PolicyPeer> {
+pub(super) fn peer(item: &Item<'_>, side: Side, shape: &Shape) -> Vec<PolicyPeer> {
     let Some(mut fields) = item.fields() else { return Vec::new() };
-    let pods = pods_of(&mut fields).into_iter().map(|pods| vec![PolicyPeer::Pods(pods)]);
+    let pods = pods_of(&mut fields, shape).into_iter().map(|pods| vec![PolicyPeer::Pods(pods)]);
     let mut found: Vec<Vec<PolicyPeer>> = pods.collect();
     let mut of = "namespaces, pods";
     if side == EGRESS {
@@ -257,7 +266,7 @@ fn protocol_match(item: &Item<'_>) -> Option<PolicyPort> {
         found.push(ports.map(|ports| PolicyPort::Numbers { protocol, ports }));
     }
     if let Some(item) = fields.get("destinationNamedPort") {
-        let name = item.name(names::port_name);
+        let name = item.selected_name(names::port_name);
         found.push(name.map(|name| PolicyPort::Named { protocol: None, name }));
     }
     fields.finish();
@@ -273,7 +282,7 @@ fn destination_port(item: &Item<'_>) -> Option<PortRange> {
     }
     if let Some(item) = fields.get("range") {
         let mut range = item.fields()?;
-        found.push(start_and_end(&mut range));
+        found.push(start_and_end(&mut range, false));
         range.finish();
     }
     fields.finish();
@@ -297,26 +306,26 @@ fn old_port(item: &Item<'_>) -> Option<PolicyPort> {
     if let Some(item) = fields.get("portRange") {
         let mut of = item.fields()?;
         let protocol = protocol(&mut of);
-        let ports = start_and_end(&mut of);
+        let ports = start_and_end(&mut of, true);
         of.finish();
         found.push(
             protocol.zip(ports).map(|(protocol, ports)| PolicyPort::Numbers { protocol, ports }),
         );
     }
     if let Some(item) = fields.get("namedPort") {
-        let name = item.name(names::port_name);
+        let name = item.selected_name(names::port_name);
         found.push(name.map(|name| PolicyPort::Named { protocol: None, name }));
     }
     fields.finish();
     exactly_one(item, found, "portNumber, portRange, namedPort").flatten()
 }
 
-/// Reads a port range whose `end` must be greater than its `start`.
-fn start_and_end(fields: &mut Fields<'_>) -> Option<PortRange> {
+/// Reads a port range whose `end` must be greater than its `start`, or equal if `allows_equal`.
+fn start_and_end(fields: &mut Fields<'_>, allows_equal: bool) -> Option<PortRange> {
     let first = fields.need("start").and_then(|item| item.port());
     let last = fields.need("end").and_then(|item| item.port());
     let (first, last) = (first?, last?);
-    if last <= first {
+    if last < first || (last == first && !allows_equal) {
         fields
             .refuse("end", format!("Invalid value: {last}: must be greater than start ({first})"));
         return None;

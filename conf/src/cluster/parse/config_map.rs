@@ -47,8 +47,7 @@ fn config_map(mut object: Fields<'_>) -> Option<ConfigMap> {
         if let Err(why) = names::data_key(&entry.key) {
             item.refuse(format!("Invalid key: {why}"));
         }
-        // The API server decodes null as an empty string.
-        let value = if item.is_null() { Some("") } else { item.text() };
+        let value = item.text_or_empty();
         data.extend(value.map(|value| (entry.key.as_str().into(), value.into())));
     }
     let len: usize = data.values().map(|value| value.len()).sum();

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::meta::meta;
+use super::meta::{Meta, meta};
 use super::reader::{Fields, Findings, Item, Report};
 use super::tree::Node;
 use super::{ApiObject, FieldProblem, Origin};
@@ -22,8 +22,13 @@ pub(super) const API_VERSION: &str = "networking.k8s.io/v1";
 /// Maximum number of rules, of paths per rule, of TLS entries and of their hosts.
 const LIST_MAX: usize = 10_000;
 
-/// Maximum length of a path in bytes.
-const PATH_LEN_MAX: usize = 1024;
+/// Maximum length of a path in bytes. Kubernetes has no limit, and nginx reads no longer parameter.
+const PATH_LEN_MAX: usize = 4096;
+
+/// Maximum length of an IngressClass's controller in bytes (`maxLenIngressClassController`).
+const CONTROLLER_LEN_MAX: usize = 250;
+
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 
@@ -169,7 +174,7 @@ pub(super) fn read_class(node: &Node, origin: Origin) -> Result<IngressClass, Ve
         let meta = meta(&mut object, names::dns1123_subdomain, false);
         let mut spec = object.need("spec")?.fields()?;
         spec.pass(&["parameters"]);
-        let controller = spec.need("controller").and_then(|item| item.text());
+        let controller = spec.need("controller").and_then(|item| item.name(controller));
         spec.finish();
         object.finish();
         let meta = meta?;
@@ -177,10 +182,17 @@ pub(super) fn read_class(node: &Node, origin: Origin) -> Result<IngressClass, Ve
             .annotations
             .iter()
             .any(|(key, value)| *key == DEFAULT_CLASS && value.text() == Some("true"));
-        Some(IngressClass { name: meta.name, controller: controller?.to_owned(), is_default })
+        Some(IngressClass { name: meta.name, controller: controller?.to_string(), is_default })
     });
     let problems = report.finish().problems;
     class.filter(|_| problems.is_empty()).ok_or(problems)
+}
+
+fn controller(text: &str) -> Result<(), String> {
+    if text.len() > CONTROLLER_LEN_MAX {
+        return Err(format!("must have at most {CONTROLLER_LEN_MAX} bytes"));
+    }
+    names::domain_prefixed_path(text)
 }
 
 fn read_ingress(
@@ -222,7 +234,7 @@ fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
         notes: Box::default(),
     };
     if let Some(mut spec) = object.need("spec").and_then(|item| item.fields()) {
-        ingress.class = spec.get("ingressClassName").and_then(|item| item.text()).map(Arc::from);
+        ingress.class = spec.get("ingressClassName").and_then(|item| class_name(&item, &meta));
         let default = if is_beta { "backend" } else { "defaultBackend" };
         ingress.default_backend = spec.get(default).map(|item| backend(&item, is_beta));
         let rules = spec.list("rules", LIST_MAX);
@@ -241,27 +253,44 @@ fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
     Some(ingress)
 }
 
+fn class_name(item: &Item<'_>, meta: &Meta<'_>) -> Option<Arc<str>> {
+    let name = item.text()?;
+    item.tolerate_unless(names::dns1123_subdomain);
+    for (key, value) in &meta.annotations {
+        if *key == CLASS_ANNOTATION && value.text() != Some(name) {
+            value.tolerate("must match spec.ingressClassName");
+        }
+    }
+    Some(name.into())
+}
+
 fn addresses(object: &mut Fields<'_>) -> Box<[Box<str>]> {
     let balancer = object.map("status").and_then(|mut status| status.map("loadBalancer"));
-    let entries = balancer.map(|mut it| it.list("ingress", LIST_MAX)).unwrap_or_default();
+    let entries = balancer.map(|mut fields| fields.list("ingress", LIST_MAX)).unwrap_or_default();
     let address = |item: &Item<'_>| {
         let mut fields = item.fields()?;
-        fields.get("ip").or_else(|| fields.get("hostname"))?.text().map(Box::from)
+        fields.non_empty("ip").or_else(|| fields.non_empty("hostname"))?.text().map(Box::from)
     };
     entries.iter().filter_map(address).collect()
 }
 
 fn rule(item: &Item<'_>, is_beta: bool) -> Option<IngressRule> {
+    if item.is_null() {
+        return Some(IngressRule { host: "".into(), paths: Box::default() });
+    }
     let mut fields = item.fields()?;
     let written = fields.get("host").filter(|item| item.text() != Some(""));
     let mut paths = Box::default();
     if let Some(mut http) = fields.map("http") {
         let items = http.need("paths").map(|item| item.list(LIST_MAX)).unwrap_or_default();
+        if items.is_empty() {
+            http.tolerate("paths", "must not be empty");
+        }
         paths = items.iter().filter_map(|item| path(item, is_beta)).collect();
         http.finish();
     }
     let host = match written {
-        Some(item) => item.name(host),
+        Some(item) => rule_host(&item),
         // A misspelled `host` must not make the rule match all hosts.
         None => (!fields.has_unknown()).then(|| "".into()),
     };
@@ -269,11 +298,22 @@ fn rule(item: &Item<'_>, is_beta: bool) -> Option<IngressRule> {
     Some(IngressRule { host: host?, paths })
 }
 
-fn host(text: &str) -> Result<(), String> {
-    if text.parse::<IpAddr>().is_ok() {
-        return Err("must be a DNS name, not an IP address".into());
-    }
-    names::dns1123_subdomain(text.strip_prefix("*.").unwrap_or(text))
+fn rule_host(item: &Item<'_>) -> Option<Arc<str>> {
+    let not_an_address = |text: &str| match text.parse::<IpAddr>() {
+        Ok(_) => Err("must be a DNS name, not an IP address".to_owned()),
+        Err(_) => Ok(()),
+    };
+    item.checked(not_an_address)?;
+    item.tolerate_unless(|text| not_an_address(&names::canonical_address(text)));
+    host(item)
+}
+
+fn host(item: &Item<'_>) -> Option<Arc<str>> {
+    let host =
+        item.name(|text| names::dns1123_subdomain(text.strip_prefix("*.").unwrap_or(text)))?;
+    // The wildcard counts toward the length.
+    item.tolerate_unless(|text| names::dns1123_subdomain(&text.replace('*', "a")));
+    Some(host)
 }
 
 fn path(item: &Item<'_>, is_beta: bool) -> Option<IngressPath> {
@@ -297,7 +337,12 @@ fn path(item: &Item<'_>, is_beta: bool) -> Option<IngressPath> {
         _ => Ok(Box::from(text)),
     };
     let path = match fields.get("path").filter(|item| item.text() != Some("")) {
-        Some(item) => item.checked(check),
+        Some(item) => {
+            if kind != PathType::ImplementationSpecific {
+                item.tolerate_unless(normalized_path);
+            }
+            item.checked(check)
+        }
         None if fields.has_unknown() => None,
         None if kind == PathType::ImplementationSpecific => Some("/".into()),
         None => {
@@ -309,11 +354,31 @@ fn path(item: &Item<'_>, is_beta: bool) -> Option<IngressPath> {
     Some(IngressPath { path: path?, kind, backend })
 }
 
+/// Validates that an Exact or Prefix path has nothing that URL normalization would change.
+fn normalized_path(path: &str) -> Result<(), String> {
+    let has_dots = path.split('/').any(|segment| matches!(segment, "." | ".."));
+    if has_dots || ["//", "%2f", "%2F"].iter().any(|sequence| path.contains(sequence)) {
+        return Err("must not contain '//', '%2F' or a '.' or '..' segment".into());
+    }
+    Ok(())
+}
+
 fn backend(item: &Item<'_>, is_beta: bool) -> IngressBackend {
     let Some(mut fields) = item.fields() else { return IngressBackend::Unusable };
     let backend = match fields.get("resource") {
         Some(resource) => {
             resource.note("only Service backends are served; requests get 503");
+            if let Some(service) = fields.get(if is_beta { "serviceName" } else { "service" }) {
+                service.refuse("Forbidden: may not be combined with resource");
+            }
+            let is_complete = |item: &Item<'_>| {
+                item.fields().is_some_and(|mut fields| {
+                    fields.non_empty("kind").is_some() && fields.non_empty("name").is_some()
+                })
+            };
+            if resource.alone(is_complete) != Some(true) {
+                resource.tolerate("must have a kind and a name");
+            }
             None
         }
         None if is_beta => {
@@ -334,19 +399,19 @@ fn service(item: &Item<'_>) -> Option<IngressBackend> {
     let port = fields.need("port");
     fields.finish();
     let mut fields = port?.fields()?;
-    let backend = match (fields.get("number"), fields.get("name")) {
-        (Some(number), None) => {
-            number.port().zip(name).map(|(port, name)| IngressBackend::Number(name, port))
-        }
-        (None, Some(port)) => port
-            .name(names::dns1123_label)
-            .zip(name)
-            .map(|(port, name)| IngressBackend::Name(name, port)),
-        (Some(_), Some(_)) | (None, None) => {
-            fields.refuse("number", "Invalid value: specify either name or number");
-            None
-        }
-    };
+    let backend =
+        match (fields.get("number").filter(|item| !item.is_zero()), fields.non_empty("name")) {
+            (Some(number), None) => {
+                number.port().zip(name).map(|(port, name)| IngressBackend::Number(name, port))
+            }
+            (None, Some(port)) => {
+                port_name(&port).zip(name).map(|(port, name)| IngressBackend::Name(name, port))
+            }
+            (Some(_), Some(_)) | (None, None) => {
+                fields.refuse("number", "Invalid value: specify either name or number");
+                None
+            }
+        };
     fields.finish();
     backend
 }
@@ -354,16 +419,24 @@ fn service(item: &Item<'_>) -> Option<IngressBackend> {
 /// Reads a `servicePort`, which is a number or a name.
 fn at_port(service: Arc<str>, port: &Item<'_>) -> Option<IngressBackend> {
     Some(match port.is_text() {
-        true => IngressBackend::Name(service, port.name(names::dns1123_label)?),
+        true => IngressBackend::Name(service, port_name(port)?),
         false => IngressBackend::Number(service, port.port()?),
     })
 }
 
+fn port_name(item: &Item<'_>) -> Option<Arc<str>> {
+    // A Service may give its port a longer name than an Ingress may refer to.
+    item.name(names::dns1123_label).inspect(|_| item.tolerate_unless(names::port_name))
+}
+
 fn tls(item: &Item<'_>) -> Option<IngressTls> {
+    if item.is_null() {
+        return Some(IngressTls { hosts: Box::default(), secret: None });
+    }
     let mut fields = item.fields()?;
-    let hosts = fields.list("hosts", LIST_MAX).iter().filter_map(|item| item.name(host)).collect();
+    let hosts = fields.list("hosts", LIST_MAX).iter().filter_map(host).collect();
     let secret = fields.get("secretName").filter(|item| item.text() != Some(""));
-    let secret = secret.and_then(|item| item.name(names::dns1123_subdomain));
+    let secret = secret.and_then(|item| item.lenient(|item| item.name(names::dns1123_subdomain)));
     fields.finish();
     Some(IngressTls { hosts, secret })
 }

@@ -10,13 +10,16 @@ use crate::cluster::object::ObjectName;
 /// The namespace of objects that specify none.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
+/// Maximum total size of the annotations' keys and values in bytes (`TotalAnnotationSizeLimitB`).
+const ANNOTATIONS_LEN_MAX: usize = 256 << 10;
+
 /// The supported `metadata` fields.
 #[derive(Debug)]
 pub(super) struct Meta<'n> {
     pub(super) name: Arc<str>,
     pub(super) namespace: Arc<str>,
     pub(super) labels: Labels,
-    /// Annotations with string values. Keys are not validated.
+    /// Annotations with string values. Keys may be invalid.
     pub(super) annotations: Vec<(&'n str, Item<'n>)>,
     pub(super) terminating: bool,
 }
@@ -77,10 +80,25 @@ pub(super) fn meta<'n>(
         item.text()?;
         Some((entry.key.as_str(), item))
     });
-    let annotations = annotations.collect();
+    let annotations: Vec<_> = annotations.collect();
+    check_annotations(&fields, &annotations);
     let terminating = fields.get("deletionTimestamp").is_some();
     fields.finish();
     Some(Meta { name: name?, namespace: namespace?, labels, annotations, terminating })
+}
+
+/// Warns about violations of `ValidateAnnotations`.
+fn check_annotations(metadata: &Fields<'_>, annotations: &[(&str, Item<'_>)]) {
+    let mut len = 0;
+    for (key, item) in annotations {
+        if let Err(why) = names::qualified_name(&key.to_ascii_lowercase()) {
+            item.tolerate(format!("the key {why}"));
+        }
+        len += key.len() + item.text().map_or(0, str::len);
+    }
+    if len > ANNOTATIONS_LEN_MAX {
+        metadata.tolerate("annotations", &format!("must have at most {ANNOTATIONS_LEN_MAX} bytes"));
+    }
 }
 
 /// Reads a map of labels.

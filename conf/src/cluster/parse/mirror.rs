@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::meta::meta;
 use super::reader::{Fields, Item};
-use super::service::is_proxied;
+use super::service::{is_proxied, port_protocol};
 use super::slice::{ports, target};
 use crate::cluster::names;
 use crate::cluster::object::{EndpointSlice, Hints, IpFamily, ObjectName, SliceEndpoint};
@@ -42,10 +42,17 @@ pub(super) fn slices(root: &Item<'_>) -> Option<Vec<EndpointSlice>> {
             let items = items.iter().filter_map(Item::fields);
             all.extend(items.filter_map(|fields| endpoint(fields, ready, &meta.namespace)));
         }
-        for mut port in subset.list("ports", usize::MAX).iter().filter_map(Item::fields) {
-            port.need("port");
+        if all.is_empty() {
+            subset.tolerate("addresses", "a subset needs addresses or notReadyAddresses");
         }
-        let ports = ports(&mut subset);
+        let items = subset.list("ports", usize::MAX);
+        for mut port in items.iter().filter_map(Item::fields) {
+            port.need("port");
+            if items.len() > 1 && port.non_empty("name").is_none() {
+                port.tolerate("name", "a subset with multiple ports must name each port");
+            }
+        }
+        let ports = ports(&mut subset, port_protocol);
         subset.finish();
         let (v4, v6): (Vec<_>, Vec<_>) = all.into_iter().partition(|end| end.address.is_ipv4());
         parts.extend([(IpFamily::V4, v4, ports.clone()), (IpFamily::V6, v6, ports)]);

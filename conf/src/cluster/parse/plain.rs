@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
+use base64::{Engine as _, alphabet};
 use ipnetwork::IpNetwork;
 
 use super::meta::meta;
@@ -21,8 +21,13 @@ const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 /// Maximum size of a Secret in bytes (`MaxSecretSize`).
 const SECRET_LEN_MAX: usize = 1 << 20;
 
-/// Maximum number of addresses per node.
-const ADDRESSES_MAX: usize = 64;
+/// Base64 as the API server decodes it, ignoring the unused bits of the last character.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
+/// Maximum number of addresses per node. Cloud providers list the secondary addresses of all
+/// interfaces.
+const ADDRESSES_MAX: usize = 1000;
 
 /// Maximum number of taints per node.
 const TAINTS_MAX: usize = 1000;
@@ -55,9 +60,12 @@ pub(super) fn node(object: &mut Fields<'_>) -> Option<Arc<Node>> {
         let mut keys = taints.iter().filter_map(|taint| taint.fields()?.get("key")?.text());
         is_deleted_soon = keys.any(|key| key == DELETED_SOON);
         let ranges = spec.list("podCIDRs", 2);
-        pod_cidrs.extend(ranges.iter().filter_map(|item| item.address(range)));
+        pod_cidrs.extend(ranges.iter().filter_map(range));
+        if matches!(pod_cidrs[..], [first, second] if first.is_ipv4() == second.is_ipv4()) {
+            spec.tolerate("podCIDRs", "at most one CIDR per IP family is allowed");
+        }
         let single = spec.get("podCIDR").filter(|item| item.text() != Some(""));
-        if let Some(single) = single.and_then(|item| item.address(range))
+        if let Some(single) = single.as_ref().and_then(range)
             && pod_cidrs.is_empty()
         {
             pod_cidrs.push(single);
@@ -74,8 +82,8 @@ pub(super) fn node(object: &mut Fields<'_>) -> Option<Arc<Node>> {
                 // Hostnames and DNS names.
                 Some(_) | None => continue,
             };
-            let address = fields.need("address").and_then(|item| item.address(names::address));
-            addresses.extend(address);
+            let Some(address) = fields.need("address") else { continue };
+            addresses.extend(address.lenient(|item| item.address(names::address)));
         }
         for item in status.list("conditions", CONDITIONS_MAX) {
             let Some(mut condition) = item.fields() else { continue };
@@ -101,7 +109,11 @@ pub(super) fn service_cidr(object: &mut Fields<'_>) -> Option<Arc<ServiceCidr>> 
     let mut ranges: Vec<IpNetwork> = Vec::new();
     if let Some(mut spec) = object.map("spec") {
         for item in spec.list("cidrs", 2) {
-            let Some(found) = item.address(range) else { continue };
+            let Some(found) = range(&item) else { continue };
+            item.tolerate_unless(|text| match text == found.to_string() {
+                true => Ok(()),
+                false => Err(format!("must be written as {found}")),
+            });
             if ranges.iter().any(|known| known.is_ipv4() == found.is_ipv4()) {
                 item.refuse("Invalid value: at most one CIDR per IP family is allowed");
             }
@@ -128,8 +140,11 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
             continue;
         }
         // Error messages must not include the secret value.
-        let Some(text) = item.text() else { continue };
-        match STANDARD.decode(text.split_ascii_whitespace().collect::<String>()) {
+        let Some(text) = item.text_or_empty() else { continue };
+        if text.contains([' ', '\t']) {
+            item.tolerate("base64 must not contain spaces or tabs");
+        }
+        match BASE64.decode(text.split_ascii_whitespace().collect::<String>()) {
             Ok(bytes) => {
                 data.insert(entry.key.as_str().into(), bytes.into());
             }
@@ -137,7 +152,7 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
         }
     }
     for (entry, item) in object.get("stringData").map(|item| item.entries()).unwrap_or_default() {
-        match (names::data_key(&entry.key), item.text()) {
+        match (names::data_key(&entry.key), item.text_or_empty()) {
             (Err(why), _) => item.refuse(format!("Invalid key: {why}")),
             (Ok(()), Some(text)) => {
                 data.insert(entry.key.as_str().into(), text.as_bytes().into());
@@ -151,6 +166,11 @@ pub(super) fn secret(object: &mut Fields<'_>) -> Option<Arc<Secret>> {
             "data",
             format!("Too long: {len} bytes: must have at most {SECRET_LEN_MAX} bytes"),
         );
+    }
+    if kind == Some("kubernetes.io/tls")
+        && !(data.contains_key("tls.crt") && data.contains_key("tls.key"))
+    {
+        object.tolerate("data", "a Secret of type kubernetes.io/tls needs tls.crt and tls.key");
     }
     let meta = meta?;
     Some(Arc::new(Secret { id: meta.id(), kind: kind.unwrap_or("Opaque").into(), data }))

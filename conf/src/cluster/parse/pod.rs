@@ -1,14 +1,15 @@
 //! The networking fields of v1 Pod. Other fields are left to the kubelet and not validated.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Origin;
 use super::meta::{labels as labels_of, meta};
 use super::reader::{Fields, Item};
-use super::service::PROTOCOLS;
+use super::service::port_protocol;
 use crate::cluster::names;
-use crate::cluster::object::{ContainerPort, Pod, Protocol};
+use crate::cluster::object::{ContainerPort, Pod};
 
 /// Maximum number of containers per pod. Kubernetes limits only the object size.
 const CONTAINERS_MAX: usize = 1000;
@@ -96,12 +97,15 @@ fn spec_of(spec: &mut Fields<'_>) -> Spec {
 }
 
 fn container_ports(container: &mut Fields<'_>, ports: &mut Vec<ContainerPort>) {
+    let mut seen = BTreeSet::new();
     for item in container.list("ports", PORTS_MAX) {
         let Some(mut fields) = item.fields() else { continue };
         let name = fields.get("name").filter(|item| item.text() != Some(""));
         let name = name.map_or_else(|| Some("".into()), |item| item.name(names::port_name));
-        let protocol =
-            fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
+        if name.as_ref().is_some_and(|name| !name.is_empty() && !seen.insert(Arc::clone(name))) {
+            fields.tolerate("name", "must be unique in the container");
+        }
+        let protocol = port_protocol(&mut fields);
         let port = fields.need("containerPort").and_then(|item| item.port());
         let host_port = fields.get("hostPort").and_then(|item| {
             let port = u16::try_from(item.integer(0, 65_535)?).ok().filter(|port| *port != 0)?;
@@ -132,6 +136,9 @@ fn status_of(status: &mut Fields<'_>) -> Status {
     for item in status.list("podIPs", 2) {
         let ip = item.fields().and_then(|mut fields| fields.get("ip"));
         found.addresses.extend(ip.and_then(address));
+    }
+    if matches!(found.addresses[..], [first, second] if first.is_ipv4() == second.is_ipv4()) {
+        status.tolerate("podIPs", "at most one address per IP family is allowed");
     }
     let single = status.get("podIP").filter(|item| item.text() != Some(""));
     if let Some(single) = single.and_then(address)

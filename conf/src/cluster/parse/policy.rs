@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use super::meta::{labels, meta};
+use super::meta::meta;
 use super::reader::{Fields, Item};
 use super::service::PROTOCOLS;
-use crate::cluster::labels::{LabelSelector, Operator, Requirement};
+use crate::cluster::labels::{LabelSelector, Labels, Operator, Requirement};
 use crate::cluster::names;
 use crate::cluster::object::Protocol;
 use crate::cluster::policy::{
@@ -186,11 +186,21 @@ pub(super) fn cidr(text: &str) -> Result<IpNetwork, String> {
 /// A `LabelSelector`, by the rules of `ValidateLabelSelector` in `k8s.io/apimachinery`.
 pub(super) fn selector(item: &Item<'_>) -> LabelSelector {
     let Some(mut fields) = item.fields() else { return LabelSelector::default() };
-    let labels = fields.get("matchLabels").map(|item| labels(&item)).unwrap_or_default();
+    let labels = fields.get("matchLabels").map(|item| match_labels(&item)).unwrap_or_default();
     let expressions = fields.list("matchExpressions", PORTS_MAX);
     let expressions = expressions.iter().filter_map(requirement).collect();
     fields.finish();
     LabelSelector { labels, expressions }
+}
+
+fn match_labels(item: &Item<'_>) -> Labels {
+    let pairs = item.entries().into_iter().filter_map(|(entry, item)| {
+        let (key, value) = (entry.key.as_str(), item.text_or_empty()?);
+        let is_usable = item.check_selected(key, names::qualified_name)
+            && item.check_selected(value, names::label_value);
+        is_usable.then_some((key, value))
+    });
+    pairs.collect()
 }
 
 fn requirement(item: &Item<'_>) -> Option<Requirement> {
@@ -202,7 +212,7 @@ fn requirement(item: &Item<'_>) -> Option<Requirement> {
         DoesNotExist,
     }
     let mut fields = item.fields()?;
-    let key = fields.need("key").and_then(|item| item.name(names::qualified_name));
+    let key = fields.need("key").and_then(|item| item.selected_name(names::qualified_name));
     let word = fields.need("operator").and_then(|item| {
         item.one_of(&[
             ("In", Word::In),
@@ -213,7 +223,7 @@ fn requirement(item: &Item<'_>) -> Option<Requirement> {
     });
     let values = fields.list("values", PORTS_MAX);
     let values: Box<[Arc<str>]> =
-        values.iter().filter_map(|item| item.name(names::label_value)).collect();
+        values.iter().filter_map(|item| item.selected_name(names::label_value)).collect();
     let is_given = fields.get("values").is_some_and(|item| !item.is_empty_list());
     match word {
         Some(Word::In | Word::NotIn) if !is_given => {

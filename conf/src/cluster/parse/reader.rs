@@ -52,6 +52,13 @@ impl Report {
         }
     }
 
+    fn tolerate(&self, line: usize, field: String, reason: &str) {
+        if self.origin == Origin::File {
+            let reason = format!("invalid in Kubernetes: {reason}");
+            self.notes.borrow_mut().push(FieldProblem { line, field, reason });
+        }
+    }
+
     pub(crate) fn finish(self) -> Findings {
         let mut problems = self.problems.into_inner();
         problems.sort();
@@ -79,6 +86,19 @@ impl<'n> Item<'n> {
     pub(crate) fn note(&self, reason: impl Into<String>) {
         let (line, field) = (self.node.line, self.path.clone());
         self.report.notes.borrow_mut().push(FieldProblem { line, field, reason: reason.into() });
+    }
+
+    /// Warns about a value in a file that an API server would reject. It is not an error because
+    /// earlier releases accept it, and an upgrade must not remove an object that works.
+    pub(crate) fn tolerate(&self, reason: impl AsRef<str>) {
+        self.report.tolerate(self.node.line, self.path.clone(), reason.as_ref());
+    }
+
+    /// Like [`Item::tolerate`], if this is a string that fails `check`.
+    pub(crate) fn tolerate_unless(&self, check: impl Fn(&str) -> Result<(), String>) {
+        if let Some(Err(why)) = self.node.as_text().map(check) {
+            self.tolerate(why);
+        }
     }
 
     /// Records the line number for errors that are detected later.
@@ -132,6 +152,11 @@ impl<'n> Item<'n> {
         }
     }
 
+    /// Reads a value of a string map, in which the API server decodes null as an empty string.
+    pub(crate) fn text_or_empty(&self) -> Option<&'n str> {
+        if self.is_null() { Some("") } else { self.text() }
+    }
+
     /// Reads a string and validates it with `check`, whose error is appended to the message.
     pub(crate) fn checked<T>(&self, check: impl Fn(&'n str) -> Result<T, String>) -> Option<T> {
         let text = self.text()?;
@@ -148,13 +173,33 @@ impl<'n> Item<'n> {
     pub(crate) fn address<T>(&self, check: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         self.checked(|text| match self.report.origin {
             Origin::File => check(text),
-            Origin::Api => check(&names::canonical_address(text)),
+            Origin::Api => check(&names::canonical_address(text.trim())),
         })
     }
 
     /// Reads a name and validates it with `check`.
     pub(crate) fn name(&self, check: fn(&str) -> Result<(), String>) -> Option<Arc<str>> {
         self.checked(|text| check(text).map(|()| Arc::from(text)))
+    }
+
+    /// Validates a label or port name that an object selects. An API server may not have validated
+    /// it. Such a name matches nothing, so it is kept with a warning. Returns whether it is usable.
+    pub(crate) fn check_selected(&self, text: &str, check: fn(&str) -> Result<(), String>) -> bool {
+        let Err(why) = check(text) else { return true };
+        let reason = format!("Invalid value: {:?}: {why}", shorten(text));
+        // An empty port name would select the unnamed ports.
+        let is_kept = self.report.origin == Origin::Api && !text.is_empty();
+        if is_kept {
+            self.note(reason);
+        } else {
+            self.refuse(reason);
+        }
+        is_kept
+    }
+
+    /// Reads a name and validates it with [`Item::check_selected`].
+    pub(crate) fn selected_name(&self, check: fn(&str) -> Result<(), String>) -> Option<Arc<str>> {
+        self.text().filter(|text| self.check_selected(text, check)).map(Arc::from)
     }
 
     /// Reads an integer in `min..=max`.
@@ -181,6 +226,10 @@ impl<'n> Item<'n> {
 
     pub(crate) fn is_text(&self) -> bool {
         matches!(self.node.value, Value::Text(_))
+    }
+
+    pub(crate) fn is_zero(&self) -> bool {
+        self.node.value == Value::Whole(0)
     }
 
     pub(crate) fn is_null(&self) -> bool {
@@ -290,6 +339,11 @@ impl<'n> Fields<'n> {
         Some(Item { node: &entry.value, path: self.path_of(name), report: self.report })
     }
 
+    /// Returns a field for which the API server also treats an empty string as absent.
+    pub(crate) fn non_empty(&mut self, name: &'static str) -> Option<Item<'n>> {
+        self.get(name).filter(|item| item.node.as_text() != Some(""))
+    }
+
     /// Returns a required field, reporting an error if it is absent.
     pub(crate) fn need(&mut self, name: &'static str) -> Option<Item<'n>> {
         let found = self.get(name);
@@ -314,6 +368,13 @@ impl<'n> Fields<'n> {
         let entry = self.entries.iter().find(|entry| entry.key == name);
         let line = entry.map_or(self.line, |entry| entry.value.line);
         self.report.refuse(line, self.path_of(name), reason);
+    }
+
+    /// Like [`Item::tolerate`], for a field that need not be present.
+    pub(crate) fn tolerate(&self, name: &str, reason: &str) {
+        let entry = self.entries.iter().find(|entry| entry.key == name);
+        let line = entry.map_or(self.line, |entry| entry.value.line);
+        self.report.tolerate(line, self.path_of(name), reason);
     }
 
     /// Marks fields as valid but unused by Weft.

@@ -44,7 +44,7 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
     let status = status(object);
     let mut spec = object.need("spec")?.fields()?;
 
-    let kind = spec.get("type").map_or(Some(ServiceType::ClusterIp), |item| {
+    let kind = spec.non_empty("type").map_or(Some(ServiceType::ClusterIp), |item| {
         item.place();
         item.one_of(&[
             ("ClusterIP", ServiceType::ClusterIp),
@@ -67,7 +67,7 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
     };
     let selector = spec.get("selector").map(|item| labels(&item)).unwrap_or_default();
     let external_name = external_name(&mut spec, kind);
-    let external_policy = spec.get("externalTrafficPolicy").and_then(|item| {
+    let external_policy = spec.non_empty("externalTrafficPolicy").and_then(|item| {
         let policy = item.one_of(&POLICIES)?;
         if !is_external {
             item.refuse("Forbidden: may only be set for externally accessible Services");
@@ -87,6 +87,11 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
 
     let meta = meta?;
     for (key, item) in &meta.annotations {
+        if *key == "service.beta.kubernetes.io/load-balancer-source-ranges"
+            && load_balancer.source_ranges.is_empty()
+        {
+            item.note("does not restrict clients; set spec.loadBalancerSourceRanges instead");
+        }
         if ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"]
             .contains(key)
             && !item.text().is_some_and(|mode| mode.eq_ignore_ascii_case("disabled"))
@@ -141,6 +146,9 @@ fn cluster_ip(spec: &mut Fields<'_>, kind: ServiceType) -> ClusterIp {
     {
         first.refuse("Invalid value: must match spec.clusterIP");
         return ClusterIp::Auto;
+    }
+    if let (None, Some(first)) = (&single, list.first()) {
+        first.tolerate("requires spec.clusterIP");
     }
     let items: Vec<_> = if list.is_empty() { single.into_iter().collect() } else { list };
     if items.iter().any(|item| item.text() == Some("None")) {
@@ -254,8 +262,7 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
                 Some("".into())
             }
         };
-        let protocol =
-            fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
+        let protocol = port_protocol(&mut fields);
         let port = fields.need("port").and_then(|item| {
             let port = item.port()?;
             if let Some(protocol) = protocol
@@ -265,7 +272,7 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
             }
             Some(port)
         });
-        let target = match fields.get("targetPort") {
+        let target = match fields.non_empty("targetPort").filter(|item| !item.is_zero()) {
             Some(item) if item.is_text() => item.name(names::port_name).map(TargetPort::Name),
             Some(item) => item.port().map(TargetPort::Number),
             None => port.map(TargetPort::Number),
@@ -276,10 +283,13 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
             let node_port = u16::try_from(node_port).ok().filter(|port| *port != 0)?;
             match kind {
                 ServiceType::NodePort | ServiceType::LoadBalancer => {}
-                ServiceType::ClusterIp | ServiceType::ExternalName => item.refuse(format!(
-                    "Forbidden: may not be set when type is {}; set spec.type to NodePort",
-                    kind.as_str()
-                )),
+                ServiceType::ClusterIp => item.refuse(
+                    "Forbidden: may not be set when type is ClusterIP; set spec.type to NodePort",
+                ),
+                ServiceType::ExternalName => {
+                    item.note("ignored for Services of type ExternalName");
+                    return None;
+                }
             }
             if let Some(protocol) = protocol
                 && !node_ports_seen.insert((protocol, node_port))
@@ -300,11 +310,16 @@ fn ports(spec: &mut Fields<'_>, kind: ServiceType, is_headless: bool) -> Vec<Ser
     ports
 }
 
+/// Reads the `protocol` of a Service, container or Endpoints port, which is TCP if empty.
+pub(super) fn port_protocol(port: &mut Fields<'_>) -> Option<Protocol> {
+    port.non_empty("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS))
+}
+
 fn external_ips(spec: &mut Fields<'_>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for item in spec.list("externalIPs", PORTS_MAX) {
         item.place();
-        if let Some(address) = item.address(names::reachable_address)
+        if let Some(address) = item.lenient(|item| item.address(names::reachable_address))
             && !addresses.contains(&address)
         {
             addresses.push(address);
@@ -321,21 +336,23 @@ fn external_name(spec: &mut Fields<'_>, kind: ServiceType) -> Option<Arc<str>> {
         }
         return None;
     }
-    spec.need("externalName")?.checked(|text| {
+    let check = |text: &str| {
         let name = text.strip_suffix('.').unwrap_or(text);
-        names::dns_name(name)?;
-        Ok(Arc::from(name))
-    })
+        names::dns_name(name).map(|()| Arc::from(name))
+    };
+    spec.need("externalName")?.lenient(|item| item.checked(check))
 }
 
 fn affinity(spec: &mut Fields<'_>) -> Option<u32> {
     let wanted = spec
-        .get("sessionAffinity")
+        .non_empty("sessionAffinity")
         .and_then(|item| item.one_of(&[("None", false), ("ClientIP", true)]));
     let mut timeout = None;
     if let Some(item) = spec.get("sessionAffinityConfig") {
         if wanted != Some(true) {
-            item.refuse("Forbidden: may only be set when sessionAffinity is ClientIP");
+            // The API server drops the field before it validates the Service.
+            item.note("ignored unless sessionAffinity is ClientIP");
+            return None;
         }
         if let Some(mut fields) = item.fields() {
             if let Some(mut client) = fields.map("clientIP") {
@@ -376,7 +393,7 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
         if !items.is_empty() {
             only(&item);
         }
-        items.iter().filter_map(|item| item.address(range)).collect::<Vec<_>>()
+        items.iter().filter_map(range).collect::<Vec<_>>()
     });
     let node_ports = spec.get("allocateLoadBalancerNodePorts").and_then(|item| {
         only(&item);
@@ -391,8 +408,14 @@ fn load_balancer(spec: &mut Fields<'_>, kind: ServiceType, ingress: Vec<IpAddr>)
     }
 }
 
-/// Parses a CIDR. Host bits are ignored, as in kube-proxy.
-pub(super) fn range(text: &str) -> Result<IpNetwork, String> {
+/// Reads a CIDR. Host bits are ignored, as in kube-proxy.
+pub(super) fn range(item: &Item<'_>) -> Option<IpNetwork> {
+    let range = item.address(parse_range)?;
+    item.tolerate_unless(|text| super::policy::cidr(text.trim()).map(drop));
+    Some(range)
+}
+
+fn parse_range(text: &str) -> Result<IpNetwork, String> {
     let text = text.trim();
     let range: IpNetwork = match text.split_once('/') {
         Some(_) => {
@@ -433,7 +456,7 @@ fn status(object: &mut Fields<'_>) -> Vec<IpAddr> {
         let Some(mut fields) = item.fields() else { continue };
         // A proxying load balancer terminates connections, so traffic for its IP must reach it.
         let is_proxy = fields.get("ipMode").is_some_and(|item| item.text() == Some("Proxy"));
-        let address = fields.get("ip").and_then(|item| item.address(names::address));
+        let address = fields.non_empty("ip").and_then(|item| item.address(names::address));
         addresses.extend(address.filter(|_| !is_proxy));
     }
     addresses

@@ -6,8 +6,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::meta::meta;
+use super::policy::protocol;
 use super::reader::{Fields, Item};
-use super::service::{PROTOCOLS, is_proxied};
+use super::service::is_proxied;
 use crate::cluster::names;
 use crate::cluster::object::{
     EndpointSlice, Hints, IpFamily, ObjectName, Protocol, SliceEndpoint, SlicePort,
@@ -51,7 +52,7 @@ pub(super) fn slice(object: &mut Fields<'_>) -> Option<Arc<EndpointSlice>> {
     let namespace = meta.as_ref().map(|meta| Arc::clone(&meta.namespace)).unwrap_or_default();
     let items = object.list("endpoints", ENDPOINTS_MAX);
     let endpoints = items.iter().filter_map(|item| endpoint(item, family, &namespace)).collect();
-    let ports = ports(object);
+    let ports = ports(object, protocol);
     let meta = meta?;
     Some(Arc::new(EndpointSlice {
         id: meta.id(),
@@ -77,11 +78,11 @@ fn endpoint(
         }
         items
     });
-    let addresses: Vec<IpAddr> = items
+    let addresses: Vec<Option<IpAddr>> = items
         .iter()
         .flatten()
-        .filter_map(|item| {
-            let address = item.address(names::reachable_address)?;
+        .map(|item| {
+            let address = item.lenient(|item| item.address(names::reachable_address))?;
             if let Some(family) = family
                 && IpFamily::of(address) != family
             {
@@ -103,7 +104,10 @@ fn endpoint(
         conditions.finish();
     }
     let ready = ready.unwrap_or(true);
-    let hostname = fields.get("hostname").filter(|item| item.text() != Some(""));
+    let hostname = fields.non_empty("hostname");
+    if let (None, Some(empty)) = (&hostname, fields.get("hostname")) {
+        empty.tolerate("must not be empty");
+    }
     let hostname = hostname.and_then(|item| item.name(names::dns1123_label));
     let node = fields.get("nodeName").and_then(|item| item.name(names::dns1123_subdomain));
     let zone =
@@ -117,7 +121,7 @@ fn endpoint(
     let pod = fields.get("targetRef").and_then(|item| target(&item, namespace));
     fields.finish();
     Some(SliceEndpoint {
-        address: *addresses.first()?,
+        address: (*addresses.first()?)?,
         ready,
         serving: serving.unwrap_or(ready),
         terminating: terminating.unwrap_or(false),
@@ -138,11 +142,12 @@ fn places(
     let mut places = BTreeSet::new();
     for item in hints.list(field, HINTS_MAX) {
         let Some(mut fields) = item.fields() else { continue };
-        if let Some(item) = fields.need("name")
-            && let Some(name) = item.name(check)
+        // A missing name is the empty string, which is a valid zone.
+        let item = if check("").is_ok() { fields.get("name") } else { fields.need("name") };
+        if let Some(name) = item.map_or_else(|| Some("".into()), |item| item.name(check))
             && !places.insert(Arc::clone(&name))
         {
-            item.refuse(format!("Duplicate value: {name:?}"));
+            fields.refuse("name", format!("Duplicate value: {name:?}"));
         }
         fields.finish();
     }
@@ -163,7 +168,10 @@ pub(super) fn target(item: &Item<'_>, namespace: &Arc<str>) -> Option<ObjectName
     name.filter(|name| is_pod && !name.is_empty()).map(|name| ObjectName::new(namespace, name))
 }
 
-pub(super) fn ports(object: &mut Fields<'_>) -> Vec<SlicePort> {
+pub(super) fn ports(
+    object: &mut Fields<'_>,
+    read_protocol: fn(&mut Fields<'_>) -> Option<Protocol>,
+) -> Vec<SlicePort> {
     let mut seen = BTreeSet::new();
     let mut ports = Vec::new();
     for item in object.list("ports", PORTS_MAX) {
@@ -173,8 +181,7 @@ pub(super) fn ports(object: &mut Fields<'_>) -> Vec<SlicePort> {
             Some(item) => item.name(names::dns1123_label),
             None => Some("".into()),
         };
-        let protocol =
-            fields.get("protocol").map_or(Some(Protocol::Tcp), |item| item.one_of(&PROTOCOLS));
+        let protocol = read_protocol(&mut fields);
         let port = fields.get("port").and_then(|item| item.lenient(|item| item.port()));
         let app_protocol =
             fields.get("appProtocol").and_then(|item| item.name(names::qualified_name));

@@ -329,11 +329,6 @@ fn rejects_invalid_services() {
                  86401: must be between 1 and 86400, inclusive"],
         ),
         (
-            "ports: [{port: 80}]\nsessionAffinityConfig: {clientIP: {timeoutSeconds: 5}}",
-            &["7: {web}: spec.sessionAffinityConfig: Forbidden: may only be set when \
-                 sessionAffinity is ClientIP"],
-        ),
-        (
             "ports: [{port: 80}]\nloadBalancerSourceRanges: [10.0.0.0/8]",
             &["7: {web}: spec.loadBalancerSourceRanges: Forbidden: may only be set when type is \
                  LoadBalancer"],
@@ -474,6 +469,24 @@ metadata: {name: web}
             "9: HTTPRoute web: Gateway API is not supported; use an Ingress",
         ]
     );
+}
+
+#[test]
+fn empty_service_fields_get_their_defaults() {
+    let empty = "type: ''\nsessionAffinity: ''\nexternalTrafficPolicy: ''\n\
+                 sessionAffinityConfig: {clientIP: {timeoutSeconds: 5}}\n\
+                 ports: [{port: 80, targetPort: 0, protocol: ''}]";
+    assert_eq!(service(empty), service("ports: [{port: 80}]"));
+}
+
+#[test]
+fn source_ranges_annotation_gets_a_warning() {
+    let key = "service.beta.kubernetes.io/load-balancer-source-ranges";
+    let text = spec("type: LoadBalancer\nports: [{port: 80}]")
+        .replace("name: web", &format!("name: web\n  annotations: {{{key}: 10.0.0.0/8}}"));
+    let manifests = parse(&text);
+    let [note] = &manifests.accepted[0].notes[..] else { panic!("{manifests:?}") };
+    assert!(note.reason.starts_with("does not restrict clients"), "{note}");
 }
 
 #[test]
