@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use conf::cluster::parse::probe::probes;
-use conf::cluster::parse::{documents, parse};
+use conf::cluster::parse::{documents, parse, parse_for_proxy};
 use conf::cluster::{Change, ClusterState, Object, ObjectKind};
 use overlay::entries::VALUE_LEN_MAX;
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ pub(crate) fn identify(object: &Value, namespace: Option<&str>) -> Result<Object
 pub(crate) fn prepare(request: &ApplyRequest) -> Result<Vec<Submitted>, String> {
     let (mut all, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (file, text) in &request.files {
-        let refused = parse(text).refused;
+        let refused = parse_for_proxy(text).0.refused;
         let problems = refused.iter().flat_map(|it| &it.problems);
         errors.extend(problems.map(|problem| format!("{file}:{}: {problem}", problem.line)));
         for document in if refused.is_empty() { documents(text) } else { Vec::new() } {
@@ -82,16 +82,21 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
         annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     }
     let text = object.to_string();
-    let manifests = parse(&text);
+    let (manifests, http, config_maps) = parse_for_proxy(&text);
     if let Some(problem) = manifests.refused.iter().flat_map(|it| &it.problems).next() {
         return Err(problem.to_string());
     }
-    let is_proxied = ["Ingress", "IngressClass"].contains(&id.kind.as_str());
+    let is_proxied = !http.is_empty() || !config_maps.is_empty();
     if let Some(unused) = manifests.ignored.iter().find(|it| it.pod.is_none() && !is_proxied) {
         return Ok(Submitted { id, object: None, warnings: vec![unused.reason.clone()] });
     }
     if text.len() > VALUE_LEN_MAX {
-        return Err(format!("{id} has {} bytes as JSON; the limit is {VALUE_LEN_MAX}", text.len()));
+        let reason = format!("has {} bytes as JSON; the limit is {VALUE_LEN_MAX}", text.len());
+        // Large ConfigMaps hold an application's files, and must not block its other objects.
+        return match config_maps.is_empty() {
+            true => Err(format!("{id} {reason}")),
+            false => Ok(Submitted { id, object: None, warnings: vec![reason] }),
+        };
     }
     if secret_values(&mut object)
         .any(|(_, value)| value.as_str().is_some_and(|it| it.starts_with(REDACTED)))
@@ -183,4 +188,33 @@ pub(crate) fn redacted(mut object: Value, before: Option<&Value>) -> Value {
             json!(if is_changed { format!("{REDACTED} (changed)") } else { REDACTED.to_owned() });
     }
     object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn prepare_config_map(value: &Value) -> Result<Submitted, String> {
+        let object = json!({
+            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"b": value}
+        });
+        let files = vec![("a.json".to_owned(), object.to_string())];
+        Ok(prepare(&ApplyRequest { files, ..ApplyRequest::default() })?.remove(0))
+    }
+
+    #[test]
+    fn stores_valid_config_maps() {
+        let submitted = prepare_config_map(&json!("true")).unwrap();
+        assert_eq!(submitted.id.key(), "ConfigMap/default/a");
+        assert_eq!(submitted.object.unwrap()["data"], json!({"b": "true"}));
+        let error = prepare_config_map(&json!(true)).unwrap_err();
+        assert!(error.starts_with("a.json:1: data[b]: Invalid type"), "{error}");
+    }
+
+    #[test]
+    fn ignores_oversized_config_maps_with_a_warning() {
+        let submitted = prepare_config_map(&json!("a".repeat(VALUE_LEN_MAX))).unwrap();
+        assert_eq!(submitted.object, None);
+        assert!(submitted.warnings[0].contains("the limit is"), "{:?}", submitted.warnings);
+    }
 }

@@ -12,12 +12,13 @@ use crate::api::applied::ObjectId;
 use crate::applied::is_namespaced;
 
 /// The kinds that can be applied, with their short names.
-const KINDS: [(&str, &str); 21] = [
+const KINDS: [(&str, &str); 22] = [
     ("Service", "svc"),
     ("NetworkPolicy", "netpol"),
     ("Ingress", "ing"),
     ("IngressClass", ""),
     ("Secret", ""),
+    ("ConfigMap", "cm"),
     ("Pod", "po"),
     ("Namespace", "ns"),
     ("Node", "no"),
