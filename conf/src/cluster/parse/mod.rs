@@ -269,7 +269,9 @@ impl Parser {
                     Some(_) => "Invalid value: must be a non-empty string",
                     None => "Required value",
                 };
-                return self.refuse_with(&title, line_of(field), field, reason, policies_in(node));
+                let (line, field) = (line_of(field), field.to_owned());
+                let mistake = FieldProblem { line, field, reason: reason.to_owned() };
+                return self.refuse_untyped(node, api_version, kind, mistake);
             }
         }
         let group = guess::group_of(api_version);
@@ -296,11 +298,7 @@ impl Parser {
             reason,
         });
         match (meant.name, meant.object, mistake) {
-            (ingress::KIND, _, mistake) => {
-                let (found, problems) = ingress::read(node, api_version, mistake);
-                self.http.extend(found.map(|found| HttpObject::Ingress(Arc::new(found))));
-                self.record_for_proxy(title, node.line, problems);
-            }
+            (ingress::KIND, _, mistake) => self.read_ingress(node, api_version, mistake),
             (_, object, Some(FieldProblem { line, field, reason })) => {
                 self.refuse_with(&title, line, &field, &reason, object.map(|kind| (kind, node)));
             }
@@ -352,6 +350,33 @@ impl Parser {
             is_kept: false,
             places: Box::default(),
         }));
+    }
+
+    /// Rejects a document whose `apiVersion` or `kind` is missing or malformed.
+    fn refuse_untyped(
+        &mut self,
+        node: &Node,
+        api_version: &str,
+        kind: &str,
+        mistake: FieldProblem,
+    ) {
+        let kind = match guess::meant(guess::group_of(api_version), kind) {
+            Some(meant) if meant.name == ingress::KIND => {
+                return self.read_ingress(node, api_version, Some(mistake));
+            }
+            Some(meant) => meant.name,
+            None if guess::is_type_name(kind) => kind,
+            // The document may be of any kind, so every consumer must report it.
+            None => "",
+        };
+        let FieldProblem { line, field, reason } = mistake;
+        self.refuse_with(&title_of(node, kind), line, &field, &reason, policies_in(node));
+    }
+
+    fn read_ingress(&mut self, node: &Node, api_version: &str, mistake: Option<FieldProblem>) {
+        let (found, problems) = ingress::read(node, api_version, mistake);
+        self.http.extend(found.map(|found| HttpObject::Ingress(Arc::new(found))));
+        self.record_for_proxy(title_of(node, ingress::KIND), node.line, problems);
     }
 
     fn read_class(&mut self, node: &Node, title: Title) {

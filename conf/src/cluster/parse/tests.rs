@@ -542,6 +542,21 @@ fn mistyped_kinds_are_rejected_under_the_kind_they_mean() {
 }
 
 #[test]
+fn malformed_types_are_rejected_under_a_kind_that_the_proxy_reports() {
+    for (head, kind, ingresses) in [
+        ("apiVersion: networking.k8s.io/v1\nkind: Ｉｎｇｒｅｓｓ", "", 0),
+        ("apiVersion: networking.k8s.io/v1\nkind: 'Ingress '", "Ingress", 1),
+        ("kind: ingress", "Ingress", 1),
+        ("kind: secret", "Secret", 0),
+    ] {
+        let text = format!("{head}\nmetadata: {{name: a}}\nspec: {{rules: [{{host: a}}]}}");
+        let (manifests, http) = parse_with_ingresses(&text);
+        let [refused] = &manifests.refused[..] else { panic!("{manifests:?}") };
+        assert_eq!((refused.title.kind.as_str(), http.len()), (kind, ingresses), "{head}");
+    }
+}
+
+#[test]
 fn similar_kinds_of_other_groups_are_ignored() {
     for (version, kind) in [
         ("config.openshift.io/v1", "Ingress"),
