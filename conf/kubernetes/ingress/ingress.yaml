@@ -83,7 +83,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: proxy
-          image: localhost/weft:0.1.1
+          image: localhost/weft:0.1.2
           imagePullPolicy: Never
           command: [/usr/local/bin/weft, ingress, serve, --kubernetes]
           args:
