@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::args::{OutputArgs, admin_of};
@@ -13,6 +13,7 @@ use super::table::{Table, sanitize};
 use crate::admin::client::Admin;
 use crate::explain::world::Topology;
 use crate::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
+use crate::ingress::RouteArgs;
 use crate::lab::{self, Labs};
 use crate::policy::{Manifests, Pods, read_manifests};
 
@@ -91,13 +92,24 @@ pub(super) struct ExplainArgs {
 
     #[command(flatten)]
     output: OutputArgs,
+
+    #[command(flatten, next_help_heading = "With --url and --manifests")]
+    routes: RouteArgs,
 }
 
 pub(super) fn run(arguments: &ExplainArgs, out: &mut impl Write) -> Result<()> {
+    ensure!(
+        !arguments.routes.is_given() || (arguments.url.is_some() && arguments.manifests.is_some()),
+        "--allow-snippets, --configmap and --default-backend need --url and --manifests"
+    );
     if let Some(url) = &arguments.url {
         let is_default = arguments.socket == Path::new(cni::config::DEFAULT_SOCKET);
         let routes = match &arguments.manifests {
-            Some(path) => Routes::Manifests { path, config: arguments.config.as_deref() },
+            Some(path) => Routes::Manifests {
+                path,
+                config: arguments.config.as_deref(),
+                flags: &arguments.routes,
+            },
             None if is_default => Routes::Socket(Path::new(crate::ingress::admin::DEFAULT_SOCKET)),
             None => Routes::Socket(&arguments.socket),
         };

@@ -13,8 +13,8 @@ use super::offline::configuration;
 use super::table::{Table, sanitize};
 use crate::ingress::explain::{Explanation, UrlQuery, Verdict};
 use crate::ingress::process::{self, ServeArgs};
-use crate::ingress::report::{Report, Support};
-use crate::ingress::{Offline, admin};
+use crate::ingress::report::{Finding, Report, Support};
+use crate::ingress::{Offline, RouteArgs, admin};
 
 /// Route HTTP and HTTPS requests to Services, and check Ingress manifests
 #[derive(Debug, Args)]
@@ -31,13 +31,13 @@ pub(super) struct IngressArgs {
 #[derive(Debug, Subcommand)]
 enum IngressCommand {
     Serve(Box<ServeArgs>),
-    /// Report what Weft does with each annotation of the Ingresses in a directory
+    /// Report what Weft does with each annotation of the Ingresses in a directory, and with each key of ingress-nginx's ConfigMap
     #[command(after_help = "\
 Examples:
   weft ingress check manifests/
-  kubectl get ingress,ingressclass -A -o yaml > all.yaml && weft ingress check all.yaml
+  kubectl get ingress,ingressclass,configmap -A -o yaml > all.yaml && weft ingress check all.yaml
 
-Exit codes: 0 nothing is rejected, 1 an annotation or an Ingress is rejected, 2 usage error.")]
+Exit codes: 0 nothing is rejected, 1 an annotation, a key or an Ingress is rejected, 2 usage error.")]
     Check {
         /// A directory of manifests, or one file
         #[arg(value_name = "DIR")]
@@ -45,6 +45,8 @@ Exit codes: 0 nothing is rejected, 1 an annotation or an Ingress is rejected, 2 
         /// Configuration file with the address ranges [default: built-in defaults]
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
+        #[command(flatten)]
+        routes: RouteArgs,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -69,8 +71,8 @@ pub(super) fn run(arguments: &IngressArgs, out: &mut impl Write) -> Result<ExitC
             let report = admin::list(socket)?;
             output.print(&report, out, |out| show_routes(&report, out))?;
         }
-        IngressCommand::Check { path, config, output } => {
-            let report = read(path, config.as_deref())?.report();
+        IngressCommand::Check { path, config, routes, output } => {
+            let report = read(path, config.as_deref(), routes)?.report();
             output.print(&report, out, |out| show_findings(&report, |_| true, out))?;
             if report.has_rejections() {
                 return Ok(ExitCode::FAILURE);
@@ -80,8 +82,8 @@ pub(super) fn run(arguments: &IngressArgs, out: &mut impl Write) -> Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(path: &Path, config: Option<&Path>) -> Result<Offline> {
-    Offline::read(path, &configuration(config)?).map_err(anyhow::Error::msg)
+fn read(path: &Path, config: Option<&Path>, routes: &RouteArgs) -> Result<Offline> {
+    Offline::read(path, &configuration(config)?, routes).map_err(anyhow::Error::msg)
 }
 
 fn show_findings(
@@ -90,16 +92,13 @@ fn show_findings(
     out: &mut impl Write,
 ) -> io::Result<()> {
     let mut line = |text: String| writeln!(out, "{}", sanitize(&text));
+    for finding in report.configmap.iter().filter(|finding| is_shown(finding.status)) {
+        line(format!("ConfigMap: {}", describe(finding, "all routes for ingress-nginx")))?;
+    }
     for ingress in &report.ingresses {
         let name = &ingress.name;
         for finding in ingress.annotations.iter().filter(|finding| is_shown(finding.status)) {
-            let reason = if finding.reason.is_empty() {
-                String::new()
-            } else {
-                format!(" ({})", finding.reason)
-            };
-            let effect = if finding.blocks { "; its routes return 503" } else { "" };
-            line(format!("{name}: {}: {}{reason}{effect}", finding.annotation, finding.status))?;
+            line(format!("{name}: {}", describe(finding, "its routes")))?;
         }
         ingress.errors.iter().try_for_each(|error| line(format!("{name}: error: {error}")))?;
         ingress
@@ -113,6 +112,14 @@ fn show_findings(
     report.errors.iter().try_for_each(|error| line(format!("error: {error}")))?;
     report.warnings.iter().try_for_each(|warning| line(format!("warning: {warning}")))?;
     line(format!("Ingresses: {}, routes: {}", report.ingresses.len(), report.routes.len()))
+}
+
+/// `closed` names what a blocking finding closes.
+fn describe(finding: &Finding, closed: &str) -> String {
+    let Finding { annotation, status, reason, blocks } = finding;
+    let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+    let effect = if *blocks { format!("; {closed} return 503") } else { String::new() };
+    format!("{annotation}: {status}{reason}{effect}")
 }
 
 fn show_routes(report: &Report, out: &mut impl Write) -> io::Result<()> {
@@ -137,7 +144,7 @@ fn show_routes(report: &Report, out: &mut impl Write) -> io::Result<()> {
 
 /// Where `weft explain --url` takes the routes from.
 pub(super) enum Routes<'a> {
-    Manifests { path: &'a Path, config: Option<&'a Path> },
+    Manifests { path: &'a Path, config: Option<&'a Path>, flags: &'a RouteArgs },
     Socket(&'a Path),
 }
 
@@ -155,11 +162,11 @@ pub(super) fn explain(
         });
         Ok(UrlQuery { url: url.to_owned(), headers: headers.to_vec(), from: from.transpose()? })
     };
-    let (path, config) = match routes {
+    let (path, config, flags) = match routes {
         Routes::Socket(socket) => return admin::explain(socket, &query(&|_| None)?),
-        Routes::Manifests { path, config } => (path, *config),
+        Routes::Manifests { path, config, flags } => (path, *config, flags),
     };
-    let offline = read(path, config)?;
+    let offline = read(path, config, flags)?;
     if !offline.report().errors.is_empty() {
         eprintln!(
             "weft: some manifests are invalid; run `weft ingress check {}` for details",

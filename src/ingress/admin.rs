@@ -103,16 +103,17 @@ impl Collector for Metrics {
         let labels = |route: &str, class: usize| {
             [("route", route.to_owned()), ("status", format!("{}xx", class + 1))]
         };
-        let routed =
-            compiled.served.iter().map(|served| served.source.policy()).flat_map(|policy| {
-                let counts =
-                    policy.responses.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
-                counts
-                    .filter(|(_, count)| *count > 0)
-                    .map(|(class, count)| (labels(&policy.name, class), count))
-            });
+        let policies = compiled.served().map(|served| served.source.policy());
+        let fallback = compiled.table.fallback.iter().map(|route| &route.policy);
+        let routed = policies.chain(fallback).flat_map(|policy| {
+            let counts =
+                policy.responses.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
+            counts
+                .filter(|(_, count)| *count > 0)
+                .map(|(class, count)| (labels(&policy.name, class), count))
+        });
         let unrouted =
-            (3..5).map(|class| (labels("", class), self.sum(|stats| &stats.unrouted[class])));
+            (1..5).map(|class| (labels("", class), self.sum(|stats| &stats.unrouted[class])));
         out.counters(
             "weft_ingress_requests",
             "Requests by Ingress and status class",
@@ -143,9 +144,7 @@ impl Collector for Metrics {
             "Routes in the table",
             compiled.table.routes().count() as f64,
         )?;
-        let problems = compiled.served.iter().flat_map(|served| served.complaints()).count()
-            + compiled.errors.len()
-            + compiled.warnings.len();
+        let problems = compiled.complaints().count();
         out.gauge(
             "weft_ingress_problems",
             "Errors and warnings in `weft ingress list`",

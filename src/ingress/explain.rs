@@ -2,14 +2,18 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, Method, Uri, header};
+use http::{HeaderName, HeaderValue, Uri};
 use serde::{Deserialize, Serialize};
+use tokio_rustls::rustls::pki_types::UnixTime;
 
+use super::message::head::RequestHead;
 use super::report;
-use super::routing::backend::Targets;
-use super::routing::decide::{self, Admitted};
-use super::routing::request::{Reply, Request};
+use super::routing::backend::{Backend, Choice};
+use super::routing::decide::{self, Admitted, Matched};
+use super::routing::reply::Reply;
+use super::routing::request::{Peer, Request};
 use super::routing::table::{Route, Table};
+use super::routing::{respond, select};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct UrlQuery {
@@ -45,97 +49,125 @@ pub(crate) struct Explanation {
 }
 
 pub(super) fn explain(table: &Table, query: &UrlQuery) -> Result<Explanation, String> {
-    let invalid = |why: &str| format!("invalid URL {:?}: {why}", query.url);
-    let mut uri: Uri =
-        query.url.parse().map_err(|error: http::uri::InvalidUri| invalid(&error.to_string()))?;
-    let is_https = match uri.scheme_str().map(str::to_ascii_lowercase).as_deref() {
-        Some("http" | "ws") => false,
-        Some("https" | "wss") => true,
-        Some(_) | None => return Err(invalid("it must start with http:// or https://")),
+    let (head, peer) = parse(query)?;
+    let (mut answer, mut matched) = (Explanation::default(), Matched::default());
+    let (request, result) = match Request::new(&head, &peer, "") {
+        Ok(mut request) => {
+            let result = follow(table, (&mut request, &mut matched), &mut answer);
+            (Some(request), result)
+        }
+        Err(reply) => (None, Err(reply)),
     };
-    let mut headers = HeaderMap::new();
-    for line in &query.headers {
-        let header = line.split_once(':').and_then(|(name, value)| {
-            name.parse::<HeaderName>().ok().zip(value.trim().parse().ok())
-        });
-        let (name, value) =
-            header.ok_or_else(|| format!("invalid header {line:?}: expected 'Name: value'"))?;
-        headers.try_append(name, value).map_err(|_| "too many headers")?;
-    }
-    // As with curl, a Host header overrides the URL's host.
-    if headers.contains_key(header::HOST) {
-        uri = uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
-    }
-    let mut answer = Explanation::default();
-    let request = Request::new(
-        (&Method::GET, &uri, &headers),
-        is_https,
-        query.from.map(|from| from.to_canonical()),
-    );
-    if let Err(reply) = request.and_then(|request| follow(table, &request, &mut answer)) {
-        let location = reply.headers.iter().find(|(name, _)| name == header::LOCATION);
-        answer.location =
-            location.map(|(_, value)| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        answer.verdict = if location.is_some() { Verdict::Redirect } else { Verdict::Reject };
+    if let Err(reply) = result {
+        let (head, _) =
+            respond::generate(&reply, request.as_ref().map(|request| (request, &matched)));
+        answer.location = head.fields.text("location").map(str::to_owned);
+        answer.verdict =
+            if answer.location.is_some() { Verdict::Redirect } else { Verdict::Reject };
         (answer.status, answer.reason) =
             (Some(reply.status.as_u16()), Some(reply.reason.into_owned()));
     }
     Ok(answer)
 }
 
-fn follow(table: &Table, request: &Request<'_>, answer: &mut Explanation) -> Result<(), Reply> {
-    let (policy, admitted) = decide::admit(table, request);
-    answer.route = policy.as_ref().map(|policy| policy.name.to_string());
-    if request.is_https && table.certificate(&request.host).is_none() {
+fn parse(query: &UrlQuery) -> Result<(RequestHead, Peer), String> {
+    let invalid = |why: &str| format!("invalid URL {:?}: {why}", query.url);
+    let uri: Uri =
+        query.url.parse().map_err(|error: http::uri::InvalidUri| invalid(&error.to_string()))?;
+    let is_tls = match uri.scheme_str().map(str::to_ascii_lowercase).as_deref() {
+        Some("http" | "ws") => false,
+        Some("https" | "wss") => true,
+        Some(_) | None => return Err(invalid("it must start with http:// or https://")),
+    };
+    let target = super::routing::request::with_query(uri.path(), uri.query());
+    let mut head = RequestHead { target, ..RequestHead::default() };
+    for line in &query.headers {
+        let is_valid = |(name, value): &(&str, &str)| {
+            name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok()
+        };
+        let header = line.split_once(':').filter(is_valid);
+        let (name, value) =
+            header.ok_or_else(|| format!("invalid header {line:?}: expected 'Name: value'"))?;
+        head.fields.append(name, value.trim());
+    }
+    // As with curl, a Host header overrides the URL's host.
+    if !head.fields.contains("host") {
+        head.fields.append("Host", uri.authority().map_or("", |authority| authority.as_str()));
+    }
+    Ok((head, Peer::new(query.from.map(|from| from.to_canonical()), is_tls)))
+}
+
+fn follow<'t>(
+    table: &'t Table,
+    (request, matched): (&mut Request<'t>, &mut Matched<'t>),
+    answer: &mut Explanation,
+) -> Result<(), Reply> {
+    let server = table.server(&request.host).filter(|_| request.peer.is_tls);
+    if let Some((route, verdict)) =
+        server.and_then(|server| decide::pass_through(server, request.client))
+    {
+        answer.notes.push("the TLS connection is passed through to the backend".into());
+        answer.route = Some(route.policy.name.to_string());
+        verdict?;
+        return show_backend(route, &route.backend, request, answer);
+    }
+    if request.peer.is_tls && table.certificate(&request.host).is_none() {
         answer.notes.push("the host has no certificate, so clients get a self-signed one".into());
     }
+    let admitted = decide::admit(table, request, matched, UnixTime::now);
+    answer.route = matched.policy.map(|policy| policy.name.to_string());
     let Admitted { route, needs_auth } = admitted?;
     if request.client.is_none()
-        && (route.policy.allowed.is_some() || !route.policy.denied.is_empty())
+        && !(matched.rules().is_empty() && route.policy.access.denied.is_empty())
     {
         answer.notes.push("the route restricts source addresses; check one with --from".into());
     }
     if needs_auth {
-        authenticate(&route, request, answer)?;
+        let credentials =
+            route.resources.users.as_ref().zip(request.head.fields.get("authorization"));
+        if decide::needs_service(
+            &route.policy.access,
+            credentials.is_some_and(|(users, header)| users.verify(header)),
+        )? {
+            answer.notes.push("only if the service at auth-url returns 2xx".into());
+        }
     }
     // The highest roll chooses a canary only if it gets all requests.
     let mut is_by_weight = false;
-    let selected = decide::select(&route, request, |total| {
-        is_by_weight = true;
-        total - 1
+    let selected = select::select(route, request, |bound| {
+        is_by_weight |= bound < u64::MAX;
+        bound - 1
     })?;
-    if let Some((canary, backend, _)) =
-        route.canary.as_ref().filter(|(canary, ..)| is_by_weight && canary.weight > 0)
+    if let Some(other) =
+        route.canary.as_ref().filter(|other| is_by_weight && other.canary.weight > 0)
     {
-        answer.notes.push(format!(
-            "{} of {} such requests go to the canary {}",
-            canary.weight, canary.weight_total, backend.name
-        ));
+        let (weight, total, backend) =
+            (other.canary.weight, other.canary.weight_total, &other.backend.name);
+        answer.notes.push(format!("{weight} of {total} such requests go to the canary {backend}"));
     }
     answer.route = Some(selected.owner.to_string());
-    answer.service = Some(selected.backend.name.to_string()).filter(|name| !name.is_empty());
-    if let Targets::None(why) = &selected.backend.targets {
-        return Err(Reply::unavailable(why.clone()));
+    if let (true, Choice::Key { key, .. }) = (selected.has_session, selected.choice) {
+        let endpoint =
+            selected.backend.endpoints().iter().min_by_key(|endpoint| endpoint.rank(key));
+        answer.notes.extend(
+            endpoint.map(|endpoint| format!("the affinity cookie selects {}", endpoint.address)),
+        );
     }
-    answer.notes.extend(
-        selected.sticky.map(|endpoint| format!("the affinity cookie selects {}", endpoint.address)),
-    );
-    answer.path = Some(selected.target.unwrap_or_else(|| request.target()));
-    answer.endpoints = report::endpoints(selected.backend);
-    Ok(())
+    show_backend(route, selected.backend, request, answer)
 }
 
-fn authenticate(
+fn show_backend(
     route: &Route,
+    backend: &Backend,
     request: &Request<'_>,
     answer: &mut Explanation,
 ) -> Result<(), Reply> {
-    let credentials = route.users.as_ref().zip(request.headers.get(header::AUTHORIZATION));
-    if decide::needs_service(
-        &route.policy,
-        credentials.is_some_and(|(users, header)| users.verify(header)),
-    )? {
-        answer.notes.push("only if the service at auth-url returns 2xx".into());
-    }
+    let standby = route.standby(backend);
+    answer.notes.extend(standby.map(|_| format!("default-backend stands in for {}", backend.name)));
+    let backend = standby.map_or(backend, |standby| standby);
+    answer.service = Some(backend.name.to_string()).filter(|name| !name.is_empty());
+    backend.refusal().map_or(Ok(()), Err)?;
+    answer.path = Some(request.forwarded_target());
+    answer.endpoints = report::endpoints(backend);
     Ok(())
 }

@@ -35,14 +35,7 @@ impl Publisher {
         let compiled = Arc::new(self.compiler.compile(objects));
         self.live.compiled.store(Arc::clone(&compiled));
         self.live.generation.send_modify(|generation| *generation += 1);
-        let of_ingresses = compiled.served.iter().flat_map(|served| {
-            served
-                .complaints()
-                .map(|(_, text)| format!("Ingress {}: {text}", served.source.ingress.id))
-        });
-        self.log(
-            compiled.errors.iter().chain(&compiled.warnings).cloned().chain(of_ingresses).collect(),
-        );
+        self.log(compiled.complaints().collect());
     }
 
     /// Logs the complaints that are new.

@@ -2,6 +2,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
+//! | [`message`] | HTTP messages and their HTTP/1 encoding |
 //! | [`routing`] | the route table and the decisions for a request |
 //! | [`translate`] | Ingress objects and annotations, compiled into that table |
 //! | [`live`] | the current table |
@@ -13,6 +14,7 @@
 pub(crate) mod admin;
 pub(crate) mod explain;
 mod live;
+mod message;
 pub(crate) mod process;
 mod proxy;
 pub(crate) mod report;
@@ -28,9 +30,10 @@ use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 
 use self::explain::{Explanation, UrlQuery};
+pub(crate) use self::process::RouteArgs;
 use self::report::Report;
 use self::source::manifests::Manifests;
-use self::translate::{Compiled, Compiler};
+use self::translate::{Compiled, Compiler, Options};
 use crate::policy::{Pods, read_manifests};
 
 /// The routes of a manifest directory, without a running proxy.
@@ -42,11 +45,15 @@ pub(crate) struct Offline {
 
 impl Offline {
     /// Reads a directory or a file. Each workload stands for one ready pod.
-    pub(crate) fn read(path: &Path, config: &NodeConfig) -> Result<Self, String> {
+    pub(crate) fn read(
+        path: &Path,
+        config: &NodeConfig,
+        arguments: &RouteArgs,
+    ) -> Result<Self, String> {
         let mut manifests = Manifests::new(config);
         manifests.apply(Scan::Found(conf::source::read(path)?));
         manifests.objects.state = read_manifests(path, config, Pods::OfWorkloads)?.state;
-        let compiled = Compiler::new(true, None).compile(&manifests.objects);
+        let compiled = Compiler::new(arguments.options()).compile(&manifests.objects);
         Ok(Self { compiled, state: manifests.objects.state })
     }
 
@@ -68,7 +75,8 @@ pub fn forwarded_path(manifests: &str, url: &str) -> Option<String> {
     let mut source = Manifests::new(&NodeConfig::new("", Vec::new()));
     source
         .apply(Scan::Found(vec![Found::Text { file: String::new(), text: manifests.to_owned() }]));
-    let table = Compiler::new(true, None).compile(&source.objects).table;
+    let options = Options { serves_nginx: true, allows_snippets: true, ..Options::default() };
+    let table = Compiler::new(options).compile(&source.objects).table;
     explain::explain(&table, &UrlQuery { url: url.to_owned(), headers: Vec::new(), from: None })
         .ok()?
         .path

@@ -14,6 +14,9 @@ pub(crate) struct Report {
     pub(crate) ingresses: Vec<IngressReport>,
     /// By host, in order of precedence.
     pub(crate) routes: Vec<RouteReport>,
+    /// The keys of ingress-nginx's ConfigMap. A proxy of release 0.1.1 leaves this out.
+    #[serde(default)]
+    pub(crate) configmap: Vec<Finding>,
     /// The Ingresses of other controllers.
     pub(crate) skipped: Vec<Skipped>,
     /// Errors that belong to no served Ingress, such as invalid YAML.
@@ -50,25 +53,28 @@ pub(crate) struct RouteReport {
     pub(crate) canary: Option<String>,
     /// Whether the host has a certificate.
     pub(crate) tls: bool,
-    /// Why requests get 503.
+    /// Why all requests are rejected.
     pub(crate) error: Option<String>,
 }
 
 impl Report {
     pub(super) fn new(compiled: &Compiled) -> Self {
-        let mut ingresses: Vec<_> = compiled.served.iter().map(ingress).collect();
+        let mut ingresses: Vec<_> = compiled.served().map(ingress).collect();
         ingresses.sort_by(|a, b| a.name.cmp(&b.name));
         let mut routes: Vec<_> =
-            compiled.table.routes().map(|it| route(&compiled.table, it)).collect();
+            compiled.table.routes().map(|found| route(&compiled.table, found)).collect();
         routes.sort_by(|a, b| a.host.cmp(&b.host));
-        let skipped = compiled
-            .foreign
-            .iter()
-            .map(|(ingress, class)| Skipped { name: ingress.id.to_string(), class: class.clone() });
+        let skipped = compiled.foreign().map(|(ingress, class)| Skipped {
+            name: ingress.id.to_string(),
+            class: class.to_owned(),
+        });
+        let mut skipped: Vec<_> = skipped.collect();
+        skipped.sort_by(|a, b| a.name.cmp(&b.name));
         Self {
             ingresses,
             routes,
-            skipped: skipped.collect(),
+            configmap: compiled.config_map.to_vec(),
+            skipped,
             errors: compiled.errors.clone(),
             warnings: compiled.warnings.clone(),
         }
@@ -78,14 +84,14 @@ impl Report {
     pub(crate) fn has_rejections(&self) -> bool {
         let is_rejected = |finding: &Finding| finding.status == Support::Rejected;
         !self.errors.is_empty()
-            || self
-                .ingresses
-                .iter()
-                .any(|it| !it.errors.is_empty() || it.annotations.iter().any(is_rejected))
+            || self.configmap.iter().any(is_rejected)
+            || self.ingresses.iter().any(|ingress| {
+                !ingress.errors.is_empty() || ingress.annotations.iter().any(is_rejected)
+            })
     }
 }
 
-fn ingress(Served { source, warnings }: &Served) -> IngressReport {
+fn ingress(Served { source, warnings }: Served<'_>) -> IngressReport {
     IngressReport {
         name: source.ingress.id.to_string(),
         class: source.flavor.name().to_owned(),
@@ -96,7 +102,7 @@ fn ingress(Served { source, warnings }: &Served) -> IngressReport {
             .notes
             .iter()
             .map(ToString::to_string)
-            .chain(warnings.iter().cloned())
+            .chain(warnings.into_iter().map(str::to_owned))
             .collect(),
     }
 }
@@ -115,20 +121,25 @@ fn route(table: &Table, route: &Route) -> RouteReport {
             .backend
             .endpoints()
             .iter()
-            .filter(|it| it.is_ejected())
-            .map(|it| it.address)
+            .filter(|endpoint| endpoint.is_ejected())
+            .map(|endpoint| endpoint.address)
             .collect(),
-        canary: route.canary.as_ref().map(|(_, backend, _)| backend.name.to_string()),
+        canary: route.canary.as_ref().map(|other| other.backend.name.to_string()),
         tls: table.certificate(&route.host).is_some(),
-        error: route.fault.as_deref().map(str::to_owned).or_else(unavailable),
+        error: route
+            .fault
+            .as_deref()
+            .or_else(|| table.fault_of(route))
+            .map(str::to_owned)
+            .or_else(unavailable),
     }
 }
 
 pub(super) fn endpoints(backend: &Backend) -> Vec<String> {
     match &backend.targets {
         Targets::Host(host, port) => vec![format!("{host}:{port}")],
-        Targets::Endpoints(_) | Targets::None(_) => {
-            backend.endpoints().iter().map(|it| it.address.to_string()).collect()
+        Targets::Endpoints(_) | Targets::None(_) | Targets::NotFound => {
+            backend.endpoints().iter().map(|endpoint| endpoint.address.to_string()).collect()
         }
     }
 }

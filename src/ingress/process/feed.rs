@@ -14,7 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use conf::cluster::{Change, ObjectName, PodFact};
+use conf::cluster::{Change, Delta, ObjectName, PodFact};
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 use rustix::net::{
@@ -99,17 +99,21 @@ impl Feed {
         let (mut pods, mut is_loaded) = (Vec::new(), false);
         while let Some(message) = self.next()? {
             let is_changed = match message {
-                Message::Scan(scan) => manifests.apply(scan) || !is_loaded,
+                Message::Scan(scan) => {
+                    let delta = manifests.apply(scan);
+                    publisher.compiler.notice(delta.as_ref().unwrap_or(&Delta::default()));
+                    delta.is_some() || !is_loaded
+                }
                 Message::Applied(found) => {
-                    manifests.set_applied(found);
+                    publisher.compiler.notice(&manifests.set_applied(found));
                     true
                 }
                 Message::Unready(all) => {
-                    publisher.compiler.depends_on(&manifests.objects.state.set_unready(all))
+                    publisher.compiler.notice(&manifests.objects.state.set_unready(all))
                 }
                 Message::Pods(all) => publisher
                     .compiler
-                    .depends_on(&manifests.objects.state.apply(pod_changes(&mut pods, &all))),
+                    .notice(&manifests.objects.state.apply(pod_changes(&mut pods, &all))),
             };
             is_loaded |= manifests.is_whole();
             match (is_loaded, is_changed) {

@@ -13,7 +13,7 @@ mod supervisor;
 use anyhow::{Context as _, Result};
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(crate) use self::options::ServeArgs;
+pub(crate) use self::options::{RouteArgs, ServeArgs};
 use crate::daemon;
 
 /// Runs until the process is asked to stop.

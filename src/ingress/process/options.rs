@@ -10,6 +10,39 @@ use conf::{NodeConfig, ObjectSource};
 use ipnetwork::IpNetwork;
 
 use crate::ingress::admin::DEFAULT_SOCKET;
+use crate::ingress::translate::Options;
+
+/// The flags that decide what Ingresses mean, which checking them offline needs too.
+#[derive(Debug, Args)]
+pub(crate) struct RouteArgs {
+    /// Translate the nginx snippets of Ingresses instead of closing their routes
+    #[arg(long)]
+    allow_snippets: bool,
+
+    /// ingress-nginx's ConfigMap, which applies to its classes [default: the one with its usual name]
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
+    configmap: Option<ObjectName>,
+
+    /// Service for requests that match no route, and for custom-http-errors
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
+    default_backend: Option<ObjectName>,
+}
+
+impl RouteArgs {
+    pub(crate) fn is_given(&self) -> bool {
+        self.allow_snippets || self.configmap.is_some() || self.default_backend.is_some()
+    }
+
+    pub(in crate::ingress) fn options(&self) -> Options {
+        Options {
+            serves_nginx: true,
+            allows_snippets: self.allow_snippets,
+            config_map: self.configmap.clone(),
+            default_backend: self.default_backend.clone(),
+            ..Options::default()
+        }
+    }
+}
 
 /// Run the Ingress controller and its HTTP proxy
 ///
@@ -61,11 +94,22 @@ pub(crate) struct ServeArgs {
 
     /// TLS Secret for hosts without a certificate [default: a self-signed certificate]
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
-    pub(super) default_certificate: Option<ObjectName>,
+    default_certificate: Option<ObjectName>,
 
     /// Accept X-Forwarded-* headers from these load balancers (repeatable)
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
-    pub(super) trusted_proxy: Vec<IpNetwork>,
+    trusted_proxy: Vec<IpNetwork>,
+
+    /// Require a PROXY protocol header on connections from these load balancers (repeatable)
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub(super) proxy_protocol: Vec<IpNetwork>,
+
+    /// Compress text responses with gzip
+    #[arg(long)]
+    compress: bool,
+
+    #[command(flatten)]
+    routes: RouteArgs,
 
     /// Do not write an access log
     #[arg(long)]
@@ -122,6 +166,17 @@ pub(super) enum Nginx {
 }
 
 impl ServeArgs {
+    pub(super) fn options(&self) -> Options {
+        Options {
+            is_cluster: self.kubernetes,
+            serves_nginx: !self.kubernetes || self.nginx != Nginx::Off,
+            compresses: self.compress,
+            default_certificate: self.default_certificate.clone(),
+            trusted: self.trusted_proxy.clone(),
+            ..self.routes.options()
+        }
+    }
+
     /// Returns the daemon's configuration or the defaults, with the manifest directory to use.
     pub(super) fn node_config(&self) -> Result<NodeConfig> {
         let file =

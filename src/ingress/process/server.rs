@@ -63,10 +63,7 @@ pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Res
     let (feed, listeners, name_servers) =
         Feed::open(socket.try_clone()?).context("--child is for internal use")?;
     let live = Arc::<Live>::default();
-    let publisher = Publisher::new(
-        Compiler::new(true, arguments.default_certificate.clone()),
-        Arc::clone(&live),
-    );
+    let publisher = Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live));
     let (manifests, (sender, ended)) = (Manifests::new(config), oneshot::channel());
     thread::Builder::new()
         .name("weft-routes".into())
@@ -89,8 +86,6 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
     let api =
         Api::new(Access { kubeconfig: arguments.kubeconfig.clone(), ..Access::default() }).await;
     let live = Arc::<Live>::default();
-    let compiler =
-        Compiler::new(arguments.nginx != Nginx::Off, arguments.default_certificate.clone());
     let publish = Publish {
         fixed: arguments.publish_address.clone(),
         service: arguments.publish_service.clone(),
@@ -99,9 +94,9 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
     };
     kubernetes::start(
         &api.map_err(anyhow::Error::msg)?,
-        &arguments.namespace,
+        (&arguments.namespace, &arguments.options()),
         publish,
-        Publisher::new(compiler, Arc::clone(&live)),
+        Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live)),
     )?;
     serve(arguments, (live, listeners, Vec::new()), || Ok(()), termination).await
 }
@@ -118,7 +113,7 @@ async fn serve(
         .map_or_else(|| thread::available_parallelism().map_or(1, NonZero::get), usize::from);
     let settings = Settings {
         threads,
-        trusted: arguments.trusted_proxy.clone(),
+        proxy_protocol: arguments.proxy_protocol.clone(),
         has_access_log: !arguments.no_access_log,
         name_servers,
     };

@@ -1,6 +1,7 @@
 //! The access log: one JSON object per line on standard output. A slow reader loses lines instead
 //! of delaying requests.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr};
@@ -21,9 +22,9 @@ const BATCHES_MAX: usize = 128;
 #[derive(Debug, Serialize)]
 pub(super) struct Line<'a> {
     pub(super) time: Timestamp,
-    pub(super) client: IpAddr,
+    pub(super) client: Option<IpAddr>,
     pub(super) method: &'a str,
-    pub(super) host: &'a str,
+    pub(super) host: Cow<'a, str>,
     pub(super) target: &'a str,
     pub(super) protocol: &'a str,
     pub(super) tls: bool,
@@ -33,8 +34,8 @@ pub(super) struct Line<'a> {
     pub(super) route: Option<&'a str>,
     pub(super) service: Option<&'a str>,
     pub(super) endpoint: Option<SocketAddr>,
-    pub(super) request_id: &'a str,
-    pub(super) user_agent: &'a str,
+    pub(super) request_id: Cow<'a, str>,
+    pub(super) user_agent: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<&'a str>,
 }

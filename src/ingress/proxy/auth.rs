@@ -5,18 +5,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::header::{self, HeaderName};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::StatusCode;
 
+use super::Worker;
 use super::upload::Upload;
 use super::upstream::{self, Destination};
-use super::{Worker, headers};
-use crate::ingress::routing::backend::{Backend, Protocol, Targets};
-use crate::ingress::routing::decide::needs_service;
-use crate::ingress::routing::policy::ExternalAuth;
-use crate::ingress::routing::request::{Reply, Request};
+use crate::ingress::message::head::ResponseHead;
+use crate::ingress::routing::backend::{Backend, Choice, Protocol, Targets};
+use crate::ingress::routing::decide::{Matched, needs_service};
+use crate::ingress::routing::policy::{ExternalAuth, Retries};
+use crate::ingress::routing::reply::Reply;
+use crate::ingress::routing::request::Request;
 use crate::ingress::routing::table::Route;
 use crate::ingress::routing::template::escape;
+use crate::ingress::routing::{forward, snippet};
 
 /// How long a request may wait for its password to be hashed.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,21 +26,41 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to read an authentication service's body, so that the connection can be reused.
 const BODY_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The headers that an authentication service adds to a request.
-pub(super) type Granted = Vec<(HeaderName, HeaderValue)>;
-
-/// Authenticates a request. `forwarded` returns its headers as a backend would get them.
+/// Authenticates a request. `answer` gets the response of the authentication service.
 pub(super) async fn check(
     worker: &Rc<Worker>,
-    route: &Route,
-    request: &Request<'_>,
-    forwarded: impl FnOnce() -> HeaderMap,
-) -> Result<Granted, Reply> {
-    let needs_service = needs_service(&route.policy, has_password(worker, route, request).await?)?;
-    match route.policy.external_auth.as_ref().filter(|_| needs_service) {
-        Some(auth) => ask_service(worker, (route, auth), request, forwarded()).await,
-        None => Ok(Granted::new()),
+    (route, matched): (&Route, &Matched<'_>),
+    request: &mut Request<'_>,
+    answer: &mut Option<ResponseHead>,
+) -> Result<(), Reply> {
+    let access = &route.policy.access;
+    let needs_service = needs_service(access, has_password(worker, route, request).await?)?;
+    let Some(auth) = access.external.as_ref().filter(|_| needs_service) else { return Ok(()) };
+    let answer = answer.insert(match snippet::run(&auth.block.steps, request, &mut None) {
+        Ok(_) => ask_service(worker, (route, matched), request, auth).await?,
+        // A `return` in the snippet stands for the service's response.
+        Err(reply) => ResponseHead { status: reply.status, ..ResponseHead::default() },
+    });
+    for (name, value) in route.policy.snippet.iter().flat_map(|snippet| &snippet.after_auth) {
+        request.set_variable(name, value.expand_with(request, Some(answer)));
     }
+    let mut reply = match (answer.status, &auth.sign_in) {
+        (status, _) if status.is_success() => return Ok(()),
+        (StatusCode::UNAUTHORIZED, Some((url, parameter))) => {
+            let location = sign_in_url(url.expand(request), parameter, request);
+            return Err(Reply::redirect(StatusCode::FOUND, location, "auth-signin"));
+        }
+        (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _) => {
+            Reply::new(status, "denied by auth-url")
+        }
+        (status, _) => return Err(failure(&format!("auth-url returned {status}"))),
+    };
+    let challenges = answer.fields.get_all("www-authenticate");
+    // With `satisfy: any`, a password would have done too.
+    for challenge in challenges.chain(access.challenge.iter().map(|own| own.as_bytes())) {
+        reply = reply.with("WWW-Authenticate", challenge);
+    }
+    Err(reply)
 }
 
 async fn has_password(
@@ -46,19 +68,15 @@ async fn has_password(
     route: &Route,
     request: &Request<'_>,
 ) -> Result<bool, Reply> {
-    let Some((users, header)) =
-        route.users.as_ref().zip(request.headers.get(header::AUTHORIZATION))
-    else {
-        return Ok(false);
-    };
+    let credentials = route.resources.users.as_ref().zip(request.head.fields.get("authorization"));
+    let Some((users, header)) = credentials else { return Ok(false) };
     if users.remembers(header) {
         return Ok(true);
     }
     let turn =
-        tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&worker.shared.hashing).acquire_owned())
-            .await;
-    let turn = turn.map_err(|_| Reply::unavailable("too many passwords to verify"))?;
-    let (users, header) = (Arc::clone(users), header.clone());
+        tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&worker.shared.hashing).acquire_owned());
+    let turn = turn.await.map_err(|_| Reply::unavailable("too many passwords to verify"))?;
+    let (users, header) = (Arc::clone(users), header.to_vec());
     let verified = tokio::task::spawn_blocking(move || {
         turn.is_ok() && (users.remembers(&header) || users.verify(&header))
     });
@@ -71,99 +89,42 @@ fn failure(why: &str) -> Reply {
 
 async fn ask_service(
     worker: &Rc<Worker>,
-    (route, auth): (&Route, &ExternalAuth),
+    (route, matched): (&Route, &Matched<'_>),
     request: &Request<'_>,
-    headers: HeaderMap,
-) -> Result<Granted, Reply> {
+    auth: &ExternalAuth,
+) -> Result<ResponseHead, Reply> {
     let protocol = Protocol { is_tls: auth.is_tls.unwrap_or(request.is_https), is_http2: false };
     let host = auth.host.clone().unwrap_or_else(|| (*request.host).into());
-    let original = format!("{}://{}{}", request.scheme(), request.authority, request.target());
-    let question = question(auth, &host, (request, &original), headers)
-        .map_err(|error| failure(&error.to_string()))?;
+    let literal = if host.contains(':') { format!("[{host}]") } else { host.to_string() };
+    let authority = auth.port.map_or_else(|| literal.clone(), |port| format!("{literal}:{port}"));
+    let head = forward::to_auth_service((route, matched), request, (auth, &authority));
     let port = auth.port.unwrap_or(if protocol.is_tls { 443 } else { 80 });
     let named = Backend::new("", Targets::Host(host, port), protocol);
-    let backend = route.auth_backend.as_deref().unwrap_or(&named);
     let to = Destination {
-        backend,
-        sticky: None,
+        backend: route.resources.auth_backend.as_deref().unwrap_or(&named),
+        choice: Choice::RoundRobin,
         protocol,
-        verifies: true,
-        timeouts: route.policy.timeouts,
+        tls: route.resources.auth_tls.as_ref(),
+        timeouts: route.policy.upstream.timeouts,
+        retries: &Retries::DEFAULT,
     };
-    let answer = upstream::send(worker, &to, question, Instant::now()).await;
-    let (mut answer, mut body) = answer.map_err(|reply| failure(&reply.reason))?.into_parts();
+    let answer = upstream::send(worker, &to, (&head, Upload::default()), Instant::now()).await;
+    let (answer, mut body) = answer.map_err(|reply| failure(&reply.reason))?;
     let discard =
-        async { while let Some(Ok(_)) = poll_fn(|context| body.poll_frame(context)).await {} };
+        async { while let Ok(Some(_)) = poll_fn(|context| body.poll_part(context)).await {} };
     // The status decides. A body that takes longer only costs the connection.
     let _ = tokio::time::timeout(BODY_TIMEOUT, discard).await;
-    headers::remove_hop_by_hop(&mut answer.headers, |_| false);
-    let copied = |name: &HeaderName| {
-        answer
-            .headers
-            .get_all(name)
-            .iter()
-            .map(|value| (name.clone(), value.clone()))
-            .collect::<Vec<_>>()
-    };
-    let mut reply = match (answer.status, &auth.sign_in) {
-        (status, _) if status.is_success() => {
-            return Ok(auth
-                .response_headers
-                .iter()
-                .chain([&header::SET_COOKIE])
-                .flat_map(copied)
-                .collect());
-        }
-        (StatusCode::UNAUTHORIZED, Some((url, parameter))) => Reply::redirect(
-            StatusCode::FOUND,
-            sign_in_url(url.expand(request, None), parameter, &original),
-            "auth-signin",
-        ),
-        (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _) => {
-            Reply::new(status, "denied by auth-url")
-        }
-        (status, _) => return Err(failure(&format!("auth-url returned {status}"))),
-    };
-    reply.headers.extend([header::WWW_AUTHENTICATE, header::SET_COOKIE].iter().flat_map(copied));
-    Err(reply)
-}
-
-/// Builds the request that ingress-nginx sends to an authentication service.
-fn question(
-    auth: &ExternalAuth,
-    host: &str,
-    (request, original): (&Request<'_>, &str),
-    mut headers: HeaderMap,
-) -> http::Result<http::Request<Upload>> {
-    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    let authority = auth.port.map_or_else(|| host.clone(), |port| format!("{host}:{port}"));
-    let (target, method) = (request.target(), request.method.as_str());
-    headers.remove(header::CONTENT_LENGTH);
-    for (name, value) in [
-        ("host", authority.as_str()),
-        ("x-original-url", original),
-        ("x-original-uri", &target),
-        ("x-original-method", method),
-        ("x-auth-request-redirect", &target),
-        ("x-forwarded-uri", &target),
-        ("x-forwarded-method", method),
-    ] {
-        headers.insert(name, value.try_into()?);
-    }
-    let builder =
-        http::Request::builder().method(&auth.method).uri(auth.target.expand(request, None));
-    let mut question = builder.body(Upload::default())?;
-    *question.headers_mut() = headers;
-    Ok(question)
+    Ok(answer)
 }
 
 /// Adds the original URL to the sign-in URL, unless that has the parameter already.
-fn sign_in_url(url: String, parameter: &str, original: &str) -> String {
+fn sign_in_url(url: String, parameter: &str, request: &Request<'_>) -> String {
     let is_set =
         |query: &str| query.split('&').any(|pair| pair.split('=').next() == Some(parameter));
+    let original = request.url(&escape(&request.target));
     match url.split_once('?') {
         Some((_, query)) if is_set(query) => url,
-        Some(_) => format!("{url}&{parameter}={}", escape(original)),
-        None => format!("{url}?{parameter}={}", escape(original)),
+        Some(_) => format!("{url}&{parameter}={original}"),
+        None => format!("{url}?{parameter}={original}"),
     }
 }

@@ -1,25 +1,24 @@
-//! A client connection: its TLS handshake, its HTTP server and its timeouts.
+//! A client connection: its PROXY protocol header, its TLS handshake and its timeouts.
 
-use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use hyper_util::server::conn::auto::Builder;
+use bytes::Buf as _;
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
 use tokio::task::spawn_local;
+use tokio_rustls::rustls::server::{Accepted as ClientHello, Acceptor};
+use tokio_rustls::server::StartHandshake;
 
-use super::client_io::{ClientIo, HEAD_MAX, Phase, Stream, Wire};
-use super::exchange::Client;
-use super::headers::Peer;
+use super::exchange::{Activity, Client};
 use super::stats::{self, Failure};
-use super::{Accepted, LocalExecutor, Worker, handle};
+use super::wire::{HEAD_READ, Wire};
+use super::{Accepted, Worker, http1, http2, passthrough};
+use crate::ingress::message::proxy_protocol;
+use crate::ingress::routing::decide;
+use crate::ingress::routing::request::Peer;
 
 /// Seconds for the TLS handshake and the first request head, and for each later head.
 const HEAD_S: u32 = 10;
@@ -34,134 +33,214 @@ const DRAINING_IDLE_S: u32 = 2;
 /// Seconds that a client may accept no response data.
 const STALL_S: u32 = 60;
 
-/// Seconds that a client has to close a connection that the proxy has ended.
-const LINGER_S: u32 = 5;
+/// Seconds that a connection without requests has to end once it should.
+const CLOSING_S: u32 = 6;
 
-/// Maximum number of concurrent streams of an HTTP/2 connection.
-const STREAMS_MAX: u32 = 100;
-
-/// Maximum numbers of streams that a client may reset before they are accepted, and that may be
-/// reset for its errors.
-const EARLY_RESETS_MAX: usize = 100;
-const ERROR_RESETS_MAX: usize = 1024;
-
-/// HTTP/2 receive window of a connection in bytes. One stream may use half of it.
-const WINDOW: u32 = 512 << 10;
+/// The first byte of a TLS handshake record.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Serves a connection until it ends, times out or is displaced.
 pub(super) async fn supervise(worker: Rc<Worker>, accepted: Accepted) {
     let Accepted { stream, peer, is_tls, permit } = accepted;
-    let client = Rc::new(Client {
-        peer: Peer::new(peer.ip(), is_tls, &worker.shared.settings.trusted),
-        worker,
-        wire: Wire::default(),
-        is_http2: Cell::new(false),
-        requests: Cell::new(0),
-        unread: Cell::new(0),
-        progress: Cell::new(0),
-        tunnel: RefCell::new(None),
-    });
-    let stats = &client.worker.stats;
+    let (stats, activity) = (&worker.stats, Rc::<Activity>::default());
     stats::add(&stats.opened, 1);
-    let (close, closed) = oneshot::channel();
+    let opening = Opening { worker: Rc::clone(&worker), activity: Rc::clone(&activity) };
     // As a task of its own, it does not poll the timer and the revocation for each request.
-    let mut task = spawn_local(serve(Rc::clone(&client), stream, is_tls, closed));
+    let mut task = spawn_local(opening.serve(stream, peer.ip(), is_tls));
     let failure = tokio::select! {
         ended = &mut task => ended.unwrap_or(Err(Failure::Protocol)).err(),
         () = permit.revocation.wait() => Some(Failure::Displaced),
-        failure = watch(&client, close) => failure,
+        failure = watch(&worker, &activity) => failure,
     };
     task.abort();
-    // The tunnel refers to the client.
-    client.tunnel.take();
     failure.into_iter().for_each(|failure| stats.fail(failure));
     stats::add(&stats.closed, 1);
 }
 
 /// Checks the timeouts every second. Returns when the connection must be dropped.
-async fn watch(client: &Client, close: oneshot::Sender<()>) -> Option<Failure> {
-    let (mut close, mut progress) = (Some(close), 0);
-    let (mut quiet_s, mut head_s, mut closing_s) = (0, 0, 0);
+async fn watch(worker: &Worker, activity: &Activity) -> Option<Failure> {
+    let (mut progress, mut quiet_s, mut head_s, mut closing_s) = (0, 0, 0, 0);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let is_quiet = std::mem::replace(&mut progress, client.progress.get()) == progress;
-        let mut wire = client.wire.lock();
-        let (is_idle, is_draining) = (client.requests.get() == 0, client.worker.is_draining());
-        let has_head = wire.phase == Phase::Waiting && !wire.head.is_empty();
+        let is_quiet = std::mem::replace(&mut progress, activity.progress.get()) == progress;
+        let (is_idle, has_head) = (activity.requests.get() == 0, activity.has_partial_head.get());
+        let (is_http2, is_draining) = (activity.is_http2.get(), worker.is_draining());
         quiet_s = if is_quiet { quiet_s + 1 } else { 0 };
         head_s = if is_quiet && has_head { head_s + 1 } else { 0 };
-        closing_s +=
-            u32::from(wire.phase == Phase::Lingering || (close.is_none() && is_idle && is_quiet));
-        if client.unread.get() > 0 && quiet_s >= STALL_S {
+        closing_s += u32::from(activity.is_closing() && is_idle && is_quiet);
+        if activity.unread.get() > 0 && quiet_s >= STALL_S {
             return Some(Failure::SlowClient);
-        } else if closing_s > LINGER_S {
+        } else if closing_s > CLOSING_S {
             return None;
         }
-        let idle_max_s = match (is_draining, progress == 0 && wire.phase == Phase::Waiting) {
+        let idle_max_s = match (is_draining, progress == 0 && !is_http2) {
             (true, _) => DRAINING_IDLE_S,
             (false, true) => HEAD_S,
             (false, false) => IDLE_S,
         };
         let is_over = is_idle && !has_head && quiet_s >= idle_max_s;
-        if head_s >= HEAD_S {
-            wire.phase = Phase::Expired;
-            client.worker.stats.fail(Failure::SlowClient);
-        } else if !(is_over || (is_draining && client.is_http2.get())) {
-            continue;
+        if is_over || head_s >= HEAD_S || (is_draining && is_http2) {
+            activity.close();
         }
-        // Sending fails if the server has already finished.
-        let _ = close.take().map(|close| close.send(()));
     }
 }
 
-async fn serve(
-    client: Rc<Client>,
-    stream: std::net::TcpStream,
-    is_tls: bool,
-    mut close: oneshot::Receiver<()>,
-) -> Result<(), Failure> {
-    let stream = register(stream).map_err(|_| Failure::Accept)?;
-    let stream: Box<dyn Stream> = match is_tls {
-        false => Box::new(stream),
-        true => tokio::select! {
-            stream = Box::pin(client.worker.shared.tls.acceptor.accept(stream)) => Box::new(stream.map_err(|_| Failure::Handshake)?),
-            _ = &mut close => return Err(Failure::Handshake),
-        },
-    };
-    let mut builder = Builder::new(LocalExecutor);
-    // Copying a response into one buffer costs less than a vectored write.
-    builder.http1().writev(false).max_buf_size(HEAD_MAX).header_read_timeout(None);
-    builder
-        .http2()
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_pending_accept_reset_streams(EARLY_RESETS_MAX)
-        .max_local_error_reset_streams(ERROR_RESETS_MAX)
-        .max_header_list_size(u32::try_from(HEAD_MAX).unwrap_or(u32::MAX))
-        .max_send_buf_size(HEAD_MAX)
-        .initial_connection_window_size(WINDOW)
-        .initial_stream_window_size(WINDOW / 2);
-    let io = TokioIo::new(ClientIo { stream, wire: client.wire.clone() });
-    let service = service_fn(|request| handle::respond(&client, request).map(Ok::<_, Infallible>));
-    let mut connection = pin!(builder.serve_connection_with_upgrades(io, service));
-    let ended = tokio::select! {
-        biased;
-        ended = &mut connection => ended,
-        _ = close => {
-            if client.wire.lock().phase != Phase::Expired {
-                connection.as_mut().graceful_shutdown();
-            }
-            connection.await
+/// A connection whose protocol is not known yet.
+struct Opening {
+    worker: Rc<Worker>,
+    activity: Rc<Activity>,
+}
+
+impl Opening {
+    async fn serve(
+        self,
+        stream: std::net::TcpStream,
+        address: IpAddr,
+        is_tls: bool,
+    ) -> Result<(), Failure> {
+        let wire = Wire::new(register(stream).map_err(|_| Failure::Accept)?);
+        let Some((client, wire)) =
+            Box::pin(self.open(wire, Peer::new(Some(address), is_tls))).await?
+        else {
+            return Ok(());
+        };
+        if wire.input.starts_with(http2::PREFACE) {
+            Box::pin(http2::serve(&client, wire)).await;
+        } else {
+            http1::serve(&client, wire).await;
         }
-    };
-    match (ended, client.tunnel.take()) {
-        (Ok(()), Some(tunnel)) => tunnel.await,
-        (Err(error), _) if error.downcast_ref().is_some_and(hyper::Error::is_parse) => {
-            return Err(Failure::Protocol);
-        }
-        // The client went away. A request that this interrupted is in the access log.
-        (Ok(()) | Err(_), _) => {}
+        Ok(())
     }
-    Ok(())
+
+    /// Returns the connection when its HTTP has started, or `None` if it has ended before that.
+    async fn open(
+        &self,
+        mut wire: Wire,
+        mut peer: Peer,
+    ) -> Result<Option<(Rc<Client>, Wire)>, Failure> {
+        // Health checks of load balancers close without having sent anything.
+        if !self.read_more(&mut wire).await {
+            return Ok(None);
+        }
+        if let Err(reason) = self.read_proxy_header(&mut wire, &mut peer).await {
+            http1::turn_away(&self.client(peer), wire, reason).await;
+            return Ok(None);
+        }
+        if peer.is_tls {
+            if wire.input.is_empty() && !self.read_more(&mut wire).await {
+                return Ok(None);
+            } else if wire.input[0] != TLS_HANDSHAKE {
+                let reason = "plain HTTP was sent to the HTTPS port";
+                http1::turn_away(&self.client(peer), wire, reason).await;
+                return Ok(None);
+            }
+            let Some(decrypted) = self.start_tls(wire, peer).await? else { return Ok(None) };
+            (wire, peer) = decrypted;
+        }
+        while wire.input.len() < http2::PREFACE.len()
+            && http2::PREFACE.starts_with(&wire.input)
+            && self.read_more(&mut wire).await
+        {}
+        Ok(Some((self.client(peer), wire)))
+    }
+
+    fn client(&self, peer: Peer) -> Rc<Client> {
+        Rc::new(Client {
+            worker: Rc::clone(&self.worker),
+            peer,
+            activity: Rc::clone(&self.activity),
+        })
+    }
+
+    /// Returns `false` if no more input will come, or if it is too late for that.
+    async fn read_more(&self, wire: &mut Wire) -> bool {
+        let read = poll_fn(|context| wire.poll_fill(context, HEAD_READ));
+        self.in_time(read).await.is_some_and(|read| matches!(read, Ok(true)))
+    }
+
+    async fn in_time<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = work => Some(result),
+            () = poll_fn(|context| self.activity.poll_closing(context)) => None,
+        }
+    }
+
+    /// Reads the PROXY protocol header, if this peer must send one.
+    async fn read_proxy_header(
+        &self,
+        wire: &mut Wire,
+        peer: &mut Peer,
+    ) -> Result<(), &'static str> {
+        let shared = &self.worker.shared;
+        let is_in = |ranges: &[ipnetwork::IpNetwork]| {
+            peer.address.is_some_and(|address| ranges.iter().any(|range| range.contains(address)))
+        };
+        let is_believed = match &shared.live.compiled.load().table.proxy_protocol {
+            _ if is_in(&shared.settings.proxy_protocol) => true,
+            Some(senders) => is_in(senders),
+            None => return Ok(()),
+        };
+        loop {
+            if let Some(header) = proxy_protocol::parse(&wire.input)? {
+                wire.input.advance(header.len);
+                if let Some((address, port)) = header.client.filter(|_| is_believed) {
+                    *peer = Peer::new(Some(address), peer.is_tls);
+                    peer.port = Some(port);
+                }
+                return Ok(());
+            } else if !self.read_more(wire).await {
+                return Err("the PROXY protocol header is incomplete");
+            }
+        }
+    }
+
+    /// Returns the decrypted connection, or `None` after passing it through.
+    async fn start_tls(
+        &self,
+        mut wire: Wire,
+        mut peer: Peer,
+    ) -> Result<Option<(Wire, Peer)>, Failure> {
+        let hello = self.read_hello(&mut wire).await.ok_or(Failure::Handshake)?;
+        let name =
+            hello.client_hello().server_name().map(|name| name.trim_end_matches('.').to_owned());
+        let compiled = self.worker.shared.live.compiled.load_full();
+        let server = compiled.table.server(name.as_deref().unwrap_or_default());
+        peer.server_name = name;
+        if let Some(server) = server.filter(|_| peer.server_name.is_some())
+            && let Some((route, verdict)) = decide::pass_through(server, peer.address)
+        {
+            passthrough::run(&self.client(peer), wire, route, verdict).await;
+            return Ok(None);
+        }
+        let config =
+            self.worker.shared.tls.server_config(server).map_err(|_| Failure::Handshake)?;
+        wire.input.clear();
+        let handshake = self.in_time(StartHandshake::from_parts(hello, wire).into_stream(config));
+        let stream = handshake.await.and_then(Result::ok).ok_or(Failure::Handshake)?;
+        peer.chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok(Some((Wire::new(stream), peer)))
+    }
+
+    /// Reads the ClientHello, and leaves its bytes in the input.
+    async fn read_hello(&self, wire: &mut Wire) -> Option<ClientHello> {
+        let (mut acceptor, mut read) = (Acceptor::default(), 0);
+        loop {
+            while read < wire.input.len() {
+                read += acceptor.read_tls(&mut &wire.input[read..]).ok()?;
+            }
+            match acceptor.accept() {
+                Ok(None) if self.read_more(wire).await => {}
+                Ok(hello) => return hello,
+                Err((_, mut alert)) => {
+                    // The alert tells the client why, such as that its TLS version is too old.
+                    alert.write_all(&mut wire.output).ok()?;
+                    self.in_time(poll_fn(|context| wire.poll_send(context))).await?.ok()?;
+                    return None;
+                }
+            }
+        }
+    }
 }
 
 fn register(stream: std::net::TcpStream) -> io::Result<TcpStream> {

@@ -1,37 +1,32 @@
 //! A request from its arrival to the end of its response, which is when it is counted and logged.
 
 use std::borrow::Cow;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
-use http::request::Parts;
-use http::{HeaderValue, Method, Uri, Version, header};
-use hyper::body::{Body, Frame, SizeHint};
+use futures_util::task::AtomicWaker;
+use http::Version;
 use jiff::Timestamp;
+use rand::RngExt as _;
 
 use super::access_log::Line;
-use super::client_io::{Phase, Wire};
-use super::headers::{Peer, Source};
-use super::upstream::{BodyError, Download};
+use super::upload::Progress;
 use super::{Worker, stats};
+use crate::ingress::message::head::RequestHead;
 use crate::ingress::routing::policy::Policy;
 use crate::ingress::routing::rate::Active;
+use crate::ingress::routing::reply::Reply;
+use crate::ingress::routing::request::Peer;
 
 /// nginx's status for a request whose client went away before the response.
 const ABANDONED: u16 = 499;
 
-/// The state of a client connection.
-pub(super) struct Client {
-    pub(super) worker: Rc<Worker>,
-    pub(super) peer: Peer,
-    pub(super) wire: Wire,
+/// What a connection is doing, for its timeouts.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
     pub(super) is_http2: Cell<bool>,
     /// The number of requests in progress.
     pub(super) requests: Cell<usize>,
@@ -39,196 +34,153 @@ pub(super) struct Client {
     pub(super) unread: Cell<usize>,
     /// Increases with each request and each part of a response.
     pub(super) progress: Cell<u64>,
-    /// The WebSocket tunnel that runs once the HTTP server has finished.
-    pub(super) tunnel: RefCell<Option<LocalBoxFuture<'static, ()>>>,
+    /// Whether the start of an HTTP/1 request has arrived.
+    pub(super) has_partial_head: Cell<bool>,
+    /// Whether the connection should end once it has no request.
+    is_closing: Cell<bool>,
+    closing: AtomicWaker,
+}
+
+impl Activity {
+    pub(super) fn close(&self) {
+        self.is_closing.set(true);
+        self.closing.wake();
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing.get()
+    }
+
+    pub(super) fn poll_closing(&self, context: &std::task::Context<'_>) -> std::task::Poll<()> {
+        self.closing.register(context.waker());
+        if self.is_closing() { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
+    }
+}
+
+/// A client connection.
+pub(super) struct Client {
+    pub(super) worker: Rc<Worker>,
+    pub(super) peer: Peer,
+    pub(super) activity: Rc<Activity>,
 }
 
 pub(super) struct Exchange {
     pub(super) client: Rc<Client>,
+    /// It has no target if the request cannot be parsed, or is a TLS connection.
+    pub(super) head: RequestHead,
+    pub(super) random_id: [u8; 32],
     pub(super) started: Instant,
-    pub(super) status: u16,
-    pub(super) bytes: u64,
-    pub(super) policy: Option<Arc<Policy>>,
-    pub(super) rate_slot: Option<Active>,
-    /// Present if there is an access log.
-    pub(super) record: Option<Box<Record>>,
+    pub(super) upload: Option<Rc<Progress>>,
+    pub(super) record: Record,
     is_unread: bool,
 }
 
-/// What only the access log needs.
+/// What became of a request.
+#[derive(Default)]
 pub(super) struct Record {
-    client: IpAddr,
-    is_https: bool,
-    method: Method,
-    uri: Uri,
-    version: Version,
-    /// The host, the user agent and the request ID.
-    headers: [Option<HeaderValue>; 3],
+    pub(super) status: u16,
+    pub(super) bytes: u64,
+    pub(super) client: Option<IpAddr>,
+    pub(super) is_https: bool,
+    pub(super) policy: Option<Arc<Policy>>,
+    pub(super) rate_slot: Option<Active>,
     pub(super) service: Option<Arc<str>>,
     pub(super) endpoint: Option<SocketAddr>,
+    /// Why the proxy has generated the response, or has cut it short.
     pub(super) reason: Option<Cow<'static, str>>,
+    pub(super) is_health_check: bool,
+}
+
+impl Record {
+    pub(super) fn set_reply(&mut self, reply: &Reply) {
+        (self.status, self.reason) = (reply.status.as_u16(), Some(reply.reason.clone()));
+    }
 }
 
 impl Exchange {
-    pub(super) fn start(client: &Rc<Client>, request: &Parts, source: &Source) -> Self {
-        client.is_http2.set(request.version == Version::HTTP_2);
-        client.requests.update(|count| count + 1);
-        client.worker.requests.update(|count| count + 1);
-        client.progress.update(|count| count + 1);
-        let header = |name| request.headers.get(name).cloned();
-        let record = client.worker.log.as_ref().map(|_| Record {
-            client: source.address,
-            is_https: source.is_https,
-            method: request.method.clone(),
-            uri: request.uri.clone(),
-            version: request.version,
-            headers: [
-                header(header::HOST),
-                header(header::USER_AGENT),
-                Some(source.request_id.clone()),
-            ],
-            service: None,
-            endpoint: None,
-            reason: None,
-        });
-        let (client, started, record) = (Rc::clone(client), Instant::now(), record.map(Box::new));
+    pub(super) fn start(client: &Rc<Client>, head: RequestHead) -> Self {
+        let Client { worker, peer, activity } = &**client;
+        activity.requests.update(|count| count + 1);
+        activity.progress.update(|count| count + 1);
+        worker.requests.update(|count| count + 1);
+        let number: [u8; 16] = worker.random.borrow_mut().random();
+        let digit =
+            |ix: usize| b"0123456789abcdef"[usize::from(number[ix / 2] >> (ix % 2 * 4) & 15)];
+        let (address, is_https) = (peer.address, peer.is_tls);
         Self {
-            client,
-            started,
-            status: ABANDONED,
-            bytes: 0,
-            policy: None,
-            rate_slot: None,
-            record,
+            client: Rc::clone(client),
+            head,
+            random_id: std::array::from_fn(digit),
+            started: Instant::now(),
+            upload: None,
+            record: Record { status: ABANDONED, client: address, is_https, ..Record::default() },
             is_unread: false,
         }
     }
 
-    pub(super) fn set_reason(&mut self, reason: impl Into<Cow<'static, str>>) {
-        if let Some(record) = &mut self.record {
-            record.reason = Some(reason.into());
-        }
+    /// Records whether the response waits for the client.
+    pub(super) fn set_unread(&mut self, is_unread: bool) {
+        let (was_unread, activity) =
+            (std::mem::replace(&mut self.is_unread, is_unread), &self.client.activity);
+        activity.unread.update(|count| count + usize::from(is_unread) - usize::from(was_unread));
+        activity.progress.update(|count| count + u64::from(is_unread));
     }
 
-    /// Records whether the response waits for the client.
-    fn set_unread(&mut self, is_unread: bool) {
-        let was_unread = std::mem::replace(&mut self.is_unread, is_unread);
-        self.client.unread.update(|count| count + usize::from(is_unread) - usize::from(was_unread));
-        self.client.progress.update(|count| count + u64::from(is_unread));
+    fn line(&self, duration_us: u128) -> Line<'_> {
+        let Self { head, record, .. } = self;
+        let text = |name| String::from_utf8_lossy(head.fields.get(name).unwrap_or_default());
+        let is_http = !head.target.is_empty();
+        let own_id = Some(text("x-request-id")).filter(|id| !id.is_empty());
+        Line {
+            time: Timestamp::now(),
+            client: record.client,
+            method: if is_http { head.method.as_str() } else { "" },
+            host: text("host"),
+            target: &head.target,
+            protocol: match head.version {
+                _ if !is_http => "",
+                Version::HTTP_2 => "HTTP/2",
+                Version::HTTP_10 => "HTTP/1.0",
+                _ => "HTTP/1.1",
+            },
+            tls: record.is_https,
+            status: record.status,
+            bytes: record.bytes,
+            duration_us,
+            route: record.policy.as_ref().map(|policy| &*policy.name),
+            service: record.service.as_deref(),
+            endpoint: record.endpoint,
+            request_id: own_id.unwrap_or_else(|| String::from_utf8_lossy(&self.random_id)),
+            user_agent: text("user-agent"),
+            reason: record
+                .reason
+                .as_deref()
+                .or((record.status == ABANDONED).then_some("the client closed the connection")),
+        }
     }
 }
 
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.set_unread(false);
-        let (client, duration) = (&self.client, self.started.elapsed());
-        let worker = &client.worker;
-        client.requests.update(|count| count - 1);
-        client.progress.update(|count| count + 1);
+        self.upload.iter().for_each(|upload| upload.cancel());
+        let (Client { worker, activity, .. }, record) = (&*self.client, &self.record);
+        activity.requests.update(|count| count - 1);
+        activity.progress.update(|count| count + 1);
         worker.requests.update(|count| count - 1);
-        if !client.is_http2.get() {
-            client.wire.lock().phase = Phase::Waiting;
+        if record.is_health_check {
+            return;
         }
         let responses =
-            self.policy.as_ref().map_or(&worker.stats.unrouted, |policy| &policy.responses);
-        stats::add(&responses[usize::from(self.status / 100).clamp(1, 5) - 1], 1);
+            record.policy.as_ref().map_or(&worker.stats.unrouted, |policy| &policy.responses);
+        stats::add(&responses[usize::from(record.status / 100).clamp(1, 5) - 1], 1);
+        let duration = self.started.elapsed();
         worker.stats.observe(duration);
-        let Some((log, record)) = worker.log.as_ref().zip(self.record.as_ref()) else { return };
-        let text = |ix: usize| {
-            String::from_utf8_lossy(record.headers[ix].as_ref().map_or(&[], HeaderValue::as_bytes))
-        };
-        let (host, user_agent, request_id) = (text(0), text(1), text(2));
-        let line = Line {
-            time: Timestamp::now(),
-            client: record.client,
-            method: record.method.as_str(),
-            host: record.uri.authority().map_or(&host, |authority| authority.as_str()),
-            target: record.uri.path_and_query().map_or("", |target| target.as_str()),
-            protocol: match record.version {
-                Version::HTTP_2 => "HTTP/2",
-                Version::HTTP_10 => "HTTP/1.0",
-                _ => "HTTP/1.1",
-            },
-            tls: record.is_https,
-            status: self.status,
-            bytes: self.bytes,
-            duration_us: duration.as_micros(),
-            route: self.policy.as_ref().map(|policy| &*policy.name),
-            service: record.service.as_deref(),
-            endpoint: record.endpoint,
-            request_id: &request_id,
-            user_agent: &user_agent,
-            reason: record.reason.as_deref(),
-        };
-        log.write(&line, &worker.stats);
-    }
-}
-
-/// The body of a response to a client.
-pub(super) enum ResponseBody {
-    Empty,
-    Text(Bytes),
-    Backend(Download),
-}
-
-/// A response body that ends its exchange when dropped.
-pub(super) struct Tracked {
-    body: ResponseBody,
-    exchange: Option<Exchange>,
-}
-
-impl Tracked {
-    pub(super) fn new(body: ResponseBody, mut exchange: Option<Exchange>) -> Self {
-        exchange.iter_mut().for_each(|exchange| exchange.set_unread(true));
-        Self { body, exchange }
-    }
-}
-
-impl Body for Tracked {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Self { body, exchange: Some(exchange) } = self.get_mut() else {
-            return Poll::Ready(None);
-        };
-        exchange.set_unread(false);
-        let frame = match body {
-            ResponseBody::Empty => None,
-            ResponseBody::Text(text) => {
-                let frame = Frame::data(std::mem::take(text));
-                *body = ResponseBody::Empty;
-                Some(Ok(frame))
-            }
-            ResponseBody::Backend(download) => ready!(download.poll_frame(context)),
-        };
-        exchange.set_unread(true);
-        match &frame {
-            Some(Ok(frame)) => {
-                exchange.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
-            }
-            Some(Err(error)) => exchange.set_reason(format!("the response is incomplete: {error}")),
-            None => {}
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match &self.body {
-            ResponseBody::Empty => true,
-            ResponseBody::Text(_) => false,
-            ResponseBody::Backend(download) => download.body.is_end_stream(),
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match &self.body {
-            ResponseBody::Empty => SizeHint::with_exact(0),
-            ResponseBody::Text(text) => SizeHint::with_exact(text.len() as u64),
-            ResponseBody::Backend(download) => download.body.size_hint(),
+        let is_refused = record.reason.is_some() && record.status >= 400;
+        if let Some(log) = &worker.log
+            && (is_refused || record.policy.as_ref().is_none_or(|policy| policy.is_logged))
+        {
+            log.write(&self.line(duration.as_micros()), &worker.stats);
         }
     }
 }

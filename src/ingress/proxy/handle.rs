@@ -1,241 +1,244 @@
-//! The path of a request through the proxy.
+//! The path of a request through the proxy, whichever version of HTTP it came with.
 
-use std::pin::Pin;
 use std::rc::Rc;
+use std::time::{Instant, SystemTime};
 
-use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, Version, header};
-use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
+use http::{Method, StatusCode};
 use rand::RngExt as _;
+use tokio_rustls::rustls::pki_types::UnixTime;
 
-use super::client_io::{Phase, is_plainly_chunked};
-use super::exchange::{Client, Exchange, ResponseBody, Tracked};
-use super::headers::{self, Source};
+use super::exchange::{Exchange, Record};
+use super::response::{Body, Response};
+use super::stats::Failure;
 use super::upload::Upload;
 use super::upstream::{self, Destination, Download};
-use super::{STREAMS_MAX, auth, tunnel};
-use crate::ingress::routing::decide::{self, Admitted, Selected};
-use crate::ingress::routing::request::{Reply, Request};
-use crate::ingress::routing::table::Route;
+use super::{Worker, auth};
+use crate::ingress::message::head::{RequestHead, ResponseHead};
+use crate::ingress::routing::backend::{Backend, Choice};
+use crate::ingress::routing::decide::{self, Admitted, Matched};
+use crate::ingress::routing::policy::{Policy, Retries};
+use crate::ingress::routing::rate::Exceeded;
+use crate::ingress::routing::reply::Reply;
+use crate::ingress::routing::request::{Request, with_query};
+use crate::ingress::routing::table::{Route, Table};
+use crate::ingress::routing::{forward, respond, select};
 
-const HSTS: HeaderValue = HeaderValue::from_static("max-age=31536000; includeSubDomains");
-
-/// Starts an exchange, and returns the future that produces its response.
-pub(super) fn respond(
-    client: &Rc<Client>,
-    request: http::Request<Incoming>,
-) -> Pin<Box<impl Future<Output = Response<Tracked>> + use<>>> {
-    let (mut parts, body) = request.into_parts();
-    let worker = &client.worker;
-    let source = Source::new(&client.peer, &parts.headers, &worker.shared.settings.trusted, || {
-        worker.random.borrow_mut().random()
-    });
-    let mut exchange = Exchange::start(client, &parts, &source);
-    let framing = check_framing(client, &parts);
-    let body = Upload::new(body, client.is_http2.get(), exchange.started);
-    Box::pin(async move {
-        let (origin, is_head) =
-            (parts.headers.get(header::ORIGIN).cloned(), parts.method == Method::HEAD);
-        let client_upgrade = parts.extensions.remove::<OnUpgrade>();
-        let is_framed = framing.is_ok();
-        let result = match framing {
-            Ok(()) => forward(&mut exchange, &source, parts, body).await,
-            Err(reply) => Err(reply),
-        };
-        let mut response = match result {
-            Ok(response) => response.map(ResponseBody::Backend),
-            Err(reply) => generated(reply, is_head, &mut exchange),
-        };
-        exchange.status = response.status().as_u16();
-        if let Some(policy) = &exchange.policy {
-            policy.cors.iter().for_each(|cors| cors.apply(origin.as_ref(), response.headers_mut()));
-            if policy.is_nginx && source.is_https {
-                response.headers_mut().entry(header::STRICT_TRANSPORT_SECURITY).or_insert(HSTS);
-            }
-        }
-        let client = Rc::clone(&exchange.client);
-        if let Some(client_upgrade) =
-            client_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
-        {
-            let backend_upgrade = hyper::upgrade::on(&mut response);
-            let (parts, body) = response.into_parts();
-            if let ResponseBody::Backend(download) = body {
-                client.wire.lock().phase = Phase::Tunnel;
-                client.tunnel.replace(Some(Box::pin(tunnel::run(
-                    exchange,
-                    [client_upgrade, backend_upgrade],
-                    download,
-                ))));
-            }
-            return Response::from_parts(parts, Tracked::new(ResponseBody::Empty, None));
-        }
-        if !client.is_http2.get() && (!is_framed || client.worker.is_draining()) {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
-        response.map(|body| Tracked::new(body, Some(exchange)))
-    })
-}
-
-/// Rejects what another HTTP implementation could interpret differently, and excess streams.
-fn check_framing(client: &Client, parts: &Parts) -> Result<(), Reply> {
-    let worker = &client.worker;
-    if parts.version == Version::HTTP_2 {
-        if client.requests.get() > 1
-            && worker.requests.get() > STREAMS_MAX / worker.shared.settings.threads
-        {
-            return Err(Reply::unavailable("too many concurrent requests"));
-        }
-    } else {
-        let mut wire = client.wire.lock();
-        wire.phase = Phase::Serving;
-        if parts.headers.contains_key(header::TRANSFER_ENCODING) && !is_plainly_chunked(&wire.head)
-        {
-            return Err(Reply::new(StatusCode::BAD_REQUEST, "ambiguous framing"));
-        } else if parts.version == Version::HTTP_11 && !parts.headers.contains_key(header::HOST) {
-            return Err(Reply::new(StatusCode::BAD_REQUEST, "the Host header is missing"));
-        }
-    }
-    match parts.method {
+/// Produces the response to a request.
+pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
+    exchange.upload = body.progress();
+    let Exchange { client, head, random_id, started, record, .. } = exchange;
+    let compiled = client.worker.shared.live.compiled.load_full();
+    let random_id = str::from_utf8(random_id).expect("it has only hexadecimal digits");
+    let request = match head.method {
         Method::CONNECT => {
             Err(Reply::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"))
         }
-        _ => Ok(()),
-    }
-}
-
-fn generated(reply: Reply, is_head: bool, exchange: &mut Exchange) -> Response<ResponseBody> {
-    let Reply { status, reason, headers } = reply;
-    exchange.set_reason(reason);
-    let mut response = Response::new(ResponseBody::Empty);
-    *response.status_mut() = status;
-    *response.headers_mut() = headers.into_iter().collect();
-    if !is_head && !status.is_success() {
-        *response.body_mut() = ResponseBody::Text(format!("{status}\n").into());
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-    }
-    response
-}
-
-async fn forward(
-    exchange: &mut Exchange,
-    source: &Source,
-    mut parts: Parts,
-    body: Upload,
-) -> Result<Response<Download>, Reply> {
-    let client = Rc::clone(&exchange.client);
-    let worker = &client.worker;
-    let request = Request::new(
-        (&parts.method, &parts.uri, &parts.headers),
-        source.is_https,
-        Some(source.address),
-    )?;
-    let admitted;
-    (exchange.policy, admitted) =
-        decide::admit(&worker.shared.live.compiled.load().table, &request);
-    let Admitted { route, needs_auth } = admitted?;
-    let policy = &route.policy;
-    if let Some(limits) = &policy.rate_limits {
-        let status = if policy.is_nginx {
-            StatusCode::SERVICE_UNAVAILABLE
-        } else {
-            StatusCode::TOO_MANY_REQUESTS
-        };
-        exchange.rate_slot = Some(
-            limits
-                .admit(source.address, exchange.started)
-                .ok_or_else(|| Reply::new(status, "rate limit"))?,
-        );
-    }
-    let authority =
-        match parts.headers.get(header::HOST).filter(|_| parts.uri.authority().is_none()) {
-            Some(host) => host.clone(),
-            None => request
-                .authority
-                .try_into()
-                .map_err(|_| Reply::new(StatusCode::BAD_REQUEST, "invalid host"))?,
-        };
-    let rewrite = |headers: &mut HeaderMap, authority| {
-        headers::forward(headers, authority, (&client.peer, source), policy);
+        _ => Request::new(head, &client.peer, random_id),
     };
-    let (mut granted, mut now) = (auth::Granted::new(), exchange.started);
-    if needs_auth {
-        let forwarded = || {
-            let mut headers = request.headers.clone();
-            rewrite(&mut headers, authority.clone());
-            headers
-        };
-        granted = Box::pin(auth::check(worker, &route, &request, forwarded)).await?;
-        now = std::time::Instant::now();
-    }
-    let Selected { backend, sticky, target, forwarded_prefix, .. } =
-        decide::select(&route, &request, |total| {
-            worker.random.borrow_mut().random_range(0..total)
+    let request = match request {
+        Ok(request) => request,
+        Err(reply) => return refuse(&reply, record),
+    };
+    let (worker, matched) = (&client.worker, Matched::default());
+    let mut handler = Handler { worker, request, matched, record, granted: None, now: *started };
+    let result = handler.forward(&compiled.table, body).await;
+    let result = match handler.error_page(&result) {
+        Some(page) => Box::pin(handler.fetch_error_page(page)).await.or(result),
+        None => result,
+    };
+    handler.finish(result)
+}
+
+/// Returns the response to a request that cannot be routed.
+pub(super) fn refuse(reply: &Reply, record: &mut Record) -> Response {
+    record.set_reply(reply);
+    let (head, text) = respond::generate(reply, None);
+    Response { head, body: Body::Text(text.into()) }
+}
+
+type Answer = Result<(ResponseHead, Download), Reply>;
+
+struct Handler<'a> {
+    worker: &'a Rc<Worker>,
+    request: Request<'a>,
+    matched: Matched<'a>,
+    record: &'a mut Record,
+    /// The response of the authentication service.
+    granted: Option<ResponseHead>,
+    now: Instant,
+}
+
+impl<'a> Handler<'a> {
+    async fn forward(&mut self, table: &'a Table, mut body: Upload) -> Answer {
+        let admitted = decide::admit(table, &mut self.request, &mut self.matched, UnixTime::now);
+        self.record.policy = self.matched.policy.cloned();
+        self.record.is_health_check = self.matched.is_health_check;
+        (self.record.client, self.record.is_https) = (self.request.client, self.request.is_https);
+        let Admitted { route, needs_auth } = admitted?;
+        let policy = &route.policy;
+        self.limit_rate(policy)?;
+        if needs_auth {
+            let (matched, request) = ((route, &self.matched), &mut self.request);
+            Box::pin(auth::check(self.worker, matched, request, &mut self.granted)).await?;
+            self.now = Instant::now();
+        }
+        let selected = select::select(route, &self.request, |bound| {
+            self.worker.random.borrow_mut().random_range(0..bound)
         })?;
-    exchange.record.iter_mut().for_each(|record| record.service = Some(backend.name.clone()));
-    parts.uri =
-        match target.or_else(|| (request.path != parts.uri.path()).then(|| request.target())) {
-            Some(target) => target.try_into().map_err(|_| {
-                Reply::new(StatusCode::BAD_REQUEST, "the rewritten path is invalid")
-            })?,
-            None => parts.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from),
+        let mut head =
+            forward::to_backend((route, &self.matched), &self.request, self.granted.as_ref());
+        let mut to = Destination {
+            backend: selected.backend,
+            choice: selected.choice,
+            protocol: selected.protocol,
+            tls: route.resources.backend_tls.as_ref(),
+            timeouts: policy.upstream.timeouts,
+            retries: &policy.upstream.retries,
         };
+        if let Some(standby) = route.standby(selected.backend) {
+            forward::ask_for_error_page(&mut head, &self.request, StatusCode::SERVICE_UNAVAILABLE);
+            to = plainly(standby, policy);
+        }
+        self.record.service = Some(to.backend.name.clone()).filter(|name| !name.is_empty());
+        let upgrade = forward::upgrade(self.request.head).filter(|_| !to.protocol.is_http2);
+        set_connection(
+            &mut head,
+            upgrade,
+            policy.upstream.connection.filter(|_| !to.protocol.is_http2),
+        );
+        body.allow(policy.body_max);
+        let buffers = policy.upstream.buffers_requests || policy.upstream.is_http10;
+        if buffers && !to.protocol.is_http2 && to.backend.is_usable() && body.gains_from_buffering()
+        {
+            Box::pin(self.buffer(&mut body)).await?;
+        }
 
-    let protocol = policy.protocol.unwrap_or(backend.protocol);
-    let upgrade = headers::upgrade(&parts.headers)
-        .filter(|_| parts.version == Version::HTTP_11 && !protocol.is_http2);
-    rewrite(&mut parts.headers, authority);
-    set_upgrade(&mut parts.headers, upgrade.clone());
-    if let Some(prefix) = forwarded_prefix.and_then(|prefix| prefix.try_into().ok()) {
-        parts.headers.insert(headers::X_FORWARDED_PREFIX, prefix);
+        let (mut response, download) =
+            upstream::send(self.worker, &to, (&head, body), self.now).await?;
+        self.record.endpoint = Some(download.endpoint.0);
+        if response.status == StatusCode::SWITCHING_PROTOCOLS {
+            let unasked =
+                || Reply::new(StatusCode::BAD_GATEWAY, "the backend switched protocols unasked");
+            let asked = upgrade.ok_or_else(unasked)?;
+            if !response.fields.contains("upgrade") {
+                response.fields.append("Upgrade", asked);
+            }
+        }
+        if selected.backend.is_usable()
+            && let Some(cookie) = select::affinity_cookie(
+                (route, &self.request),
+                &selected,
+                download.endpoint.1,
+                SystemTime::now,
+            )
+        {
+            response.fields.append("Set-Cookie", cookie);
+        }
+        Ok((response, download))
     }
-    // The service's cookies are for the client, and its other headers for the backend.
-    for (name, value) in granted.extract_if(.., |(name, _)| *name != header::SET_COOKIE) {
-        parts.headers.append(name, value);
-    }
-    let to = Destination { backend, sticky, protocol, verifies: false, timeouts: policy.timeouts };
-    let request = http::Request::from_parts(parts, body.allow(policy.body_max));
-    let mut response = upstream::send(worker, &to, request, now).await?;
 
-    let (address, id) = response.body().endpoint;
-    exchange.record.iter_mut().for_each(|record| record.endpoint = Some(address));
-    let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    if is_switch && upgrade.is_none() {
-        return Err(Reply::new(StatusCode::BAD_GATEWAY, "the backend switched protocols unasked"));
+    fn limit_rate(&mut self, policy: &Policy) -> Result<(), Reply> {
+        let Some((limits, client)) = policy.access.rate_limits.as_ref().zip(self.request.client)
+        else {
+            return Ok(());
+        };
+        let slot = limits.admit(client, self.now).map_err(|exceeded| match exceeded {
+            Exceeded::Rate => Reply::new(policy.class.limit_statuses[0], "rate limit"),
+            Exceeded::Concurrency => {
+                Reply::new(policy.class.limit_statuses[1], "limit-connections")
+            }
+        });
+        self.record.rate_slot = Some(slot?);
+        Ok(())
     }
-    *response.version_mut() = Version::HTTP_11;
-    let headers = response.headers_mut();
-    let switched = is_switch.then(|| headers.remove(header::UPGRADE).or(upgrade)).flatten();
-    headers::remove_hop_by_hop(headers, |_| false);
-    set_upgrade(headers, switched);
-    let cookie = affinity_cookie(&route, id, source.is_https)
-        .filter(|_| sticky.is_none_or(|it| it.id != id));
-    for cookie in granted.into_iter().map(|(_, cookie)| cookie).chain(cookie) {
-        headers.append(header::SET_COOKIE, cookie);
+
+    async fn buffer(&mut self, body: &mut Upload) -> Result<(), Reply> {
+        if let Err(error) = body.buffer(self.worker.shared.disk.clone()).await? {
+            self.worker.stats.fail(Failure::Buffering);
+            self.record.reason =
+                Some(format!("cannot buffer the body, so it is streamed: {error}").into());
+        }
+        self.now = Instant::now();
+        Ok(())
     }
-    Ok(response)
+
+    /// Returns the route, the backend and the status, if an error page replaces this answer.
+    fn error_page(&self, answer: &Answer) -> Option<(&'a Route, &'a Backend, StatusCode)> {
+        let route = self.matched.route?;
+        let (pages, backend) = (&route.policy.error_pages, route.resources.error_backend.as_ref()?);
+        let status = match answer {
+            Ok((head, _)) if !pages.spares_backend => head.status,
+            Err(reply) if reply.text.is_none() => reply.status,
+            Ok(_) | Err(_) => return None,
+        };
+        pages.statuses.contains(&status.as_u16()).then_some((route, backend, status))
+    }
+
+    async fn fetch_error_page(
+        &mut self,
+        (route, backend, status): (&Route, &Backend, StatusCode),
+    ) -> Answer {
+        let mut head = forward::to_backend((route, &self.matched), &self.request, None);
+        forward::ask_for_error_page(&mut head, &self.request, status);
+        head.target = with_query("/", self.request.target.split_once('?').map(|(_, query)| query));
+        let to = plainly(backend, &route.policy);
+        let answer =
+            upstream::send(self.worker, &to, (&head, Upload::default()), Instant::now()).await?;
+        if answer.0.status.is_informational() {
+            return Err(Reply::new(StatusCode::BAD_GATEWAY, "the error page is no final response"));
+        }
+        self.record.reason =
+            Some(format!("custom-http-errors replaced status {}", status.as_u16()).into());
+        Ok(answer)
+    }
+
+    fn finish(mut self, answer: Answer) -> Response {
+        let is_from_backend = answer.is_ok();
+        let (mut head, mut body) = match answer {
+            Ok((head, download)) => (head, Body::Backend(download)),
+            Err(reply) => {
+                self.record.set_reply(&reply);
+                let (head, text) = respond::generate(&reply, Some((&self.request, &self.matched)));
+                (head, Body::Text(text.into()))
+            }
+        };
+        self.record.status = head.status.as_u16();
+        respond::edit(&mut head, (&mut self.request, &self.matched), is_from_backend);
+        let Some(Route { policy, .. }) = self.matched.route else { return Response { head, body } };
+        if let Some((auth, granted)) = policy.access.external.as_ref().zip(self.granted.as_ref())
+            && (auth.always_sets_cookies || respond::SUCCESSFUL.contains(&head.status.as_u16()))
+        {
+            granted
+                .fields
+                .get_all("set-cookie")
+                .for_each(|cookie| head.fields.append("Set-Cookie", cookie));
+        }
+        if let Some(level) = respond::compression_level(&policy.class, &self.request, &mut head)
+            && body.compress(level, &self.worker.encoders)
+        {
+            respond::mark_compressed(&mut head);
+        }
+        Response { head, body }
+    }
 }
 
-fn set_upgrade(headers: &mut HeaderMap, protocol: Option<HeaderValue>) {
-    if let Some(protocol) = protocol {
-        headers.insert(header::UPGRADE, protocol);
-        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+/// Returns the destination for a backend that the route's own settings are not meant for.
+fn plainly<'a>(backend: &'a Backend, policy: &Policy) -> Destination<'a> {
+    Destination {
+        backend,
+        choice: Choice::RoundRobin,
+        protocol: backend.protocol,
+        tls: None,
+        timeouts: policy.upstream.timeouts,
+        retries: const { &Retries::DEFAULT },
     }
 }
 
-fn affinity_cookie(route: &Route, endpoint: u64, is_https: bool) -> Option<HeaderValue> {
-    let affinity = route.policy.affinity.as_ref()?;
-    let is_literal = matches!(route.matcher.kind(), "exact" | "prefix" | "string prefix")
-        && !route.matcher.text().contains(';');
-    let path = affinity
-        .path
-        .as_deref()
-        .unwrap_or_else(|| if is_literal { route.matcher.text() } else { "/" });
-    let secure = if is_https || affinity.is_always_secure { "; Secure" } else { "" };
-    format!(
-        "{}={endpoint:016x}; Path={path}{}{secure}; HttpOnly",
-        affinity.cookie, affinity.attributes
-    )
-    .try_into()
-    .ok()
+fn set_connection(head: &mut RequestHead, upgrade: Option<&[u8]>, option: Option<&str>) {
+    if let Some(protocol) = upgrade {
+        head.fields.append("Upgrade", protocol);
+        head.fields.append("Connection", "upgrade");
+    } else if let Some(option) = option {
+        head.fields.append("Connection", option);
+    }
 }

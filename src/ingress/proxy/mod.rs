@@ -2,19 +2,24 @@
 
 mod access_log;
 mod auth;
-mod backend_io;
-mod client_io;
 mod connection;
+mod convert;
 mod exchange;
 mod handle;
-mod headers;
+mod http1;
+mod http2;
+mod link;
 mod names;
+mod passthrough;
 mod pool;
+mod response;
+mod spool;
 pub(super) mod stats;
 mod tls;
 mod tunnel;
 mod upload;
 mod upstream;
+mod wire;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -23,7 +28,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
 use ipnetwork::IpNetwork;
@@ -36,15 +41,15 @@ use tokio::task::spawn_local;
 use self::access_log::AccessLog;
 use self::names::Names;
 use self::pool::Pool;
+use self::response::Encoders;
+use self::spool::DiskUse;
 use self::stats::{Failure, Stats};
 use super::live::Live;
+use super::routing::backend::Endpoint;
 use crate::share::{Limiter, Limits, Permit};
 
 /// Maximum number of client connections.
 const CONNECTIONS_MAX: usize = 10_000;
-
-/// Maximum number of HTTP/2 requests in progress, not counting the first of each connection.
-const STREAMS_MAX: usize = 10_000;
 
 /// Interval at which a worker writes its access log and closes idle backend connections.
 const UPKEEP: Duration = Duration::from_millis(200);
@@ -52,8 +57,8 @@ const UPKEEP: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) threads: usize,
-    /// The proxies whose forwarding headers are believed.
-    pub(super) trusted: Vec<IpNetwork>,
+    /// The load balancers whose connections start with a PROXY protocol header.
+    pub(super) proxy_protocol: Vec<IpNetwork>,
     pub(super) has_access_log: bool,
     /// The DNS servers. Empty means the system's resolver.
     pub(super) name_servers: Vec<SocketAddr>,
@@ -66,6 +71,7 @@ struct Shared {
     tls: tls::Configs,
     /// Limits the password hashes that are computed at a time.
     hashing: Arc<Semaphore>,
+    disk: DiskUse,
     is_draining: AtomicBool,
 }
 
@@ -76,6 +82,9 @@ struct Worker {
     pool: Pool,
     names: Names,
     log: Option<AccessLog>,
+    encoders: Encoders,
+    /// The value of the `Date` header.
+    date: RefCell<String>,
     random: RefCell<StdRng>,
     /// The number of requests in progress.
     requests: Cell<usize>,
@@ -84,6 +93,13 @@ struct Worker {
 impl Worker {
     fn is_draining(&self) -> bool {
         self.shared.is_draining.load(Ordering::Relaxed)
+    }
+
+    fn record_failure(&self, endpoint: &Endpoint) {
+        self.stats.fail(Failure::Backend);
+        if endpoint.failed(Instant::now()) {
+            self.stats.fail(Failure::Ejection);
+        }
     }
 }
 
@@ -121,8 +137,8 @@ impl Proxy {
             settings.has_access_log.then(access_log::start).transpose()?.unzip();
         let tls = tls::Configs::new(Arc::clone(&live))?;
         let hashing = Arc::new(Semaphore::new(settings.threads.div_ceil(2)));
-        let shared =
-            Arc::new(Shared { settings, live, tls, hashing, is_draining: AtomicBool::new(false) });
+        let (disk, is_draining) = (DiskUse::default(), AtomicBool::new(false));
+        let shared = Arc::new(Shared { settings, live, tls, hashing, disk, is_draining });
         let (mut queues, mut all_stats, mut threads) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..shared.settings.threads {
             let (queue, accepted) = mpsc::unbounded_channel();
@@ -130,11 +146,17 @@ impl Proxy {
             queues.push(queue);
             all_stats.push(Arc::clone(&stats));
             let run = move || {
-                let (pool, names, log) =
-                    (Pool::default(), Names::default(), log.map(AccessLog::new));
-                let random = RefCell::new(rand::make_rng());
-                let worker =
-                    Worker { shared, stats, pool, names, log, random, requests: Cell::new(0) };
+                let worker = Worker {
+                    shared,
+                    stats,
+                    pool: Pool::default(),
+                    names: Names::default(),
+                    log: log.map(AccessLog::new),
+                    encoders: Encoders::default(),
+                    date: RefCell::new(httpdate::fmt_http_date(SystemTime::now())),
+                    random: RefCell::new(rand::make_rng()),
+                    requests: Cell::new(0),
+                };
                 if let Err(error) = work(&Rc::new(worker), accepted) {
                     tracing::error!(%error, "cannot start a proxy thread");
                 }
@@ -213,6 +235,7 @@ fn work(worker: &Rc<Worker>, mut queue: mpsc::UnboundedReceiver<Accepted>) -> io
                     None => return,
                 },
                 now = upkeep.tick() => {
+                    worker.date.replace(httpdate::fmt_http_date(SystemTime::now()));
                     worker.pool.close_idle(now.into_std());
                     worker.log.iter().for_each(|log| log.flush(&worker.stats));
                 }

@@ -12,7 +12,7 @@ use http::StatusCode;
 
 use crate::dns;
 use crate::ingress::routing::backend::Endpoint;
-use crate::ingress::routing::request::Reply;
+use crate::ingress::routing::reply::Reply;
 
 /// How long addresses are used before the name is resolved again.
 const REFRESH: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// How long they are used while that fails.
 const STALE_MAX: Duration = Duration::from_secs(300);
 
-type Endpoints = Rc<[Arc<Endpoint>]>;
+pub(super) type Endpoints = Rc<[Arc<Endpoint>]>;
 
 #[derive(Debug)]
 struct Entry {

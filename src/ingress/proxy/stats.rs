@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Upper bounds of the buckets for request durations, in milliseconds.
-pub(in crate::ingress) const DURATION_BOUNDS_MS: [u32; 11] =
+pub(crate) const DURATION_BOUNDS_MS: [u32; 11] =
     [1, 5, 10, 25, 50, 100, 250, 500, 1000, 5000, 30_000];
 
 /// An event that costs a connection, an attempt or a log line.
@@ -18,10 +18,11 @@ pub(super) enum Failure {
     Backend,
     Ejection,
     LogFull,
+    Buffering,
 }
 
 /// The metric label of each [`Failure`].
-pub(in crate::ingress) const FAILURES: [&str; 8] = [
+pub(crate) const FAILURES: [&str; 9] = [
     "accept",
     "connection_limit",
     "tls_handshake",
@@ -30,18 +31,19 @@ pub(in crate::ingress) const FAILURES: [&str; 8] = [
     "backend",
     "ejection",
     "log_full",
+    "request_buffering",
 ];
 
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub(in crate::ingress) struct Stats {
-    pub(in crate::ingress) opened: AtomicU64,
-    pub(in crate::ingress) closed: AtomicU64,
+pub(crate) struct Stats {
+    pub(crate) opened: AtomicU64,
+    pub(crate) closed: AtomicU64,
     /// Responses to requests that matched no route, by status class.
-    pub(in crate::ingress) unrouted: [AtomicU64; 5],
-    pub(in crate::ingress) durations: [AtomicU64; DURATION_BOUNDS_MS.len() + 1],
-    pub(in crate::ingress) duration_sum_us: AtomicU64,
-    pub(in crate::ingress) failures: [AtomicU64; FAILURES.len()],
+    pub(crate) unrouted: [AtomicU64; 5],
+    pub(crate) durations: [AtomicU64; DURATION_BOUNDS_MS.len() + 1],
+    pub(crate) duration_sum_us: AtomicU64,
+    pub(crate) failures: [AtomicU64; FAILURES.len()],
 }
 
 impl Stats {

@@ -1,69 +1,76 @@
-//! The relay of a WebSocket or another upgraded connection.
+//! The relay of a WebSocket, of another upgraded connection, or of TLS that is passed through.
 
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
-use tokio::time::{Instant, sleep_until};
+use tokio::io::AsyncWrite as _;
+use tokio::time::{Instant, sleep};
 
-use super::exchange::Exchange;
-use super::upstream::Download;
+use super::exchange::Record;
+use super::wire::{BODY_READ, HEAD_READ, Wire};
 
-/// Size of the buffer for each direction, in bytes.
-const BUFFER_LEN: usize = 16 << 10;
-
-/// Relays between a client and a backend until both have closed, or neither has sent anything
-/// within the read timeout.
+/// Relays between a client and a backend until both have closed, or neither has sent anything for
+/// `idle_max`.
 pub(super) async fn run(
-    mut exchange: Exchange,
-    [client, mut backend]: [OnUpgrade; 2],
-    mut download: Download,
+    record: &mut Record,
+    [mut client, mut backend]: [Wire; 2],
+    idle_max: Duration,
 ) {
-    let idle_max = exchange.policy.as_ref().map_or(Duration::ZERO, |policy| policy.timeouts.read);
-    let (active_at, sent) = (Cell::new(Instant::now()), [Cell::new(0), Cell::new(0)]);
-    let both_ways = async {
-        let backend = poll_fn(|context| {
-            download.drive(context);
-            backend.poll_unpin(context)
-        });
-        let (from_backend, to_backend) =
-            split(TokioIo::new(backend.await.map_err(io::Error::other)?));
-        let (from_client, to_client) = split(TokioIo::new(client.await.map_err(io::Error::other)?));
-        tokio::try_join!(
-            relay(from_backend, to_client, &active_at, &sent[0]),
-            relay(from_client, to_backend, &active_at, &sent[1])
-        )
-    };
-    let idle = async {
-        while Instant::now() < active_at.get() + idle_max {
-            sleep_until(active_at.get() + idle_max).await;
+    let (mut upstream, mut downstream) = (Direction::default(), Direction::default());
+    let (mut timer, mut transfers) = (Box::pin(sleep(idle_max)), 0);
+    let ended = poll_fn(|context| {
+        let up = upstream.poll(&mut client, &mut backend, context)?;
+        let down = downstream.poll(&mut backend, &mut client, context)?;
+        record.bytes = downstream.bytes;
+        if up.is_ready() && down.is_ready() {
+            return Poll::Ready(Ok(()));
         }
-    };
-    tokio::select! {
-        ended = both_ways => ended.err().into_iter().for_each(|error| exchange.set_reason(error.to_string())),
-        () = idle => exchange.set_reason("proxy-read-timeout expired"),
+        if std::mem::replace(&mut transfers, client.transfers + backend.transfers) != transfers {
+            timer.as_mut().reset(Instant::now() + idle_max);
+        }
+        timer.as_mut().poll(context).map(|()| Err(io::Error::other("proxy-read-timeout expired")))
+    });
+    if let Err(error) = ended.await {
+        record.reason = Some(error.to_string().into());
     }
-    exchange.bytes = sent[0].get();
 }
 
-async fn relay(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    active_at: &Cell<Instant>,
-    sent: &Cell<u64>,
-) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(BUFFER_LEN);
-    while from.read_buf(&mut buffer).await? > 0 {
-        to.write_all(&buffer).await?;
-        to.flush().await?;
-        active_at.set(Instant::now());
-        sent.update(|bytes| bytes + buffer.len() as u64);
-        buffer.clear();
+#[derive(Debug, Default)]
+struct Direction {
+    bytes: u64,
+    /// Whether the last read filled a small buffer.
+    is_busy: bool,
+    has_input_ended: bool,
+    is_closed: bool,
+}
+
+impl Direction {
+    /// Moves data. Completes when the end of the input has been passed on.
+    fn poll(
+        &mut self,
+        from: &mut Wire,
+        to: &mut Wire,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        while !self.is_closed {
+            ready!(to.poll_send(context))?;
+            if !from.input.is_empty() {
+                self.bytes += from.input.len() as u64;
+                self.is_busy = from.input.len() >= HEAD_READ / 2;
+                to.output.extend_from_slice(&from.input);
+                from.input.clear();
+            } else if self.has_input_ended {
+                // The other direction reports it if the peer has gone.
+                drop(ready!(Pin::new(&mut *to).poll_shutdown(context)));
+                self.is_closed = true;
+            } else {
+                let room = if self.is_busy { BODY_READ } else { HEAD_READ };
+                self.has_input_ended = !ready!(from.poll_fill(context, room))?;
+            }
+        }
+        Poll::Ready(Ok(()))
     }
-    to.shutdown().await
 }

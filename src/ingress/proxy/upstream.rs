@@ -1,313 +1,229 @@
-//! A request to a backend, with retries and timeouts.
+//! A request to a backend: the choice of endpoints, and retries.
 
-use std::error::Error;
-use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::task::{Context, Poll};
+use std::time::Instant;
 
-use bytes::Bytes;
-use futures_util::future::Either;
-use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header};
-use hyper::body::{Body as _, Frame, Incoming};
-use tokio::task::coop::unconstrained;
+use http::StatusCode;
 
 use super::Worker;
-use super::pool::{Key, Link, Sender};
-use super::stats::Failure;
-use super::upload::{Progress, Stage, Upload};
-use crate::ingress::routing::backend::{Backend, Endpoint, Protocol, Targets};
-use crate::ingress::routing::policy::Timeouts;
-use crate::ingress::routing::request::Reply;
-
-/// Maximum number of endpoints that one request is tried on.
-const TRIES_MAX: usize = 3;
-
-/// How long a client may send nothing of its request body.
-const CLIENT_BODY_TIMEOUT: Duration = Duration::from_secs(60);
+use super::link::LinkError;
+use super::names::Endpoints;
+use super::pool::{Key, Link};
+use super::upload::Upload;
+use super::wire::Wire;
+use crate::ingress::message::body::Part;
+use crate::ingress::message::head::{Framing, RequestHead, ResponseHead};
+use crate::ingress::routing::backend::{Backend, Choice, Endpoint, Protocol, Targets};
+use crate::ingress::routing::policy::{Retries, Timeouts};
+use crate::ingress::routing::reply::Reply;
+use crate::ingress::routing::tls::BackendTls;
 
 /// Size in bytes up to which a request body fits into any receive window.
 const SMALL_BODY_MAX: u64 = 16 << 10;
 
-pub(super) type BodyError = Box<dyn Error + Send + Sync>;
-
 /// Where and how to send a request.
 pub(super) struct Destination<'a> {
     pub(super) backend: &'a Backend,
-    /// The endpoint to try first.
-    pub(super) sticky: Option<&'a Arc<Endpoint>>,
+    pub(super) choice: Choice,
     pub(super) protocol: Protocol,
-    /// Whether to verify the certificate of a backend that has a host name.
-    pub(super) verifies: bool,
+    pub(super) tls: Option<&'a Arc<BackendTls>>,
     pub(super) timeouts: Timeouts,
+    pub(super) retries: &'a Retries,
 }
 
 /// A response body, with the connection that delivers it.
 pub(super) struct Download {
-    pub(super) body: Incoming,
     /// The address and the ID of the endpoint.
     pub(super) endpoint: (SocketAddr, u64),
-    link: Option<Box<Link>>,
+    link: Option<Link>,
     worker: Rc<Worker>,
-    upload: Option<Progress>,
-    timeout: Duration,
-    /// Since when the backend has had nothing to send.
-    silent_since: Option<Instant>,
+    timeouts: Timeouts,
 }
 
 impl Download {
-    pub(super) fn poll_frame(
+    pub(super) fn poll_part(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let Some(link) = &mut self.link else { return Poll::Ready(None) };
-        let mut polled = Pin::new(&mut self.body).poll_frame(&mut link.for_results(context));
-        if polled.is_pending() {
-            link.drive(context);
-            polled = Pin::new(&mut self.body).poll_frame(&mut link.for_results(context));
+    ) -> Poll<Result<Option<Part>, LinkError>> {
+        match &mut self.link {
+            Some(Link::Http1(pooled)) => pooled.link.poll_part(context, &self.timeouts),
+            Some(Link::Http2(link)) => link.poll_part(context, &self.timeouts),
+            None => Poll::Ready(Ok(None)),
         }
-        if let Poll::Ready(frame) = polled {
-            self.silent_since = None;
-            return Poll::Ready(frame.map(|frame| frame.map_err(BodyError::from)));
-        }
-        let since = *self.silent_since.get_or_insert_with(Instant::now);
-        let since = self.upload.as_ref().map_or(since, |upload| since.max(upload.get().1));
-        ready!(poll_deadline(link, since + self.timeout, context));
-        Poll::Ready(Some(Err("proxy-read-timeout expired".into())))
     }
 
-    /// Lets the connection finish a switch of protocols.
-    pub(super) fn drive(&mut self, context: &mut Context<'_>) {
-        self.link.iter_mut().for_each(|link| link.drive(context));
+    pub(super) fn is_done(&self) -> bool {
+        match &self.link {
+            Some(Link::Http1(pooled)) => pooled.link.wire.decoder.is_done(),
+            Some(Link::Http2(link)) => link.is_done(),
+            None => true,
+        }
+    }
+
+    /// Returns the connection after a switch of protocols.
+    pub(super) fn into_wire(mut self) -> Option<Wire> {
+        if let Link::Http1(pooled) = self.link.take()? { Some(pooled.link.wire) } else { None }
     }
 }
 
 impl Drop for Download {
     fn drop(&mut self) {
-        self.link.take().into_iter().for_each(|link| self.worker.pool.give_back(link));
+        if let Some(Link::Http1(pooled)) = self.link.take() {
+            self.worker.pool.give_back(pooled);
+        }
     }
 }
 
-fn poll_deadline(link: &mut Link, deadline: Instant, context: &mut Context<'_>) -> Poll<()> {
-    if link.timer.deadline() != deadline.into() {
-        link.timer.as_mut().reset(deadline.into());
-    }
-    link.timer.as_mut().poll(context)
+/// Returns a backend's endpoints. `resolved` holds those of a host name.
+pub(super) async fn endpoints<'b>(
+    worker: &Worker,
+    backend: &'b Backend,
+    resolved: &'b mut Option<Endpoints>,
+) -> Result<&'b [Arc<Endpoint>], Reply> {
+    let Targets::Host(host, port) = &backend.targets else {
+        return backend.refusal().map_or_else(|| Ok(backend.endpoints()), Err);
+    };
+    let found = Box::pin(worker.names.resolve(host, *port, &worker.shared.settings.name_servers));
+    Ok(resolved.insert(found.await?))
 }
 
 /// An attempt without a response.
 struct Failed {
-    reply: Reply,
-    /// The request, if it may be sent again.
-    request: Option<Request<Upload>>,
-    cause: Cause,
+    error: LinkError,
+    /// The body, if the request has not left the proxy.
+    unsent: Option<Upload>,
+    /// Whether the connection came from the pool, so that the backend may have closed it as idle.
+    was_pooled: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cause {
-    Client,
-    /// A pooled connection was closed.
-    Stale,
-    Endpoint,
-}
-
-/// Sends a request whose URI has the origin form.
-///
-/// It is repeated on another endpoint if it was not sent, or if it is idempotent and has no body.
+/// Sends a request, and repeats it on other endpoints as the route allows.
 pub(super) async fn send(
     worker: &Rc<Worker>,
     to: &Destination<'_>,
-    mut request: Request<Upload>,
-    mut now: Instant,
-) -> Result<Response<Download>, Reply> {
-    let resolved;
-    let (endpoints, name) = match &to.backend.targets {
-        Targets::Endpoints(endpoints) => (&endpoints[..], None),
-        Targets::Host(host, port) => {
-            resolved =
-                Box::pin(worker.names.resolve(host, *port, &worker.shared.settings.name_servers))
-                    .await?;
+    (head, mut body): (&RequestHead, Upload),
+    started: Instant,
+) -> Result<(ResponseHead, Download), Reply> {
+    let (mut resolved, retries) = (None, to.retries);
+    let endpoints = endpoints(worker, to.backend, &mut resolved).await?;
+    let is_idempotent = head.method.is_idempotent();
+    let (mut tried, mut may_reuse, mut now) = (Vec::new(), true, started);
+    let mut endpoint = to.backend.pick(endpoints, to.choice, &tried, now);
+    while let Some(current) = endpoint {
+        let key = key(to, current, (head, body.framing));
+        let copy = body.try_clone().filter(|_| is_idempotent || retries.repeats_any_method);
+        let pooled = may_reuse.then(|| worker.pool.take(&key, copy.is_some(), now)).flatten();
+        let result = attempt(worker, (to, &key), pooled, (head, body)).await;
+        let sent_at = now;
+        let mut next = || {
             now = Instant::now();
-            (&resolved[..], to.protocol.is_tls.then(|| (Arc::clone(host), to.verifies)))
-        }
-        Targets::None(why) => return Err(Reply::unavailable(why.clone())),
-    };
-    let is_small = request.body().size_hint().upper().is_some_and(|len| len <= SMALL_BODY_MAX);
-    let is_bulk =
-        !to.protocol.is_http2 && (!is_small || request.headers().contains_key(header::UPGRADE));
-    set_version(&mut request, to.protocol)?;
-    let (mut tried, mut may_reuse) = (Vec::new(), true);
-    let mut next =
-        to.sticky.filter(|it| it.admits(now)).or_else(|| to.backend.pick(endpoints, &tried, now));
-    while let Some(endpoint) = next {
-        let key =
-            Key { address: endpoint.address, protocol: to.protocol, name: name.clone(), is_bulk };
-        let failed = match attempt(worker, (to, endpoint), key, request, may_reuse, now).await {
-            Ok(response) => {
-                endpoint.succeeded();
-                return Ok(response);
+            tried.push(current.address);
+            let has_time = retries.within.is_none_or(|within| now < started + within);
+            let has_tries = tried.len() < retries.tries as usize;
+            (has_time && has_tries)
+                .then(|| to.backend.pick(endpoints, to.choice, &tried, now))
+                .flatten()
+        };
+        let failed = match result {
+            Ok((response, link)) => {
+                current.succeeded();
+                if to.choice == Choice::Fastest {
+                    current.record_latency(sent_at.elapsed(), Instant::now());
+                }
+                let is_retried = retries.on_statuses.contains(&response.status.as_u16());
+                if let Some(copy) = copy.filter(|_| is_retried)
+                    && let Some(other) = next()
+                {
+                    (endpoint, body) = (Some(other), copy);
+                    continue;
+                }
+                let (endpoint, worker) = ((current.address, current.id), Rc::clone(worker));
+                return Ok((
+                    response,
+                    Download { endpoint, link: Some(link), worker, timeouts: to.timeouts },
+                ));
             }
             Err(failed) => failed,
         };
-        now = Instant::now();
-        may_reuse = failed.cause != Cause::Stale;
-        if failed.cause == Cause::Endpoint {
-            worker.stats.fail(Failure::Backend);
-            if endpoint.failed(now) {
-                worker.stats.fail(Failure::Ejection);
+        let (status, is_retried) = match &failed.error {
+            LinkError::Client(fault) => return Err((*fault).into()),
+            LinkError::Timeout(_) => (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout),
+            LinkError::Io(error) if error.kind() == ErrorKind::TimedOut => {
+                (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout)
             }
-            tried.push(endpoint.address);
-            next = (tried.len() < TRIES_MAX)
-                .then(|| to.backend.pick(endpoints, &tried, now))
-                .flatten();
+            LinkError::Io(_) => (StatusCode::BAD_GATEWAY, retries.on_error),
+            LinkError::InvalidHead(_) => (StatusCode::BAD_GATEWAY, retries.on_invalid_head),
+        };
+        let again = failed.unsent.or(copy);
+        let is_stale = failed.was_pooled
+            && again.is_some()
+            && matches!(&failed.error, LinkError::Io(error) if error.kind() != ErrorKind::TimedOut);
+        may_reuse = !is_stale;
+        if !is_stale {
+            worker.record_failure(current);
+            endpoint = is_retried.then(&mut next).flatten();
         }
-        match failed.request.filter(|_| next.is_some()) {
-            Some(unsent) => request = unsent,
-            None => return Err(failed.reply),
+        match again.filter(|_| endpoint.is_some()) {
+            Some(again) => body = again,
+            None => {
+                return Err(Reply::new(status, format!("{}: {}", current.address, failed.error)));
+            }
         }
     }
     Err(Reply::unavailable("the backend has no address"))
 }
 
-fn set_version(request: &mut Request<Upload>, protocol: Protocol) -> Result<(), Reply> {
-    if !protocol.is_http2 {
-        *request.version_mut() = Version::HTTP_11;
-        if request.body().size_hint().exact().is_none() {
-            request
-                .headers_mut()
-                .insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-        }
-        return Ok(());
+fn key(to: &Destination<'_>, endpoint: &Endpoint, (head, framing): (&RequestHead, Framing)) -> Key {
+    let is_small = matches!(framing, Framing::None | Framing::Length(..=SMALL_BODY_MAX));
+    let host = if let Targets::Host(host, _) = &to.backend.targets { Some(host) } else { None };
+    Key {
+        address: endpoint.address,
+        protocol: to.protocol,
+        host: host.filter(|_| to.protocol.is_tls).cloned(),
+        tls: to.tls.filter(|_| to.protocol.is_tls).cloned(),
+        is_bulk: !to.protocol.is_http2 && (!is_small || head.fields.contains("upgrade")),
     }
-    let host = request.headers_mut().remove(header::HOST).filter(|host| !host.is_empty());
-    let uri = Uri::builder()
-        .scheme(if protocol.is_tls { "https" } else { "http" })
-        .authority(host.as_ref().map_or(&b"localhost"[..], HeaderValue::as_bytes))
-        .path_and_query(request.uri().path_and_query().map_or("/", |target| target.as_str()));
-    *request.uri_mut() =
-        uri.build().map_err(|_| Reply::new(StatusCode::BAD_REQUEST, "invalid host"))?;
-    *request.version_mut() = Version::HTTP_2;
-    Ok(())
 }
 
 async fn attempt(
-    worker: &Rc<Worker>,
-    (to, endpoint): (&Destination<'_>, &Endpoint),
-    key: Key,
-    request: Request<Upload>,
-    may_reuse: bool,
-    mut now: Instant,
-) -> Result<Response<Download>, Box<Failed>> {
-    let reply = |status, why: &str| Reply::new(status, format!("{}: {why}", endpoint.address));
-    let upload = request.body().progress();
-    let is_repeatable = upload.is_none() && request.method().is_idempotent();
-    let pooled = may_reuse.then(|| worker.pool.take(&key, is_repeatable, now)).flatten();
-    let is_reused = pooled.is_some();
+    worker: &Worker,
+    (to, key): (&Destination<'_>, &Key),
+    pooled: Option<Link>,
+    (head, body): (&RequestHead, Upload),
+) -> Result<(ResponseHead, Link), Failed> {
+    let was_pooled = pooled.is_some();
+    let failed = |error, unsent| Failed { error, unsent, was_pooled };
     let mut link = match pooled {
         Some(link) => link,
-        None => {
-            let connected = Box::pin(tokio::time::timeout(
-                to.timeouts.connect,
-                worker.pool.connect(key, &worker.shared.tls),
-            ))
-            .await;
-            now = Instant::now();
-            let connected = connected.map_err(|_| {
-                reply(
-                    StatusCode::GATEWAY_TIMEOUT,
-                    "no connection within proxy-connect-timeout; check NetworkPolicies",
-                )
-            });
-            match connected.and_then(|result| {
-                result.map_err(|error| reply(StatusCode::BAD_GATEWAY, &error.to_string()))
-            }) {
-                Ok(link) => link,
-                Err(reply) => {
-                    return Err(Box::new(Failed {
-                        reply,
-                        request: Some(request),
-                        cause: Cause::Endpoint,
-                    }));
-                }
+        None => match Box::pin(connect(worker, key, &to.timeouts)).await {
+            Ok(link) => link,
+            Err(error) => return Err(failed(error, Some(body))),
+        },
+    };
+    let response = match &mut link {
+        Link::Http1(pooled) => pooled
+            .link
+            .exchange((head, body), &to.timeouts)
+            .await
+            .map_err(|error| failed(error, None)),
+        Link::Http2(link) => {
+            let response =
+                Box::pin(link.exchange((head, body), key.protocol.is_tls, &to.timeouts)).await;
+            if let Err((LinkError::Io(_), _)) = &response {
+                worker.pool.retire(key, link);
             }
+            response.map_err(|(error, unsent)| failed(error, unsent))
         }
     };
-    let copy = is_repeatable.then(|| without_body(&request));
-    // It must not yield to the scheduler, because it may get no waker.
-    let mut response = pin!(unconstrained(match &mut link.sender {
-        Sender::Http1(sender) => Either::Left(sender.try_send_request(request)),
-        Sender::Http2(sender) => Either::Right(sender.borrow_mut().try_send_request(request)),
-    }));
-    let stage = || upload.as_ref().map_or((Stage::Sent, now), |upload| upload.get());
-    let is_client_late = || stage().0 == Stage::WaitsForClient && !to.protocol.is_http2;
-    let result = poll_fn(|context| {
-        link.drive(context);
-        if let Poll::Ready(result) = response.as_mut().poll(&mut link.for_results(context)) {
-            return Poll::Ready(Some(result));
-        }
-        let timeout = match stage().0 {
-            _ if is_client_late() => CLIENT_BODY_TIMEOUT,
-            Stage::WaitsForBackend if !to.protocol.is_http2 => to.timeouts.send,
-            Stage::WaitsForClient
-            | Stage::WaitsForBackend
-            | Stage::Sent
-            | Stage::TooLarge
-            | Stage::Broken => to.timeouts.read,
-        };
-        poll_deadline(&mut link, now.max(stage().1) + timeout, context).map(|()| None)
-    });
-    let failed = match (result.await, stage().0.fault()) {
-        (Some(Ok(response)), _) => {
-            let (endpoint, worker, timeout) =
-                ((endpoint.address, endpoint.id), Rc::clone(worker), to.timeouts.read);
-            return Ok(response.map(|body| Download {
-                body,
-                endpoint,
-                link: Some(link),
-                worker,
-                upload,
-                timeout,
-                silent_since: None,
-            }));
-        }
-        (_, Some(reply)) => Failed { reply, request: None, cause: Cause::Client },
-        (None, None) if is_client_late() => Failed {
-            reply: Reply::new(StatusCode::REQUEST_TIMEOUT, "the request body stalled"),
-            request: None,
-            cause: Cause::Client,
-        },
-        (None, None) => Failed {
-            reply: reply(StatusCode::GATEWAY_TIMEOUT, "no response in time"),
-            request: copy,
-            cause: Cause::Endpoint,
-        },
-        (Some(Err(mut error)), None) => {
-            worker.pool.retire(&link);
-            let request = error.take_message().or(copy);
-            let error = anyhow::Error::new(error.into_error());
-            let is_timeout = error.chain().any(|it| {
-                it.downcast_ref::<std::io::Error>()
-                    .is_some_and(|it| it.kind() == std::io::ErrorKind::TimedOut)
-            });
-            let status =
-                if is_timeout { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::BAD_GATEWAY };
-            let cause = if is_reused && !is_timeout && request.is_some() {
-                Cause::Stale
-            } else {
-                Cause::Endpoint
-            };
-            Failed { reply: reply(status, &format!("{error:#}")), request, cause }
-        }
-    };
-    Err(Box::new(failed))
+    Ok((response?, link))
 }
 
-fn without_body(request: &Request<Upload>) -> Request<Upload> {
-    let mut copy = Request::default();
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
-    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
-    copy
+async fn connect(worker: &Worker, key: &Key, timeouts: &Timeouts) -> Result<Link, LinkError> {
+    let connected =
+        tokio::time::timeout(timeouts.connect, worker.pool.connect(key, &worker.shared.tls));
+    let late = "no connection within proxy-connect-timeout; check NetworkPolicies";
+    Ok(connected.await.map_err(|_| std::io::Error::new(ErrorKind::TimedOut, late))??)
 }

@@ -1,232 +1,417 @@
 //! The decisions for a request, in the order in which nginx makes them.
 //!
-//! [`admit`] finds the route and applies redirects, source ranges and the body limit. The caller
-//! then applies rate limits and authentication. [`select`] chooses the backend and its path.
+//! 1. The host's checks: blocked clients, client certificates and its snippet.
+//! 2. The route, the body limit, and the route's snippet, redirects and rewrite. A snippet's
+//!    `rewrite` may repeat this step.
+//! 3. Source ranges.
+//!
+//! The caller then applies rate limits and authentication.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::{Method, StatusCode, header};
+use http::{Method, StatusCode};
+use tokio_rustls::rustls::pki_types::UnixTime;
 
-use super::backend::{Backend, Endpoint, Targets};
-use super::path::match_key;
-use super::policy::{Canary, HeaderMatch, HttpsRedirect, Policy, Rewrite};
-use super::request::{Reply, Request, with_query};
-use super::table::{Found, Matcher, Route, Table};
+use super::access::{self, Rule, is_in, source_denied};
+use super::path::{match_key, normalize, split_at_escaped_slashes};
+use super::policy::{Access, HttpsRedirect, Policy};
+use super::reply::Reply;
+use super::request::{Place, Request, with_query};
+use super::snippet::{self, Block, Edits, Flow, Rival};
+use super::table::{Matcher, Route, Server, ServerSettings, Site, Table};
+use super::template::Template;
+use crate::ingress::message::head;
+
+/// Maximum number of steps for one request: the host's checks, a route and ten rewrites.
+const ROUNDS_MAX: usize = 12;
+
+/// The path that ingress-nginx answers for load balancers.
+const HEALTH_PATH: &str = "/healthz";
+
+/// What a request has matched. It also applies to a response that the proxy generates.
+#[derive(Debug, Default)]
+pub(crate) struct Matched<'t> {
+    pub(crate) server: Option<&'t Server>,
+    pub(crate) route: Option<&'t Route>,
+    /// The policy under which the request is counted.
+    pub(crate) policy: Option<&'t Arc<Policy>>,
+    /// The `location` block of a snippet.
+    pub(crate) location: Option<&'t Block>,
+    /// The header edits of an `if` block.
+    pub(crate) conditional: Option<&'t Edits>,
+    pub(crate) is_health_check: bool,
+}
+
+impl<'t> Matched<'t> {
+    pub(crate) fn settings(&self) -> Option<&'t ServerSettings> {
+        self.server?.settings.as_deref()
+    }
+
+    /// Returns the blocks of the host, the most specific last.
+    fn server_blocks(&self) -> impl DoubleEndedIterator<Item = &'t Block> + Clone + use<'t> {
+        let own = self.settings().and_then(|settings| settings.snippet.as_deref());
+        self.server.map(|server| &server.class.block).into_iter().chain(own)
+    }
+
+    /// Returns the header edits that apply, the most specific last.
+    pub(crate) fn edits(&self) -> impl DoubleEndedIterator<Item = &'t Edits> + use<'t> {
+        let of_route = self.route.and_then(|route| route.policy.snippet.as_deref());
+        let blocks = self.server_blocks().chain(of_route).chain(self.location);
+        blocks.map(|block| &block.edits).chain(self.conditional)
+    }
+
+    /// Returns the `allow` and `deny` rules of the most specific block that has any.
+    pub(crate) fn rules(&self) -> &'t [Rule] {
+        let of_route = self.route.map(|route| &route.policy.access.rules);
+        let own = self.location.map(|block| &block.rules).into_iter().chain(of_route);
+        let mut all = own.chain(self.server_blocks().rev().map(|block| &block.rules));
+        all.find(|rules| !rules.is_empty()).map_or(&[], Vec::as_slice)
+    }
+
+    fn set_route(&mut self, route: &'t Route, request: &mut Request<'t>) {
+        (self.route, self.policy) = (Some(route), Some(&route.policy));
+        let (ingress, backend) = (&route.policy.name, &route.backend.name);
+        request.place = Place { ingress, backend, path: route.matcher.text() };
+    }
+}
 
 /// A request that may go on to authentication.
 #[derive(Debug)]
-pub(in crate::ingress) struct Admitted {
-    pub(in crate::ingress) route: Arc<Route>,
-    pub(in crate::ingress) needs_auth: bool,
+pub(crate) struct Admitted<'t> {
+    pub(crate) route: &'t Route,
+    pub(crate) needs_auth: bool,
 }
 
-/// Returns the policy that applies to the request, if any, and the decision.
-pub(in crate::ingress) fn admit(
-    table: &Table,
-    request: &Request<'_>,
-) -> (Option<Arc<Policy>>, Result<Admitted, Reply>) {
-    let own_url = |target: &str| format!("{}://{}{target}", request.scheme(), request.authority);
-    let (policy, decision) = match table.find(&request.host, &match_key(&request.path)) {
-        None => return (None, Err(Reply::new(StatusCode::NOT_FOUND, "no route matches"))),
-        Some(Found::Root(target, policy)) => {
-            let location = own_url(&target.expand(request, None));
-            (policy, Err(Reply::redirect(StatusCode::FOUND, location, "app-root")))
+/// Decides on a request. `now` is called only to verify a client certificate.
+pub(crate) fn admit<'t>(
+    table: &'t Table,
+    request: &mut Request<'t>,
+    matched: &mut Matched<'t>,
+    now: impl Fn() -> UnixTime,
+) -> Result<Admitted<'t>, Reply> {
+    let site = table.sites(&request.host).next();
+    match site {
+        Some(Site::Server(server)) => {
+            server.class.forwarding.identify(request);
+            matched.server = Some(server);
         }
-        Some(Found::WithSlash(route)) => {
-            let location = own_url(&with_query(&format!("{}/", request.path), request.query));
-            let reason = "the route's path ends with a slash";
-            (&route.policy, Err(Reply::redirect(StatusCode::MOVED_PERMANENTLY, location, reason)))
+        Some(Site::Redirect(host, policy)) => {
+            matched.policy = Some(policy);
+            return Err(redirect_to_host(host, policy, request));
         }
-        Some(Found::Route(route)) => (&route.policy, check(table, route, request)),
+        Some(Site::None | Site::Alias(_)) | None => {}
+    }
+    let mut key = key_of(request, matched)?;
+    let mut found = find(table, request, matched, &key)?;
+    if table.serves_nginx && is_health_check(table, request, found) {
+        matched.is_health_check = true;
+        return Err(Reply::new(StatusCode::OK, "health check"));
+    }
+    matched.policy = found.map(|route| &route.policy);
+    let mut checked = None;
+    for _ in 0..ROUNDS_MAX {
+        // A certificate authority has no client certificate, and must reach a host that is closed.
+        let is_acme = found.is_some_and(|route| route.is_acme);
+        let server = matched.server.map(std::ptr::from_ref);
+        if !is_acme && server != checked {
+            checked = server;
+            check_server(table, request, matched, found, &now)?;
+            if !request.is_rewritten {
+                continue;
+            }
+        } else if let Some(route) = enter(request, matched, (&key, found))? {
+            redirect_to_https(table, route, request)?;
+            return check_source(route, request, matched);
+        }
+        key = key_of(request, matched)?;
+        found = find(table, request, matched, &key)?;
+    }
+    Err(Reply::new(StatusCode::INTERNAL_SERVER_ERROR, "the rewrites of a snippet form a cycle"))
+}
+
+fn redirect_to_host(host: &str, policy: &Policy, request: &mut Request<'_>) -> Reply {
+    policy.class.forwarding.identify(request);
+    let port = match (&*request.port(), request.is_https) {
+        ("80", false) | ("443", true) => String::new(),
+        (port, _) => format!(":{port}"),
     };
-    (Some(Arc::clone(policy)), decision)
+    let target = redirected_target(request, !policy.class.is_nginx);
+    let location = format!("{}://{host}{port}{target}", request.scheme());
+    Reply::redirect(policy.class.redirect_status, location, "from-to-www-redirect")
 }
 
-fn check(table: &Table, route: &Arc<Route>, request: &Request<'_>) -> Result<Admitted, Reply> {
-    let policy = &route.policy;
-    if let Some(fault) = &route.fault {
+fn redirected_target<'r>(request: &'r Request<'_>, keeps_final_slash: bool) -> &'r str {
+    request.target.strip_suffix('/').filter(|_| !keeps_final_slash).unwrap_or(&request.target)
+}
+
+/// Returns the form of the path that routes are compared with.
+fn key_of<'r>(request: &Request<'r>, matched: &Matched<'_>) -> Result<Cow<'r, str>, Reply> {
+    if !request.is_rewritten && !request.path.contains('%') {
+        return Ok(request.path.clone());
+    }
+    let key = normalize(&request.path).map(|path| Cow::Owned(match_key(&path).into_owned()));
+    let is_nginx = matched.server.is_some_and(|server| server.class.is_nginx);
+    let key = if is_nginx { key.and_then(split_at_escaped_slashes) } else { key };
+    key.ok_or_else(|| Reply::bad_request("invalid path"))
+}
+
+/// Finds the route. One of a less specific host brings that host's settings, unless the most
+/// specific host has its own.
+fn find<'t>(
+    table: &'t Table,
+    request: &Request<'_>,
+    matched: &mut Matched<'t>,
+    key: &str,
+) -> Result<Option<&'t Route>, Reply> {
+    let Some(first) = matched.server else { return Ok(table.fallback.as_deref()) };
+    if let Some(route) = first.find(key)? {
+        return Ok(Some(route));
+    }
+    let (mut default, mut last) = (first.default.as_deref(), first);
+    for site in table.sites(&request.host).skip(1) {
+        let Site::Server(server) = site else { continue };
+        // Only the settings of one host can apply.
+        if last.class.is_nginx || (first.settings.is_some() && server.settings.is_some()) {
+            break;
+        }
+        let route = server.find(key)?;
+        if route.is_some() || (default.is_none() && server.default.is_some()) {
+            matched.server = Some(if first.settings.is_some() { first } else { server });
+        }
+        if route.is_some() {
+            return Ok(route);
+        }
+        (default, last) = (default.or(server.default.as_deref()), server);
+    }
+    Ok(default.or(table.fallback.as_deref()))
+}
+
+fn is_health_check(table: &Table, request: &Request<'_>, found: Option<&Route>) -> bool {
+    let yields = |route: &Route| {
+        route.policy.class.is_nginx && route.matcher.text().len() < HEALTH_PATH.len()
+    };
+    request.path.starts_with(HEALTH_PATH) && found.is_none_or(yields) && !table.knows(&request.host)
+}
+
+/// Applies what covers all paths of the host.
+fn check_server<'t>(
+    table: &Table,
+    request: &mut Request<'t>,
+    matched: &mut Matched<'t>,
+    found: Option<&'t Route>,
+    now: impl FnOnce() -> UnixTime,
+) -> Result<(), Reply> {
+    let Some(server) = matched.server else { return Ok(()) };
+    let settings = matched.settings();
+    let mut faults = matched.server_blocks().filter_map(|block| block.fault.as_ref());
+    if let Some(fault) = faults.next().or_else(|| settings?.fault.as_ref()) {
         return Err(Reply::unavailable(fault.to_string()));
     }
-    if !route.is_acme {
-        redirect(table, route, request)?;
+    server.class.blocked.check(request)?;
+    if let Some((auth, trust)) = settings.and_then(|settings| settings.client_auth.as_ref()) {
+        let trust = trust.as_ref().map_err(|why| Reply::forbidden(why.clone()))?;
+        // A plain connection has no certificate. nginx would serve it; here it can only move on.
+        found.map_or(Ok(()), |route| redirect_to_https(table, route, request))?;
+        auth.check(trust, request, now)?;
     }
-    let has_auth = !route.is_acme && (policy.challenge.is_some() || policy.external_auth.is_some());
-    let mut needs_auth = has_auth;
-    if let Some(client) = request.client {
-        let is_allowed =
-            policy.allowed.as_ref().map(|ranges| ranges.iter().any(|range| range.contains(client)));
-        let may_authenticate = policy.satisfy_any && has_auth;
-        if policy.denied.iter().any(|range| range.contains(client))
-            || (is_allowed == Some(false) && !may_authenticate)
-        {
-            return Err(Reply::new(StatusCode::FORBIDDEN, "the source address is not allowed"));
+    for block in matched.server_blocks().rev() {
+        if let Flow::Stop { .. } = snippet::run(&block.steps, request, &mut None)? {
+            return Ok(());
         }
-        needs_auth &= !(policy.satisfy_any && is_allowed == Some(true));
     }
-    if policy.cors.is_some() && request.method == Method::OPTIONS {
-        return Err(Reply::new(StatusCode::NO_CONTENT, "CORS preflight"));
+    match settings.and_then(|settings| settings.root.as_ref()) {
+        Some((target, policy)) if request.path == "/" => {
+            matched.policy = Some(policy);
+            let location = request.url(&target.expand(request));
+            Err(Reply::redirect(StatusCode::FOUND, location, "app-root"))
+        }
+        Some(_) | None => Ok(()),
     }
-    let len = request
-        .headers
-        .get(header::CONTENT_LENGTH)
-        .and_then(|len| len.to_str().ok()?.parse::<u64>().ok());
-    if len.is_some_and(|len| len > policy.body_max) {
-        return Err(too_large());
-    }
-    Ok(Admitted { route: Arc::clone(route), needs_auth })
 }
 
-fn redirect(table: &Table, route: &Route, request: &Request<'_>) -> Result<(), Reply> {
-    if let Some((status, target)) = &route.policy.redirect {
-        let key = subject(route, &request.path);
-        let location = target.expand(request, captures(route, &key).as_ref());
-        return Err(Reply::redirect(*status, location, "redirect annotation"));
+/// Applies the route or `location` block for a path. Returns `None` if a rewrite asks for another
+/// round.
+fn enter<'t>(
+    request: &mut Request<'t>,
+    matched: &mut Matched<'t>,
+    (key, found): (&str, Option<&'t Route>),
+) -> Result<Option<&'t Route>, Reply> {
+    (matched.route, matched.location, matched.conditional) = (None, None, None);
+    let rival = match found {
+        Some(route) if route.is_acme => Rival::Exact,
+        Some(Route { matcher: Matcher::Exact(_), .. }) => Rival::Exact,
+        Some(route) if route.matcher.is_literal() => Rival::Prefix(route.matcher.text().len()),
+        Some(_) | None => Rival::Prefix(0),
+    };
+    let locations = matched.server_blocks().rev().flat_map(|block| &block.locations);
+    if let Some(block) = snippet::find_location(locations, (key, rival), request)? {
+        return enter_location(block, key, request, matched).map(|()| None);
     }
+    let route = found.ok_or_else(|| Reply::new(StatusCode::NOT_FOUND, "no route matches"))?;
+    let policy = &route.policy;
+    matched.set_route(route, request);
+    if let Some(fault) = &route.fault {
+        return Err(Reply::unavailable(fault.to_string()));
+    } else if route.wants_slash(key) {
+        let location = with_query(&format!("{}/", request.path), request.query.as_deref());
+        let reason = "the route's path ends with a slash";
+        return Err(Reply::redirect(StatusCode::MOVED_PERMANENTLY, location, reason));
+    } else if policy.class.is_nginx && request.head.method == Method::TRACE {
+        return Err(Reply::new(StatusCode::METHOD_NOT_ALLOWED, "TRACE is not allowed"));
+    }
+    let len = request.head.fields.get("content-length").and_then(head::length);
+    if len.is_some_and(|len| len > policy.body_max) {
+        return Err(Reply::too_large());
+    } else if route.is_acme {
+        return Ok(Some(route));
+    }
+    if let Matcher::Pattern(_, pattern) = &route.matcher {
+        snippet::matches_path(pattern, request)?;
+    }
+    let nested = policy.snippet.iter().flat_map(|snippet| &snippet.locations);
+    if let Some(block) = snippet::find_location(nested, (key, Rival::Prefix(0)), request)? {
+        return enter_location(block, key, request, matched).map(|()| None);
+    }
+    if request.head.method == Method::OPTIONS
+        && policy.cors.as_ref().is_some_and(|cors| cors.allowed(&request.head.fields).is_some())
+    {
+        return Err(Reply::new(StatusCode::NO_CONTENT, "CORS preflight"));
+    }
+    let steps = policy.snippet.as_ref().map_or(&[][..], |snippet| &snippet.steps);
+    let reroutes = match snippet::run(steps, request, &mut matched.conditional)? {
+        Flow::Stop { reroutes } => reroutes,
+        Flow::Continue { reroutes } => !redirect_or_rewrite(route, request)? && reroutes,
+    };
+    Ok((!reroutes).then_some(route))
+}
+
+/// Applies a `location` block, which has no backend. Returns only if it rewrites the path.
+fn enter_location<'t>(
+    block: &'t Block,
+    key: &str,
+    request: &mut Request<'t>,
+    matched: &mut Matched<'t>,
+) -> Result<(), Reply> {
+    matched.location = Some(block);
+    if let Some(fault) = &block.fault {
+        return Err(Reply::unavailable(fault.to_string()));
+    }
+    let nested = snippet::find_location(block.locations.iter(), (key, Rival::Prefix(0)), request)?;
+    if let Some(nested) = nested {
+        return enter_location(nested, key, request, matched);
+    }
+    match snippet::run(&block.steps, request, &mut matched.conditional)? {
+        Flow::Continue { reroutes: true } | Flow::Stop { reroutes: true } => Ok(()),
+        Flow::Continue { .. } | Flow::Stop { .. } => {
+            Err(match request.client.and_then(|client| access::verdict(matched.rules(), client)) {
+                Some(false) => source_denied(),
+                Some(true) | None => {
+                    Reply::new(StatusCode::NOT_FOUND, "a location in a snippet has no backend")
+                }
+            })
+        }
+    }
+}
+
+/// Applies the redirect and rewrite annotations. Returns whether the path was rewritten.
+fn redirect_or_rewrite(route: &Route, request: &mut Request<'_>) -> Result<bool, Reply> {
+    if let Some((status, target)) = &route.policy.redirects.fixed {
+        return Err(Reply::redirect(*status, target.expand(request), "redirect annotation"));
+    }
+    let Some(rewrite) = route.policy.rewrite.as_ref().filter(|_| route.rewrites) else {
+        return Ok(false);
+    };
+    let matched_len = if let Matcher::Pattern(_, pattern) = &route.matcher {
+        // A snippet may have changed the path or the groups.
+        if !snippet::matches_path(pattern, request)? {
+            return Ok(false);
+        }
+        request.groups.numbered[0].len()
+    } else {
+        route.matcher.text().len()
+    };
+    let mut target = rewrite.target.expand(request);
+    let rest = request.path.get(matched_len..).unwrap_or_default();
+    if rewrite.is_prefix && !rest.is_empty() {
+        target = format!("{}/{}", target.trim_end_matches('/'), rest.trim_start_matches('/'));
+    }
+    if Template::starts_with_scheme(&rewrite.text) {
+        return Err(snippet::redirect(StatusCode::FOUND, &target, request));
+    }
+    snippet::rewrite(&target, request).map(|()| true)
+}
+
+fn is_exempt(route: &Route, starts: &[String]) -> bool {
+    route.is_acme || starts.iter().any(|start| route.matcher.text().starts_with(start))
+}
+
+fn redirect_to_https(table: &Table, route: &Route, request: &Request<'_>) -> Result<(), Reply> {
+    let Policy { redirects, class, .. } = &*route.policy;
     let wants_https = !request.is_https
-        && match route.policy.https {
+        && match redirects.https {
             HttpsRedirect::Never => false,
             HttpsRedirect::WithTls => table.has_tls(&request.host),
             HttpsRedirect::Always => true,
         };
-    if wants_https {
-        let location = format!("https://{}{}", request.host, request.target());
-        return Err(Reply::redirect(StatusCode::PERMANENT_REDIRECT, location, "HTTPS is required"));
+    if !wants_https || is_exempt(route, &class.without_https) {
+        return Ok(());
     }
-    Ok(())
+    let original = class.forwarding.original_host(request).and_then(super::request::host_of);
+    let target = redirected_target(request, redirects.keeps_final_slash);
+    let location = format!("https://{}{target}", original.as_deref().unwrap_or(&request.host));
+    Err(Reply::redirect(class.redirect_status, location, "HTTPS is required"))
 }
 
-pub(in crate::ingress) fn too_large() -> Reply {
-    Reply::new(StatusCode::PAYLOAD_TOO_LARGE, "the body exceeds proxy-body-size")
+fn check_source<'t>(
+    route: &'t Route,
+    request: &Request<'_>,
+    matched: &Matched<'_>,
+) -> Result<Admitted<'t>, Reply> {
+    let Policy { access, class, .. } = &*route.policy;
+    let has_auth = access.has_auth() && !is_exempt(route, &class.without_auth);
+    let Some(client) = request.client else { return Ok(Admitted { route, needs_auth: has_auth }) };
+    let verdict = access::verdict(matched.rules(), client);
+    if is_in(&access.denied, client)
+        || (verdict == Some(false) && !(access.satisfy_any && has_auth))
+    {
+        return Err(source_denied());
+    }
+    Ok(Admitted { route, needs_auth: has_auth && !(access.satisfy_any && verdict == Some(true)) })
 }
 
 /// Applies basic authentication. Returns whether the external service must be asked too.
-pub(in crate::ingress) fn needs_service(
-    policy: &Policy,
-    has_password: bool,
-) -> Result<bool, Reply> {
-    let has_service = policy.external_auth.is_some();
-    match &policy.challenge {
-        Some(_) if has_password && policy.satisfy_any => Ok(false),
-        Some(challenge) if !(has_password || (policy.satisfy_any && has_service)) => {
+pub(crate) fn needs_service(access: &Access, has_password: bool) -> Result<bool, Reply> {
+    let has_service = access.external.is_some();
+    match &access.challenge {
+        Some(_) if has_password && access.satisfy_any => Ok(false),
+        Some(challenge) if !(has_password || (access.satisfy_any && has_service)) => {
             let reply = Reply::new(StatusCode::UNAUTHORIZED, "basic authentication is required");
-            Err(reply.with(header::WWW_AUTHENTICATE, challenge.clone()))
+            Err(reply.with("WWW-Authenticate", challenge.as_bytes()))
         }
         Some(_) | None => Ok(has_service),
     }
 }
 
-/// Where a request goes.
-#[derive(Debug)]
-pub(in crate::ingress) struct Selected<'r> {
-    /// The object whose backend it is.
-    pub(in crate::ingress) owner: &'r Arc<str>,
-    pub(in crate::ingress) backend: &'r Arc<Backend>,
-    /// The endpoint that the request's affinity cookie names.
-    pub(in crate::ingress) sticky: Option<&'r Arc<Endpoint>>,
-    /// The path and query, if they are rewritten.
-    pub(in crate::ingress) target: Option<String>,
-    pub(in crate::ingress) forwarded_prefix: Option<String>,
-}
-
-/// Chooses the backend. `roll` returns a random number below its argument.
-pub(in crate::ingress) fn select<'r>(
-    route: &'r Route,
-    request: &Request<'_>,
-    roll: impl FnOnce(u32) -> u32,
-) -> Result<Selected<'r>, Reply> {
-    let policy = &route.policy;
-    let cookie = policy.affinity.as_ref().and_then(|affinity| request.cookie(&affinity.cookie));
-    let id = cookie.and_then(|cookie| u64::from_str_radix(cookie, 16).ok());
-    let sticky =
-        |backend: &'r Backend| id.and_then(|id| backend.endpoints().iter().find(|it| it.id == id));
-    let canary = route.canary.as_ref().filter(|(canary, backend, _)| {
-        let by_cookie =
-            || sticky(backend).map(|_| true).or_else(|| sticky(&route.backend).map(|_| false));
-        !matches!(backend.targets, Targets::None(_))
-            && asks_for(canary, request)
-                .or_else(by_cookie)
-                .unwrap_or_else(|| roll(canary.weight_total) < canary.weight)
-    });
-    let (backend, owner) =
-        canary.map_or((&route.backend, &policy.name), |(_, backend, name)| (backend, name));
-    let (mut target, mut forwarded_prefix) = (None, None);
-    if !route.is_acme && (policy.rewrite.is_some() || policy.forwarded_prefix.is_some()) {
-        let key = subject(route, &request.path);
-        let captures = captures(route, &key);
-        forwarded_prefix =
-            policy.forwarded_prefix.as_ref().map(|it| it.expand(request, captures.as_ref()));
-        let rewritten =
-            match policy.rewrite.as_ref().filter(|_| !matches!(route.matcher, Matcher::Any)) {
-                None => None,
-                Some(Rewrite::Path(template)) => Some(template.expand(request, captures.as_ref())),
-                Some(Rewrite::Prefix(template)) => {
-                    let matched = captures
-                        .as_ref()
-                        .map_or_else(|| route.matcher.text().len(), |it| it.get_match().end());
-                    Some(joined(template.expand(request, None), &key[matched.min(key.len())..]))
-                }
-            };
-        target =
-            rewritten.map(|rewritten| finish_rewrite(&rewritten, request.query)).transpose()?;
-    }
-    Ok(Selected { owner, backend, sticky: sticky(backend), target, forwarded_prefix })
-}
-
-/// Returns whether the request asks for the canary, or `None` if it leaves that to chance.
-fn asks_for(canary: &Canary, request: &Request<'_>) -> Option<bool> {
-    let keyword = |value: &[u8]| match value {
-        b"always" => Some(true),
-        b"never" => Some(false),
-        _ => None,
+/// Decides on a TLS connection for a host. Returns the route if the connection is passed through,
+/// and `None` if the proxy must decrypt it.
+pub(crate) fn pass_through(
+    server: &Server,
+    client: Option<IpAddr>,
+) -> Option<(&Route, Result<(), Reply>)> {
+    server.settings.as_ref().filter(|settings| settings.is_passthrough)?;
+    let admits = |route: &Route| {
+        let Some(client) = client else { return true };
+        let matched = Matched { server: Some(server), route: Some(route), ..Matched::default() };
+        !is_in(&server.class.blocked.ranges, client)
+            && !is_in(&route.policy.access.denied, client)
+            && access::verdict(matched.rules(), client) != Some(false)
     };
-    let by_header = canary.header.as_ref().and_then(|(name, expected)| {
-        let value = request.headers.get(name)?.as_bytes();
-        match expected {
-            HeaderMatch::Keywords => keyword(value),
-            HeaderMatch::Value(expected) => (value == expected.as_bytes()).then_some(true),
-            HeaderMatch::Pattern(pattern) => pattern.is_match(value).then_some(true),
-        }
-    });
-    by_header.or_else(|| keyword(request.cookie(canary.cookie.as_ref()?)?.as_bytes()))
-}
-
-/// Returns the form of the path that captures come from. Escapes such as `%24` are kept if possible.
-fn subject<'p>(route: &Route, path: &'p str) -> Cow<'p, str> {
-    if !path.contains('%') || route.matcher.matches(path) { path.into() } else { match_key(path) }
-}
-
-fn captures<'k>(route: &Route, key: &'k str) -> Option<regex::bytes::Captures<'k>> {
-    let Matcher::Pattern(_, regex) = &route.matcher else { return None };
-    regex.captures(key.as_bytes())
-}
-
-/// Joins two parts of a path with exactly one slash.
-fn joined(start: String, rest: &str) -> String {
-    match rest {
-        "" => start,
-        _ => format!("{}/{}", start.trim_end_matches('/'), rest.trim_start_matches('/')),
+    let root = server.root_route()?;
+    if !admits(root) {
+        return Some((root, Err(source_denied())));
     }
-}
-
-/// Adds the request's query to a rewritten target, unless that ends with `?`.
-fn finish_rewrite(rewritten: &str, query: Option<&str>) -> Result<String, Reply> {
-    let (path, own) =
-        rewritten.split_once('?').map_or((rewritten, None), |(path, own)| (path, Some(own)));
-    let query = match (own, query) {
-        (Some(own), _) if rewritten.ends_with('?') => {
-            Some(own.trim_end_matches('?').to_owned()).filter(|own| !own.is_empty())
-        }
-        (Some(own), Some(query)) => Some(format!("{own}&{query}")),
-        (own, query) => own.or(query).map(str::to_owned),
-    };
-    let target = with_query(path, query.as_deref());
-    if path.starts_with("http://") || path.starts_with("https://") {
-        return Err(Reply::redirect(StatusCode::FOUND, target, "rewrite-target is a URL"));
-    }
-    // `/static../secret` under the pattern `/static(.*)` must not escape from the target.
-    if path.split('/').any(|segment| segment == ".." || segment.starts_with("..;")) {
-        return Err(Reply::new(StatusCode::BAD_REQUEST, "the rewritten path contains `..`"));
-    }
-    Ok(if target.starts_with('/') { target } else { format!("/{target}") })
+    // Only decryption can keep this client from the paths that are closed to it.
+    server.all_routes().all(admits).then_some((root, Ok(())))
 }

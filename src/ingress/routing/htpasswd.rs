@@ -7,7 +7,6 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::HeaderValue;
 
 /// Maximum length of an `Authorization` header in bytes.
 const HEADER_MAX: usize = 512;
@@ -19,8 +18,10 @@ const ACCEPTED_MAX: usize = 1024;
 const COST_MAX: u32 = 14;
 
 /// The users of one Secret.
-pub(in crate::ingress) struct Users {
+pub(crate) struct Users {
     hashes: HashMap<String, String>,
+    /// The names whose hash format is unknown.
+    unusable: Vec<String>,
     /// The digests of accepted headers, which spare their requests the slow hash.
     accepted: Mutex<HashSet<Vec<u8>>>,
 }
@@ -32,25 +33,27 @@ impl std::fmt::Debug for Users {
 }
 
 impl Users {
-    /// Creates the users from names and hashes. Also returns those whose hash format is unknown.
-    pub(in crate::ingress) fn new<'a>(
-        entries: impl Iterator<Item = (&'a str, &'a str)>,
-    ) -> (Self, Vec<String>) {
+    /// Creates the users from names and hashes.
+    pub(crate) fn new<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         let (usable, unknown): (Vec<_>, Vec<_>) = entries.partition(|(_, hash)| is_known(hash));
         let hashes =
             usable.into_iter().map(|(name, hash)| (name.to_owned(), hash.to_owned())).collect();
-        let unknown = unknown.into_iter().map(|(name, _)| name.to_owned()).collect();
-        (Self { hashes, accepted: Mutex::default() }, unknown)
+        let unusable = unknown.into_iter().map(|(name, _)| name.to_owned()).collect();
+        Self { hashes, unusable, accepted: Mutex::default() }
+    }
+
+    pub(crate) fn unusable(&self) -> &[String] {
+        &self.unusable
     }
 
     /// Whether this header was accepted before.
-    pub(in crate::ingress) fn remembers(&self, header: &HeaderValue) -> bool {
+    pub(crate) fn remembers(&self, header: &[u8]) -> bool {
         let accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
-        accepted.contains(digest(&SHA256, header.as_bytes()).as_ref())
+        accepted.contains(digest(&SHA256, header).as_ref())
     }
 
     /// Verifies an `Authorization` header. This can take a second.
-    pub(in crate::ingress) fn verify(&self, header: &HeaderValue) -> bool {
+    pub(crate) fn verify(&self, header: &[u8]) -> bool {
         let is_valid = credentials(header).is_some_and(|(name, password)| {
             // An unknown user takes as long as a known one.
             let hash = self.hashes.get(&name).or_else(|| self.hashes.values().next());
@@ -61,14 +64,14 @@ impl Users {
             if accepted.len() == ACCEPTED_MAX {
                 accepted.clear();
             }
-            accepted.insert(digest(&SHA256, header.as_bytes()).as_ref().to_vec());
+            accepted.insert(digest(&SHA256, header).as_ref().to_vec());
         }
         is_valid
     }
 }
 
 /// Returns the names and hashes in an `htpasswd` file.
-pub(in crate::ingress) fn entries(file: &str) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn entries(file: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = file.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| {
         let mut fields = line.split(':');
@@ -76,9 +79,10 @@ pub(in crate::ingress) fn entries(file: &str) -> impl Iterator<Item = (&str, &st
     })
 }
 
-fn credentials(header: &HeaderValue) -> Option<(String, Vec<u8>)> {
+/// Returns the user name and the password in an `Authorization` header.
+pub(super) fn credentials(header: &[u8]) -> Option<(String, Vec<u8>)> {
     let (scheme, encoded) =
-        header.to_str().ok().filter(|text| text.len() <= HEADER_MAX)?.split_once(' ')?;
+        str::from_utf8(header).ok().filter(|text| text.len() <= HEADER_MAX)?.split_once(' ')?;
     let decoded =
         STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
@@ -136,11 +140,9 @@ mod tests {
     #[test]
     fn verifies_the_formats_of_htpasswd() {
         let file = "# users\napr:$apr1$3W26P89/$K/KE9V5tooLVDJ9VWBfJq/\nmd5:$1$RFYdj3vi$b9At6GmFtJze3ZhSvAyXh.:comment\r\nsha:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\nbf:$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\nplain:{PLAIN}secret\ndes:abJnggxhB/yWI\n";
-        let (users, unknown) = Users::new(entries(file));
-        assert_eq!(unknown, ["des"]);
-        let header = |text: String| {
-            HeaderValue::try_from(format!("Basic {}", STANDARD.encode(text))).unwrap()
-        };
+        let users = Users::new(entries(file));
+        assert_eq!(users.unusable(), ["des"]);
+        let header = |text: String| format!("Basic {}", STANDARD.encode(text)).into_bytes();
         for name in ["apr", "md5", "sha", "bf", "plain"] {
             let [right, wrong, empty] =
                 ["secret", "Secret", ""].map(|it| header(format!("{name}:{it}")));

@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+
 /// Normalizes a path (RFC 3986 §6.2.2): decodes unreserved characters, encodes those that a path
 /// may not contain, resolves `.` and `..`, and merges slashes. `%2F` stays encoded.
 ///
 /// Returns `None` for a relative path, an invalid escape, a NUL, or a `..;` segment, which some
 /// servers treat as `..`.
-pub(in crate::ingress) fn normalize(path: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
     let bytes = path.as_bytes();
     if bytes.first() != Some(&b'/') {
         return None;
@@ -36,9 +38,54 @@ pub(in crate::ingress) fn normalize(path: &str) -> Option<Cow<'_, str>> {
     Some(normal.into())
 }
 
+/// Returns the path that a backend gets: as it was sent, but with `.` and `..` resolved as in
+/// [`normalize`]. A backslash is encoded, because some servers treat it as a slash.
+pub(crate) fn resolve_dots(path: &str) -> Cow<'_, str> {
+    if !path.bytes().any(|byte| matches!(byte, b'%' | b'\\')) && !path.contains("/.") {
+        return path.into();
+    }
+    let mut resolved = String::with_capacity(path.len());
+    let mut ends_with_dots = false;
+    for segment in path.split('/').skip(1) {
+        let dots = segment.replace("%2e", ".").replace("%2E", ".");
+        ends_with_dots = dots == "." || dots == "..";
+        if dots == ".." {
+            resolved.truncate(resolved.trim_end_matches('/').rfind('/').unwrap_or(0));
+        } else if !ends_with_dots {
+            resolved.extend(["/", &segment.replace('\\', "%5C")]);
+        }
+    }
+    if ends_with_dots {
+        resolved.push('/');
+    }
+    resolved.into()
+}
+
+/// Reads `%2F` in a [match key](match_key) as a slash, as nginx and many backends do. Returns `None`
+/// if that reveals a `..` segment: servers disagree about where such a path leads.
+pub(crate) fn split_at_escaped_slashes(key: Cow<'_, str>) -> Option<Cow<'_, str>> {
+    if !key.contains("%2F") {
+        return Some(key);
+    }
+    let split = key.replace("%2F", "/");
+    normalize(&split).filter(|_| !leaves_its_directory(&split)).map(|key| key.into_owned().into())
+}
+
+/// Whether a backend could read a segment of `path` as `..`.
+pub(crate) fn leaves_its_directory(path: &str) -> bool {
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    decoded.split(['/', '\\']).any(|segment| segment == ".." || segment.starts_with("..;"))
+}
+
+/// Encodes the characters that cannot appear in a request line.
+pub(crate) fn escape_target(target: &str) -> Cow<'_, str> {
+    const UNSAFE: &AsciiSet = &CONTROLS.add(b' ').add(b'#');
+    utf8_percent_encode(target, UNSAFE).into()
+}
+
 /// Returns the form of a normalized path that routes are compared with. It also decodes the
 /// delimiters, because most backends do not distinguish `%3A` from `:`.
-pub(in crate::ingress) fn match_key(normal: &str) -> Cow<'_, str> {
+pub(crate) fn match_key(normal: &str) -> Cow<'_, str> {
     let decoded = normal.contains('%').then(|| recode(normal, is_delimiter)).flatten();
     decoded.map_or(Cow::Borrowed(normal), Cow::Owned)
 }
@@ -99,5 +146,22 @@ mod tests {
             assert_eq!(normalize(path), None, "{path}");
         }
         assert_eq!(match_key("/a%3Ab%2Fc%20"), "/a:b%2Fc%20");
+    }
+
+    #[test]
+    fn backend_gets_a_path_that_is_routed_alike() {
+        for (path, forwarded) in [
+            ("//a///b%2f%62", "//a///b%2f%62"),
+            ("/a//b/./c", "/a//b/c"),
+            ("/a//%2E%2e/b", "/b"),
+            ("/a/b/..", "/a/"),
+            ("/..", "/"),
+            ("/a\\..\\b", "/a%5C..%5Cb"),
+        ] {
+            assert_eq!(resolve_dots(path), forwarded);
+            assert_eq!(normalize(forwarded), normalize(path));
+        }
+        assert_eq!(split_at_escaped_slashes("/a%2F%2Fb".into()).as_deref(), Some("/a/b"));
+        assert_eq!(split_at_escaped_slashes("/a/..%2Fb".into()), None);
     }
 }

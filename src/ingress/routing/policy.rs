@@ -4,50 +4,54 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use http::header::{self, HeaderName};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{Method, StatusCode};
 use ipnetwork::IpNetwork;
-use regex::bytes::Regex;
 
+use super::access::Rule;
 use super::backend::Protocol;
+use super::class::Class;
+use super::cors::Cors;
+use super::pattern::Pattern;
 use super::rate::RateLimits;
+use super::snippet::Block;
 use super::template::Template;
 
 /// The settings that all routes of one object share. It is kept while that object is unchanged.
 #[derive(Debug)]
-pub(in crate::ingress) struct Policy {
+pub(crate) struct Policy {
     /// The object, as `namespace/name`.
-    pub(in crate::ingress) name: Arc<str>,
-    /// Whether to reproduce ingress-nginx's behavior where it differs.
-    pub(in crate::ingress) is_nginx: bool,
-    pub(in crate::ingress) https: HttpsRedirect,
-    pub(in crate::ingress) redirect: Option<(StatusCode, Template)>,
-    pub(in crate::ingress) rewrite: Option<Rewrite>,
-    /// `None` allows all sources.
-    pub(in crate::ingress) allowed: Option<Vec<IpNetwork>>,
-    pub(in crate::ingress) denied: Vec<IpNetwork>,
-    /// Whether an allowed source needs no authentication, and others may authenticate instead.
-    pub(in crate::ingress) satisfy_any: bool,
-    /// The `WWW-Authenticate` header, if basic authentication is required.
-    pub(in crate::ingress) challenge: Option<HeaderValue>,
-    pub(in crate::ingress) external_auth: Option<Box<ExternalAuth>>,
-    pub(in crate::ingress) rate_limits: Option<Arc<RateLimits>>,
-    pub(in crate::ingress) cors: Option<Box<Cors>>,
-    pub(in crate::ingress) affinity: Option<Box<Affinity>>,
-    pub(in crate::ingress) body_max: u64,
-    pub(in crate::ingress) timeouts: Timeouts,
-    /// Overrides the protocol that the Service port declares.
-    pub(in crate::ingress) protocol: Option<Protocol>,
-    /// Replaces the `Host` header.
-    pub(in crate::ingress) upstream_host: Option<HeaderValue>,
-    pub(in crate::ingress) forwarded_prefix: Option<Template>,
+    pub(crate) name: Arc<str>,
+    pub(crate) class: Arc<Class>,
+    pub(crate) redirects: Redirects,
+    pub(crate) rewrite: Option<Box<Rewrite>>,
+    pub(crate) access: Access,
+    pub(crate) cors: Option<Box<Cors>>,
+    pub(crate) snippet: Option<Box<Block>>,
+    pub(crate) balance: Balance,
+    pub(crate) upstream: Upstream,
+    pub(crate) body_max: u64,
+    /// Changes to the backend's `Location` and `Set-Cookie` headers.
+    pub(crate) replacements: Vec<Replacement>,
+    pub(crate) error_pages: ErrorPages,
+    pub(crate) is_logged: bool,
     /// Response counts by status class, 1xx to 5xx.
-    pub(in crate::ingress) responses: [AtomicU64; 5],
+    pub(crate) responses: [AtomicU64; 5],
+}
+
+#[derive(Debug)]
+pub(crate) struct Redirects {
+    pub(crate) https: HttpsRedirect,
+    /// Whether a redirect to HTTPS keeps the final slash of the path.
+    pub(crate) keeps_final_slash: bool,
+    /// Where all requests are redirected to.
+    pub(crate) fixed: Option<(StatusCode, Template)>,
+    /// Whether a redirect to a path lacks the scheme and host.
+    pub(crate) are_relative: bool,
 }
 
 /// When a plain HTTP request is redirected to HTTPS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::ingress) enum HttpsRedirect {
+pub(crate) enum HttpsRedirect {
     Never,
     /// If its host has a TLS entry.
     WithTls,
@@ -55,99 +59,189 @@ pub(in crate::ingress) enum HttpsRedirect {
 }
 
 #[derive(Debug)]
-pub(in crate::ingress) enum Rewrite {
-    /// Replaces the whole path.
-    Path(Template),
-    /// Replaces the part that the route matched.
-    Prefix(Template),
+pub(crate) struct Rewrite {
+    /// The target as written.
+    pub(crate) text: String,
+    pub(crate) target: Template,
+    /// Whether the target replaces only the part of the path that the route matched.
+    pub(crate) is_prefix: bool,
 }
 
-/// Limits on the time without progress.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::ingress) struct Timeouts {
-    pub(in crate::ingress) connect: Duration,
-    pub(in crate::ingress) send: Duration,
-    pub(in crate::ingress) read: Duration,
+#[derive(Debug, Default)]
+pub(crate) struct Access {
+    /// The sources that are denied even if they authenticate.
+    pub(crate) denied: Vec<IpNetwork>,
+    /// If there are none, those of the host apply.
+    pub(crate) rules: Vec<Rule>,
+    /// Whether an allowed source needs no authentication, and others may authenticate instead.
+    pub(crate) satisfy_any: bool,
+    /// The `WWW-Authenticate` header, if basic authentication is required.
+    pub(crate) challenge: Option<Box<str>>,
+    pub(crate) external: Option<Box<ExternalAuth>>,
+    pub(crate) rate_limits: Option<Arc<RateLimits>>,
+}
+
+impl Access {
+    pub(crate) fn has_auth(&self) -> bool {
+        self.challenge.is_some() || self.external.is_some()
+    }
 }
 
 /// A service that authorizes each request.
-#[derive(Debug)]
-pub(in crate::ingress) struct ExternalAuth {
+#[derive(Debug, Default)]
+pub(crate) struct ExternalAuth {
     /// `None` uses the request's scheme.
-    pub(in crate::ingress) is_tls: Option<bool>,
+    pub(crate) is_tls: Option<bool>,
     /// `None` uses the request's host.
-    pub(in crate::ingress) host: Option<Arc<str>>,
-    pub(in crate::ingress) port: Option<u16>,
+    pub(crate) host: Option<Arc<str>>,
+    pub(crate) port: Option<u16>,
     /// The path and query.
-    pub(in crate::ingress) target: Template,
-    pub(in crate::ingress) method: Method,
+    pub(crate) target: Template,
+    pub(crate) method: Method,
     /// Where to redirect after a 401, and the query parameter that gets the original URL.
-    pub(in crate::ingress) sign_in: Option<(Template, String)>,
+    pub(crate) sign_in: Option<(Template, String)>,
     /// The headers of its response that go to the backend.
-    pub(in crate::ingress) response_headers: Vec<HeaderName>,
+    pub(crate) response_headers: Vec<String>,
+    /// Whether its cookies reach the client in error responses too.
+    pub(crate) always_sets_cookies: bool,
+    /// The directives for the request to it.
+    pub(crate) block: Block,
+}
+
+/// How the endpoint for a request is chosen.
+#[derive(Debug, Default)]
+pub(crate) enum Balance {
+    #[default]
+    RoundRobin,
+    Fastest,
+    /// By the hash of a value, among so many endpoints.
+    Hash(Template, usize),
+    Cookie(Box<Affinity>),
 }
 
 /// Session affinity by cookie.
 #[derive(Debug)]
-pub(in crate::ingress) struct Affinity {
-    pub(in crate::ingress) cookie: String,
+pub(crate) struct Affinity {
+    pub(crate) cookie: String,
     /// `None` uses the route's path.
-    pub(in crate::ingress) path: Option<String>,
+    pub(crate) path: Option<String>,
     /// Further attributes, each preceded by a semicolon.
-    pub(in crate::ingress) attributes: String,
-    pub(in crate::ingress) is_always_secure: bool,
+    pub(crate) attributes: String,
+    pub(crate) expires: Option<Duration>,
+    pub(crate) same_site: Option<&'static str>,
+    /// Whether `SameSite=None` is left out for the browsers that reject it.
+    pub(crate) spares_old_browsers: bool,
+    pub(crate) is_always_secure: bool,
+    /// Whether a session stays on its endpoint when others are added.
+    pub(crate) is_persistent: bool,
+    /// Whether a session moves for good when its endpoint fails.
+    pub(crate) moves_on_failure: bool,
+}
+
+/// How requests are sent to the backend.
+#[derive(Debug)]
+pub(crate) struct Upstream {
+    pub(crate) protocol: BackendProtocol,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) retries: Retries,
+    /// Whether a body is received before it is sent on.
+    pub(crate) buffers_requests: bool,
+    pub(crate) is_http10: bool,
+    /// The value of the `Connection` header.
+    pub(crate) connection: Option<&'static str>,
+    /// Replaces the `Host` header.
+    pub(crate) host: Option<Template>,
+    pub(crate) forwarded_prefix: Option<Template>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BackendProtocol {
+    /// The one that the Service port declares.
+    OfService,
+    /// HTTP or HTTPS, as the client's connection.
+    OfClient,
+    Fixed(Protocol),
+}
+
+/// Limits on the time without progress.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Timeouts {
+    pub(crate) connect: Duration,
+    pub(crate) send: Duration,
+    pub(crate) read: Duration,
+}
+
+/// When a request is tried on another endpoint.
+#[derive(Debug, Clone)]
+pub(crate) struct Retries {
+    pub(crate) on_error: bool,
+    pub(crate) on_timeout: bool,
+    pub(crate) on_invalid_head: bool,
+    pub(crate) on_statuses: Vec<u16>,
+    /// Whether that includes a POST or PATCH that the backend may have processed.
+    pub(crate) repeats_any_method: bool,
+    /// Maximum number of endpoints.
+    pub(crate) tries: u32,
+    /// The time after which no further try starts.
+    pub(crate) within: Option<Duration>,
+}
+
+impl Retries {
+    pub(crate) const DEFAULT: Self = Self {
+        on_error: true,
+        on_timeout: true,
+        on_invalid_head: false,
+        on_statuses: Vec::new(),
+        repeats_any_method: false,
+        tries: 3,
+        within: None,
+    };
+}
+
+/// The responses that the error backend replaces.
+#[derive(Debug, Default)]
+pub(crate) struct ErrorPages {
+    pub(crate) statuses: Vec<u16>,
+    /// Whether only the proxy's own responses are replaced.
+    pub(crate) spares_backend: bool,
+}
+
+/// A replacement in a response header.
+#[derive(Debug)]
+pub(crate) struct Replacement {
+    pub(crate) subject: Replaced,
+    pub(crate) from: Needle,
+    pub(crate) to: Template,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replaced {
+    Location,
+    CookieDomain,
+    CookiePath,
+}
+
+#[derive(Debug)]
+pub(crate) enum Needle {
+    Text(Template),
+    Pattern(Pattern),
 }
 
 /// The conditions under which a request goes to an alternative backend.
 #[derive(Debug)]
-pub(in crate::ingress) struct Canary {
-    pub(in crate::ingress) header: Option<(HeaderName, HeaderMatch)>,
-    pub(in crate::ingress) cookie: Option<String>,
-    pub(in crate::ingress) weight: u32,
-    pub(in crate::ingress) weight_total: u32,
+pub(crate) struct Canary {
+    pub(crate) header: Option<(String, HeaderMatch)>,
+    pub(crate) cookie: Option<String>,
+    pub(crate) weight: u32,
+    pub(crate) weight_total: u32,
+    /// Whether a session with an affinity cookie stays with the canary.
+    pub(crate) is_sticky: bool,
 }
 
 #[derive(Debug)]
-pub(in crate::ingress) enum HeaderMatch {
+pub(crate) enum HeaderMatch {
     /// The values `always` and `never` decide.
     Keywords,
     Value(String),
-    Pattern(Regex),
-}
-
-/// Cross-origin resource sharing.
-#[derive(Debug)]
-pub(in crate::ingress) struct Cors {
-    /// The allowed origins, in which `*.` stands for one label. `None` allows all.
-    pub(in crate::ingress) origins: Option<Vec<String>>,
-    pub(in crate::ingress) headers: Vec<(HeaderName, HeaderValue)>,
-}
-
-impl Cors {
-    /// Adds the headers for a request from `origin` to a response.
-    pub(in crate::ingress) fn apply(&self, origin: Option<&HeaderValue>, response: &mut HeaderMap) {
-        let allowed = match &self.origins {
-            None => Some(HeaderValue::from_static("*")),
-            Some(origins) => {
-                response.append(header::VARY, HeaderValue::from_static("Origin"));
-                let text = origin.and_then(|origin| origin.to_str().ok()).unwrap_or_default();
-                origin.filter(|_| origins.iter().any(|pattern| is_origin(pattern, text))).cloned()
-            }
-        };
-        if let Some(allowed) = allowed {
-            response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
-            for (name, value) in &self.headers {
-                response.insert(name, value.clone());
-            }
-        }
-    }
-}
-
-fn is_origin(pattern: &str, origin: &str) -> bool {
-    let origin = origin.to_ascii_lowercase();
-    let Some((scheme, domain)) = pattern.split_once('*') else { return pattern == origin };
-    let label = origin.strip_prefix(scheme).and_then(|rest| rest.strip_suffix(domain));
-    label.is_some_and(|label| {
-        !label.is_empty() && label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
-    })
+    Pattern(Pattern),
 }

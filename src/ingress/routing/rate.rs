@@ -12,22 +12,22 @@ const CLIENTS_MAX: usize = 16_384;
 
 /// A rate as the interval between requests, and the number of requests that may come early.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::ingress) struct Rate {
-    pub(in crate::ingress) interval: Duration,
-    pub(in crate::ingress) burst: u32,
+pub(crate) struct Rate {
+    pub(crate) interval: Duration,
+    pub(crate) burst: u32,
 }
 
 #[derive(Debug, Default)]
-pub(in crate::ingress) struct RateLimits {
+pub(crate) struct RateLimits {
     /// The limits per second and per minute.
-    pub(in crate::ingress) rates: [Option<Rate>; 2],
-    pub(in crate::ingress) concurrent_max: Option<u32>,
-    pub(in crate::ingress) exempt: Vec<IpNetwork>,
-    pub(in crate::ingress) clients: Mutex<HashMap<IpAddr, Client>>,
+    pub(crate) rates: [Option<Rate>; 2],
+    pub(crate) concurrent_max: Option<u32>,
+    pub(crate) exempt: Vec<IpNetwork>,
+    pub(crate) clients: Mutex<HashMap<IpAddr, Client>>,
 }
 
 #[derive(Debug)]
-pub(in crate::ingress) struct Client {
+pub(crate) struct Client {
     /// For each rate, when the next request is due (the generic cell rate algorithm).
     due: [Instant; 2],
     active: u32,
@@ -35,17 +35,24 @@ pub(in crate::ingress) struct Client {
 
 /// A request in progress, which counts until this is dropped.
 #[derive(Debug)]
-pub(in crate::ingress) struct Active(Option<(Arc<RateLimits>, IpAddr)>);
+pub(crate) struct Active(Option<(Arc<RateLimits>, IpAddr)>);
+
+/// The kind of limit that a client has reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exceeded {
+    Rate,
+    Concurrency,
+}
 
 impl RateLimits {
     /// Admits a request, unless its client is over a limit.
-    pub(in crate::ingress) fn admit(
+    pub(crate) fn admit(
         self: &Arc<Self>,
         address: IpAddr,
         now: Instant,
-    ) -> Option<Active> {
+    ) -> Result<Active, Exceeded> {
         if self.exempt.iter().any(|range| range.contains(address)) {
-            return Some(Active(None));
+            return Ok(Active(None));
         }
         let key = owner(address);
         let mut clients = self.clients();
@@ -56,16 +63,16 @@ impl RateLimits {
         let is_early = |(rate, due): (&Option<Rate>, &Instant)| {
             rate.is_some_and(|rate| due.saturating_duration_since(now) > rate.interval * rate.burst)
         };
-        if self.rates.iter().zip(&client.due).any(is_early)
-            || self.concurrent_max.is_some_and(|max| client.active >= max)
-        {
-            return None;
+        if self.rates.iter().zip(&client.due).any(is_early) {
+            return Err(Exceeded::Rate);
+        } else if self.concurrent_max.is_some_and(|max| client.active >= max) {
+            return Err(Exceeded::Concurrency);
         }
         for (rate, due) in self.rates.iter().zip(&mut client.due) {
             *due = now.max(*due) + rate.map_or(Duration::ZERO, |rate| rate.interval);
         }
         client.active += 1;
-        Some(Active(Some((Arc::clone(self), key))))
+        Ok(Active(Some((Arc::clone(self), key))))
     }
 
     fn clients(&self) -> MutexGuard<'_, HashMap<IpAddr, Client>> {
@@ -74,7 +81,7 @@ impl RateLimits {
 }
 
 /// Returns the address under which a client is counted. One IPv6 host usually controls a whole /64.
-pub(in crate::ingress) fn owner(address: IpAddr) -> IpAddr {
+pub(crate) fn owner(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
@@ -109,9 +116,9 @@ mod tests {
         let rate = Rate { interval: Duration::from_millis(100), burst: 5 };
         let limits = Arc::new(RateLimits { rates: [Some(rate), None], ..RateLimits::default() });
         let (now, busy) = (Instant::now(), IpAddr::from([192, 0, 2, 1]));
-        let admitted = |at| (0..50).filter(|_| limits.admit(busy, at).is_some()).count();
+        let admitted = |at| (0..50).filter(|_| limits.admit(busy, at).is_ok()).count();
         assert_eq!(admitted(now), 6);
-        assert!((0..40_000_u32).all(|n| limits.admit(n.to_be_bytes().into(), now).is_some()));
+        assert!((0..40_000_u32).all(|n| limits.admit(n.to_be_bytes().into(), now).is_ok()));
         assert!(limits.clients().len() <= CLIENTS_MAX);
         assert_eq!(
             admitted(now + Duration::from_millis(200)),
@@ -125,8 +132,8 @@ mod tests {
         let limits = Arc::new(RateLimits { concurrent_max: Some(1), ..RateLimits::default() });
         let admit = |client: &str| limits.admit(client.parse().unwrap(), Instant::now());
         let first = admit("2001:db8::1");
-        assert!(first.is_some() && admit("2001:db8::2").is_none());
+        assert!(first.is_ok() && admit("2001:db8::2").is_err());
         drop(first);
-        assert!(admit("2001:db8::2").is_some());
+        assert!(admit("2001:db8::2").is_ok());
     }
 }

@@ -2,99 +2,140 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
-use regex::bytes::Regex;
-use tokio_rustls::rustls::sign::CertifiedKey;
-
-use super::backend::Backend;
+use super::access::ClientAuth;
+use super::backend::{Backend, Targets};
+use super::certificates::{Identity, Trust};
+use super::class::Class;
 use super::htpasswd::Users;
+use super::pattern::Pattern;
 use super::policy::{Canary, Policy};
+use super::reply::Reply;
+use super::snippet::{Block, Edit};
 use super::template::Template;
+use super::tls::{BackendTls, Handshake};
 
-/// Values by host: a name, a wildcard such as `*.example.com`, or the empty string for all hosts.
+/// A map whose copies share the entries that have not changed.
+pub(crate) type SharedMap<K, V> = rpds::HashTrieMapSync<K, V>;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Table {
+    /// By [`host_key`].
+    pub(crate) hosts: SharedMap<Box<str>, Host>,
+    /// The route for requests that match nothing else, if no Ingress has one.
+    pub(crate) fallback: Option<Arc<Route>>,
+    pub(crate) default_certificate: Option<Arc<Identity>>,
+    /// Whether any Ingress is of a class of ingress-nginx.
+    pub(crate) serves_nginx: bool,
+    /// Whether TLS handshakes for unknown hosts are refused.
+    pub(crate) rejects_unknown_names: bool,
+    /// If all connections start with a PROXY protocol header, the senders that are believed.
+    pub(crate) proxy_protocol: Option<Vec<ipnetwork::IpNetwork>>,
+}
+
+/// Returns the key of a name, of a wildcard such as `*.example.com`, or of the empty string, which
+/// stands for all hosts.
+pub(crate) fn host_key(host: &str) -> &str {
+    host.trim_start_matches('*')
+}
+
+/// Everything that Ingresses say about one host name.
+#[derive(Debug, Default)]
+pub(crate) struct Host {
+    pub(crate) site: Site,
+    pub(crate) certificate: Option<Arc<Identity>>,
+    /// Whether an Ingress has a TLS entry for it, even one without a usable certificate.
+    pub(crate) has_tls: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) enum Site {
+    /// The name appears only in TLS entries.
+    #[default]
+    None,
+    Server(Server),
+    /// It is served as this host is.
+    Alias(Arc<str>),
+    /// It redirects to this host, as the policy asks.
+    Redirect(Arc<str>, Arc<Policy>),
+}
+
+/// The routes of a host.
 #[derive(Debug)]
-pub(in crate::ingress) struct ByHost<T> {
-    /// A wildcard is stored without its asterisk.
-    entries: HashMap<Box<str>, T>,
-}
-
-impl<T> Default for ByHost<T> {
-    fn default() -> Self {
-        Self { entries: HashMap::default() }
-    }
-}
-
-impl<T: Default> ByHost<T> {
-    pub(in crate::ingress) fn entry(&mut self, host: &str) -> &mut T {
-        self.entries.entry(host.trim_start_matches('*').into()).or_default()
-    }
-}
-
-impl<T> ByHost<T> {
-    /// Returns the values that cover `host`, the most specific first. A wildcard covers one label.
-    pub(in crate::ingress) fn covering<'t>(
-        &'t self,
-        host: &str,
-    ) -> impl Iterator<Item = &'t T> + Clone {
-        let name = Some(host).filter(|host| !host.is_empty() && !host.starts_with('.'));
-        let wildcard = name.and_then(|name| name.find('.').map(|dot| &name[dot..]));
-        [name, wildcard, Some("")].into_iter().filter_map(|key| self.entries.get(key?))
-    }
-
-    pub(in crate::ingress) fn values(&self) -> impl Iterator<Item = &T> {
-        self.entries.values()
-    }
-
-    pub(in crate::ingress) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.entries.values_mut()
-    }
-}
-
-#[derive(Debug, Default)]
-pub(in crate::ingress) struct Table {
-    pub(in crate::ingress) hosts: ByHost<Host>,
-    /// The route for requests that match nothing else.
-    pub(in crate::ingress) fallback: Option<Arc<Route>>,
-    /// The hosts that have a TLS entry, with their certificate if it is usable.
-    pub(in crate::ingress) certificates: ByHost<Option<Arc<CertifiedKey>>>,
-    pub(in crate::ingress) default_certificate: Option<Arc<CertifiedKey>>,
-}
-
-#[derive(Debug, Default)]
-pub(in crate::ingress) struct Host {
+pub(crate) struct Server {
+    /// That of ingress-nginx if any of its Ingresses has it. The routes of less specific hosts are
+    /// then ignored.
+    pub(crate) class: Arc<Class>,
     /// In order of precedence.
-    pub(in crate::ingress) routes: Vec<Arc<Route>>,
-    /// The route for this host's requests that match no path.
-    pub(in crate::ingress) default: Option<Arc<Route>>,
+    pub(crate) routes: Vec<Route>,
+    /// The route for requests that match no path.
+    pub(crate) default: Option<Box<Route>>,
+    pub(crate) settings: Option<Box<ServerSettings>>,
+}
+
+/// What applies to all paths of a host, whichever Ingress they come from.
+#[derive(Debug, Default)]
+pub(crate) struct ServerSettings {
     /// Where `/` redirects to, and the policy that asks for it.
-    pub(in crate::ingress) root: Option<(Template, Arc<Policy>)>,
-    /// Whether the routes of less specific hosts are ignored, as in nginx.
-    pub(in crate::ingress) is_exclusive: bool,
+    pub(crate) root: Option<(Template, Arc<Policy>)>,
+    /// The rules for client certificates, with their authorities or the reason that there are none.
+    pub(crate) client_auth: Option<(Arc<ClientAuth>, Result<Arc<Trust>, String>)>,
+    pub(crate) snippet: Option<Arc<Block>>,
+    /// Why all requests are rejected.
+    pub(crate) fault: Option<Arc<str>>,
+    /// Whether TLS connections are relayed to the backend of `/` without being decrypted.
+    pub(crate) is_passthrough: bool,
+    pub(crate) handshake: Option<Handshake>,
 }
 
 #[derive(Debug)]
-pub(in crate::ingress) struct Route {
+pub(crate) struct Route {
     /// The host as written.
-    pub(in crate::ingress) host: Arc<str>,
-    pub(in crate::ingress) matcher: Matcher,
-    pub(in crate::ingress) policy: Arc<Policy>,
-    pub(in crate::ingress) backend: Arc<Backend>,
-    /// An alternative backend, with its conditions and the name of its object.
-    pub(in crate::ingress) canary: Option<(Arc<Canary>, Arc<Backend>, Arc<str>)>,
-    /// The users for basic authentication.
-    pub(in crate::ingress) users: Option<Arc<Users>>,
-    /// The external authentication service, if it is a Service of the cluster.
-    pub(in crate::ingress) auth_backend: Option<Arc<Backend>>,
+    pub(crate) host: Arc<str>,
+    pub(crate) matcher: Matcher,
+    pub(crate) policy: Arc<Policy>,
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) canary: Option<Box<Alternative>>,
+    pub(crate) resources: Arc<Resources>,
     /// Why all requests are rejected.
-    pub(in crate::ingress) fault: Option<Arc<str>>,
+    pub(crate) fault: Option<Arc<str>>,
     /// Whether this route answers an ACME HTTP-01 challenge. It then has no redirects, rewrite or
     /// authentication.
-    pub(in crate::ingress) is_acme: bool,
+    pub(crate) is_acme: bool,
+    /// Whether no Ingress names it: it only stands for the requests that match nothing.
+    pub(crate) is_implied: bool,
+    /// Whether the policy's rewrite applies.
+    pub(crate) rewrites: bool,
+}
+
+/// A backend for some of a route's requests.
+#[derive(Debug)]
+pub(crate) struct Alternative {
+    pub(crate) canary: Arc<Canary>,
+    pub(crate) backend: Arc<Backend>,
+    /// The name of its object.
+    pub(crate) owner: Arc<str>,
+}
+
+/// The other objects that a policy refers to.
+#[derive(Debug, Default)]
+pub(crate) struct Resources {
+    /// The users for basic authentication.
+    pub(crate) users: Option<Arc<Users>>,
+    /// The external authentication service, if it is a Service of the cluster.
+    pub(crate) auth_backend: Option<Arc<Backend>>,
+    pub(crate) auth_tls: Option<Arc<BackendTls>>,
+    pub(crate) auth_headers: Vec<Edit>,
+    pub(crate) backend_tls: Option<Arc<BackendTls>>,
+    /// The backend that serves error pages.
+    pub(crate) error_backend: Option<Arc<Backend>>,
+    /// Whether that also gets the requests for a backend without endpoints.
+    pub(crate) has_standby: bool,
+    pub(crate) response_headers: Vec<Edit>,
 }
 
 /// A condition on the [match key](super::path::match_key) of a path.
 #[derive(Debug, Clone)]
-pub(in crate::ingress) enum Matcher {
+pub(crate) enum Matcher {
     /// Anything: the route is a default.
     Any,
     Exact(Box<str>),
@@ -105,11 +146,11 @@ pub(in crate::ingress) enum Matcher {
     /// A prefix of the text in any letter case.
     TextIgnoringCase(Box<str>),
     /// A pattern as written, and its compiled form, which is anchored at the start.
-    Pattern(Box<str>, Arc<Regex>),
+    Pattern(Box<str>, Arc<Pattern>),
 }
 
 impl Matcher {
-    pub(in crate::ingress) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         match self {
             Self::Any => "",
             Self::Exact(text)
@@ -120,7 +161,7 @@ impl Matcher {
         }
     }
 
-    pub(in crate::ingress) fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Any => "default",
             Self::Exact(_) => "exact",
@@ -130,8 +171,12 @@ impl Matcher {
         }
     }
 
-    pub(super) fn matches(&self, path: &str) -> bool {
-        match self {
+    pub(super) fn is_literal(&self) -> bool {
+        matches!(self, Self::Exact(_) | Self::Elements(_) | Self::Text(_))
+    }
+
+    fn matches(&self, path: &str) -> Result<bool, Reply> {
+        Ok(match self {
             Self::Any => true,
             Self::Exact(exact) => path == &**exact,
             Self::Elements(prefix) => {
@@ -142,70 +187,128 @@ impl Matcher {
             Self::TextIgnoringCase(prefix) => {
                 path.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
             }
-            Self::Pattern(_, regex) => regex.is_match(path.as_bytes()),
-        }
+            Self::Pattern(_, pattern) => pattern.is_match(path)?,
+        })
     }
 }
 
 impl Route {
+    /// Returns the backend that stands in for `backend` while that has no endpoints.
+    pub(crate) fn standby(&self, backend: &Backend) -> Option<&Arc<Backend>> {
+        let standby = self.resources.error_backend.as_ref().filter(|standby| standby.is_usable());
+        standby
+            .filter(|_| self.resources.has_standby && matches!(backend.targets, Targets::None(_)))
+    }
+
     /// Whether nginx would redirect `path` to this route's path by appending a slash.
-    fn wants_slash(&self, path: &str) -> bool {
-        let is_literal =
-            matches!(self.matcher, Matcher::Exact(_) | Matcher::Elements(_) | Matcher::Text(_));
-        self.policy.is_nginx && is_literal && self.matcher.text().strip_suffix('/') == Some(path)
+    pub(super) fn wants_slash(&self, path: &str) -> bool {
+        self.policy.class.is_nginx
+            && self.matcher.is_literal()
+            && self.matcher.text().strip_suffix('/') == Some(path)
     }
 }
 
-/// The result of a lookup.
-#[derive(Debug)]
-pub(super) enum Found<'t> {
-    Route(&'t Arc<Route>),
-    /// The route has the path with a final slash.
-    WithSlash(&'t Arc<Route>),
-    Root(&'t Template, &'t Arc<Policy>),
+impl Server {
+    /// Returns the route for a path, or the one that [wants a slash](Route::wants_slash) after it.
+    pub(super) fn find(&self, path: &str) -> Result<Option<&Route>, Reply> {
+        for route in &self.routes {
+            if route.wants_slash(path) {
+                let is_own = |own: &&Route| own.matcher.is_literal() && own.matcher.text() == path;
+                return Ok(Some(self.routes.iter().find(is_own).unwrap_or(route)));
+            } else if route.matcher.matches(path)? {
+                return Ok(Some(route));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the route whose backend gets TLS connections that are passed through.
+    pub(crate) fn root_route(&self) -> Option<&Route> {
+        self.routes.iter().find(|route| route.matcher.text() == "/").or(self.default.as_deref())
+    }
+
+    pub(crate) fn all_routes(&self) -> impl Iterator<Item = &Route> {
+        self.routes.iter().chain(self.default.as_deref())
+    }
 }
 
 impl Table {
-    pub(super) fn find(&self, host: &str, path: &str) -> Option<Found<'_>> {
-        let mut default = None;
-        for host in self.hosts.covering(host) {
-            if let Some((target, policy)) = host.root.as_ref().filter(|_| path == "/") {
-                return Some(Found::Root(target, policy));
+    /// Returns the entries of the name and of the wildcard that cover `host`. A wildcard covers one
+    /// label.
+    fn named<'t>(&'t self, host: &str) -> impl Iterator<Item = &'t Host> {
+        let name = Some(host).filter(|host| !host.is_empty() && !host.starts_with('.'));
+        let wildcard = name.and_then(|name| name.find('.').map(|dot| &name[dot..]));
+        [name, wildcard].into_iter().filter_map(|key| self.hosts.get(key?))
+    }
+
+    /// Returns the entry that an alias or a redirect refers to, or else `host` itself.
+    fn original<'t>(&'t self, host: &'t Host) -> &'t Host {
+        match &host.site {
+            Site::Alias(name) | Site::Redirect(name, _) => {
+                self.hosts.get(host_key(name)).unwrap_or(host)
             }
-            let mut routes = host.routes.iter();
-            if let Some(route) =
-                routes.find(|route| route.matcher.matches(path) || route.wants_slash(path))
-            {
-                let own = || {
-                    host.routes
-                        .iter()
-                        .find(|other| other.matcher.text() == path && other.matcher.matches(path))
-                };
-                return Some(match route.wants_slash(path) {
-                    true => own().map_or(Found::WithSlash(route), Found::Route),
-                    false => Found::Route(route),
-                });
-            }
-            default = default.or(host.default.as_ref());
-            if host.is_exclusive {
-                break;
-            }
+            Site::None | Site::Server(_) => host,
         }
-        default.or(self.fallback.as_ref()).map(Found::Route)
     }
 
-    pub(in crate::ingress) fn has_tls(&self, host: &str) -> bool {
-        self.certificates.covering(host).next().is_some()
+    /// Returns the sites that cover `host`, the most specific first. None of them is an alias.
+    pub(super) fn sites<'t>(&'t self, host: &str) -> impl Iterator<Item = &'t Site> {
+        let catch_all = std::iter::once("").filter_map(|key| self.hosts.get(key));
+        self.named(host).chain(catch_all).filter_map(|host| match &host.site {
+            Site::None => None,
+            Site::Alias(_) => Some(&self.original(host).site),
+            site @ (Site::Server(_) | Site::Redirect(..)) => Some(site),
+        })
     }
 
-    pub(in crate::ingress) fn certificate(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
-        self.certificates.covering(host).flatten().next().or(self.default_certificate.as_ref())
+    /// Returns the most specific server for `host`.
+    pub(crate) fn server(&self, host: &str) -> Option<&Server> {
+        if let Site::Server(server) = self.sites(host).next()? { Some(server) } else { None }
     }
 
-    pub(in crate::ingress) fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
-        self.hosts
-            .values()
-            .flat_map(|host| host.routes.iter().chain(&host.default))
-            .chain(&self.fallback)
+    /// Whether an Ingress names `host`.
+    pub(crate) fn knows(&self, host: &str) -> bool {
+        self.named(host).next().is_some()
+    }
+
+    pub(super) fn has_tls(&self, host: &str) -> bool {
+        self.named(host).any(|host| host.has_tls || self.original(host).has_tls)
+    }
+
+    pub(crate) fn certificate(&self, host: &str) -> Option<&Arc<Identity>> {
+        let named = self.named(host).flat_map(|host| [host, self.original(host)]);
+        let all = named
+            .filter_map(|host| host.certificate.as_ref())
+            .chain(&self.default_certificate)
+            .chain(self.hosts.get("").and_then(|host| host.certificate.as_ref()));
+        let mut first = None;
+        for certificate in all {
+            if certificate.names.cover(host) {
+                return Some(certificate);
+            }
+            first = first.or(Some(certificate));
+        }
+        first
+    }
+
+    /// Returns why the host of a route rejects all requests.
+    pub(crate) fn fault_of(&self, route: &Route) -> Option<&str> {
+        let Site::Server(server) = &self.hosts.get(host_key(&route.host))?.site else {
+            return None;
+        };
+        let own = server.settings.as_ref().and_then(|settings| {
+            let of_trust = || settings.client_auth.as_ref()?.1.as_ref().err().map(String::as_str);
+            settings.fault.as_deref().or_else(of_trust)
+        });
+        server.class.block.fault.as_deref().or(own).filter(|_| !route.is_acme)
+    }
+
+    /// Returns the routes that Ingresses have asked for.
+    pub(crate) fn routes(&self) -> impl Iterator<Item = &Route> {
+        let servers = self.hosts.values().filter_map(|host| {
+            if let Site::Server(server) = &host.site { Some(server) } else { None }
+        });
+        let all = servers.flat_map(Server::all_routes).chain(self.fallback.as_deref());
+        all.filter(|route| !route.is_implied || route.policy.redirects.fixed.is_some())
     }
 }

@@ -4,26 +4,32 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{io, thread};
 
+use conf::cluster::parse::config_map::{ConfigMap, config_map_of_api};
 use conf::cluster::parse::ingress::{class_of_api, ingress_of_api};
 use conf::cluster::parse::parse_api;
 use conf::cluster::{Authority, Change, ClusterState, ObjectKey, ObjectKind, ServiceConfig};
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::mirror::{self, Event};
+use conf::source::kubernetes::reflector::Failure;
 use tokio::sync::{mpsc, watch};
 
 use super::write_back;
-pub(in crate::ingress) use super::write_back::Publish;
+pub(crate) use super::write_back::Publish;
 use crate::ingress::live::Publisher;
-use crate::ingress::translate::Objects;
+use crate::ingress::translate::{Objects, Options, USUAL_NAME};
 
 /// Leaves out the types of Secret that are large or sensitive and that no Ingress uses.
 const SECRETS: &str = "fieldSelector=type!%3Dhelm.sh/release.v1,type!%3Dkubernetes.io/service-account-token,\
                        type!%3Dkubernetes.io/dockerconfigjson,type!%3Dbootstrap.kubernetes.io/token";
 
+/// Maximum size in bytes of a ConfigMap that is kept. Larger ones hold files, not settings.
+const CONFIG_MAP_MAX: usize = 128 << 10;
+
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Ingress,
     Class,
+    ConfigMap,
     Other(ObjectKind),
 }
 
@@ -36,13 +42,13 @@ struct Stream {
 }
 
 /// Starts mirroring `namespaces`, or all if it is empty. Must be called within a tokio runtime.
-pub(in crate::ingress) fn start(
+pub(crate) fn start(
     api: &Api,
-    namespaces: &[String],
+    (namespaces, options): (&[String], &Options),
     publish: Publish,
     publisher: Publisher,
 ) -> io::Result<()> {
-    let streams = streams(namespaces, &publish);
+    let streams = streams(namespaces, options, &publish);
     let (sender, events) = mpsc::channel(16);
     for (ix, stream) in streams.iter().enumerate() {
         let selector = if let Kind::Other(ObjectKind::Secret) = stream.kind { SECRETS } else { "" };
@@ -70,22 +76,35 @@ pub(in crate::ingress) fn start(
     thread::Builder::new().name("weft-routes".into()).spawn(move || mirror.run(events)).map(drop)
 }
 
-fn streams(namespaces: &[String], publish: &Publish) -> Vec<Stream> {
+fn streams(namespaces: &[String], options: &Options, publish: &Publish) -> Vec<Stream> {
     const NETWORKING: &str = "apis/networking.k8s.io/v1";
     let namespaced = [
         (Kind::Other(ObjectKind::Service), "api/v1", "services"),
         (Kind::Other(ObjectKind::EndpointSlice), "apis/discovery.k8s.io/v1", "endpointslices"),
         (Kind::Other(ObjectKind::Secret), "api/v1", "secrets"),
         (Kind::Ingress, NETWORKING, "ingresses"),
+        (Kind::ConfigMap, "api/v1", "configmaps"),
     ];
     let mut scopes: Vec<(String, &[_])> =
         namespaces.iter().map(|name| (format!("namespaces/{name}/"), &namespaced[..])).collect();
-    match publish.service.as_ref().map(|service| &*service.namespace) {
-        _ if namespaces.is_empty() => scopes.push((String::new(), &namespaced)),
-        Some(own) if !namespaces.iter().any(|name| name == own) => {
-            scopes.push((format!("namespaces/{own}/"), &namespaced[..2]));
+    if namespaces.is_empty() {
+        scopes.push((String::new(), &namespaced));
+    } else {
+        // The objects that flags name may be elsewhere.
+        let config_map = options.config_map.as_ref().map_or(USUAL_NAME.0, |id| &id.namespace);
+        let services = publish.service.iter().chain(&options.default_backend);
+        let further = services
+            .map(|id| (&*id.namespace, &namespaced[..2]))
+            .chain(options.serves_nginx.then_some((config_map, &namespaced[4..])));
+        for (name, resources) in
+            further.filter(|(name, _)| !namespaces.iter().any(|own| own == name))
+        {
+            let scope = format!("namespaces/{name}/");
+            if !scopes.iter().any(|(known, same)| *known == scope && std::ptr::eq(*same, resources))
+            {
+                scopes.push((scope, resources));
+            }
         }
-        Some(_) | None => {}
     }
     let global = [
         (Kind::Class, NETWORKING, "ingressclasses"),
@@ -123,7 +142,7 @@ impl Mirror {
                     .into_iter()
                     .for_each(|event| is_changed |= self.apply(ix, event, &mut changes));
             }
-            is_changed |= self.publisher.compiler.depends_on(&self.objects.state.apply(changes));
+            is_changed |= self.publisher.compiler.notice(&self.objects.state.apply(changes));
             self.objects.errors = self.failures.values().cloned().collect();
             if !self.streams.iter().all(|stream| stream.is_synced) {
                 self.publisher.log(self.objects.errors.iter().cloned().collect());
@@ -139,7 +158,7 @@ impl Mirror {
 
     /// Applies an event, or adds it to `changes`. Returns whether the table is now out of date.
     fn apply(&mut self, ix: usize, event: Event, changes: &mut Vec<Change>) -> bool {
-        let (stream, Objects { ingresses, classes, .. }) =
+        let (stream, Objects { ingresses, classes, config_maps, .. }) =
             (&mut self.streams[ix], &mut self.objects);
         let (id, object) = match event {
             Event::Synced => {
@@ -147,10 +166,13 @@ impl Mirror {
                     | self.failures.remove(&ix).is_some();
             }
             Event::Failed(failure) => {
-                return self
-                    .failures
-                    .insert(ix, format!("cannot watch {}: {failure}", stream.path))
-                    .is_none();
+                // The role of release 0.1.1 cannot list ConfigMaps. What names one is then closed.
+                let is_forbidden = matches!(failure, Failure::Refused { status: 403, .. });
+                let gives_up =
+                    is_forbidden && matches!(stream.kind, Kind::ConfigMap) && !stream.is_synced;
+                stream.is_synced |= gives_up;
+                let problem = format!("cannot watch {}: {failure}", stream.path);
+                return self.failures.insert(ix, problem).is_none() || gives_up;
             }
             Event::Set(id, object) => (id, Some(object)),
             Event::Deleted(id) => (id, None),
@@ -165,6 +187,17 @@ impl Mirror {
                 Some(class) => drop(classes.insert(id.name, class)),
                 None => drop(classes.remove(&id.name)),
             },
+            Kind::ConfigMap => {
+                let Some(object) = object else { return config_maps.remove(&id).is_some() };
+                let is_small = |map: &ConfigMap| {
+                    map.data.values().map(|value| value.len()).sum::<usize>() <= CONFIG_MAP_MAX
+                };
+                let new = config_map_of_api(&object).filter(is_small).map(Arc::new);
+                if config_maps.get(&id) == Some(&new) {
+                    return false;
+                }
+                config_maps.insert(id, new);
+            }
             Kind::Other(kind) => {
                 let parsed = object.and_then(|object| {
                     let invalid = |problems: &[_]| {

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use vswitch::service::stable_hash;
 
 use crate::ingress::live::Live;
-use crate::ingress::translate::{Compiled, Flavor};
+use crate::ingress::translate::Compiled;
 use crate::kubernetes::writes::{self, Notice};
 
 /// Minimum interval between rounds of writes. It limits a conflict with another controller.
@@ -31,14 +31,14 @@ const EVENTS_MAX: usize = 10;
 
 /// Where the addresses in the status come from.
 #[derive(Debug)]
-pub(in crate::ingress) struct Publish {
-    pub(in crate::ingress) fixed: Vec<String>,
+pub(crate) struct Publish {
+    pub(crate) fixed: Vec<String>,
     /// The proxy's own Service.
-    pub(in crate::ingress) service: Option<ObjectName>,
+    pub(crate) service: Option<ObjectName>,
     /// Whether to use the nodes of that Service's endpoints instead of its own addresses.
-    pub(in crate::ingress) uses_nodes: bool,
+    pub(crate) uses_nodes: bool,
     /// Whether to write the status of Ingresses of ingress-nginx's classes.
-    pub(in crate::ingress) owns_nginx: bool,
+    pub(crate) owns_nginx: bool,
 }
 
 impl Publish {
@@ -117,9 +117,9 @@ impl Writer {
     ) -> Option<Failure> {
         let (wanted, mut failure) = (wanted?, None);
         let mut released = std::mem::take(&mut self.owned);
-        for source in compiled.served.iter().map(|served| &served.source) {
+        for source in compiled.served().map(|served| served.source) {
             let ingress = &source.ingress;
-            if source.flavor == Flavor::Weft || self.owns_nginx {
+            if !source.flavor.is_nginx() || self.owns_nginx {
                 released.remove(&ingress.id);
                 self.owned.insert(ingress.id.clone());
                 if !ingress.addresses.iter().map(|address| &**address).eq(wanted) {
@@ -128,8 +128,7 @@ impl Writer {
             }
         }
         // An Ingress that has moved to another controller must not keep this one's addresses.
-        for (ingress, _) in
-            compiled.foreign.iter().filter(|(ingress, _)| released.contains(&ingress.id))
+        for (ingress, _) in compiled.foreign().filter(|(ingress, _)| released.contains(&ingress.id))
         {
             if ingress.addresses.iter().map(|address| &**address).eq(wanted)
                 && let Err(error) = self.patch(&ingress.id, &[]).await
@@ -173,9 +172,9 @@ impl Writer {
 
     async fn write_events(&mut self, compiled: &Compiled) -> Option<Failure> {
         let (previous, mut failure) = (std::mem::take(&mut self.reported), None);
-        for served in &compiled.served {
+        for served in compiled.served().collect::<Vec<_>>() {
             let ingress = &served.source.ingress;
-            for (reason, note) in served.complaints().take(EVENTS_MAX) {
+            for (reason, note) in served.complaints().into_iter().take(EVENTS_MAX) {
                 let words: Vec<u64> = format!("{} {} {note}", ingress.id, ingress.uid)
                     .bytes()
                     .map(u64::from)

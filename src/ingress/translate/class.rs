@@ -5,23 +5,30 @@ use std::sync::Arc;
 
 use conf::cluster::parse::ingress::{Ingress, IngressClass};
 
-use super::reader::{CLASS, has_nginx_annotations};
+use super::reader::{CLASS, nginx_annotations};
 
 const WEFT_CONTROLLER: &str = "weft.io/ingress";
 const NGINX_CONTROLLER: &str = "k8s.io/ingress-nginx";
 
 /// The behavior of a class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::ingress) enum Flavor {
+pub(crate) enum Flavor {
     Weft,
     Nginx,
+    /// That of ingress-nginx before release 0.9, whose annotations had another prefix. It is
+    /// assumed for an Ingress that has only such annotations, and no class.
+    OldNginx,
 }
 
 impl Flavor {
-    pub(in crate::ingress) fn name(self) -> &'static str {
+    pub(crate) fn is_nginx(self) -> bool {
+        self != Self::Weft
+    }
+
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Weft => "weft",
-            Self::Nginx => "nginx",
+            Self::Nginx | Self::OldNginx => "nginx",
         }
     }
 }
@@ -40,11 +47,12 @@ pub(super) fn flavor<'a>(
         .or_else(annotated)
         .filter(|name| !name.is_empty())
         .or_else(default);
-    let name =
-        named.unwrap_or_else(|| if has_nginx_annotations(ingress) { "nginx" } else { "weft" });
+    let (is_for_nginx, is_old) = nginx_annotations(ingress);
+    let name = named.unwrap_or(if is_for_nginx { "nginx" } else { "weft" });
+    let nginx = if named.is_none() && is_old { Flavor::OldNginx } else { Flavor::Nginx };
     match (classes.get(name).map(|class| class.controller.as_str()), name) {
         (Some(WEFT_CONTROLLER), _) | (None, "weft") => Ok(Flavor::Weft),
-        (Some(NGINX_CONTROLLER), _) | (None, "nginx") => Ok(Flavor::Nginx),
+        (Some(NGINX_CONTROLLER), _) | (None, "nginx") => Ok(nginx),
         _ => Err(name),
     }
 }

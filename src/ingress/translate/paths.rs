@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use conf::cluster::parse::ingress::{IngressBackend, IngressPath, PathType};
 
-use super::values;
 use crate::ingress::routing::path::{match_key, normalize};
+use crate::ingress::routing::pattern::Pattern;
 use crate::ingress::routing::table::{Matcher, Route};
 
 const ACME: &str = "/.well-known/acme-challenge/";
@@ -27,10 +27,14 @@ pub(super) fn is_acme(path: &IngressPath, is_only_path: bool) -> bool {
     path.path.starts_with(ACME) && (is_solver || is_only_path)
 }
 
+/// Returns a path in the form that requests are compared in.
+pub(super) fn key(path: &str) -> Box<str> {
+    normalize(path).map_or_else(|| path.into(), |normal| match_key(&normal).into())
+}
+
 /// Returns the matcher that the path type asks for.
 pub(super) fn literal(path: &IngressPath, is_nginx: bool) -> Matcher {
-    let key =
-        normalize(&path.path).map_or_else(|| path.path.clone(), |normal| match_key(&normal).into());
+    let key = key(&path.path);
     match path.kind {
         PathType::Exact => Matcher::Exact(key),
         PathType::ImplementationSpecific if is_nginx => Matcher::Text(key),
@@ -43,14 +47,12 @@ pub(super) fn literal(path: &IngressPath, is_nginx: bool) -> Matcher {
 pub(super) fn pattern(path: &IngressPath, is_nginx: bool) -> (Matcher, Option<String>) {
     let text = &*path.path;
     let start = |text: &str| {
-        let key: Box<str> =
-            normalize(text).map_or_else(|| text.into(), |normal| match_key(&normal).into());
+        let key = key(text);
         if is_nginx { Matcher::TextIgnoringCase(key) } else { Matcher::Text(key) }
     };
     let Some(end) = text.find(METACHARACTERS) else { return (start(text), None) };
     // Compiling it alone first keeps it from closing the anchoring group.
-    match values::pattern(text, is_nginx)
-        .and_then(|_| values::pattern(&format!("^(?:{text})"), is_nginx))
+    match Pattern::new(text, is_nginx).and_then(|_| Pattern::new(&format!("^(?:{text})"), is_nginx))
     {
         Ok(regex) => (Matcher::Pattern(text.into(), Arc::new(regex)), None),
         Err(error) => (start(&text[..end]), Some(format!("path {text}: {error}"))),
@@ -61,8 +63,12 @@ pub(super) fn pattern(path: &IngressPath, is_nginx: bool) -> (Matcher, Option<St
 pub(super) fn rank(route: &Route) -> impl Ord + use<> {
     let text = route.matcher.text();
     // The specification ignores the final slash of a prefix.
-    let is_trimmed =
-        matches!(route.matcher, Matcher::Elements(_)) && !route.policy.is_nginx && text != "/";
+    let is_trimmed = matches!(route.matcher, Matcher::Elements(_))
+        && !route.policy.class.is_nginx
+        && text != "/";
     let len = if is_trimmed { text.trim_end_matches('/').len() } else { text.len() };
-    (!route.is_acme, Reverse(len), !matches!(route.matcher, Matcher::Exact(_)))
+    // ingress-nginx tries patterns of the same length in descending order.
+    let is_ordered = route.policy.class.is_nginx && route.matcher.kind() == "regex";
+    let order = Reverse(is_ordered.then(|| text.to_owned()));
+    (!route.is_acme, Reverse(len), !matches!(route.matcher, Matcher::Exact(_)), order)
 }

@@ -1,4 +1,4 @@
-//! Typed access to annotations, which records what became of each one.
+//! Typed access to annotations or ConfigMap keys, which records what became of each one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,63 +6,20 @@ use std::fmt;
 use conf::cluster::parse::ingress::Ingress;
 use serde::{Deserialize, Serialize};
 
+use super::known;
+
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
 /// The prefix that ingress-nginx used before release 0.9.
 const LEGACY_PREFIX: &str = "ingress.kubernetes.io/";
 
+/// The start of the names of Weft's own annotations, which are read with their prefix.
+const OWN_START: &str = "weft.io/auth";
+
 pub(super) const CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Maximum length of a value in bytes.
 const VALUE_MAX: usize = 64 << 10;
-
-/// Starts of the names that only tune nginx.
-const TUNING: [&str; 22] = [
-    "affinity-canary-behavior",
-    "affinity-mode",
-    "auth-cache-",
-    "auth-keepalive",
-    "client-body-buffer-size",
-    "connection-proxy-header",
-    "enable-access-log",
-    "enable-global-auth",
-    "enable-rewrite-log",
-    "http2-push-preload",
-    "load-balance",
-    "preserve-trailing-slash",
-    "proxy-buffer",
-    "proxy-busy-buffers-size",
-    "proxy-http-version",
-    "proxy-max-temp-file-size",
-    "proxy-next-upstream",
-    "proxy-request-buffering",
-    "service-upstream",
-    "session-cookie-change-on-failure",
-    "ssl-ciphers",
-    "ssl-prefer-server-ciphers",
-];
-
-/// Parts of the names without which a route could be exposed or misdirected.
-const CRITICAL: [&str; 15] = [
-    "allow",
-    "auth",
-    "backend-protocol",
-    "deny",
-    "limit-",
-    "list",
-    "modsecurity",
-    "owasp",
-    "-redirect",
-    "regex",
-    "rewrite",
-    "satisfy",
-    "snippet",
-    "ssl-",
-    "upstream-vhost",
-];
-
-/// Starts of the names that resemble those but are harmless to leave out.
-const HARMLESS: [&str; 4] = ["cors-", "from-to-www-", "limit-rate", "proxy-redirect-"];
 
 /// What Weft does with an annotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +44,7 @@ impl fmt::Display for Support {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Finding {
+    /// The annotation or the ConfigMap key.
     pub(crate) annotation: String,
     pub(crate) status: Support,
     pub(crate) reason: String,
@@ -94,129 +52,222 @@ pub(crate) struct Finding {
     pub(crate) blocks: bool,
 }
 
-/// Whether the Ingress has annotations for ingress-nginx.
-pub(super) fn has_nginx_annotations(ingress: &Ingress) -> bool {
-    ingress
-        .annotations
-        .iter()
-        .any(|(key, _)| key.starts_with(PREFIX) || key.starts_with(LEGACY_PREFIX))
+impl Finding {
+    /// The annotation without its prefix.
+    pub(super) fn name(&self) -> &str {
+        self.annotation.rsplit('/').next().unwrap_or_default()
+    }
 }
 
-#[derive(Default)]
+/// Whether the Ingress has annotations for ingress-nginx, and whether those all have the old prefix.
+pub(super) fn nginx_annotations(ingress: &Ingress) -> (bool, bool) {
+    let has = |prefix| ingress.annotations.iter().any(|(key, _)| key.starts_with(prefix));
+    let (has_current, has_legacy) = (has(PREFIX), has(LEGACY_PREFIX));
+    (has_current || has_legacy, has_legacy && !has_current)
+}
+
+/// The values that the ConfigMap gives to annotations that an Ingress lacks.
+pub(super) type Defaults = BTreeMap<String, String>;
+
 pub(super) struct Reader<'a> {
-    /// The index and value of each annotation for ingress-nginx, by its name without the prefix.
+    /// The index of the finding and the value, by the name without a prefix.
     named: BTreeMap<&'a str, (usize, &'a str)>,
     findings: Vec<Finding>,
+    /// The indexes of the findings, in the order in which they were updated.
+    updated: Vec<usize>,
+    defaults: &'a Defaults,
+    /// The variables that snippets set.
+    pub(super) variables: &'a [String],
+    closes: fn(&str) -> bool,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(ingress: &'a Ingress) -> Self {
-        let mut reader = Self { named: BTreeMap::new(), findings: Vec::new() };
-        for (key, _) in &ingress.annotations {
-            let (status, reason) = match &**key {
-                CLASS => (Support::Supported, ""),
-                _ if key.starts_with(LEGACY_PREFIX) => {
-                    (Support::WithoutEffect, "the current name overrides it")
-                }
-                _ => (Support::WithoutEffect, "it is for another program"),
-            };
-            reader.findings.push(Finding {
-                annotation: key.to_string(),
-                status,
-                reason: reason.into(),
-                blocks: false,
-            });
+    /// Returns a reader that has only defaults.
+    pub(super) fn new(
+        defaults: &'a Defaults,
+        variables: &'a [String],
+        closes: fn(&str) -> bool,
+    ) -> Self {
+        Self {
+            named: BTreeMap::new(),
+            findings: Vec::new(),
+            updated: Vec::new(),
+            defaults,
+            variables,
+            closes,
         }
-        for prefix in [LEGACY_PREFIX, PREFIX] {
-            let annotations = ingress.annotations.iter().enumerate();
-            reader.named.extend(annotations.filter_map(|(ix, (key, value))| {
-                Some((key.strip_prefix(prefix)?, (ix, value.trim())))
-            }));
-        }
-        // Until an annotation is read, assume that Weft does not implement it.
-        for (name, (_, value)) in reader.named.clone() {
-            match value {
-                _ if TUNING.iter().any(|start| name.starts_with(start)) => {
-                    reader.ignore(name, "it only tunes nginx");
-                }
-                "false" | "off" => reader.ignore(name, "the feature is off"),
-                _ if name.contains("snippet") => {
-                    reader.reject(name, "Weft cannot run nginx configuration");
-                }
-                _ => reader.reject(name, "Weft does not implement it"),
-            }
-        }
-        reader
     }
 
+    pub(super) fn only_defaults(&self) -> Self {
+        Self::new(self.defaults, self.variables, self.closes)
+    }
+
+    /// Adds an entry that is not read.
+    pub(super) fn list(&mut self, key: &str, (status, reason): (Support, &str)) {
+        let (annotation, reason) = (key.to_owned(), reason.to_owned());
+        let mut finding = Finding { annotation, status, reason, blocks: false };
+        finding.blocks = status == Support::Rejected && (self.closes)(finding.name());
+        self.findings.push(finding);
+    }
+
+    /// Adds an entry that can be read as `name`. It has the given status until then.
+    pub(super) fn offer(
+        &mut self,
+        (key, name): (&str, &'a str),
+        value: &'a str,
+        unread: (Support, &str),
+    ) {
+        self.list(key, unread);
+        self.named.insert(name, (self.findings.len() - 1, value.trim()));
+    }
+
+    /// Adds the annotations of an Ingress. With `is_lenient`, those that ingress-nginx would ignore
+    /// are ignored.
+    pub(super) fn add_annotations(
+        &mut self,
+        ingress: &'a Ingress,
+        is_lenient: bool,
+        reads_legacy: bool,
+    ) {
+        let is_overridden = |name| {
+            ingress.annotations.iter().any(|(key, _)| key.strip_prefix(PREFIX) == Some(name))
+        };
+        for (key, value) in &ingress.annotations {
+            let ignored = |reason| Err((Support::WithoutEffect, reason));
+            let name = match (key.strip_prefix(PREFIX), key.strip_prefix(LEGACY_PREFIX)) {
+                (Some(name), _) => Ok(name),
+                (_, Some(name)) if is_overridden(name) => ignored("the current name overrides it"),
+                // Ignoring an access control would open what its author has closed.
+                (_, Some(name)) if reads_legacy || known::is_in(known::ACCESS_CONTROLS, name) => {
+                    Ok(name)
+                }
+                (_, Some(_)) => ignored("ingress-nginx ignores this prefix"),
+                _ if key.starts_with(OWN_START) => Ok(&**key),
+                _ if &**key == CLASS => Err((Support::Supported, "")),
+                _ => ignored("it is for another program"),
+            };
+            let unknown = match (is_lenient && !key.starts_with(OWN_START), value.trim()) {
+                (true, _) | (false, "false" | "off") => {
+                    (Support::WithoutEffect, "ingress-nginx has no such annotation")
+                }
+                (false, _) => (Support::Rejected, "there is no such annotation"),
+            };
+            match name {
+                Ok(name) => self.offer(
+                    (key, name),
+                    value,
+                    known::annotation(name, value.trim()).unwrap_or(unknown),
+                ),
+                Err(status) => self.list(key, status),
+            }
+        }
+    }
+
+    /// Whether the object itself has a value for `name`. An empty one counts only if ignoring it
+    /// could open a route.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.named.contains_key(name)
+        let is_list = name.ends_with("list-source-range") && self.is_annotation(name);
+        self.named.get(name).is_some_and(|(_, value)| !value.is_empty() || is_list)
+    }
+
+    pub(super) fn has_default(&self, name: &str) -> bool {
+        self.defaults.contains_key(name)
+    }
+
+    fn key(&self, name: &str) -> &str {
+        self.named.get(name).map_or("", |(ix, _)| &self.findings[*ix].annotation)
+    }
+
+    fn is_annotation(&self, name: &str) -> bool {
+        self.key(name).contains('/')
     }
 
     pub(super) fn is_legacy(&self, name: &str) -> bool {
-        self.named
-            .get(name)
-            .is_some_and(|(ix, _)| self.findings[*ix].annotation.starts_with(LEGACY_PREFIX))
+        self.key(name).starts_with(LEGACY_PREFIX)
     }
 
-    /// Parses an annotation. Returns `None` if it is absent or invalid.
+    /// Parses a value. If it is absent or invalid, returns the default, if there is one.
     pub(super) fn get<T>(
+        &mut self,
+        name: &str,
+        mut parse: impl FnMut(&'a str) -> Result<T, String>,
+    ) -> Option<T> {
+        self.get_own(name, &mut parse).or_else(|| parse(self.defaults.get(name)?).ok())
+    }
+
+    fn get_own<T>(
         &mut self,
         name: &str,
         parse: impl FnOnce(&'a str) -> Result<T, String>,
     ) -> Option<T> {
         let (_, value) = *self.named.get(name)?;
+        if !self.has(name) {
+            self.ignore(name, "it is empty");
+            return None;
+        }
         let parsed = if value.len() > VALUE_MAX {
             Err(format!("longer than {VALUE_MAX} bytes"))
         } else {
             parse(value)
         };
         match &parsed {
-            Ok(_) if self.is_legacy(name) => {
-                self.set(name, Support::Supported, "deprecated prefix");
-            }
-            Ok(_) => self.set(name, Support::Supported, ""),
+            Ok(_) => self.accept(name, if self.is_legacy(name) { "deprecated prefix" } else { "" }),
             Err(why) => self.reject(name, why),
         }
         parsed.ok()
     }
 
-    /// Reads the annotations of a feature. If it is off, they are recorded as having no effect.
+    pub(super) fn text(&mut self, name: &str) -> Option<&'a str> {
+        self.get(name, Ok)
+    }
+
+    /// Reads a Boolean.
+    pub(super) fn flag(&mut self, name: &str) -> Option<bool> {
+        self.get(name, super::values::boolean)
+    }
+
+    pub(super) fn is_on(&mut self, name: &str) -> bool {
+        self.flag(name).unwrap_or(false)
+    }
+
+    /// Reads the values of a feature. If it is off, they are recorded as having no effect.
     pub(super) fn feature<T>(
         &mut self,
         is_on: bool,
         reason: &str,
         read: impl FnOnce(&mut Self) -> T,
     ) -> Option<T> {
+        let start = self.updated.len();
+        let value = read(self);
         if is_on {
-            return Some(read(self));
+            return Some(value);
         }
-        let before = self.findings.clone();
-        read(self);
-        for (finding, _) in
-            self.findings.iter_mut().zip(before).filter(|(now, before)| **now != *before)
-        {
+        for ix in &self.updated[start..] {
+            let finding = &mut self.findings[*ix];
             (finding.status, finding.blocks) = (Support::WithoutEffect, false);
             reason.clone_into(&mut finding.reason);
         }
         None
     }
 
+    pub(super) fn accept(&mut self, name: &str, note: &str) {
+        self.set(name, (Support::Supported, note), false);
+    }
+
     pub(super) fn ignore(&mut self, name: &str, reason: &str) {
-        self.set(name, Support::WithoutEffect, reason);
+        self.set(name, (Support::WithoutEffect, reason), false);
     }
 
     pub(super) fn reject(&mut self, name: &str, reason: &str) {
-        self.set(name, Support::Rejected, reason);
+        self.set(name, (Support::Rejected, reason), (self.closes)(name));
     }
 
-    fn set(&mut self, name: &str, status: Support, reason: &str) {
+    pub(super) fn set(&mut self, name: &str, (status, reason): (Support, &str), blocks: bool) {
         let Some((ix, _)) = self.named.get(name) else { return };
-        let is_critical = CRITICAL.iter().any(|part| name.contains(part))
-            && !HARMLESS.iter().any(|start| name.starts_with(start));
         let finding = &mut self.findings[*ix];
-        (finding.status, finding.blocks) = (status, status == Support::Rejected && is_critical);
+        (finding.status, finding.blocks) = (status, blocks);
         reason.clone_into(&mut finding.reason);
+        self.updated.push(*ix);
     }
 
     pub(super) fn finish(self) -> Vec<Finding> {

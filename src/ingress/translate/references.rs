@@ -6,91 +6,127 @@ use std::sync::Arc;
 
 use conf::cluster::parse::ingress::IngressBackend;
 use conf::cluster::{
-    ClusterState, Delta, IpFamily, ObjectName, Protocol as Transport, Secret, ServiceView,
+    ClusterState, IpFamily, ObjectName, Protocol as Transport, Secret, ServicePort, ServiceView,
+    TargetPort,
 };
 use foldhash::{HashMap, HashMapExt as _};
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::sign::CertifiedKey;
 
 use crate::ingress::routing::backend::{Backend, Endpoint, Protocol, Targets};
+use crate::ingress::routing::certificates::{Identity, Trust};
 use crate::ingress::routing::htpasswd::{self, Users};
 
-/// Values derived from objects of type `S`. An entry that one compilation does not use is dropped.
+/// Values derived from objects of type `S`.
 #[derive(Debug)]
-struct Memo<K, S, V> {
-    previous: HashMap<K, (Option<Arc<S>>, V)>,
-    current: HashMap<K, (Option<Arc<S>>, V)>,
-}
+struct Memo<K, S, V>(HashMap<K, (Option<Arc<S>>, Arc<V>)>);
 
 impl<K, S, V> Default for Memo<K, S, V> {
     fn default() -> Self {
-        Self { previous: HashMap::new(), current: HashMap::new() }
+        Self(HashMap::new())
     }
 }
 
-impl<K: Eq + Hash, S, V: Clone> Memo<K, S, V> {
+impl<K: Eq + Hash, S, V> Memo<K, S, V> {
     /// `derive` gets the value for the previous version of `source`, if there is one.
-    fn get(&mut self, key: K, source: Option<&Arc<S>>, derive: impl FnOnce(Option<V>) -> V) -> V {
-        let entry =
-            self.current.entry(key).or_insert_with_key(|key| match self.previous.remove(key) {
-                Some(entry) if entry.0.as_ref().map(Arc::as_ptr) == source.map(Arc::as_ptr) => {
-                    entry
-                }
-                outdated => (source.cloned(), derive(outdated.map(|(_, value)| value))),
-            });
-        entry.1.clone()
+    fn get<E>(
+        &mut self,
+        key: K,
+        source: Option<&Arc<S>>,
+        derive: impl FnOnce(Option<&V>) -> Result<V, E>,
+    ) -> Result<Arc<V>, E> {
+        let value = match self.0.get(&key) {
+            Some((known, value)) if known.as_ref().map(Arc::as_ptr) == source.map(Arc::as_ptr) => {
+                return Ok(Arc::clone(value));
+            }
+            outdated => Arc::new(derive(outdated.map(|(_, value)| &**value))?),
+        };
+        self.0.insert(key, (source.cloned(), Arc::clone(&value)));
+        Ok(value)
     }
 
-    fn finish(&mut self) {
-        self.previous.clear();
-        std::mem::swap(&mut self.previous, &mut self.current);
+    fn drop_unused(&mut self) {
+        self.0.retain(|_, (_, value)| Arc::strong_count(value) > 1);
     }
 }
 
-/// The users of a Secret, and the names of those whose hash format is unknown.
-type UserList = (Arc<Users>, Arc<[String]>);
+/// A port of a Service, and how it is reached.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct ServiceRef {
+    pub(super) id: ObjectName,
+    /// `None` is the Service's first port.
+    pub(super) port: Option<TargetPort>,
+    /// Whether ports are looked up as ingress-nginx does, which also considers target ports.
+    pub(super) is_nginx: bool,
+    pub(super) uses_cluster_ip: bool,
+}
+
+impl ServiceRef {
+    pub(super) fn new(id: ObjectName, port: Option<TargetPort>, is_nginx: bool) -> Self {
+        Self { id, port, is_nginx, uses_cluster_ip: false }
+    }
+
+    /// Returns `None` if the backend is not a Service.
+    pub(super) fn of(
+        namespace: &Arc<str>,
+        backend: &IngressBackend,
+        is_nginx: bool,
+    ) -> Option<Self> {
+        let (name, port) = match backend {
+            IngressBackend::Number(name, port) => (name, TargetPort::Number(*port)),
+            IngressBackend::Name(name, port) => (name, TargetPort::Name(Arc::clone(port))),
+            IngressBackend::Unusable => return None,
+        };
+        Some(Self::new(
+            ObjectName::new(Arc::clone(namespace), Arc::clone(name)),
+            Some(port),
+            is_nginx,
+        ))
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct References {
-    backends: Memo<(Arc<str>, IngressBackend), ServiceView, Arc<Backend>>,
-    certificates: Memo<ObjectName, Secret, Result<Arc<CertifiedKey>, String>>,
-    users: Memo<(ObjectName, bool), Secret, Result<UserList, String>>,
+    backends: Memo<ServiceRef, ServiceView, Backend>,
+    identities: Memo<ObjectName, Secret, Identity>,
+    trusts: Memo<ObjectName, Secret, Trust>,
+    users: Memo<(ObjectName, bool), Secret, Users>,
 }
 
 impl References {
-    pub(super) fn backend(
-        &mut self,
-        state: &ClusterState,
-        namespace: &Arc<str>,
-        backend: &IngressBackend,
-    ) -> Arc<Backend> {
-        let view = match backend {
-            IngressBackend::Number(name, _) | IngressBackend::Name(name, _) => {
-                state.service(namespace, name)
-            }
-            IngressBackend::Unusable => None,
-        };
-        self.backends.get((Arc::clone(namespace), backend.clone()), view, |previous| {
-            Arc::new(resolve(namespace, backend, view.map(Arc::as_ref), previous.as_deref()))
-        })
+    pub(super) fn backend(&mut self, state: &ClusterState, service: &ServiceRef) -> Arc<Backend> {
+        let view = state.service(&service.id.namespace, &service.id.name);
+        let Ok(backend) =
+            self.backends.get::<std::convert::Infallible>(service.clone(), view, |previous| {
+                Ok(resolve(service, view.map(Arc::as_ref), previous))
+            });
+        backend
     }
 
-    pub(super) fn certificate(
+    pub(super) fn identity(
         &mut self,
         state: &ClusterState,
         id: &ObjectName,
-    ) -> Result<Arc<CertifiedKey>, String> {
-        let secret = state.secret(&id.namespace, &id.name);
-        self.certificates.get(id.clone(), secret, |_| {
-            let data = &secret.ok_or_else(|| format!("TLS Secret {id} does not exist"))?.data;
-            let pair = data
-                .get("tls.crt")
-                .zip(data.get("tls.key"))
-                .ok_or_else(|| "it needs the keys tls.crt and tls.key".to_owned());
-            let key = pair.and_then(|(chain, key)| certified_key(chain, key));
-            key.map(Arc::new).map_err(|why| format!("TLS Secret {id} is invalid: {why}"))
+    ) -> Result<Arc<Identity>, String> {
+        let secret = secret(state, id, "TLS")?;
+        self.identities.get(id.clone(), Some(secret), |_| {
+            let pair = secret.data.get("tls.crt").zip(secret.data.get("tls.key"));
+            let pair = pair.ok_or_else(|| "it needs the keys tls.crt and tls.key".to_owned());
+            let identity = pair.and_then(|(chain, key)| Identity::parse(chain, key));
+            identity.map_err(|why| format!("TLS Secret {id} is invalid: {why}"))
+        })
+    }
+
+    pub(super) fn trust(
+        &mut self,
+        state: &ClusterState,
+        id: &ObjectName,
+    ) -> Result<Arc<Trust>, String> {
+        let secret = secret(state, id, "CA")?;
+        self.trusts.get(id.clone(), Some(secret), |_| {
+            let authorities =
+                secret.data.get("ca.crt").ok_or_else(|| "it needs the key ca.crt".to_owned());
+            let lists = secret.data.get("ca.crl").map(|lists| &**lists);
+            let trust = authorities.and_then(|authorities| Trust::parse(authorities, lists));
+            trust.map_err(|why| format!("CA Secret {id} is invalid: {why}"))
         })
     }
 
@@ -99,117 +135,111 @@ impl References {
         state: &ClusterState,
         id: &ObjectName,
         is_map: bool,
-    ) -> Result<UserList, String> {
-        let secret = state.secret(&id.namespace, &id.name);
-        self.users.get((id.clone(), is_map), secret, |_| {
-            let data =
-                &secret.ok_or_else(|| format!("authentication Secret {id} does not exist"))?.data;
-            let (users, unknown) =
-                if is_map {
-                    Users::new(data.iter().filter_map(|(name, hash)| {
-                        Some((&**name, str::from_utf8(hash).ok()?.trim()))
-                    }))
-                } else {
-                    let file = data
-                        .get("auth")
-                        .ok_or_else(|| format!("authentication Secret {id} lacks the key auth"))?;
-                    Users::new(htpasswd::entries(&String::from_utf8_lossy(file)))
-                };
-            Ok((Arc::new(users), unknown.into()))
+    ) -> Result<Arc<Users>, String> {
+        let secret = secret(state, id, "authentication")?;
+        self.users.get((id.clone(), is_map), Some(secret), |_| {
+            if is_map {
+                let entries = secret.data.iter();
+                return Ok(Users::new(entries.filter_map(|(name, hash)| {
+                    Some((&**name, str::from_utf8(hash).ok()?.trim()))
+                })));
+            }
+            let file = secret
+                .data
+                .get("auth")
+                .ok_or_else(|| format!("authentication Secret {id} lacks the key auth"))?;
+            Ok(Users::new(htpasswd::entries(&String::from_utf8_lossy(file))))
         })
     }
 
-    /// Whether the latest compilation used one of the changed objects.
-    pub(super) fn depend_on(&self, delta: &Delta) -> bool {
-        let is_changed = |(namespace, backend): &(Arc<str>, IngressBackend)| match backend {
-            IngressBackend::Number(name, _) | IngressBackend::Name(name, _) => {
-                delta.services.contains(&ObjectName::new(Arc::clone(namespace), Arc::clone(name)))
-            }
-            IngressBackend::Unusable => false,
-        };
-        let mut secrets =
-            self.certificates.previous.keys().chain(self.users.previous.keys().map(|(id, _)| id));
-        (!delta.services.is_empty() && self.backends.previous.keys().any(is_changed))
-            || (!delta.secrets.is_empty() && secrets.any(|id| delta.secrets.contains(id)))
-    }
-
-    /// Ends a compilation.
-    pub(super) fn finish(&mut self) {
-        self.backends.finish();
-        self.certificates.finish();
-        self.users.finish();
+    /// Forgets what no table uses any more.
+    pub(super) fn drop_unused(&mut self) {
+        self.backends.drop_unused();
+        self.identities.drop_unused();
+        self.trusts.drop_unused();
+        self.users.drop_unused();
     }
 }
 
-/// Parses a certificate chain and its private key in PEM format.
-pub(in crate::ingress) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
-    let chain =
-        chain.ok().filter(|chain| !chain.is_empty()).ok_or("tls.crt has no PEM certificate")?;
-    // The parser's errors may quote the key.
-    let key = PrivateKeyDer::from_pem_slice(key)
-        .map_err(|_| "tls.key has no unencrypted PEM private key")?;
-    CertifiedKey::from_der(chain, key, &default_provider()).map_err(|error| error.to_string())
+fn secret<'s>(
+    state: &'s ClusterState,
+    id: &ObjectName,
+    purpose: &str,
+) -> Result<&'s Arc<Secret>, String> {
+    state
+        .secret(&id.namespace, &id.name)
+        .ok_or_else(|| format!("{purpose} Secret {id} does not exist"))
 }
 
 fn resolve(
-    namespace: &str,
-    backend: &IngressBackend,
+    service: &ServiceRef,
     view: Option<&ServiceView>,
     previous: Option<&Backend>,
 ) -> Backend {
-    let (name, number, port_name) = match backend {
-        IngressBackend::Number(service, port) => {
-            (format!("{namespace}/{service}:{port}"), Some(*port), None)
+    let port = view.and_then(|view| find_port(service, view));
+    let name = match (&service.port, port) {
+        (Some(TargetPort::Name(port)), _) => format!("{}:{port}", service.id),
+        (Some(TargetPort::Number(port)), _) | (None, Some(ServicePort { port, .. })) => {
+            format!("{}:{port}", service.id)
         }
-        IngressBackend::Name(service, port) => {
-            (format!("{namespace}/{service}:{port}"), None, Some(port))
-        }
-        IngressBackend::Unusable => {
-            return Backend::new(
-                "",
-                Targets::None("the backend is not a Service".into()),
-                Protocol::default(),
-            );
-        }
+        (None, None) => service.id.to_string(),
     };
-    let mut ports = view
-        .into_iter()
-        .flat_map(|view| &view.service.ports)
-        .filter(|port| port.protocol == Transport::Tcp);
-    let port = ports.find(|port| Some(port.port) == number || Some(&port.name) == port_name);
     let protocol = match port.and_then(|port| port.app_protocol.as_deref()) {
         Some("kubernetes.io/h2c" | "grpc") => Protocol { is_tls: false, is_http2: true },
         Some("https" | "kubernetes.io/wss") => Protocol { is_tls: true, is_http2: false },
         Some(_) | None => Protocol::default(),
     };
-    let external = view
-        .and_then(|view| view.service.external_name.as_ref())
-        .zip(number.or_else(|| port.map(|it| it.port)));
+    let external =
+        view.and_then(|view| view.service.external_name.as_ref()).zip(external_port(service, port));
     let targets = match (view, external, port) {
         (None, ..) => Targets::None(format!("Service {name} does not exist")),
         (_, Some((host, port)), _) => Targets::Host(host.trim_end_matches('.').into(), port),
         (_, None, None) => Targets::None(format!("Service {name} has no such TCP port")),
         (Some(view), None, Some(port)) => {
-            let known: HashMap<SocketAddr, &Arc<Endpoint>> = previous
-                .into_iter()
-                .flat_map(Backend::endpoints)
-                .map(|it| (it.address, it))
-                .collect();
+            let known = previous.into_iter().flat_map(Backend::endpoints);
+            let known: HashMap<SocketAddr, &Arc<Endpoint>> =
+                known.map(|endpoint| (endpoint.address, endpoint)).collect();
             let endpoint = |address| {
-                known
-                    .get(&address)
-                    .map_or_else(|| Arc::new(Endpoint::new(&name, address)), |it| Arc::clone(it))
+                known.get(&address).map_or_else(
+                    || Arc::new(Endpoint::new(&name, address)),
+                    |same| Arc::clone(same),
+                )
             };
-            match ready_addresses(view, &port.name) {
-                addresses if addresses.is_empty() => {
-                    Targets::None(format!("Service {name} has no ready endpoint"))
-                }
-                addresses => Targets::Endpoints(addresses.into_iter().map(endpoint).collect()),
+            let addresses = match view.cluster_ips.first().filter(|_| service.uses_cluster_ip) {
+                Some(ip) => vec![SocketAddr::new(*ip, port.port)],
+                None => ready_addresses(view, &port.name),
+            };
+            if addresses.is_empty() {
+                Targets::None(format!("Service {name} has no ready endpoint"))
+            } else {
+                Targets::Endpoints(addresses.into_iter().map(endpoint).collect())
             }
         }
     };
     Backend::new(name, targets, protocol)
+}
+
+fn find_port<'v>(service: &ServiceRef, view: &'v ServiceView) -> Option<&'v ServicePort> {
+    let ports = || view.service.ports.iter().filter(|port| port.protocol == Transport::Tcp);
+    let own = ports().find(|port| match &service.port {
+        None => true,
+        Some(TargetPort::Number(number)) => port.port == *number,
+        Some(TargetPort::Name(name)) => port.name == *name,
+    });
+    own.or_else(|| {
+        ports().find(|port| service.is_nginx && Some(&port.target) == service.port.as_ref())
+    })
+}
+
+/// Returns the port to connect to if the Service is an ExternalName, which need not list it.
+fn external_port(service: &ServiceRef, port: Option<&ServicePort>) -> Option<u16> {
+    match (port, &service.port) {
+        (Some(ServicePort { target: TargetPort::Number(target), .. }), _) if service.is_nginx => {
+            Some(*target)
+        }
+        (Some(ServicePort { port, .. }), _) | (None, Some(TargetPort::Number(port))) => Some(*port),
+        (None, _) => None,
+    }
 }
 
 /// Returns the ready endpoints. A dual-stack Service lists each pod twice, so one family is used.
@@ -221,6 +251,6 @@ fn ready_addresses(view: &ServiceView, port: &str) -> Vec<SocketAddr> {
         .filter(|(endpoint, _)| endpoint.ready);
     let all = ready.map(|(endpoint, port)| SocketAddr::new(endpoint.address, port));
     let (primary, other): (Vec<_>, Vec<_>) =
-        all.partition(|it| view.families.first() == Some(&IpFamily::of(it.ip())));
+        all.partition(|address| view.families.first() == Some(&IpFamily::of(address.ip())));
     if primary.is_empty() { other } else { primary }
 }

@@ -217,7 +217,7 @@ fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
     let mut text = |name| metadata.get(name).and_then(|item| item.text());
     let annotations = meta.annotations.iter().map(|(key, value)| {
         // Others, such as kubectl's copy of the whole object, would only use memory.
-        let is_kept = key.contains("ingress");
+        let is_kept = key.contains("ingress") || key.starts_with("weft.io/");
         (Box::from(*key), value.text().filter(|_| is_kept).unwrap_or_default().into())
     });
     let mut ingress = Ingress {

@@ -1,0 +1,125 @@
+//! Access control by source address and by client certificate.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use http::StatusCode;
+use ipnetwork::IpNetwork;
+use tokio_rustls::rustls::pki_types::UnixTime;
+use webpki::KeyUsage;
+
+use super::certificates::{Certificate, Trust};
+use super::pattern::Pattern;
+use super::reply::Reply;
+use super::request::{ClientCertificate, Peer, Request};
+use super::template::Template;
+
+/// An `allow` or `deny` directive.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rule {
+    /// `None` stands for all addresses.
+    pub(crate) range: Option<IpNetwork>,
+    pub(crate) allows: bool,
+}
+
+/// Returns the verdict of the first rule that covers `client`.
+pub(super) fn verdict(rules: &[Rule], client: IpAddr) -> Option<bool> {
+    let covers = |rule: &&Rule| rule.range.is_none_or(|range| range.contains(client));
+    rules.iter().find(covers).map(|rule| rule.allows)
+}
+
+pub(super) fn is_in(ranges: &[IpNetwork], address: IpAddr) -> bool {
+    ranges.iter().any(|range| range.contains(address))
+}
+
+pub(super) fn source_denied() -> Reply {
+    Reply::forbidden("the source address is not allowed")
+}
+
+/// What a host asks of client certificates.
+#[derive(Debug)]
+pub(crate) struct ClientAuth {
+    pub(crate) demand: Demand,
+    /// Maximum number of intermediate authorities.
+    pub(crate) depth: usize,
+    /// The pattern that the subject must match.
+    pub(crate) subject: Option<Pattern>,
+    /// Where to redirect clients without a valid certificate.
+    pub(crate) error_page: Option<Template>,
+    /// Whether backends get the whole certificate.
+    pub(crate) passes_certificate: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Demand {
+    /// None is requested.
+    Off,
+    Required,
+    /// A client may have none, but not an invalid one.
+    Optional,
+    /// The backend decides.
+    Any,
+}
+
+impl ClientAuth {
+    /// Checks the certificate of a request's connection.
+    ///
+    /// The handshake only proves that the client has the key. Verifying here lets the client get an
+    /// HTTP response, and applies a changed authority to open connections and resumed sessions.
+    pub(super) fn check(
+        &self,
+        trust: &Arc<Trust>,
+        request: &mut Request<'_>,
+        now: impl FnOnce() -> UnixTime,
+    ) -> Result<(), Reply> {
+        let is_misdirected =
+            request.peer.server_name.as_ref().is_some_and(|name| *name != request.host);
+        if self.demand != Demand::Off && is_misdirected {
+            let reason = "the host differs from the one in the TLS handshake";
+            return Err(Reply::new(StatusCode::MISDIRECTED_REQUEST, reason));
+        }
+        request.certificate = self.verify(trust, request.peer, now);
+        let problem = match (self.demand, request.certificate.as_ref().map(|found| &found.result)) {
+            (Demand::Required, None) => Some("a client certificate is required".to_owned()),
+            (Demand::Required | Demand::Optional, Some(Err(why))) => {
+                Some(format!("invalid client certificate: {why}"))
+            }
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            let Some(page) = &self.error_page else { return Err(Reply::bad_request(problem)) };
+            let redirect = Reply::redirect(StatusCode::FOUND, page.expand(request), "");
+            return Err(Reply { reason: problem.into(), ..redirect });
+        }
+        let Some(pattern) = &self.subject else { return Ok(()) };
+        let subject = request.certificate.as_ref().map(|found| found.parsed.subject());
+        if pattern.is_match(subject.unwrap_or_default())? {
+            Ok(())
+        } else {
+            Err(Reply::forbidden("the client certificate does not match auth-tls-match-cn"))
+        }
+    }
+
+    fn verify(
+        &self,
+        trust: &Arc<Trust>,
+        peer: &Peer,
+        now: impl FnOnce() -> UnixTime,
+    ) -> Option<Rc<ClientCertificate>> {
+        let chain = peer.chain.split_first()?;
+        let mut verified = peer.verified.borrow_mut();
+        let is_current = |known: &Rc<ClientCertificate>| {
+            Arc::ptr_eq(&known.checked_against.0, trust) && known.checked_against.1 == self.depth
+        };
+        if !verified.as_ref().is_some_and(is_current) {
+            *verified = Some(Rc::new(ClientCertificate {
+                // The handshake has failed if this does.
+                parsed: Certificate::parse(chain.0).ok()?,
+                result: trust.verify(chain, KeyUsage::client_auth(), self.depth, now()),
+                checked_against: (Arc::clone(trust), self.depth),
+            }));
+        }
+        verified.clone()
+    }
+}

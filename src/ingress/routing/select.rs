@@ -1,0 +1,175 @@
+//! The choice of a request's backend and endpoint: canaries, affinity and hashing.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::backend::{self, Backend, Choice, Protocol};
+use super::forward;
+use super::policy::{Affinity, BackendProtocol, Balance, Canary, HeaderMatch};
+use super::reply::Reply;
+use super::request::Request;
+use super::table::Route;
+
+/// Where a request goes.
+#[derive(Debug)]
+pub(crate) struct Selected<'r> {
+    /// The object whose backend it is.
+    pub(crate) owner: &'r Arc<str>,
+    pub(crate) backend: &'r Arc<Backend>,
+    pub(crate) protocol: Protocol,
+    pub(crate) choice: Choice,
+    /// Whether the choice comes from the request's affinity cookie.
+    pub(crate) has_session: bool,
+}
+
+/// An affinity cookie: a key for the choice of an endpoint, and the backend that issued it.
+///
+/// The key selects an endpoint of any Service, so routes can share one cookie.
+#[derive(Debug, Clone, Copy)]
+struct Session {
+    key: u64,
+    /// Release 0.1.1 wrote only the ID of an endpoint.
+    backend: Option<u64>,
+}
+
+impl Session {
+    fn parse(cookie: &str) -> Self {
+        let (key, backend) = cookie.split_once('|').unwrap_or((cookie, ""));
+        let number = |text| u64::from_str_radix(text, 16).ok();
+        Self { key: number(key).unwrap_or_else(|| backend::hash(key)), backend: number(backend) }
+    }
+
+    fn names_endpoint_of(self, backend: &Backend) -> bool {
+        backend.endpoints().iter().any(|endpoint| endpoint.id == self.key)
+    }
+
+    fn belongs_to(self, backend: &Backend) -> bool {
+        self.backend.map_or_else(|| self.names_endpoint_of(backend), |id| id == backend.id)
+    }
+}
+
+/// Chooses the backend. `random` returns a number below its argument.
+pub(crate) fn select<'r>(
+    route: &'r Route,
+    request: &Request<'_>,
+    mut random: impl FnMut(u64) -> u64,
+) -> Result<Selected<'r>, Reply> {
+    let policy = &route.policy;
+    let session = match &policy.balance {
+        Balance::Cookie(affinity) => request.cookie(&affinity.cookie).map(Session::parse),
+        Balance::RoundRobin | Balance::Fastest | Balance::Hash(..) => None,
+    };
+    let (mut backend, mut owner) = (&route.backend, &policy.name);
+    if let Some(other) = route.canary.as_ref().filter(|other| other.backend.is_usable()) {
+        let canary = &other.canary;
+        let is_canary = match session {
+            Some(session) if session.belongs_to(backend) => false,
+            Some(session) if canary.is_sticky && session.belongs_to(&other.backend) => true,
+            Some(_) | None => asks_for(canary, request)?
+                .unwrap_or_else(|| random(canary.weight_total.into()) < u64::from(canary.weight)),
+        };
+        if is_canary {
+            (backend, owner) = (&other.backend, &other.owner);
+        }
+    }
+    let by_key = |key| Choice::Key { key, among: 1 };
+    let (choice, has_session) = match (&policy.balance, session) {
+        (Balance::RoundRobin, _) => (Choice::RoundRobin, false),
+        (Balance::Fastest, _) => (Choice::Fastest, false),
+        (Balance::Hash(value, among), _) => {
+            (Choice::Key { key: backend::hash(&value.expand(request)), among: *among }, false)
+        }
+        (Balance::Cookie(affinity), Some(session))
+            if !affinity.is_persistent
+                || !session.belongs_to(backend)
+                || session.names_endpoint_of(backend) =>
+        {
+            (by_key(session.key), true)
+        }
+        (Balance::Cookie(affinity), _) if affinity.is_persistent => (Choice::RoundRobin, false),
+        (Balance::Cookie(_), _) => (by_key(random(u64::MAX)), false),
+    };
+    let protocol = match policy.upstream.protocol {
+        // A port that declares HTTP/2 usually has HTTP/1 too, which a WebSocket needs.
+        BackendProtocol::OfService
+            if backend.protocol.is_http2 && forward::upgrade(request.head).is_some() =>
+        {
+            Protocol { is_http2: false, ..backend.protocol }
+        }
+        BackendProtocol::OfService => backend.protocol,
+        BackendProtocol::OfClient => Protocol { is_tls: request.peer.is_tls, is_http2: false },
+        BackendProtocol::Fixed(protocol) => protocol,
+    };
+    Ok(Selected { owner, backend, protocol, choice, has_session })
+}
+
+/// Returns whether the request asks for the canary, or `None` if it leaves that to chance.
+fn asks_for(canary: &Canary, request: &Request<'_>) -> Result<Option<bool>, Reply> {
+    let keyword = |value: &[u8]| match value {
+        b"always" => Some(true),
+        b"never" => Some(false),
+        _ => None,
+    };
+    let header = canary.header.as_ref();
+    let by_header = match header
+        .and_then(|(name, rule)| Some((rule, request.head.fields.get(name)?)))
+    {
+        Some((HeaderMatch::Keywords, value)) => keyword(value),
+        Some((HeaderMatch::Value(expected), value)) => {
+            (value == expected.as_bytes()).then_some(true)
+        }
+        Some((HeaderMatch::Pattern(pattern), value)) => pattern.is_match(value)?.then_some(true),
+        None => None,
+    };
+    Ok(by_header.or_else(|| keyword(request.cookie(canary.cookie.as_ref()?)?.as_bytes())))
+}
+
+/// Returns the `Set-Cookie` value that keeps a session on the endpoint that has served it, unless
+/// the client has a suitable cookie.
+pub(crate) fn affinity_cookie(
+    (route, request): (&Route, &Request<'_>),
+    selected: &Selected<'_>,
+    endpoint_id: u64,
+    now: impl FnOnce() -> SystemTime,
+) -> Option<String> {
+    let Balance::Cookie(affinity) = &route.policy.balance else { return None };
+    let key = match selected.choice {
+        Choice::Key { key, .. } => {
+            let first =
+                selected.backend.endpoints().iter().min_by_key(|endpoint| endpoint.rank(key));
+            let has_moved = first.is_some_and(|first| first.id != endpoint_id);
+            if selected.has_session && !(has_moved && affinity.moves_on_failure) {
+                return None;
+            }
+            if has_moved { endpoint_id } else { key }
+        }
+        Choice::RoundRobin | Choice::Fastest => endpoint_id,
+    };
+    let own_path = route.matcher.text();
+    let own_path =
+        if route.matcher.is_literal() && !own_path.contains(';') { own_path } else { "/" };
+    let Affinity { cookie: name, path, attributes, .. } = &**affinity;
+    let (backend, path) = (selected.backend.id, path.as_deref().unwrap_or(own_path));
+    let mut cookie = format!("{name}={key:016x}|{backend:016x}; Path={path}{attributes}");
+    if let Some(lifetime) = affinity.expires {
+        cookie += &format!("; Expires={}", httpdate::fmt_http_date(now() + lifetime));
+    }
+    if affinity.is_always_secure || request.is_https {
+        cookie += "; Secure";
+    }
+    cookie += "; HttpOnly";
+    let agent = request.head.fields.text("user-agent").unwrap_or_default();
+    match affinity.same_site {
+        Some("None") if affinity.spares_old_browsers && rejects_same_site_none(agent) => {}
+        Some(same_site) => cookie += &format!("; SameSite={same_site}"),
+        None => {}
+    }
+    Some(cookie)
+}
+
+/// Whether a browser drops cookies that have `SameSite=None`.
+fn rejects_same_site_none(agent: &str) -> bool {
+    let has = |part: &str| agent.contains(part);
+    ["Chrome/4", "Chrome/5", "Chrome/6", "CPU iPhone OS 12", "iPad; CPU OS 12"].into_iter().any(has)
+        || (has("Intel Mac OS X 10_14") && has("Safari") && !has("Chrome"))
+}
