@@ -1,0 +1,344 @@
+//! Exchanges whose steps depend on each other, which a table cannot express.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use crate::backend::{self, MANUAL};
+use crate::client::{Call, Stream};
+use crate::manifests::Site;
+use crate::message::{Message, ROW_HEADER, encode, generated_body};
+use crate::proxy::{DEADLINE, Files, Proxy, WEFT, eventually, isolated};
+use crate::table::{Map, Reply, Request, Row};
+
+const TO_MANUAL: &str = "paths: [Prefix / manual]";
+const TO_MANUAL_UNBUFFERED: &str =
+    "{paths: [Prefix / manual], annotations: {proxy-request-buffering: off, proxy-body-size: 0}}";
+
+#[test]
+fn websocket_carries_early_data_both_ways() {
+    in_both_classes(TO_MANUAL, async |scene| {
+        for scheme in ["http", "https"] {
+            let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n";
+            let mut client = scene.connect(scheme).await;
+            send(&mut client, scene.head("GET", upgrade) + "\r\nearly").await;
+            let (mut server, request) = scene.accept().await;
+            assert_eq!(request.field("Upgrade").unwrap(), "websocket");
+            assert_eq!(request.field("Connection").unwrap().to_lowercase(), "upgrade");
+            let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
+            send(&mut server, format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\nhello"))
+                .await;
+            let response = response(&mut client, "101").await;
+            assert_eq!(response.field("Upgrade").unwrap(), "websocket");
+            assert_eq!(response.field("Connection").unwrap().to_lowercase(), "upgrade");
+            receive(&mut client, b"hello").await;
+            receive(&mut server, b"early").await;
+            let bulk = generated_body(1 << 20);
+            tokio::join!(send(&mut client, &bulk), receive(&mut server, &bulk));
+            tokio::join!(send(&mut server, &bulk), receive(&mut client, &bulk));
+            drop(client);
+            assert_closed(&mut server).await;
+        }
+    });
+}
+
+#[test]
+fn declined_upgrade_opens_no_tunnel() {
+    let row =
+        "{others: [{paths: [Prefix /admin api], annotations: {denylist-source-range: 0.0.0.0/0}}]}";
+    in_both_classes(row, async |scene| {
+        let mut client = scene.connect("http").await;
+        send(&mut client, scene.head("GET", "Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n"))
+            .await;
+        response(&mut client, "200").await;
+        send(&mut client, scene.head("GET", "\r\n").replacen('/', "/admin", 1)).await;
+        response(&mut client, "403").await;
+    });
+}
+
+#[test]
+fn expect_continue_is_answered_before_the_body() {
+    in_both_classes("{}", async |scene| {
+        let mut client = scene.connect("http").await;
+        send(&mut client, scene.head("POST", "Expect: 100-continue\r\nContent-Length: 5\r\n\r\n"))
+            .await;
+        response(&mut client, "100").await;
+        send(&mut client, "hello").await;
+        response(&mut client, "200").await;
+        assert_eq!(scene.received().body, b"hello");
+    });
+}
+
+#[test]
+fn request_that_arrives_bytewise_is_parsed() {
+    in_both_classes("{}", async |scene| {
+        // Each byte is a TLS record, so the proxy meets every boundary however TCP coalesces them.
+        let mut client = scene.connect("https").await;
+        let rest =
+            "Transfer-Encoding: chunked\r\n\r\n2;a=b\r\nhe\r\n3\r\nllo\r\n0\r\nX-Sum: 1\r\n\r\n";
+        for byte in scene.head("POST", rest).bytes() {
+            send(&mut client, [byte]).await;
+            tokio::task::yield_now().await;
+        }
+        response(&mut client, "200").await;
+        assert_eq!(scene.received().body, b"hello");
+    });
+}
+
+/// nginx reads and discards the body. Announcing the end of the connection is correct too.
+#[test]
+fn refusal_before_the_body_does_not_lose_the_next_request() {
+    in_both_classes("annotations: {auth-type: basic, auth-secret: users}", async |scene| {
+        let post = |headers| encode(&scene.head("POST", headers), &generated_body(200_000), false);
+        for _ in 0..10 {
+            let mut client = scene.connect("http").await;
+            send(&mut client, post("")).await;
+            if response(&mut client, "401").await.field("Connection").as_deref() == Some("close") {
+                client = scene.connect("http").await;
+            }
+            // sha:sesame
+            send(&mut client, post("Authorization: Basic c2hhOnNlc2FtZQ==\r\n")).await;
+            response(&mut client, "200").await;
+        }
+    });
+}
+
+#[test]
+fn early_response_arrives_during_an_upload() {
+    in_both_classes(TO_MANUAL_UNBUFFERED, async |scene| {
+        let mut client = scene.connect("http").await;
+        send(&mut client, scene.head("POST", "Content-Length: 50000000\r\n\r\nstart")).await;
+        let (mut server, _) = scene.accept().await;
+        receive(&mut server, b"start").await;
+        send(&mut server, "HTTP/1.1 413 Too Large\r\nContent-Length: 4\r\n\r\nfull").await;
+        assert_eq!(response(&mut client, "413").await.body, b"full");
+        // The backend still waits for the body, so its connection cannot carry another request.
+        drop(client);
+        assert_closed(&mut server).await;
+    });
+}
+
+#[test]
+fn oversized_heads_are_refused() {
+    in_both_classes("{}", async |scene| {
+        let header = |size| Map::from([("X-Large".to_owned(), "a".repeat(size))]);
+        let reply = Reply { headers: header(70_000), ..Reply::default() };
+        let cases = [
+            (Request { headers: header(7000), ..Request::default() }, &["200"][..]),
+            (Request { headers: header(70_000), ..Request::default() }, &["431"]),
+            (Request { url: Some("/a".repeat(35_000)), ..Request::default() }, &["414", "431"]),
+            (Request { reply, ..Request::default() }, &["502"]),
+        ];
+        for (request, statuses) in cases {
+            backend::prepare(&scene.site.namespace(), request.reply.clone(), Reply::default());
+            let status = Call::new(&scene.site, request).send().await.status();
+            assert!(statuses.contains(&status.as_str()), "{status}, expected {statuses:?}");
+            let is_logged = |line: &Value| {
+                line["client"] == scene.site.client()
+                    && line["status"] == status.parse::<u64>().unwrap()
+                    && (status == "200" || line["reason"].is_string())
+            };
+            assert!(
+                eventually(async || scene.files.access_log().iter().any(is_logged)).await,
+                "{status} is not logged"
+            );
+        }
+    });
+}
+
+#[test]
+fn aborted_upload_does_not_look_complete() {
+    in_both_classes(TO_MANUAL_UNBUFFERED, async |scene| {
+        let mut client = scene.connect("http").await;
+        send(&mut client, scene.head("POST", "Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n")).await;
+        let (mut server, _) = scene.accept().await;
+        receive(&mut server, b"1\r\nx\r\n").await;
+        drop(client);
+        assert_closed(&mut server).await;
+    });
+}
+
+#[test]
+fn response_is_streamed_until_the_client_leaves() {
+    in_both_classes(TO_MANUAL, async |scene| {
+        let mut client = scene.connect("http").await;
+        send(&mut client, scene.head("GET", "\r\n")).await;
+        let (mut server, _) = scene.accept().await;
+        send(&mut server, "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nfirst").await;
+        let head = Message::read_response(&mut client, "HEAD").await.unwrap();
+        assert_eq!(head.properties["status"], "200");
+        receive(&mut client, b"first").await;
+        send(&mut server, "second").await;
+        receive(&mut client, b"second").await;
+        drop(client);
+        assert_closed(&mut server).await;
+    });
+}
+
+#[test]
+fn backend_connection_is_reused_unless_it_has_surplus_bytes() {
+    in_both_classes(TO_MANUAL, async |scene| {
+        let reply = |body| format!("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n{body}");
+        let (mut client, get) = (scene.connect("http").await, scene.head("GET", "\r\n"));
+        send(&mut client, &get).await;
+        let (mut server, _) = scene.accept().await;
+        send(&mut server, reply("one")).await;
+        assert_eq!(response(&mut client, "200").await.body, b"one");
+
+        send(&mut client, &get).await;
+        Message::read_request(&mut server).await.unwrap().expect("the connection is reused");
+        send(&mut server, reply("two") + &reply("bad")).await;
+        assert_eq!(response(&mut client, "200").await.body, b"two");
+
+        send(&mut client, &get).await;
+        let (mut fresh, _) = scene.accept().await;
+        send(&mut fresh, reply("new")).await;
+        assert_eq!(response(&mut client, "200").await.body, b"new");
+    });
+}
+
+#[test]
+fn persistent_sessions_stay_when_endpoints_are_added() {
+    let row =
+        "{paths: [Prefix / trio], annotations: {affinity: cookie, affinity-mode: persistent}}";
+    in_both_classes(row, async |scene| assert_eq!(sessions_moved_by_scaling(scene).await, 0));
+}
+
+#[test]
+fn balanced_sessions_spread_when_endpoints_are_added() {
+    let row = "{paths: [Prefix / trio], annotations: {affinity: cookie, affinity-mode: balanced}}";
+    in_both_classes(row, async |scene| {
+        let moved = sessions_moved_by_scaling(scene).await;
+        assert!((1..SESSIONS).contains(&moved), "{moved} of {SESSIONS} sessions moved");
+    });
+}
+
+const SESSIONS: usize = 40;
+
+/// Doubles the endpoints of `trio`, and returns how many sessions then reach another one.
+async fn sessions_moved_by_scaling(scene: &Scene<'_>) -> usize {
+    let mut sessions = Vec::new();
+    for _ in 0..SESSIONS {
+        let (endpoint, response) = scene.get(Map::new()).await;
+        let cookie = response.field("Set-Cookie").unwrap().split(';').next().unwrap().to_owned();
+        sessions.push((endpoint, Map::from([("Cookie".to_owned(), cookie)])));
+    }
+    let mut added = scene.site.service("trio", &[(9, 8080), (10, 8080), (11, 8080)]);
+    added.retain(|object| object["kind"] == "EndpointSlice");
+    scene.files.apply(&format!("added-{}", scene.site.number), &added);
+    let mut endpoints = BTreeSet::new();
+    let has_grown = async || endpoints.insert(scene.get(Map::new()).await.0) && endpoints.len() > 3;
+    assert!(eventually(has_grown).await, "the new endpoints get no sessions");
+    let mut moved = 0;
+    for (endpoint, cookie) in sessions {
+        moved += usize::from(scene.get(cookie).await.0 != endpoint);
+    }
+    moved
+}
+
+#[test]
+fn misspelled_kind_fails_the_check() {
+    let files = Files::new();
+    for (kind, code) in [("Ingress", 0), ("ingress", 1), ("INGRESS", 1)] {
+        let spec = "{defaultBackend: {service: {name: web, port: {number: 80}}}}";
+        let manifest = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: {kind}, metadata: {{name: shop}}, spec: {spec}}}"
+        );
+        fs::write(files.path("shop.yaml"), manifest).unwrap();
+        let output = Command::new(WEFT)
+            .args(["ingress", "check"])
+            .arg(files.path("shop.yaml"))
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(code), "{kind}: {output:?}");
+    }
+}
+
+struct Scene<'a> {
+    site: Site,
+    files: &'a Files,
+    /// The endpoint of the Service `manual`.
+    listener: &'a TcpListener,
+}
+
+/// Serves a row, given as YAML, and runs the test once for each class.
+fn in_both_classes(row: &str, test: impl AsyncFn(&Scene<'_>)) {
+    let row: Row = serde_saphyr::from_str(row).unwrap();
+    let sites = [Site { number: 1, class: "nginx" }, Site { number: 2, class: "weft" }];
+    isolated(async {
+        let (files, listener) = (Files::new(), backend::listen(MANUAL, 16));
+        for site in sites {
+            files.apply(&site.namespace(), &site.objects(&row));
+        }
+        let proxy = Proxy::start(&files, &[]).await.unwrap();
+        for site in sites {
+            eprintln!("class {}", site.class);
+            backend::prepare(&site.namespace(), Reply::default(), Reply::default());
+            let scene = Scene { site, files: &files, listener: &listener };
+            timeout(DEADLINE, test(&scene)).await.expect("the conversation stalled");
+        }
+        proxy.stop().await.unwrap();
+    });
+}
+
+impl Scene<'_> {
+    /// Returns the start of a request for `/`, followed by `rest`.
+    fn head(&self, method: &str, rest: &str) -> String {
+        let (host, row) = (self.site.host(), self.site.namespace());
+        format!("{method} / HTTP/1.1\r\nHost: {host}\r\n{ROW_HEADER}: {row}\r\n{rest}")
+    }
+
+    async fn connect(&self, scheme: &str) -> BufReader<Box<dyn Stream>> {
+        let request = Request {
+            url: Some(format!("{scheme}://{}/", self.site.host())),
+            ..Request::default()
+        };
+        BufReader::new(Call::new(&self.site, request).connect().await.unwrap().0)
+    }
+
+    /// Accepts a connection of the proxy, and reads the head of its request.
+    async fn accept(&self) -> (BufReader<TcpStream>, Message) {
+        let mut server = BufReader::new(self.listener.accept().await.unwrap().0);
+        let head = Message::read_head(&mut server, ["method", "target", "version"]).await.unwrap();
+        (server, head)
+    }
+
+    /// Returns the endpoint that served a request, and the response.
+    async fn get(&self, headers: Map) -> (String, Message) {
+        let mut outcome =
+            Call::new(&self.site, Request { headers, ..Request::default() }).send().await;
+        assert_eq!(outcome.status(), "200", "{outcome:?}");
+        (self.received().field("endpoint").unwrap(), outcome.responses.remove(0))
+    }
+
+    fn received(&self) -> Message {
+        backend::received(&self.site.namespace()).pop().expect("a backend got the request")
+    }
+}
+
+async fn send(stream: &mut impl Stream, bytes: impl AsRef<[u8]>) {
+    stream.write_all(bytes.as_ref()).await.unwrap();
+    stream.flush().await.unwrap();
+}
+
+async fn receive(stream: &mut impl Stream, expected: &[u8]) {
+    let mut bytes = vec![0; expected.len()];
+    stream.read_exact(&mut bytes).await.unwrap();
+    assert!(bytes == expected, "received {:.200}", String::from_utf8_lossy(&bytes));
+}
+
+async fn response(client: &mut BufReader<impl Stream>, status: &str) -> Message {
+    let response = Message::read_response(client, "GET").await.unwrap();
+    assert_eq!(response.properties["status"], status, "{response:?}");
+    response
+}
+
+async fn assert_closed(stream: &mut impl Stream) {
+    let result = stream.read_u8().await;
+    assert!(result.is_err(), "the connection carries more data: {result:?}");
+}

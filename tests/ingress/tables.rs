@@ -1,0 +1,44 @@
+//! One test for each file in `tables/`.
+
+macro_rules! tables {
+    ($($name:ident),* $(,)?) => {
+        pub(crate) const NAMES: &[&str] = &[$(stringify!($name)),*];
+        $(
+            #[test]
+            fn $name() {
+                crate::runner::run(stringify!($name));
+            }
+        )*
+    };
+}
+
+tables!(
+    affinity,
+    backend_tls,
+    backends,
+    basic_auth,
+    bodies,
+    canary,
+    client_certificates,
+    compression,
+    configmap,
+    configmap_access,
+    cors,
+    error_pages,
+    external_auth,
+    forwarding,
+    headers,
+    http1_requests,
+    http1_responses,
+    http2,
+    passthrough,
+    rate_limits,
+    redirects,
+    retries,
+    rewrites,
+    routing,
+    snippets,
+    source_ranges,
+    tls,
+    unsupported,
+);
