@@ -1,6 +1,6 @@
 //! Backends that record each request and reply as its row says.
 //!
-//! The listeners accept on every address. An endpoint is `198.18.ROW.N`, where `N` gives the Service.
+//! The listeners accept on every address. In an endpoint `198.18.ROW.N`, `N` gives the Service.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

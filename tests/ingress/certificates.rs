@@ -62,14 +62,16 @@ impl Certificates {
 
     /// Returns the data of a Secret that rows can name. `site` covers `host` and its subdomains.
     pub(crate) fn secret(&self, name: &str, host: &str) -> Option<Value> {
-        let with_root = |Identity { chain, key }| json!({"tls.crt": chain, "tls.key": key, "ca.crt": self.root.pem()});
+        let root = self.root.pem();
+        let with_root =
+            |Identity { chain, key }| json!({"tls.crt": chain, "tls.key": key, "ca.crt": root});
         Some(match name {
             "site" => with_root(self.identity(name, &[host, &format!("*.{host}")])),
             "proxy" | "version-1" => with_root(self.identity(name, &[])),
-            "ca" => json!({"ca.crt": self.root.pem()}),
-            "ca-with-crl" => json!({"ca.crt": self.root.pem(), "ca.crl": self.revocation_list()}),
+            "ca" => json!({"ca.crt": root}),
+            "ca-with-crl" => json!({"ca.crt": root, "ca.crl": self.revocation_list()}),
             "other-ca" => json!({"ca.crt": self.other_root.pem()}),
-            "both-cas" => json!({"ca.crt": self.other_root.pem() + &self.root.pem()}),
+            "both-cas" => json!({"ca.crt": self.other_root.pem() + &root}),
             "garbage" => json!({"ca.crt": "garbage", "tls.crt": "garbage", "tls.key": "garbage"}),
             "users" => {
                 json!({"auth": USERS.map(|(user, hash)| format!("{user}:{hash}\n")).concat()})
@@ -120,7 +122,7 @@ impl Certificates {
         list.signed_by(&self.root).unwrap().pem().unwrap()
     }
 
-    /// Returns the configuration of a backend, with a certificate for `backend.test` and `auth.test`.
+    /// Returns a backend's configuration, with a certificate for `backend.test` and `auth.test`.
     pub(crate) fn server(&self, identity: &str, tls12: bool) -> Arc<ServerConfig> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(if tls12 { &TLS12_ONLY } else { ALL_VERSIONS })

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -83,7 +84,9 @@ impl Call {
             outcome.responses.last_mut().unwrap().properties.extend(properties);
             Ok(())
         };
-        let result = timeout(DEADLINE, exchange).await;
+        // A held request must outlast the ones that are sent beside it.
+        let limit = if self.request.reply.hold { Duration::MAX } else { DEADLINE };
+        let result = timeout(limit, exchange).await;
         outcome.error = result.unwrap_or_else(|elapsed| Err(elapsed.into())).err();
         outcome
     }

@@ -1,8 +1,6 @@
 //! Exchanges whose steps depend on each other, which a table cannot express.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -13,7 +11,7 @@ use crate::backend::{self, MANUAL};
 use crate::client::{Call, Stream};
 use crate::manifests::Site;
 use crate::message::{Message, ROW_HEADER, encode, generated_body};
-use crate::proxy::{DEADLINE, Files, Proxy, WEFT, eventually, isolated};
+use crate::proxy::{DEADLINE, Files, Proxy, eventually, isolated};
 use crate::table::{Map, Reply, Request, Row};
 
 const TO_MANUAL: &str = "paths: [Prefix / manual]";
@@ -239,24 +237,6 @@ async fn sessions_moved_by_scaling(scene: &Scene<'_>) -> usize {
         moved += usize::from(scene.get(cookie).await.0 != endpoint);
     }
     moved
-}
-
-#[test]
-fn misspelled_kind_fails_the_check() {
-    let files = Files::new();
-    for (kind, code) in [("Ingress", 0), ("ingress", 1), ("INGRESS", 1)] {
-        let spec = "{defaultBackend: {service: {name: web, port: {number: 80}}}}";
-        let manifest = format!(
-            "{{apiVersion: networking.k8s.io/v1, kind: {kind}, metadata: {{name: shop}}, spec: {spec}}}"
-        );
-        fs::write(files.path("shop.yaml"), manifest).unwrap();
-        let output = Command::new(WEFT)
-            .args(["ingress", "check"])
-            .arg(files.path("shop.yaml"))
-            .output()
-            .unwrap();
-        assert_eq!(output.status.code(), Some(code), "{kind}: {output:?}");
-    }
 }
 
 struct Scene<'a> {

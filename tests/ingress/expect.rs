@@ -25,7 +25,10 @@ impl Mismatches {
         };
         if !is_match {
             let show = |text: Option<&str>| {
-                text.map_or_else(|| "absent".to_owned(), |text| format!("`{text:.400}`"))
+                text.map_or_else(
+                    || "absent".to_owned(),
+                    |text| format!("`{text:.400}`").replace('\n', "\\n"),
+                )
             };
             self.0.push(format!("{what} is {}, expected {}", show(found), show(pattern)));
         }
@@ -78,14 +81,8 @@ impl Mismatches {
 
     fn fields(&mut self, side: &str, patterns: &Fields, message: Option<&Message>) {
         for (name, pattern) in patterns {
-            let Some(message) = message else {
-                return self.0.push(format!("no message for `{side}`"));
-            };
-            self.compare(
-                &format!("{side} {name}"),
-                pattern.as_deref(),
-                message.field(name).as_deref(),
-            );
+            let found = message.and_then(|message| message.field(name));
+            self.compare(&format!("{side} {name}"), pattern.as_deref(), found.as_deref());
         }
     }
 

@@ -16,6 +16,7 @@ extern crate harness;
 mod backend;
 mod certificates;
 mod client;
+mod commands;
 mod conversations;
 mod coverage;
 mod expect;

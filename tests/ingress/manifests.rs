@@ -74,7 +74,10 @@ impl Site {
     fn ingress(&self, name: &str, row: &Row) -> Value {
         let backend =
             |service| json!({"service": {"name": service, "port": {"number": SERVICE_PORT}}});
-        let path = |[kind, path, service]: [_; 3]| json!({"path": path, "pathType": kind, "backend": backend(service)});
+        let path = |[kind, path, service]: [_; 3]| {
+            let backend = backend(service);
+            json!({"path": path, "pathType": kind, "backend": backend})
+        };
         let paths: Vec<_> = paths(row).into_iter().map(path).collect();
         let rule = |host| match paths.as_slice() {
             [] => json!({"host": host}),
@@ -114,7 +117,10 @@ impl Site {
         let slices = endpoints.iter().map(|(byte, port)| {
             json!({
                 "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
-                "metadata": {"name": format!("slice-{byte}"), "labels": {"kubernetes.io/service-name": name}},
+                "metadata": {
+                    "name": format!("slice-{byte}"),
+                    "labels": {"kubernetes.io/service-name": name},
+                },
                 "ports": [{"name": "main", "port": port}],
                 "endpoints": [{"addresses": [format!("198.18.{}.{byte}", self.number)]}],
             })
@@ -126,7 +132,8 @@ impl Site {
         let data = CERTIFICATES.secret(name, &self.host())?;
         let kind = if data.get("tls.key").is_some() { "kubernetes.io/tls" } else { "Opaque" };
         Some(json!({
-            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "type": kind, "stringData": data,
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": name},
+            "type": kind, "stringData": data,
         }))
     }
 }

@@ -1,7 +1,8 @@
 //! The network namespace of a test, and the proxy process in it.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -37,6 +38,8 @@ pub(crate) fn isolated(test: impl Future<Output = ()>) {
     }
     let hosts = tempfile::NamedTempFile::new().unwrap();
     fs::write(&hosts, HOSTS_FILE).unwrap();
+    // The proxy drops its privileges.
+    fs::set_permissions(&hosts, Permissions::from_mode(0o644)).unwrap();
     rustix::mount::mount_bind(hosts.path(), "/etc/hosts").unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

@@ -151,6 +151,7 @@ impl Run {
                 self.held.spawn(call.send());
                 if !eventually(async || !backend::received(&namespace).is_empty()).await {
                     mismatches.0.push("it did not reach a backend".to_owned());
+                    break;
                 }
                 continue;
             }
@@ -235,6 +236,11 @@ impl Run {
                     "{logged} of {count} refusals with {status} are logged with a reason"
                 ));
             }
+        }
+        let reasons: BTreeSet<_> =
+            lines.iter().filter_map(|line| line["reason"].as_str()).collect();
+        if let (Some(last), false) = (self.mismatches.0.last_mut(), reasons.is_empty()) {
+            *last += &format!(" (the row's logged reasons: {reasons:?})");
         }
     }
 }

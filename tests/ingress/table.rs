@@ -6,7 +6,7 @@
 //! Secrets that a row can name. The namespace `shared` has the Services `auth` and `errors`
 //! and the Secrets `site`, `ca` and `users`. `manifests::HOSTS_FILE` lists the names that resolve.
 //!
-//! An expected value is a pattern: literal text, `~REGEX`, `!~REGEX`, or `null` for an absent field.
+//! An expected value is a pattern: literal text, `~REGEX`, `!~REGEX`, or `null` for absence.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -66,7 +66,7 @@ pub(crate) struct Row {
     pub(crate) cookies: bool,
     /// Patterns for the number of endpoints that the requests reach, by Service.
     pub(crate) endpoints: Map,
-    /// Whether the access log has lines for the client. Refusals must always be logged with a reason.
+    /// Whether the access log has lines for the client. Refusals always need one with a reason.
     pub(crate) logged: Option<bool>,
 }
 

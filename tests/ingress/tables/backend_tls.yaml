@@ -2,13 +2,13 @@
 rows:
 - name: HTTPS without verification or SNI
   annotations: {backend-protocol: HTTPS}
-  paths: [Prefix / secure, Prefix /12 tls12, Prefix /old version-1, Prefix /plain refusing]
+  paths: [Prefix / secure, Prefix /12 tls12, Prefix /old version-1, Prefix /down refusing]
   requests:
   - {reached: secure, backend: {version: HTTP/1.1, Host: <host>, peer: null}}
   - {class: nginx, reached: secure, backend: {sni: null}}
   - {url: /12, reached: tls12}
   - {url: /old, reached: version-1}
-  - {url: /plain, status: 502}
+  - {url: /down, status: 502}
 - name: a response that ends without close_notify
   annotations: {backend-protocol: HTTPS}
   paths: [Prefix / secure]

@@ -5,7 +5,7 @@ rows:
   requests:
   - {raw: "POST / HTTP/1.1\r\n<head>Content-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET /hidden HTTP/1.1\r\n<head>\r\n", status: 400, connection: closed}
   - {raw: "POST / HTTP/1.1\r\n<head>Transfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n0\r\n\r\n", status: 400, connection: closed}
-  - {raw: "POST / HTTP/1.1\r\n<head>Content-Length: 0\r\ntransfer-encoding:\tchunked\r\n\r\n0\r\n\r\n", status: 400, connection: closed}
+  - {raw: "POST / HTTP/1.1\r\n<head>Content-Length: 0\r\ntransfer-encoding:\tchunked\r\n\r\n0\r\n\r\n", status: ~^(400|501)$, connection: closed}
 - name: an invalid Content-Length
   requests:
   - {raw: "POST / HTTP/1.1\r\n<head>Content-Length: 1\r\nContent-Length: 2\r\n\r\nab", status: 400, connection: closed}

@@ -24,6 +24,7 @@ rows:
 - {name: force-ssl-redirect false, annotations: {force-ssl-redirect: false}, requests: [{}]}
 - {name: an invalid force-ssl-redirect, class: nginx, rejected: {force-ssl-redirect: always}, requests: [{}]}
 - name: an ACME challenge is not redirected
+  class: nginx
   annotations: {force-ssl-redirect: true}
   paths: [Prefix / web, ImplementationSpecific /.well-known/acme-challenge/token api]
   requests: [{url: /.well-known/acme-challenge/token, reached: api}, {status: 308}]

@@ -38,7 +38,7 @@ rows:
 - name: proxy-next-upstream invalid_header
   annotations: {proxy-next-upstream: invalid_header}
   paths: [Prefix / trio]
-  requests: [{reply: {raw: "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n", attempts: 1}, reached: trio trio}]
+  requests: [{reply: {raw: "HTTP/1.1 200 OK\r\nNot A Name: 1\r\n\r\n", attempts: 1}, reached: trio trio}]
 - name: proxy-next-upstream with statuses
   annotations: {proxy-next-upstream: http_500 http_502 http_503 http_504 http_403 http_404 http_429}
   paths: [Prefix / quartet]

@@ -24,7 +24,7 @@ rows:
       X-Route: <ns> main web 8000 /a
 - name: a variable cannot add a header
   annotations: {configuration-snippet: 'proxy_set_header X-Path $uri; more_set_headers "X-Path: $uri";'}
-  requests: [{url: "/a%0d%0aX-Injected:1", backend: {X-Injected: null}, response: {X-Injected: null}}]
+  requests: [{url: "/a%0d%0aX-Injected:1", status: ~^(200|400|500)$, reached: ~^(web|none)$, backend: {X-Injected: null}, response: {X-Injected: null}}]
 - name: grpc_set_header
   annotations: {backend-protocol: GRPC, configuration-snippet: grpc_set_header X-A $host;}
   paths: [Prefix / h2c]

@@ -1,0 +1,72 @@
+//! `weft ingress check` and `weft explain --url`, which must agree with the proxy.
+
+use std::process::{Command, Output};
+
+use serde_json::{Value, json};
+
+use crate::manifests::Site;
+use crate::proxy::{Files, WEFT};
+
+const SITE: Site = Site { number: 1, class: "nginx" };
+
+#[test]
+fn misspelled_kind_fails_the_check() {
+    for (kind, code) in [("Ingress", 0), ("ingress", 1), ("INGRESS", 1)] {
+        let mut objects = objects("{}");
+        objects[0]["kind"] = kind.into();
+        let output = weft("ingress check", &objects);
+        assert_eq!(output.status.code(), Some(code), "{kind}: {output:?}");
+    }
+}
+
+#[test]
+fn allow_snippets_applies_offline() {
+    let objects = objects("annotations: {configuration-snippet: return 410;}");
+    for (flag, code, status) in [("", 1, 503), ("--allow-snippets", 0, 410)] {
+        let output = weft(&format!("ingress check {flag}"), &objects);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert_eq!(explain(flag, &objects)["status"], status, "{flag}");
+    }
+}
+
+#[test]
+fn configmap_applies_offline() {
+    let mut objects = objects("{}");
+    let configmap = |name, data| {
+        let metadata = json!({"name": name});
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
+    };
+    objects.push(configmap("secure", json!({"force-ssl-redirect": "true"})));
+    objects.push(configmap("firewall", json!({"enable-modsecurity": "true"})));
+    assert_eq!(explain("", &objects)["verdict"], "forward");
+    for (name, code, status) in [("secure", 0, 308), ("firewall", 1, 503)] {
+        let flag = format!("--configmap default/{name}");
+        let output = weft(&format!("ingress check {flag}"), &objects);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert_eq!(explain(&flag, &objects)["status"], status, "{name}");
+    }
+}
+
+fn objects(row: &str) -> Vec<Value> {
+    SITE.objects(&serde_saphyr::from_str(row).unwrap())
+}
+
+fn explain(flags: &str, objects: &[Value]) -> Value {
+    let output = weft(
+        &format!("explain --url http://{}/ {flags} -o json --manifests", SITE.host()),
+        objects,
+    );
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Runs `weft` with a directory of the objects as its last argument.
+fn weft(arguments: &str, objects: &[Value]) -> Output {
+    let files = Files::new();
+    files.apply("objects", objects);
+    Command::new(WEFT)
+        .args(arguments.split_whitespace())
+        .arg(files.path("manifests"))
+        .output()
+        .unwrap()
+}
