@@ -40,10 +40,14 @@ impl Outcome {
     /// Returns the status of each response, followed by `error`, `malformed` or `timeout`.
     pub(crate) fn status(&self) -> String {
         let statuses = self.responses.iter().map(|response| response.properties["status"].as_str());
-        let error = self.error.as_ref().map(|error| match error.kind() {
-            io::ErrorKind::TimedOut => "timeout",
-            _ if is_malformed(error) => "malformed",
-            _ => "error",
+        let error = self.error.as_ref().map(|error| {
+            if error.kind() == io::ErrorKind::TimedOut {
+                "timeout"
+            } else if is_malformed(error) {
+                "malformed"
+            } else {
+                "error"
+            }
         });
         statuses.chain(error).collect::<Vec<_>>().join(" ")
     }
