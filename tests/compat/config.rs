@@ -1,4 +1,4 @@
-//! Configuration files of the release.
+//! Configuration files of the releases.
 
 use std::process::Command;
 
@@ -15,6 +15,15 @@ fn every_key_parses_and_keeps_its_default() {
     let mut released = json("defaults.json");
     released.as_object_mut().unwrap().retain(|key, _| key != "network" && key != "seeds");
     assert_covers_json("", &released, &serde_json::to_value(minimal).unwrap());
+}
+
+#[test]
+fn the_keys_of_0_1_1_parse_and_keep_their_defaults() {
+    // The file of 0.1.0 leaves these keys at their defaults.
+    for name in ["defaults.toml", "0.1.1/defaults.toml"] {
+        let settings = serde_json::to_value(conf::load_settings(&fixture(name)).unwrap()).unwrap();
+        assert_covers_json(name, &json("0.1.1/defaults.json"), &settings);
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Datagrams sent by the release: what node 1 of a four-node cluster received, and a path probe.
+//! Datagrams sent by release 0.1.0: what node 1 of a four-node cluster received, and a path probe.
 //!
 //! Each line of a recording is `MILLISECONDS SENDER HEX`. The replay uses the recorded node's
 //! secrets and clock, so the session proofs in the recording are valid.
@@ -17,7 +17,7 @@ use overlay::seal::{ClusterKey, KeyRing, Secrets};
 use overlay::subnet::MemberState;
 use vswitch::mac::Mac;
 
-use crate::support::{key, text};
+use crate::support::{key, text, unhex};
 
 const COOKIE_LEN: usize = 16;
 
@@ -72,7 +72,7 @@ fn grants(node: u8) -> BTreeMap<IpAddr, NodeId> {
     [([10, 244, node, 99].into(), NodeId([9; 16]))].into()
 }
 
-pub(crate) fn pod(node: u8, number: u8) -> LocalPod {
+fn pod(node: u8, number: u8) -> LocalPod {
     let host_network = number == 3;
     let addresses = leases(node).map(|lease| match lease {
         ipnetwork::IpNetwork::V4(lease) => lease.nth(number.into()).unwrap().into(),
@@ -90,7 +90,7 @@ pub(crate) fn pod(node: u8, number: u8) -> LocalPod {
 }
 
 /// Starts a node with fixed secrets. Nodes other than 1 announce exceptions and grants.
-pub(crate) fn start(node: u8, is_sealed: bool, now: Instant) -> Gossip {
+pub(crate) fn start(node: u8, software: &str, is_sealed: bool, now: Instant) -> Gossip {
     let lease = LeaseConfig {
         ranges: vec!["10.244.0.0/16".parse().unwrap(), "fd00:10:244::/56".parse().unwrap()],
         fixed: leases(node).into(),
@@ -103,7 +103,7 @@ pub(crate) fn start(node: u8, is_sealed: bool, now: Instant) -> Gossip {
         gossip_port: 7946,
         vxlan_port: 4789,
         underlay_mtu: 1400 + u16::from(node),
-        software: "weft/0.1.0".into(),
+        software: software.into(),
         has_seeds: true,
         memory: Memory::default(),
     };
@@ -134,7 +134,7 @@ pub(crate) fn tick(gossip: &mut Gossip, now: Instant) -> Vec<(SocketAddr, Vec<u8
 }
 
 /// Extracts the message from a datagram, independently of the code under test.
-fn open(datagram: &[u8]) -> Vec<u8> {
+pub(crate) fn open(datagram: &[u8]) -> Vec<u8> {
     assert_eq!(datagram[0], 3, "wire version");
     if datagram[1] == 0 {
         return datagram[14..].to_vec();
@@ -152,15 +152,17 @@ fn open(datagram: &[u8]) -> Vec<u8> {
     plain[1 + proofs * (COOKIE_LEN + 8)..].to_vec()
 }
 
+pub(crate) fn skip_varint(bytes: &[u8]) -> &[u8] {
+    &bytes[bytes.iter().position(|byte| byte & 0x80 == 0).unwrap() + 1..]
+}
+
+/// Skips an IPv4 node's ID, address family and address, its port and its incarnation.
+pub(crate) fn skip_identity(bytes: &[u8]) -> &[u8] {
+    skip_varint(skip_varint(&bytes[16 + 1 + 4..]))
+}
+
 /// The kind of message in a datagram between IPv4 nodes.
-pub(crate) fn kind(datagram: &[u8]) -> &'static str {
-    fn skip_varint(bytes: &[u8]) -> &[u8] {
-        &bytes[bytes.iter().position(|byte| byte & 0x80 == 0).unwrap() + 1..]
-    }
-    // Node ID, address family and address; port; incarnation.
-    fn skip_identity(bytes: &[u8]) -> &[u8] {
-        skip_varint(skip_varint(&bytes[16 + 1 + 4..]))
-    }
+fn kind(datagram: &[u8]) -> &'static str {
     let message = open(datagram);
     let Some((&family, body)) = message.split_first() else { return "Proof" };
     let rest = skip_varint(skip_identity(body));
@@ -172,20 +174,15 @@ pub(crate) fn kind(datagram: &[u8]) -> &'static str {
 }
 
 /// The message kinds that a recording must contain and that are not in `kinds`.
-pub(crate) fn missing_kinds(kinds: &BTreeSet<&str>) -> Vec<&'static str> {
+fn missing_kinds(kinds: &BTreeSet<&str>) -> Vec<&'static str> {
     // Weft never uses foca's broadcasts.
     let sent = MESSAGES.into_iter().chain(SWIM).filter(|kind| *kind != "Broadcast");
     sent.filter(|kind| !kinds.contains(kind)).collect()
 }
 
-fn unhex(text: &str) -> Vec<u8> {
-    let starts = (0..text.len()).step_by(2);
-    starts.map(|start| u8::from_str_radix(&text[start..start + 2], 16).unwrap()).collect()
-}
-
 fn replay(name: &str, is_sealed: bool) {
     let started = Instant::now();
-    let mut gossip = start(1, is_sealed, started);
+    let mut gossip = start(1, "weft/0.1.0", is_sealed, started);
     let (mut received, mut sent, mut next_tick_ms) = (BTreeSet::new(), BTreeSet::new(), 0);
     let mut run_until = |gossip: &mut Gossip, end_ms: u64| {
         while next_tick_ms < end_ms {
@@ -247,7 +244,7 @@ fn plaintext_gossip_is_understood_completely() {
 }
 
 /// A path probe and its reply: destination, source and content.
-pub(crate) fn probes() -> [(Mac, Mac, Message); 2] {
+fn probes() -> [(Mac, Mac, Message); 2] {
     let (a, b) = (Mac([2, 1, 1, 1, 1, 1]), Mac([2, 2, 2, 2, 2, 2]));
     let probe = Message { kind: Kind::Probe, nonce: 0x0102_0304_0506_0708, mtu: 1450, len: 60 };
     [(b, a, probe), (a, b, Message { kind: Kind::Reply, mtu: 1400, ..probe })]

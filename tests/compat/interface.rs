@@ -1,5 +1,5 @@
 //! Names that users and scripts depend on. Each function lists what the code supports; the
-//! fixtures are the output of the same functions in the release.
+//! fixtures are the output of the same functions in the releases.
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
@@ -9,17 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conf::schema::{Kind, SECTIONS};
+use overlay::wireguard::Rejection;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{from_value, json};
 use vswitch::verdict::Reason;
 use weft::admin;
 use weft::control::SharedControl;
-use weft::events::Code;
+use weft::events::{Code, ExtraCode};
 use weft::lab::Admin;
 use weft::networks::Footprint;
 
-use crate::support::{self, assert_covers_json, assert_covers_list, http};
+use crate::support::{
+    self, assert_covers_both_lists, assert_covers_json, assert_covers_list, http,
+};
 
 /// Adds the subcommands, flags and flag values in the help of `weft PATH...`, recursively.
 fn add_flags(path: &[&str], found: &mut BTreeSet<String>) {
@@ -49,8 +52,9 @@ fn add_flags(path: &[&str], found: &mut BTreeSet<String>) {
 
 pub(crate) fn flags() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    // The last two are hidden. `weft daemon` is `weftd`; `weft-cni` takes no arguments.
-    for path in [&[][..], &["daemon"], &["lab", "hold"]] {
+    // All but the first are hidden. `weft daemon` is `weftd`; `weft-cni` takes no arguments.
+    let lab = ["hold", "guard", "emulate"].map(|name| ["lab", name]);
+    for path in [&[][..], &["daemon"], &["man"], &lab[0], &lab[1], &lab[2]] {
         add_flags(path, &mut found);
     }
     found
@@ -58,7 +62,7 @@ pub(crate) fn flags() -> BTreeSet<String> {
 
 #[test]
 fn subcommands_and_flags_remain() {
-    assert_covers_list("flags.txt", &flags());
+    assert_covers_both_lists("flags.txt", &flags());
 }
 
 pub(crate) fn config_keys() -> BTreeSet<String> {
@@ -77,27 +81,30 @@ pub(crate) fn config_keys() -> BTreeSet<String> {
 
 #[test]
 fn configuration_keys_remain() {
-    assert_covers_list("config-keys.txt", &config_keys());
+    assert_covers_both_lists("config-keys.txt", &config_keys());
 }
 
 pub(crate) fn event_codes() -> BTreeSet<String> {
-    Code::ALL.iter().map(|code| format!("{} {}", code.as_str(), code.level().name())).collect()
+    let codes = Code::ALL.iter().map(|code| (code.as_str(), code.level()));
+    let extra = ExtraCode::ALL.iter().map(|code| (code.as_str(), code.level()));
+    codes.chain(extra).map(|(code, level)| format!("{code} {}", level.name())).collect()
 }
 
 #[test]
 fn event_codes_remain() {
-    assert_covers_list("event-codes.txt", &event_codes());
+    assert_covers_both_lists("event-codes.txt", &event_codes());
 }
 
 pub(crate) fn drop_reasons() -> BTreeSet<String> {
     let packets = Reason::ALL.iter().map(|reason| format!("packet {}", reason.as_str()));
     let gossip = crate::api::GOSSIP_REFUSALS.iter().map(|it| format!("gossip {}", it.name()));
-    packets.chain(gossip).collect()
+    let tunnel = Rejection::ALL.map(|reason| format!("encryption {}", reason.name()));
+    packets.chain(gossip).chain(tunnel).collect()
 }
 
 #[test]
 fn drop_reasons_remain() {
-    assert_covers_list("drop-reasons.txt", &drop_reasons());
+    assert_covers_both_lists("drop-reasons.txt", &drop_reasons());
 }
 
 pub(crate) fn json_names() -> BTreeSet<String> {
@@ -107,7 +114,7 @@ pub(crate) fn json_names() -> BTreeSet<String> {
 
 #[test]
 fn json_names_remain() {
-    assert_covers_list("json-names.txt", &json_names());
+    assert_covers_both_lists("json-names.txt", &json_names());
 }
 
 /// Covers flattened fields and tagged enums too, which [`json_names`] cannot list.
@@ -142,8 +149,8 @@ fn admin_responses_load_completely() {
     check::<weft::policy::matrix::Matrix>("/v1/policy/matrix", |_| unreachable!());
 }
 
-/// Metric families with their types, and series with their label names.
-pub(crate) fn metrics() -> BTreeSet<String> {
+/// The metrics of 0.1.0. Later ones need a running daemon: see [`crate::node`].
+fn metrics() -> BTreeSet<String> {
     let dir = tempfile::tempdir().unwrap();
     let mut report = support::control(dir.path(), "boot").report();
     // Data from a running cluster, because a family without samples shows no labels.
@@ -157,17 +164,7 @@ pub(crate) fn metrics() -> BTreeSet<String> {
     report.policies = from_value(responses["/v1/policies"].take()).unwrap();
     report.ipam = from_value(responses["/v1/ipam"].take()).unwrap();
 
-    let mut found = BTreeSet::new();
-    for line in admin::metrics::encode(report).unwrap().lines() {
-        if let Some(family) = line.strip_prefix("# TYPE ") {
-            found.insert(family.to_owned());
-        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#'))
-        {
-            let labels = labels.split("\",").filter_map(|label| Some(label.split_once('=')?.0));
-            found.insert(format!("{name}{{{}}}", labels.collect::<Vec<_>>().join(",")));
-        }
-    }
-    found
+    support::metric_names(&admin::metrics::encode(report).unwrap())
 }
 
 #[test]
@@ -192,7 +189,7 @@ fn routes_remain() {
 
     let is_routed = |request: &str| {
         let timeout = Some(Duration::from_secs(60));
-        let (status, head) = if request.contains(" /v1/") {
+        let (status, head) = if request.contains(" /v1/") || request.starts_with("POST ") {
             let stream = UnixStream::connect(&socket).unwrap();
             stream.set_read_timeout(timeout).unwrap();
             let (status, head, _) = http(stream, request);
@@ -207,10 +204,16 @@ fn routes_remain() {
         // missing query parameter.
         head.contains("application/json") || ![400, 404, 405].contains(&status)
     };
-    for unknown in ["GET /v1/unknown", "POST /v1/status", "GET /v1/explain", "GET /unknown"] {
+    for unknown in [
+        "GET /v1/unknown",
+        "POST /v1/status",
+        "GET /v1/explain",
+        "POST /Plugin.Unknown",
+        "GET /unknown",
+    ] {
         assert!(!is_routed(unknown), "{unknown}");
     }
-    let routed = support::text("routes.txt");
+    let routed = support::text("routes.txt") + &support::text("0.1.1/routes.txt");
     let routed = routed.lines().filter(|request| is_routed(request)).map(str::to_owned).collect();
-    assert_covers_list("routes.txt", &routed);
+    assert_covers_both_lists("routes.txt", &routed);
 }

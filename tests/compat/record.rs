@@ -1,35 +1,63 @@
-//! Writes the fixtures. Builds only in a checkout of the release: see `fixtures/README.md`.
+//! Writes the fixtures of 0.1.1. Run it only in a checkout of that release: see
+//! `fixtures/README.md`.
 
 #![allow(clippy::unwrap_used, dead_code)]
 
+#[macro_use]
+extern crate harness;
+
+#[path = "../common/apiserver.rs"]
+mod apiserver;
+#[path = "../common/mod.rs"]
+mod common;
+
 mod api;
+mod config;
+mod ebpf;
+mod encryption;
+mod flannel;
 mod gossip;
+mod ingress;
 mod interface;
+mod node;
 mod serde_names;
 mod state;
 mod support;
-mod traffic;
+mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use ipam::{Allocation, Ipam, Policy, Wish};
-use overlay::path::message;
-use overlay::seal::{ClusterKey, KeyFile};
-use weft::lab::Labs;
+use overlay::node_id::NodeId;
+use serde_json::{Value, json};
+use weft::lab::{Lab, LabConfig, Labs, UNDERLAY};
 
-use crate::state::NOW;
+use crate::apiserver::{ApiServer, Store};
+use crate::common::eventually;
+use crate::node::Node;
 use crate::support::fixture;
 
+fn main() -> std::process::ExitCode {
+    assert_eq!(env!("CARGO_PKG_VERSION"), "0.1.1", "this is not the release");
+    harness::run()
+}
+
 fn write(name: &str, content: impl AsRef<[u8]>) {
-    fs::write(fixture(name), content).unwrap();
+    fs::write(fixture("0.1.1").join(name), content).unwrap();
 }
 
 fn write_lines(name: &str, lines: impl IntoIterator<Item = String>) {
     write(name, lines.into_iter().map(|line| line + "\n").collect::<String>());
+}
+
+/// Writes the entries that the list of 0.1.0 lacks.
+fn write_additions(name: &str, mut entries: BTreeSet<String>) {
+    for known in support::text(name).lines() {
+        entries.remove(known);
+    }
+    write_lines(name, entries);
 }
 
 fn write_json(name: &str, value: &impl serde::Serialize) {
@@ -41,159 +69,140 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn record_pods() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("pods.json");
-    let open = || {
-        let mut ipam = Ipam::open(&path).unwrap();
-        ipam.set_policy(Policy { sticky: true, ..Policy::default() }).unwrap();
-        ipam
-    };
-    let add = |ipam: &mut Ipam, pod: &Allocation| {
-        let mac = pod.record.port.mac().is_none().then_some(pod.mac);
-        let wish = Wish { addresses: pod.addresses().collect(), mac, ..Wish::default() };
-        ipam.allocate(&pod.attachment, pod.record.clone(), &wish).unwrap();
-    };
-    let [old, tap, veth, vm, foreign] = state::allocations();
-    let mut ipam = open();
-    ipam.set_lease("10.244.9.0/24".parse().ok(), None).unwrap();
-    add(&mut ipam, &old);
-    ipam.set_lease("10.244.1.0/24".parse().ok(), "fd00:10:244:1::/64".parse().ok()).unwrap();
-    let deleted = state::allocation("deleted", 20);
-    for pod in [&tap, &veth, &vm, &deleted] {
-        add(&mut ipam, pod);
-    }
-    ipam.release(&deleted.attachment, NOW).unwrap();
-    ipam.lend(&state::lent()).unwrap();
-    drop(ipam);
+fn record_names() {
+    write_additions("flags.txt", interface::flags());
+    write_additions("config-keys.txt", interface::config_keys());
+    write_additions("event-codes.txt", interface::event_codes());
+    write_additions("drop-reasons.txt", interface::drop_reasons());
+    write_additions("json-names.txt", interface::json_names());
+    write_lines("ebpf-maps.txt", ebpf::declarations());
+    write_lines("ingress-offline.txt", ingress::offline_fields());
+}
 
-    // The first change after opening rewrites the document; the others are appended as a journal.
-    let mut ipam = open();
-    let first = state::allocation("first", 2);
-    ipam.allocate(&first.attachment, first.record.clone(), &Wish::default()).unwrap();
-    add(&mut ipam, &foreign);
-    ipam.release(&first.attachment, NOW).unwrap();
-    first.addresses().for_each(|address| assert!(ipam.wake(address).unwrap()));
-    write("pods.json", fs::read(&path).unwrap());
+#[test]
+fn record_proxy() {
+    write_lines("ingress-served.txt", ingress::served_names());
+}
+
+#[test]
+fn record_defaults() {
+    let example = conf::reference::full_example();
+    let keys = example.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    write_lines("defaults.toml", keys.map(str::to_owned));
+    let settings = conf::load_settings(&fixture("0.1.1/defaults.toml")).unwrap();
+    let Value::Object(mut sections) = json!(settings) else { panic!("not an object") };
+    let known = support::json("defaults.json");
+    sections.retain(|name, _| known.get(name).is_none());
+    write_json("defaults.json", &sections);
 }
 
 #[test]
 fn record_files() {
-    write("kubernetes-objects.json", state::snapshot().encode().unwrap());
-    state::placement().save(&fixture("")).unwrap();
-    let memory = overlay::memory_file::encode(Path::new(""), state::NODE_ID, &state::memory());
-    write("gossip.json", memory.unwrap());
-    let mut keys = KeyFile::new(ClusterKey::from_bytes(support::key(1)), "test key");
-    keys.add(ClusterKey::from_bytes(support::key(2)), "next test key").unwrap();
-    keys.save(&fixture("keys")).unwrap();
-    cni::journal::Journal::beside(&fixture("weftd.sock")).note(&state::deletion()).unwrap();
-    write("defaults.toml", conf::reference::full_example());
-    write_json("defaults.json", &conf::load(&fixture("defaults.toml")).unwrap());
-    let frames = gossip::probes().map(|(destination, source, content)| {
-        let mut frame = [0; 60];
-        message::write(&mut frame, destination, source, &content);
-        hex(&frame)
-    });
-    write_lines("path-probes.txt", frames);
+    state::underlay_pin().save(&fixture("0.1.1/underlay.json")).unwrap();
+    write_lines("wireguard.txt", encryption::session().map(|message| hex(&message)));
 
-    write_lines("flags.txt", interface::flags());
-    write_lines("config-keys.txt", interface::config_keys());
-    write_lines("event-codes.txt", interface::event_codes());
-    write_lines("drop-reasons.txt", interface::drop_reasons());
-    write_lines("json-names.txt", interface::json_names());
+    // The control plane's table is private, so it gets the entries from a file and saves them again.
+    let dir = tempfile::tempdir().unwrap();
+    let table = vswitch::flows::FlowTable::new(4096, 1, Instant::now());
+    let now = table.ticks(Instant::now());
+    for (service, client, endpoint) in state::affinities() {
+        table.affinity().note(service, client, endpoint, now);
+    }
+    let (path, saved) = (dir.path().join("affinity"), table.affinity().save(now));
+    let header = format!("weft affinity 1 of {} bytes, boot boot\n", size_of_val(&saved[0]));
+    fs::write(&path, [header.as_bytes(), zerocopy::IntoBytes::as_bytes(&saved[..])].concat())
+        .unwrap();
+    let control = support::control(dir.path(), "boot");
+    control.resume_flows();
+    fs::remove_file(&path).unwrap();
+    control.saved_flows().finish();
+    write("affinity", fs::read(&path).unwrap());
 }
 
-/// Runs four nodes through link failures. Returns what node 1 received, and the message kinds.
-fn gossip_recording(is_sealed: bool, variant: u64) -> (Vec<String>, BTreeSet<&'static str>) {
+#[test]
+fn record_table() {
     let started = Instant::now();
-    let mut nodes = [1, 2, 3, 4].map(|node| gossip::start(node, is_sealed, started));
-    let (mut lines, mut kinds) = (Vec::new(), BTreeSet::new());
-    let mut in_flight: Vec<(u8, u8, Vec<u8>)> = Vec::new();
-    let shift = variant * 130;
-    for ms in (0..36_000 + shift).step_by(gossip::TICK_MS as usize) {
+    let mut nodes = [1, 2].map(|node| table::start(node, started));
+    let (mut lines, mut in_flight) = (Vec::new(), Vec::<(u8, Vec<u8>)>::new());
+    for ms in (0..6000).step_by(gossip::TICK_MS as usize) {
         let now = started + Duration::from_millis(ms);
-        for (from, to, datagram) in std::mem::take(&mut in_flight) {
-            let link = (from.min(to), from.max(to));
-            let is_cut = match ms.saturating_sub(shift) {
-                // Indirect probes by and of node 1, and then through it.
-                5_000..9_000 => link == (1, 2),
-                9_000..13_000 => link == (2, 3),
-                // Node 1 is declared dead and misses pod changes.
-                13_000..22_000 => to == 1,
-                _ => false,
-            };
-            if is_cut {
-                continue;
-            }
+        for (from, datagram) in std::mem::take(&mut in_flight) {
             let sender = gossip::address(from);
-            if to == 1 {
-                kinds.insert(gossip::kind(&datagram));
+            if from == 2 {
                 lines.push(format!("{ms} {sender} {}", hex(&datagram)));
             }
-            nodes[usize::from(to - 1)].handle_datagram(sender, &datagram, now);
+            nodes[usize::from(2 - from)].handle_datagram(sender, &datagram, now);
+        }
+        if ms == 5000 {
+            nodes[1].send_direct(NodeId([1; 16]), table::DIRECT_MESSAGE.to_owned());
         }
         for (from, node) in (1..).zip(&mut nodes) {
-            let pods: &[u8] = match ms {
-                4_000 => &[2, 4],
-                16_000 => &[2, 3],
-                _ => &[],
-            };
-            if from != 1 && !pods.is_empty() {
-                node.set_pods(pods.iter().map(|it| gossip::pod(from, *it)).collect(), now).unwrap();
-            }
-            for (to, datagram) in gossip::tick(node, now) {
-                let to = (1..=4).find(|node| gossip::address(*node) == to).unwrap();
-                in_flight.push((from, to, datagram));
-            }
+            let sent = gossip::tick(node, now).into_iter();
+            let sent = sent.filter(|(to, _)| *to == gossip::address(3 - from));
+            in_flight.extend(sent.map(|(_, datagram)| (from, datagram)));
         }
     }
-    (lines, kinds)
+    write_lines("table.txt", lines);
+    write("table-digest.txt", table::digest(&nodes[1]));
 }
 
 #[test]
-fn record_gossip() {
-    for (name, is_sealed) in [("gossip-sealed.txt", true), ("gossip-plaintext.txt", false)] {
-        let recordings = (0..40).map(|variant| gossip_recording(is_sealed, variant));
-        let best = recordings.min_by_key(|(_, kinds)| gossip::missing_kinds(kinds).len());
-        let (lines, kinds) = best.unwrap();
-        println!("{name} lacks {:?}", gossip::missing_kinds(&kinds));
-        write_lines(name, lines);
+fn record_node() {
+    let mut node = Node::start(&[]);
+    write_lines("response-fields.txt", node.populate());
+    write_additions("metrics.txt", node.metrics());
+    write_json("node.json", &json!({ "report": node.report(), "attributes": node.attributes() }));
+    let addresses = || fs::read_to_string(node.path("state/node-addresses")).unwrap();
+    eventually("both nodes are saved", || addresses().lines().count() == 2);
+    for (dir, name) in node::FILES {
+        write(name, fs::read(node.path(dir).join(name)).unwrap());
     }
 }
 
 #[test]
-fn record_cluster() {
-    let weft = env!("CARGO_BIN_EXE_weft");
-    let mut lab = traffic::cluster(&Labs::of_user(), Path::new(weft)).unwrap();
-    let deleted = lab.add_pod("n1").unwrap();
-    lab.remove_pod(&deleted).unwrap();
-    let mut traffic = traffic::Traffic::start(&lab).unwrap();
-    traffic.verify().unwrap();
+fn record_software() {
+    let all = node::IN_USERSPACE.into_iter().chain(node::IN_KERNEL);
+    let software: BTreeMap<_, _> =
+        all.map(|settings| (settings, node::software(settings))).collect();
+    write_json("software.json", &software);
+}
 
-    let socket = lab.admin("n1").unwrap().socket().to_owned();
-    let mut responses = serde_json::Map::new();
-    for request in support::text("routes.txt").lines() {
-        let (status, head, body) = match request.starts_with("GET /v1/") {
-            true => support::http(UnixStream::connect(&socket).unwrap(), request),
-            false => continue,
-        };
-        assert_eq!(status, 200, "{request}: {:?}", std::io::read_to_string(body));
-        if head.contains("application/json") {
-            let path = request.split([' ', '?']).nth(1).unwrap();
-            responses.insert(path.to_owned(), serde_json::from_reader(body).unwrap());
-        }
-    }
-    let lines = responses.iter().map(|(path, body)| format!("{path:?}: {body}"));
-    write("responses.json", format!("{{\n{}\n}}\n", lines.collect::<Vec<_>>().join(",\n")));
-    write_lines("metrics.txt", interface::metrics());
-
-    let dir = lab.dir().join("nodes/n1");
-    let (status, ..) = support::http(UnixStream::connect(&socket).unwrap(), "POST /v1/hand-over");
-    assert_eq!(status, 200);
-    traffic::eventually(|| Ok(fs::metadata(dir.join("run/former.json")).map(drop)?)).unwrap();
-    for path in ["weft.toml", "run/former.json", "run/flows", "state/node-id"] {
-        write(path.rsplit('/').next().unwrap(), fs::read(dir.join(path)).unwrap());
-    }
-    write_lines("flows.txt", state::describe_flows(&fs::read(fixture("flows")).unwrap()).1);
+#[test]
+fn record_lab() {
+    // A copy keeps the path of the checkout out of the file.
+    let dir = tempfile::tempdir_in("/tmp").unwrap();
+    let program = dir.path().join("weft");
+    fs::copy(env!("CARGO_BIN_EXE_weft"), &program).unwrap();
+    let config =
+        LabConfig { nodes: 1, pods_per_node: 1, program: Some(program), ..LabConfig::new("lab") };
+    let lab = Lab::up(&Labs::under(dir.path().join("labs")), config).unwrap();
+    write("lab.json", fs::read(lab.dir().join("lab.json")).unwrap());
     lab.down().unwrap();
+}
+
+#[test]
+fn record_flannel() {
+    let daemon = flannel::Daemon::start(&[]);
+    let store = Store::new(1);
+    let annotations = json!({
+        "flannel.alpha.coreos.com/kube-subnet-manager": "true",
+        "flannel.alpha.coreos.com/backend-type": "vxlan",
+        "flannel.alpha.coreos.com/backend-data": r#"{"VNI":1,"VtepMAC":"02:00:00:00:00:02"}"#,
+        "flannel.alpha.coreos.com/public-ip": "192.168.77.2",
+    });
+    for (number, annotations) in [(1, json!({})), (2, annotations)] {
+        let node = json!({
+            "apiVersion": "v1", "kind": "Node",
+            "metadata": {"name": format!("n{number}"), "annotations": annotations},
+            "spec": {"podCIDRs": [format!("10.244.{number}.0/24")]},
+            "status": {"addresses": [{"type": "InternalIP", "address": format!("192.168.77.{number}")}]},
+        });
+        store.set("nodes", &node);
+    }
+    let router = daemon.lab.namespace(UNDERLAY).unwrap();
+    let listener = router.run(|| TcpListener::bind(flannel::SERVER)).unwrap().unwrap();
+    let _server = ApiServer::serve(store, listener).unwrap();
+    write_json("flannel-peer.json", &daemon.peer());
+    let saved = common::within(support::DEADLINE, || fs::read(daemon.file("flannel-nodes.json")));
+    write("flannel-nodes.json", saved);
 }

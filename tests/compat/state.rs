@@ -1,9 +1,9 @@
-//! State files written by the release. `record.rs` wrote the sample values defined here.
+//! State files that the releases wrote from the sample values defined here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cni::journal::{Deletion, Journal};
 use conf::source::kubernetes::snapshot::Snapshot;
@@ -14,22 +14,25 @@ use ipam::{
 use overlay::gossip::{Memory, RememberedLease};
 use overlay::node_id::NodeId;
 use overlay::seal::{ClusterKey, KeyFile};
-use vswitch::flows::{FlowTable, SavedFlow, Tuple};
+use overlay::underlay::Underlay;
+use overlay::underlay_pin::{self, Pin};
+use vswitch::flows::{FlowTable, Last, SavedAffinity, SavedFlow, Tuple};
 use weft::kubernetes::placement::Placement;
+use weft::lab::{LabFile, Labs};
 use zerocopy::FromBytes as _;
 
 use crate::support::{self, copy, fixture, text};
 
-pub(crate) const NOW: u64 = 1_800_000_000;
+const NOW: u64 = 1_800_000_000;
 
-pub(crate) const NODE_ID: NodeId = NodeId(*b"0123456789abcdef");
+const NODE_ID: NodeId = NodeId(*b"0123456789abcdef");
 
 fn netns() -> Netns {
     Netns { path: "/run/netns/pod".into(), device: 4, inode: 4_026_532_177 }
 }
 
 /// A TAP pod with the given host number in both of the node's subnets.
-pub(crate) fn allocation(name: &str, host: u8) -> Allocation {
+fn allocation(name: &str, host: u8) -> Allocation {
     let pod = Pod { namespace: "shop".into(), name: name.into(), uid: Some(format!("uid-{name}")) };
     Allocation {
         attachment: Attachment { container_id: format!("id-{name}"), ifname: "eth0".into() },
@@ -50,7 +53,7 @@ pub(crate) fn allocation(name: &str, host: u8) -> Allocation {
 }
 
 /// One allocation of each port kind, ordered by container ID. The first is from a former lease.
-pub(crate) fn allocations() -> [Allocation; 5] {
+fn allocations() -> [Allocation; 5] {
     let mut all = [("a-old", 9), ("b-tap", 10), ("c-veth", 11), ("d-vm", 12), ("e-foreign", 13)]
         .map(|(name, host)| allocation(name, host));
     let [old, tap, veth, vm, foreign] = &mut all;
@@ -74,7 +77,7 @@ pub(crate) fn allocations() -> [Allocation; 5] {
     all
 }
 
-pub(crate) fn lent() -> BTreeMap<IpAddr, String> {
+fn lent() -> BTreeMap<IpAddr, String> {
     [([10, 244, 1, 30].into(), NODE_ID.to_string())].into()
 }
 
@@ -109,7 +112,7 @@ fn pods_json_loads_completely() {
     assert_eq!(allocated.unwrap(), next);
 }
 
-pub(crate) fn snapshot() -> Snapshot {
+fn snapshot() -> Snapshot {
     let parsed = conf::cluster::parse::parse(&text("objects.yaml"));
     assert!(parsed.refused.is_empty(), "{:?}", parsed.refused);
     let objects = parsed.accepted.into_iter().map(|found| found.object).collect();
@@ -130,7 +133,7 @@ fn kubernetes_objects_json_loads_completely() {
     support::assert_covers_json("", &released, &rewritten);
 }
 
-pub(crate) fn placement() -> Placement {
+fn placement() -> Placement {
     Placement {
         pod_cidrs: vec!["10.244.1.0/24".parse().unwrap(), "fd00:10:244:1::/64".parse().unwrap()],
         address: Some([192, 0, 2, 1].into()),
@@ -143,7 +146,7 @@ fn kubernetes_json_loads_completely() {
     assert_eq!(Placement::load(&fixture("")).unwrap(), Some(placement()));
 }
 
-pub(crate) fn memory() -> Memory {
+fn memory() -> Memory {
     let lease = |prefix: &str, epoch| RememberedLease { prefix: prefix.parse().unwrap(), epoch };
     Memory {
         counter: 2002,
@@ -181,7 +184,7 @@ fn the_key_file_loads_completely() {
     assert_eq!(keys, [(key(1), true, "test key"), (key(2), false, "next test key")]);
 }
 
-pub(crate) fn deletion() -> Deletion {
+fn deletion() -> Deletion {
     Deletion { container_id: "c0ffee".into(), ifname: "eth0".into() }
 }
 
@@ -193,7 +196,7 @@ fn a_deletion_note_loads() {
 }
 
 /// Splits a `flows` file into its header line and a description of each flow.
-pub(crate) fn describe_flows(file: &[u8]) -> (&str, BTreeSet<String>) {
+fn describe_flows(file: &[u8]) -> (&str, BTreeSet<String>) {
     let (header, records) = file.split_at(file.iter().position(|byte| *byte == b'\n').unwrap() + 1);
     let records = records.chunks(size_of::<SavedFlow>());
     let saved: Vec<_> = records.map(|bytes| SavedFlow::read_from_bytes(bytes).unwrap()).collect();
@@ -228,4 +231,64 @@ fn flows_are_resumed_completely() {
 
     let expected = text("flows.txt").lines().map(str::to_owned).collect();
     assert_eq!(describe_flows(&fs::read(&path).unwrap()), (header, expected));
+}
+
+/// Session affinity entries: the Service's ID, the client and the endpoint.
+pub(crate) fn affinities() -> [(u64, IpAddr, (IpAddr, u16)); 2] {
+    let address = |text: &str| text.parse().unwrap();
+    [
+        (0x0102_0304_0506_0708, address("10.244.1.2"), (address("10.244.2.3"), 8080)),
+        (9, address("fd00:10:244:1::2"), (address("fd00:10:244:2::3"), 53)),
+    ]
+}
+
+#[test]
+fn affinity_is_resumed_completely() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = copy("0.1.1/affinity", dir.path());
+    let released = fs::read(&path).unwrap();
+    let header_len = released.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+    let control = support::control(dir.path(), "boot");
+    control.resume_flows();
+    fs::remove_file(&path).unwrap();
+    control.saved_flows().finish();
+
+    let written = fs::read(&path).unwrap();
+    let records = written.strip_prefix(&released[..header_len]).expect("the header is unchanged");
+    let records = records.chunks(size_of::<SavedAffinity>());
+    let saved: Vec<_> =
+        records.map(|bytes| SavedAffinity::read_from_bytes(bytes).unwrap()).collect();
+    let table = FlowTable::new(4096, 1, Instant::now());
+    let now = table.ticks(Instant::now());
+    let timeout = table.ticks(Instant::now() + Duration::from_secs(3600));
+    table.affinity().resume(&saved, Duration::ZERO, now);
+    for (service, client, endpoint) in affinities() {
+        let found = table.affinity().find(service, client, timeout, now);
+        assert_eq!(found, Last::Has(endpoint));
+    }
+}
+
+pub(crate) fn underlay_pin() -> Pin {
+    Pin::new(&Underlay { address: [192, 0, 2, 1].into(), interface: "wg0".into(), mtu: 1420 })
+}
+
+#[test]
+fn underlay_json_loads_completely_and_is_written_compatibly() {
+    let loaded = Pin::load(&fixture("0.1.1").join(underlay_pin::FILE)).unwrap();
+    assert_eq!(loaded, Some(underlay_pin()));
+    let written = serde_json::from_slice(&underlay_pin().encode()).unwrap();
+    support::assert_covers_json("", &support::json("0.1.1/underlay.json"), &written);
+}
+
+#[test]
+fn lab_json_loads_completely() {
+    let loaded = Labs::under(fixture("")).read("0.1.1").unwrap();
+    let written = serde_json::to_value(loaded).unwrap();
+    support::assert_covers_json("", &support::json("0.1.1/lab.json"), &written);
+}
+
+#[test]
+fn lab_toml_loads() {
+    let config = LabFile::load(&fixture("0.1.1/lab.toml")).unwrap().config("lab");
+    assert_eq!((config.nodes, config.underlay_mtu, config.ipv6), (2, 1400, false));
 }

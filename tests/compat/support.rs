@@ -2,15 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipam::Ipam;
 use overlay::node_id::NodeId;
 use serde_json::Value;
 use weft::control::{Control, Identity};
+
+/// The longest that a test waits for a response or a condition.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures").join(name)
@@ -26,7 +32,7 @@ pub(crate) fn json(name: &str) -> Value {
 
 /// Copies a fixture into `dir` with mode 0600, which git does not preserve.
 pub(crate) fn copy(name: &str, dir: &Path) -> PathBuf {
-    let path = dir.join(name);
+    let path = dir.join(Path::new(name).file_name().unwrap());
     fs::copy(fixture(name), &path).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     path
@@ -39,6 +45,13 @@ pub(crate) fn assert_covers_list(name: &str, current: &BTreeSet<String>) {
     assert!(!released.is_empty(), "{name} is empty");
     let missing: Vec<_> = released.lines().filter(|line| !current.contains(*line)).collect();
     assert!(missing.is_empty(), "entries of {name} are no longer supported: {missing:#?}");
+}
+
+/// Like [`assert_covers_list`], for a list of 0.1.0 and for the entries that 0.1.1 added to it.
+#[track_caller]
+pub(crate) fn assert_covers_both_lists(name: &str, current: &BTreeSet<String>) {
+    assert_covers_list(name, current);
+    assert_covers_list(&format!("0.1.1/{name}"), current);
 }
 
 /// Asserts that `current` has every field of `released`, with the same value. It may have more.
@@ -59,6 +72,48 @@ pub(crate) fn assert_covers_json(path: &str, released: &Value, current: &Value) 
         }
         _ => assert_eq!(released, current, "{path}"),
     }
+}
+
+/// Lists the path and type of each field in `value`. A string under one of the keys in `keywords`
+/// is listed with its value. Other values are omitted, because messages and times may change.
+pub(crate) fn json_fields(path: &str, value: &Value, keywords: &[&str]) -> BTreeSet<String> {
+    let is_keyword = path.rsplit_once('.').is_some_and(|(_, key)| keywords.contains(&key));
+    let (kind, children) = match value {
+        Value::Null => ("null".to_owned(), Vec::new()),
+        Value::Bool(_) => ("boolean".to_owned(), Vec::new()),
+        Value::Number(_) => ("number".to_owned(), Vec::new()),
+        Value::String(_) if is_keyword => (value.to_string(), Vec::new()),
+        Value::String(_) => ("string".to_owned(), Vec::new()),
+        Value::Array(items) => {
+            ("array".to_owned(), items.iter().map(|item| (format!("{path}[]"), item)).collect())
+        }
+        Value::Object(fields) => {
+            let fields = fields.iter().map(|(key, field)| (format!("{path}.{key}"), field));
+            ("object".to_owned(), fields.collect())
+        }
+    };
+    let below = children.into_iter().flat_map(|(path, child)| json_fields(&path, child, keywords));
+    below.chain([format!("{path} {kind}")]).collect()
+}
+
+/// Lists the metric families in `text` with their types, and the series with their label names.
+pub(crate) fn metric_names(text: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for line in text.lines() {
+        if let Some(family) = line.strip_prefix("# TYPE ") {
+            found.insert(family.to_owned());
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#'))
+        {
+            let labels = labels.split("\",").filter_map(|label| Some(label.split_once('=')?.0));
+            found.insert(format!("{name}{{{}}}", labels.collect::<Vec<_>>().join(",")));
+        }
+    }
+    found
+}
+
+pub(crate) fn unhex(text: &str) -> Vec<u8> {
+    let starts = (0..text.len()).step_by(2);
+    starts.map(|start| u8::from_str_radix(&text[start..start + 2], 16).unwrap()).collect()
 }
 
 /// A test key. The bytes differ from each other because a key file rejects trivial keys.
@@ -82,8 +137,39 @@ pub(crate) fn control(dir: &Path, boot_id: &str) -> Control {
 }
 
 /// Sends `METHOD PATH`. Returns the status, the lower-case headers and a reader for the body.
-pub(crate) fn http<S: Read + Write>(mut stream: S, request: &str) -> (u16, String, BufReader<S>) {
-    stream.write_all(format!("{request} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
+pub(crate) fn http<S: Read + Write>(stream: S, request: &str) -> (u16, String, BufReader<S>) {
+    http_with(stream, request, "\r\n")
+}
+
+/// Sends `METHOD PATH` to a Unix socket, with `body` if there is one. Returns the JSON response.
+#[track_caller]
+pub(crate) fn call(socket: &Path, request: &str, body: Option<Value>) -> Value {
+    let body = body.map(|body| body.to_string()).unwrap_or_default();
+    let rest =
+        format!("Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let stream = UnixStream::connect(socket).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    let (status, _, body) = http_with(stream, request, &rest);
+    let body = io::read_to_string(body).unwrap();
+    assert_eq!(status, 200, "{request}: {body}");
+    serde_json::from_str(&body).unwrap()
+}
+
+/// Requests `path` from `host`. Returns the status and the body.
+pub(crate) fn get(stream: TcpStream, host: &str, path: &str) -> (u16, String) {
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    let headers = format!("Host: {host}\r\nUser-Agent: compat\r\n\r\n");
+    let (status, _, body) = http_with(stream, &format!("GET {path}"), &headers);
+    (status, io::read_to_string(body).unwrap())
+}
+
+/// Like [`http`], with `rest` after the request line.
+fn http_with<S: Read + Write>(
+    mut stream: S,
+    request: &str,
+    rest: &str,
+) -> (u16, String, BufReader<S>) {
+    stream.write_all(format!("{request} HTTP/1.0\r\n{rest}").as_bytes()).unwrap();
     let (mut reader, mut head) = (BufReader::new(stream), String::new());
     while !head.ends_with("\r\n\r\n") {
         assert_ne!(reader.read_line(&mut head).unwrap(), 0, "{request}: incomplete response");

@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `cni`.
 //!
-//! Generated from release 0.1.0 by `generate.py`. Do not edit.
+//! Generated from release 0.1.1 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
@@ -29,9 +29,10 @@ api! { mod cni::config;
 api! { DeviceKind; enum {Tap {}, Veth {}} }
 api! { NetConf; struct {version: Version, name: String, network: Option<String>, socket: PathBuf,
     device: DeviceKind, previous: Option<CniResult>, labels: BTreeMap<String, String>, ips:
-    Vec<IpAddr>, mac: Option<cni::wish::Mac>, bandwidth: Option<cni::wish::Bandwidth>,
-    port_mappings: Vec<PortMapping>, dns: cni::result::Dns, delegate: Option<String>, is_ipam: bool,
-    routes: Vec<cni::result::Route>, valid: Option<Vec<(String, String)>>}
+    Vec<IpAddr>, mac: Option<cni::runtime_config::Mac>, bandwidth:
+    Option<cni::runtime_config::Bandwidth>, port_mappings: Vec<PortMapping>, dns: cni::result::Dns,
+    delegate: Option<String>, is_ipam: bool, routes: Vec<cni::result::Route>, valid:
+    Option<Vec<(String, String)>>}
     read(&serde_json::Value, Strictness) -> Result<This, CniError>;
     check_network(&This, &str) -> Result<(), CniError>;
 }
@@ -72,8 +73,8 @@ api! { mod cni::handler;
 api! { Assigned; struct {mac: [u8; 6], mtu: u32, addresses: Vec<IpAddr>, gateways: Vec<IpAddr>,
     host_end: Option<String>} }
 api! { Attach; struct {container_id: String, ifname: String, netns: PathBuf, pod:
-    Option<PodIdentity>, ips: Vec<IpAddr>, mac: Option<cni::wish::Mac>, is_delegated: bool, conf:
-    NetConf} }
+    Option<PodIdentity>, ips: Vec<IpAddr>, mac: Option<cni::runtime_config::Mac>, is_delegated:
+    bool, conf: NetConf} }
 api! { cni::handler::Check; struct {attach: Attach, promised: CniResult} }
 api! { Collect; struct {network: String, valid: Vec<(String, String)>} }
 api! { Detach; struct {container_id: String, ifname: String, netns: Option<PathBuf>, network:
@@ -93,19 +94,36 @@ api! { JournalError; enum {Io {action: &str, path: PathBuf, cause: std::io::Erro
     PathBuf}, TooLong {}, Damaged {path: PathBuf, why: String}; _} }
 api! { mod cni::link;
     addresses_beside(&std::path::Path, &str) -> Result<Vec<IpAddr>, LinkError>;
+    check_host(&mut Netlink, &str, &HostInterface, &[cni::link::Route]) ->
+        Result<Vec<cni::link::Difference>, LinkError>;
     check_pod(&std::path::Path, &str, &PodInterface) -> Result<Vec<cni::link::Difference>,
         LinkError>;
     configure_host(Option<&std::path::Path>, &str, &HostInterface) -> Result<(), LinkError>;
     configure_pod(&std::path::Path, &str, &PodInterface) -> Result<Vec<(IpNetwork, IpAddr)>,
         LinkError>;
+    configure_pod_with(&std::path::Path, &str, &PodInterface, &[IpNetwork]) ->
+        Result<Vec<(IpNetwork, IpAddr)>, LinkError>;
+    is_host_off(&str) -> bool;
     keep_host_off(&str) -> Result<(), LinkError>;
     set_ipv6(&str, bool) -> Result<(), LinkError>;
     set_single_routes(&str, &SingleRoutes, &[IpAddr], Option<&[IpAddr]>) -> Vec<LinkError>;
+    set_single_routes_as(Precedence, &str, &SingleRoutes, &[IpAddr], Option<&[IpAddr]>) ->
+        Vec<LinkError>;
     set_sysctl(Sysctl, &str) -> Result<(), LinkError>;
     unconfigure_host(Option<&std::path::Path>, &str) -> Result<(), LinkError>;
 }
 api! { Address; struct {index: u32, address: IpNetwork, is_tentative: bool} }
 api! { cni::link::Difference; struct {what: String, expected: String, found: String} }
+api! { ExistingInterface;
+    find(&std::path::Path, [u8; 6]) -> Result<Option<This>, LinkError>;
+    link(&This) -> &Link;
+    mac_in_use(&mut This, &[IpAddr]) -> Result<Option<[u8; 6]>, LinkError>;
+    shadowed(&mut This, &[IpNetwork]) -> Result<Vec<IpNetwork>, LinkError>;
+    has_stale_gateways(&This, &PodInterface) -> bool;
+    forget_gateways(&mut This, &PodInterface) -> Result<(), LinkError>;
+    pin_gateways(&mut This, &PodInterface, [u8; 6]) -> Result<(), LinkError>;
+    update_mtu(&mut This, &PodInterface) -> Result<(), LinkError>;
+}
 api! { HostInterface; struct {mac: [u8; 6], mtu: u32, addresses: Vec<IpAddr>, ranges:
     Vec<IpNetwork>, ways: Vec<IpNetwork>, routers: Vec<IpAddr>} }
 api! { Link; struct {index: u32, name: String, mac: Option<[u8; 6]>, mtu: u32, is_up: bool,
@@ -121,6 +139,9 @@ api! { Netlink;
     add_address(&mut This, u32, IpNetwork) -> Result<(), LinkError>;
     wait_until_local(&mut This, &str, IpAddr) -> Result<(), LinkError>;
     delete_address(&mut This, u32, IpNetwork) -> Result<(), LinkError>;
+    attach_program(&mut This, u32, u16, &str, std::os::fd::BorrowedFd) -> Result<(), LinkError>;
+    attached_program(&mut This, u32, u16) -> Result<Option<u32>, LinkError>;
+    detach_program(&mut This, u32, u16) -> Result<(), LinkError>;
     links(&mut This) -> Result<Vec<Link>, LinkError>;
     find_link(&mut This, &str) -> Result<Option<Link>, LinkError>;
     tx_dropped(&mut This, &str) -> Result<Option<u64>, LinkError>;
@@ -138,35 +159,49 @@ api! { Netlink;
     create_veth(&mut This, &str, &str, Option<&cni::netns::Netns>) -> Result<(), LinkError>;
     create_bridge(&mut This, &str) -> Result<(), LinkError>;
     create_vxlan(&mut This, &str, u32, u16, IpAddr, u32) -> Result<(), LinkError>;
+    create_external_vxlan(&mut This, &str, u16) -> Result<(), LinkError>;
+    set_queue_len(&mut This, u32, u32) -> Result<(), LinkError>;
+    lost_packets(&mut This, &str) -> Result<Option<u64>, LinkError>;
     forget_neighbor(&mut This, u32, IpAddr) -> Result<(), LinkError>;
     open() -> Result<This, LinkError>;
     open_in(&std::path::Path) -> Result<This, LinkError>;
     open_in_netns(&cni::netns::Netns) -> Result<This, LinkError>;
     routes(&mut This) -> Result<Vec<cni::link::Route>, LinkError>;
     is_local(&mut This, IpAddr) -> Result<bool, LinkError>;
+    egress_index(&mut This, IpAddr) -> Result<Option<u32>, LinkError>;
     set_route(&mut This, &cni::link::Route) -> Result<(), LinkError>;
+    replace_routes(&mut This, u32, u32, &BTreeSet<cni::link::Route>) -> Result<(), LinkError>;
     delete_route(&mut This, &cni::link::Route) -> Result<(), LinkError>;
     tidy_rules(&mut This) -> Result<(), LinkError>;
 }
 api! { Pair; struct {veth: String, tap: String; ..}
     VETH_PREFIX = &str;
+    TAP_PREFIX = &str;
     new([u8; 5]) -> This;
     connect(&This, &std::path::Path, &str) -> Result<(), LinkError>;
+    prepare_bare(&This, &mut Netlink, &std::path::Path, &str) -> Result<(u32, u32), LinkError>;
     check(&This) -> Result<Vec<cni::link::Difference>, LinkError>;
     is_gone(&This) -> Result<bool, LinkError>;
     remove(&This) -> Result<(), LinkError>;
 }
 api! { PodInterface; struct {mac: [u8; 6], mtu: u32, addresses: Vec<IpAddr>, gateways: Vec<IpAddr>,
     ranges: Vec<IpNetwork>, is_secondary: bool} }
+api! { Precedence; enum {First {}, Last {}} }
 api! { cni::link::Route; struct {destination: IpNetwork, gateway: Option<IpAddr>, index: u32,
     source: Option<IpAddr>, scope: RouteScope, onlink: bool, metric: u32, mtu: Option<u32>}
     on_link(IpNetwork, u32) -> This;
     via(IpNetwork, IpAddr, u32) -> This;
 }
 api! { RouteScope; enum {Universe {}, Link {}, Other {}} }
-api! { SingleRoutes; struct {sources: Vec<IpAddr>, routers: Vec<IpAddr>} }
+api! { SingleRoutes; struct {sources: Vec<IpAddr>, routers: Vec<IpAddr>}
+    are_installed(&This, &[IpAddr], u32, &[cni::link::Route]) -> bool;
+    are_installed_as(&This, Precedence, &[IpAddr], u32, &[cni::link::Route]) -> bool;
+}
 api! { Sysctl<'static>; enum {Ipv4 {ifname: &str, key: &str}, Ipv6 {ifname: &str, key: &str},
-    Ipv4Forward {}} }
+    Ipv4Forward {}}
+    get(This) -> Option<String>;
+    path(This) -> PathBuf;
+}
 api! { mod cni::netns;
     identity(&std::path::Path) -> Result<cni::netns::Identity, NetnsError>;
     is_netns(&std::path::Path) -> bool;
@@ -238,17 +273,27 @@ api! { ClientError; enum {Connect {socket: PathBuf, cause: std::io::Error}, Time
 api! { CniRequest; struct {environment: Environment, config: serde_json::Value, delegated:
     Option<Vec<IpAddr>>} }
 api! { CniResponse; enum {Result {0: Option<serde_json::Value>}, Error {0: CniError}} }
+api! { mod cni::runtime_config;
+    add(&mut Vec<IpAddr>, IpAddr) -> Result<(), String>;
+    address(&str) -> Option<IpAddr>;
+    bandwidth(&serde_json::Value) -> Result<cni::runtime_config::Bandwidth, String>;
+    mac(&str) -> Result<cni::runtime_config::Mac, String>;
+    port_mappings(&serde_json::Value) -> Result<Vec<PortMapping>, String>;
+}
+api! { cni::runtime_config::Bandwidth; struct {ingress_rate: u64, ingress_burst: u64, egress_rate:
+    u64, egress_burst: u64} }
+api! { PortMapping; struct {protocol: cni::runtime_config::Protocol, host_port: u16, container_port:
+    u16, host_ip: Option<IpAddr>} }
+api! { cni::runtime_config::Protocol; enum {Tcp {}, Udp {}, Sctp {}}
+    number(This) -> u8;
+}
 api! { mod cni::wish;
     add(&mut Vec<IpAddr>, IpAddr) -> Result<(), String>;
     address(&str) -> Option<IpAddr>;
-    bandwidth(&serde_json::Value) -> Result<cni::wish::Bandwidth, String>;
-    mac(&str) -> Result<cni::wish::Mac, String>;
+    bandwidth(&serde_json::Value) -> Result<cni::runtime_config::Bandwidth, String>;
+    mac(&str) -> Result<cni::runtime_config::Mac, String>;
     port_mappings(&serde_json::Value) -> Result<Vec<PortMapping>, String>;
 }
-api! { cni::wish::Bandwidth; struct {ingress_rate: u64, ingress_burst: u64, egress_rate: u64,
-    egress_burst: u64} }
-api! { PortMapping; struct {protocol: cni::wish::Protocol, host_port: u16, container_port: u16,
-    host_ip: Option<IpAddr>} }
-api! { cni::wish::Protocol; enum {Tcp {}, Udp {}, Sctp {}}
-    number(This) -> u8;
-}
+same! { cni::wish::Bandwidth, cni::runtime_config::Bandwidth }
+same! { cni::wish::PortMapping, PortMapping }
+same! { cni::wish::Protocol, cni::runtime_config::Protocol }

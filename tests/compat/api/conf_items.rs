@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `conf`.
 //!
-//! Generated from release 0.1.0 by `generate.py`. Do not edit.
+//! Generated from release 0.1.1 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
@@ -8,22 +8,44 @@ api! { mod conf;
     DEFAULT_PATH = &str;
     FILE_LEN_MAX = u64;
     load(&std::path::Path) -> Result<NodeConfig, Errors>;
+    load_for_this_machine(&std::path::Path) -> Result<conf::Settings, Errors>;
+    load_settings(&std::path::Path) -> Result<conf::Settings, Errors>;
     parse(&std::path::Path, &str) -> Result<NodeConfig, Errors>;
+    parse_settings(&std::path::Path, &str) -> Result<conf::Settings, Errors>;
 }
+api! { AdvertiseConfig; struct {address: Option<IpAddr>; ..} }
 api! { Balancing; enum {Maglev {}, Random {}, LeastConnections {}} }
+api! { BgpConfig; struct {asn: Option<u32>, routers: Vec<BgpRouter>, password_file: Option<PathBuf>,
+    communities: Vec<Community>, announce_pods: bool, hold_time_s: u16, restart_time_s: u16,
+    kernel_table: Option<u32>; ..}
+    is_enabled(&This) -> bool;
+}
+api! { BgpRouter; struct {address: SocketAddr, asn: u32, nodes: Option<IpNetwork>; ..} }
+api! { Community; enum {Standard {0: u16, 1: u16}, Large {0: u32, 1: u32, 2: u32}} }
 api! { DnsConfig; struct {enabled: bool, domain: DomainName, addresses: Vec<IpAddr>, ttl_s: u32,
     pods: PodRecords, autopath: bool, upstreams: Vec<Upstream>, resolv_conf: PathBuf, stubs:
     Vec<Stub>, zones: Vec<DomainName>, records: Vec<StaticRecord>, cache_entries: u32,
     serve_stale_s: u32} }
+api! { DnsRecursionConfig; struct {clients: Vec<IpNetwork>; ..} }
 api! { DomainName;
     name(&This) -> &_;
 }
+api! { EncryptionConfig; struct {mode: EncryptionMode; ..} }
+api! { EncryptionMode; enum {Off {}, Prefer {}, Require {}; _} }
 api! { Errors;
     path(&This) -> &std::path::Path;
     problems(&This) -> &[conf::Problem];
 }
+api! { FastPathConfig; struct {mode: FastPathMode; ..} }
+api! { FastPathMode; enum {Off {}, Auto {}, Required {}; _}
+    NAMES = [&str; 3];
+    name(This) -> &str;
+    of_name(&str) -> Option<This>;
+}
+api! { FirewallConfig; struct {accept_rules: bool; ..} }
 api! { conf::HostConfig; struct {interface: String, masquerade: bool} }
 api! { IpamConfig; struct {reuse_delay_s: u32, exclude: Vec<IpNetwork>, sticky: bool} }
+api! { LinkLocalConfig; struct {forward: bool; ..} }
 api! { LogConfig; struct {level: LogLevel} }
 api! { LogLevel; enum {Error {}, Warn {}, Info {}, Debug {}, Trace {}}
     as_str(This) -> &str;
@@ -50,6 +72,7 @@ api! { PathsConfig; struct {state: PathBuf, run: PathBuf}
     of_secondary(&str) -> This;
     socket(&This) -> PathBuf;
 }
+api! { PeersConfig; struct {vxlan: Vec<StaticPeer>; ..} }
 api! { PodCidrs; enum {Auto {}, Node {}, Claim {}} }
 api! { PodRecords; enum {Disabled {}, Insecure {}, Verified {}} }
 api! { PolicyConfig; struct {established: Established, audit: bool, audit_namespaces: Vec<String>} }
@@ -58,11 +81,20 @@ api! { conf::Problem; struct {line: Option<usize>, what: String, why: String, fi
     at(usize, String, String, String) -> This;
     of_file(String, String, String) -> This;
 }
+api! { ReclaimConfig; struct {after_s: u32; ..} }
+api! { RoutingConfig; struct {direct: bool, no_masquerade: Vec<IpNetwork>; ..} }
 api! { Seed; struct {host: String, port: Option<u16>}
     ip(&This) -> Option<IpAddr>;
 }
+api! { SegmentsConfig; struct {port: u16; ..} }
 api! { ServicesConfig; struct {ranges: Vec<IpNetwork>, node_ports: conf::PortRange,
     load_balancer_pool: Vec<IpNetwork>, balancing: Balancing} }
+api! { conf::Settings; struct {node: NodeConfig, firewall: FirewallConfig, advertise:
+    AdvertiseConfig, link_local: LinkLocalConfig, dns_recursion: DnsRecursionConfig, reclaim:
+    ReclaimConfig, fast_path: FastPathConfig, routing: RoutingConfig, segments: SegmentsConfig,
+    encryption: EncryptionConfig, bgp: BgpConfig, peers: PeersConfig; ..} }
+api! { StaticPeer; struct {subnet: IpNetwork, address: IpAddr, port: Option<u16>, mac:
+    vswitch::mac::Mac; ..} }
 api! { StaticRecord;
     record(&This) -> &_;
 }
@@ -83,6 +115,8 @@ api! { ClusterState;
     new(ServiceConfig) -> This;
     config(&This) -> &ServiceConfig;
     apply(&mut This, Vec<conf::cluster::Change>) -> Delta;
+    set_unready(&mut This, BTreeMap<IpAddr, String>) -> Delta;
+    probe_failure(&This, &PodView) -> Option<&str>;
     service(&This, &str, &str) -> Option<&Arc<ServiceView>>;
     services(&This) -> _;
     services_in(&This, &str) -> _;
@@ -141,6 +175,8 @@ api! { LabelSelector; struct {labels: Labels, expressions: Box<[Requirement]>}
     selects(&This, &Labels) -> bool;
 }
 api! { Labels;
+    CONTAINER = &str;
+    over(&This, &This) -> This;
     get(&This, &str) -> Option<&Arc<str>>;
     iter(&This) -> _;
     pairs(&This) -> &[(Arc<str>, Arc<str>)];
@@ -256,8 +292,10 @@ api! { mod conf::cluster::names;
 }
 api! { mod conf::cluster::parse;
     FILE_LEN_MAX = usize;
+    documents(&str) -> Vec<Document>;
     parse(&str) -> conf::cluster::parse::Manifests;
     parse_api(ObjectKind, &ApiObject) -> Result<Accepted, Box<conf::cluster::parse::Refused>>;
+    parse_with_ingresses(&str) -> (conf::cluster::parse::Manifests, Vec<HttpObject>);
 }
 api! { Accepted; struct {object: Object, line: usize, notes: Vec<FieldProblem>, is_kept: bool; ..}
     line_of(&This, &str) -> usize;
@@ -267,8 +305,12 @@ api! { ApiObject;
     namespace(&This) -> &str;
     version(&This) -> &str;
     uid(&This) -> &str;
+    annotation(&This, &str) -> &str;
     text(&This, &str) -> &str;
     number(&This, &str) -> Option<i64>;
+}
+api! { Document;
+    line(&This) -> usize;
 }
 api! { FieldProblem; struct {line: usize, field: String, reason: String} }
 api! { Ignored; struct {title: Title, line: usize, reason: String, pod:
@@ -279,6 +321,38 @@ api! { conf::cluster::parse::Origin; enum {File {}, Api {}} }
 api! { conf::cluster::parse::Refused; struct {title: Title, problems: Vec<FieldProblem>, closed:
     Option<Accepted>} }
 api! { Title; struct {kind: String, namespace: String, name: String} }
+api! { Workload;
+    kind(&This) -> &str;
+    pod(&This) -> conf::cluster::Pod;
+    replicas(&This) -> _;
+}
+api! { mod conf::cluster::parse::ingress;
+    class_of_api(&ApiObject) -> Option<IngressClass>;
+    ingress_of_api(&ApiObject) -> Option<conf::cluster::parse::ingress::Ingress>;
+}
+api! { HttpObject; enum {Ingress {0: Arc<conf::cluster::parse::ingress::Ingress>}, Class {0:
+    IngressClass}} }
+api! { conf::cluster::parse::ingress::Ingress; struct {id: ObjectName, uid: Box<str>, created:
+    Option<Box<str>>, annotations: Box<[(Box<str>, Box<str>)]>, class: Option<Arc<str>>,
+    default_backend: Option<IngressBackend>, rules: Box<[IngressRule]>, tls: Box<[IngressTls]>,
+    addresses: Box<[Box<str>]>, problems: Box<[FieldProblem]>, notes: Box<[FieldProblem]>; ..} }
+api! { IngressBackend; enum {Number {0: Arc<str>, 1: u16}, Name {0: Arc<str>, 1: Arc<str>}, Unusable
+    {}} }
+api! { IngressClass; struct {name: Arc<str>, controller: String, is_default: bool; ..} }
+api! { IngressPath; struct {path: Box<str>, kind: PathType, backend: IngressBackend; ..} }
+api! { IngressRule; struct {host: Arc<str>, paths: Box<[IngressPath]>; ..} }
+api! { IngressTls; struct {hosts: Box<[Arc<str>]>, secret: Option<Arc<str>>; ..} }
+api! { PathType; enum {Exact {}, Prefix {}, ImplementationSpecific {}} }
+api! { mod conf::cluster::parse::probe;
+    probes(&str) -> Vec<ProbeRule>;
+}
+api! { conf::cluster::parse::probe::Probe; struct {port: u16, path: Option<String>, headers:
+    Vec<(String, String)>, initial_delay: Duration, period: Duration, timeout: Duration, successes:
+    u16, failures: u16; ..} }
+api! { ProbeRule; struct {source: Title, probe: Result<conf::cluster::parse::probe::Probe, String>;
+    ..}
+    selects(&This, &ObjectName, &Labels) -> bool;
+}
 api! { ClusterPolicy; struct {kind: ObjectKind, name: Arc<str>, tier: PolicyTier, priority: u16,
     subject: PodSelection, ingress: Box<[PolicyRule]>, egress: Box<[PolicyRule]>, is_closed: bool} }
 api! { IpBlock; struct {cidr: IpNetwork, except: Box<[IpNetwork]>} }
@@ -320,6 +394,9 @@ api! { Section; struct {name: &str, doc: &str, fields: &[Field]}
 api! { mod conf::source;
     load(&std::path::Path, ServiceConfig) -> Result<(conf::source::Directory, ClusterState),
         String>;
+    load_with_workloads(&std::path::Path, ServiceConfig) -> Result<(conf::source::Directory,
+        ClusterState, Vec<Workload>), String>;
+    read(&std::path::Path) -> Result<Vec<conf::source::scan::Found>, String>;
 }
 api! { conf::source::Directory;
     new() -> This;
@@ -327,7 +404,11 @@ api! { conf::source::Directory;
     set_unreadable(&mut This, &str, String) -> ();
     remove_file(&mut This, &str) -> Vec<conf::cluster::Change>;
     set_problem(&mut This, Option<String>) -> ();
+    read_error(&This) -> Option<String>;
     problem(&This) -> Option<&str>;
+    refresh(&This, &mut [conf::cluster::Change]) -> ();
+    probes(&This) -> _;
+    digest(&This) -> u64;
     workload_pods(&This) -> _;
     refused(&This, &ClusterState) -> Vec<RefusedObject>;
     listing(&This, &ClusterState) -> Listing;
@@ -341,7 +422,11 @@ api! { Objects; enum {Manifests {0: SharedDirectory}, Kubernetes {0: SharedObjec
     listing(&This, &ClusterState) -> Listing;
 }
 api! { SharedDirectory;
+    is_delivered_whole(&This) -> bool;
     lock(&This) -> std::sync::MutexGuard<conf::source::Directory>;
+    apply(&This, Scan, fn(&str, &str) -> conf::cluster::parse::Manifests) -> Option<Update>;
+    set_files(&This, Vec<conf::source::scan::Found>, fn(&str, &str) ->
+        conf::cluster::parse::Manifests) -> Update;
 }
 api! { Update; struct {changes: Vec<conf::cluster::Change>, files: usize} }
 api! { Watcher;
@@ -382,10 +467,19 @@ api! { conf::source::kubernetes::Source;
 }
 api! { conf::source::kubernetes::Timing; struct {retry_min: Duration, retry_max: Duration,
     list_pause: Duration, absent_pause: Duration, watch_min: Duration} }
+same! { conf::source::kubernetes::client::Access, Access }
+same! { conf::source::kubernetes::client::Api, Api }
 api! { Lines;
     ready(&mut This) -> Option<&[u8]>;
     more(&mut This) => Result<bool, conf::source::kubernetes::reflector::Failure>;
 }
+api! { mod conf::source::kubernetes::mirror;
+    run(Api, (String, &str), _, fn(Vec<conf::source::kubernetes::mirror::Event>) -> u8) => ();
+}
+api! { conf::source::kubernetes::mirror::Event; enum {Set {0: ObjectName, 1: ApiObject}, Deleted {0:
+    ObjectName}, Synced {}, Failed {0: conf::source::kubernetes::reflector::Failure}} }
+same! { conf::source::kubernetes::objects::Health, Health }
+same! { conf::source::kubernetes::objects::SharedObjects, SharedObjects }
 api! { mod conf::source::kubernetes::reflector;
     CHUNK_LEN = u32;
 }
@@ -415,6 +509,7 @@ api! { Seen; enum {Set {0: Judged, 1: String}, Deleted {0: ObjectName, 1: String
     String}} }
 api! { Step; enum {Wait {0: Instant}, List {limit: Option<u32>, from: Option<String>}, Watch
     {version: String, timeout_s: u64}} }
+same! { conf::source::kubernetes::reflector::Timing, conf::source::kubernetes::Timing }
 api! { Trouble; struct {since: Instant, failure: conf::source::kubernetes::reflector::Failure} }
 api! { mod conf::source::kubernetes::resource;
     WATCHED = &[Resource];
@@ -465,12 +560,17 @@ api! { mod conf::source::kubernetes::wire;
     page(ObjectKind, &[u8]) -> Result<Page, conf::source::kubernetes::reflector::Failure>;
     request(&Resource, &Step) -> Option<String>;
 }
+api! { mod conf::source::manifests;
+    APPLIED = &str;
+}
 api! { AcceptedObject; struct {file: String, line: usize, kind: String, namespace: String, name:
     String, notes: Vec<String>} }
 api! { conf::source::manifests::Counts; struct {files: usize, accepted: usize, refused: usize,
     ignored: usize} }
+same! { conf::source::manifests::Directory, conf::source::Directory }
 api! { IgnoredObject; struct {file: String, line: usize, kind: String, namespace: String, name:
     String, reason: String} }
+same! { conf::source::manifests::Listing, Listing }
 api! { RefusedObject; struct {file: String, line: usize, kind: String, namespace: String, name:
     String, field: String, reason: String} }
 api! { conf::source::scan::Found; enum {Text {file: String, text: String}, Unreadable {file: String,
@@ -480,3 +580,19 @@ api! { Scanner;
     root(&This) -> &std::path::Path;
     scan(&mut This) -> Result<Vec<conf::source::scan::Found>, String>;
 }
+api! { Scan; enum {Found {0: Vec<conf::source::scan::Found>}, Failed {0: String}, Missing {0:
+    String}} }
+api! { ScanLoop;
+    new(PathBuf) -> This;
+    scan(&mut This) -> Scan;
+    spawn(This, fn(Scan) -> ()) -> std::io::Result<ScanThread>;
+}
+same! { conf::source::watch::SharedDirectory, SharedDirectory }
+same! { conf::source::watch::Update, Update }
+same! { conf::source::watch::Watcher, Watcher }
+api! { mod conf::text;
+    decode(&[u8]) -> Result<String, InvalidText>;
+    escape_line(&str) -> std::borrow::Cow<str>;
+    escape_lines(&str) -> std::borrow::Cow<str>;
+}
+api! { InvalidText; struct {line: usize, encoding: &str; ..} }

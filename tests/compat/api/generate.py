@@ -50,7 +50,8 @@ def members(crate, module):
             yield it["name"], it
 
 
-modules, public = {}, {}
+modules: dict[str, tuple[str, list]] = {}
+public: dict[str, str] = {}
 
 
 def walk(crate, path, module):
@@ -205,7 +206,8 @@ def fields(crate, it, shape, env):
     return "{" + text + "; .." * is_open + "}"
 
 
-json_types, refusals = [], []
+json_types: list[str] = []
+refusals: list[str] = []
 
 
 def describe(crate, path, it):
@@ -253,12 +255,16 @@ def block(head, lines):
 
 
 def write(name, title, lines):
-    head = f"//! {title}\n//!\n//! Generated from release 0.1.0 by `generate.py`. Do not edit.\n\n"
+    head = f"//! {title}\n//!\n//! Generated from release 0.1.1 by `generate.py`. Do not edit.\n\n"
     pathlib.Path(__file__).with_name(name).write_text(head + "\n".join(lines) + "\n")
 
 
 paths = [f"pub(super) use {path};" for path in sorted(common)]
 checks = collections.defaultdict(list)
+# A type that has moved keeps the path under which release 0.1.0 recorded its JSON names.
+json_names = pathlib.Path(__file__).parent / "../fixtures/json-names.txt"
+recorded = {line.split()[0] for line in json_names.read_text().splitlines()}
+recorded_as: dict[str, str] = {}
 for module, (crate, items) in modules.items():
     names = [n if f"{module}::{n}" in imported else f"{n} as _" for n, _ in items]
     paths.append(wrap(f"pub(super) use {module}::{{{', '.join(dict.fromkeys(names))}}};"))
@@ -270,6 +276,11 @@ for module, (crate, items) in modules.items():
                 checks[crate] += filter(None, [describe(crate, f"{module}::{name}", it)])
             except Unnameable:
                 print(f"members not checked: {module}::{name}", file=sys.stderr)
+        elif it and kind(it)[0] in ("struct", "enum") and not kind(it)[1]["generics"]["params"]:
+            original = public[defined_at(crate, it["id"])]
+            checks[crate].append(wrap(f"same! {{ {module}::{name}, {short(original)} }}"))
+            if f"{module}::{name}" in recorded:
+                recorded_as[original] = f"{module}::{name}"
 write("paths.rs", "Every public path of a module, type, function or constant.", paths)
 for crate in CRATES:
     write(f"{crate}_items.rs", f"Fields, variants and signatures in `{crate}`.",
@@ -277,5 +288,5 @@ for crate in CRATES:
 write("lists.rs", "Lists that the code does not provide at run time.", [
     "use overlay::gossip::Refused as This;", "",
     wrap(f"pub(crate) const GOSSIP_REFUSALS: &[This] = &[{', '.join(refusals)}];"), "",
-    wrap(f"json_types! {{ {', '.join(json_types)} }}"),
+    wrap(f"json_types! {{ {', '.join(recorded_as.get(path, path) for path in json_types)} }}"),
 ])

@@ -1,14 +1,16 @@
 //! Fields, variants and signatures in `ipam`.
 //!
-//! Generated from release 0.1.0 by `generate.py`. Do not edit.
+//! Generated from release 0.1.1 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
 api! { mod ipam;
     ALLOCATIONS_MAX = usize;
 }
+api! { AddressRequest; struct {addresses: Vec<IpAddr>, is_delegated: bool, mac: Option<ipam::Mac>,
+    avoid: Vec<IpAddr>} }
 api! { Allocation; struct {attachment: Attachment, v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>, mac:
-    ipam::Mac, outside_lease: bool, record: Record}
+    ipam::Mac, outside_lease: bool, record: ipam::Record}
     addresses(&This) -> _;
 }
 api! { Attachment; struct {container_id: String, ifname: String} }
@@ -27,17 +29,22 @@ api! { ipam::HostPort; struct {protocol: u8, host_port: u16, container_port: u16
     Option<IpAddr>} }
 api! { Ipam;
     open(&std::path::Path) -> Result<This, ipam::Error>;
+    open_read_only(&std::path::Path) -> Result<This, ipam::Error>;
     set_policy(&mut This, ipam::Policy) -> Result<(), ipam::Error>;
+    set_policy_deferred(&mut This, ipam::Policy) -> ();
     set_lease(&mut This, Option<ipnetwork::Ipv4Network>, Option<ipnetwork::Ipv6Network>) ->
         Result<(), ipam::Error>;
     lend(&mut This, &BTreeMap<IpAddr, String>) -> Result<&BTreeMap<IpAddr, String>, ipam::Error>;
     lent(&This) -> &BTreeMap<IpAddr, String>;
     lease(&This) -> (Option<ipnetwork::Ipv4Network>, Option<ipnetwork::Ipv6Network>);
-    allocate(&mut This, &Attachment, Record, &Wish) -> Result<Allocation, ipam::Error>;
+    allocate(&mut This, &Attachment, ipam::Record, &AddressRequest) -> Result<Allocation,
+        ipam::Error>;
     release(&mut This, &Attachment, u64) -> Result<Option<Allocation>, ipam::Error>;
     wake(&mut This, IpAddr) -> Result<bool, ipam::Error>;
     reconcile(&mut This, &str, u64, fn(&Allocation) -> bool) -> Result<Vec<Allocation>,
         ipam::Error>;
+    reconcile_deferred(&mut This, &str, u64, fn(&Allocation) -> bool) -> Vec<Allocation>;
+    flush(&mut This) -> Result<(), ipam::Error>;
     get(&This, &Attachment) -> Option<&Allocation>;
     holder(&This, IpAddr) -> Option<&Allocation>;
     iter(&This) -> _;
@@ -69,17 +76,35 @@ api! { ipam::PortKind; enum {Tap {netns: ipam::Netns}, Pair {netns: ipam::Netns,
     netns(&This) -> Option<&ipam::Netns>;
 }
 api! { PrefixTooSmall; struct {0: IpNetwork} }
-api! { Record; struct {network: String, pod: Option<ipam::Pod>, labels: BTreeMap<String, String>,
-    port: ipam::PortKind, extras: Extras, created_unix_s: u64, boot_id: String} }
-api! { Resting; struct {attachment: Attachment, pod: Option<ipam::Pod>, released_unix_s: u64} }
+api! { Quarantined; struct {attachment: Attachment, pod: Option<ipam::Pod>, released_unix_s: u64} }
+api! { ipam::Record; struct {network: String, pod: Option<ipam::Pod>, labels: BTreeMap<String,
+    String>, port: ipam::PortKind, extras: Extras, created_unix_s: u64, boot_id: String} }
+same! { ipam::Resting, Quarantined }
 api! { StoreError; enum {Io {action: &str, path: PathBuf, cause: std::io::Error}, Locked {path:
     PathBuf}, Damaged {path: PathBuf, why: String}; _} }
 api! { Usage; struct {prefix: IpNetwork, capacity: u128, used: usize, resting: usize}
     free(&This) -> u128;
     is_low(&This) -> bool;
 }
-api! { Wish; struct {addresses: Vec<IpAddr>, is_delegated: bool, mac: Option<ipam::Mac>, avoid:
-    Vec<IpAddr>} }
+same! { ipam::Wish, AddressRequest }
+same! { ipam::policy::AddressRequest, AddressRequest }
+same! { ipam::policy::Kept, Kept }
+same! { ipam::policy::Policy, ipam::Policy }
+same! { ipam::policy::Quarantined, Quarantined }
+same! { ipam::policy::Resting, Quarantined }
+same! { ipam::policy::Wish, AddressRequest }
+same! { ipam::pool::Pool, ipam::Pool }
+same! { ipam::pool::PrefixTooSmall, PrefixTooSmall }
+same! { ipam::record::Allocation, Allocation }
+same! { ipam::record::Attachment, Attachment }
+same! { ipam::record::Bandwidth, ipam::Bandwidth }
+same! { ipam::record::Extras, Extras }
+same! { ipam::record::HostPort, ipam::HostPort }
+same! { ipam::record::Mac, ipam::Mac }
+same! { ipam::record::Netns, ipam::Netns }
+same! { ipam::record::Pod, ipam::Pod }
+same! { ipam::record::PortKind, ipam::PortKind }
+same! { ipam::record::Record, ipam::Record }
 api! { ipam::store::Store;
     open(&std::path::Path) -> Result<This, StoreError>;
     path(&This) -> &std::path::Path;
@@ -87,3 +112,4 @@ api! { ipam::store::Store;
     update(&mut This, &u8, fn() -> u8) -> Result<(), StoreError>;
     write(&mut This, &u8) -> Result<(), StoreError>;
 }
+same! { ipam::store::StoreError, StoreError }

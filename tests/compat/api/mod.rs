@@ -1,4 +1,5 @@
-//! The public Rust interface of the release. If this module compiles, the check has passed.
+//! The public Rust interface of release 0.1.1, which includes that of 0.1.0. If this module
+//! compiles, the check has passed.
 //!
 //! It names every public path, and checks the types of fields, constants and functions. Generic
 //! parameters are instantiated with a sample type, and `_` stands for a type that cannot be named
@@ -58,6 +59,13 @@ macro_rules! api {
     };
     ($type:ty; $($values:tt)*) => {
         const _: () = { fn check() { type This = $type; api!(@values $($values)*); } };
+    };
+}
+
+/// Checks that two paths name the same type.
+macro_rules! same {
+    ($alias:ty, $type:ty) => {
+        const _: fn($alias) -> $type = |value| value;
     };
 }
 

@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `overlay`.
 //!
-//! Generated from release 0.1.0 by `generate.py`. Do not edit.
+//! Generated from release 0.1.1 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
@@ -9,6 +9,7 @@ api! { mod overlay::agent;
 }
 api! { Agent;
     spawn(AgentConfig) => Result<AgentHandle, overlay::error::Error>;
+    spawn_with(AgentConfig, &AgentOptions) => Result<AgentHandle, overlay::error::Error>;
 }
 api! { AgentConfig; struct {gossip: GossipConfig, local: LocalNode, seeds: Vec<String>, state_file:
     PathBuf, key_file: Option<PathBuf>} }
@@ -21,12 +22,21 @@ api! { AgentHandle;
     storage(&This) -> tokio::sync::watch::Receiver<Option<String>>;
     key_trouble(&This) -> tokio::sync::watch::Receiver<Option<String>>;
     strangers(&This) -> Vec<Stranger>;
+    contact_problems(&This) -> Vec<String>;
+    flush(&This) => ();
     take_events(&mut This) -> Option<_>;
     set_holdings(&This, Holdings) => ();
     configure(&This, LeaseConfig) => ();
+    set_seeds(&This, Vec<String>) => ();
+    allow_reclaim(&This, NodeId) => ();
     leave(This) => ();
     abort(This) -> ();
 }
+api! { AgentOptions; struct {address: Option<IpAddr>, device: Option<String>, reclaim_after:
+    Duration, pods: Vec<LocalPod>, sharing: Option<Sharing>; ..} }
+api! { Sharing; struct {own: tokio::sync::watch::Sender<Contribution>, replica:
+    tokio::sync::watch::Sender<Replica>, outgoing: tokio::sync::broadcast::Sender<(NodeId, String)>,
+    incoming: tokio::sync::broadcast::Sender<(NodeId, String)>; ..} }
 api! { mod overlay::buffers;
     RECEIVE_BUFFER = usize;
     SEND_BUFFER = usize;
@@ -61,6 +71,7 @@ api! { Decapsulator;
     new(Vni, u16, Arc<_>) -> This;
     another(&This) -> This;
     push(&mut This, SocketAddr, usize, &[u8], &mut Context, &mut Batch) -> ();
+    push_marked(&mut This, (SocketAddr, u8), usize, &mut [u8], &mut Context, &mut Batch) -> ();
     finish(&mut This, &Context, &mut Batch) -> ();
     replies(&This) -> &Arc<ReplyQueue>;
     has_probes(&This) -> bool;
@@ -68,13 +79,43 @@ api! { Decapsulator;
     note_foreign(&This, &Tables, NodeIx, Reason) -> ();
 }
 api! { Offence; struct {from: SocketAddr, reason: Reason} }
+same! { overlay::decap::RejectedDatagram, Offence }
 api! { Encapsulator;
     new(Vni, usize) -> This;
     push(&mut This, &Peer, usize, &Frame, &Headers, &mut fn(Transmit) -> ()) -> Result<(), Reason>;
     flush(&mut This, &mut fn(Transmit) -> ()) -> ();
 }
 api! { Transmit<'static>; struct {to: SocketAddr, socket_ix: usize, segment_len: usize, datagrams:
-    u64, bytes: &[u8]} }
+    u64, bytes: &[u8]}
+    traffic_class(&This) -> u8;
+}
+api! { mod overlay::entries;
+    BYTES_MAX = usize;
+    ENTRIES_MAX = usize;
+    KEY_LEN_MAX = usize;
+    VALUE_LEN_MAX = usize;
+}
+api! { Contribution; struct {objects: Entries, attributes: String, was_synced: bool; ..} }
+api! { Entries;
+    merge(&mut This, Arc<Entry>) -> Merge;
+    get(&This, &overlay::entries::Key) -> Option<&Arc<Entry>>;
+    iter(&This) -> _;
+    differing(&This, &This) -> _;
+    len(&This) -> usize;
+    is_empty(&This) -> bool;
+    bytes(&This) -> usize;
+    objects_digest(&This) -> u64;
+}
+api! { Entry;
+    after(Option<&This>, overlay::entries::Key, Option<String>, NodeId) -> This;
+    key(&This) -> &overlay::entries::Key;
+    value(&This) -> Option<&str>;
+    writer(&This) -> NodeId;
+    follows(&This, &This) -> bool;
+}
+api! { overlay::entries::Key; enum {Object {0: String}, Node {0: NodeId}; _} }
+api! { Merge; enum {Stored {0: Option<Arc<Entry>>}, Known {}, Stale {}, Rejected {}; _} }
+api! { Replica; struct {entries: Entries, is_synced: bool; ..} }
 api! { overlay::error::Error; enum {Random {cause: std::io::Error}, ReadState {path: PathBuf, cause:
     std::io::Error}, WriteState {path: PathBuf, cause: std::io::Error}, CorruptNodeId {path:
     PathBuf}, CorruptState {path: PathBuf, why: String}, Keys {0: Box<FileError>}, BindGossip
@@ -83,6 +124,7 @@ api! { overlay::error::Error; enum {Random {cause: std::io::Error}, ReadState {p
 api! { mod overlay::gossip;
     DATAGRAM_MAX = usize;
     LEASES_MAX = usize;
+    MESSAGE_LEN_MAX = usize;
     NAME_LEN_MAX = usize;
     SEEDS_MAX = usize;
     SOFTWARE_LEN_MAX = usize;
@@ -90,6 +132,7 @@ api! { mod overlay::gossip;
     check_pods(&[LocalPod]) -> Result<(), overlay::pods::PodError>;
     is_name(&str) -> bool;
     is_software(&str) -> bool;
+    replicates_entries(&str) -> bool;
 }
 api! { Ages; struct {counts: [u64; 9], sum: Duration}
     BOUNDS_MS = [u64; 8];
@@ -99,16 +142,20 @@ api! { overlay::gossip::Counters; struct {received: u64, received_bytes: u64, se
     BTreeMap<overlay::gossip::Refused, u64>, pods_learned: Ages}
     refused(&This, overlay::gossip::Refused) -> u64;
 }
-api! { Event; enum {MemberUp {id: NodeId, name: String, underlay: IpAddr}, MemberDown {id: NodeId,
-    name: String}, MemberLeft {id: NodeId, name: String}, Synced {with: SocketAddr}, ClusterJoined
-    {former: NodeId, origin: NodeId}, LeaseClaimed {prefix: IpNetwork}, LeaseHeld {prefix:
-    IpNetwork}, LeaseLost {prefix: IpNetwork, winner: NodeId, held: bool}, LeaseUnproven {prefix:
-    IpNetwork}, LeaseReleased {prefix: IpNetwork, why: Release}, LeaseBlocked {prefix: IpNetwork,
-    by: NodeId}, LeaseExhausted {v6: bool}, ExceptionsLeftOut {left_out: usize}, Conflict {0:
-    Conflict}, ConflictResolved {0: Conflict}, SeedUnreachable {address: SocketAddr, unanswered:
-    u32}, AddressTranslated {claimed: SocketAddr, seen: SocketAddr}, Stranger {0: Stranger}, Slept
-    {gap: Duration}, MemoryRecovered {version: u64}} }
+api! { overlay::gossip::Event; enum {MemberUp {id: NodeId, name: String, underlay: IpAddr},
+    MemberDown {id: NodeId, name: String}, MemberLeft {id: NodeId, name: String}, Synced {with:
+    SocketAddr}, ClusterJoined {former: NodeId, origin: NodeId}, LeaseClaimed {prefix: IpNetwork},
+    LeaseHeld {prefix: IpNetwork}, LeaseLost {prefix: IpNetwork, winner: NodeId, held: bool},
+    LeaseUnproven {prefix: IpNetwork}, LeaseReleased {prefix: IpNetwork, why: Release}, LeaseBlocked
+    {prefix: IpNetwork, by: NodeId}, LeaseExhausted {v6: bool}, ExceptionsLeftOut {left_out: usize},
+    Conflict {0: Conflict}, ConflictResolved {0: Conflict}, SeedUnreachable {address: SocketAddr,
+    unanswered: u32}, AddressTranslated {claimed: SocketAddr, seen: SocketAddr}, Stranger {0:
+    Stranger}, Slept {gap: Duration}, MemoryRecovered {version: u64}} }
 api! { Gossip;
+    contribute(&mut This, &Contribution, Instant) -> ();
+    replica(&This) -> Option<&Replica>;
+    send_direct(&mut This, NodeId, String) -> ();
+    poll_direct(&mut This) -> Option<(NodeId, String)>;
     set_pods(&mut This, Vec<LocalPod>, Instant) -> Result<(), overlay::pods::PodError>;
     pods(&This) -> &Arc<PodMap>;
     new(GossipConfig, LocalNode, Protection, u64, Instant) -> This;
@@ -128,7 +175,7 @@ api! { Gossip;
     handle_timeout(&mut This, Instant) -> ();
     poll_timeout(&This) -> Option<Instant>;
     poll_transmit(&mut This) -> Option<(SocketAddr, Vec<u8>)>;
-    poll_event(&mut This) -> Option<Event>;
+    poll_event(&mut This) -> Option<overlay::gossip::Event>;
     poll_memory(&mut This) -> Option<overlay::gossip::Memory>;
     handle_saved(&mut This, Instant) -> ();
     handle_save_failed(&mut This, Instant) -> ();
@@ -147,6 +194,7 @@ api! { LeaseState; enum {Waiting {}, Claiming {held: Vec<IpNetwork>, claiming: V
     prefix: IpNetwork, by: NodeId}, Exhausted {held: Vec<IpNetwork>, ranges: Vec<IpNetwork>},
     Suspended {other: SocketAddr}, Left {}}
     held(&This) -> &[IpNetwork];
+    may_reach_peers(&This) -> bool;
     is_at_home(&This) -> bool;
     is_suspended(&This) -> bool;
 }
@@ -154,6 +202,7 @@ api! { LocalNode; struct {id: NodeId, name: String, underlay: IpAddr, gossip_por
     u16, underlay_mtu: u16, software: String, has_seeds: bool, memory: overlay::gossip::Memory} }
 api! { overlay::gossip::Memory; struct {counter: u64, clock: u64, leases: Vec<RememberedLease>,
     retained: Vec<IpNetwork>, peers: Vec<SocketAddr>, origin: Option<NodeId>} }
+same! { overlay::gossip::PersistedState, overlay::gossip::Memory }
 api! { Protection; enum {Insecure {}, Sealed {keys: KeyRing, secrets: Secrets}} }
 api! { overlay::gossip::Refused; enum {Oversize {}, Version {}, ForeignNetwork {}, Damaged {},
     Unsealed {}, Sealed {}, UnknownKey {}, Unauthentic {}, Replayed {}, Late {}, Reflected {},
@@ -173,6 +222,7 @@ api! { overlay::gossip::Timing; struct {probe_pause: Duration, probe_period: Dur
     Duration, suspect: Duration, appeal: Duration, swim_gossip: Duration, sync: Duration, rumor:
     Duration, dead_dial: Duration, seed_retry: Duration, seed_retry_max: Duration, view: Duration,
     conflict: Duration} }
+same! { overlay::gossip::UnauthenticatedPeer, Stranger }
 api! { mod overlay::gossip::sim;
     seal(&ClusterKey, &str, [u8; 16], u64, &[u8]) -> Vec<u8>;
 }
@@ -201,6 +251,7 @@ api! { overlay::gossip::sim::Network; struct {faults: overlay::gossip::sim::Faul
     refuse_writes(&mut This, usize, bool) -> ();
     local(&mut This, usize) -> &mut LocalNode;
     set_pods(&mut This, usize, Vec<LocalPod>) -> ();
+    contribute(&mut This, usize, &Contribution) -> ();
     pods(&This, usize) -> Option<&PodMap>;
     agrees_on_pods(&This) -> bool;
     leave(&mut This, usize) -> ();
@@ -217,7 +268,7 @@ api! { overlay::gossip::sim::Network; struct {faults: overlay::gossip::sim::Faul
     held(&This, usize) -> Vec<IpNetwork>;
     id(&This, usize) -> NodeId;
     address(&This, usize) -> SocketAddr;
-    events(&This, usize) -> &[(Duration, Event)];
+    events(&This, usize) -> &[(Duration, overlay::gossip::Event)];
     running(&This) -> _;
     agrees_on(&This, usize) -> bool;
     run_for(&mut This, Duration) -> ();
@@ -282,7 +333,7 @@ api! { Trial; struct {network: overlay::gossip::sim::Network; ..}
     chance(&mut This, f64) -> bool;
     held(&This, usize) -> Vec<IpNetwork>;
     is_suspended(&This, usize) -> bool;
-    count(&This, fn(&Event) -> bool) -> usize;
+    count(&This, fn(&overlay::gossip::Event) -> bool) -> usize;
     nobody_died(&mut This) -> ();
     expect(&mut This, bool, &str) -> ();
     fail(&mut This, &str, String) -> ();
@@ -370,6 +421,7 @@ api! { mod overlay::path::probe;
 api! { Cause; enum {Probes {}, Kernel {}} }
 api! { Finding; enum {Up {after: Option<Duration>}, Down {}, Mtu {from: u16, to: u16, cause: Cause}}
     }
+same! { overlay::path::probe::PathEvent, Finding }
 api! { PathProbe;
     new(u16, u16, Duration, Instant, Option<Instant>) -> This;
     report(&This) -> PathReport;
@@ -479,11 +531,17 @@ api! { Secrets;
 api! { mod overlay::seal::file;
     MODE = u32;
 }
+same! { overlay::seal::file::FileError, FileError }
+same! { overlay::seal::file::KeyFile, KeyFile }
+same! { overlay::seal::file::KeyLine, KeyLine }
 api! { TooManyKeys; struct {} }
 api! { mod overlay::seal::key;
     KEYS_MAX = usize;
 }
+same! { overlay::seal::key::ClusterKey, ClusterKey }
 api! { InvalidKey; enum {Form {}, NotRandom {}, Token {}} }
+same! { overlay::seal::key::KeyId, KeyId }
+same! { overlay::seal::key::KeyRing, KeyRing }
 api! { mod overlay::send_offload;
     PAUSE_MAX = Duration;
     PAUSE_MIN = Duration;
@@ -543,12 +601,17 @@ api! { SubnetMap; struct {generation: u64, members: BTreeMap<NodeId, Member>, co
     asks(&This, NodeId, IpAddr) -> Option<bool>;
     reachable(&This, NodeId) -> _;
     peers(&This, NodeId, u16) -> Vec<Peer>;
+    absent(&This, Duration, Instant) -> _;
 }
 api! { mod overlay::tunnel;
     source_of(&Headers, usize) -> usize;
 }
+api! { overlay::tunnel::Transport; enum {Plain {}, Kernel {0: Box<_>}, Encrypted {0: Arc<Links>}; _}
+    }
 api! { Tunnel; struct {sources: Vec<TunnelSource>, uplinks: Vec<TunnelUplink>, status: TunnelStatus}
     open(&TunnelConfig) -> Result<This, TunnelError>;
+    open_on(&TunnelConfig, Option<&str>) -> Result<This, TunnelError>;
+    open_as(&TunnelConfig, Option<&str>, overlay::tunnel::Transport) -> Result<This, TunnelError>;
     open_with(&TunnelConfig, Capabilities) -> Result<This, TunnelError>;
 }
 api! { TunnelConfig; struct {underlay: IpAddr, port: u16, vni: Vni, workers: usize, mtu: u16} }
@@ -590,6 +653,7 @@ api! { SendSocket;
     watch(&This) -> std::sync::Weak<_>;
     probe_socket(&This) -> ProbeSocket;
     send(&This, &mut SendOffload, SocketAddr, usize, &[u8], fn() -> Instant) -> Sent;
+    send_marked(&This, &mut SendOffload, (SocketAddr, u8), usize, &[u8], fn() -> Instant) -> Sent;
 }
 api! { Sent; struct {taken: u64, bytes: u64, full: u64, too_long: u64, refused: u64}
     count(&This, &WorkerCounters) -> ();
@@ -599,10 +663,26 @@ api! { mod overlay::underlay;
     choose(&UnderlaySelector, &[SocketAddr]) -> Result<Underlay, overlay::error::Error>;
     select(&UnderlaySelector, &[SocketAddr], &[InterfaceAddress], fn(SocketAddr) ->
         std::io::Result<IpAddr>) -> Result<Underlay, overlay::error::Error>;
+    source_towards(SocketAddr) -> std::io::Result<IpAddr>;
 }
 api! { Underlay; struct {address: IpAddr, interface: String, mtu: u16} }
 api! { UnderlaySelector; enum {Auto {}, Address {0: IpAddr}, Interface {0: String}, Cidr {0:
     IpNetwork}} }
+api! { mod overlay::underlay_pin;
+    FILE = &str;
+    routed_elsewhere(&str, &[SocketAddr], &[InterfaceAddress], fn(SocketAddr) ->
+        std::io::Result<IpAddr>) -> Option<String>;
+}
+api! { Pin;
+    new(&Underlay) -> This;
+    interface(&This) -> &str;
+    encode(&This) -> Vec<u8>;
+    decode(&[u8]) -> std::io::Result<This>;
+    load(&std::path::Path) -> Result<Option<This>, overlay::error::Error>;
+    save(&This, &std::path::Path) -> Result<(), overlay::error::Error>;
+    select(&This, &[SocketAddr], &[InterfaceAddress], fn(SocketAddr) -> std::io::Result<IpAddr>) ->
+        Option<Underlay>;
+}
 api! { mod overlay::vxlan;
     HEADER_LEN = usize;
     PORT = u16;
@@ -614,3 +694,25 @@ api! { Vni;
     new(u32) -> Option<This>;
     get(This) -> u32;
 }
+api! { mod overlay::wireguard;
+    OVERHEAD = u16;
+}
+api! { Links;
+    new(overlay::wireguard::Key, bool) -> This;
+    public_key(&This) -> overlay::wireguard::Key;
+    is_required(&This) -> bool;
+    set_output(&This, fn(SocketAddr, &[u8]) -> ()) -> ();
+    set_peers(&This, std::iter::Empty<(SocketAddr, Option<overlay::wireguard::Key>)>, Instant) ->
+        ();
+    tick(&This, Instant) -> ();
+    encrypts(&This, IpAddr) -> bool;
+    session_age(&This, IpAddr) -> Option<Duration>;
+    dropped(&This, Rejection) -> u64;
+    seal(&This, IpAddr, (usize, &[u8]), &mut Scratch) -> Sealed;
+    open(&This, SocketAddr, (usize, &mut [u8]), &mut Scratch, fn(&mut [u8]) -> ()) -> ();
+}
+api! { Rejection; enum {NoSession {}, Plaintext {}, Replayed {}, Unauthentic {}; _}
+    ALL = [This; 4];
+    name(This) -> &str;
+}
+api! { Sealed<'static>; enum {Plaintext {}, Encrypted {0: &[u8]}, Dropped {}} }

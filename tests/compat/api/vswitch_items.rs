@@ -1,12 +1,13 @@
 //! Fields, variants and signatures in `vswitch`.
 //!
-//! Generated from release 0.1.0 by `generate.py`. Do not edit.
+//! Generated from release 0.1.1 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
 api! { vswitch::config::Config; struct {workers: u16, ports_max: u16, buffers: u16,
     icmp_errors_per_s: u32, flows_max: u32} }
 api! { mod vswitch::connections;
+    adopt(&Tables, &FlowTable, Vec<Tuple>, Instant) -> ();
     take_up(&Tables, &FlowTable, Vec<Tuple>, Instant) -> ();
 }
 api! { Counter;
@@ -37,6 +38,59 @@ api! { WorkerCounters; struct {received: Counter, originated: Counter, delivered
     dropped(&This, Reason) -> u64;
     port(&This, PortIx) -> Option<&PortCounters>;
 }
+api! { mod vswitch::device::shape;
+    RATE_MAX_BPS = u64;
+    RATE_MIN_BPS = u64;
+}
+api! { Limits; struct {to_pod: Option<Rate>, from_pod: Option<Rate>}
+    is_none(&This) -> bool;
+}
+api! { Rate; struct {rate_bps: u64, burst_bits: u64} }
+api! { Shaper;
+    new(Limits) -> std::io::Result<This>;
+    set(&This, Limits) -> std::io::Result<()>;
+    limits(&This) -> Limits;
+    release(&This) -> std::io::Result<()>;
+    source(&This, Box<_>, Box<_>) -> std::io::Result<_>;
+    sink(&This, PortIx, Box<_>) -> _;
+}
+api! { Offloads; struct {checksum: bool, tcp: bool, udp: bool} }
+api! { Tap;
+    open(&str) -> Result<This, TapError>;
+    name(&This) -> &str;
+    offloads(&This) -> Offloads;
+    gso_refused(&This) -> u64;
+    gso_fallbacks(&This) -> Vec<GsoFallback>;
+    chains_refused(&This, GsoKind) -> u64;
+    chain_fallbacks(&This) -> Vec<GsoFallback>;
+    source(&This, PortIx) -> _;
+    sink(&This, PortIx, LongFrames) -> _;
+    write(&This, &[u8]) -> std::io::Result<()>;
+    release_to(This, u32) -> std::io::Result<()>;
+    delete(This) -> std::io::Result<()>;
+}
+api! { TapError; enum {Name {0: String}, OpenDevice {0: std::io::Error}, Attach {name: String,
+    source: std::io::Error}, Set {what: &str, name: String, source: std::io::Error}; _} }
+api! { mod vswitch::device::veth;
+    RECEIVE_BUFFER = usize;
+}
+api! { Veth;
+    read_packets(&This, &mut PacketBuffers, fn(Result<&[u8], Reason>) -> ()) ->
+        std::io::Result<bool>;
+    write(&This, &[u8]) -> std::io::Result<()>;
+    index(&This) -> u32;
+    open(&str) -> Result<This, VethError>;
+    name(&This) -> &str;
+    gso_refused(&This) -> u64;
+    gso_fallbacks(&This) -> Vec<GsoFallback>;
+    take_drops(&This) -> std::io::Result<u64>;
+    receive_buffer(&This) -> std::io::Result<usize>;
+    grow_receive_buffer(&This) -> std::io::Result<()>;
+    source(&This, PortIx) -> _;
+    sink(&This, PortIx) -> _;
+}
+api! { VethError; enum {NotFound {0: String}, OpenSocket {0: std::io::Error}, Set {what: &str, name:
+    String, source: std::io::Error}; _} }
 api! { mod vswitch::dhcp;
     answer(&Tables, &PortEntry, &vswitch::wire::Ip, &mut Frame) -> vswitch::verdict::Verdict;
     is_question(&PortEntry, &vswitch::wire::Ip) -> bool;
@@ -85,6 +139,8 @@ api! { mod vswitch::flows;
 api! { Affinity;
     find(&This, u64, IpAddr, Ticks, Ticks) -> Last;
     note(&This, u64, IpAddr, (IpAddr, u16), Ticks) -> ();
+    save(&This, Ticks) -> Vec<SavedAffinity>;
+    resume(&This, &[SavedAffinity], Duration, Ticks) -> ();
 }
 api! { vswitch::flows::Direction; enum {Original {}, Reply {}} }
 api! { FlowProtocol; enum {Tcp {}, Udp {}, Sctp {}, Echo {}, Other {0: u8}}
@@ -93,8 +149,11 @@ api! { FlowProtocol; enum {Tcp {}, Udp {}, Sctp {}, Echo {}, Other {0: u8}}
 api! { FlowTable;
     insert(&This, &NewFlow, Ticks) -> Result<vswitch::flows::Hit, vswitch::flows::Refused>;
     tidy(&This, Instant) -> ();
+    set_observer(&This, Arc<_>) -> bool;
+    report_translated(&This) -> ();
     save(&This, Instant) -> Vec<SavedFlow>;
     resume(&This, &[SavedFlow], Instant) -> usize;
+    adopt(&This, &Tuple, Instant) -> ();
     take_up(&This, &Tuple, Instant) -> ();
     view(&This, Instant, usize, fn(&FlowView) -> bool) -> Vec<FlowView>;
     new(u32, u64, Instant) -> This;
@@ -139,6 +198,10 @@ api! { vswitch::flows::Hit; struct {direction: vswitch::flows::Direction, servic
     was_admitted(&This) -> bool;
 }
 api! { Last; enum {Unknown {}, Has {0: (IpAddr, u16)}, Over {}} }
+api! { trait NatObserver;
+    note(&This, &Tuple) -> ();
+    note_removal(&This) -> ();
+}
 api! { NewFlow; struct {original: Tuple, endpoint: (IpAddr, u16), masquerade: Option<IpAddr>,
     service: u64, opens: bool, generation: u64, admitted: Option<u64>}
     plain(Tuple, u64, u64) -> This;
@@ -188,8 +251,8 @@ api! { Frame; struct {meta: Meta; ..}
 }
 api! { Gso; struct {kind: GsoKind, size: u16, segments: u16} }
 api! { GsoKind; enum {Tcp4 {}, Tcp6 {}, Udp {}} }
-api! { Ingress; enum {Port {0: PortIx}, Node {0: NodeIx}, Switch {}} }
-api! { Meta; struct {ingress: Ingress, gso: Option<Gso>, checksum: Checksum}
+api! { vswitch::frame::Ingress; enum {Port {0: PortIx}, Node {0: NodeIx}, Switch {}} }
+api! { Meta; struct {ingress: vswitch::frame::Ingress, gso: Option<Gso>, checksum: Checksum}
     EMPTY = This;
 }
 api! { vswitch::frame::Pool;
@@ -253,6 +316,18 @@ api! { mod vswitch::neighbor;
         vswitch::verdict::Verdict;
     is_discovery(&vswitch::wire::Ip) -> bool;
 }
+api! { Filter; struct {pod: Vec<IpAddr>, range: Option<IpNetwork>, port: Option<u16>, is_dropped:
+    bool; ..} }
+api! { Observer;
+    new(Filter, usize, usize) -> This;
+    filter(&This) -> &Filter;
+    take(&This, fn(&vswitch::observe::Record) -> u8) -> Option<u8>;
+    missed(&This) -> u64;
+}
+api! { vswitch::observe::Place; enum {Port {0: PortIx, 1: bool}, Node {0: IpAddr}, Switch {}; _} }
+api! { vswitch::observe::Record; struct {at: Instant, bytes: Vec<u8>, len: usize, from:
+    vswitch::observe::Place, to: Result<vswitch::observe::Place, Reason>, before:
+    Option<[SocketAddr; 2]>, after: Option<[SocketAddr; 2]>; ..} }
 api! { mod vswitch::offload;
     CHAIN_MAX = usize;
     SEGMENTS_MAX = u16;
@@ -270,7 +345,8 @@ api! { Chain;
 api! { Coalescer;
     new(Options) -> This;
     options(&This) -> Options;
-    push(&mut This, &[u8], Ingress, &mut vswitch::frame::Pool, &mut Batch) -> Result<(), Reason>;
+    push(&mut This, &[u8], vswitch::frame::Ingress, &mut vswitch::frame::Pool, &mut Batch) ->
+        Result<(), Reason>;
     merge(&mut This, &mut Batch, &mut vswitch::frame::Pool) -> ();
     finish(&mut This, &mut Batch) -> ();
 }
@@ -291,10 +367,74 @@ api! { VnetHeader; struct {flags: u8, gso_type: u8, hdr_len: _, gso_size: _, csu
     from_slice(&[u8]) -> Option<This>;
     to_bytes(This) -> [u8; 10];
 }
+api! { mod vswitch::pipeline::autoconf;
+    advertise(&Tables, &PortEntry, &mut Frame) -> bool;
+}
+api! { CachedFlow; struct {original: Tuple, translated: Tuple; ..}
+    inherited(Tuple, Tuple) -> This;
+    ends(&This) -> [IpAddr; 2];
+}
+api! { Checker<'static>; struct {tables: &Tables, flows: &FlowTable, now: Instant}
+    admit(&This, &Tuple) -> Option<(CachedFlow, bool)>;
+    is_valid(&This, &mut CachedFlow) -> bool;
+    survives_absence(&This, &mut CachedFlow, bool) -> bool;
+    account(&This, &Tuple, u64, u64) -> ();
+}
+api! { mod vswitch::pipeline::connections;
+    adopt(&Tables, &FlowTable, Vec<Tuple>, Instant) -> ();
+    take_up(&Tables, &FlowTable, Vec<Tuple>, Instant) -> ();
+}
+api! { mod vswitch::pipeline::dhcp;
+    answer(&Tables, &PortEntry, &vswitch::wire::Ip, &mut Frame) -> vswitch::verdict::Verdict;
+    is_question(&PortEntry, &vswitch::wire::Ip) -> bool;
+}
+api! { mod vswitch::pipeline::explain;
+    explain(&Tables, &vswitch::explain::Question) -> Explanation;
+}
+same! { vswitch::pipeline::explain::Explanation, Explanation }
+same! { vswitch::pipeline::explain::Outcome, vswitch::explain::Outcome }
+same! { vswitch::pipeline::explain::Question, vswitch::explain::Question }
+api! { mod vswitch::pipeline::fragment;
+    fragment(&mut Frame, &vswitch::wire::Ip, u16, &mut vswitch::frame::Pool, &mut Vec<Frame>) ->
+        Result<(), Reason>;
+}
+api! { mod vswitch::pipeline::icmp_error;
+    copy_first_packet(&Frame, &Headers, &mut Frame) -> Result<(), Reason>;
+    may_answer(&vswitch::wire::Ip) -> bool;
+    write(&mut Frame, vswitch::icmp_error::Error, Ends, &[u8]) -> ();
+}
+same! { vswitch::pipeline::icmp_error::Ends, Ends }
+same! { vswitch::pipeline::icmp_error::Error, vswitch::icmp_error::Error }
+same! { vswitch::pipeline::icmp_error::RateLimit, RateLimit }
+api! { mod vswitch::pipeline::nat;
+    error_addresses(&vswitch::wire::Ip, vswitch::flows::Direction, &Tuple, &Tuple) -> (IpAddr,
+        IpAddr);
+    quoted(&[u8], &vswitch::wire::Ip) -> Option<Quoted>;
+    translate(&mut Frame, &vswitch::wire::Ip, &Packed) -> Result<(), Reason>;
+    translate_error(&mut Frame, &vswitch::wire::Ip, &Quoted, vswitch::flows::Direction, &Tuple) ->
+        ();
+}
+same! { vswitch::pipeline::nat::Quoted, Quoted }
+api! { mod vswitch::pipeline::neighbor;
+    answer_arp(&Tables, &PortEntry, &mut Frame) -> vswitch::verdict::Verdict;
+    answer_discovery(&Tables, &PortEntry, &vswitch::wire::Ip, &mut Frame) ->
+        vswitch::verdict::Verdict;
+    is_discovery(&vswitch::wire::Ip) -> bool;
+}
+api! { Switch;
+    new(&vswitch::config::Config, Instant) -> This;
+    with_flows(&vswitch::config::Config, Instant, Arc<FlowTable>) -> This;
+    forward(&mut This, &mut Context, Instant, &mut Batch, &mut Vec<(Egress, Frame)>) -> ();
+    take_foreign(&mut This) -> _;
+    flows(&This) -> &Arc<FlowTable>;
+}
 api! { mod vswitch::policy;
+    evaluate(&PolicyTable, &vswitch::policy::Question) -> Judgement;
+    evaluate_egress(&PolicyTable, &vswitch::policy::Question) -> DirectionVerdict;
+    evaluate_ingress(&PolicyTable, &vswitch::policy::Question) -> DirectionVerdict;
     judge(&PolicyTable, &vswitch::policy::Question) -> Judgement;
-    judge_egress(&PolicyTable, &vswitch::policy::Question) -> Ruling;
-    judge_ingress(&PolicyTable, &vswitch::policy::Question) -> Ruling;
+    judge_egress(&PolicyTable, &vswitch::policy::Question) -> DirectionVerdict;
+    judge_ingress(&PolicyTable, &vswitch::policy::Question) -> DirectionVerdict;
 }
 api! { Action; enum {Accept {}, Deny {}, Pass {}} }
 api! { BitSet;
@@ -308,11 +448,16 @@ api! { vswitch::policy::Counts; struct {matched: u64, denied: u64} }
 api! { vswitch::policy::Direction; enum {Egress {}, Ingress {}}
     as_str(This) -> &str;
 }
+api! { DirectionVerdict<'static>; struct {is_denied: bool, is_audited: bool, isolating:
+    &[Arc<PolicyName>], passed: Option<&Arc<RuleName>>, why: Why}
+    passes(&This) -> bool;
+    count(&This, vswitch::policy::Direction, u64) -> ();
+}
 api! { Enforcement; enum {Off {}, On {}, Audit {}} }
 api! { Established; enum {Recheck {}, Keep {}} }
 api! { vswitch::policy::Found<'static>; struct {passed: Option<&Rule>, by: Match} }
 api! { Isolation; struct {policies: Vec<Arc<PolicyName>>, rules: Vec<Rule>} }
-api! { Judgement<'static>; struct {egress: Ruling, ingress: Ruling}
+api! { Judgement<'static>; struct {egress: DirectionVerdict, ingress: DirectionVerdict}
     passes(&This) -> bool;
 }
 api! { Match<'static>; enum {Rule {0: &Rule}, Isolated {}, Nothing {}} }
@@ -361,11 +506,6 @@ api! { RuleSet;
     find(&This, Traffic, IpAddr, &BitSet) -> vswitch::policy::Found;
 }
 api! { RuleSetSpec; struct {admin: Vec<Rule>, namespace: Option<Isolation>, baseline: Vec<Rule>} }
-api! { Ruling<'static>; struct {is_denied: bool, is_audited: bool, isolating: &[Arc<PolicyName>],
-    passed: Option<&Arc<RuleName>>, why: Why}
-    passes(&This) -> bool;
-    count(&This, vswitch::policy::Direction, u64) -> ();
-}
 api! { SelectorIx; struct {0: u32} }
 api! { Subject; struct {name: Arc<str>, selectors: Arc<BitSet>, egress: Option<Arc<RuleSet>>,
     ingress: Option<Arc<RuleSet>>, audit: bool}
@@ -395,6 +535,8 @@ api! { Context<'static>; struct {tables: &Tables, pool: &mut vswitch::frame::Poo
     count_dropped(&This, PortIx, Reason, u64) -> ();
 }
 api! { GsoFallback; struct {kind: GsoKind, since: Instant, next_try: Instant} }
+same! { vswitch::port::NodeIx, NodeIx }
+same! { vswitch::port::PortIx, PortIx }
 api! { trait Sink;
     send(&mut This, &mut Context, Frame) -> ();
     flush(&mut This, &mut Context) -> ();
@@ -421,6 +563,56 @@ api! { Urgency;
     note(&mut This, Instant) -> ();
     note_loss(&mut This, Duration, Instant) -> ();
     is_urgent(&This, Instant) -> bool;
+}
+api! { mod vswitch::runtime::engine;
+    ANSWER_TIMEOUT = Duration;
+}
+same! { vswitch::runtime::engine::Engine, Engine }
+same! { vswitch::runtime::engine::EngineError, EngineError }
+same! { vswitch::runtime::engine::LostSource, LostSource }
+same! { vswitch::runtime::engine::Port, vswitch::engine::Port }
+same! { vswitch::runtime::engine::TunnelPort, TunnelPort }
+same! { vswitch::runtime::engine::WorkerHealth, WorkerHealth }
+api! { mod vswitch::runtime::load;
+    REST_MAX = u8;
+    STREAK_MAX = Duration;
+    WINDOW = Duration;
+}
+same! { vswitch::runtime::load::Load, Load }
+api! { mod vswitch::runtime::queue;
+    SMALL_BYTES_MAX = usize;
+    SMALL_PACKETS_MAX = u64;
+    URGENT_FOR = Duration;
+    URGENT_PER_LOSS = u32;
+    is_bulky(&[Frame]) -> bool;
+}
+same! { vswitch::runtime::queue::Urgency, Urgency }
+api! { mod vswitch::runtime::slice;
+    SLICE = Duration;
+    URGENT_NICE = i32;
+}
+api! { vswitch::runtime::slice::Turn;
+    shorten() -> std::io::Result<This>;
+    is_urgent(&This) -> bool;
+    set_urgent(&mut This, bool) -> std::io::Result<()>;
+}
+api! { mod vswitch::runtime::spin;
+    AWAY_MAX = Duration;
+    GAP_MAX = Duration;
+    LOOK_MAX = Duration;
+    PATIENCE = u32;
+    PAYS_MAX = Duration;
+    SLEEPS_MAX = u32;
+}
+api! { Idle; enum {Look {}, Sleep {}} }
+api! { Spin;
+    new(Instant) -> This;
+    work(&mut This, Instant) -> ();
+    idle(&mut This, Instant) -> Idle;
+    back(&mut This, Instant, Instant) -> bool;
+}
+api! { mod vswitch::runtime::worker;
+    IDLE_MAX = Duration;
 }
 api! { mod vswitch::service;
     LOOPBACKS = [Loopback; 2];
@@ -500,12 +692,15 @@ api! { ServiceTable;
     services(&This) -> _;
     service(&This, &str, vswitch::service::Family) -> Option<&vswitch::service::Service>;
     edit(&This) -> ServiceTableBuilder;
+    addresses(&This) -> _;
     node_port(&This, vswitch::service::Family, u16, vswitch::service::Protocol) ->
         Option<&vswitch::service::Service>;
 }
 api! { ServiceTableBuilder;
     new(Vec<IpNetwork>) -> This;
     ranges(&mut This, Vec<IpNetwork>) -> &mut This;
+    load_balancer_pool(&mut This, &[IpNetwork]) -> &mut This;
+    holder(&This, &vswitch::service::ServicePort, &Frontend) -> Option<&str>;
     answered(&mut This, Vec<IpAddr>) -> &mut This;
     node_addresses(&mut This, Vec<IpAddr>) -> &mut This;
     set(&mut This, vswitch::service::ServicePort) -> Result<(), ServiceError>;
@@ -519,18 +714,9 @@ api! { mod vswitch::shape;
     RATE_MAX_BPS = u64;
     RATE_MIN_BPS = u64;
 }
-api! { Limits; struct {to_pod: Option<Rate>, from_pod: Option<Rate>}
-    is_none(&This) -> bool;
-}
-api! { Rate; struct {rate_bps: u64, burst_bits: u64} }
-api! { Shaper;
-    new(Limits) -> std::io::Result<This>;
-    set(&This, Limits) -> std::io::Result<()>;
-    limits(&This) -> Limits;
-    release(&This) -> std::io::Result<()>;
-    source(&This, Box<_>, Box<_>) -> std::io::Result<_>;
-    sink(&This, PortIx, Box<_>) -> _;
-}
+same! { vswitch::shape::Limits, Limits }
+same! { vswitch::shape::Rate, Rate }
+same! { vswitch::shape::Shaper, Shaper }
 api! { Arrival; struct {packets: Vec<Vec<u8>>} }
 api! { Clock;
     new() -> This;
@@ -557,6 +743,7 @@ api! { vswitch::sim::Host;
     take_arrivals(&mut This) -> Vec<Arrival>;
     is_sending(&This) -> bool;
     udp_bind(&mut This, u16) -> UdpHandle;
+    udp_bind_at(&mut This, SocketAddr) -> UdpHandle;
     udp_send(&mut This, UdpHandle, SocketAddr, &[u8]) -> bool;
     udp_receive(&mut This, UdpHandle) -> Option<(SocketAddr, Vec<u8>)>;
     udp_close(&mut This, UdpHandle) -> ();
@@ -603,7 +790,7 @@ api! { SwitchSim;
     forward_batch(&mut This, Instant, &mut Batch) -> ();
     take_foreign(&mut This) -> Vec<(NodeIx, Reason)>;
     receive(&mut This, Instant, NodeIx, &[u8]) -> ();
-    make_frame(&mut This, Ingress, &[u8]) -> Result<Frame, Reason>;
+    make_frame(&mut This, vswitch::frame::Ingress, &[u8]) -> Result<Frame, Reason>;
     send_wire(&mut This, fn(NodeIx, &[u8]) -> ()) -> ();
     take_wire(&mut This) -> Option<(NodeIx, Frame)>;
     sent(&mut This, Frame) -> ();
@@ -618,11 +805,7 @@ api! { mod vswitch::slice;
     SLICE = Duration;
     URGENT_NICE = i32;
 }
-api! { vswitch::slice::Turn;
-    shorten() -> std::io::Result<This>;
-    is_urgent(&This) -> bool;
-    set_urgent(&mut This, bool) -> std::io::Result<()>;
-}
+same! { vswitch::slice::Turn, vswitch::runtime::slice::Turn }
 api! { mod vswitch::spin;
     AWAY_MAX = Duration;
     GAP_MAX = Duration;
@@ -631,25 +814,19 @@ api! { mod vswitch::spin;
     PAYS_MAX = Duration;
     SLEEPS_MAX = u32;
 }
-api! { Idle; enum {Look {}, Sleep {}} }
-api! { Spin;
-    new(Instant) -> This;
-    work(&mut This, Instant) -> ();
-    idle(&mut This, Instant) -> Idle;
-    back(&mut This, Instant, Instant) -> bool;
-}
-api! { Switch;
-    new(&vswitch::config::Config, Instant) -> This;
-    with_flows(&vswitch::config::Config, Instant, Arc<FlowTable>) -> This;
-    forward(&mut This, &mut Context, Instant, &mut Batch, &mut Vec<(Egress, Frame)>) -> ();
-    take_foreign(&mut This) -> _;
-    flows(&This) -> &Arc<FlowTable>;
-}
+same! { vswitch::spin::Idle, Idle }
+same! { vswitch::spin::Spin, Spin }
+same! { vswitch::switch::Switch, Switch }
 api! { mod vswitch::tables;
+    OBSERVERS_MAX = usize;
     ROUTER_V4 = Ipv4Addr;
     ROUTER_V6 = Ipv6Addr;
 }
 api! { Awaited; enum {Nobody {}, Nodes {}, All {}} }
+api! { Guest;
+    new(&str, &[String]) -> This;
+}
+api! { LinkLocal; enum {None {}, Assigned {0: BTreeSet<Ipv4Addr>}, All {}; _} }
 api! { Masquerade; struct {v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>}
     for_family_of(This, IpAddr) -> Option<IpAddr>;
 }
@@ -663,12 +840,23 @@ api! { vswitch::tables::PortKind; enum {Pod {}, Host {}} }
 api! { vswitch::tables::Route; enum {Port {0: PortIx}, Node {0: NodeIx}, Host {}, Router {}, Nobody
     {}, Outside {}} }
 api! { Tables; struct {generation: u64, node: vswitch::tables::Node; ..}
+    with_guests(This, Vec<(PortIx, Guest)>) -> This;
+    with_prefixes(This, Vec<(IpNetwork, Egress)>) -> This;
+    is_in_routed_prefix(&This, IpAddr) -> bool;
+    with_absent(This, Vec<IpNetwork>) -> This;
+    with_link_local(This, LinkLocal) -> This;
+    with_host_addresses(This, BTreeSet<IpAddr>) -> This;
+    with_observers(This, Vec<Arc<Observer>>) -> This;
+    with_segment_port(This, Option<u16>) -> This;
+    with_source_validation(This, bool) -> This;
     route(&This, IpAddr) -> vswitch::tables::Route;
     port(&This, PortIx) -> Option<&PortEntry>;
     ports(&This) -> _;
     peer(&This, NodeIx) -> Option<&Peer>;
     peers(&This) -> &[Peer];
     peer_by_underlay(&This, IpAddr) -> Option<NodeIx>;
+    peer_by_vtep(&This, vswitch::mac::Mac) -> Option<NodeIx>;
+    is_gated(&This, PortIx) -> bool;
     services(&This) -> &ServiceTable;
     masquerade(&This) -> Masquerade;
     may_be_service(&This, IpAddr) -> bool;
@@ -688,21 +876,9 @@ api! { TablesBuilder;
     policies(&mut This, Arc<PolicyTable>, Established) -> &mut This;
     build(This) -> Tables;
 }
-api! { Offloads; struct {checksum: bool, tcp: bool, udp: bool} }
-api! { Tap;
-    open(&str) -> Result<This, TapError>;
-    name(&This) -> &str;
-    offloads(&This) -> Offloads;
-    gso_refused(&This) -> u64;
-    gso_fallbacks(&This) -> Vec<GsoFallback>;
-    chains_refused(&This, GsoKind) -> u64;
-    chain_fallbacks(&This) -> Vec<GsoFallback>;
-    source(&This, PortIx) -> _;
-    sink(&This, PortIx, LongFrames) -> _;
-    delete(This) -> std::io::Result<()>;
-}
-api! { TapError; enum {Name {0: String}, OpenDevice {0: std::io::Error}, Attach {name: String,
-    source: std::io::Error}, Set {what: &str, name: String, source: std::io::Error}; _} }
+same! { vswitch::tap::Offloads, Offloads }
+same! { vswitch::tap::Tap, Tap }
+same! { vswitch::tap::TapError, TapError }
 api! { Egress; enum {Port {0: PortIx}, Node {0: NodeIx}} }
 api! { Reason; enum {Malformed {}, EtherType {}, VlanTagged {}, Spoofed {}, NotForRouter {},
     Multicast {}, Martian {}, NeighborIgnored {}, DhcpIgnored {}, TtlExpired {}, NoSuchAddress {},
@@ -722,19 +898,9 @@ api! { vswitch::verdict::Verdict; enum {Forward {0: Egress}, Answered {}, Drop {
 api! { mod vswitch::veth;
     RECEIVE_BUFFER = usize;
 }
-api! { Veth;
-    open(&str) -> Result<This, VethError>;
-    name(&This) -> &str;
-    gso_refused(&This) -> u64;
-    gso_fallbacks(&This) -> Vec<GsoFallback>;
-    take_drops(&This) -> std::io::Result<u64>;
-    receive_buffer(&This) -> std::io::Result<usize>;
-    grow_receive_buffer(&This) -> std::io::Result<()>;
-    source(&This, PortIx) -> _;
-    sink(&This, PortIx) -> _;
-}
-api! { VethError; enum {NotFound {0: String}, OpenSocket {0: std::io::Error}, Set {what: &str, name:
-    String, source: std::io::Error}; _} }
+same! { vswitch::veth::PacketBuffers, PacketBuffers }
+same! { vswitch::veth::Veth, Veth }
+same! { vswitch::veth::VethError, VethError }
 api! { mod vswitch::wire;
     ETHERNET_LEN = usize;
     decrement_ttl(&mut [u8]) -> ();
@@ -747,10 +913,11 @@ api! { Headers; struct {destination: vswitch::mac::Mac, source: vswitch::mac::Ma
     vswitch::wire::Network} }
 api! { vswitch::wire::Ip; struct {source: IpAddr, destination: IpAddr, ttl: u8, traffic_class: u8,
     len: usize, fragment: Fragment, dont_fragment: bool, protocol: u8, transport_offset: usize,
-    transport: Transport} }
+    transport: vswitch::wire::Transport} }
 api! { vswitch::wire::Network; enum {Arp {}, Ip {0: vswitch::wire::Ip}} }
-api! { Transport; enum {Tcp {source: u16, destination: u16, header_len: usize}, Udp {source: u16,
-    destination: u16}, Sctp {source: u16, destination: u16}, Icmp {kind: u8, code: u8}, Other {}} }
+api! { vswitch::wire::Transport; enum {Tcp {source: u16, destination: u16, header_len: usize}, Udp
+    {source: u16, destination: u16}, Sctp {source: u16, destination: u16}, Icmp {kind: u8, code:
+    u8}, Other {}} }
 api! { mod vswitch::wire::arp;
     REPLY = u16;
     REQUEST = u16;
@@ -759,7 +926,7 @@ api! { mod vswitch::wire::arp;
 api! { Packet; struct {hardware: _, protocol: _, hardware_len: u8, protocol_len: u8, operation: _,
     sender_mac: [u8; 6], sender: [u8; 4], target_mac: [u8; 6], target: [u8; 4]} }
 api! { mod vswitch::wire::checksum;
-    checksum_offset(Transport) -> Option<usize>;
+    checksum_offset(vswitch::wire::Transport) -> Option<usize>;
     complete(&mut Frame) -> Result<(), Reason>;
     complete_partial(&mut [u8], u16, u16) -> Result<(), Reason>;
     internet(&[u8]) -> u16;

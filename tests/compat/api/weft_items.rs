@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `weft`.
 //!
-//! Generated from release 0.1.0 by `generate.py`. Do not edit.
+//! Generated from release 0.1.1 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
@@ -13,6 +13,7 @@ api! { mod weft::admin;
         std::io::Result<()>;
 }
 api! { mod weft::admin::api;
+    HAND_OVER_PATH = &str;
     INSECURE = &str;
 }
 api! { ApiServerStatus; struct {server: String, synced: bool, stale_s: Option<u64>, remembered:
@@ -25,8 +26,7 @@ api! { CountersReport; struct {received: u64, originated: u64, delivered: u64, a
 api! { ErrorBody; struct {error: String} }
 api! { ExceptionStatus; struct {address: IpAddr, node: String, node_id: String, leads_there: bool,
     holder: Option<String>} }
-api! { FallbackCount; struct {name: CapabilityName, at: weft::admin::capability::Place, count: u64}
-    }
+api! { FallbackCount; struct {name: CapabilityName, at: CapabilityScope, count: u64} }
 api! { HostPortStatus; struct {protocol: conf::cluster::Protocol, host_ip: Option<IpAddr>,
     host_port: u16, container_port: u16, problem: Option<String>} }
 api! { KernelDropped; struct {tunnel: u64, host: u64, ports: u64} }
@@ -35,6 +35,7 @@ api! { LeaseHolding; enum {Held {}, Claiming {}, Losing {}, Reserved {}}
 }
 api! { LeasePhase; enum {Waiting {}, Claiming {}, Returning {}, Held {}, Blocked {}, Exhausted {},
     Suspended {}, Left {}}
+    may_reach_peers(This) -> bool;
     is_at_home(This) -> bool;
     name(This) -> &str;
 }
@@ -71,6 +72,7 @@ api! { weft::admin::api::Problem; struct {topic: ProblemTopic, text: String} }
 api! { ProblemTopic; enum {Underlay {}, Tunnel {}, Gossip {}, Storage {}, Lease {}, Host {},
     Masquerade {}, Sysctl {}, Pod {}, Tables {}, Conflict {}, Objects {}, Kubernetes {}, Path {},
     Data {}, Dns {}, Keys {}, Addresses {}} }
+same! { weft::admin::api::RejectedSender, Offender }
 api! { Status; struct {version: String, network: String, secondary: bool, name: String, node_id:
     String, underlay: Option<IpAddr>, underlay_mtu: Option<u16>, pod_mtu: Option<u16>, vtep_mac:
     vswitch::mac::Mac, leases: Vec<IpNetwork>, lease_state: LeasePhase, addresses: Vec<PoolStatus>,
@@ -78,38 +80,70 @@ api! { Status; struct {version: String, network: String, secondary: bool, name: 
     u64, pods: usize, objects: conf::source::manifests::Counts, api_server: Option<ApiServerStatus>,
     uptime_s: u64, ready: bool, problems: Vec<weft::admin::api::Problem>, capabilities:
     Vec<Capability>} }
-api! { Capability; struct {name: CapabilityName, at: weft::admin::capability::Place, port:
-    Option<String>, on: bool, value: Option<String>, reason: Option<String>, remedy: Option<String>,
-    since_s: u64, next_try_s: Option<u64>} }
+api! { BgpSession; struct {router: SocketAddr, asn: u32, established: bool, since_s: u64, announced:
+    usize, graceful_restart: bool, error: Option<String>; ..} }
+api! { BgpStatus; struct {sessions: Vec<BgpSession>, routes: Vec<IpNetwork>, kernel_table:
+    Option<u32>; ..} }
+api! { Capability; struct {name: CapabilityName, at: CapabilityScope, port: Option<String>, on:
+    bool, value: Option<String>, reason: Option<String>, remedy: Option<String>, since_s: u64,
+    next_try_s: Option<u64>} }
 api! { CapabilityName; enum {UdpGro {}, UdpGso {}, UdpGso128 {}, ReceiveBuffer {}, SendBuffer {},
     TapChecksum {}, TapTso {}, TapUso {}, GsoWrite {}, BigTcpV4 {}, BigTcpV6 {}}
     ALL = &[This];
     as_str(This) -> &str;
     describe(This) -> &str;
 }
-api! { weft::admin::capability::Place; enum {Tunnel {}, Host {}, Port {}}
+api! { CapabilityScope; enum {Tunnel {}, Host {}, Port {}}
     ALL = [This; 3];
     as_str(This) -> &str;
 }
+same! { weft::admin::api::capability::Place, CapabilityScope }
+api! { EncryptionStatus; struct {mode: EncryptionMode, links: BTreeMap<String, LinkStatus>, dropped:
+    BTreeMap<String, u64>; ..} }
+api! { LinkState; enum {Plaintext {}, Handshake {}, Encrypted {}, Blocked {}; _}
+    name(This) -> &str;
+}
+api! { LinkStatus; struct {state: LinkState, session_age_s: Option<u64>; ..} }
+api! { FastPathStatus; struct {mode: FastPathMode, active: bool, reason: Option<String>, pods:
+    usize, flows: usize, packets: u64, direct_packets: u64, direct_nodes: Vec<String>; ..} }
 api! { HeldAddress; struct {address: IpAddr, container_id: String, ifname: String, network: String,
     namespace: Option<String>, name: Option<String>, since_s: u64, outside_lease: bool, alive: bool}
     }
 api! { IpamPool; struct {prefix: IpNetwork, used: u64, resting: u64, free: u64, low: bool} }
 api! { IpamReport; struct {pools: Vec<IpamPool>, held: Vec<HeldAddress>, resting:
-    Vec<RestingAddress>, kept: Vec<KeptAddress>, excluded: Vec<IpNetwork>, reuse_delay_s: u64,
+    Vec<QuarantinedAddress>, kept: Vec<KeptAddress>, excluded: Vec<IpNetwork>, reuse_delay_s: u64,
     shortened: u64} }
 api! { KeptAddress; struct {address: IpAddr, namespace: String, name: String, ifname: String,
     since_s: u64} }
+api! { QuarantinedAddress; struct {address: IpAddr, container_id: String, ifname: String, namespace:
+    Option<String>, name: Option<String>, since_s: u64, free_in_s: u64} }
 api! { ReleaseRequest; struct {address: IpAddr, force: bool} }
 api! { Released; struct {address: IpAddr, holder: Option<String>} }
-api! { RestingAddress; struct {address: IpAddr, container_id: String, ifname: String, namespace:
-    Option<String>, name: Option<String>, since_s: u64, free_in_s: u64} }
-api! { mod weft::admin::metrics;
-    encode(weft::admin::metrics::Report) -> Result<String, std::fmt::Error>;
+same! { weft::admin::api::ipam::RestingAddress, QuarantinedAddress }
+api! { CaptureLine; enum {Packet {time_us: u64, len: usize, data: String, hop: Box<Hop>}, Missed
+    {missed: u64}; _} }
+api! { CaptureQuery; struct {pod: Option<String>, address: Option<IpNetwork>, port: Option<u16>,
+    dropped: bool, snaplen: Option<u32>; ..} }
+api! { Hop; struct {from: String, to: Option<String>, dropped: Option<String>, before:
+    Option<[SocketAddr; 2]>, after: Option<[SocketAddr; 2]>, has_policy: bool; ..} }
+api! { weft::admin::api::observe::Trace; struct {protocol: String, ends: [SocketAddr; 2], request:
+    Vec<(String, Hop)>, reply: Vec<(String, Hop)>, policies: BTreeMap<String, String>, silent_nodes:
+    Vec<String>, result: String, success: bool; ..} }
+api! { DirectionStatus; struct {rules: Vec<RuleStatus>, denied: u64} }
+api! { PolicyStatus; struct {kind: String, namespace: String, name: String, tier: String, priority:
+    Option<u16>, pods: Vec<String>, ingress: Option<DirectionStatus>, egress:
+    Option<DirectionStatus>}
+    title(&This) -> String;
+    unused(&This) -> Vec<String>;
 }
-api! { weft::admin::metrics::Report; struct {status: Status, nodes: Vec<NodeStatus>, pods:
-    Vec<PodStatus>, counters: CountersReport, pod_numbers: PodNumbers, dns: Option<DnsStatus>,
-    policies: PoliciesReport, ipam: IpamReport} }
+api! { RuleStatus; struct {name: Option<String>, action: String, matched: u64, denied: u64} }
+api! { AddedPort; enum {Routed {0: Box<PodStatus>}, Member {0: SegmentStatus}; _} }
+api! { LearnedMac; struct {mac: vswitch::mac::Mac, vlan: u16, at: String, idle_s: u64; ..} }
+api! { PortSpec; struct {device: String, mac: Option<vswitch::mac::Mac>, create_for: Option<u32>,
+    name: Option<String>, namespace: Option<String>, labels: BTreeMap<String, String>, addresses:
+    Vec<IpAddr>, prefixes: Vec<IpNetwork>, segment: Option<String>; ..} }
+api! { SegmentStatus; struct {name: String, vni: u32, members: Vec<String>, nodes: Vec<String>,
+    macs: Vec<LearnedMac>, forwarded: u64, dropped: BTreeMap<String, u64>; ..} }
 api! { EndpointStatus; struct {service: String, protocol: Option<conf::cluster::Protocol>, address:
     IpAddr, port: Option<u16>, pod: Option<String>, node: Option<String>, zone: Option<String>,
     ready: bool, serving: bool, terminating: bool, flows: u32} }
@@ -125,6 +159,65 @@ api! { ServiceStatus; struct {namespace: String, name: String, kind: ServiceType
     cluster_ips: Vec<IpAddr>, external_ips: Vec<IpAddr>, external_name: Option<String>, ports:
     Vec<ServicePortStatus>, ready: usize, endpoints: usize, refused: Option<String>, problems:
     Vec<String>} }
+same! { weft::admin::capability::Capability, Capability }
+same! { weft::admin::capability::CapabilityName, CapabilityName }
+same! { weft::admin::capability::CapabilityScope, CapabilityScope }
+same! { weft::admin::capability::Place, CapabilityScope }
+api! { Admin;
+    new(PathBuf) -> This;
+    socket(&This) -> &std::path::Path;
+    status(&This) -> anyhow::Result<Status>;
+    fast_path(&This) -> anyhow::Result<FastPathStatus>;
+    nodes(&This) -> anyhow::Result<Vec<NodeStatus>>;
+    leases(&This) -> anyhow::Result<LeasesReport>;
+    watch(&This, fn() -> (), fn(EventRecord) -> std::ops::ControlFlow<()>) -> anyhow::Result<()>;
+    pods(&This) -> anyhow::Result<Vec<PodStatus>>;
+    map_pods(&This) -> anyhow::Result<Vec<MapPod>>;
+    ipam(&This) -> anyhow::Result<IpamReport>;
+    release_address(&This, &ReleaseRequest) -> anyhow::Result<Released>;
+    counters(&This) -> anyhow::Result<CountersReport>;
+    dns(&This) -> anyhow::Result<Option<DnsStatus>>;
+    dns_log(&This, Option<&str>, fn() -> (), fn(LogLine) -> std::ops::ControlFlow<()>) ->
+        anyhow::Result<()>;
+    dns_query(&This, &str, &str, Option<&str>) -> anyhow::Result<DnsAnswer>;
+    explain(&This, &Query) -> anyhow::Result<Explained>;
+    services(&This) -> anyhow::Result<Vec<ServiceStatus>>;
+    endpoints(&This) -> anyhow::Result<Vec<EndpointStatus>>;
+    flows(&This, &FlowsQuery) -> anyhow::Result<FlowsReport>;
+    objects(&This) -> anyhow::Result<Listing>;
+    policy_list(&This) -> anyhow::Result<Vec<PolicyStatus>>;
+    policy_matrix(&This, &weft::policy::matrix::Probe) -> anyhow::Result<Matrix>;
+    policies(&This) -> anyhow::Result<PoliciesReport>;
+    add_port(&This, &PortRequest) -> anyhow::Result<PodStatus>;
+    add_port_with(&This, &PortSpec) -> anyhow::Result<AddedPort>;
+    encryption(&This) -> anyhow::Result<EncryptionStatus>;
+    bgp(&This) -> anyhow::Result<BgpStatus>;
+    segments(&This) -> anyhow::Result<Vec<SegmentStatus>>;
+    capture(&This, &CaptureQuery, fn(CaptureLine) -> std::ops::ControlFlow<()>) ->
+        anyhow::Result<()>;
+    trace(&This, &Query) -> anyhow::Result<weft::admin::api::observe::Trace>;
+    remove_port(&This, &str) -> anyhow::Result<()>;
+}
+same! { weft::admin::ipam::HeldAddress, HeldAddress }
+same! { weft::admin::ipam::IpamPool, IpamPool }
+same! { weft::admin::ipam::IpamReport, IpamReport }
+same! { weft::admin::ipam::KeptAddress, KeptAddress }
+same! { weft::admin::ipam::QuarantinedAddress, QuarantinedAddress }
+same! { weft::admin::ipam::ReleaseRequest, ReleaseRequest }
+same! { weft::admin::ipam::Released, Released }
+same! { weft::admin::ipam::RestingAddress, QuarantinedAddress }
+api! { mod weft::admin::metrics;
+    encode(weft::admin::metrics::Report) -> Result<String, std::fmt::Error>;
+}
+api! { weft::admin::metrics::Report; struct {status: Status, nodes: Vec<NodeStatus>, pods:
+    Vec<PodStatus>, counters: CountersReport, pod_numbers: PodNumbers, dns: Option<DnsStatus>,
+    policies: PoliciesReport, ipam: IpamReport} }
+same! { weft::admin::services::EndpointStatus, EndpointStatus }
+same! { weft::admin::services::FlowStatus, FlowStatus }
+same! { weft::admin::services::FlowsQuery, FlowsQuery }
+same! { weft::admin::services::FlowsReport, FlowsReport }
+same! { weft::admin::services::ServicePortStatus, ServicePortStatus }
+same! { weft::admin::services::ServiceStatus, ServiceStatus }
 api! { mod weft::announce;
     rank(IpAddr, &BTreeSet<NodeId>) -> Vec<NodeId>;
     run(NodeId, tokio::sync::watch::Receiver<Arc<weft::announce::Plan>>,
@@ -135,6 +228,73 @@ api! { weft::announce::Report; struct {holders: BTreeMap<IpAddr, Option<NodeId>>
     Option<String>} }
 api! { Wanted; struct {nodes: BTreeMap<NodeId, IpAddr>, addresses: BTreeMap<IpAddr,
     BTreeSet<NodeId>>} }
+api! { mod weft::api;
+    HAND_OVER_PATH = &str;
+    INSECURE = &str;
+}
+same! { weft::api::ApiServerStatus, ApiServerStatus }
+same! { weft::api::ConflictStatus, ConflictStatus }
+same! { weft::api::CountersReport, CountersReport }
+same! { weft::api::ErrorBody, ErrorBody }
+same! { weft::api::ExceptionStatus, ExceptionStatus }
+same! { weft::api::FallbackCount, FallbackCount }
+same! { weft::api::HostPortStatus, HostPortStatus }
+same! { weft::api::KernelDropped, KernelDropped }
+same! { weft::api::LeaseHolding, LeaseHolding }
+same! { weft::api::LeasePhase, LeasePhase }
+same! { weft::api::LeaseStatus, LeaseStatus }
+same! { weft::api::LeasesReport, LeasesReport }
+same! { weft::api::MapPod, MapPod }
+same! { weft::api::NodeStatus, NodeStatus }
+same! { weft::api::Offender, Offender }
+same! { weft::api::PathStatus, PathStatus }
+same! { weft::api::PodStatus, PodStatus }
+same! { weft::api::PoliciesReport, PoliciesReport }
+same! { weft::api::PolicyCounts, weft::admin::api::PolicyCounts }
+same! { weft::api::PolicyEnforcement, PolicyEnforcement }
+same! { weft::api::PolicyRuleCounts, PolicyRuleCounts }
+same! { weft::api::PoolStatus, PoolStatus }
+same! { weft::api::PortRequest, PortRequest }
+same! { weft::api::ProbesReport, ProbesReport }
+same! { weft::api::Problem, weft::admin::api::Problem }
+same! { weft::api::ProblemTopic, ProblemTopic }
+same! { weft::api::RejectedSender, Offender }
+same! { weft::api::Status, Status }
+same! { weft::api::bgp::BgpSession, BgpSession }
+same! { weft::api::bgp::BgpStatus, BgpStatus }
+same! { weft::api::capability::Capability, Capability }
+same! { weft::api::capability::CapabilityName, CapabilityName }
+same! { weft::api::capability::CapabilityScope, CapabilityScope }
+same! { weft::api::capability::Place, CapabilityScope }
+same! { weft::api::encryption::EncryptionStatus, EncryptionStatus }
+same! { weft::api::encryption::LinkState, LinkState }
+same! { weft::api::encryption::LinkStatus, LinkStatus }
+same! { weft::api::fast_path::FastPathStatus, FastPathStatus }
+same! { weft::api::ipam::HeldAddress, HeldAddress }
+same! { weft::api::ipam::IpamPool, IpamPool }
+same! { weft::api::ipam::IpamReport, IpamReport }
+same! { weft::api::ipam::KeptAddress, KeptAddress }
+same! { weft::api::ipam::QuarantinedAddress, QuarantinedAddress }
+same! { weft::api::ipam::ReleaseRequest, ReleaseRequest }
+same! { weft::api::ipam::Released, Released }
+same! { weft::api::ipam::RestingAddress, QuarantinedAddress }
+same! { weft::api::observe::CaptureLine, CaptureLine }
+same! { weft::api::observe::CaptureQuery, CaptureQuery }
+same! { weft::api::observe::Hop, Hop }
+same! { weft::api::observe::Trace, weft::admin::api::observe::Trace }
+same! { weft::api::policy::DirectionStatus, DirectionStatus }
+same! { weft::api::policy::PolicyStatus, PolicyStatus }
+same! { weft::api::policy::RuleStatus, RuleStatus }
+same! { weft::api::ports::AddedPort, AddedPort }
+same! { weft::api::ports::LearnedMac, LearnedMac }
+same! { weft::api::ports::PortSpec, PortSpec }
+same! { weft::api::ports::SegmentStatus, SegmentStatus }
+same! { weft::api::services::EndpointStatus, EndpointStatus }
+same! { weft::api::services::FlowStatus, FlowStatus }
+same! { weft::api::services::FlowsQuery, FlowsQuery }
+same! { weft::api::services::FlowsReport, FlowsReport }
+same! { weft::api::services::ServicePortStatus, ServicePortStatus }
+same! { weft::api::services::ServiceStatus, ServiceStatus }
 api! { mod weft::bench;
     DEFAULT_PORT = u16;
     DURATION_MAX = Duration;
@@ -157,79 +317,176 @@ api! { Server;
 api! { Test; enum {TcpThroughput {streams: u16, direction: weft::bench::Direction}, UdpRate
     {payload: u16, flows: u16}, RoundTrip {protocol: weft::bench::Protocol, payload: u16},
     ConnectRate {parallel: u16}} }
+api! { Local; struct {config: BgpConfig, id: Ipv4Addr, next_hops: Vec<IpAddr>, has_restarted: bool}
+    }
+api! { Session;
+    new(Local, u32, Instant) -> anyhow::Result<This>;
+    take_output(&mut This) -> _;
+    receive(&mut This, &[u8], Instant) -> anyhow::Result<()>;
+    poll(&mut This, &BTreeSet<IpNetwork>, Instant) -> anyhow::Result<()>;
+}
 api! { mod weft::cli;
     main() -> std::process::ExitCode;
 }
+api! { mod weft::compile;
+    compile(Inputs) -> (Tables, usize);
+}
+api! { Inputs; struct {generation: u64, node: vswitch::tables::Node, ranges: Vec<IpNetwork>,
+    awaited: Awaited, host_mtu: Option<u16>, pods: Vec<weft::compile::Pod>, peers: Vec<Peer>,
+    services: Arc<ServiceTable>, policies: Arc<PolicyTable>, established: Established} }
+api! { weft::compile::Pod; struct {port: PortIx, mac: vswitch::mac::Mac, mtu: u16, addresses:
+    Vec<IpAddr>, is_pod: bool} }
+api! { mod weft::compile::endpoints;
+    port_name(&conf::cluster::Service, &conf::cluster::ServicePort) -> String;
+    service_ports(&ServiceView, &NodeContext) -> Vec<vswitch::service::ServicePort>;
+}
+api! { NodeContext; struct {node: Arc<str>, zone: Option<Arc<str>>, balancing: Balancing} }
+same! { weft::compile::endpoints::Place, NodeContext }
+api! { Exposed; enum {NodePort {0: vswitch::service::Family, 1: vswitch::service::Protocol, 2: u16},
+    Port {0: IpAddr, 1: vswitch::service::Protocol, 2: u16}, Address {0: IpAddr}} }
+api! { Exposure;
+    iter(&This) -> _;
+    holds(&This, Exposed) -> bool;
+    take_changed(&mut This) -> BTreeSet<Exposed>;
+}
+api! { Facts;
+    new(&str, Instant) -> This;
+    set_own(&mut This, std::iter::Empty<&LocalPod>, Instant) -> Vec<conf::cluster::Change>;
+    set_nodes(&mut This, &SubnetMap) -> Vec<conf::cluster::Change>;
+    set_pods(&mut This, Arc<PodMap>) -> Vec<conf::cluster::Change>;
+}
+api! { weft::compile::host_ports::HostPort; struct {address: Option<IpAddr>, protocol:
+    vswitch::service::Protocol, port: u16, target: (IpAddr, u16)}
+    of_pod(Option<IpAddr>, vswitch::service::Protocol, (u16, u16), &[IpAddr]) -> Result<Vec<This>,
+        HostPortError>;
+}
+api! { HostPortError; enum {Taken {protocol: vswitch::service::Protocol, port: u16, place: String,
+    holder: String}, Reserved {protocol: vswitch::service::Protocol, port: u16, purpose: &str},
+    Address {0: IpAddr}, Guarded {address: IpAddr, range: IpNetwork}, Foreign {0: IpAddr}, Family
+    {address: IpAddr, target: IpAddr}, NoFamily {0: IpAddr}, Secondary {0: String}, Protocol {0:
+    u8}, Zero {}; _} }
+api! { Owner; struct {id: String, name: String} }
+api! { mod weft::compile::policies;
+    protocol_of(conf::cluster::Protocol) -> vswitch::service::Protocol;
+}
+api! { Miss; struct {policy: String, rule: u32, peer: bool, port: bool} }
+api! { Mode; struct {enforcement: Enforcement, audited: BTreeSet<Arc<str>>} }
+api! { weft::compile::policies::PolicyCounts; struct {pods: usize, policies: usize, selectors:
+    usize, rule_sets: usize} }
+api! { PolicyTables;
+    list(&This, &ClusterState) -> Vec<PolicyStatus>;
+    misses(&This, &ObjectName, vswitch::policy::Direction, IpAddr, Traffic) -> Vec<Miss>;
+    new(Scope, Mode) -> This;
+    of(&ClusterState, Scope) -> This;
+    apply_all(&mut This, &ClusterState) -> Arc<PolicyTable>;
+    take_up_all(&mut This, &ClusterState) -> Arc<PolicyTable>;
+    table(&This) -> &PolicyTable;
+    counts(&This) -> weft::compile::policies::PolicyCounts;
+    update(&mut This, &ClusterState, &Delta) -> Arc<PolicyTable>;
+}
+api! { Scope; enum {All {}, Pods {0: BTreeSet<ObjectName>}} }
+api! { mod weft::compile::ranges;
+    of_services(&NodeConfig, &ClusterState) -> (Vec<IpNetwork>, Option<String>);
+    underlay_problem(&[IpNetwork], IpAddr) -> Option<String>;
+}
+api! { ServiceTables;
+    new(NodeContext, &[IpNetwork], &[IpNetwork], Vec<IpAddr>) -> This;
+    with_reserved(This, Vec<Reserved>) -> This;
+    ranges(&This) -> &[IpNetwork];
+    set_ranges(&mut This, &ClusterState, Vec<IpNetwork>, &[IpNetwork]) -> Option<Arc<ServiceTable>>;
+    names(&This) -> &[IpAddr];
+    set_names(&mut This, &ClusterState, Vec<IpAddr>) -> Arc<ServiceTable>;
+    exposure(&mut This) -> &mut Exposure;
+    node_addresses(&This) -> &[IpAddr];
+    problems(&This) -> _;
+    update(&mut This, &ClusterState, &BTreeSet<ObjectName>, Vec<IpAddr>) -> Arc<ServiceTable>;
+    check_host_ports(&This, &Owner, &[weft::compile::host_ports::HostPort]) -> Result<(),
+        HostPortError>;
+    set_host_ports(&mut This, &ClusterState, &Owner, Vec<weft::compile::host_ports::HostPort>) ->
+        Result<Arc<ServiceTable>, HostPortError>;
+    restore_host_ports(&mut This, &ClusterState, &Owner, Vec<weft::compile::host_ports::HostPort>)
+        -> Arc<ServiceTable>;
+    take_up_host_ports(&mut This, &ClusterState, &Owner, Vec<weft::compile::host_ports::HostPort>)
+        -> Arc<ServiceTable>;
+    unserved_host_ports(&This, &str) -> Vec<(weft::compile::host_ports::HostPort, String)>;
+    host_ports_of(&This, &str) -> &[weft::compile::host_ports::HostPort];
+}
 api! { AttachError; enum {Ipam {0: ipam::Error}, TooManyPorts {0: u16}, NoLease {0: String},
-    RangeExhausted {0: String}, NoUnderlay {}, Device {0: DeviceError}, Link {0: LinkError}, Told
-    {0: overlay::pods::PodError}, HostPort {0: HostPortError}, Addresses {0: overlay::error::Error},
-    Engine {0: EngineError}, UnknownDevice {0: String}, IsPod {0: Attachment}, NotUnicast {0:
-    vswitch::mac::Mac}, OwnMac {0: vswitch::mac::Mac}, OtherMac {device: String, mac:
-    vswitch::mac::Mac}; _} }
+    RangeExhausted {0: String}, NoUnderlay {}, MtuTooSmall {0: String}, Device {0: DeviceError},
+    Link {0: LinkError}, Told {0: overlay::pods::PodError}, HostPort {0: HostPortError}, Addresses
+    {0: overlay::error::Error}, Engine {0: EngineError}, UnknownDevice {0: String}, IsPod {0:
+    Attachment}, NotUnicast {0: vswitch::mac::Mac}, OwnMac {0: vswitch::mac::Mac}, OtherMac {device:
+    String, mac: vswitch::mac::Mac}; _} }
 api! { Control;
-    take_stock(&mut This) -> Result<(), AttachError>;
-    reattach(&mut This) -> ();
+    release_address(&mut This, IpAddr, bool) -> Result<Released, ReleaseError>;
     attach_device(&mut This, &str, vswitch::mac::Mac) -> Result<PodStatus, AttachError>;
     detach_device(&mut This, &str) -> Result<(), AttachError>;
-    plans(&This) -> tokio::sync::watch::Receiver<Arc<weft::announce::Plan>>;
-    health_checks(&This) -> tokio::sync::watch::Receiver<HealthChecks>;
-    set_announced(&mut This, weft::announce::Report) -> ();
     cni(&mut This, &CniRequest) -> CniResponse;
-    policies(&This) -> PoliciesReport;
-    holdings(&mut This) -> Holdings;
+    fast_path_status(&This) -> FastPathStatus;
+    repair(&mut This) -> ();
+    collect_reports(&mut This) -> ();
+    recover_allocations(&mut This) -> Result<(), AttachError>;
+    take_stock(&mut This) -> Result<(), AttachError>;
+    reattach(&mut This) -> ();
+    new(Arc<NodeConfig>, weft::control::Identity, Ipam) -> anyhow::Result<This>;
+    with_settings(conf::Settings, weft::control::Identity, Ipam) -> anyhow::Result<This>;
+    take_paths(&mut This) -> Option<(PathMonitor, _)>;
+    saved_flows(&This) -> SavedFlows;
+    resume_flows(&This) -> ();
+    tidy_flows(&This) -> ();
+    health(&mut This) -> Result<(), String>;
+    stop(This) -> anyhow::Result<Ipam>;
+    set_map(&mut This, Arc<SubnetMap>) -> ();
     set_lease(&mut This, HeldLease) -> ();
     set_no_lease(&mut This, LeasePhase, Option<String>) -> ();
     set_lease_config(&mut This, Arc<NodeConfig>) -> ();
-    ipam(&This) -> IpamReport;
-    release_address(&mut This, IpAddr, bool) -> Result<Released, ReleaseError>;
-    leases_report(&This) -> LeasesReport;
-    told_pods(&This) -> tokio::sync::watch::Receiver<Vec<LocalPod>>;
-    set_pods(&mut This, Arc<PodMap>) -> ();
-    set_pods_learned(&mut This, Ages) -> ();
-    map_pods(&This) -> MapPods;
-    pod_numbers(&This) -> PodNumbers;
-    tell_pods(&mut This) -> ();
-    dns(&This) -> Option<&Arc<Resolver>>;
-    dns_status(&This) -> Option<DnsStatus>;
-    dns_addresses(&This) -> tokio::sync::watch::Receiver<Vec<IpAddr>>;
-    cluster(&This) -> SharedCluster;
+    set_underlay(&mut This, Underlay) -> anyhow::Result<()>;
+    apply_path_event(&mut This, NodeId, Finding) -> ();
+    take_up_finding(&mut This, NodeId, Finding) -> ();
+    holdings(&mut This) -> Holdings;
+    set_services(&mut This, Arc<ServiceTable>) -> ();
     set_directory(&mut This, SharedDirectory, Update) -> ();
+    update_objects(&mut This, Update) -> ();
     set_kubernetes(&mut This, SharedObjects) -> ();
     update_kubernetes(&mut This, Update) -> ();
     restore_kubernetes(&mut This, Snapshot) -> ();
-    update_objects(&mut This, Update) -> ();
+    set_pods(&mut This, Arc<PodMap>) -> ();
     set_pod_map(&mut This, Arc<PodMap>) -> ();
-    policy_list(&This) -> Vec<PolicyStatus>;
-    objects(&This) -> Listing;
-    explain(&This, &Query) -> Result<Explained, String>;
-    take_up_finding(&mut This, NodeId, Finding) -> ();
+    advertise_pods(&mut This) -> ();
+    tell_pods(&mut This) -> ();
+    set_pods_learned(&mut This, Ages) -> ();
+    set_gossip_refused(&mut This, BTreeMap<String, u64>, Vec<Stranger>) -> ();
+    set_announced(&mut This, weft::announce::Report) -> ();
     raise(&mut This, Topic, String) -> ();
     clear(&mut This, &Topic) -> ();
     set_problem(&mut This, Topic, Option<String>) -> ();
-    set_gossip_refused(&mut This, BTreeMap<String, u64>, Vec<Stranger>) -> ();
+    identity(&This) -> &weft::control::Identity;
+    events(&This) -> &EventLog;
+    cluster(&This) -> SharedCluster;
+    dns(&This) -> Option<&Arc<Resolver>>;
+    dns_addresses(&This) -> tokio::sync::watch::Receiver<Vec<IpAddr>>;
+    plans(&This) -> tokio::sync::watch::Receiver<Arc<weft::announce::Plan>>;
+    health_checks(&This) -> tokio::sync::watch::Receiver<HealthChecks>;
+    advertised_pods(&This) -> tokio::sync::watch::Receiver<Vec<LocalPod>>;
+    told_pods(&This) -> tokio::sync::watch::Receiver<Vec<LocalPod>>;
+    pod_count(&This) -> usize;
+    map_pods(&This) -> MapPods;
+    pod_numbers(&This) -> PodNumbers;
+    objects(&This) -> Listing;
+    policy_list(&This) -> Vec<PolicyStatus>;
+    write_back(&This) -> WriteBack;
+    explain(&This, &Query) -> Result<Explained, String>;
     status(&This) -> Status;
     is_ready(&This) -> bool;
     nodes(&This) -> Vec<NodeStatus>;
     pods(&This) -> Vec<PodStatus>;
     counters(&This) -> CountersReport;
-    report(&This) -> weft::admin::metrics::Report;
-    collect_reports(&mut This) -> ();
+    leases_report(&This) -> LeasesReport;
+    ipam(&This) -> IpamReport;
+    policies(&This) -> PoliciesReport;
+    dns_status(&This) -> Option<DnsStatus>;
     service_views(&This) -> ServiceViews;
-    set_underlay(&mut This, Underlay) -> anyhow::Result<()>;
-    write_back(&This) -> WriteBack;
-    new(Arc<NodeConfig>, weft::control::Identity, Ipam) -> anyhow::Result<This>;
-    identity(&This) -> &weft::control::Identity;
-    take_paths(&mut This) -> Option<(PathMonitor, _)>;
-    pod_count(&This) -> usize;
-    events(&This) -> &EventLog;
-    set_map(&mut This, Arc<SubnetMap>) -> ();
-    saved_flows(&This) -> SavedFlows;
-    resume_flows(&This) -> ();
-    tidy_flows(&This) -> ();
-    set_services(&mut This, Arc<ServiceTable>) -> ();
-    repair(&mut This) -> ();
-    health(&mut This) -> Result<(), String>;
-    stop(This) -> anyhow::Result<Ipam>;
+    report(&This) -> weft::admin::metrics::Report;
 }
 api! { HeldLease; struct {v4: Option<ipnetwork::Ipv4Network>, v6: Option<ipnetwork::Ipv6Network>}
     new(&[IpNetwork]) -> This;
@@ -239,6 +496,9 @@ api! { MapPods;
     list(&This) -> Vec<MapPod>;
 }
 api! { PodNumbers; struct {known: usize, kept_out: usize, learned: Ages} }
+api! { ReleaseError; enum {Free {0: IpAddr}, InUse {address: IpAddr, holder: String}, Port {address:
+    IpAddr, device: String}, Detach {0: AttachError}; _} }
+same! { weft::control::Report, weft::admin::metrics::Report }
 api! { SavedFlows;
     run(This) => ();
     finish(&This) -> ();
@@ -267,93 +527,80 @@ api! { WriteBack; struct {ready: bool, is_known: bool, is_candidate: bool, own: 
 api! { mod weft::control::compile;
     compile(Inputs) -> (Tables, usize);
 }
-api! { Inputs; struct {generation: u64, node: vswitch::tables::Node, ranges: Vec<IpNetwork>,
-    awaited: Awaited, host_mtu: Option<u16>, pods: Vec<weft::control::compile::Pod>, peers:
-    Vec<Peer>, services: Arc<ServiceTable>, policies: Arc<PolicyTable>, established: Established} }
-api! { weft::control::compile::Pod; struct {port: PortIx, mac: vswitch::mac::Mac, mtu: u16,
-    addresses: Vec<IpAddr>, is_pod: bool} }
+same! { weft::control::compile::Inputs, Inputs }
+same! { weft::control::compile::Pod, weft::compile::Pod }
+api! { mod weft::control::compile::endpoints;
+    port_name(&conf::cluster::Service, &conf::cluster::ServicePort) -> String;
+    service_ports(&ServiceView, &NodeContext) -> Vec<vswitch::service::ServicePort>;
+}
+same! { weft::control::compile::endpoints::NodeContext, NodeContext }
+same! { weft::control::compile::endpoints::Place, NodeContext }
+same! { weft::control::compile::exposure::Exposed, Exposed }
+same! { weft::control::compile::exposure::Exposure, Exposure }
+same! { weft::control::compile::facts::Facts, Facts }
+same! { weft::control::compile::host_ports::HostPort, weft::compile::host_ports::HostPort }
+same! { weft::control::compile::host_ports::HostPortError, HostPortError }
+same! { weft::control::compile::host_ports::Owner, Owner }
+api! { mod weft::control::compile::policies;
+    protocol_of(conf::cluster::Protocol) -> vswitch::service::Protocol;
+}
+same! { weft::control::compile::policies::Miss, Miss }
+same! { weft::control::compile::policies::Mode, Mode }
+same! { weft::control::compile::policies::PolicyCounts, weft::compile::policies::PolicyCounts }
+same! { weft::control::compile::policies::PolicyTables, PolicyTables }
+same! { weft::control::compile::policies::Scope, Scope }
+api! { mod weft::control::compile::ranges;
+    of_services(&NodeConfig, &ClusterState) -> (Vec<IpNetwork>, Option<String>);
+    underlay_problem(&[IpNetwork], IpAddr) -> Option<String>;
+}
+same! { weft::control::compile::services::ServiceTables, ServiceTables }
 api! { DeviceError; enum {Netns {0: NetnsError}, Tap {netns: PathBuf, cause: TapError}, HostTap {0:
     TapError}, OwnNetns {0: PathBuf}, Foreign {0: Attachment}, Shape {0: std::io::Error}, Veth {0:
-    VethError}, InUse {device: String, why: String}, Link {0: LinkError}; _} }
+    VethError}, InUse {device: String, why: String}, FastPath {0: String}, Link {0: LinkError}; _} }
 api! { mod weft::control::endpoints;
     port_name(&conf::cluster::Service, &conf::cluster::ServicePort) -> String;
-    service_ports(&ServiceView, &weft::control::endpoints::Place) ->
-        Vec<vswitch::service::ServicePort>;
+    service_ports(&ServiceView, &NodeContext) -> Vec<vswitch::service::ServicePort>;
 }
-api! { weft::control::endpoints::Place; struct {node: Arc<str>, zone: Option<Arc<str>>, balancing:
-    Balancing} }
-api! { Exposed; enum {NodePort {0: vswitch::service::Family, 1: vswitch::service::Protocol, 2: u16},
-    Port {0: IpAddr, 1: vswitch::service::Protocol, 2: u16}, Address {0: IpAddr}} }
-api! { Exposure;
-    iter(&This) -> _;
-    holds(&This, Exposed) -> bool;
-    take_changed(&mut This) -> BTreeSet<Exposed>;
-}
-api! { Facts;
-    new(&str, Instant) -> This;
-    set_own(&mut This, std::iter::Empty<&LocalPod>, Instant) -> Vec<conf::cluster::Change>;
-    set_nodes(&mut This, &SubnetMap) -> Vec<conf::cluster::Change>;
-    set_pods(&mut This, Arc<PodMap>) -> Vec<conf::cluster::Change>;
-}
-api! { weft::control::host_ports::HostPort; struct {address: Option<IpAddr>, protocol:
-    vswitch::service::Protocol, port: u16, target: (IpAddr, u16)}
-    of_pod(Option<IpAddr>, vswitch::service::Protocol, (u16, u16), &[IpAddr]) -> Result<Vec<This>,
-        HostPortError>;
-}
-api! { HostPortError; enum {Taken {protocol: vswitch::service::Protocol, port: u16, place: String,
-    holder: String}, Reserved {protocol: vswitch::service::Protocol, port: u16, purpose: &str},
-    Address {0: IpAddr}, Guarded {address: IpAddr, range: IpNetwork}, Foreign {0: IpAddr}, Family
-    {address: IpAddr, target: IpAddr}, NoFamily {0: IpAddr}, Secondary {0: String}, Protocol {0:
-    u8}, Zero {}; _} }
-api! { Owner; struct {id: String, name: String} }
-api! { ReleaseError; enum {Free {0: IpAddr}, InUse {address: IpAddr, holder: String}, Port {address:
-    IpAddr, device: String}, Detach {0: AttachError}; _} }
+same! { weft::control::endpoints::NodeContext, NodeContext }
+same! { weft::control::endpoints::Place, NodeContext }
+same! { weft::control::exposure::Exposed, Exposed }
+same! { weft::control::exposure::Exposure, Exposure }
+same! { weft::control::facts::Facts, Facts }
+same! { weft::control::host_ports::HostPort, weft::compile::host_ports::HostPort }
+same! { weft::control::host_ports::HostPortError, HostPortError }
+same! { weft::control::host_ports::Owner, Owner }
+same! { weft::control::ipam_report::ReleaseError, ReleaseError }
 api! { mod weft::control::policies;
     protocol_of(conf::cluster::Protocol) -> vswitch::service::Protocol;
 }
-api! { Miss; struct {policy: String, rule: u32, peer: bool, port: bool} }
-api! { Mode; struct {enforcement: Enforcement, audited: BTreeSet<Arc<str>>} }
-api! { weft::control::policies::PolicyCounts; struct {pods: usize, policies: usize, selectors:
-    usize, rule_sets: usize} }
-api! { PolicyTables;
-    list(&This, &ClusterState) -> Vec<PolicyStatus>;
-    misses(&This, &ObjectName, vswitch::policy::Direction, IpAddr, Traffic) -> Vec<Miss>;
-    new(Scope, Mode) -> This;
-    of(&ClusterState, Scope) -> This;
-    take_up_all(&mut This, &ClusterState) -> Arc<PolicyTable>;
-    table(&This) -> &PolicyTable;
-    counts(&This) -> weft::control::policies::PolicyCounts;
-    update(&mut This, &ClusterState, &Delta) -> Arc<PolicyTable>;
-}
-api! { Scope; enum {All {}, Pods {0: BTreeSet<ObjectName>}} }
+same! { weft::control::policies::Miss, Miss }
+same! { weft::control::policies::Mode, Mode }
+same! { weft::control::policies::PolicyCounts, weft::compile::policies::PolicyCounts }
+same! { weft::control::policies::PolicyTables, PolicyTables }
+same! { weft::control::policies::Scope, Scope }
 api! { mod weft::control::ranges;
     of_services(&NodeConfig, &ClusterState) -> (Vec<IpNetwork>, Option<String>);
     underlay_problem(&[IpNetwork], IpAddr) -> Option<String>;
 }
-api! { ServiceTables;
-    new(weft::control::endpoints::Place, &[IpNetwork], &[IpNetwork], Vec<IpAddr>) -> This;
-    with_reserved(This, Vec<Reserved>) -> This;
-    ranges(&This) -> &[IpNetwork];
-    set_ranges(&mut This, &ClusterState, Vec<IpNetwork>, &[IpNetwork]) -> Option<Arc<ServiceTable>>;
-    names(&This) -> &[IpAddr];
-    set_names(&mut This, &ClusterState, Vec<IpAddr>) -> Arc<ServiceTable>;
-    exposure(&mut This) -> &mut Exposure;
-    node_addresses(&This) -> &[IpAddr];
-    problems(&This) -> _;
-    update(&mut This, &ClusterState, &BTreeSet<ObjectName>, Vec<IpAddr>) -> Arc<ServiceTable>;
-    check_host_ports(&This, &Owner, &[weft::control::host_ports::HostPort]) -> Result<(),
-        HostPortError>;
-    set_host_ports(&mut This, &ClusterState, &Owner, Vec<weft::control::host_ports::HostPort>) ->
-        Result<Arc<ServiceTable>, HostPortError>;
-    take_up_host_ports(&mut This, &ClusterState, &Owner, Vec<weft::control::host_ports::HostPort>)
-        -> Arc<ServiceTable>;
-    unserved_host_ports(&This, &str) -> Vec<(weft::control::host_ports::HostPort, String)>;
-    host_ports_of(&This, &str) -> &[weft::control::host_ports::HostPort];
-}
+same! { weft::control::services::ServiceTables, ServiceTables }
 api! { mod weft::daemon;
     FORMER_CONFIG = &str;
     HAND_OVER_PATH = &str;
     main(Vec<std::ffi::OsString>) -> std::process::ExitCode;
+}
+api! { weft::daemon::cluster::Cluster;
+    open(&Arc<NodeConfig>, &SharedControl) => anyhow::Result<This>;
+    start(&mut This, &SharedControl) => anyhow::Result<()>;
+    config(&This) -> Option<Arc<NodeConfig>>;
+    set_config(&mut This, &Arc<NodeConfig>) -> Option<Arc<NodeConfig>>;
+    api(&This) -> &Api;
+    next(&mut This) => Update;
+    finish(This) -> anyhow::Result<(), String>;
+    look(&mut This, &SharedControl, Instant) -> weft::daemon::cluster::Place;
+}
+api! { weft::daemon::cluster::Place; enum {Same {}, New {0: Arc<NodeConfig>}, Changed {}} }
+api! { mod weft::daemon::writer;
+    run(Api, SharedControl, String) => ();
 }
 api! { mod weft::dns;
     PORT = u16;
@@ -381,14 +628,14 @@ api! { weft::dns::answer::Answer; struct {rcode: _, authoritative: bool, answers
 }
 api! { Cache;
     new(usize, Duration) -> This;
-    get(&mut This, &Key, Instant) -> weft::dns::cache::Hit;
-    put(&mut This, Key, &weft::dns::answer::Answer, Instant) -> ();
+    get(&mut This, &weft::dns::cache::Key, Instant) -> weft::dns::cache::Hit;
+    put(&mut This, weft::dns::cache::Key, &weft::dns::answer::Answer, Instant) -> ();
     len(&This) -> usize;
     is_empty(&This) -> bool;
 }
 api! { weft::dns::cache::Hit; enum {Fresh {answer: weft::dns::answer::Answer, renew: bool}, Stale
     {0: weft::dns::answer::Answer}, Miss {}} }
-api! { Key; struct {name: _, kind: _, dnssec: (bool, bool)} }
+api! { weft::dns::cache::Key; struct {name: _, kind: _, dnssec: (bool, bool)} }
 api! { ClusterZones;
     new(_, u32, PodNames, Vec<IpAddr>, Vec<IpNetwork>) -> This;
     set_ranges(&This, Vec<IpNetwork>) -> ();
@@ -469,7 +716,7 @@ api! { DnsStatus; struct {domain: String, addresses: Vec<IpAddr>, synced: bool, 
 api! { ResponseCount; struct {zone: String, part: String, rcode: String, count: u64} }
 api! { UpstreamStatus; struct {zone: String, address: SocketAddr, healthy: bool, looping: bool} }
 api! { Resolver;
-    new(Settings, u64) -> This;
+    new(weft::dns::resolver::Settings, u64) -> This;
     set_ranges(&This, Vec<IpNetwork>) -> ();
     update(&This, fn(&mut weft::dns::directory::Directory) -> ()) -> ();
     set_upstreams(&This, Vec<(_, Vec<SocketAddr>)>, Vec<_>) -> ();
@@ -484,8 +731,8 @@ api! { Resolver;
     answer_alone(&This, &Request, IpAddr) -> (weft::dns::answer::Answer, Part);
     look_for_loops(&This) => Vec<(SocketAddr, bool)>;
 }
-api! { Settings; struct {cluster: ClusterZones, statics: StaticZones, stubs: Vec<_>, autopath: bool,
-    cache_entries: usize, serve_stale: Duration} }
+api! { weft::dns::resolver::Settings; struct {cluster: ClusterZones, statics: StaticZones, stubs:
+    Vec<_>, autopath: bool, cache_entries: usize, serve_stale: Duration} }
 api! { mod weft::dns::stats;
     LATENCY_BOUNDS_US = [u64; 8];
     code_name(_) -> String;
@@ -547,10 +794,18 @@ api! { weft::events::Code; enum {DaemonStarted {}, DaemonStopping {}, DaemonHand
 api! { EventLog;
     new(&str) -> This;
     emit(&This, weft::events::Code, String, &[(&str, &_)]) -> ();
+    emit_extra(&This, ExtraCode, String, &[(&str, &_)]) -> ();
     watch(&This) -> weft::events::Watch;
 }
 api! { EventRecord; struct {seq: u64, time: _, node: String, code: String, level: Level, text:
     String, about: BTreeMap<String, String>} }
+api! { ExtraCode; enum {HostRepaired {}, ObjectConflict {}; _}
+    ALL = &[This];
+    as_str(This) -> &str;
+    level(This) -> Level;
+    meaning(This) -> &str;
+    remedy(This) -> &str;
+}
 api! { Level; enum {Info {}, Warn {}, Error {}}
     name(This) -> &str;
 }
@@ -568,7 +823,7 @@ api! { Candidate; struct {endpoint: String, pod: Option<String>, node: Option<St
 api! { Details; struct {from: String, to: String, node: Option<String>, rule: Option<String>,
     source: Option<String>, notes: Vec<String>, candidates: Vec<Candidate>} }
 api! { Explained; struct {answer: weft::explain::Answer, details: Details} }
-api! { Known<'static>; struct {config: &NodeConfig, state: &ClusterState, world: &World, own:
+api! { Known<'static>; struct {config: &NodeConfig, state: &ClusterState, world: &Topology, own:
     Option<(&str, &Tables)>} }
 api! { Query; struct {from: String, to: String, port: String, protocol: Option<String>, node:
     Option<String>} }
@@ -576,7 +831,7 @@ api! { weft::explain::Verdict; enum {Forward {}, Reject {}, Drop {}} }
 api! { mod weft::explain::world;
     pod_at(&ClusterState, IpAddr) -> Option<&Arc<PodView>>;
 }
-api! { World;
+api! { Topology;
     of_map(&SubnetMap, &ClusterState) -> This;
     declared(&ClusterState) -> This;
     names(&This) -> _;
@@ -585,6 +840,17 @@ api! { World;
     node_at(&This, IpAddr) -> Option<&Arc<str>>;
     address_of(&This, &str, bool) -> Option<IpAddr>;
     tables(&This, &str, &ClusterState, &NodeConfig, &BTreeSet<(IpAddr, u16)>) -> Tables;
+}
+same! { weft::explain::world::World, Topology }
+api! { DryRun;
+    new(&Arc<FlowTable>) -> anyhow::Result<This>;
+    publish(&mut This, Arc<Tables>, PortIx, Instant) -> anyhow::Result<()>;
+    serve_requests(&mut This, Instant) -> anyhow::Result<usize>;
+    receive_from_pod(&This, &[u8]) -> anyhow::Result<Vec<u8>>;
+    receive_from_underlay(&This, &[u8]) -> anyhow::Result<Vec<u8>>;
+}
+api! { mod weft::flannel;
+    apply_net_conf(&mut conf::Settings, &[u8]) -> anyhow::Result<()>;
 }
 api! { mod weft::health_check;
     NODE_HEALTH_PORT = u16;
@@ -610,18 +876,25 @@ api! { weft::host::Host;
     change_routes(&This, &[IpAddr], &[IpAddr], &[IpAddr]) -> Vec<LinkError>;
 }
 api! { HostError; enum {Tap {0: TapError}, Link {0: LinkError}; _} }
+api! { mod weft::host::big_tcp;
+    probe() -> Probed;
+    probe_in(cni::netns::Netns) -> Probed;
+}
+api! { weft::host::big_tcp::Family; enum {V4 {}, V6 {}} }
+api! { NotTaken; enum {Refused {over: weft::host::big_tcp::Family, kilobytes: usize}, Dropped {over:
+    weft::host::big_tcp::Family, kilobytes: usize, release: &str}, CutShort {over:
+    weft::host::big_tcp::Family, taken: u32, whole: usize}, Untried {over:
+    weft::host::big_tcp::Family, why: String}; _} }
+api! { Probed; struct {tcp4: Result<(), NotTaken>, tcp6: Result<(), NotTaken>}
+    allowed(&This) -> LongFrames;
+}
 api! { mod weft::host::long_frames;
     probe() -> Probed;
     probe_in(cni::netns::Netns) -> Probed;
 }
-api! { weft::host::long_frames::Family; enum {V4 {}, V6 {}} }
-api! { NotTaken; enum {Refused {over: weft::host::long_frames::Family, kilobytes: usize}, Dropped
-    {over: weft::host::long_frames::Family, kilobytes: usize, release: &str}, CutShort {over:
-    weft::host::long_frames::Family, taken: u32, whole: usize}, Untried {over:
-    weft::host::long_frames::Family, why: String}; _} }
-api! { Probed; struct {tcp4: Result<(), NotTaken>, tcp6: Result<(), NotTaken>}
-    allowed(&This) -> LongFrames;
-}
+same! { weft::host::long_frames::Family, weft::host::big_tcp::Family }
+same! { weft::host::long_frames::NotTaken, NotTaken }
+same! { weft::host::long_frames::Probed, Probed }
 api! { mod weft::host::nft;
     TABLE = &str;
     apply(&Ruleset) -> Result<(), weft::host::nft::Error>;
@@ -634,8 +907,18 @@ api! { mod weft::host::nft;
 api! { weft::host::nft::Error; enum {Missing {}, Run {cause: std::io::Error}, Refused {table:
     String, why: String}; _} }
 api! { HostRules<'static>; struct {interface: &str, masqueraded: &[IpNetwork], ranges: &[IpNetwork],
-    dns: &[IpAddr], gateways: &[IpAddr], ways: &Ways} }
+    dns: &[IpAddr], gateways: &[IpAddr], ways: &SteeringRules} }
 api! { Ruleset<'static>; struct {table: &str, untracked: &[u16], host: Option<HostRules>} }
+api! { mod weft::host::steering;
+    ranges() -> [IpNetwork; 2];
+}
+api! { SteeringRules;
+    set_nodes(&mut This, &[IpAddr]) -> String;
+    update(&mut This, Vec<(Exposed, bool)>) -> String;
+    query(&This, &[Exposed]) -> String;
+    is_empty(&This) -> bool;
+}
+same! { weft::host::steering::Ways, SteeringRules }
 api! { mod weft::host::sysctl;
     accept_own_addresses(&str) -> Result<(), SettingError>;
     enable_forwarding(bool) -> Result<(), SettingError>;
@@ -644,23 +927,13 @@ api! { mod weft::host::sysctl;
 api! { mod weft::host::ways;
     ranges() -> [IpNetwork; 2];
 }
-api! { Ways;
-    set_nodes(&mut This, &[IpAddr]) -> String;
-    update(&mut This, Vec<(Exposed, bool)>) -> String;
-    query(&This, &[Exposed]) -> String;
-    is_empty(&This) -> bool;
+same! { weft::host::ways::SteeringRules, SteeringRules }
+same! { weft::host::ways::Ways, SteeringRules }
+api! { mod weft::ingress;
+    forwarded_path(&str, &str) -> Option<String>;
 }
-api! { weft::kubernetes::cluster::Cluster;
-    open(&Arc<NodeConfig>, &SharedControl) => anyhow::Result<This>;
-    start(&mut This, &SharedControl) => anyhow::Result<()>;
-    config(&This) -> Option<Arc<NodeConfig>>;
-    set_config(&mut This, &Arc<NodeConfig>) -> Option<Arc<NodeConfig>>;
-    api(&This) -> &Api;
-    next(&mut This) => Update;
-    finish(This) -> anyhow::Result<(), String>;
-    look(&mut This, &SharedControl, Instant) -> weft::kubernetes::cluster::Place;
-}
-api! { weft::kubernetes::cluster::Place; enum {Same {}, New {0: Arc<NodeConfig>}, Changed {}} }
+same! { weft::kubernetes::cluster::Cluster, weft::daemon::cluster::Cluster }
+same! { weft::kubernetes::cluster::Place, weft::daemon::cluster::Place }
 api! { mod weft::kubernetes::election;
     CANDIDATES = usize;
     RENEW_PAUSE = Duration;
@@ -684,6 +957,7 @@ api! { weft::kubernetes::memory::Memory;
     keep(&mut This, &SharedObjects, Instant, u64) -> Option<Result<(), String>>;
     finish(This, &SharedObjects, u64) -> Result<(), String>;
 }
+same! { weft::kubernetes::memory::SnapshotWriter, weft::kubernetes::memory::Memory }
 api! { mod weft::kubernetes::placement;
     ALLOCATION_WAIT = Duration;
     FILE = &str;
@@ -719,40 +993,20 @@ api! { mod weft::lab;
     WORLD = &str;
     address_of(&[IpAddr], weft::lab::Family) -> Option<IpAddr>;
     hosts(&std::path::Path) -> PathBuf;
+    impairments(&std::path::Path) -> anyhow::Result<Impairments>;
     key_file(&std::path::Path, &str) -> PathBuf;
     namespace_in(&std::path::Path, &LabState, &str) -> anyhow::Result<weft::lab::Namespace>;
     resolv_conf(&std::path::Path) -> PathBuf;
     socket(&std::path::Path, &str) -> PathBuf;
 }
-api! { Admin;
-    new(PathBuf) -> This;
-    socket(&This) -> &std::path::Path;
-    status(&This) -> anyhow::Result<Status>;
-    nodes(&This) -> anyhow::Result<Vec<NodeStatus>>;
-    leases(&This) -> anyhow::Result<LeasesReport>;
-    watch(&This, fn() -> (), fn(EventRecord) -> std::ops::ControlFlow<()>) -> anyhow::Result<()>;
-    pods(&This) -> anyhow::Result<Vec<PodStatus>>;
-    map_pods(&This) -> anyhow::Result<Vec<MapPod>>;
-    ipam(&This) -> anyhow::Result<IpamReport>;
-    release_address(&This, &ReleaseRequest) -> anyhow::Result<Released>;
-    counters(&This) -> anyhow::Result<CountersReport>;
-    dns(&This) -> anyhow::Result<Option<DnsStatus>>;
-    dns_log(&This, Option<&str>, fn() -> (), fn(LogLine) -> std::ops::ControlFlow<()>) ->
-        anyhow::Result<()>;
-    dns_query(&This, &str, &str, Option<&str>) -> anyhow::Result<DnsAnswer>;
-    explain(&This, &Query) -> anyhow::Result<Explained>;
-    services(&This) -> anyhow::Result<Vec<ServiceStatus>>;
-    endpoints(&This) -> anyhow::Result<Vec<EndpointStatus>>;
-    flows(&This, &FlowsQuery) -> anyhow::Result<FlowsReport>;
-    objects(&This) -> anyhow::Result<Listing>;
-    policy_list(&This) -> anyhow::Result<Vec<PolicyStatus>>;
-    policy_matrix(&This, &Probe) -> anyhow::Result<Matrix>;
-    policies(&This) -> anyhow::Result<PoliciesReport>;
-    add_port(&This, &PortRequest) -> anyhow::Result<PodStatus>;
-    remove_port(&This, &str) -> anyhow::Result<()>;
-}
+same! { weft::lab::Admin, Admin }
 api! { weft::lab::Family; enum {V4 {}, V6 {}}
     ALL = [This; 2];
+}
+api! { Impairment; struct {loss: f64, duplicate: f64, reorder: f64, delay_us: u64, jitter_us: u64,
+    rate_bps: Option<u64>, cut: bool, seed: u64; ..} }
+api! { Impairments; struct {rules: Vec<LinkRule>, groups: Vec<Vec<String>>; ..}
+    set(&mut This, Option<&str>, Option<&str>, Impairment) -> ();
 }
 api! { Interrupt;
     set(&This) -> ();
@@ -775,6 +1029,7 @@ api! { Lab;
     admin(&This, &str) -> anyhow::Result<Admin>;
     command(&This, &str, &str) -> anyhow::Result<std::process::Command>;
     key_file(&This, &str) -> PathBuf;
+    config_file(&This, &str) -> PathBuf;
     log_path(&This, &str) -> PathBuf;
     wait_for_map(&This, &[&str], Duration) -> anyhow::Result<Duration>;
     add_nodes(&mut This, u8) -> anyhow::Result<Vec<String>>;
@@ -783,6 +1038,7 @@ api! { Lab;
     remove_node(&mut This, &str) -> anyhow::Result<()>;
     add_pod(&mut This, &str) -> anyhow::Result<String>;
     add_pod_as(&mut This, &str, &str, BTreeMap<String, String>) -> anyhow::Result<String>;
+    join_segment(&This, &str, &str, &[IpNetwork]) -> anyhow::Result<()>;
     remove_pod(&mut This, &str) -> anyhow::Result<()>;
     check_pod(&This, &str) -> anyhow::Result<()>;
     cut(&mut This, &str) -> anyhow::Result<()>;
@@ -794,13 +1050,21 @@ api! { Lab;
     stop(&mut This, &str) -> anyhow::Result<()>;
     start(&mut This, &str) -> anyhow::Result<()>;
     launch(&mut This, &str) -> anyhow::Result<()>;
+    restart_with(&mut This, &str, &str) -> anyhow::Result<()>;
     wait_until_ready(&This, &str) -> anyhow::Result<()>;
     down(This) -> anyhow::Result<()>;
+    impair(&mut This, fn(&mut Impairments) -> ()) -> anyhow::Result<()>;
 }
 api! { LabConfig; struct {name: String, nodes: u8, pods_per_node: u8, ipv6: bool, underlay_mtu: u16,
     underlay: weft::lab::Family, lease: Option<String>, objects: Option<String>, extra: String,
     extra_of_node: BTreeMap<String, String>, log: String, keep: bool, program: Option<PathBuf>}
     new(String) -> This;
+}
+api! { LabFile;
+    load(&std::path::Path) -> anyhow::Result<This>;
+    parse(&std::path::Path, &str) -> anyhow::Result<This>;
+    config(&This, &str) -> LabConfig;
+    build(&This, &mut Lab) -> anyhow::Result<()>;
 }
 api! { LabState; struct {config: LabConfig, owner: Option<ProcessId>, holder: Option<ProcessId>,
     next_number: u8, nodes: Vec<NodeState>}
@@ -816,6 +1080,7 @@ api! { Labs;
     read(&This, &str) -> anyhow::Result<LabState>;
     names(&This) -> anyhow::Result<Vec<String>>;
 }
+api! { LinkRule; struct {from: Option<String>, to: Option<String>, impairment: Impairment; ..} }
 api! { weft::lab::Namespace;
     create(PathBuf) -> Result<This, NetnsError>;
     at(PathBuf) -> This;
@@ -910,8 +1175,8 @@ api! { Evaluator;
     check(&This, &Expectations) -> weft::policy::expect::Report;
     explain(&This, IpAddr, IpAddr, Traffic) -> PolicyAnswer;
     explain_at(&This, IpAddr, IpAddr, Traffic, bool) -> PolicyAnswer;
-    reaches(&This, &PodView, &PodView, &Probe) -> Option<bool>;
-    matrix(&This, &Probe) -> Result<Matrix, String>;
+    reaches(&This, &PodView, &PodView, &weft::policy::matrix::Probe) -> Option<bool>;
+    matrix(&This, &weft::policy::matrix::Probe) -> Result<Matrix, String>;
     new(ClusterState, Scope) -> This;
     with_mode(ClusterState, Scope, Mode) -> This;
     state(&This) -> &ClusterState;
@@ -949,25 +1214,20 @@ api! { PolicyAnswer; struct {egress: SideAnswer, ingress: SideAnswer}
 api! { RuleAnswer; struct {tier: String, policy: String, direction: String, rule: u32} }
 api! { SideAnswer; struct {verdict: weft::policy::explain::Verdict, isolating: Vec<String>, passed:
     Option<RuleAnswer>, rule: Option<RuleAnswer>, reason: String, misses: Vec<Miss>}
-    of(&PolicyTable, vswitch::policy::Direction, &Ruling, IpAddr) -> This;
+    of(&PolicyTable, vswitch::policy::Direction, &DirectionVerdict, IpAddr) -> This;
 }
 api! { weft::policy::explain::Verdict; enum {Allow {}, Deny {}, Audit {}}
     passes(This) -> bool;
     as_str(This) -> &str;
 }
-api! { DirectionStatus; struct {rules: Vec<RuleStatus>, denied: u64} }
-api! { PolicyStatus; struct {kind: String, namespace: String, name: String, tier: String, priority:
-    Option<u16>, pods: Vec<String>, ingress: Option<DirectionStatus>, egress:
-    Option<DirectionStatus>}
-    title(&This) -> String;
-    unused(&This) -> Vec<String>;
-}
-api! { RuleStatus; struct {name: Option<String>, action: String, matched: u64, denied: u64} }
+same! { weft::policy::list::DirectionStatus, DirectionStatus }
+same! { weft::policy::list::PolicyStatus, PolicyStatus }
+same! { weft::policy::list::RuleStatus, RuleStatus }
 api! { mod weft::policy::matrix;
     PODS_MAX = usize;
 }
 api! { Matrix; struct {0: BTreeMap<String, BTreeMap<String, bool>>} }
-api! { Probe; struct {protocol: Option<vswitch::service::Protocol>, port:
+api! { weft::policy::matrix::Probe; struct {protocol: Option<vswitch::service::Protocol>, port:
     weft::policy::matrix::ProbePort}
     traffic(&This, &PodView) -> Vec<Traffic>;
 }
@@ -1035,13 +1295,17 @@ api! { weft::sim::Cluster;
     inject_datagram(&mut This, SocketAddr, SocketAddr, &[u8]) -> ();
     start_capture(&mut This, usize) -> ();
     take_capture(&mut This) -> Vec<Captured>;
-    trace(&This) -> &Trace;
+    trace(&This) -> &weft::sim::Trace;
     elapsed(&This) -> Duration;
     run_for(&mut This, Duration) -> ();
     run_until(&mut This, Duration, fn(&This) -> bool) -> bool;
     agrees(&This) -> bool;
     settle(&mut This, Duration) -> ();
     picture(&This) -> String;
+    set_manifests(&mut This, &str) -> Result<(), ManifestError>;
+    add_named_pod(&mut This, weft::sim::Node, &str, &[(&str, &str)]) -> weft::sim::Pod;
+    resolve(&mut This, weft::sim::Pod, &str) -> Vec<IpAddr>;
+    connect(&mut This, weft::sim::Pod, SocketAddr, u16) -> Option<weft::sim::Pod>;
     ping(&mut This, weft::sim::Place, IpAddr, Duration) -> Option<Duration>;
     udp(&mut This, weft::sim::Place, weft::sim::Place, weft::sim::Family, &[u8]) -> Option<Heard>;
     tcp(&mut This, weft::sim::Place, weft::sim::Place, weft::sim::Family, &[u8], Duration) ->
@@ -1070,7 +1334,7 @@ api! { NodeOptions; struct {underlay_mtu: u16, offload: bool} }
 api! { weft::sim::Place; enum {Pod {0: weft::sim::Pod}, Machine {0: weft::sim::Node}} }
 api! { weft::sim::PodError; enum {NotRunning {}, NoLease {}, Exhausted {0: IpNetwork}, TooManyPorts
     {0: u16}; _} }
-api! { Trace;
+api! { weft::sim::Trace;
     events(&This) -> _;
     digest(&This) -> u64;
 }
@@ -1078,7 +1342,7 @@ api! { TraceEvent; enum {Started {0: weft::sim::Node}, Killed {0: weft::sim::Nod
     weft::sim::Node}, Left {0: weft::sim::Node}, Lease {0: weft::sim::Node, 1: Vec<IpNetwork>},
     PodAdded {0: weft::sim::Pod, 1: weft::sim::Node, 2: Vec<IpAddr>}, PodRemoved {0:
     weft::sim::Pod}, Cut {0: weft::sim::Node, 1: weft::sim::Node}, Healed {}, Gossip {0:
-    weft::sim::Node, 1: Event}; _} }
+    weft::sim::Node, 1: overlay::gossip::Event}; _} }
 api! { weft::sim::Transfer; struct {received: Vec<u8>, took: Duration} }
 api! { UnderlayTotals; struct {sent: u64, duplicated: u64, delivered: u64, unclaimed: u64, lost:
     u64, cut: u64, too_long: u64, on_the_way: u64} }
@@ -1087,5 +1351,6 @@ api! { mod weft::sim::pcap;
 }
 api! { mod weft::uninstall;
     ALLOCATIONS = &str;
+    FORMER_CONFIG = &str;
     uninstall(&NodeConfig, bool) -> Vec<String>;
 }

@@ -1,0 +1,258 @@
+//! A daemon that starts on the state of release 0.1.1: what it loads, writes and advertises.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::TcpStream;
+use std::path::PathBuf;
+
+use overlay::agent::{Agent, AgentConfig, AgentOptions, Sharing};
+use overlay::config::LeaseConfig;
+use overlay::entries::Key;
+use overlay::gossip::{GossipConfig, LocalNode, PersistedState};
+use overlay::node_id::NodeId;
+use serde_json::{Value, json};
+use weft::lab::LabConfig;
+
+use crate::common::{TestLab, eventually, require_fast_path, require_labs, within};
+use crate::support::{self, DEADLINE, assert_covers_json, assert_covers_list, json_fields};
+
+/// The files that the release wrote, by directory of the node.
+pub(crate) const FILES: [(&str, &str); 7] = [
+    ("state", "applied.json"),
+    ("state", "docker-socket"),
+    ("state", "machine.json"),
+    ("state", "node-addresses"),
+    ("state", "node-id"),
+    ("state", "ports.json"),
+    ("run", "tunnel-key"),
+];
+
+/// The BGP router is the lab's, which does not listen.
+const SETTINGS: &str =
+    "[encryption]\nmode = 'require'\n[bgp]\nasn = 64512\nrouters = ['192.168.77.254 as 65001']\n";
+
+const MANIFEST: &str = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}\n";
+
+/// The only daemon of a lab.
+pub(crate) struct Node {
+    pub(crate) lab: TestLab,
+}
+
+impl Node {
+    /// Creates the node without starting its daemon.
+    pub(crate) fn new(settings: &str) -> Self {
+        let mut lab = TestLab::up(LabConfig {
+            nodes: 0,
+            ipv6: false,
+            lease: Some("ranges = ['10.244.0.0/16']\nfixed = ['10.244.1.0/24']".into()),
+            extra_of_node: [("n1".into(), settings.into())].into(),
+            ..LabConfig::new("compat")
+        });
+        lab.add_idle_node().unwrap();
+        fs::write(lab.manifests().join("shop.yaml"), MANIFEST).unwrap();
+        Self { lab }
+    }
+
+    /// Starts the recorded node with `files` of the release.
+    pub(crate) fn start(files: &[(&str, &str)]) -> Self {
+        let mut node = Self::new(SETTINGS);
+        for (dir, name) in files {
+            fs::create_dir_all(node.path(dir)).unwrap();
+            support::copy(&format!("0.1.1/{name}"), &node.path(dir));
+        }
+        node.lab.start("n1").unwrap();
+        node
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.lab.dir().join("nodes/n1").join(name)
+    }
+
+    fn call(&self, request: &str, body: Option<Value>) -> Value {
+        support::call(self.lab.admin("n1").unwrap().socket(), request, body)
+    }
+
+    /// Makes the daemon write its files. Returns the fields of its responses.
+    pub(crate) fn populate(&self) -> BTreeSet<String> {
+        let objects = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}\n---\n\
+                       {apiVersion: v1, kind: Namespace, metadata: {name: deleted}}\n";
+        let deleted = json!({"kind": "Namespace", "namespace": "", "name": "deleted"});
+        let guest = json!({
+            "device": "vm0", "mac": "52:54:00:00:00:01", "create_for": 0, "name": "router",
+            "namespace": "shop", "labels": {"app": "router"}, "addresses": ["10.244.1.9"],
+            "prefixes": ["198.51.100.0/24"],
+        });
+        let network =
+            json!({"Options": {"com.docker.network.generic": {"engine": "/run/test.sock"}}});
+        let requests = [
+            (
+                "/v1/applied",
+                json!({"files": [["objects.yaml", objects]], "namespace": null, "dry_run": false}),
+            ),
+            ("/v1/applied/delete", json!({"objects": [deleted], "ignore_not_found": false})),
+            ("/v1/ports", guest),
+            ("/v1/ports", json!({"device": "vm1", "create_for": 0, "segment": "lan"})),
+            ("/NetworkDriver.CreateNetwork", network),
+        ];
+        let mut fields = BTreeSet::new();
+        for (path, body) in requests {
+            let response = self.call(&format!("POST {path}"), Some(body));
+            fields.extend(json_fields(path, &response, &["action"]));
+        }
+        fields
+    }
+
+    /// What the daemon reports about the objects and ports in its files.
+    pub(crate) fn report(&self) -> Value {
+        let admin = self.lab.admin("n1").unwrap();
+        eventually("the guest is advertised", || admin.map_pods().unwrap().len() == 1);
+        let (guests, segment) = (&admin.map_pods().unwrap(), &admin.segments().unwrap()[0]);
+        let guests =
+            guests.iter().map(|pod| json!([pod.namespace, pod.name, pod.addresses, pod.labels]));
+        json!({
+            "applied": self.call("GET /v1/applied?secrets=true", None),
+            "replication": self.call("GET /v1/applied/nodes", None),
+            "guests": Vec::from_iter(guests),
+            "segment": [segment.name, segment.vni, segment.members],
+        })
+    }
+
+    pub(crate) fn metrics(&self) -> BTreeSet<String> {
+        let namespace = self.lab.namespace("n1").unwrap();
+        let stream = namespace.run(|| TcpStream::connect("127.0.0.1:9144")).unwrap().unwrap();
+        support::metric_names(&support::get(stream, "n1", "/metrics").1)
+    }
+
+    /// Joins the cluster as a second node, and returns the daemon's attributes in the table.
+    pub(crate) fn attributes(&mut self) -> Value {
+        let name = self.lab.add_idle_node().unwrap();
+        let (daemon, observer) = (&self.lab.nodes()[0], &self.lab.nodes()[1]);
+        let ranges = vec!["10.244.0.0/16".parse().unwrap()];
+        let config = AgentConfig {
+            gossip: GossipConfig::new(
+                "lab-compat",
+                LeaseConfig { ranges, ..LeaseConfig::default() },
+            ),
+            local: LocalNode {
+                id: NodeId([2; 16]),
+                name: name.clone(),
+                underlay: observer.underlay,
+                gossip_port: 7946,
+                vxlan_port: 4789,
+                underlay_mtu: observer.mtu,
+                software: "weft/0.1.1".into(),
+                has_seeds: true,
+                memory: PersistedState::default(),
+            },
+            seeds: vec![daemon.underlay.to_string()],
+            state_file: self.lab.dir().join("observer.json"),
+            key_file: Some(self.lab.key_file("n1")),
+        };
+        let key =
+            Key::Node(self.lab.admin("n1").unwrap().status().unwrap().node_id.parse().unwrap());
+        let observe = async {
+            let (mut options, sharing) = (AgentOptions::default(), Sharing::default());
+            let mut replica = sharing.replica.subscribe();
+            options.sharing = Some(sharing);
+            let _agent = Agent::spawn_with(config, &options).await.unwrap();
+            let arrived = replica.wait_for(|replica| replica.entries.get(&key).is_some());
+            let replica = tokio::time::timeout(DEADLINE, arrived).await.unwrap().unwrap();
+            serde_json::from_str(replica.entries.get(&key).unwrap().value().unwrap()).unwrap()
+        };
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let run = || runtime.enable_all().build().unwrap().block_on(observe);
+        self.lab.namespace(&name).unwrap().run(run).unwrap()
+    }
+}
+
+/// The attributes include the public half of `tunnel-key`, the segments and prefixes of
+/// `ports.json`, and the digest of `applied.json`.
+#[test]
+fn state_files_are_loaded_and_advertised() {
+    require_labs();
+    let mut node = Node::start(&FILES);
+    let released = support::json("0.1.1/node.json");
+    assert_covers_json("report", &released["report"], &node.report());
+    assert_covers_json("attributes", &released["attributes"], &node.attributes());
+}
+
+#[test]
+fn state_files_are_written_compatibly() {
+    require_labs();
+    let node = Node::start(&[("state", "node-id")]);
+    assert_covers_list("0.1.1/response-fields.txt", &node.populate());
+    let written = |name: &str| fs::read_to_string(node.path("state").join(name)).unwrap();
+    let written_json = |name: &str| serde_json::from_str::<Value>(&written(name)).unwrap();
+    for name in ["applied.json", "ports.json"] {
+        assert_covers_json(name, &support::json(&format!("0.1.1/{name}")), &written_json(name));
+    }
+    assert_eq!(written("docker-socket"), support::text("0.1.1/docker-socket"));
+
+    // The other values describe the machine.
+    let (released, machine) = (support::json("0.1.1/machine.json"), written_json("machine.json"));
+    assert_eq!(machine["format"], released["format"]);
+    for field in released.as_object().unwrap().keys() {
+        assert!(machine.get(field).is_some(), "machine.json lacks {field}");
+    }
+}
+
+#[test]
+fn node_addresses_are_kept() {
+    require_labs();
+    // Without its own address in the file, the daemon must write back those that it has read.
+    let (mut node, released) = (Node::new(SETTINGS), support::text("0.1.1/node-addresses"));
+    let (_own, others) = released.split_once('\n').unwrap();
+    let path = node.path("state/node-addresses");
+    fs::create_dir_all(node.path("state")).unwrap();
+    fs::write(&path, others).unwrap();
+    node.lab.start("n1").unwrap();
+    eventually("the file lists both nodes", || fs::read_to_string(&path).unwrap() == released);
+}
+
+#[test]
+fn metrics_remain() {
+    require_labs();
+    let node = Node::start(&FILES);
+    let released = support::text("0.1.1/metrics.txt");
+    // The BGP session appears a moment after the start.
+    within(DEADLINE, || {
+        let current = node.metrics();
+        let missing = released.lines().find(|line| !current.contains(*line));
+        missing.map_or(Ok(()), |line| Err(format!("the metric {line} is missing")))
+    });
+}
+
+/// The settings that determine the capabilities in the `software` of a node's gossip record.
+pub(crate) const IN_USERSPACE: [&str; 3] =
+    ["", "[encryption]\nmode = 'prefer'", "[encryption]\nmode = 'require'"];
+pub(crate) const IN_KERNEL: [&str; 2] =
+    ["[fast_path]\nmode = 'required'", "[fast_path]\nmode = 'required'\n[routing]\ndirect = true"];
+
+/// Returns the `software` that a node with `settings` advertises.
+pub(crate) fn software(settings: &str) -> String {
+    let mut node = Node::new(settings);
+    node.lab.start("n1").unwrap();
+    let admin = node.lab.admin("n1").unwrap();
+    within(DEADLINE, || admin.nodes().unwrap().pop().ok_or("the node is not listed")).software
+}
+
+fn assert_capabilities(all_settings: &[&str]) {
+    let released: BTreeMap<String, String> =
+        serde_json::from_value(support::json("0.1.1/software.json")).unwrap();
+    for settings in all_settings {
+        let expected = released[*settings].replace("0.1.1", env!("CARGO_PKG_VERSION"));
+        assert_eq!(software(settings), expected);
+    }
+}
+
+#[test]
+fn encryption_is_advertised_as_in_the_release() {
+    require_labs();
+    assert_capabilities(&IN_USERSPACE);
+}
+
+#[test]
+fn the_fast_path_is_advertised_as_in_the_release() {
+    require_fast_path();
+    assert_capabilities(&IN_KERNEL);
+}
