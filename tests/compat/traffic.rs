@@ -2,15 +2,19 @@
 
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use ipnetwork::IpNetwork;
 use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, WORLD, Wait};
+
+use crate::scenario::Scenario;
 
 /// The longest that a step, or a single exchange, may take.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -69,15 +73,18 @@ pub(crate) fn eventually(mut check: impl FnMut() -> Result<()>) -> Result<()> {
 }
 
 /// Starts the cluster. Each node `nN` has a server pod `nN-p1` and a client pod `nN-p2`.
-pub(crate) fn cluster(labs: &Labs, program: &Path) -> Result<Lab> {
-    let program = Some(program.to_owned());
-    let config = LabConfig { pods_per_node: 0, program, ..LabConfig::new("upgrade") };
+pub(crate) fn cluster(labs: &Labs, released: &Path, scenario: Scenario) -> Result<Lab> {
+    let (program, extra) = (Some(released.to_owned()), scenario.settings().to_owned());
+    let config = LabConfig { pods_per_node: 0, program, extra, ..LabConfig::new("upgrade") };
     let mut lab = Lab::up(labs, config)?;
     let mut service = SERVICE.to_owned();
-    for node in NODES {
+    for (number, node) in (1..).zip(NODES) {
         let server = lab.add_pod_as(node, "default", [("app".into(), "web".into())].into())?;
         serve(&lab.namespace(&server)?, &server, ALLOWED_PORT)?;
         serve(&lab.namespace(&server)?, &server, DENIED_PORT)?;
+        if scenario != Scenario::FirstRelease {
+            lab.join_segment(&server, "lan", &[IpNetwork::new(segment_address(number), 24)?])?;
+        }
         let address = lab.state().pod(&server)?.1.addresses[0];
         service += &format!("- {{addresses: [{address}], nodeName: {node}}}\n");
         lab.add_pod_as(node, "default", [].into())?;
@@ -87,8 +94,12 @@ pub(crate) fn cluster(labs: &Labs, program: &Path) -> Result<Lab> {
     for (client, server) in denied_paths(&lab)? {
         udp_exchange(&udp_socket(&lab.namespace(&client)?, server)?, 0)?;
     }
-    fs::write(lab.manifests().join("service.yaml"), service)?;
-    fs::write(lab.manifests().join("policy.yaml"), POLICY)?;
+    if scenario == Scenario::Applied {
+        apply(&lab, "n1", released, &format!("{service}---\n{POLICY}"))?;
+    } else {
+        fs::write(lab.manifests().join("service.yaml"), service)?;
+        fs::write(lab.manifests().join("policy.yaml"), POLICY)?;
+    }
     for node in NODES {
         let admin = lab.admin(node)?;
         eventually(|| {
@@ -99,6 +110,26 @@ pub(crate) fn cluster(labs: &Labs, program: &Path) -> Result<Lab> {
         })?;
     }
     Ok(lab)
+}
+
+/// Applies `manifest` through `node`, and waits until all nodes have stored it.
+pub(crate) fn apply(lab: &Lab, node: &str, program: &Path, manifest: &str) -> Result<()> {
+    let file = lab.dir().join("applied.yaml");
+    fs::write(&file, manifest)?;
+    weft(lab, node, program, &["apply", "--wait", "-f", &file.to_string_lossy()]).map(drop)
+}
+
+/// Runs `program` as a client of the daemon of `node`, and returns its output.
+pub(crate) fn weft(lab: &Lab, node: &str, program: &Path, arguments: &[&str]) -> Result<String> {
+    let mut command = Command::new(program);
+    let output = command.args(arguments).arg("--socket").arg(lab.admin(node)?.socket()).output()?;
+    ensure!(output.status.success(), "weft {arguments:?} failed on {node}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// The address of a node's server pod in the L2 segment.
+fn segment_address(number: u8) -> IpAddr {
+    [192, 168, 50, number].into()
 }
 
 /// Each client with the denied port of the next node's server.
@@ -259,12 +290,12 @@ struct Client {
 pub(crate) struct Traffic {
     clients: Vec<Client>,
     stop: Interrupt,
-    /// Set during a rollback to the release: see [`udp`].
+    /// Set during a rollback to release 0.1.0: see [`udp`].
     pub(crate) is_rollback: Arc<AtomicBool>,
 }
 
 impl Traffic {
-    pub(crate) fn start(lab: &Lab) -> Result<Self> {
+    pub(crate) fn start(lab: &Lab, scenario: Scenario) -> Result<Self> {
         let mut traffic =
             Self { clients: Vec::new(), stop: Interrupt::default(), is_rollback: Arc::default() };
         let mut paths = Vec::new();
@@ -279,6 +310,11 @@ impl Traffic {
             paths.push((client.clone(), SocketAddr::from((CLUSTER_IP, ALLOWED_PORT))));
             paths.push((WORLD.to_owned(), (node.underlay, NODE_PORT).into()));
             traffic.add(format!("DNS from {client}"), dns(&lab.namespace(&client)?)?);
+        }
+        if scenario != Scenario::FirstRelease {
+            for (client, server) in [("n1-p1", 2), ("n2-p1", 3), ("n3-p1", 1)] {
+                paths.push((client.to_owned(), (segment_address(server), ALLOWED_PORT).into()));
+            }
         }
         for (client, server) in paths {
             let namespace = lab.namespace(&client)?;

@@ -1,9 +1,11 @@
 //! Upgrades and rolls back the nodes of a cluster under traffic. `tests/compat/upgrade` runs it.
 //!
-//! Usage: `upgrade RELEASED_WEFT CURRENT_WEFT`
+//! Usage: `upgrade SCENARIO RELEASED_WEFT CURRENT_WEFT`
 
 #![allow(clippy::print_stdout)]
 
+mod proxy_upgrade;
+mod scenario;
 mod traffic;
 
 use std::fs::{self, File};
@@ -13,26 +15,34 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::atomic::Ordering;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
 use rustix::process::{Pid, Signal, kill_process};
 use weft::lab::probe::Ping;
 use weft::lab::{Lab, Labs, sandbox};
 
+use crate::scenario::Scenario;
 use crate::traffic::{DEADLINE, NODES, Traffic, eventually};
 
+const FAST_PATH: &str = "--fast-path=auto";
+
+#[derive(Parser)]
+struct Arguments {
+    scenario: Scenario,
+    released: PathBuf,
+    current: PathBuf,
+}
+
 fn main() -> Result<()> {
-    let programs: Vec<_> =
-        std::env::args_os().skip(1).map(fs::canonicalize).collect::<Result<_, _>>()?;
-    let [released, current] = &programs[..] else {
-        bail!("usage: upgrade RELEASED_WEFT CURRENT_WEFT");
-    };
+    let Arguments { scenario, released, current } = Arguments::parse();
+    let (released, current) = (&released.canonicalize()?, &current.canonicalize()?);
     ensure!(fs::read(released)? != fs::read(current)?, "the two programs are identical");
     sandbox::enter_own()?;
     // Not in $TMPDIR, which may be too long for the path of a Unix socket.
     let dir = tempfile::Builder::new().prefix("weft-upgrade-").tempdir_in("/tmp")?;
-    let lab = traffic::cluster(&Labs::under(dir.path()), released)?;
-    let traffic = Traffic::start(&lab)?;
-    let mut cluster = Cluster { lab, traffic, released: released.clone() };
+    let lab = traffic::cluster(&Labs::under(dir.path()), released, scenario)?;
+    let traffic = Traffic::start(&lab, scenario)?;
+    let mut cluster = Cluster { lab, traffic, scenario, released: released.clone(), steps: 0 };
     let outcome = cluster.run(current);
     if outcome.is_err() {
         for node in NODES {
@@ -46,38 +56,70 @@ fn main() -> Result<()> {
 struct Cluster {
     lab: Lab,
     traffic: Traffic,
+    scenario: Scenario,
     released: PathBuf,
+    /// The number of completed steps.
+    steps: u32,
 }
 
 impl Cluster {
     fn run(&mut self, current: &Path) -> Result<()> {
         let released = &self.released.clone();
         self.traffic.verify()?;
+        // As in the shipped DaemonSet. A daemon that takes over from 0.1.0 must ignore it.
+        let flags: &[_] = if self.scenario == Scenario::FirstRelease { &[FAST_PATH] } else { &[] };
 
-        let new =
-            self.step("n1", "upgrade with --take-over", current, |it| it.take_over(current))?;
+        let new = self.step("n1", "upgrade with --take-over", current, |cluster| {
+            cluster.take_over(current, flags)
+        })?;
         self.step("n1", "roll back by stopping the new daemon", released, |_| {
             end(new, Signal::TERM)
         })?;
-        self.step("n2", "upgrade by stop and start", current, |it| it.restart("n2", current))?;
-        let new =
-            self.step("n1", "upgrade with --take-over", current, |it| it.take_over(current))?;
-        self.step("n2", "roll back by stop and start", released, |it| it.restart("n2", released))?;
+        self.step("n2", "upgrade by stop and start", current, |cluster| {
+            cluster.restart("n2", current)
+        })?;
+        let new = self.step("n1", "upgrade with --take-over", current, |cluster| {
+            cluster.take_over(current, flags)
+        })?;
+        self.step("n2", "roll back by stop and start", released, |cluster| {
+            cluster.restart("n2", released)
+        })?;
         self.step("n1", "roll back by killing the new daemon", released, |_| {
             end(new, Signal::KILL)
         })?;
 
-        self.roll_back_from_the_fast_path(current)?;
+        match self.scenario {
+            Scenario::FirstRelease | Scenario::Userspace => {
+                self.roll_back_from_the_fast_path(current)?;
+            }
+            Scenario::FastPath | Scenario::Encryption => self.roll_back_by_handover(current)?,
+            Scenario::Applied => proxy_upgrade::run(&mut self.lab, released, current)?,
+        }
         println!("no connection was lost: {}", self.traffic.finish()?);
         Ok(())
+    }
+
+    fn roll_back_by_handover(&mut self, current: &Path) -> Result<()> {
+        let released = &self.released.clone();
+        self.step("n1", "upgrade by stop and start", current, |cluster| {
+            cluster.restart("n1", current)
+        })?;
+        // The daemon keeps carrying traffic until the lab is removed.
+        self.step("n1", "roll back with --take-over", released, |cluster| {
+            cluster.take_over(released, &[])
+        })
+        .map(drop)
     }
 
     /// The release must get the tunnel's port and serve the pods that were created for the kernel.
     fn roll_back_from_the_fast_path(&mut self, current: &Path) -> Result<()> {
         let released = &self.released.clone();
-        self.step("n1", "upgrade by stop and start", current, |it| it.restart("n1", current))?;
-        let mut new = self.step("n1", "turn the fast path on", current, |it| {
-            let (new, admin) = (it.take_over(current)?, it.lab.admin("n1")?);
+        self.step("n1", "upgrade by stop and start", current, |cluster| {
+            cluster.restart("n1", current)
+        })?;
+        let mut new = self.step("n1", "turn the fast path on", current, |cluster| {
+            let (new, admin) =
+                (cluster.take_over(current, &[FAST_PATH])?, cluster.lab.admin("n1")?);
             eventually(|| {
                 let status = admin.fast_path()?;
                 ensure!(status.active, "the fast path is inactive: {:?}", status.reason);
@@ -85,8 +127,9 @@ impl Cluster {
             })?;
             Ok(new)
         })?;
-        let old =
-            self.step("n1", "roll back with --take-over", released, |it| it.take_over(released))?;
+        let old = self.step("n1", "roll back with --take-over", released, |cluster| {
+            cluster.take_over(released, &[])
+        })?;
         new.kill()?;
         new.wait()?;
         // The policy does not apply to the pods that the steps have added.
@@ -110,7 +153,8 @@ impl Cluster {
     ) -> Result<T> {
         println!("{node}: {title}");
         let (state, resumed) = (self.state(node)?, self.flow_files_resumed(node)?);
-        self.traffic.is_rollback.store(program == self.released, Ordering::Relaxed);
+        let is_first_release = program == self.released && self.scenario == Scenario::FirstRelease;
+        self.traffic.is_rollback.store(is_first_release, Ordering::Relaxed);
         let changed = change(self)?;
         eventually(|| {
             let running = self.running_program(node)?;
@@ -124,8 +168,9 @@ impl Cluster {
             ensure!(now == state, "the state of {node} changed from\n{state}\nto\n{now}");
             Ok(())
         })?;
+        eventually(|| self.scenario.check(&self.lab))?;
         self.traffic.verify()?;
-        // A rejected flow file is only logged. The release's wording is fixed.
+        // A rejected flow file is only logged. The releases' wording is fixed.
         let is_resumed = self.flow_files_resumed(node)? > resumed;
         ensure!(program != self.released || is_resumed, "the release rejected the flow file");
 
@@ -133,10 +178,21 @@ impl Cluster {
         let (kept, deleted) = (self.lab.add_pod(node)?, self.lab.add_pod(node)?);
         self.lab.remove_pod(&deleted)?;
         self.lab.check_pod(&kept)?;
+        self.steps += 1;
+        if self.scenario == Scenario::Applied {
+            // The same for an object and a deletion, which both versions must replicate.
+            let [kept, deleted] = ["kept", "deleted"].map(|name| format!("{name}-{}", self.steps));
+            let namespace =
+                |name| format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}");
+            let manifest = [&kept, &deleted].map(namespace).join("\n---\n");
+            traffic::apply(&self.lab, node, program, &manifest)?;
+            traffic::weft(&self.lab, node, program, &["delete", "--wait", "namespace", &deleted])?;
+        }
         Ok(changed)
     }
 
-    /// What a change of daemon must preserve: identity, subnets, pods and the absence of problems.
+    /// What a change of daemon must preserve: identity, subnets, pods, the state of
+    /// the scenario and the absence of problems.
     fn state(&self, node: &str) -> Result<String> {
         let admin = self.lab.admin(node)?;
         let status = admin.status()?;
@@ -146,11 +202,14 @@ impl Cluster {
         let mut pods: Vec<_> =
             admin.pods()?.into_iter().map(|pod| (pod.container_id, pod.addresses)).collect();
         pods.sort();
-        Ok(format!("{} {subnets:?} {pods:?}", status.node_id))
+        let more = self.scenario.state(&self.lab, node, &self.released)?;
+        Ok(format!("{} {subnets:?} {pods:?} {more}", status.node_id))
     }
 
     fn flow_files_resumed(&self, node: &str) -> Result<usize> {
-        Ok(fs::read_to_string(self.lab.log_path(node))?.matches("flows go on").count())
+        let message =
+            if self.scenario == Scenario::FirstRelease { "flows go on" } else { "flows restored" };
+        Ok(fs::read_to_string(self.lab.log_path(node))?.matches(message).count())
     }
 
     /// The executable of the process that listens on the node's admin socket.
@@ -161,13 +220,11 @@ impl Cluster {
     }
 
     /// Starts a second daemon on n1. It ends with this process at the latest.
-    fn take_over(&self, program: &Path) -> Result<Child> {
+    fn take_over(&self, program: &Path, flags: &[&str]) -> Result<Child> {
         let log = self.lab.log_path("n1");
         let mut command = Command::new(program);
         command.args(["daemon", "--take-over", "--config"]).arg(log.with_file_name("weft.toml"));
-        // As in the shipped DaemonSet.
-        command.args((program != self.released).then_some("--fast-path=auto"));
-        command.stderr(File::options().append(true).open(log)?);
+        command.args(flags).stderr(File::options().append(true).open(log)?);
         self.lab.namespace("n1")?.start_inside(&mut command, true)?;
         Ok(command.spawn()?)
     }
