@@ -83,7 +83,8 @@ pub(super) fn time(text: &str) -> Result<Duration, String> {
 /// Parses a size such as `8m`. Zero means no limit.
 pub(super) fn size(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(char::is_alphabetic);
-    let shift = choice(&text[digits.len()..], &[("", 0), ("k", 10), ("m", 20), ("g", 30)]).ok();
+    let shift =
+        choice(&text[digits.len()..], &[("", 0), ("k", 10), ("m", 20), ("g", 30), ("t", 40)]).ok();
     let bytes = shift.and_then(|shift| digits.parse::<u64>().ok()?.checked_mul(1 << shift));
     bytes
         .map(|bytes| if bytes == 0 { u64::MAX } else { bytes })

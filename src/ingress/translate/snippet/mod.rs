@@ -30,7 +30,7 @@ const TUNING: &str = "access_log aio aio_write brotli brotli_* chunked_transfer_
     client_header_buffer_size client_header_timeout error_log grpc_buffer_size grpc_socket_keepalive \
     gunzip gzip gzip_* http2_* keepalive_* large_client_header_buffers lingering_* log_* map_hash_* \
     open_file_cache open_file_cache_* output_buffers port_in_redirect postpone_output proxy_buffer_size \
-    proxy_buffering proxy_buffers proxy_busy_buffers_size proxy_cache_bypass proxy_headers_hash_* \
+    proxy_buffering proxy_buffers proxy_busy_buffers_size proxy_cache_* proxy_headers_hash_* \
     proxy_http_version proxy_max_temp_file_size proxy_no_cache proxy_pass_header \
     proxy_socket_keepalive proxy_ssl_session_reuse proxy_temp_* reset_timedout_connection resolver \
     resolver_timeout rewrite_log send_timeout sendfile server_name_in_redirect server_names_hash_* \
@@ -40,9 +40,12 @@ const TUNING: &str = "access_log aio aio_write brotli brotli_* chunked_transfer_
 /// The directives that change behavior but protect nothing, so that a route works without them.
 const HARMLESS: &str = "absolute_redirect charset error_page etag expires ignore_invalid_headers \
     limit_rate limit_rate_after mirror mirror_request_body opentelemetry opentelemetry_* opentracing \
-    opentracing_* proxy_cache proxy_cache_* proxy_cookie_flags proxy_ignore_* proxy_intercept_errors \
+    opentracing_* proxy_cookie_flags proxy_ignore_* proxy_intercept_errors \
     proxy_next_upstream proxy_next_upstream_* ssl_stapling ssl_stapling_* sub_filter sub_filter_* \
     underscores_in_headers";
+
+/// The directives that change nothing with the argument `off`.
+const OFF_BY_DEFAULT: &str = "autoindex grpc_ssl_verify modsecurity proxy_cache proxy_ssl_verify";
 
 /// The directives of the `http` block that only define something for others to use.
 const DEFINITIONS: &str = "geo limit_conn_zone limit_req_zone lua_shared_dict map server upstream";
@@ -124,7 +127,12 @@ impl Translator<'_> {
         for directive in directives {
             let Directive { line, name, .. } = directive;
             let problem = |why: &str| format!("line {line}: {name:.64} {why}");
-            if is_in(TUNING, name) || (name == "proxy_cache" && directive.arguments == ["off"]) {
+            if is_in(TUNING, name)
+                || (is_in(OFF_BY_DEFAULT, name) && directive.arguments == ["off"])
+            {
+                continue;
+            } else if name == "proxy_cache" {
+                self.notes.push(format!("line {line}: responses are not cached"));
                 continue;
             } else if is_in(HARMLESS, name)
                 || (context == Context::Http && is_in(DEFINITIONS, name))
