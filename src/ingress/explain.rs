@@ -146,7 +146,9 @@ fn follow<'t>(
         answer.notes.push(format!("{weight} of {total} such requests go to the canary {backend}"));
     }
     answer.route = Some(selected.owner.to_string());
-    if let (true, Choice::Key { key, .. }) = (selected.has_session, selected.choice) {
+    if let (true, Choice::Key { key, .. } | Choice::Only(key)) =
+        (selected.has_session, selected.choice)
+    {
         let endpoint =
             selected.backend.endpoints().iter().min_by_key(|endpoint| endpoint.rank(key));
         answer.notes.extend(

@@ -30,6 +30,8 @@ use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 
 use self::explain::{Explanation, UrlQuery};
+#[doc(hidden)]
+pub use self::message::check::check_parsers;
 pub(crate) use self::process::RouteArgs;
 use self::report::Report;
 use self::source::manifests::Manifests;

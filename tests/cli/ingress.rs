@@ -130,7 +130,7 @@ fn nginx_class_reproduces_ingress_nginx() {
             "Prefix / b",
             &[("canary", "true"), ("canary-by-header", "X-New")],
         ),
-        nginx("admin", "c.test", "Prefix /admin a", &[("auth-tls-secret", "default/ca")]),
+        nginx("admin", "c.test", "Prefix /admin a", &[("enable-modsecurity", "true")]),
     ];
     assert_answers(
         &objects,

@@ -129,7 +129,7 @@ impl Certificates {
             .unwrap()
             .with_client_cert_verifier(Arc::new(AnyPeer))
             .with_cert_resolver(self.identity(identity, &["backend.test", "auth.test"]).resolver());
-        config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Arc::new(config)
     }
 

@@ -18,6 +18,11 @@ fn ingress() {
 }
 
 #[test]
+fn http() {
+    replay("http", targets::http);
+}
+
+#[test]
 fn lab_file() {
     replay("lab_file", targets::lab_file);
 }

@@ -17,7 +17,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: weft-ingress}
 rules:
-  - {apiGroups: [""], resources: [services, secrets], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [services, secrets, configmaps], verbs: [list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
   - {apiGroups: [networking.k8s.io], resources: [ingresses], verbs: [list, watch]}
   - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
@@ -104,5 +104,10 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          volumeMounts: [{name: run, mountPath: /run/weft-ingress}]
-      volumes: [{name: run, emptyDir: {}}]
+          volumeMounts:
+            - {name: run, mountPath: /run/weft-ingress}
+            - {name: bodies, mountPath: /tmp}
+      volumes:
+        - {name: run, emptyDir: {}}
+        # Buffered request bodies, which use up to 1 GB.
+        - {name: bodies, emptyDir: {}}

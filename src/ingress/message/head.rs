@@ -157,7 +157,7 @@ fn request_line(line: &[u8]) -> Result<(Method, String, Version), Malformed> {
     let version = match version {
         b"HTTP/1.1" => Version::HTTP_11,
         b"HTTP/1.0" => Version::HTTP_10,
-        _ if version.starts_with(b"HTTP/") => {
+        [b'H', b'T', b'T', b'P', b'/', _, b'.', _] => {
             return Err((StatusCode::HTTP_VERSION_NOT_SUPPORTED, "unsupported HTTP version"));
         }
         _ => return Err(INVALID_LINE),
@@ -258,8 +258,8 @@ impl ResponseHead {
             keeps_alive &= !is(option, "close");
             head.fields.retain(|name| !name.eq_ignore_ascii_case(option));
         }
-        if is_chunked {
-            keeps_alive &= head.len.take().is_none();
+        if is_chunked && head.len.is_some() {
+            return Err("the response has both a length and chunks");
         }
         let framing = match head.len {
             _ if !head.has_body(method) => Framing::None,
@@ -320,11 +320,7 @@ mod tests {
             (Method::GET, "204 X\r\nContent-Length: 3", Some((Framing::None, false))),
             (Method::GET, "200 OK\r\nA: b", Some((Framing::UntilClose, false))),
             (Method::GET, "200\r\nTransfer-Encoding: Chunked", Some((Framing::Chunked, true))),
-            (
-                Method::GET,
-                "200 OK\r\nContent-Length: 3\r\nTransfer-Encoding: chunked",
-                Some((Framing::Chunked, false)),
-            ),
+            (Method::GET, "200 OK\r\nContent-Length: 3\r\nTransfer-Encoding: chunked", None),
             (Method::GET, "200 OK\r\nContent-Length: 3\r\nContent-Length: 4", None),
             (Method::GET, "200 OK\r\nTransfer-Encoding: gzip", None),
         ] {

@@ -4,6 +4,7 @@
 //! itself, so a backend cannot disagree with it about where a request ends.
 
 pub(super) mod body;
+pub(super) mod check;
 pub(super) mod fields;
 pub(super) mod head;
 pub(super) mod proxy_protocol;

@@ -96,15 +96,18 @@ async fn ask_service(
     let protocol = Protocol { is_tls: auth.is_tls.unwrap_or(request.is_https), is_http2: false };
     let host = auth.host.clone().unwrap_or_else(|| (*request.host).into());
     let literal = if host.contains(':') { format!("[{host}]") } else { host.to_string() };
-    let authority = auth.port.map_or_else(|| literal.clone(), |port| format!("{literal}:{port}"));
+    // ingress-nginx leaves the port out of the `Host` header.
+    let named_port = auth.port.filter(|_| !route.policy.class.is_nginx);
+    let authority = named_port.map_or_else(|| literal.clone(), |port| format!("{literal}:{port}"));
     let head = forward::to_auth_service((route, matched), request, (auth, &authority));
     let port = auth.port.unwrap_or(if protocol.is_tls { 443 } else { 80 });
-    let named = Backend::new("", Targets::Host(host, port), protocol);
+    let named = Backend::new("", Targets::Host(Arc::clone(&host), port), protocol);
     let to = Destination {
         backend: route.resources.auth_backend.as_deref().unwrap_or(&named),
         choice: Choice::RoundRobin,
         protocol,
         tls: route.resources.auth_tls.as_ref(),
+        tls_name: Some(host),
         timeouts: route.policy.upstream.timeouts,
         retries: &Retries::DEFAULT,
     };

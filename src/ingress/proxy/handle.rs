@@ -92,6 +92,11 @@ impl<'a> Handler<'a> {
             choice: selected.choice,
             protocol: selected.protocol,
             tls: route.resources.backend_tls.as_ref(),
+            tls_name: route
+                .resources
+                .backend_name
+                .as_ref()
+                .map(|name| name.expand(&self.request).into()),
             timeouts: policy.upstream.timeouts,
             retries: &policy.upstream.retries,
         };
@@ -229,6 +234,7 @@ fn plainly<'a>(backend: &'a Backend, policy: &Policy) -> Destination<'a> {
         choice: Choice::RoundRobin,
         protocol: backend.protocol,
         tls: None,
+        tls_name: None,
         timeouts: policy.upstream.timeouts,
         retries: const { &Retries::DEFAULT },
     }

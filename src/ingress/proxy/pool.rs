@@ -48,8 +48,8 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Key {
     pub(super) address: SocketAddr,
     pub(super) protocol: Protocol,
-    /// The host name of a TLS backend that has one.
-    pub(super) host: Option<Arc<str>>,
+    /// The name of a TLS backend that has one.
+    pub(super) name: Option<Arc<str>>,
     pub(super) tls: Option<Arc<BackendTls>>,
     /// Whether requests may fill the backend's receive window, which [`UNACKNOWLEDGED_MAX`] would
     /// mistake for a failure.

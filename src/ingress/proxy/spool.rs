@@ -12,7 +12,7 @@ use rustix::fs::{Mode, OFlags};
 use super::wire::BODY_READ;
 
 /// Maximum number of bytes of one body that are kept in memory.
-pub(super) const MEMORY_MAX: usize = 64 << 10;
+const MEMORY_MAX: usize = 64 << 10;
 
 /// Maximum number of bytes in all temporary files.
 const DISK_MAX: u64 = 1 << 30;

@@ -87,7 +87,7 @@ impl Configs {
 
     /// Returns the connector for a backend, and the name that it expects.
     pub(super) fn connector(&self, key: &Key) -> Result<(TlsConnector, ServerName<'static>)> {
-        let name = match key.tls.as_ref().and_then(|tls| tls.name.as_ref()).or(key.host.as_ref()) {
+        let name = match &key.name {
             Some(name) => ServerName::try_from(name.to_string())?,
             None => key.address.ip().into(),
         };

@@ -14,7 +14,7 @@ use http::StatusCode;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use super::convert;
-use super::spool::{DiskUse, MEMORY_MAX, Spool};
+use super::spool::{DiskUse, Spool};
 use super::wire::Wire;
 use crate::ingress::message::body::Part;
 use crate::ingress::message::head::Framing;
@@ -26,6 +26,9 @@ pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the rest of an HTTP/2 body is discarded after an early response. Dropping it resets the
 /// stream, and some clients then lose the response.
 const LINGER: Duration = Duration::from_secs(5);
+
+/// Maximum size in bytes of a body that is buffered although its length is known.
+const REPEATABLE_MAX: u64 = 1 << 20;
 
 /// Why a body cannot be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -118,8 +121,7 @@ impl Upload {
     /// Whether buffering would change anything: it gives a body its length, and makes a small one
     /// repeatable. A large body with a length is streamed.
     pub(super) fn gains_from_buffering(&self) -> bool {
-        self.rest.is_some()
-            && !matches!(self.framing, Framing::Length(len) if len > MEMORY_MAX as u64)
+        self.rest.is_some() && !matches!(self.framing, Framing::Length(len) if len > REPEATABLE_MAX)
     }
 
     /// Receives the body. If it cannot be stored, returns that error, and the rest is streamed.

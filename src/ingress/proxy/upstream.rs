@@ -31,6 +31,8 @@ pub(super) struct Destination<'a> {
     pub(super) choice: Choice,
     pub(super) protocol: Protocol,
     pub(super) tls: Option<&'a Arc<BackendTls>>,
+    /// The name for TLS, if it is not the backend's host name.
+    pub(super) tls_name: Option<Arc<str>>,
     pub(super) timeouts: Timeouts,
     pub(super) retries: &'a Retries,
 }
@@ -182,7 +184,7 @@ fn key(to: &Destination<'_>, endpoint: &Endpoint, (head, framing): (&RequestHead
     Key {
         address: endpoint.address,
         protocol: to.protocol,
-        host: host.filter(|_| to.protocol.is_tls).cloned(),
+        name: to.tls_name.as_ref().or(host).filter(|_| to.protocol.is_tls).cloned(),
         tls: to.tls.filter(|_| to.protocol.is_tls).cloned(),
         is_bulk: !to.protocol.is_http2 && (!is_small || head.fields.contains("upgrade")),
     }

@@ -54,6 +54,8 @@ pub(crate) enum Choice {
     /// The endpoint with this ID, or else in turn the `among` endpoints that the key ranks highest.
     /// Most keys keep their endpoints when others come and go.
     Key { key: u64, among: usize },
+    /// The endpoint that this key ranks highest, even if it fails.
+    Only(u64),
 }
 
 /// How to talk to a backend.
@@ -100,6 +102,7 @@ impl Backend {
     ) -> Option<&'e Arc<Endpoint>> {
         match choice {
             Choice::RoundRobin => self.next_in_turn(endpoints, tried, now),
+            Choice::Only(key) => endpoints.iter().min_by_key(|endpoint| endpoint.rank(key)),
             Choice::Fastest => {
                 let first = self.next_in_turn(endpoints, tried, now)?;
                 // An ejected endpoint is only picked for its probe.

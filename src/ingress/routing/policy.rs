@@ -134,7 +134,7 @@ pub(crate) struct Affinity {
     pub(crate) is_always_secure: bool,
     /// Whether a session stays on its endpoint when others are added.
     pub(crate) is_persistent: bool,
-    /// Whether a session moves for good when its endpoint fails.
+    /// Whether a session moves to another endpoint when its endpoint fails.
     pub(crate) moves_on_failure: bool,
 }
 

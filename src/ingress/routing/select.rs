@@ -84,7 +84,14 @@ pub(crate) fn select<'r>(
                 || !session.belongs_to(backend)
                 || session.names_endpoint_of(backend) =>
         {
-            (by_key(session.key), true)
+            (
+                if affinity.moves_on_failure {
+                    by_key(session.key)
+                } else {
+                    Choice::Only(session.key)
+                },
+                true,
+            )
         }
         (Balance::Cookie(affinity), _) if affinity.is_persistent => (Choice::RoundRobin, false),
         (Balance::Cookie(_), _) => (by_key(random(u64::MAX)), false),
@@ -138,11 +145,12 @@ pub(crate) fn affinity_cookie(
             let first =
                 selected.backend.endpoints().iter().min_by_key(|endpoint| endpoint.rank(key));
             let has_moved = first.is_some_and(|first| first.id != endpoint_id);
-            if selected.has_session && !(has_moved && affinity.moves_on_failure) {
+            if selected.has_session && !has_moved {
                 return None;
             }
             if has_moved { endpoint_id } else { key }
         }
+        Choice::Only(_) => return None,
         Choice::RoundRobin | Choice::Fastest => endpoint_id,
     };
     let own_path = route.matcher.text();

@@ -126,6 +126,8 @@ pub(crate) struct Resources {
     pub(crate) auth_tls: Option<Arc<BackendTls>>,
     pub(crate) auth_headers: Vec<Edit>,
     pub(crate) backend_tls: Option<Arc<BackendTls>>,
+    /// The name that the backend's certificate must have. `None` uses the backend's host name.
+    pub(crate) backend_name: Option<Template>,
     /// The backend that serves error pages.
     pub(crate) error_backend: Option<Arc<Backend>>,
     /// Whether that also gets the requests for a backend without endpoints.

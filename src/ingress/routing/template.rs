@@ -39,7 +39,10 @@ const VARIABLES: &[(&str, Getter)] = &[
     ("location_path", |request| request.place.path.into()),
     ("namespace", |request| before(request.place.ingress, '/').into()),
     ("pass_access_scheme scheme", |request| request.scheme().into()),
-    ("pass_port pass_server_port server_port", |request| request.port()),
+    ("pass_port", |request| request.port()),
+    ("pass_server_port server_port", |request| {
+        request.peer.port.unwrap_or(if request.peer.is_tls { 443 } else { 80 }).to_string().into()
+    }),
     ("proxy_add_x_forwarded_for full_x_forwarded_for", |request| forwarded_chain(request).into()),
     ("proxy_host proxy_upstream_name", |request| {
         request.place.backend.replace(['/', ':'], "-").into()

@@ -41,8 +41,7 @@ pub(crate) struct Handshake {
 /// How a route negotiates TLS with its backends. Connections are shared only if this is equal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct BackendTls {
-    /// The name that the certificate must have. `None` uses the backend's host name.
-    pub(crate) name: Option<Arc<str>>,
+    /// Whether the handshake names the server (SNI).
     pub(crate) sends_name: bool,
     pub(crate) verification: Verification,
     /// The client certificate.

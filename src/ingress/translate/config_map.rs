@@ -326,7 +326,9 @@ pub(super) fn header_edits(
     value: impl Fn(&str) -> Result<Template, String>,
 ) -> Result<Vec<Edit>, String> {
     let headers = map.data.iter().filter(|(name, _)| !is_hop_by_hop(name.as_bytes()));
-    let edit = |name: &str, text: &str| Ok(Edit::new(&values::token(name)?, value(text.trim())?));
+    let edit = |name: &str, text: &str| {
+        Ok(Edit::new(&values::token(name)?, value(&values::header_text(text.trim())?)?))
+    };
     headers
         .map(|(name, text)| {
             edit(name, text)

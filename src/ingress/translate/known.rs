@@ -95,8 +95,9 @@ pub(super) const GUARDS_OF_HOST: &str = "auth-tls-* server-snippet";
 
 /// The further annotations without which a route could be exposed or misdirected.
 const GUARDS: &str = "backend-protocol configuration-snippet enable-modsecurity limit-allowlist \
-    limit-burst-multiplier limit-connections limit-rpm limit-rps limit-whitelist permanent-redirect \
-    proxy-ssl-* rewrite-target server-snippet temporal-redirect upstream-vhost weft.io/*";
+    limit-connections limit-rpm limit-rps limit-whitelist permanent-redirect \
+    proxy-ssl-name proxy-ssl-secret proxy-ssl-verify* rewrite-target server-snippet \
+    temporal-redirect upstream-vhost weft.io/*";
 
 /// The ConfigMap keys without which any route could be exposed.
 const GLOBAL_GUARDS: &str = "block-* denylist-source-range enable-modsecurity global-auth-* \

@@ -170,6 +170,11 @@ impl<'a> Reader<'a> {
         self.named.get(name).is_some_and(|(_, value)| !value.is_empty() || is_list)
     }
 
+    /// Returns the object's own value without recording that it has been read.
+    pub(super) fn value(&self, name: &str) -> Option<&'a str> {
+        self.named.get(name).map(|(_, value)| *value)
+    }
+
     pub(super) fn has_default(&self, name: &str) -> bool {
         self.defaults.contains_key(name)
     }
@@ -260,6 +265,13 @@ impl<'a> Reader<'a> {
 
     pub(super) fn reject(&mut self, name: &str, reason: &str) {
         self.set(name, (Support::Rejected, reason), (self.closes)(name));
+    }
+
+    /// Keeps a rejected value from closing anything.
+    pub(super) fn leave_open(&mut self, name: &str) {
+        if let Some((ix, _)) = self.named.get(name) {
+            self.findings[*ix].blocks = false;
+        }
     }
 
     pub(super) fn set(&mut self, name: &str, (status, reason): (Support, &str), blocks: bool) {

@@ -81,9 +81,8 @@ impl Lookup<'_> {
                 None if wishes.auth.service.is_some() => Verification::None,
                 None => Verification::System,
             };
-            let name = auth.host.clone();
+
             resources.auth_tls = Some(Arc::new(BackendTls {
-                name,
                 sends_name: true,
                 verification,
                 ..BackendTls::default()
@@ -107,6 +106,7 @@ impl Lookup<'_> {
                 ));
             }
         }
+        resources.backend_name = tls.and_then(|tls| tls.name.clone());
         resources.backend_tls = tls.map(|tls| self.backend_tls(tls)).transpose()?.map(Arc::new);
         let own = wishes
             .default_backend
@@ -140,10 +140,9 @@ impl Lookup<'_> {
     }
 
     fn backend_tls(&mut self, wishes: &TlsWishes) -> Result<BackendTls, String> {
-        let TlsWishes { secret, depth, name, sends_name, versions } = wishes;
-        let (name, versions) = (name.clone(), versions.clone());
-        let mut tls =
-            BackendTls { name, sends_name: *sends_name, versions, ..BackendTls::default() };
+        let TlsWishes { secret, depth, sends_name, versions, .. } = wishes;
+        let versions = versions.clone();
+        let mut tls = BackendTls { sends_name: *sends_name, versions, ..BackendTls::default() };
         let Some(id) = secret else { return Ok(tls) };
         let has_key = self
             .state

@@ -177,10 +177,12 @@ pub(super) fn location(text: &str, variables: &[String]) -> Result<Template, Str
 }
 
 /// Parses the name that a TLS backend's certificate has.
-pub(super) fn server_name(text: &str) -> Result<String, String> {
-    let name = text.trim_matches('"').trim_end_matches('.').to_ascii_lowercase();
-    let is_valid = tokio_rustls::rustls::pki_types::ServerName::try_from(name.as_str()).is_ok();
-    is_valid.then_some(name).ok_or_else(|| "expected a host name, without variables".into())
+pub(super) fn server_name(text: &str, variables: &[String]) -> Result<Template, String> {
+    let name = text.trim_matches('"').trim_end_matches('.');
+    if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:${}".contains(&byte)) {
+        return Err("expected a host name".into());
+    }
+    Template::parse(name, variables)
 }
 
 /// Parses `NAME` or `NAMESPACE/NAME`.
@@ -205,6 +207,7 @@ pub(super) fn replacement(
     (from, to): (&str, &str),
     variables: &[String],
 ) -> Result<Replacement, String> {
+    header_text(from).and_then(|_| header_text(to))?;
     let own: Vec<String> = variables_in(from).chain(variables.iter().cloned()).collect();
     let from = match from.strip_prefix('~') {
         Some(pattern) => {

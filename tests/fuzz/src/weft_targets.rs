@@ -75,6 +75,11 @@ pub fn ingress(input: &[u8]) {
     }
 }
 
+/// An HTTP/1 message means the same to a backend as to the proxy.
+pub fn http(input: &[u8]) {
+    weft::ingress::check_parsers(input);
+}
+
 /// A lab file is either valid or rejected with its name.
 pub fn lab_file(input: &[u8]) {
     match weft::lab::LabFile::parse("lab.toml".as_ref(), &String::from_utf8_lossy(input)) {

@@ -72,7 +72,6 @@ rows:
   annotations: {affinity: cookie}
   rejected:
     affinity-mode: glued
-    affinity-canary-behavior: glued
     session-cookie-name: a;b
     session-cookie-path: /a;b
     session-cookie-domain: a;b

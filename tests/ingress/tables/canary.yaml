@@ -53,5 +53,5 @@ rows:
   others:
   - paths: *canary
     annotations: {canary: true}
-    rejected: {canary-weight: half, canary-weight-total: all, canary-by-header: "a;b", canary-by-header-pattern: "(;", canary-by-header-value: "a\nb", canary-by-cookie: "a;b"}
+    rejected: {affinity-canary-behavior: glued, canary-weight: half, canary-weight-total: all, canary-by-header: "a;b", canary-by-header-pattern: "(;", canary-by-header-value: "a\nb", canary-by-cookie: "a;b"}
   requests: [{repeat: 10}]

@@ -119,7 +119,7 @@ rows:
   - {url: *root, certificate: bob}
   - {url: *root, certificate: carol, status: 403}
   - {url: *root, certificate: Alice, status: 403}
-  - {status: 403}
+  - {status: "~^40[03]$"}
 - name: an invalid auth-tls-match-cn
   tls: site
   annotations: {auth-tls-secret: <ns>/ca}

@@ -34,10 +34,10 @@ rows:
 - name: an error of the error page is not intercepted again
   annotations: {custom-http-errors: 404, default-backend: api}
   requests: [{reply: {status: 404}, status: 404, reached: web api, response: {body: api}}]
-- name: custom-http-errors without a Service
-  class: nginx
+# ingress-nginx would turn the error into the 404 of its built-in default backend.
+- name: custom-http-errors without a Service keeps the error
   annotations: {custom-http-errors: 500}
-  requests: [{reply: {status: 500}, status: 404, reached: web, response: {body: "!~^web$"}}]
+  requests: [{reply: {status: 500}, status: 500, reached: web}]
 - name: disable-proxy-intercept-errors true
   annotations: {custom-http-errors: "404,502", default-backend: errors, disable-proxy-intercept-errors: true}
   paths: [Prefix / web, Prefix /down refusing]

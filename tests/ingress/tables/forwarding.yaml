@@ -49,6 +49,7 @@ rows:
   annotations: {denylist-source-range: 203.0.113.9}
   requests: [{from: *balancer, preamble: *v1, status: 403}, {}]
 ---
+flags: [--configmap=ingress-nginx/ingress-nginx-controller]
 configmap: {use-proxy-protocol: true}
 rows:
 - name: use-proxy-protocol

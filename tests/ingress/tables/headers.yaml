@@ -42,7 +42,11 @@ rows:
 - {name: proxy-redirect-from default, annotations: {proxy-redirect-from: default}, check: {proxy-redirect-from: ~^(supported|without effect)}, requests: [*unchanged]}
 - name: an invalid proxy-redirect
   class: nginx
-  rejected: {proxy-redirect-from: "http://internal.test/\n;", proxy-redirect-to: "/a\n;"}
+  rejected: {proxy-redirect-from: "http://internal.test/\n;"}
+  requests: [*unchanged]
+- name: an invalid proxy-redirect-to
+  annotations: {proxy-redirect-from: "http://internal.test/"}
+  rejected: {proxy-redirect-to: "/a\n;"}
   requests: [*unchanged]
 - name: proxy-cookie-domain
   annotations: {proxy-cookie-domain: internal.test public.test}

@@ -32,10 +32,10 @@ rows:
   annotations: {rewrite-target: /$namespace/$service_name/$arg_v/$1}
   paths: ["ImplementationSpecific /app/(.*) web"]
   requests: [{url: "/app/x?v=2", backend: {target: "/<ns>/web/2/x?v=2"}}]
-- name: an invalid rewrite-target is not applied
-  class: nginx
+# ingress-nginx would serve the route without it, which can expose other paths of the backend.
+- name: an invalid rewrite-target closes the route
   rejected: {rewrite-target: "/a\nb"}
-  requests: [{url: /x, backend: {target: /x}}]
+  requests: [{url: /x, status: 503}]
 - name: use-regex prefers the longest expression
   annotations: {use-regex: true}
   paths: ["ImplementationSpecific /a/.* web", "ImplementationSpecific /a/[0-9]+$ api"]
@@ -68,7 +68,6 @@ rows:
 - name: variables in upstream-vhost
   annotations: {upstream-vhost: "$service_name.$namespace.svc:${service_port}"}
   requests: [{backend: {Host: "web.<ns>.svc:8000"}}]
-- name: an invalid upstream-vhost
-  class: nginx
+- name: an invalid upstream-vhost closes the route
   rejected: {upstream-vhost: "a\r\nX-Injected: 1"}
-  requests: [{backend: {Host: <host>, X-Injected: null}}]
+  requests: [{status: 503}]

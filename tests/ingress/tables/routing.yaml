@@ -66,11 +66,9 @@ rows:
 - name: slashes and escapes
   paths: [Prefix / web, Prefix /api/v1 api]
   requests:
-  - {class: nginx, url: "/resize/https://images.test/a.png", backend: {target: "/resize/https://images.test/a.png"}}
-  - {class: nginx, url: //api///v1//x, reached: api, backend: {target: //api///v1//x}}
-  - {class: nginx, url: /%61pi/v1/%7e%2f, reached: api, backend: {target: /%61pi/v1/%7e%2f}}
-  - {class: weft, url: //api///v1//x, reached: api, backend: {target: /api/v1/x}}
-  - {class: weft, url: /%61pi/v1/%7e, reached: api, backend: {target: /api/v1/~}}
+  - {url: "/resize/https://images.test/a.png", backend: {target: "/resize/https://images.test/a.png"}}
+  - {url: //api///v1//x, reached: api, backend: {target: //api///v1//x}}
+  - {url: /%61pi/v1/%7e%2f, reached: api, backend: {target: /%61pi/v1/%7e%2f}}
   - {url: /a%2Fb%20c, backend: {target: /a%2Fb%20c}}
   - {url: /%zz, status: 400}
   - {url: /%2, status: 400}

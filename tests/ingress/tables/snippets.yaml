@@ -78,7 +78,7 @@ rows:
   - {url: "/text?name=ann", status: 200, response: {body: hello ann}, connection: open}
   - {url: "/moved?a", status: 301, response: {Location: "https://new.test/moved?a"}}
   - {url: /url, status: 302, response: {Location: "https://new.test/"}}
-  - {url: /local, status: 307, response: {Location: "http://<host>/new"}}
+  - {class: nginx, url: /local, status: 307, response: {Location: "http://<host>/new"}}
   - {url: /close, status: error}
   - {status: 410}
 - name: rewrite
@@ -100,7 +100,7 @@ rows:
   - {url: /BREAK/x, backend: {target: /BREAK/x}}
   - {url: /last/x, reached: api, backend: {target: /api/x}}
   - {url: /last/x, from: 192.0.2.9, status: 403}
-  - {url: "/found/x?a=1", status: 302, response: {Location: "http://<host>/new/x?a=1"}}
+  - {class: nginx, url: "/found/x?a=1", status: 302, response: {Location: "http://<host>/new/x?a=1"}}
   - {url: /moved/x, status: 301, response: {Location: "https://new.test/x"}}
   - {url: /absolute, status: 302, response: {Location: "https://new.test/"}}
   - {url: "/query/7?a=1", backend: {target: "/q?id=7&a=1"}}

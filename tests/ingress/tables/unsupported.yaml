@@ -3,12 +3,13 @@ rows:
 - name: ModSecurity closes its routes
   others: [{paths: [Prefix /api api], rejected: {enable-modsecurity: true}}]
   requests: [{}, {url: /api, status: 503}]
-- {name: the OWASP rules, rejected: {enable-modsecurity: true, enable-owasp-core-rules: true}, requests: [{status: 503}]}
-- {name: modsecurity-snippet, rejected: {enable-modsecurity: true, modsecurity-snippet: SecRuleEngine On}, requests: [{status: 503}]}
+- {name: the OWASP rules, rejected: {enable-modsecurity: true}, without_effect: {enable-owasp-core-rules: true}, requests: [{status: 503}]}
+- {name: modsecurity-snippet, rejected: {enable-modsecurity: true}, without_effect: {modsecurity-snippet: SecRuleEngine On}, requests: [{status: 503}]}
 - {name: ModSecurity turned off, annotations: {enable-modsecurity: false}, check: {enable-modsecurity: ~^(supported|without effect)}, requests: [{}]}
 - {name: FastCGI, rejected: {backend-protocol: FCGI}, requests: [{status: 503}]}
 - name: mirrors are rejected without closing
-  rejected: {mirror-target: "http://device.test:8080/", mirror-host: device.test, mirror-request-body: off}
+  rejected: {mirror-target: "http://device.test:8080/"}
+  without_effect: {mirror-host: device.test, mirror-request-body: off}
   requests: [{}]
 - name: tuning is without effect
   without_effect:

@@ -193,7 +193,7 @@ impl Cluster {
     fn ingress_has_current_routes(&self) -> anyhow::Result<()> {
         let mut client = HttpClient::connect(&self.namespace(WORLD), INGRESS.parse()?)?;
         let found = [client.get("web.test")?, client.get("second.test")?];
-        let expected = [200, if self.has_second_route { 200 } else { 404 }];
+        let expected = [200, self.second_host.status()];
         anyhow::ensure!(found == expected, "the Ingress answers {found:?}");
         Ok(())
     }

@@ -11,7 +11,7 @@ use std::time::Instant;
 use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY, WORLD};
 
 use super::exchange::{Dependency, Exchange, Route, Transport, serve_http};
-use super::operations::Policy;
+use super::operations::{Policy, SecondHost};
 use crate::common::place::{add_pod_with_host_port, pod};
 use crate::common::service::{address, serve};
 use crate::common::{TestLab, daemon, fast_path_obstacle, nft, run};
@@ -113,7 +113,7 @@ pub(super) struct Cluster {
     /// The router's count of leaked packets at the last check.
     pub(super) leaks: u64,
     pub(super) policy: Policy,
-    pub(super) has_second_route: bool,
+    pub(super) second_host: SecondHost,
     /// The external peer of the changing pods.
     pub(super) peer: UdpSocket,
     proxy: Group,
@@ -173,7 +173,7 @@ impl Cluster {
             affinity: BTreeMap::new(),
             leaks: 0,
             policy: Policy::None,
-            has_second_route: false,
+            second_host: SecondHost::Absent,
             peer: lab.namespace(WORLD).unwrap().run(bind).unwrap().unwrap(),
             proxy,
             lab,

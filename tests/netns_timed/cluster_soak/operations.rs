@@ -32,7 +32,7 @@ pub(super) enum Operation {
         is_node_port: bool,
     },
     ChangePolicy(Policy),
-    ToggleIngressRoute,
+    ChangeIngress(SecondHost),
     Restart(&'static str),
     Kill(&'static str),
     HandOver(&'static str),
@@ -64,17 +64,43 @@ pub(super) enum Policy {
     DenyEgress,
 }
 
+/// What the Ingress proxy does with `second.test`, beside the host that is always served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SecondHost {
+    Absent,
+    /// A rule of the first host's Ingress.
+    Rule,
+    Alias,
+    /// The following have an Ingress for ingress-nginx.
+    RedirectedBySnippet,
+    DeniedByConfigMap,
+}
+
+impl SecondHost {
+    const ALL: [Self; 5] =
+        [Self::Absent, Self::Rule, Self::Alias, Self::RedirectedBySnippet, Self::DeniedByConfigMap];
+
+    pub(super) fn status(self) -> u16 {
+        match self {
+            Self::Absent => 404,
+            Self::Rule | Self::Alias => 200,
+            Self::RedirectedBySnippet => 301,
+            Self::DeniedByConfigMap => 403,
+        }
+    }
+}
+
 impl Operation {
     pub(super) fn random(rng: &mut StdRng) -> Self {
         use Policy::{AllowAll, DenyEgress, DenyIngress, OnlyFromStablePods};
         let node = *NODES.choose(rng).unwrap();
         let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
-        match rng.random_range(0..21) {
+        match rng.random_range(0..22) {
             0..=2 => Self::ReplacePod(node),
             3 => Self::RemovePod(node),
             4 => Self::ChangeService { is_local: rng.random(), is_node_port: rng.random() },
             5..=7 => Self::ChangePolicy(*policies.choose(rng).unwrap()),
-            8 => Self::ToggleIngressRoute,
+            8 | 20 => Self::ChangeIngress(*SecondHost::ALL.choose(rng).unwrap()),
             9 => Self::Restart(node),
             10 => Self::Kill(node),
             11 | 12 => Self::HandOver(node),
@@ -99,8 +125,8 @@ impl Cluster {
                 self.write_service(is_local, is_node_port);
             }
             Operation::ChangePolicy(policy) => self.write_policy(policy),
-            Operation::ToggleIngressRoute => {
-                self.has_second_route ^= true;
+            Operation::ChangeIngress(second_host) => {
+                self.second_host = second_host;
                 self.write_routes();
             }
             Operation::Restart(node) => {
@@ -212,13 +238,39 @@ impl Cluster {
                  backend: {{service: {{name: web, port: {{name: http}}}}}}}}]}}}}"
             )
         };
-        let hosts = ["web.test"].into_iter().chain(self.has_second_route.then_some("second.test"));
-        let ingress = format!(
-            "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: web, \
-             namespace: lab}}, spec: {{ingressClassName: weft, rules: [{}]}}}}",
-            hosts.map(rule).collect::<Vec<_>>().join(", ")
-        );
-        self.write("ingress.yaml", &ingress);
+        let ingress = |name, class, annotation: &str, hosts: &[&'static str]| {
+            let annotation = annotation.replacen("nginx/", "nginx.ingress.kubernetes.io/", 1);
+            let rules = hosts.iter().copied().map(rule).collect::<Vec<_>>().join(", ");
+            format!(
+                "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: {name}, \
+                 namespace: lab, annotations: {{{annotation}}}}}, \
+                 spec: {{ingressClassName: {class}, rules: [{rules}]}}}}"
+            )
+        };
+        let first = |annotation, hosts| ingress("web", "weft", annotation, hosts);
+        let with_second = |annotation, data| {
+            let (first, second) = (
+                first("", &["web.test"]),
+                ingress("second", "nginx", annotation, &["second.test"]),
+            );
+            format!(
+                "{first}\n---\n{second}\n---\n{{apiVersion: v1, kind: ConfigMap, \
+                 metadata: {{name: ingress-nginx-controller}}, data: {{{data}}}}}"
+            )
+        };
+        let manifests = match self.second_host {
+            SecondHost::Absent => first("", &["web.test"]),
+            SecondHost::Rule => first("", &["web.test", "second.test"]),
+            SecondHost::Alias => first("nginx/server-alias: second.test", &["web.test"]),
+            SecondHost::RedirectedBySnippet => with_second(
+                "nginx/server-snippet: 'return 301 /new;'",
+                "allow-snippet-annotations: 'true'",
+            ),
+            SecondHost::DeniedByConfigMap => {
+                with_second("", "whitelist-source-range: 192.0.2.0/24")
+            }
+        };
+        self.write("ingress.yaml", &manifests);
     }
 
     fn kill(&mut self, node: &'static str) {

@@ -7,9 +7,10 @@ use crate::ingress::translate::reader::Reader;
 use crate::ingress::translate::values::{self, choice, number};
 
 /// Affinity comes before hashing, and hashing before `load-balance`.
-pub(super) fn read(reader: &mut Reader<'_>) -> Balance {
+pub(super) fn read(reader: &mut Reader<'_>, is_nginx: bool) -> Balance {
     let is_sticky = reader.get("affinity", |text| choice(text, &[("cookie", ())])).is_some();
-    let affinity = reader.feature(is_sticky, "affinity is not cookie", affinity);
+    let affinity =
+        reader.feature(is_sticky, "affinity is not cookie", |reader| affinity(reader, is_nginx));
     let hash = reader.feature(!is_sticky, "affinity overrides it", hash).flatten();
     let is_decided = is_sticky || hash.is_some();
     let is_ewma =
@@ -36,7 +37,7 @@ fn hash(reader: &mut Reader<'_>) -> Option<Balance> {
     Some(Balance::Hash(value?, among? as usize))
 }
 
-fn affinity(reader: &mut Reader<'_>) -> Affinity {
+fn affinity(reader: &mut Reader<'_>, is_nginx: bool) -> Affinity {
     let attributes = [
         reader.get("session-cookie-max-age", values::count).map(|age| format!("; Max-Age={age}")),
         reader
@@ -56,13 +57,13 @@ fn affinity(reader: &mut Reader<'_>) -> Affinity {
         spares_old_browsers: reader.is_on("session-cookie-conditional-samesite-none"),
         is_always_secure: reader.is_on("session-cookie-secure"),
         is_persistent: reader.get("affinity-mode", |text| choice(text, &modes)).unwrap_or(false),
-        moves_on_failure: reader.is_on("session-cookie-change-on-failure"),
+        moves_on_failure: reader.flag("session-cookie-change-on-failure").unwrap_or(!is_nginx),
     }
 }
 
 pub(super) fn canary(reader: &mut Reader<'_>) -> Canary {
-    let value =
-        reader.get("canary-by-header-value", |text| Ok(HeaderMatch::Value(text.to_owned())));
+    let value = reader
+        .get("canary-by-header-value", |text| values::header_text(text).map(HeaderMatch::Value));
     let pattern =
         reader.feature(value.is_none(), "canary-by-header-value overrides it", |reader| {
             reader.get("canary-by-header-pattern", |text| {

@@ -146,7 +146,7 @@ pub(super) fn read(ingress: &Ingress, flavor: Flavor, dialect: &Dialect) -> Anno
 
     let is_canary = reader.flag("canary");
     let canary = reader.feature(is_canary == Some(true), "canary is not true", balance::canary);
-    let is_main = !is_canary.unwrap_or_else(|| reader.has("canary"));
+    let is_main = !is_canary.unwrap_or_else(|| !flavor.is_nginx() && reader.has("canary"));
     let uses_cluster_ip = reader.is_on("service-upstream");
     let is_exact = |host: &str| !host.is_empty() && !host.starts_with('*');
     let has_exact_hosts =
@@ -197,7 +197,7 @@ pub(super) fn settings(reader: &mut Reader<'_>, mut subject: Subject<'_>) -> Ann
         access,
         cors: reader.feature(is_cors, "enable-cors is not true", cors::read).map(Box::new),
         snippet: has_snippet.then(|| Box::new(block)),
-        balance: balance::read(reader),
+        balance: balance::read(reader, class.is_nginx),
         upstream: upstream::read(reader, subject, &overrides, wishes.host.is_passthrough),
         body_max: overrides.body_max.unwrap_or(body_max),
         replacements: replacements(reader).into_iter().chain(overrides.replacements).collect(),
@@ -258,8 +258,8 @@ fn redirects(reader: &mut Reader<'_>, is_nginx: bool) -> Redirects {
 fn replacements(reader: &mut Reader<'_>) -> Vec<Replacement> {
     let (variables, mut all) = (reader.variables, Vec::new());
     let unquoted = |text: &'_ str| text.trim_matches(['"', '\'']).to_owned();
-    let from =
-        reader.text("proxy-redirect-from").filter(|from| !matches!(*from, "off" | "default"));
+    let from = reader.get("proxy-redirect-from", values::header_text);
+    let from = from.as_deref().filter(|from| !matches!(*from, "off" | "default"));
     let location =
         reader.feature(from.is_some(), "proxy-redirect-from has no text to replace", |reader| {
             reader.get("proxy-redirect-to", |to| {

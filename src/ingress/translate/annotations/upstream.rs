@@ -1,6 +1,5 @@
 //! The annotations for how requests are sent to the backend.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use conf::cluster::ObjectName;
@@ -8,6 +7,7 @@ use conf::cluster::ObjectName;
 use super::Subject;
 use crate::ingress::routing::backend::Protocol;
 use crate::ingress::routing::policy::{BackendProtocol, Retries, Timeouts, Upstream};
+use crate::ingress::routing::template::Template;
 use crate::ingress::routing::tls::Versions;
 use crate::ingress::translate::reader::Reader;
 use crate::ingress::translate::snippet::Overrides;
@@ -20,7 +20,7 @@ pub(crate) struct TlsWishes {
     pub(crate) secret: Option<ObjectName>,
     /// The number of intermediate authorities, if the backend's certificate is verified.
     pub(crate) depth: Option<usize>,
-    pub(crate) name: Option<Arc<str>>,
+    pub(crate) name: Option<Template>,
     pub(crate) sends_name: bool,
     pub(crate) versions: Versions,
 }
@@ -41,7 +41,15 @@ pub(super) fn read(
         send: timeout(1, "proxy-send-timeout", 60),
         read: timeout(2, "proxy-read-timeout", 60),
     };
-    let protocol = match reader.get("backend-protocol", protocol) {
+    let named = reader.get("backend-protocol", protocol);
+    // ingress-nginx speaks FastCGI, and takes any other unknown protocol for HTTP.
+    if is_nginx
+        && named.is_none()
+        && reader.value("backend-protocol").is_some_and(|name| !name.eq_ignore_ascii_case("FCGI"))
+    {
+        reader.leave_open("backend-protocol");
+    }
+    let protocol = match named {
         Some(named @ BackendProtocol::Fixed(Protocol { is_tls: true, .. })) => named,
         _ if is_passthrough => BackendProtocol::Fixed(Protocol { is_tls: true, is_http2: false }),
         Some(named) => named,
@@ -147,8 +155,9 @@ pub(super) fn tls(
         has_tls13,
         ciphers: reader.get("proxy-ssl-ciphers", values::ciphers),
     };
-    let name = reader.get("proxy-ssl-name", values::server_name);
-    let name = overrides.tls_name.clone().or(name).map(Arc::from);
+    let variables = reader.variables;
+    let name = reader.get("proxy-ssl-name", |text| values::server_name(text, variables));
+    let name = overrides.tls_name.clone().or(name);
     let sends_name =
         overrides.sends_tls_name.or(reader.get("proxy-ssl-server-name", values::switch));
     let is_any = secret.is_some()

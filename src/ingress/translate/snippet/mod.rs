@@ -76,7 +76,7 @@ pub(super) struct Overrides {
     pub(super) timeouts: [Option<Duration>; 3],
     pub(super) buffers_requests: Option<bool>,
     pub(super) replacements: Vec<Replacement>,
-    pub(super) tls_name: Option<String>,
+    pub(super) tls_name: Option<Template>,
     pub(super) sends_tls_name: Option<bool>,
 }
 
@@ -278,7 +278,9 @@ impl Translator<'_> {
             ("request_buffering", [state], _) => {
                 overrides.buffers_requests = Some(values::switch(state)?)
             }
-            ("ssl_name", [name], _) => overrides.tls_name = Some(values::server_name(name)?),
+            ("ssl_name", [name], _) => {
+                overrides.tls_name = Some(values::server_name(name, self.variables)?)
+            }
             ("ssl_server_name", [state], _) => {
                 overrides.sends_tls_name = Some(values::switch(state)?)
             }
