@@ -31,7 +31,7 @@ impl Publisher {
         Self { compiler, live, logged: HashSet::new() }
     }
 
-    pub(super) fn publish(&mut self, objects: &Objects) {
+    pub(super) fn publish(&mut self, objects: &mut Objects) {
         let compiled = Arc::new(self.compiler.compile(objects));
         self.live.compiled.store(Arc::clone(&compiled));
         self.live.generation.send_modify(|generation| *generation += 1);

@@ -55,7 +55,7 @@ impl Offline {
         let mut manifests = Manifests::new(config);
         manifests.apply(Scan::Found(conf::source::read(path)?));
         manifests.objects.state = read_manifests(path, config, Pods::OfWorkloads)?.state;
-        let compiled = Compiler::new(arguments.options()).compile(&manifests.objects);
+        let compiled = Compiler::new(arguments.options()).compile(&mut manifests.objects);
         Ok(Self { compiled, state: manifests.objects.state })
     }
 
@@ -78,7 +78,7 @@ pub fn forwarded_path(manifests: &str, url: &str) -> Option<String> {
     source
         .apply(Scan::Found(vec![Found::Text { file: String::new(), text: manifests.to_owned() }]));
     let options = Options { serves_nginx: true, allows_snippets: true, ..Options::default() };
-    let table = Compiler::new(options).compile(&source.objects).table;
+    let table = Compiler::new(options).compile(&mut source.objects).table;
     explain::explain(&table, &UrlQuery { url: url.to_owned(), headers: Vec::new(), from: None })
         .ok()?
         .path

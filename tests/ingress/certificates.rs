@@ -178,9 +178,10 @@ fn params(name: &str, hosts: &[&str]) -> CertificateParams {
 pub(crate) fn properties(state: &CommonState) -> Map {
     let version = format!("{:?}", state.protocol_version().unwrap()).replace('_', ".");
     let peer = state.peer_certificates().and_then(|chain| common_name(chain.first()?));
+    let cipher = format!("{:?}", state.negotiated_cipher_suite().unwrap().suite());
     peer.map(|name| ("peer".to_owned(), name))
         .into_iter()
-        .chain([("tls".to_owned(), version)])
+        .chain([("tls".to_owned(), version), ("cipher".to_owned(), cipher)])
         .collect()
 }
 

@@ -1,4 +1,4 @@
-//! Checks that every documented annotation has a row, and that every table runs.
+//! Checks that every documented annotation and ConfigMap key has a row, and that every table runs.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,14 +19,7 @@ fn every_table_is_a_test() {
 
 #[test]
 fn every_documented_annotation_has_a_row() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let guide = fs::read_to_string(docs.join("ingress.md")).unwrap();
-    let section = guide.split("\n## ").find(|section| section.starts_with("Annotations\n"));
-    let mut documented = names_in_first_table(section.unwrap_or_default());
-    let reference = docs.join("ingress-annotations.md");
-    if reference.exists() {
-        documented.extend(names_in_first_table(&fs::read_to_string(reference).unwrap()));
-    }
+    let mut documented = documented("Annotations");
     assert!(documented.len() > 50, "the table of annotations was not found: {documented:?}");
 
     for row in NAMES.iter().flat_map(|name| table::load(name)).flat_map(|table| table.rows) {
@@ -38,10 +31,28 @@ fn every_documented_annotation_has_a_row() {
 }
 
 #[test]
+fn every_documented_configmap_key_has_a_table() {
+    let mut documented = documented("ConfigMap");
+    assert!(documented.len() > 50, "the table of keys was not found: {documented:?}");
+    for table in NAMES.iter().flat_map(|name| table::load(name)) {
+        documented.retain(|key| !table.configmap.contains_key(key));
+    }
+    assert!(documented.is_empty(), "keys without a table: {documented:?}");
+}
+
+#[test]
 fn names_are_read_from_the_second_column() {
     let page = "| `x` | `a{,-b}-{c,d}` (`on`), `e: f`, `HTTP`, `weft.io/g` | `y` |\n\n| x | `z` |";
     let names = Vec::from_iter(names_in_first_table(page));
     assert_eq!(names, ["a-b-c", "a-b-d", "a-c", "a-d", "e", "weft.io/g"]);
+}
+
+/// Returns the names in a section of the reference.
+fn documented(heading: &str) -> BTreeSet<String> {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/ingress-annotations.md");
+    let page = fs::read_to_string(page).unwrap();
+    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    names_in_first_table(section.unwrap())
 }
 
 /// Text in parentheses or after a colon gives values, not names.

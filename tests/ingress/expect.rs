@@ -1,5 +1,7 @@
 //! Comparison of results with the patterns of a row.
 
+use std::io::Read as _;
+
 use regex::bytes::RegexBuilder;
 use serde_json::Value;
 
@@ -89,9 +91,10 @@ impl Mismatches {
     fn body(&mut self, side: &str, size: usize, message: &Message) {
         let body = &message.body;
         let is_intact = if message.field("Content-Encoding").as_deref() == Some("gzip") {
-            // A gzip member ends with the length of its input (RFC 1952, section 2.3).
-            let length = u32::try_from(size).unwrap().to_le_bytes();
-            body.starts_with(&[0x1f, 0x8b, 8]) && body.ends_with(&length) && body.len() < size
+            let mut inflated = Vec::new();
+            flate2::read::GzDecoder::new(&body[..]).read_to_end(&mut inflated).is_ok()
+                && inflated == generated_body(size)
+                && body.len() < size
         } else {
             *body == generated_body(size)
         };

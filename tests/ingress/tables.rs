@@ -23,6 +23,7 @@ tables!(
     compression,
     configmap,
     configmap_access,
+    configmap_defaults,
     cors,
     error_pages,
     external_auth,

@@ -26,7 +26,7 @@ pub const APPLIED: &str = "~applied/";
 pub struct Directory {
     files: BTreeMap<String, File>,
     /// The definitions of each object, as a file name and an index into its accepted objects.
-    definitions: BTreeMap<ObjectKey, BTreeSet<(String, usize)>>,
+    definitions: BTreeMap<ObjectKey, Vec<(String, usize)>>,
     /// Why the directory as a whole cannot be read.
     problem: Option<String>,
     /// Whether that is because it does not exist.
@@ -57,6 +57,8 @@ impl Directory {
         let closed = closed(&kept, &mut manifests.refused);
         manifests.accepted.extend(kept);
         manifests.accepted.extend(closed);
+        manifests.accepted.shrink_to_fit();
+        manifests.ignored.shrink_to_fit();
         let new = File { manifests, ..File::default() };
         self.replace(file, Some(new))
     }
@@ -115,7 +117,9 @@ impl Directory {
         }
         for (ix, found) in new_objects.iter().enumerate() {
             let places = self.definitions.entry(found.object.key()).or_default();
-            places.insert((file.to_owned(), ix));
+            // Nearly every object has one definition.
+            places.reserve_exact(1);
+            places.push((file.to_owned(), ix));
         }
         match new {
             Some(new) => self.files.insert(file.to_owned(), new),

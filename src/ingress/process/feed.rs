@@ -25,6 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::listeners::{Listeners, Role};
+use super::memory;
 use crate::api::MapPod;
 use crate::ingress::live::Publisher;
 use crate::ingress::source::manifests::Manifests;
@@ -115,9 +116,15 @@ impl Feed {
                     .compiler
                     .notice(&manifests.objects.state.apply(pod_changes(&mut pods, &all))),
             };
+            let was_loaded = is_loaded;
             is_loaded |= manifests.is_whole();
             match (is_loaded, is_changed) {
-                (true, true) => publisher.publish(&manifests.objects),
+                (true, true) => {
+                    publisher.publish(&mut manifests.objects);
+                    if !was_loaded {
+                        memory::release_free();
+                    }
+                }
                 (true, false) => {}
                 (false, _) => publisher.log(
                     manifests

@@ -6,6 +6,7 @@
 mod attach;
 mod feed;
 mod listeners;
+mod memory;
 mod options;
 mod server;
 mod supervisor;

@@ -237,3 +237,72 @@ impl Trust {
         self.revoked.iter().any(|(name, serial)| serial == certificate.serial() && name == issuer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// From `openssl req -x509`. Both have the same name.
+    const AUTHORITY: &str = "-----BEGIN CERTIFICATE-----
+MIIBbzCCARWgAwIBAgIUYEhCuHturGZXbvXMh3dOcr2Cc/swCgYIKoZIzj0EAwIw
+DTELMAkGA1UEAwwCQ0EwHhcNMjYxMjI2MjAwOTEzWhcNMzYxMjIzMjAwOTEzWjAN
+MQswCQYDVQQDDAJDQTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABNMWXdmDLu9J
+D1flXOqMwC+Msa05J3AaE6gok+kb+T5VAf1ZLj+1CNCirYvjysvgwGVQv1VXPLlP
+5e/J/hmxVkqjUzBRMB0GA1UdDgQWBBSYgpIfqbg/I2puGiF8Avkyg5howTAfBgNV
+HSMEGDAWgBSYgpIfqbg/I2puGiF8Avkyg5howTAPBgNVHRMBAf8EBTADAQH/MAoG
+CCqGSM49BAMCA0gAMEUCIQCXB11cvPm4Zj/Yg9t7+SFhqUeyw3k4KS79zA7YYLTB
+XwIgFFafoLtblouez8V6rfQwOC212YxsMtP7lYANOadP3y0=
+-----END CERTIFICATE-----";
+    const IMPOSTOR: &str = "-----BEGIN CERTIFICATE-----
+MIIBbzCCARWgAwIBAgIUMGCn+jggpc2h/qTKYTIGGnYfg+YwCgYIKoZIzj0EAwIw
+DTELMAkGA1UEAwwCQ0EwHhcNMjYxMjI2MjAwOTE0WhcNMzYxMjIzMjAwOTE0WjAN
+MQswCQYDVQQDDAJDQTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABOEu8W5nXlwY
+6lh5zKy79sSSuLqM0Rmu4Q8jSlPQBo4pAJhjZcyUgSQqNS8iBmFDKJ56AbagLlZI
+oSPitONdfxmjUzBRMB0GA1UdDgQWBBQiYzC8kFwVqFrKz4WzxgUMMkOyATAfBgNV
+HSMEGDAWgBQiYzC8kFwVqFrKz4WzxgUMMkOyATAPBgNVHRMBAf8EBTADAQH/MAoG
+CCqGSM49BAMCA0gAMEUCIBePxECBXrX0R5TqSCBAU2K/Aft5jZsI1X50/b/V+L3z
+AiEAx3PMeVvw0JG4cNDH65PYGmK396jCUXZQ6PSQWhSWiKM=
+-----END CERTIFICATE-----";
+
+    /// From `openssl x509 -req` without extensions, so it has version 1. It is valid for a year.
+    const CLIENT: &str = "-----BEGIN CERTIFICATE-----
+MIIBOzCB4QIBAjAKBggqhkjOPQQDAjANMQswCQYDVQQDDAJDQTAeFw0yNjEyMjYy
+MDA5MTRaFw0yNzEyMjYyMDA5MTRaMEYxFjAUBgNVBAoMDUV4YW1wbGUsIEluYy4x
+DDAKBgNVBAMMA2FkYTEeMBwGCSqGSIb3DQEJARYPYWRhQGV4YW1wbGUuY29tMFkw
+EwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE0d77XrXLYM05JbZmTW7Gy6QS+tl2rnEc
+QcTmfd8qS50s/yZLBn712F+qy/25iqZn2BKcPmtHMImYIu7i4kI/wzAKBggqhkjO
+PQQDAgNJADBGAiEA0xwsstFd9XdWL98Gnevq9y+zJkuxNeAccHFVQ1LQB3cCIQDW
+QDqLmiRnsXL0CE/U9XhwMIdXlP+8rwOGMHpE17DJ1g==
+-----END CERTIFICATE-----";
+    const ISSUED_S: u64 = 1798315754;
+
+    fn verify(authority: &str, leaf: &str, age_days: u64) -> Result<(), String> {
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(ISSUED_S + age_days * 86_400));
+        let leaf = CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap();
+        Trust::parse(authority.as_bytes(), None)?.verify(
+            (&leaf, &[]),
+            KeyUsage::client_auth(),
+            1,
+            now,
+        )
+    }
+
+    #[test]
+    fn version_1_and_self_signed_certificates_verify_as_with_openssl() {
+        assert_eq!(verify(AUTHORITY, CLIENT, 1), Ok(()));
+        assert_eq!(verify(AUTHORITY, AUTHORITY, 1), Ok(()));
+        assert!(verify(AUTHORITY, CLIENT, 366).is_err());
+        assert!(verify(IMPOSTOR, CLIENT, 1).is_err() && verify(IMPOSTOR, AUTHORITY, 1).is_err());
+    }
+
+    #[test]
+    fn names_are_written_as_by_openssl() {
+        let client =
+            Certificate::parse(&CertificateDer::from_pem_slice(CLIENT.as_bytes()).unwrap())
+                .unwrap();
+        assert_eq!(client.subject(), r"emailAddress=ada@example.com,CN=ada,O=Example\, Inc.");
+        assert!(client.names().cover("ada") && !client.names().cover("x.ada"));
+    }
+}

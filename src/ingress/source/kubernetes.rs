@@ -149,7 +149,7 @@ impl Mirror {
                 continue;
             }
             if is_changed {
-                self.publisher.publish(&self.objects);
+                self.publisher.publish(&mut self.objects);
             }
             let addresses = self.publish.addresses(&self.objects.state);
             self.addresses.send_if_modified(|known| std::mem::replace(known, addresses) != *known);
@@ -178,11 +178,9 @@ impl Mirror {
             Event::Deleted(id) => (id, None),
         };
         match stream.kind {
-            Kind::Ingress => match object.as_ref().and_then(ingress_of_api) {
-                Some(new) if ingresses.get(&id).is_some_and(|old| **old == new) => return false,
-                Some(new) => drop(ingresses.insert(id, Arc::new(new))),
-                None => drop(ingresses.remove(&id)),
-            },
+            Kind::Ingress => {
+                return ingresses.set(id, object.as_ref().and_then(ingress_of_api).map(Arc::new));
+            }
             Kind::Class => match object.as_ref().and_then(class_of_api) {
                 Some(class) => drop(classes.insert(id.name, class)),
                 None => drop(classes.remove(&id.name)),

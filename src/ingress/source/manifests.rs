@@ -1,17 +1,17 @@
 //! The objects of a manifest directory. No I/O.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use conf::NodeConfig;
 use conf::cluster::parse::config_map::ConfigMap;
-use conf::cluster::parse::ingress::HttpObject;
-use conf::cluster::parse::parse_for_proxy;
-use conf::cluster::{ClusterState, Delta, ObjectName};
+use conf::cluster::parse::ingress::{HttpObject, Ingress, IngressClass};
+use conf::cluster::parse::{self, parse_for_proxy};
+use conf::cluster::{Change, ClusterState, Delta, ObjectName};
 use conf::source::SharedDirectory;
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 
+use super::definitions::Definitions;
 use crate::ingress::translate::Objects;
 
 /// The other kinds that routes depend on.
@@ -21,22 +21,23 @@ const REFERENCED: [&str; 5] = ["ConfigMap", "Service", "Endpoints", "EndpointSli
 pub(crate) struct Manifests {
     pub(crate) objects: Objects,
     directory: SharedDirectory,
-    files: BTreeMap<String, File>,
+    own: OwnObjects,
 }
 
-/// The objects of a file that only the proxy uses.
+/// The objects that only the proxy uses.
 #[derive(Debug, Default)]
-struct File {
-    objects: Vec<HttpObject>,
-    /// `None` stands for one that has never been valid.
-    config_maps: Vec<(ObjectName, Option<Arc<ConfigMap>>)>,
+struct OwnObjects {
+    ingresses: Definitions<Arc<Ingress>>,
+    classes: Definitions<IngressClass>,
+    /// `None` stands for an invalid one.
+    config_maps: Definitions<Option<Arc<ConfigMap>>>,
 }
 
 impl Manifests {
     pub(crate) fn new(config: &NodeConfig) -> Self {
         let objects =
             Objects { state: ClusterState::new(config.allocation()), ..Objects::default() };
-        Self { objects, directory: SharedDirectory::default(), files: BTreeMap::new() }
+        Self { objects, directory: SharedDirectory::default(), own: OwnObjects::default() }
     }
 
     /// Whether every file has been read. A missing Ingress could expose its paths through another.
@@ -47,62 +48,37 @@ impl Manifests {
     /// Applies a scan. Returns `None` if nothing changed.
     pub(crate) fn apply(&mut self, scan: Scan) -> Option<Delta> {
         if let Scan::Found(found) = &scan {
-            self.forget_removed(found);
+            self.own.forget_removed(found);
         }
-        let update = self.directory.apply(scan, |file, text| read(&mut self.files, file, text))?;
-        let delta = self.objects.state.apply(update.changes);
-        self.collect();
-        Some(delta)
+        let update = self.directory.apply(scan, |file, text| self.own.read(file, text))?;
+        Some(self.update(update.changes))
     }
 
     /// Applies changes in the daemon's applied objects.
     pub(crate) fn set_applied(&mut self, found: Vec<Found>) -> Delta {
-        self.forget_removed(&found);
-        let update =
-            self.directory.set_files(found, |file, text| read(&mut self.files, file, text));
-        let delta = self.objects.state.apply(update.changes);
-        self.collect();
-        delta
+        self.own.forget_removed(&found);
+        let update = self.directory.set_files(found, |file, text| self.own.read(file, text));
+        self.update(update.changes)
     }
 
-    fn forget_removed(&mut self, found: &[Found]) {
-        for found in found {
-            if let Found::Gone { file } = found {
-                self.files.remove(file);
-            }
-        }
-    }
-
-    /// Gathers the objects of all files and their errors. The first definition by file name wins.
-    fn collect(&mut self) {
+    /// Brings the objects and their errors up to date.
+    fn update(&mut self, changes: Vec<Change>) -> Delta {
         let Objects { state, ingresses, classes, config_maps, errors, warnings } =
             &mut self.objects;
-        (*ingresses, *classes, *config_maps, *errors, *warnings) = Default::default();
-        for (id, found) in self.files.values().flat_map(|file| &file.config_maps) {
-            config_maps.entry(id.clone()).or_insert_with(|| found.clone());
+        let delta = state.apply(changes);
+        for (id, ingress) in self.own.ingresses.take_changes() {
+            ingresses.set(id, ingress);
         }
-        for (file, object) in self
-            .files
-            .iter()
-            .flat_map(|(file, all)| all.objects.iter().map(move |object| (file, object)))
-        {
-            match object {
-                HttpObject::Class(class) => {
-                    classes.entry(Arc::clone(&class.name)).or_insert_with(|| class.clone());
-                }
-                HttpObject::Ingress(ingress) => {
-                    if !Arc::ptr_eq(
-                        ingresses.entry(ingress.id.clone()).or_insert_with(|| Arc::clone(ingress)),
-                        ingress,
-                    ) {
-                        errors.push(format!(
-                            "{file}: Ingress {} is already defined; remove one definition",
-                            ingress.id
-                        ));
-                    }
-                }
-            }
+        for (id, class) in self.own.classes.take_changes() {
+            classes.remove(&id.name);
+            classes.extend(class.map(|class| (id.name, class)));
         }
+        for (id, config_map) in self.own.config_maps.take_changes() {
+            config_maps.remove(&id);
+            config_maps.extend(config_map.map(|config_map| (id, config_map)));
+        }
+        *errors = self.own.ingresses.duplicates("Ingress").collect();
+        *warnings = self.own.config_maps.duplicates("ConfigMap").collect();
         let directory = self.directory.lock();
         errors.extend(directory.problem().map(str::to_owned));
         for refused in directory.refused(state) {
@@ -116,63 +92,121 @@ impl Manifests {
                 _ => {}
             }
         }
+        delta
     }
 }
 
-/// Parses a file. What only the proxy uses goes to `files`, and the rest is returned.
-fn read(
-    files: &mut BTreeMap<String, File>,
-    name: &str,
-    text: &str,
-) -> conf::cluster::parse::Manifests {
-    let (manifests, objects, valid) = parse_for_proxy(text);
-    let titles = || manifests.refused.iter().map(|refused| &refused.title);
-    let is_unidentified = titles().any(|title| title.kind.is_empty() || title.name.is_empty());
-    let previous = files.remove(name).unwrap_or_default();
-    let mut config_maps: Vec<_> =
-        valid.into_iter().map(|found| (found.id.clone(), Some(Arc::new(found)))).collect();
-    // The first definition wins, so the previous version comes before the mark of an invalid one.
-    let invalid = titles().filter(|title| title.kind == "ConfigMap");
-    let invalid: Vec<_> = invalid
-        .map(|title| ObjectName::new(title.namespace.as_str(), title.name.as_str()))
-        .collect();
-    let kept =
-        previous.config_maps.into_iter().filter(|(id, _)| is_unidentified || invalid.contains(id));
-    for (id, found) in kept.chain(invalid.iter().map(|id| (id.clone(), None))) {
-        if config_maps.iter().all(|(known, _)| *known != id) {
-            config_maps.push((id, found));
+impl OwnObjects {
+    fn forget_removed(&mut self, found: &[Found]) {
+        for found in found {
+            if let Found::Gone { file } = found {
+                self.read(file, "");
+            }
         }
     }
-    let file = File { objects: merged(previous.objects, objects, is_unidentified), config_maps };
-    if !file.objects.is_empty() || !file.config_maps.is_empty() {
-        files.insert(name.to_owned(), file);
+
+    /// Parses a file, and returns the objects that are not the proxy's own.
+    fn read(&mut self, file: &str, text: &str) -> parse::Manifests {
+        let (manifests, objects, config_maps) = parse_for_proxy(text);
+        let titles = || manifests.refused.iter().map(|refused| &refused.title);
+        // A document that cannot be identified may be any of the previous objects.
+        let keeps_missing = titles().any(|title| title.kind.is_empty() || title.name.is_empty());
+        let (mut ingresses, mut classes) = (Vec::new(), Vec::new());
+        for object in objects {
+            match object {
+                HttpObject::Ingress(ingress) => ingresses.push((ingress.id.clone(), ingress)),
+                HttpObject::Class(class) => {
+                    classes.push((ObjectName::new("", Arc::clone(&class.name)), class))
+                }
+            }
+        }
+        let valid = config_maps.into_iter().map(|found| (found.id.clone(), Some(Arc::new(found))));
+        let invalid = titles().filter(|title| title.kind == "ConfigMap");
+        let invalid = invalid
+            .map(|title| (ObjectName::new(title.namespace.as_str(), title.name.as_str()), None));
+        let file = (Arc::from(file), keeps_missing);
+        self.ingresses.set_file(&file, ingresses, |ingress| ingress.problems.is_empty());
+        self.classes.set_file(&file, classes, |_| true);
+        self.config_maps.set_file(&file, valid.chain(invalid).collect(), Option::is_some);
+        manifests
     }
-    manifests
 }
 
-/// Returns the objects of a changed file. As with an API server, an invalid update leaves the
-/// previous version active. An unchanged Ingress keeps its identity, and with it its counters.
-fn merged(
-    previous: Vec<HttpObject>,
-    mut found: Vec<HttpObject>,
-    keeps_missing: bool,
-) -> Vec<HttpObject> {
-    let key = |object: &HttpObject| match object {
-        HttpObject::Ingress(ingress) => ingress.id.clone(),
-        HttpObject::Class(class) => ObjectName::new("", Arc::clone(&class.name)),
-    };
-    let is_valid = |object: &HttpObject| !matches!(object, HttpObject::Ingress(ingress) if !ingress.problems.is_empty());
-    let mut previous: BTreeMap<_, _> =
-        previous.into_iter().rev().map(|object| (key(&object), object)).collect();
-    for object in &mut found {
-        if let Some(old) = previous
-            .remove(&key(object))
-            .filter(|old| old == object || (is_valid(old) && !is_valid(object)))
-        {
-            *object = old;
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom as _;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::ingress::report::Report;
+    use crate::ingress::translate::{Compiler, Options};
+
+    /// Returns a valid object from a small set of names, so that objects often meet.
+    fn random_object(rng: &mut StdRng) -> String {
+        let [name, host, other] = [(); 3].map(|()| *["a", "b", "c"].choose(rng).unwrap());
+        let annotations = [
+            "server-alias: c.test",
+            "canary: 'true'",
+            "auth-tls-secret: ca",
+            "custom-headers: a",
+            "from-to-www-redirect: 'true'",
+            "permanent-redirect: /new",
+        ];
+        let (annotation, class) =
+            (annotations.choose(rng).unwrap(), ["nginx", "weft"].choose(rng).unwrap());
+        match rng.random_range(0..8) {
+            0 | 1 => format!(
+                "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{type: ExternalName, externalName: {other}.example}}}}"
+            ),
+            2 => format!(
+                "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{enable-modsecurity: '{}'}}}}",
+                other == "a"
+            ),
+            3 => format!(
+                "{{apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {{name: {class}}}, spec: {{controller: example.com/other}}}}"
+            ),
+            _ => format!(
+                "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: {name}, \
+                 annotations: {{nginx.ingress.kubernetes.io/{annotation}}}}}, spec: {{ingressClassName: {class}, \
+                 rules: [{{host: {host}.test, http: {{paths: [{{path: /, pathType: Prefix, \
+                 backend: {{service: {{name: {other}, port: {{number: 80}}}}}}}}]}}}}]}}}}"
+            ),
         }
     }
-    found.extend(previous.into_values().filter(|_| keeps_missing));
-    found.shrink_to_fit();
-    found
+
+    fn start() -> (Manifests, Compiler) {
+        let config_map = Some(ObjectName::new("default", "b"));
+        let options = Options { serves_nginx: true, config_map, ..Options::default() };
+        (Manifests::new(&NodeConfig::new("", Vec::new())), Compiler::new(options))
+    }
+
+    fn report((manifests, compiler): &mut (Manifests, Compiler), found: Vec<Found>) -> String {
+        compiler.notice(&manifests.apply(Scan::Found(found)).unwrap_or_default());
+        let compiled = compiler.compile(&mut manifests.objects);
+        let mut names: Vec<_> = compiled.table.hosts.keys().collect();
+        names.sort();
+        format!("{names:?} {} {:?}", compiled.table.serves_nginx, Report::new(&compiled))
+    }
+
+    #[test]
+    fn updated_table_equals_a_new_one() {
+        let (mut rng, mut files, mut running) =
+            (StdRng::seed_from_u64(1), BTreeMap::new(), start());
+        for step in 0..400 {
+            let file = format!("{}.yaml", rng.random_range(0..6));
+            let texts: Vec<_> =
+                (0..rng.random_range(0..3)).map(|_| random_object(&mut rng)).collect();
+            let found = if texts.is_empty() {
+                Found::Gone { file: file.clone() }
+            } else {
+                Found::Text { file: file.clone(), text: texts.join("\n---\n") }
+            };
+            files.insert(file, found.clone());
+            let expected = report(&mut start(), files.values().cloned().collect());
+            assert_eq!(report(&mut running, vec![found]), expected, "step {step}");
+        }
+    }
 }

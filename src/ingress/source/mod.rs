@@ -1,5 +1,6 @@
 //! Where the proxy's objects come from.
 
+mod definitions;
 pub(super) mod kubernetes;
 pub(super) mod manifests;
 mod write_back;

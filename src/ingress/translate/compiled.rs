@@ -32,13 +32,6 @@ pub(super) enum Entry {
 }
 
 impl Entry {
-    pub(super) fn ingress(&self) -> &Arc<Ingress> {
-        match self {
-            Self::Served(parsed) => &parsed.ingress,
-            Self::Foreign(ingress, _) => ingress,
-        }
-    }
-
     pub(super) fn parsed(&self) -> Option<&Arc<Parsed>> {
         if let Self::Served(parsed) = self { Some(parsed) } else { None }
     }

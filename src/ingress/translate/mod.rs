@@ -8,6 +8,7 @@ mod class;
 mod compiled;
 mod config_map;
 mod known;
+mod objects;
 mod options;
 mod parsed;
 mod paths;
@@ -18,18 +19,19 @@ mod site;
 mod snippet;
 mod values;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use conf::cluster::parse::ingress::{Ingress, IngressClass};
-use conf::cluster::{ClusterState, Delta, ObjectName};
+use conf::cluster::{Delta, ObjectName};
 use foldhash::{HashMap, HashSet};
 
 use self::annotations::{Dialect, Subject};
 use self::compiled::Entry;
 pub(super) use self::compiled::{Compiled, Served};
-pub(super) use self::config_map::{ConfigMaps, USUAL_NAME};
-use self::config_map::{Globals, Inputs};
+pub(super) use self::config_map::USUAL_NAME;
+use self::config_map::{ConfigMaps, Globals, Inputs};
+pub(super) use self::objects::Objects;
 pub(crate) use self::options::Options;
 use self::parsed::Parsed;
 use self::reader::Reader;
@@ -38,19 +40,6 @@ use self::references::References;
 use self::resources::Lookup;
 use super::routing::policy::Policy;
 use super::routing::table::{Matcher, Route, host_key};
-
-/// The input of a compilation.
-#[derive(Debug, Default)]
-pub(super) struct Objects {
-    /// The Services, their endpoints and the Secrets. Pass its changes to [`Compiler::notice`].
-    pub(super) state: ClusterState,
-    pub(super) ingresses: BTreeMap<ObjectName, Arc<Ingress>>,
-    pub(super) classes: BTreeMap<Arc<str>, IngressClass>,
-    pub(super) config_maps: ConfigMaps,
-    /// Problems of the source, such as invalid YAML or an unreachable API server.
-    pub(super) errors: Vec<String>,
-    pub(super) warnings: Vec<String>,
-}
 
 /// Keeps a table current. What is unchanged keeps its state, such as rate limits and the health of
 /// endpoints.
@@ -68,6 +57,10 @@ pub(super) struct Compiler {
     latest: Compiled,
     /// The Ingresses that mention each name, oldest first.
     by_name: HashMap<Arc<str>, Vec<Arc<Parsed>>>,
+    /// Each Service, Secret or ConfigMap with each Ingress that names it.
+    users: BTreeSet<(ObjectName, ObjectName)>,
+    /// The number of served Ingresses for ingress-nginx.
+    nginx_count: usize,
     /// The names whose entries are out of date.
     stale: HashSet<Arc<str>>,
     references: References,
@@ -90,6 +83,8 @@ impl Compiler {
             config_maps: ConfigMaps::new(),
             latest: Compiled::default(),
             by_name: HashMap::default(),
+            users: BTreeSet::new(),
+            nginx_count: 0,
             stale: HashSet::default(),
             references: References::default(),
         }
@@ -97,28 +92,25 @@ impl Compiler {
 
     /// Takes note of changed Services and Secrets. Returns whether the table is now out of date.
     pub(super) fn notice(&mut self, delta: &Delta) -> bool {
-        if delta.services.is_empty() && delta.secrets.is_empty() {
-            return false;
-        }
         let is_changed =
             |id: &ObjectName| delta.services.contains(id) || delta.secrets.contains(id);
         if self.options.default_backend.as_ref().is_some_and(is_changed) {
             self.stale.extend(self.by_name.keys().cloned());
             return true;
         }
-        self.mark_users_of(is_changed);
+        delta.services.iter().chain(&delta.secrets).for_each(|id| self.mark_users_of(id));
         !self.stale.is_empty() || self.options.default_certificate.as_ref().is_some_and(is_changed)
     }
 
-    fn mark_users_of(&mut self, is_changed: impl Fn(&ObjectName) -> bool) {
-        for (name, all) in &self.by_name {
-            if all.iter().flat_map(|parsed| &parsed.references).any(&is_changed) {
-                self.stale.insert(Arc::clone(name));
-            }
+    fn mark_users_of(&mut self, id: &ObjectName) {
+        let first = (id.clone(), ObjectName::new("", ""));
+        for (_, user) in self.users.range(first..).take_while(|(used, _)| used == id) {
+            let parsed = self.latest.ingresses.get(user).and_then(Entry::parsed);
+            self.stale.extend(parsed.into_iter().flat_map(|parsed| parsed.names()));
         }
     }
 
-    pub(super) fn compile(&mut self, objects: &Objects) -> Compiled {
+    pub(super) fn compile(&mut self, objects: &mut Objects) -> Compiled {
         let are_all_stale = self.update_classes(objects);
         self.update_ingresses(objects, are_all_stale);
         let Self { options, references, latest, .. } = self;
@@ -183,7 +175,12 @@ impl Compiler {
         }
         if self.config_maps != objects.config_maps {
             let before = std::mem::replace(&mut self.config_maps, objects.config_maps.clone());
-            self.mark_users_of(|id| before.get(id) != objects.config_maps.get(id));
+            let is_changed = |id: &&ObjectName| before.get(id) != objects.config_maps.get(id);
+            before
+                .keys()
+                .chain(objects.config_maps.keys())
+                .filter(is_changed)
+                .for_each(|id| self.mark_users_of(id));
         }
         let inputs = Inputs::find(&objects.config_maps, &self.options);
         if inputs == self.inputs {
@@ -196,68 +193,78 @@ impl Compiler {
         true
     }
 
-    fn update_ingresses(&mut self, objects: &Objects, are_all_stale: bool) {
-        let mut has_changed = false;
-        for (id, ingress) in &objects.ingresses {
-            let known =
-                self.latest.ingresses.get(id).filter(|known| Arc::ptr_eq(known.ingress(), ingress));
-            if known.is_some() && !are_all_stale {
-                continue;
+    fn update_ingresses(&mut self, objects: &mut Objects, are_all_stale: bool) {
+        for id in objects.ingresses.take_changed(are_all_stale) {
+            let known = self.latest.ingresses.get(&id).and_then(Entry::parsed).cloned();
+            let entry = objects
+                .ingresses
+                .get(&id)
+                .map(|ingress| self.entry(ingress, &objects.classes, known.as_ref()));
+            let new = entry.as_ref().and_then(Entry::parsed);
+            if known.as_ref().map(Arc::as_ptr) != new.map(Arc::as_ptr) {
+                known.iter().for_each(|old| self.unindex(old));
+                new.into_iter().for_each(|new| self.index(new));
             }
-            let entry = match class::flavor(ingress, &objects.classes) {
-                Err(class) => Entry::Foreign(Arc::clone(ingress), class.to_owned()),
-                Ok(flavor) if flavor.is_nginx() && !self.options.serves_nginx => {
-                    Entry::Foreign(Arc::clone(ingress), flavor.name().to_owned())
-                }
-                Ok(flavor) => {
-                    let dialect = if flavor.is_nginx() { &self.nginx.dialect } else { &self.weft };
-                    let is_current = |known: &Arc<Parsed>| {
-                        known.flavor == flavor && Arc::ptr_eq(&known.dialect, dialect)
-                    };
-                    if known.and_then(Entry::parsed).is_some_and(is_current) {
-                        continue;
-                    }
-                    Entry::Served(Arc::new(Parsed::new(ingress, flavor, dialect)))
-                }
-            };
-            self.replace(id, Some(entry));
-            has_changed = true;
+            if let Some(entry) = entry {
+                self.latest.ingresses.insert_mut(id, entry);
+            } else {
+                self.latest.ingresses.remove_mut(&id);
+            }
         }
-        if self.latest.ingresses.size() > objects.ingresses.len() {
-            let gone =
-                self.latest.ingresses.keys().filter(|id| !objects.ingresses.contains_key(id));
-            gone.cloned().collect::<Vec<_>>().iter().for_each(|id| self.replace(id, None));
-            has_changed = true;
-        }
-        if has_changed {
-            self.latest.table.serves_nginx =
-                self.by_name.values().flatten().any(|parsed| parsed.flavor.is_nginx());
+        self.latest.table.serves_nginx = self.nginx_count > 0;
+    }
+
+    /// Parses an Ingress, unless `known` is still what it means.
+    fn entry(
+        &self,
+        ingress: &Arc<Ingress>,
+        classes: &BTreeMap<Arc<str>, IngressClass>,
+        known: Option<&Arc<Parsed>>,
+    ) -> Entry {
+        match class::flavor(ingress, classes) {
+            Err(class) => Entry::Foreign(Arc::clone(ingress), class.to_owned()),
+            Ok(flavor) if flavor.is_nginx() && !self.options.serves_nginx => {
+                Entry::Foreign(Arc::clone(ingress), flavor.name().to_owned())
+            }
+            Ok(flavor) => {
+                let dialect = if flavor.is_nginx() { &self.nginx.dialect } else { &self.weft };
+                let known = known.filter(|known| {
+                    Arc::ptr_eq(&known.ingress, ingress)
+                        && known.flavor == flavor
+                        && Arc::ptr_eq(&known.dialect, dialect)
+                });
+                Entry::Served(
+                    known
+                        .cloned()
+                        .unwrap_or_else(|| Arc::new(Parsed::new(ingress, flavor, dialect))),
+                )
+            }
         }
     }
 
-    /// Replaces or removes an Ingress, and marks the names of both versions.
-    fn replace(&mut self, id: &ObjectName, entry: Option<Entry>) {
-        let old = self.latest.ingresses.get(id).and_then(Entry::parsed);
-        for name in old.into_iter().flat_map(|old| old.names()) {
+    fn index(&mut self, parsed: &Arc<Parsed>) {
+        for name in parsed.names() {
+            let all =
+                self.by_name.entry(Arc::clone(&name)).or_insert_with(|| Vec::with_capacity(1));
+            all.insert(all.partition_point(|other| other.age() < parsed.age()), Arc::clone(parsed));
+            self.stale.insert(name);
+        }
+        self.users.extend(parsed.references().map(|used| (used, parsed.ingress.id.clone())));
+        self.nginx_count += usize::from(parsed.flavor.is_nginx());
+    }
+
+    fn unindex(&mut self, parsed: &Arc<Parsed>) {
+        for name in parsed.names() {
             let all = self.by_name.entry(Arc::clone(&name)).or_default();
-            all.retain(|parsed| parsed.ingress.id != *id);
+            all.retain(|other| !Arc::ptr_eq(other, parsed));
             if all.is_empty() {
                 self.by_name.remove(&name);
             }
             self.stale.insert(name);
         }
-        let Some(entry) = entry else {
-            self.latest.ingresses.remove_mut(id);
-            return;
-        };
-        if let Some(new) = entry.parsed() {
-            for name in new.names() {
-                let all =
-                    self.by_name.entry(Arc::clone(&name)).or_insert_with(|| Vec::with_capacity(1));
-                all.insert(all.partition_point(|other| other.age() < new.age()), Arc::clone(new));
-                self.stale.insert(name);
-            }
+        for used in parsed.references() {
+            self.users.remove(&(used, parsed.ingress.id.clone()));
         }
-        self.latest.ingresses.insert_mut(id.clone(), entry);
+        self.nginx_count -= usize::from(parsed.flavor.is_nginx());
     }
 }

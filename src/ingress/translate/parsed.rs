@@ -23,8 +23,6 @@ pub(crate) struct Parsed {
     pub(super) annotated: Annotated,
     /// Why all routes return an error.
     pub(super) fault: Option<Arc<str>>,
-    /// The Services, Secrets and ConfigMaps that it names.
-    pub(super) references: Box<[ObjectName]>,
     created: Option<Timestamp>,
     /// The matcher of each path as a regular expression, and its error. Compiled on first use.
     patterns: OnceLock<Vec<(Matcher, Option<String>)>>,
@@ -43,7 +41,6 @@ impl Parsed {
             dialect: Arc::clone(dialect),
             annotated,
             fault,
-            references: Box::default(),
             created: ingress.created.as_ref().and_then(|text| text.parse().ok()),
             patterns: OnceLock::new(),
         };
@@ -59,11 +56,11 @@ impl Parsed {
         let invalid: Vec<String> =
             patterns.filter_map(|(ix, _)| parsed.patterns()[ix].1.clone()).collect();
         parsed.errors.extend(invalid);
-        parsed.references = parsed.find_references();
         parsed
     }
 
-    fn find_references(&self) -> Box<[ObjectName]> {
+    /// Returns the Services, Secrets and ConfigMaps that it names.
+    pub(super) fn references(&self) -> impl Iterator<Item = ObjectName> {
         let ingress = &self.ingress;
         let backends = self.paths().map(|(_, path)| &path.backend).chain(&ingress.default_backend);
         let services = backends.filter_map(|backend| match backend {
@@ -73,7 +70,7 @@ impl Parsed {
         let own = services.chain(ingress.tls.iter().filter_map(|tls| tls.secret.as_ref()));
         let own =
             own.map(|name| ObjectName::new(Arc::clone(&ingress.id.namespace), Arc::clone(name)));
-        own.chain(self.wishes().references().cloned()).collect()
+        own.chain(self.wishes().references().cloned())
     }
 
     pub(crate) fn findings(&self) -> &[Finding] {

@@ -1,5 +1,9 @@
 # Backends have a certificate for backend.test.
 rows:
+- name: proxy-ssl-ciphers
+  annotations: {backend-protocol: HTTPS, proxy-ssl-secret: <ns>/ca, proxy-ssl-ciphers: "HIGH:!AES"}
+  paths: [Prefix / tls12]
+  requests: [{reached: tls12, backend: {cipher: ~CHACHA20}}]
 - name: HTTPS without verification or SNI
   annotations: {backend-protocol: HTTPS}
   paths: [Prefix / secure, Prefix /12 tls12, Prefix /old version-1, Prefix /down refusing]

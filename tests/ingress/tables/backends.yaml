@@ -52,6 +52,27 @@ rows:
   class: nginx
   requests: [{repeat: 3, reached: trio}]
   endpoints: {trio: 3}
+- name: upstream-hash-by-subset spreads a key over three endpoints
+  annotations: {upstream-hash-by: $host, upstream-hash-by-subset: true}
+  paths: [Prefix / quartet]
+  requests: [{repeat: 60, reached: quartet}]
+  endpoints: {quartet: 3}
+- name: upstream-hash-by-subset-size
+  annotations: {upstream-hash-by: $host, upstream-hash-by-subset: true, upstream-hash-by-subset-size: 2}
+  paths: [Prefix / quartet]
+  requests: [{repeat: 40, reached: quartet}]
+  endpoints: {quartet: 2}
+- name: load-balance round_robin
+  annotations: {load-balance: round_robin}
+  paths: [Prefix / trio]
+  requests: [{repeat: 3, reached: trio}]
+  endpoints: {trio: 3}
+- name: load-balance ewma tries the endpoints that it has not measured
+  annotations: {load-balance: ewma}
+  paths: [Prefix / trio]
+  requests: [{repeat: 30, reached: trio}]
+  endpoints: {trio: 3}
+- {name: an invalid load-balance, rejected: {load-balance: least_conn}, requests: [{}]}
 - name: proxy-http-version 1.0
   annotations: {proxy-http-version: "1.0", proxy-request-buffering: off}
   requests:

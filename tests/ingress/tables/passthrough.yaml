@@ -1,4 +1,10 @@
 rows:
+- name: a host with authentication is decrypted
+  annotations: {ssl-passthrough: true}
+  tls: site
+  paths: [Prefix / secure]
+  others: [{paths: [Prefix /admin api], annotations: {auth-type: basic, auth-secret: users}}]
+  requests: [{url: "https://<host>/admin", status: 401}, {url: "https://<host>/", reached: secure, response: {peer: site}}]
 - name: ssl-passthrough true
   annotations: {ssl-passthrough: true}
   paths: [Prefix / secure]

@@ -1,5 +1,9 @@
 # Hosts, paths and their normalization.
 rows:
+- name: a pattern with look-ahead
+  annotations: {use-regex: true}
+  paths: ["ImplementationSpecific /(?!private/).* web"]
+  requests: [{url: /public/a}, {url: /private/a, status: 404}]
 - name: the longest path wins, and Exact before Prefix
   paths: [Prefix / web, Prefix /a api, Exact /a canary]
   requests:

@@ -1,4 +1,7 @@
 rows:
+- name: an access control with the old prefix still applies
+  annotations: {ingress.kubernetes.io/whitelist-source-range: 192.0.2.8}
+  requests: [{status: 403}]
 - name: allowlist-source-range
   annotations: {allowlist-source-range: "192.0.2.8/30, 192.0.2.20,2001:db8::/32"}
   requests:

@@ -1,5 +1,15 @@
 # The choice of the proxy's certificate.
 rows:
+- name: ssl-ciphers covers the host, in the order of the list
+  tls: site
+  annotations: {ssl-ciphers: "RC4-SHA:EECDH+CHACHA20:EECDH+AESGCM", ssl-prefer-server-ciphers: true}
+  others: [{paths: [Prefix /api api]}]
+  requests: [{url: "https://<host>/api", tls12: true, reached: api, response: {cipher: ~CHACHA20}}]
+- name: ssl-prefer-server-ciphers false
+  tls: site
+  annotations: {ssl-ciphers: "EECDH+CHACHA20:EECDH+AES128", ssl-prefer-server-ciphers: false}
+  requests: [{url: "https://<host>/", tls12: true, response: {cipher: ~AES_128}}]
+- {name: only ciphers that Weft lacks, tls: site, rejected: {ssl-ciphers: RC4-SHA}, requests: [{url: "https://<host>/"}]}
 - name: SNI selects the certificate
   tls: site
   requests:
