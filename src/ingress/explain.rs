@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use http::{HeaderName, HeaderValue, Uri};
 use serde::{Deserialize, Serialize};
-use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::message::head::RequestHead;
 use super::report;
@@ -51,7 +50,7 @@ pub(crate) struct Explanation {
 pub(super) fn explain(table: &Table, query: &UrlQuery) -> Result<Explanation, String> {
     let (head, peer) = parse(query)?;
     let (mut answer, mut matched) = (Explanation::default(), Matched::default());
-    let (request, result) = match Request::new(&head, &peer, "") {
+    let (request, result) = match Request::new(&head, &peer, "", jiff::Timestamp::now()) {
         Ok(mut request) => {
             let result = follow(table, (&mut request, &mut matched), &mut answer);
             (Some(request), result)
@@ -114,7 +113,7 @@ fn follow<'t>(
     if request.peer.is_tls && table.certificate(&request.host).is_none() {
         answer.notes.push("the host has no certificate, so clients get a self-signed one".into());
     }
-    let admitted = decide::admit(table, request, matched, UnixTime::now);
+    let admitted = decide::admit(table, request, matched);
     answer.route = matched.policy.map(|policy| policy.name.to_string());
     let Admitted { route, needs_auth } = admitted?;
     if request.client.is_none()

@@ -186,3 +186,24 @@ fn check_reports_each_annotation() {
         );
     }
 }
+
+#[test]
+fn flags_extend_the_classes_of_ingress_nginx() {
+    let mut classless = ingress("classless", ("", "a.test"), &["Prefix / a"], &[]);
+    classless["spec"].as_object_mut().unwrap().remove("ingressClassName");
+    let objects = [
+        classless,
+        ingress("internal", ("internal", "b.test"), &["Prefix / b"], &[]),
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "internal"}, "spec": {"controller": "k8s.io/internal"}}),
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}, "data": {"whitelist-source-range": "10.0.0.0/8"}}),
+    ];
+    assert_answers(
+        &objects,
+        &[
+            ("http://a.test/ --from 192.0.2.1", "a /"),
+            ("http://a.test/ --from 192.0.2.1 --configmap default/settings", "403"),
+            ("http://b.test/", "404"),
+            ("http://b.test/ --nginx-controller k8s.io/internal", "b /"),
+        ],
+    );
+}

@@ -85,9 +85,11 @@ impl Files {
 
     /// Returns the report of `weft ingress check`, given the flags of `serve`.
     pub(crate) async fn check(&self, flags: &[String]) -> Result<Value> {
-        let flags = flags
-            .iter()
-            .filter(|flag| *flag == "--allow-snippets" || flag.starts_with("--configmap"));
+        let flags = flags.iter().filter(|flag| {
+            ["--allow-snippets", "--configmap", "--nginx-controller"]
+                .iter()
+                .any(|name| flag.starts_with(name))
+        });
         let mut command = Command::new(WEFT);
         command.args(["ingress", "check", "-o", "json"]).args(flags).arg(self.path("manifests"));
         let output = command.output().await?;

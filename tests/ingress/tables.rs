@@ -42,4 +42,5 @@ tables!(
     source_ranges,
     tls,
     unsupported,
+    variables,
 );

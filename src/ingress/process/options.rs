@@ -23,6 +23,10 @@ pub(crate) struct RouteArgs {
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
     configmap: Option<ObjectName>,
 
+    /// Treat the classes of this controller like those of ingress-nginx (its --controller-class; repeatable)
+    #[arg(long, value_name = "NAME")]
+    nginx_controller: Vec<String>,
+
     /// Service for requests that match no route, and for custom-http-errors
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
     default_backend: Option<ObjectName>,
@@ -30,13 +34,17 @@ pub(crate) struct RouteArgs {
 
 impl RouteArgs {
     pub(crate) fn is_given(&self) -> bool {
-        self.allow_snippets || self.configmap.is_some() || self.default_backend.is_some()
+        self.allow_snippets
+            || self.configmap.is_some()
+            || self.default_backend.is_some()
+            || !self.nginx_controller.is_empty()
     }
 
     pub(in crate::ingress) fn options(&self) -> Options {
         Options {
             serves_nginx: true,
             allows_snippets: self.allow_snippets,
+            nginx_controllers: self.nginx_controller.clone(),
             config_map: self.configmap.clone(),
             default_backend: self.default_backend.clone(),
             ..Options::default()

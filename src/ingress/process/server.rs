@@ -89,6 +89,7 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
     let publish = Publish {
         fixed: arguments.publish_address.clone(),
         service: arguments.publish_service.clone(),
+        balancer: Box::default(),
         uses_nodes: arguments.publish_nodes,
         owns_nginx: arguments.nginx == Nginx::Own,
     };

@@ -17,7 +17,7 @@ use crate::ingress::routing::policy::{ExternalAuth, Retries};
 use crate::ingress::routing::reply::Reply;
 use crate::ingress::routing::request::Request;
 use crate::ingress::routing::table::Route;
-use crate::ingress::routing::template::escape;
+use crate::ingress::routing::variables::escape;
 use crate::ingress::routing::{forward, snippet};
 
 /// How long a request may wait for its password to be hashed.

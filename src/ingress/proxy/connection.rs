@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use super::stats::{self, Failure};
 use super::wire::{HEAD_READ, Wire};
 use super::{Accepted, Worker, http1, http2, passthrough};
 use crate::ingress::message::proxy_protocol;
-use crate::ingress::routing::decide;
 use crate::ingress::routing::request::Peer;
+use crate::ingress::routing::{decide, tls};
 
 /// Seconds for the TLS handshake and the first request head, and for each later head.
 const HEAD_S: u32 = 10;
@@ -46,7 +46,7 @@ pub(super) async fn supervise(worker: Rc<Worker>, accepted: Accepted) {
     stats::add(&stats.opened, 1);
     let opening = Opening { worker: Rc::clone(&worker), activity: Rc::clone(&activity) };
     // As a task of its own, it does not poll the timer and the revocation for each request.
-    let mut task = spawn_local(opening.serve(stream, peer.ip(), is_tls));
+    let mut task = spawn_local(opening.serve(stream, peer, is_tls));
     let failure = tokio::select! {
         ended = &mut task => ended.unwrap_or(Err(Failure::Protocol)).err(),
         () = permit.revocation.wait() => Some(Failure::Displaced),
@@ -95,13 +95,13 @@ impl Opening {
     async fn serve(
         self,
         stream: std::net::TcpStream,
-        address: IpAddr,
+        address: SocketAddr,
         is_tls: bool,
     ) -> Result<(), Failure> {
+        let mut peer = Peer::new(Some(address.ip()), is_tls);
+        peer.socket = stream.local_addr().ok().map(|own| (address.port(), own.ip().to_canonical()));
         let wire = Wire::new(register(stream).map_err(|_| Failure::Accept)?);
-        let Some((client, wire)) =
-            Box::pin(self.open(wire, Peer::new(Some(address), is_tls))).await?
-        else {
+        let Some((client, wire)) = Box::pin(self.open(wire, peer)).await? else {
             return Ok(());
         };
         if wire.input.starts_with(http2::PREFACE) {
@@ -185,8 +185,8 @@ impl Opening {
             if let Some(header) = proxy_protocol::parse(&wire.input)? {
                 wire.input.advance(header.len);
                 if let Some((address, port)) = header.client.filter(|_| is_believed) {
-                    *peer = Peer::new(Some(address), peer.is_tls);
-                    peer.port = Some(port);
+                    (peer.address, peer.text, peer.port) =
+                        (Some(address), address.to_string(), Some(port));
                 }
                 return Ok(());
             } else if !self.read_more(wire).await {
@@ -218,7 +218,12 @@ impl Opening {
         wire.input.clear();
         let handshake = self.in_time(StartHandshake::from_parts(hello, wire).into_stream(config));
         let stream = handshake.await.and_then(Result::ok).ok_or(Failure::Handshake)?;
-        peer.chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let session = stream.get_ref().1;
+        peer.tls = session
+            .negotiated_cipher_suite()
+            .map(|suite| tls::names(suite.suite()))
+            .unwrap_or_default();
+        peer.chain = session.peer_certificates().unwrap_or_default().to_vec();
         Ok(Some((Wire::new(stream), peer)))
     }
 

@@ -1,11 +1,11 @@
 //! The path of a request through the proxy, whichever version of HTTP it came with.
 
 use std::rc::Rc;
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use http::{Method, StatusCode};
+use jiff::Timestamp;
 use rand::RngExt as _;
-use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::exchange::{Exchange, Record};
 use super::response::{Body, Response};
@@ -33,7 +33,7 @@ pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
         Method::CONNECT => {
             Err(Reply::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"))
         }
-        _ => Request::new(head, &client.peer, random_id),
+        _ => Request::new(head, &client.peer, random_id, Timestamp::now()),
     };
     let request = match request {
         Ok(request) => request,
@@ -43,9 +43,14 @@ pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
     let mut handler = Handler { worker, request, matched, record, granted: None, now: *started };
     let result = handler.forward(&compiled.table, body).await;
     let result = match handler.error_page(&result) {
-        Some(page) => Box::pin(handler.fetch_error_page(page)).await.or(result),
+        Some(page) => match Box::pin(handler.fetch_error_page(page)).await {
+            Ok((head, body)) => Ok((with_challenges(head, &result), body)),
+            Err(_) => result,
+        },
         None => result,
     };
+    (handler.request.elapsed, handler.request.endpoint) =
+        (started.elapsed(), handler.record.endpoint);
     handler.finish(result)
 }
 
@@ -70,7 +75,7 @@ struct Handler<'a> {
 
 impl<'a> Handler<'a> {
     async fn forward(&mut self, table: &'a Table, mut body: Upload) -> Answer {
-        let admitted = decide::admit(table, &mut self.request, &mut self.matched, UnixTime::now);
+        let admitted = decide::admit(table, &mut self.request, &mut self.matched);
         self.record.policy = self.matched.policy.cloned();
         self.record.is_health_check = self.matched.is_health_check;
         (self.record.client, self.record.is_https) = (self.request.client, self.request.is_https);
@@ -130,12 +135,8 @@ impl<'a> Handler<'a> {
             }
         }
         if selected.backend.is_usable()
-            && let Some(cookie) = select::affinity_cookie(
-                (route, &self.request),
-                &selected,
-                download.endpoint.1,
-                SystemTime::now,
-            )
+            && let Some(cookie) =
+                select::affinity_cookie((route, &self.request), &selected, download.endpoint.1)
         {
             response.fields.append("Set-Cookie", cookie);
         }
@@ -225,6 +226,21 @@ impl<'a> Handler<'a> {
         }
         Response { head, body }
     }
+}
+
+/// Copies `WWW-Authenticate` to an error page. Without it, a browser would not ask for a password.
+fn with_challenges(mut page: ResponseHead, replaced: &Answer) -> ResponseHead {
+    const NAME: &str = "WWW-Authenticate";
+    match replaced {
+        Ok((head, _)) => {
+            head.fields.get_all(NAME).for_each(|value| page.fields.append(NAME, value))
+        }
+        Err(reply) => {
+            let challenges = reply.headers.iter().filter(|(name, _)| *name == NAME);
+            challenges.for_each(|(_, value)| page.fields.append(NAME, value));
+        }
+    }
+    page
 }
 
 /// Returns the destination for a backend that the route's own settings are not meant for.

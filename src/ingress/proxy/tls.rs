@@ -20,14 +20,15 @@ use tokio_rustls::rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
     ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion, version,
 };
-use webpki::{KeyUsage, RawPublicKeyEntity};
+use webpki::RawPublicKeyEntity;
 
 use super::pool::Key;
 use crate::ingress::live::Live;
 use crate::ingress::routing::access::Demand;
-use crate::ingress::routing::certificates::{Certificate, Identity, Trust};
+use crate::ingress::routing::certificates::{Certificate, Identity};
 use crate::ingress::routing::table::Server;
 use crate::ingress::routing::tls::{BackendTls, Handshake, Verification, Versions};
+use crate::ingress::routing::trust::{Trust, Usage};
 
 /// The system's certificate authorities, loaded on first use.
 static SYSTEM: LazyLock<Trust> = LazyLock::new(|| {
@@ -283,9 +284,7 @@ impl ServerCertVerifier for BackendCheck {
             Verification::Trust(trust, depth) => (&*trust.0, *depth),
         };
         let invalid = |why: String| Error::General(format!("invalid backend certificate: {why}"));
-        trust
-            .verify((leaf, intermediates), KeyUsage::server_auth(), depth, now)
-            .map_err(invalid)?;
+        trust.verify((leaf, intermediates), Usage::Server, depth, now).map_err(invalid)?;
         let name = name.to_str().to_ascii_lowercase();
         if !Certificate::parse(leaf).map_err(invalid)?.names().cover(&name) {
             return Err(invalid(format!("it is not for {name}")));

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use http::StatusCode;
 use ipnetwork::IpNetwork;
 use tokio_rustls::rustls::pki_types::UnixTime;
-use webpki::KeyUsage;
 
-use super::certificates::{Certificate, Trust};
+use super::certificates::Certificate;
 use super::pattern::Pattern;
 use super::reply::Reply;
 use super::request::{ClientCertificate, Peer, Request};
 use super::template::Template;
+use super::trust::{Trust, Usage};
 
 /// An `allow` or `deny` directive.
 #[derive(Debug, Clone, Copy)]
@@ -67,18 +67,14 @@ impl ClientAuth {
     ///
     /// The handshake only proves that the client has the key. Verifying here lets the client get an
     /// HTTP response, and applies a changed authority to open connections and resumed sessions.
-    pub(super) fn check(
-        &self,
-        trust: &Arc<Trust>,
-        request: &mut Request<'_>,
-        now: impl FnOnce() -> UnixTime,
-    ) -> Result<(), Reply> {
+    pub(super) fn check(&self, trust: &Arc<Trust>, request: &mut Request<'_>) -> Result<(), Reply> {
         let is_misdirected =
             request.peer.server_name.as_ref().is_some_and(|name| *name != request.host);
         if self.demand != Demand::Off && is_misdirected {
             let reason = "the host differs from the one in the TLS handshake";
             return Err(Reply::new(StatusCode::MISDIRECTED_REQUEST, reason));
         }
+        let now = UnixTime::since_unix_epoch(request.arrived_at.as_duration().unsigned_abs());
         request.certificate = self.verify(trust, request.peer, now);
         let problem = match (self.demand, request.certificate.as_ref().map(|found| &found.result)) {
             (Demand::Required, None) => Some("a client certificate is required".to_owned()),
@@ -105,7 +101,7 @@ impl ClientAuth {
         &self,
         trust: &Arc<Trust>,
         peer: &Peer,
-        now: impl FnOnce() -> UnixTime,
+        now: UnixTime,
     ) -> Option<Rc<ClientCertificate>> {
         let chain = peer.chain.split_first()?;
         let mut verified = peer.verified.borrow_mut();
@@ -116,7 +112,7 @@ impl ClientAuth {
             *verified = Some(Rc::new(ClientCertificate {
                 // The handshake has failed if this does.
                 parsed: Certificate::parse(chain.0).ok()?,
-                result: trust.verify(chain, KeyUsage::client_auth(), self.depth, now()),
+                result: trust.verify(chain, Usage::Client, self.depth, now),
                 checked_against: (Arc::clone(trust), self.depth),
             }));
         }

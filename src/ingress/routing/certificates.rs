@@ -1,28 +1,35 @@
-//! X.509 certificates: those that the proxy presents, and the verification of its peers' ones.
-//!
-//! nginx accepts some certificates that the Web PKI does not: version 1, a host name only in the
-//! common name, and a self-signed authority used as a server. Private deployments have many of them.
+//! X.509 certificates of any version, and those that the proxy presents.
 
+use std::fmt::Write as _;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer,
-    TrustAnchor, UnixTime,
+    CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, UnixTime,
 };
 use tokio_rustls::rustls::sign::CertifiedKey;
-use webpki::{EndEntityCert, KeyUsage, RawPublicKeyEntity, VerifiedPath};
-use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::crl::CertificateList;
-use x509_cert::der::{Decode as _, Encode as _};
+use webpki::RawPublicKeyEntity;
+use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
+use x509_cert::der::{Decode as _, Encode as _, Tag, Tagged as _};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::name::Name;
 use x509_cert::time::Time;
 
+/// The attributes of a distinguished name, each as its OID and OpenSSL's name for it.
+const ATTRIBUTES: &str = "2.5.4.3=CN 2.5.4.4=SN 2.5.4.5=serialNumber 2.5.4.6=C 2.5.4.7=L 2.5.4.8=ST \
+    2.5.4.9=street 2.5.4.10=O 2.5.4.11=OU 2.5.4.12=title 2.5.4.13=description \
+    2.5.4.15=businessCategory 2.5.4.17=postalCode 2.5.4.41=name 2.5.4.42=GN 2.5.4.43=initials \
+    2.5.4.44=generationQualifier 2.5.4.46=dnQualifier 2.5.4.65=pseudonym 2.5.4.72=role \
+    2.5.4.97=organizationIdentifier 1.2.840.113549.1.9.1=emailAddress \
+    1.2.840.113549.1.9.2=unstructuredName 0.9.2342.19200300.100.1.1=UID \
+    0.9.2342.19200300.100.1.25=DC 1.3.6.1.4.1.311.60.2.1.1=jurisdictionL \
+    1.3.6.1.4.1.311.60.2.1.2=jurisdictionST 1.3.6.1.4.1.311.60.2.1.3=jurisdictionC";
+
 /// A parsed certificate.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Certificate(CertificateInner<Raw>);
 
 impl Certificate {
@@ -70,32 +77,78 @@ impl Certificate {
         Names(names)
     }
 
-    fn is_current(&self, now: UnixTime) -> bool {
+    pub(super) fn signed(&self) -> &TbsCertificateInner<Raw> {
+        self.0.tbs_certificate()
+    }
+
+    pub(super) fn is_current(&self, now: UnixTime) -> bool {
         let validity = self.0.tbs_certificate().validity();
         (seconds(validity.not_before)..=seconds(validity.not_after)).contains(&now.as_secs())
     }
 
-    fn is_signed_by(&self, issuer: &Self) -> bool {
+    pub(super) fn is_signed_by(&self, issuer: &Self) -> bool {
         let signed = self.0.tbs_certificate();
+        if signed.issuer() != issuer.signed().subject() {
+            return false;
+        }
         let (key, message) = (issuer.public_key(), signed.to_der().unwrap_or_default());
         let Ok(key) = RawPublicKeyEntity::try_from(&key) else { return false };
         let mut algorithms = default_provider().signature_verification_algorithms.all.iter();
         let signature = self.0.signature().raw_bytes();
-        signed.issuer() == issuer.0.tbs_certificate().subject()
-            && algorithms.any(|scheme| key.verify_signature(*scheme, &message, signature).is_ok())
+        algorithms.any(|scheme| key.verify_signature(*scheme, &message, signature).is_ok())
     }
 }
 
-/// Writes a name as OpenSSL does, since applications compare the text.
+/// Writes a name as nginx does (RFC 2253), since applications compare the text.
 fn distinguished_name(name: &Name) -> String {
-    let mut text = format!(",{name}");
-    for email in ["EMAILADDRESS", "EMAIL"] {
-        text = text.replace(&format!(",{email}="), ",emailAddress=");
-    }
-    text.replace(",SERIALNUMBER=", ",serialNumber=").split_off(1)
+    let reversed = |mut parts: Vec<String>, separator| {
+        parts.reverse();
+        parts.join(separator)
+    };
+    reversed(
+        name.iter_rdn().map(|part| reversed(part.iter().map(attribute).collect(), "+")).collect(),
+        ",",
+    )
 }
 
-fn seconds(time: Time) -> u64 {
+fn attribute(AttributeTypeAndValue { oid, value }: &AttributeTypeAndValue) -> String {
+    let oid = oid.to_string();
+    let Some(name) =
+        ATTRIBUTES.split(' ').find_map(|entry| entry.strip_prefix(&oid)?.strip_prefix('='))
+    else {
+        return format!("{oid}=#{}", hex(&value.to_der().unwrap_or_default()).to_ascii_uppercase());
+    };
+    let bytes = value.value();
+    let plain: String = if value.tag() == Tag::BmpString {
+        String::from_utf16_lossy(
+            &bytes.as_chunks().0.iter().map(|pair| u16::from_be_bytes(*pair)).collect::<Vec<_>>(),
+        )
+    } else if value.tag() == Tag::TeletexString {
+        bytes.iter().map(|byte| char::from(*byte)).collect()
+    } else {
+        String::from_utf8_lossy(bytes).into()
+    };
+    let mut text = format!("{name}=");
+    for (ix, byte) in plain.bytes().enumerate() {
+        let is_at_edge =
+            (ix == 0 && matches!(byte, b'#' | b' ')) || (ix + 1 == plain.len() && byte == b' ');
+        match byte {
+            _ if is_at_edge || b",+\"\\<>;".contains(&byte) => text.extend(['\\', byte.into()]),
+            b' '..=b'~' => text.push(byte.into()),
+            _ => text += &format!("\\{byte:02X}"),
+        }
+    }
+    text
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("a string accepts all text");
+        text
+    })
+}
+
+pub(super) fn seconds(time: Time) -> u64 {
     time.to_unix_duration().as_secs()
 }
 
@@ -137,172 +190,7 @@ impl Identity {
     }
 }
 
-fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+pub(super) fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     all.ok().filter(|all| !all.is_empty())
-}
-
-/// The certificate authorities that a peer's certificate must come from.
-#[derive(Debug, Default)]
-pub(crate) struct Trust {
-    pub(crate) anchors: Vec<TrustAnchor<'static>>,
-    authorities: Vec<Certificate>,
-    /// The issuers and serial numbers of revoked certificates.
-    revoked: Vec<(Name, Vec<u8>)>,
-    /// When the first revocation list expires, in seconds since 1970.
-    lists_expire_s: Option<u64>,
-}
-
-impl Trust {
-    /// Parses authorities and their revocation lists, in PEM format.
-    pub(crate) fn parse(authorities: &[u8], lists: Option<&[u8]>) -> Result<Self, String> {
-        let mut trust = Self::default();
-        for der in certificates(authorities).ok_or("ca.crt has no PEM certificate")? {
-            trust.add(&der)?;
-        }
-        for der in lists.into_iter().flat_map(CertificateRevocationListDer::pem_slice_iter) {
-            let list = der.ok().and_then(|der| CertificateList::<Raw>::from_der(&der).ok());
-            // It comes from the same Secret as the authorities, so its signature adds nothing.
-            let list = list.ok_or("ca.crl is not a version 2 revocation list")?.tbs_cert_list;
-            let serials = list.revoked_certificates.iter().flatten();
-            let serials = serials.map(|entry| entry.serial_number.as_bytes().to_vec());
-            trust.revoked.extend(serials.map(|serial| (list.issuer.clone(), serial)));
-            let expires_s = list.next_update.map_or(u64::MAX, seconds);
-            trust.lists_expire_s = Some(expires_s.min(trust.lists_expire_s.unwrap_or(u64::MAX)));
-        }
-        if lists.is_some() && trust.lists_expire_s.is_none() {
-            return Err("ca.crl has no PEM revocation list".into());
-        }
-        Ok(trust)
-    }
-
-    pub(crate) fn add(&mut self, der: &CertificateDer<'_>) -> Result<(), String> {
-        let anchor = webpki::anchor_from_trusted_cert(der);
-        let anchor = anchor.map_err(|error| format!("invalid authority: {error}"))?;
-        self.authorities.push(Certificate::parse(der)?);
-        self.anchors.push(anchor.to_owned());
-        Ok(())
-    }
-
-    /// Verifies a chain that may use up to `depth` intermediate authorities.
-    pub(crate) fn verify(
-        &self,
-        (leaf, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
-        usage: KeyUsage,
-        depth: usize,
-        now: UnixTime,
-    ) -> Result<(), String> {
-        let parsed = Certificate::parse(leaf)?;
-        if self.lists_expire_s.is_some_and(|expiry| expiry < now.as_secs()) {
-            return Err("the revocation list has expired".into());
-        } else if self.is_revoked(&parsed) {
-            return Err("certificate revoked".into());
-        } else if !parsed.is_current(now) {
-            return Err("certificate has expired or is not yet valid".into());
-        }
-        let check_path = |path: &VerifiedPath<'_>| {
-            let is_revoked = |der: CertificateDer<'_>| {
-                Certificate::parse(&der).map_or(true, |parsed| self.is_revoked(&parsed))
-            };
-            if path.intermediate_certificates().count() > depth {
-                Err(webpki::Error::MaximumPathDepthExceeded)
-            } else if path.intermediate_certificates().any(|found| is_revoked(found.der())) {
-                Err(webpki::Error::CertRevoked)
-            } else {
-                Ok(())
-            }
-        };
-        let algorithms = default_provider().signature_verification_algorithms.all;
-        let verified = EndEntityCert::try_from(leaf).and_then(|leaf| {
-            let (anchors, check_path) = (&self.anchors, Some(&check_path as &_));
-            leaf.verify_for_usage(algorithms, anchors, intermediates, now, usage, None, check_path)
-                .map(drop)
-        });
-        // Such a certificate has no constraints to check, or is itself one of the authorities.
-        let is_plain = parsed.0.tbs_certificate().extensions().is_none_or(Vec::is_empty);
-        let vouches = |(authority, anchor): (&Certificate, &TrustAnchor<'_>)| {
-            authority.0 == parsed.0
-                || (is_plain && anchor.name_constraints.is_none() && parsed.is_signed_by(authority))
-        };
-        match verified {
-            Err(error) if !self.authorities.iter().zip(&self.anchors).any(vouches) => {
-                Err(error.to_string())
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
-    }
-
-    fn is_revoked(&self, certificate: &Certificate) -> bool {
-        let issuer = certificate.0.tbs_certificate().issuer();
-        self.revoked.iter().any(|(name, serial)| serial == certificate.serial() && name == issuer)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    /// From `openssl req -x509`. Both have the same name.
-    const AUTHORITY: &str = "-----BEGIN CERTIFICATE-----
-MIIBbzCCARWgAwIBAgIUYEhCuHturGZXbvXMh3dOcr2Cc/swCgYIKoZIzj0EAwIw
-DTELMAkGA1UEAwwCQ0EwHhcNMjYxMjI2MjAwOTEzWhcNMzYxMjIzMjAwOTEzWjAN
-MQswCQYDVQQDDAJDQTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABNMWXdmDLu9J
-D1flXOqMwC+Msa05J3AaE6gok+kb+T5VAf1ZLj+1CNCirYvjysvgwGVQv1VXPLlP
-5e/J/hmxVkqjUzBRMB0GA1UdDgQWBBSYgpIfqbg/I2puGiF8Avkyg5howTAfBgNV
-HSMEGDAWgBSYgpIfqbg/I2puGiF8Avkyg5howTAPBgNVHRMBAf8EBTADAQH/MAoG
-CCqGSM49BAMCA0gAMEUCIQCXB11cvPm4Zj/Yg9t7+SFhqUeyw3k4KS79zA7YYLTB
-XwIgFFafoLtblouez8V6rfQwOC212YxsMtP7lYANOadP3y0=
------END CERTIFICATE-----";
-    const IMPOSTOR: &str = "-----BEGIN CERTIFICATE-----
-MIIBbzCCARWgAwIBAgIUMGCn+jggpc2h/qTKYTIGGnYfg+YwCgYIKoZIzj0EAwIw
-DTELMAkGA1UEAwwCQ0EwHhcNMjYxMjI2MjAwOTE0WhcNMzYxMjIzMjAwOTE0WjAN
-MQswCQYDVQQDDAJDQTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABOEu8W5nXlwY
-6lh5zKy79sSSuLqM0Rmu4Q8jSlPQBo4pAJhjZcyUgSQqNS8iBmFDKJ56AbagLlZI
-oSPitONdfxmjUzBRMB0GA1UdDgQWBBQiYzC8kFwVqFrKz4WzxgUMMkOyATAfBgNV
-HSMEGDAWgBQiYzC8kFwVqFrKz4WzxgUMMkOyATAPBgNVHRMBAf8EBTADAQH/MAoG
-CCqGSM49BAMCA0gAMEUCIBePxECBXrX0R5TqSCBAU2K/Aft5jZsI1X50/b/V+L3z
-AiEAx3PMeVvw0JG4cNDH65PYGmK396jCUXZQ6PSQWhSWiKM=
------END CERTIFICATE-----";
-
-    /// From `openssl x509 -req` without extensions, so it has version 1. It is valid for a year.
-    const CLIENT: &str = "-----BEGIN CERTIFICATE-----
-MIIBOzCB4QIBAjAKBggqhkjOPQQDAjANMQswCQYDVQQDDAJDQTAeFw0yNjEyMjYy
-MDA5MTRaFw0yNzEyMjYyMDA5MTRaMEYxFjAUBgNVBAoMDUV4YW1wbGUsIEluYy4x
-DDAKBgNVBAMMA2FkYTEeMBwGCSqGSIb3DQEJARYPYWRhQGV4YW1wbGUuY29tMFkw
-EwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE0d77XrXLYM05JbZmTW7Gy6QS+tl2rnEc
-QcTmfd8qS50s/yZLBn712F+qy/25iqZn2BKcPmtHMImYIu7i4kI/wzAKBggqhkjO
-PQQDAgNJADBGAiEA0xwsstFd9XdWL98Gnevq9y+zJkuxNeAccHFVQ1LQB3cCIQDW
-QDqLmiRnsXL0CE/U9XhwMIdXlP+8rwOGMHpE17DJ1g==
------END CERTIFICATE-----";
-    const ISSUED_S: u64 = 1798315754;
-
-    fn verify(authority: &str, leaf: &str, age_days: u64) -> Result<(), String> {
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(ISSUED_S + age_days * 86_400));
-        let leaf = CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap();
-        Trust::parse(authority.as_bytes(), None)?.verify(
-            (&leaf, &[]),
-            KeyUsage::client_auth(),
-            1,
-            now,
-        )
-    }
-
-    #[test]
-    fn version_1_and_self_signed_certificates_verify_as_with_openssl() {
-        assert_eq!(verify(AUTHORITY, CLIENT, 1), Ok(()));
-        assert_eq!(verify(AUTHORITY, AUTHORITY, 1), Ok(()));
-        assert!(verify(AUTHORITY, CLIENT, 366).is_err());
-        assert!(verify(IMPOSTOR, CLIENT, 1).is_err() && verify(IMPOSTOR, AUTHORITY, 1).is_err());
-    }
-
-    #[test]
-    fn names_are_written_as_by_openssl() {
-        let client =
-            Certificate::parse(&CertificateDer::from_pem_slice(CLIENT.as_bytes()).unwrap())
-                .unwrap();
-        assert_eq!(client.subject(), r"emailAddress=ada@example.com,CN=ada,O=Example\, Inc.");
-        assert!(client.names().cover("ada") && !client.names().cover("x.ada"));
-    }
 }

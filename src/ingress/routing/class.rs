@@ -148,7 +148,7 @@ mod tests {
             head.fields.append("x-forwarded-for", chain);
             head.fields.append("x-forwarded-proto", "https");
             let peer = Peer::new(peer.parse().ok(), false);
-            let mut request = Request::new(&head, &peer, "").unwrap();
+            let mut request = Request::new(&head, &peer, "", jiff::Timestamp::UNIX_EPOCH).unwrap();
             forwarding.identify(&mut request);
             assert_eq!((&*request.client_text(), request.is_https), (client, is_https));
         }

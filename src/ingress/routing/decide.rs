@@ -12,7 +12,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
-use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::access::{self, Rule, is_in, source_denied};
 use super::path::{match_key, normalize, split_at_escaped_slashes};
@@ -84,17 +83,19 @@ pub(crate) struct Admitted<'t> {
     pub(crate) needs_auth: bool,
 }
 
-/// Decides on a request. `now` is called only to verify a client certificate.
+/// Decides on a request.
 pub(crate) fn admit<'t>(
     table: &'t Table,
     request: &mut Request<'t>,
     matched: &mut Matched<'t>,
-    now: impl Fn() -> UnixTime,
 ) -> Result<Admitted<'t>, Reply> {
     let site = table.sites(&request.host).next();
     match site {
         Some(Site::Server(server)) => {
             server.class.forwarding.identify(request);
+            request.server_name = &server.name;
+            request.reads_underscores =
+                server.class.name_characters.is_none_or(|allowed| allowed.contains(&b'_'));
             matched.server = Some(server);
         }
         Some(Site::Redirect(host, policy)) => {
@@ -117,12 +118,13 @@ pub(crate) fn admit<'t>(
         let server = matched.server.map(std::ptr::from_ref);
         if !is_acme && server != checked {
             checked = server;
-            check_server(table, request, matched, found, &now)?;
+            check_server(table, request, matched, found)?;
             if !request.is_rewritten {
                 continue;
             }
         } else if let Some(route) = enter(request, matched, (&key, found))? {
             redirect_to_https(table, route, request)?;
+            snippet::edit_input(matched.edits(), request);
             return check_source(route, request, matched);
         }
         key = key_of(request, matched)?;
@@ -201,7 +203,6 @@ fn check_server<'t>(
     request: &mut Request<'t>,
     matched: &mut Matched<'t>,
     found: Option<&'t Route>,
-    now: impl FnOnce() -> UnixTime,
 ) -> Result<(), Reply> {
     let Some(server) = matched.server else { return Ok(()) };
     let settings = matched.settings();
@@ -214,7 +215,7 @@ fn check_server<'t>(
         let trust = trust.as_ref().map_err(|why| Reply::forbidden(why.clone()))?;
         // A plain connection has no certificate. nginx would serve it; here it can only move on.
         found.map_or(Ok(()), |route| redirect_to_https(table, route, request))?;
-        auth.check(trust, request, now)?;
+        auth.check(trust, request)?;
     }
     for block in matched.server_blocks().rev() {
         if let Flow::Stop { .. } = snippet::run(&block.steps, request, &mut None)? {

@@ -7,7 +7,7 @@ use super::policy::ExternalAuth;
 use super::request::Request;
 use super::snippet::Edit;
 use super::table::Route;
-use super::{path, template};
+use super::{path, variables};
 use crate::ingress::message::fields::{Fields, is, is_hop_by_hop, starts_with};
 use crate::ingress::message::head::{RequestHead, ResponseHead};
 
@@ -116,7 +116,7 @@ fn append_unless_empty(fields: &mut Fields, name: &str, value: &str) {
 
 /// Returns the headers that describe the client, and those of its own that may be passed on.
 fn forwarded_fields(route: &Route, matched: &Matched<'_>, request: &Request<'_>) -> Fields {
-    let (class, sent) = (&route.policy.class, &request.head.fields);
+    let (class, sent) = (&route.policy.class, request.fields());
     let forwarding = &matched.server.map_or(class, |server| &server.class).forwarding;
     let is_trusted = forwarding.trusts(request);
     let is_believed = is_trusted || forwarding.believes_all;
@@ -129,7 +129,7 @@ fn forwarded_fields(route: &Route, matched: &Matched<'_>, request: &Request<'_>)
     }
     fields.append("X-Real-IP", &*client);
     if is_trusted || forwarding.passes_chain {
-        fields.append("X-Forwarded-For", template::forwarded_chain(request));
+        fields.append("X-Forwarded-For", variables::forwarded_chain(request));
     } else {
         fields.append("X-Forwarded-For", &*client);
     }
@@ -152,7 +152,7 @@ fn forwarded_fields(route: &Route, matched: &Matched<'_>, request: &Request<'_>)
     }
     let client_auth = matched.settings().and_then(|settings| settings.client_auth.as_ref());
     if let Some((auth, _)) = client_auth {
-        fields.append("ssl-client-verify", template::verification(request));
+        fields.append("ssl-client-verify", variables::verification(request));
         if let Some(certificate) = &request.certificate {
             fields.append("ssl-client-subject-dn", certificate.parsed.subject());
             fields.append("ssl-client-issuer-dn", certificate.parsed.issuer());
@@ -161,13 +161,19 @@ fn forwarded_fields(route: &Route, matched: &Matched<'_>, request: &Request<'_>)
             append_unless_empty(
                 &mut fields,
                 "ssl-client-cert",
-                &template::escaped_certificate(request),
+                &variables::escape(&variables::certificate_pem(request)),
             );
         }
     }
     let filter = Filter { route, is_believed, has_client_auth: client_auth.is_some() };
     copy_own_fields(sent, &filter, &mut fields);
-    matched.edits().for_each(|edits| apply(&edits.input, request, &mut fields));
+    // A snippet may set what a client may not.
+    for Edit { name, .. } in matched.edits().flat_map(|edits| &edits.input) {
+        if sent.contains(name) {
+            fields.remove(name);
+            sent.get_all(name).for_each(|value| fields.append(name, value));
+        }
+    }
     fields
 }
 

@@ -22,3 +22,5 @@ pub(super) mod snippet;
 pub(super) mod table;
 pub(super) mod template;
 pub(super) mod tls;
+pub(super) mod trust;
+pub(super) mod variables;

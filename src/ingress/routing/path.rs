@@ -3,7 +3,9 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, CONTROLS, percent_decode_str, percent_encode, utf8_percent_encode,
+};
 
 /// Normalizes a path (RFC 3986 §6.2.2): decodes unreserved characters, encodes those that a path
 /// may not contain, resolves `.` and `..`, and merges slashes. `%2F` stays encoded.
@@ -69,6 +71,42 @@ pub(crate) fn split_at_escaped_slashes(key: Cow<'_, str>) -> Option<Cow<'_, str>
     }
     let split = key.replace("%2F", "/");
     normalize(&split).filter(|_| !leaves_its_directory(&split)).map(|key| key.into_owned().into())
+}
+
+/// Returns the text that nginx matches patterns against. Slashes, and what would change the meaning
+/// of the text as a target or a header, stay encoded.
+pub(crate) fn decode(path: &str) -> Cow<'_, str> {
+    if !path.contains('%') {
+        return path.into();
+    }
+    let (mut decoded, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
+    while let [first, after @ ..] = rest {
+        let digits = after
+            .get(..2)
+            .filter(|digits| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
+        let byte =
+            digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
+        let byte = byte.filter(|byte| !byte.is_ascii_control() && !b"/%?#\\".contains(byte));
+        decoded.push(byte.unwrap_or(*first));
+        rest = if byte.is_some() { &after[2..] } else { after };
+    }
+    // Bytes that are not UTF-8 match no text, and must not hide the rest of the path.
+    let pieces = decoded
+        .utf8_chunks()
+        .map(|chunk| format!("{}{}", chunk.valid(), percent_encode(chunk.invalid(), CONTROLS)));
+    pieces.collect::<String>().into()
+}
+
+/// Returns the value of nginx's `$uri` for a normalized path.
+pub(crate) fn uri(path: &str) -> Cow<'_, str> {
+    if !path.contains("%2F") {
+        return decode(path);
+    }
+    let mut uri = decode(path).replace("%2F", "/");
+    while uri.contains("//") || uri.contains("/./") {
+        uri = uri.replace("//", "/").replace("/./", "/");
+    }
+    uri.into()
 }
 
 /// Whether a backend could read a segment of `path` as `..`.
@@ -163,5 +201,6 @@ mod tests {
         }
         assert_eq!(split_at_escaped_slashes("/a%2F%2Fb".into()).as_deref(), Some("/a/b"));
         assert_eq!(split_at_escaped_slashes("/a/..%2Fb".into()), None);
+        assert_eq!(uri("/b%C3%BCro%2F%2F%3A%20%E9%3F%0A%25"), "/b\u{fc}ro/: %E9%3F%0A%25");
     }
 }

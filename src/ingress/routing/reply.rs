@@ -43,7 +43,7 @@ impl Reply {
         if location.contains(|character: char| character.is_ascii_control()) {
             return Self::bad_request("the request yields an invalid redirect");
         }
-        Self::new(status, reason).with("Location", location)
+        Self::new(status, reason).with("Location", location.replace(' ', "%20"))
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: impl Into<Vec<u8>>) -> Self {

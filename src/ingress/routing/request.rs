@@ -2,17 +2,21 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::uri::Authority;
+use jiff::Timestamp;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-use super::certificates::{Certificate, Trust};
+use super::certificates::Certificate;
 use super::path;
 use super::pattern::Groups;
 use super::reply::Reply;
+use super::trust::Trust;
+use crate::ingress::message::fields::Fields;
 use crate::ingress::message::head::RequestHead;
 
 /// The other end of a client connection.
@@ -25,6 +29,10 @@ pub(crate) struct Peer {
     pub(crate) is_tls: bool,
     /// The port that the client connected to, if the PROXY protocol names it.
     pub(crate) port: Option<u16>,
+    /// The client's own port, and the proxy's address.
+    pub(crate) socket: Option<(u16, IpAddr)>,
+    /// The TLS version and cipher suite, by OpenSSL's names.
+    pub(crate) tls: (&'static str, String),
     /// The host that the client named in its TLS handshake.
     pub(crate) server_name: Option<String>,
     /// The client's certificate chain, not yet verified.
@@ -66,6 +74,17 @@ pub(crate) struct Request<'a> {
     pub(crate) peer: &'a Peer,
     /// A random ID, for a request that brings none.
     pub(crate) random_id: &'a str,
+    pub(crate) arrived_at: Timestamp,
+    /// The time that it has taken, once there is a response.
+    pub(crate) elapsed: Duration,
+    /// The endpoint that has responded.
+    pub(crate) endpoint: Option<SocketAddr>,
+    /// The host of the rule that it has matched.
+    pub(super) server_name: &'a str,
+    /// Whether a header with `_` in its name counts as one with `-`.
+    pub(super) reads_underscores: bool,
+    /// The headers, if a snippet has changed them.
+    pub(super) edited: Option<Fields>,
     /// The client, which may be beyond a trusted proxy.
     pub(crate) client: Option<IpAddr>,
     pub(crate) is_https: bool,
@@ -90,6 +109,7 @@ impl<'a> Request<'a> {
         head: &'a RequestHead,
         peer: &'a Peer,
         random_id: &'a str,
+        arrived_at: Timestamp,
     ) -> Result<Self, Reply> {
         let authority = str::from_utf8(head.fields.get("host").unwrap_or_default()).ok();
         let (authority, host) = authority
@@ -106,6 +126,12 @@ impl<'a> Request<'a> {
             head,
             peer,
             random_id,
+            arrived_at,
+            elapsed: Duration::ZERO,
+            endpoint: None,
+            server_name: "",
+            reads_underscores: false,
+            edited: None,
             client: peer.address,
             is_https: peer.is_tls || peer.port == Some(443),
             authority,
@@ -118,6 +144,10 @@ impl<'a> Request<'a> {
             certificate: None,
             groups: Groups::default(),
         })
+    }
+
+    pub(super) fn fields(&self) -> &Fields {
+        self.edited.as_ref().unwrap_or(&self.head.fields)
     }
 
     pub(crate) fn scheme(&self) -> &'static str {

@@ -14,6 +14,17 @@ use crate::ingress::message::head::ResponseHead;
 /// The statuses for which nginx's `add_header` applies without `always`.
 pub(crate) const SUCCESSFUL: [u16; 10] = [200, 201, 204, 206, 301, 302, 303, 304, 307, 308];
 
+/// The media types that the extension of a path gives to the text in a `return`.
+const MEDIA_TYPES: [(&str, &str); 7] = [
+    (".css", "text/css"),
+    (".html", "text/html"),
+    (".js", "application/javascript"),
+    (".json", "application/json"),
+    (".svg", "image/svg+xml"),
+    (".txt", "text/plain"),
+    (".xml", "text/xml"),
+];
+
 /// Returns the head and body of a response that the proxy generates.
 pub(crate) fn generate(
     reply: &Reply,
@@ -39,6 +50,9 @@ pub(crate) fn generate(
         Some(text) => {
             let mut edits = context.into_iter().flat_map(|(_, matched)| matched.edits().rev());
             let media_type = edits.find_map(|edits| edits.default_type.as_deref());
+            let path = context.map_or("", |(request, _)| &request.path);
+            let by_extension = MEDIA_TYPES.iter().find(|(extension, _)| path.ends_with(extension));
+            let media_type = by_extension.map(|(_, media_type)| *media_type).or(media_type);
             (text.to_string(), media_type.unwrap_or("text/html"))
         }
         None if status.is_success() => (String::new(), "text/plain"),

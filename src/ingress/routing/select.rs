@@ -137,7 +137,6 @@ pub(crate) fn affinity_cookie(
     (route, request): (&Route, &Request<'_>),
     selected: &Selected<'_>,
     endpoint_id: u64,
-    now: impl FnOnce() -> SystemTime,
 ) -> Option<String> {
     let Balance::Cookie(affinity) = &route.policy.balance else { return None };
     let key = match selected.choice {
@@ -160,7 +159,10 @@ pub(crate) fn affinity_cookie(
     let (backend, path) = (selected.backend.id, path.as_deref().unwrap_or(own_path));
     let mut cookie = format!("{name}={key:016x}|{backend:016x}; Path={path}{attributes}");
     if let Some(lifetime) = affinity.expires {
-        cookie += &format!("; Expires={}", httpdate::fmt_http_date(now() + lifetime));
+        cookie += &format!(
+            "; Expires={}",
+            httpdate::fmt_http_date(SystemTime::from(request.arrived_at) + lifetime)
+        );
     }
     if affinity.is_always_secure || request.is_https {
         cookie += "; Secure";

@@ -200,14 +200,22 @@ fn reply(status: StatusCode, text: Option<&Template>, request: &Request<'_>) -> 
     }
 }
 
-/// Matches a pattern against the path, and captures its groups. They keep escapes such as `%24`,
-/// unless the pattern matches only the decoded path.
+/// Matches a pattern against the decoded path, and captures its groups. They keep escapes such as
+/// `%24` if the pattern also matches the path with those.
 pub(super) fn matches_path(pattern: &Pattern, request: &mut Request<'_>) -> Result<bool, Reply> {
-    let mut groups = pattern.groups(&request.path)?;
-    if groups.is_none() && request.path.contains('%') {
-        groups = pattern.groups(&path::match_key(&request.path).replace("%2F", "/"))?;
+    let uri = path::uri(&request.path);
+    let Some(groups) = pattern.groups(&uri)? else { return Ok(false) };
+    let escaped = if uri == request.path { None } else { pattern.groups(&request.path)? };
+    request.capture(escaped.unwrap_or(groups));
+    Ok(true)
+}
+
+/// Applies `more_set_input_headers` and `more_clear_input_headers`, which variables then reflect.
+pub(super) fn edit_input<'e>(all: impl Iterator<Item = &'e Edits>, request: &mut Request<'_>) {
+    for edit in all.flat_map(|edits| &edits.input) {
+        let value = edit.value.expand(request);
+        edit.apply(&value, request.edited.get_or_insert_with(|| request.head.fields.clone()));
     }
-    Ok(groups.map(|groups| request.capture(groups)).is_some())
 }
 
 /// Returns the path and query of a rewrite. The request's query is added, unless `target` ends with
@@ -253,7 +261,12 @@ pub(super) fn find_location<'b>(
     (key, rival): (&str, Rival),
     request: &mut Request<'_>,
 ) -> Result<Option<&'b Block>, Reply> {
-    let mut longest = None;
+    if locations.clone().next().is_none() {
+        return Ok(None);
+    } else if path::leaves_its_directory(key) {
+        return Err(Reply::bad_request("invalid path"));
+    }
+    let (key, mut longest) = (&*path::uri(key), None);
     for location in locations.clone() {
         match (&location.selector, rival) {
             (Selector::Exact(path), _) if path == key => return Ok(Some(&location.block)),

@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use super::access::ClientAuth;
 use super::backend::{Backend, Targets};
-use super::certificates::{Identity, Trust};
+use super::certificates::Identity;
 use super::class::Class;
 use super::htpasswd::Users;
+use super::path::decode;
 use super::pattern::Pattern;
 use super::policy::{Canary, Policy};
 use super::reply::Reply;
 use super::snippet::{Block, Edit};
 use super::template::Template;
 use super::tls::{BackendTls, Handshake};
+use super::trust::Trust;
 
 /// A map whose copies share the entries that have not changed.
 pub(crate) type SharedMap<K, V> = rpds::HashTrieMapSync<K, V>;
@@ -62,6 +64,7 @@ pub(crate) enum Site {
 /// The routes of a host.
 #[derive(Debug)]
 pub(crate) struct Server {
+    pub(crate) name: Arc<str>,
     /// That of ingress-nginx if any of its Ingresses has it. The routes of less specific hosts are
     /// then ignored.
     pub(crate) class: Arc<Class>,
@@ -189,7 +192,7 @@ impl Matcher {
             Self::TextIgnoringCase(prefix) => {
                 path.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
             }
-            Self::Pattern(_, pattern) => pattern.is_match(path)?,
+            Self::Pattern(_, pattern) => pattern.is_match(&*decode(path))?,
         })
     }
 }

@@ -2,81 +2,9 @@
 //!
 //! A template is parsed once into typed parts. Request data is only ever inserted as a value.
 
-use std::borrow::Cow;
-use std::fmt::Write as _;
-
-use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-
-use super::htpasswd;
-use super::request::{ClientCertificate, Request};
-use crate::ingress::message::fields::Fields;
+use super::request::Request;
+use super::variables::{self, Getter, before, field};
 use crate::ingress::message::head::ResponseHead;
-
-/// The bytes to encode in a query parameter.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-
-type Getter = for<'r> fn(&'r Request<'r>) -> Cow<'r, str>;
-
-/// The variables of nginx and ingress-nginx that depend only on the request. Each may have several
-/// names.
-const VARIABLES: &[(&str, Getter)] = &[
-    ("args query_string", |request| request.query.as_deref().unwrap_or_default().into()),
-    ("best_http_host http_host", |request| request.authority.into()),
-    ("binary_remote_addr remote_addr", |request| request.client_text()),
-    ("connection_upgrade", |request| flag(request.head.fields.contains("upgrade"), "upgrade")),
-    ("content_length", |request| field(&request.head.fields, "content-length")),
-    ("content_type", |request| field(&request.head.fields, "content-type")),
-    ("document_uri uri", |request| (*request.path).into()),
-    ("escaped_request_uri", |request| escape(&request.target).into()),
-    ("host server_name", |request| (*request.host).into()),
-    ("https", |request| flag(request.peer.is_tls, "on")),
-    ("ingress_name", |request| after(request.place.ingress, '/').into()),
-    ("is_args", |request| flag(request.query.as_ref().is_some_and(|query| !query.is_empty()), "?")),
-    ("literal_dollar", |_| "$".into()),
-    ("location_path", |request| request.place.path.into()),
-    ("namespace", |request| before(request.place.ingress, '/').into()),
-    ("pass_access_scheme scheme", |request| request.scheme().into()),
-    ("pass_port", |request| request.port()),
-    ("pass_server_port server_port", |request| {
-        request.peer.port.unwrap_or(if request.peer.is_tls { 443 } else { 80 }).to_string().into()
-    }),
-    ("proxy_add_x_forwarded_for full_x_forwarded_for", |request| forwarded_chain(request).into()),
-    ("proxy_host proxy_upstream_name", |request| {
-        request.place.backend.replace(['/', ':'], "-").into()
-    }),
-    ("proxy_protocol_addr realip_remote_addr", |request| request.peer.text.as_str().into()),
-    ("remote_user", |request| {
-        let credentials = request.head.fields.get("authorization").and_then(htpasswd::credentials);
-        credentials.map(|(user, _)| user).unwrap_or_default().into()
-    }),
-    ("req_id", |request| request.id().into()),
-    ("request_id", |request| request.random_id.into()),
-    ("request_method", |request| request.head.method.as_str().into()),
-    ("request_uri", |request| (*request.target).into()),
-    ("server_protocol", |request| format!("{:?}", request.head.version).into()),
-    ("service_name", |request| before(after(request.place.backend, '/'), ':').into()),
-    ("service_port", |request| after(request.place.backend, ':').into()),
-    ("ssl_client_escaped_cert", |request| escaped_certificate(request).into()),
-    ("ssl_client_fingerprint", |request| {
-        let leaf = request.peer.chain.first().filter(|_| request.certificate.is_some());
-        let fingerprint = leaf.map(|der| hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, der).as_ref()));
-        fingerprint.unwrap_or_default().into()
-    }),
-    ("ssl_client_i_dn", |request| of_certificate(request, |found| found.parsed.issuer())),
-    ("ssl_client_s_dn", |request| of_certificate(request, |found| found.parsed.subject())),
-    ("ssl_client_serial", |request| {
-        of_certificate(request, |found| {
-            let serial = found.parsed.serial();
-            hex(serial.strip_prefix(&[0]).unwrap_or(serial)).to_ascii_uppercase()
-        })
-    }),
-    ("ssl_client_verify", |request| verification(request).into()),
-    ("ssl_server_name", |request| request.peer.server_name.as_deref().unwrap_or_default().into()),
-    ("subdomain", |request| before(&request.host, '.').into()),
-];
 
 #[derive(Debug, Clone)]
 enum Part {
@@ -170,7 +98,9 @@ impl Template {
                     let set = request.groups.named.iter().rfind(|(known, _)| known == name);
                     text.extend(set.map(|(_, value)| value.as_str()));
                 }
-                Part::Header(name) => text += &field(&request.head.fields, name),
+                Part::Header(name) => {
+                    text += &field(request.fields(), name, request.reads_underscores)
+                }
                 Part::Cookie(name) => text.extend(request.cookie(name)),
                 Part::Argument(name) => {
                     let pairs = request.query.iter().flat_map(|query| query.split('&'));
@@ -178,7 +108,7 @@ impl Template {
                 }
                 Part::Status => text.extend(response.map(|head| head.status.as_str())),
                 Part::ResponseHeader(name) => {
-                    text.extend(response.map(|head| field(&head.fields, name)));
+                    text.extend(response.map(|head| field(&head.fields, name, true)));
                 }
                 Part::ResponseCookie(name) => {
                     let lines =
@@ -199,13 +129,12 @@ pub(crate) fn name_len(text: &str) -> usize {
 }
 
 fn part(name: &str, own: &[String]) -> Option<Part> {
-    let variable = VARIABLES.iter().find(|(names, _)| names.split(' ').any(|known| known == name));
     let field = |start: &str| name.strip_prefix(start).map(|name| name.replace('_', "-"));
     let item = |start: &str| name.strip_prefix(start).map(str::to_owned);
     name.parse()
         .ok()
         .map(Part::Capture)
-        .or_else(|| variable.map(|(_, get)| Part::Variable(*get)))
+        .or_else(|| variables::find(name).map(Part::Variable))
         .or_else(|| own.iter().find(|own| *own == name).cloned().map(Part::Own))
         .or_else(|| matches!(name, "status" | "upstream_status").then_some(Part::Status))
         .or_else(|| field("http_").map(Part::Header))
@@ -217,69 +146,7 @@ fn part(name: &str, own: &[String]) -> Option<Part> {
         .or_else(|| item("arg_").map(Part::Argument))
 }
 
-fn field(fields: &Fields, name: &str) -> Cow<'static, str> {
-    let value = fields.joined(name, if name == "cookie" { b"; " } else { b", " });
-    String::from_utf8_lossy(&value.unwrap_or_default()).into_owned().into()
-}
-
 fn value_of<'t>(pairs: impl Iterator<Item = &'t str>, name: &str) -> Option<&'t str> {
     let mut pairs = pairs.filter_map(|pair| pair.split_once('='));
     pairs.find_map(|(found, value)| found.eq_ignore_ascii_case(name).then_some(value))
-}
-
-fn flag(is_set: bool, text: &'static str) -> Cow<'static, str> {
-    if is_set { text } else { "" }.into()
-}
-
-fn before(text: &str, separator: char) -> &str {
-    text.split_once(separator).map_or(text, |(before, _)| before)
-}
-
-fn after(text: &str, separator: char) -> &str {
-    text.split_once(separator).map_or("", |(_, after)| after)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string accepts all text");
-        text
-    })
-}
-
-fn of_certificate(
-    request: &Request<'_>,
-    get: fn(&ClientCertificate) -> String,
-) -> Cow<'static, str> {
-    request.certificate.as_deref().map(get).unwrap_or_default().into()
-}
-
-/// Returns the request's `X-Forwarded-For` with the address of its connection.
-pub(super) fn forwarded_chain(request: &Request<'_>) -> String {
-    match field(&request.head.fields, "x-forwarded-for") {
-        chain if chain.is_empty() => request.peer.text.clone(),
-        chain => format!("{chain}, {}", request.peer.text),
-    }
-}
-
-/// Returns the value of `$ssl_client_verify`.
-pub(super) fn verification(request: &Request<'_>) -> String {
-    match request.certificate.as_ref().map(|certificate| &certificate.result) {
-        None => "NONE".into(),
-        Some(Ok(())) => "SUCCESS".into(),
-        Some(Err(why)) => format!("FAILED:{why}"),
-    }
-}
-
-/// Returns the client's certificate in PEM format, encoded as a query parameter.
-pub(super) fn escaped_certificate(request: &Request<'_>) -> String {
-    let Some(der) = request.peer.chain.first().filter(|_| request.certificate.is_some()) else {
-        return String::new();
-    };
-    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
-    escape(&format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"))
-}
-
-/// Encodes `text` as the value of a query parameter.
-pub(crate) fn escape(text: &str) -> String {
-    utf8_percent_encode(text, RESERVED).to_string()
 }

@@ -5,7 +5,26 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::CipherSuite;
 
-use super::certificates::{Identity, Trust};
+use super::certificates::Identity;
+use super::trust::Trust;
+
+/// The TLS 1.2 cipher suites that the proxy has, with their IDs and OpenSSL's names.
+pub(crate) const CIPHERS: [(u16, &str); 6] = [
+    (0xc02c, "ECDHE-ECDSA-AES256-GCM-SHA384"),
+    (0xc030, "ECDHE-RSA-AES256-GCM-SHA384"),
+    (0xcca9, "ECDHE-ECDSA-CHACHA20-POLY1305"),
+    (0xcca8, "ECDHE-RSA-CHACHA20-POLY1305"),
+    (0xc02b, "ECDHE-ECDSA-AES128-GCM-SHA256"),
+    (0xc02f, "ECDHE-RSA-AES128-GCM-SHA256"),
+];
+
+/// Returns OpenSSL's names for the version and the cipher suite of a connection.
+pub(crate) fn names(suite: CipherSuite) -> (&'static str, String) {
+    match CIPHERS.iter().find(|(id, _)| *id == u16::from(suite)) {
+        Some((_, name)) => ("TLSv1.2", (*name).to_owned()),
+        None => ("TLSv1.3", suite.as_str().unwrap_or_default().replace("TLS13_", "TLS_")),
+    }
+}
 
 /// The protocol versions and cipher suites that may be negotiated.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

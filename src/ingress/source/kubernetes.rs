@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use conf::cluster::parse::config_map::{ConfigMap, config_map_of_api};
-use conf::cluster::parse::ingress::{class_of_api, ingress_of_api};
+use conf::cluster::parse::ingress::{class_of_api, ingress_of_api, load_balancer_addresses};
 use conf::cluster::parse::parse_api;
 use conf::cluster::{Authority, Change, ClusterState, ObjectKey, ObjectKind, ServiceConfig};
 use conf::source::kubernetes::Api;
@@ -33,11 +33,34 @@ enum Kind {
     Other(ObjectKind),
 }
 
+impl Kind {
+    /// Returns the path of the resource in a namespace, or in all if that is empty.
+    fn path(self, namespace: &str) -> String {
+        const NETWORKING: &str = "apis/networking.k8s.io/v1";
+        let (root, plural) = match self {
+            Self::Ingress => (NETWORKING, "ingresses"),
+            Self::Class => (NETWORKING, "ingressclasses"),
+            Self::ConfigMap => ("api/v1", "configmaps"),
+            Self::Other(ObjectKind::EndpointSlice) => {
+                ("apis/discovery.k8s.io/v1", "endpointslices")
+            }
+            Self::Other(ObjectKind::Node) => ("api/v1", "nodes"),
+            Self::Other(ObjectKind::Secret) => ("api/v1", "secrets"),
+            Self::Other(_) => ("api/v1", "services"),
+        };
+        let scope =
+            if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}/") };
+        format!("/{root}/{scope}{plural}")
+    }
+}
+
 /// One list and watch.
 #[derive(Debug)]
 struct Stream {
     kind: Kind,
     path: String,
+    /// Whether the proxy waits for it even if its role forbids it.
+    is_required: bool,
     is_synced: bool,
 }
 
@@ -77,49 +100,43 @@ pub(crate) fn start(
 }
 
 fn streams(namespaces: &[String], options: &Options, publish: &Publish) -> Vec<Stream> {
-    const NETWORKING: &str = "apis/networking.k8s.io/v1";
-    let namespaced = [
-        (Kind::Other(ObjectKind::Service), "api/v1", "services"),
-        (Kind::Other(ObjectKind::EndpointSlice), "apis/discovery.k8s.io/v1", "endpointslices"),
-        (Kind::Other(ObjectKind::Secret), "api/v1", "secrets"),
-        (Kind::Ingress, NETWORKING, "ingresses"),
-        (Kind::ConfigMap, "api/v1", "configmaps"),
-    ];
-    let mut scopes: Vec<(String, &[_])> =
-        namespaces.iter().map(|name| (format!("namespaces/{name}/"), &namespaced[..])).collect();
-    if namespaces.is_empty() {
-        scopes.push((String::new(), &namespaced));
-    } else {
-        // The objects that flags name may be elsewhere.
-        let config_map = options.config_map.as_ref().map_or(USUAL_NAME.0, |id| &id.namespace);
-        let services = publish.service.iter().chain(&options.default_backend);
-        let further = services
-            .map(|id| (&*id.namespace, &namespaced[..2]))
-            .chain(options.serves_nginx.then_some((config_map, &namespaced[4..])));
-        for (name, resources) in
-            further.filter(|(name, _)| !namespaces.iter().any(|own| own == name))
-        {
-            let scope = format!("namespaces/{name}/");
-            if !scopes.iter().any(|(known, same)| *known == scope && std::ptr::eq(*same, resources))
-            {
-                scopes.push((scope, resources));
-            }
+    let [service, slice, secret] =
+        [ObjectKind::Service, ObjectKind::EndpointSlice, ObjectKind::Secret].map(Kind::Other);
+    let mut streams: Vec<Stream> = Vec::new();
+    let mut add = |kind: Kind, namespace: &str, is_required: bool| {
+        let path = kind.path(if namespaces.is_empty() { "" } else { namespace });
+        match streams.iter_mut().find(|stream| stream.path == path) {
+            Some(known) => known.is_required |= is_required,
+            None => streams.push(Stream { kind, path, is_required, is_synced: false }),
         }
+    };
+    for namespace in
+        namespaces.iter().map(String::as_str).chain(namespaces.is_empty().then_some(""))
+    {
+        [service, slice, secret, Kind::Ingress]
+            .into_iter()
+            .for_each(|kind| add(kind, namespace, true));
+        // The role of release 0.1.1 cannot list them. An annotation that names one then closes its routes.
+        add(Kind::ConfigMap, namespace, false);
     }
-    let global = [
-        (Kind::Class, NETWORKING, "ingressclasses"),
-        (Kind::Other(ObjectKind::Node), "api/v1", "nodes"),
-    ];
-    scopes.push((String::new(), &global[..=usize::from(publish.uses_nodes)]));
-    let all = scopes
-        .iter()
-        .flat_map(|(scope, resources)| resources.iter().map(move |resource| (scope, resource)));
-    all.map(|(scope, (kind, root, plural))| Stream {
-        kind: *kind,
-        path: format!("/{root}/{scope}{plural}"),
-        is_synced: false,
-    })
-    .collect()
+    add(Kind::Class, "", true);
+    if publish.uses_nodes {
+        add(Kind::Other(ObjectKind::Node), "", true);
+    }
+    // The objects that flags name may be in other namespaces.
+    for id in publish.service.iter().chain(&options.default_backend) {
+        [service, slice].into_iter().for_each(|kind| add(kind, &id.namespace, true));
+    }
+    options.default_certificate.iter().for_each(|id| add(secret, &id.namespace, false));
+    if options.serves_nginx {
+        // It may have an allowlist for all routes.
+        add(
+            Kind::ConfigMap,
+            options.config_map.as_ref().map_or(USUAL_NAME.0, |id| &id.namespace),
+            true,
+        );
+    }
+    streams
 }
 
 struct Mirror {
@@ -166,10 +183,8 @@ impl Mirror {
                     | self.failures.remove(&ix).is_some();
             }
             Event::Failed(failure) => {
-                // The role of release 0.1.1 cannot list ConfigMaps. What names one is then closed.
                 let is_forbidden = matches!(failure, Failure::Refused { status: 403, .. });
-                let gives_up =
-                    is_forbidden && matches!(stream.kind, Kind::ConfigMap) && !stream.is_synced;
+                let gives_up = is_forbidden && !stream.is_required && !stream.is_synced;
                 stream.is_synced |= gives_up;
                 let problem = format!("cannot watch {}: {failure}", stream.path);
                 return self.failures.insert(ix, problem).is_none() || gives_up;
@@ -197,6 +212,10 @@ impl Mirror {
                 config_maps.insert(id, new);
             }
             Kind::Other(kind) => {
+                if kind == ObjectKind::Service && self.publish.service.as_ref() == Some(&id) {
+                    self.publish.balancer =
+                        object.as_ref().map(load_balancer_addresses).unwrap_or_default();
+                }
                 let parsed = object.and_then(|object| {
                     let invalid = |problems: &[_]| {
                         tracing::warn!(
@@ -213,5 +232,34 @@ impl Mirror {
             }
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use conf::cluster::ObjectName;
+
+    use super::*;
+
+    #[test]
+    fn objects_that_flags_name_are_watched_outside_the_namespaces() {
+        let default_certificate = Some(ObjectName::new("certs", "wild"));
+        let options = Options { serves_nginx: true, default_certificate, ..Options::default() };
+        let publish =
+            Publish { service: Some(ObjectName::new("own", "proxy")), ..Publish::default() };
+        let required = |namespaces: &[String], options: &Options, path: &str| {
+            let all = streams(namespaces, options, &publish);
+            all.iter().find(|stream| stream.path == path).map(|stream| stream.is_required)
+        };
+        let shop = ["shop".to_owned()];
+        assert_eq!(required(&shop, &options, "/api/v1/namespaces/certs/secrets"), Some(false));
+        assert_eq!(required(&shop, &options, "/api/v1/namespaces/own/services"), Some(true));
+        assert_eq!(required(&shop, &options, "/api/v1/namespaces/own/secrets"), None);
+        assert_eq!(
+            required(&shop, &options, "/api/v1/namespaces/ingress-nginx/configmaps"),
+            Some(true)
+        );
+        assert_eq!(required(&[], &options, "/api/v1/configmaps"), Some(true));
+        assert_eq!(required(&[], &Options::default(), "/api/v1/configmaps"), Some(false));
     }
 }

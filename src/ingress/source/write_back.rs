@@ -30,11 +30,13 @@ const RETRY: Duration = Duration::from_secs(10);
 const EVENTS_MAX: usize = 10;
 
 /// Where the addresses in the status come from.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Publish {
     pub(crate) fixed: Vec<String>,
     /// The proxy's own Service.
     pub(crate) service: Option<ObjectName>,
+    /// The addresses and host names in its status, including those that the nodes do not serve.
+    pub(crate) balancer: Box<[Box<str>]>,
     /// Whether to use the nodes of that Service's endpoints instead of its own addresses.
     pub(crate) uses_nodes: bool,
     /// Whether to write the status of Ingresses of ingress-nginx's classes.
@@ -59,10 +61,10 @@ impl Publish {
                     nodes.flat_map(|node| state.node_addresses(node)).map(IpAddr::to_string),
                 ),
                 false => found.extend(
-                    view.load_balancer_ips
+                    self.balancer
                         .iter()
-                        .chain(&view.service.external_ips)
-                        .map(IpAddr::to_string),
+                        .map(ToString::to_string)
+                        .chain(view.service.external_ips.iter().map(IpAddr::to_string)),
                 ),
             }
         }

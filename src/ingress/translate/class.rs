@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use conf::cluster::parse::ingress::{Ingress, IngressClass};
 
+use super::options::Options;
 use super::reader::{CLASS, nginx_annotations};
 
 const WEFT_CONTROLLER: &str = "weft.io/ingress";
@@ -37,6 +38,7 @@ impl Flavor {
 pub(super) fn flavor<'a>(
     ingress: &'a Ingress,
     classes: &'a BTreeMap<Arc<str>, IngressClass>,
+    options: &Options,
 ) -> Result<Flavor, &'a str> {
     let annotated =
         || ingress.annotations.iter().find(|(key, _)| &**key == CLASS).map(|(_, value)| &**value);
@@ -48,11 +50,16 @@ pub(super) fn flavor<'a>(
         .filter(|name| !name.is_empty())
         .or_else(default);
     let (is_for_nginx, is_old) = nginx_annotations(ingress);
-    let name = named.unwrap_or(if is_for_nginx { "nginx" } else { "weft" });
+    // ingress-nginx may have served it, and the allowlist in its ConfigMap must then still apply.
+    let is_migrating = options.serves_nginx && options.config_map.is_some();
+    let name = named.unwrap_or(if is_for_nginx || is_migrating { "nginx" } else { "weft" });
     let nginx = if named.is_none() && is_old { Flavor::OldNginx } else { Flavor::Nginx };
     match (classes.get(name).map(|class| class.controller.as_str()), name) {
         (Some(WEFT_CONTROLLER), _) | (None, "weft") => Ok(Flavor::Weft),
         (Some(NGINX_CONTROLLER), _) | (None, "nginx") => Ok(nginx),
+        (Some(controller), _) if options.nginx_controllers.iter().any(|own| own == controller) => {
+            Ok(nginx)
+        }
         _ => Err(name),
     }
 }

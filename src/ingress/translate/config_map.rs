@@ -303,12 +303,15 @@ fn map_key(text: &str) -> Result<Pattern, String> {
 fn block(reader: &mut Reader<'_>, maps: &[Option<Arc<ConfigMap>>; 2]) -> Block {
     let (mut block, variables) = (Block::default(), reader.variables);
     let [request, response] = [0, 1].map(|ix| {
-        let found = maps[ix].as_ref().ok_or("that ConfigMap does not exist or is invalid");
-        reader
-            .get(HEADER_KEYS[ix], |_| {
-                header_edits(found?, |value| Template::parse(value, variables))
-            })
-            .unwrap_or_default()
+        let found = reader.get(HEADER_KEYS[ix], |_| {
+            maps[ix].as_ref().ok_or_else(|| "that ConfigMap does not exist or is invalid".into())
+        });
+        let edits = found
+            .into_iter()
+            .flat_map(|map| header_edits(map, |value| Template::parse(value, variables)));
+        edits
+            .filter_map(|edit| edit.map_err(|why| reader.reject(HEADER_KEYS[ix], &why)).ok())
+            .collect()
     });
     (block.edits.request, block.edits.set) = (request, response);
     block.edits.hidden =
@@ -324,17 +327,12 @@ fn block(reader: &mut Reader<'_>, maps: &[Option<Arc<ConfigMap>>; 2]) -> Block {
 pub(super) fn header_edits(
     map: &ConfigMap,
     value: impl Fn(&str) -> Result<Template, String>,
-) -> Result<Vec<Edit>, String> {
-    let headers = map.data.iter().filter(|(name, _)| !is_hop_by_hop(name.as_bytes()));
-    let edit = |name: &str, text: &str| {
-        Ok(Edit::new(&values::token(name)?, value(&values::header_text(text.trim())?)?))
-    };
-    headers
-        .map(|(name, text)| {
-            edit(name, text)
-                .map_err(|why: String| format!("header {name} in ConfigMap {}: {why}", map.id))
-        })
-        .collect()
+) -> impl Iterator<Item = Result<Edit, String>> {
+    map.data.iter().filter(|(name, _)| !is_hop_by_hop(name.as_bytes())).map(move |(name, text)| {
+        let edit =
+            || Ok(Edit::new(&values::token(name)?, value(&values::header_text(text.trim())?)?));
+        edit().map_err(|why: String| format!("header {name} in ConfigMap {}: {why}", map.id))
+    })
 }
 
 fn hsts(reader: &mut Reader<'_>) -> String {

@@ -221,7 +221,7 @@ impl Compiler {
         classes: &BTreeMap<Arc<str>, IngressClass>,
         known: Option<&Arc<Parsed>>,
     ) -> Entry {
-        match class::flavor(ingress, classes) {
+        match class::flavor(ingress, classes, &self.options) {
             Err(class) => Entry::Foreign(Arc::clone(ingress), class.to_owned()),
             Ok(flavor) if flavor.is_nginx() && !self.options.serves_nginx => {
                 Entry::Foreign(Arc::clone(ingress), flavor.name().to_owned())

@@ -8,6 +8,8 @@ pub(crate) struct Options {
     /// Whether the objects come from a cluster, where not only the operator can create them.
     pub(crate) is_cluster: bool,
     pub(crate) serves_nginx: bool,
+    /// The names of further ingress-nginx controllers, whose classes are served too.
+    pub(crate) nginx_controllers: Vec<String>,
     pub(crate) allows_snippets: bool,
     pub(crate) compresses: bool,
     /// ingress-nginx's ConfigMap, if it is named.

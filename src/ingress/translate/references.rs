@@ -12,8 +12,9 @@ use conf::cluster::{
 use foldhash::{HashMap, HashMapExt as _};
 
 use crate::ingress::routing::backend::{Backend, Endpoint, Protocol, Targets};
-use crate::ingress::routing::certificates::{Identity, Trust};
+use crate::ingress::routing::certificates::Identity;
 use crate::ingress::routing::htpasswd::{self, Users};
+use crate::ingress::routing::trust::Trust;
 
 /// Values derived from objects of type `S`.
 #[derive(Debug)]

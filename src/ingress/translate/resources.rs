@@ -72,7 +72,7 @@ impl Lookup<'_> {
                 .auth
                 .service
                 .clone()
-                .map(|id| ServiceRef::new(id, Some(TargetPort::Number(port)), false));
+                .map(|id| ServiceRef::new(id, Some(TargetPort::Number(port)), true));
             resources.auth_backend = service.map(|service| self.backend(parsed, &service));
             let verification = match &wishes.auth.authorities {
                 Some(id) => {
@@ -137,6 +137,7 @@ impl Lookup<'_> {
             map.ok_or_else(|| format!("ConfigMap {id} does not exist or is invalid"))?,
             value,
         )
+        .collect()
     }
 
     fn backend_tls(&mut self, wishes: &TlsWishes) -> Result<BackendTls, String> {

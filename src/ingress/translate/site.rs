@@ -184,8 +184,13 @@ impl<'a> Build<'a, '_> {
         routes.sort_by_cached_key(paths::rank);
         routes.shrink_to_fit();
         let default = self.default(&owners, &routes).map(Box::new);
-        let mut server =
-            Server { class: Arc::clone(&leader.policy().class), routes, default, settings: None };
+        let mut server = Server {
+            name: Arc::clone(name),
+            class: Arc::clone(&leader.policy().class),
+            routes,
+            default,
+            settings: None,
+        };
         server.settings = self.settings(&owners, &server).map(Box::new);
         server
     }

@@ -12,19 +12,10 @@ use ipnetwork::IpNetwork;
 use crate::ingress::routing::pattern::Pattern;
 use crate::ingress::routing::policy::{Needle, Replaced, Replacement};
 use crate::ingress::routing::template::{self, Template};
+use crate::ingress::routing::tls::CIPHERS;
 
 /// Maximum number of entries in a list.
 const LIST_MAX: usize = 4096;
-
-/// The TLS 1.2 cipher suites that the proxy has, with their IDs and OpenSSL's names.
-const CIPHERS: [(u16, &str); 6] = [
-    (0xc02c, "ECDHE-ECDSA-AES256-GCM-SHA384"),
-    (0xc030, "ECDHE-RSA-AES256-GCM-SHA384"),
-    (0xcca9, "ECDHE-ECDSA-CHACHA20-POLY1305"),
-    (0xcca8, "ECDHE-RSA-CHACHA20-POLY1305"),
-    (0xc02b, "ECDHE-ECDSA-AES128-GCM-SHA256"),
-    (0xc02f, "ECDHE-RSA-AES128-GCM-SHA256"),
-];
 
 pub(super) fn boolean(text: &str) -> Result<bool, String> {
     match text {

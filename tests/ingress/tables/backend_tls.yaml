@@ -1,5 +1,14 @@
 # Backends have a certificate for backend.test.
 rows:
+- name: proxy-ssl-verify false
+  annotations: {backend-protocol: HTTPS, proxy-ssl-verify: false}
+  paths: [Prefix / secure]
+  requests: [{reached: secure}]
+- name: proxy-ssl-verify without a Secret
+  annotations: {backend-protocol: HTTPS}
+  rejected: {proxy-ssl-verify: on}
+  paths: [Prefix / secure]
+  requests: [{class: nginx, reached: secure}, {class: weft, status: 503}]
 - name: proxy-ssl-ciphers
   annotations: {backend-protocol: HTTPS, proxy-ssl-secret: <ns>/ca, proxy-ssl-ciphers: "HIGH:!AES"}
   paths: [Prefix / tls12]

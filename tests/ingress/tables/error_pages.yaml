@@ -1,5 +1,11 @@
 # The Service `errors` answers with the status in X-Code.
 rows:
+- name: an error page keeps the challenge of the proxy
+  annotations: {custom-http-errors: 401, default-backend: errors, auth-type: basic, auth-secret: users}
+  requests: [{status: ~., reached: errors, response: {WWW-Authenticate: ~^Basic}}]
+- name: an error page keeps the challenge of the backend
+  annotations: {custom-http-errors: 401, default-backend: errors}
+  requests: [{reply: {status: 401, headers: {WWW-Authenticate: Bearer}}, status: ~., reached: web errors, response: {WWW-Authenticate: Bearer}}]
 - name: custom-http-errors
   annotations: {custom-http-errors: "404,503", default-backend: errors}
   paths: [Prefix /app web]

@@ -140,6 +140,12 @@ pub fn ingress_of_api(object: &ApiObject) -> Option<Ingress> {
     read_ingress(&object.0, false, Report::new(Origin::Api)).0
 }
 
+/// Returns the IP addresses and host names in the status of a Service from an API server.
+pub fn load_balancer_addresses(object: &ApiObject) -> Box<[Box<str>]> {
+    let report = Report::new(Origin::Api);
+    report.root(&object.0).fields().map(|mut object| addresses(&mut object)).unwrap_or_default()
+}
+
 /// Parses an IngressClass from an API server. Returns `None` if it is invalid.
 pub fn class_of_api(object: &ApiObject) -> Option<IngressClass> {
     read_class(&object.0, Origin::Api).ok()

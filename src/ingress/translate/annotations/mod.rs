@@ -177,6 +177,7 @@ pub(super) fn settings(reader: &mut Reader<'_>, mut subject: Subject<'_>) -> Ann
     subject.has_exact_hosts &= !host.aliases.iter().any(|alias| alias.starts_with('*'));
     let (mut access, auth) = access::read(reader, subject);
     access.rules.append(&mut block.rules);
+    access.satisfy_any = overrides.satisfy_any.unwrap_or(access.satisfy_any);
     let rewrite = rewrite(reader);
     let wishes = Wishes {
         backend_tls: upstream::tls(reader, subject, &overrides),

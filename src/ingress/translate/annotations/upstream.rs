@@ -139,10 +139,16 @@ pub(super) fn tls(
     overrides: &Overrides,
 ) -> Option<TlsWishes> {
     let secret = reader.get("proxy-ssl-secret", |text| subject.reference(text));
-    let verifies = reader.get("proxy-ssl-verify", values::switch).unwrap_or(false);
-    // ingress-nginx would not verify, although the Ingress asks for it.
+    let verifies = reader.get("proxy-ssl-verify", |text| {
+        values::switch(text)
+            .or_else(|why| values::boolean(text).ok().filter(|is_on| !is_on).ok_or(why))
+    });
+    let verifies = verifies.unwrap_or(false);
     if verifies && !reader.has("proxy-ssl-secret") {
-        reader.reject("proxy-ssl-verify", "it needs proxy-ssl-secret");
+        reader.reject(
+            "proxy-ssl-verify",
+            "it needs proxy-ssl-secret, so the backend is not verified",
+        );
     }
     let depth = reader.feature(verifies, "proxy-ssl-verify is not on", |reader| {
         reader.get("proxy-ssl-verify-depth", |text| number(text, 0..=100)).unwrap_or(1).max(1)
@@ -160,6 +166,12 @@ pub(super) fn tls(
     let name = overrides.tls_name.clone().or(name);
     let sends_name =
         overrides.sends_tls_name.or(reader.get("proxy-ssl-server-name", values::switch));
+    // Without the Secret, ingress-nginx reads none of them, and serves the routes.
+    if subject.dialect.class.is_nginx && !reader.has("proxy-ssl-secret") {
+        ["proxy-ssl-verify", "proxy-ssl-verify-depth", "proxy-ssl-name"]
+            .into_iter()
+            .for_each(|name| reader.leave_open(name));
+    }
     let is_any = secret.is_some()
         || name.is_some()
         || sends_name.is_some()

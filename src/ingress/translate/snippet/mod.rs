@@ -28,7 +28,8 @@ const REMARKS_MAX: usize = 10;
 const TUNING: &str = "access_log aio aio_write brotli brotli_* chunked_transfer_encoding \
     client_body_buffer_size client_body_in_* client_body_temp_path client_body_timeout \
     client_header_buffer_size client_header_timeout error_log grpc_buffer_size grpc_socket_keepalive \
-    gunzip gzip gzip_* http2_* keepalive_* large_client_header_buffers lingering_* log_* map_hash_* \
+    gunzip gzip gzip_* http2_* if_modified_since \
+    keepalive_* large_client_header_buffers lingering_* log_* map_hash_* \
     open_file_cache open_file_cache_* output_buffers port_in_redirect postpone_output proxy_buffer_size \
     proxy_buffering proxy_buffers proxy_busy_buffers_size proxy_cache_* proxy_headers_hash_* \
     proxy_http_version proxy_max_temp_file_size proxy_no_cache proxy_pass_header \
@@ -42,10 +43,11 @@ const HARMLESS: &str = "absolute_redirect charset error_page etag expires ignore
     limit_rate limit_rate_after mirror mirror_request_body opentelemetry opentelemetry_* opentracing \
     opentracing_* proxy_cookie_flags proxy_ignore_* proxy_intercept_errors \
     proxy_next_upstream proxy_next_upstream_* ssl_stapling ssl_stapling_* sub_filter sub_filter_* \
-    underscores_in_headers";
+    proxy_ssl_ciphers proxy_ssl_protocols underscores_in_headers";
 
 /// The directives that change nothing with the argument `off`.
-const OFF_BY_DEFAULT: &str = "autoindex grpc_ssl_verify modsecurity proxy_cache proxy_ssl_verify";
+const OFF_BY_DEFAULT: &str =
+    "auth_basic auth_request autoindex grpc_ssl_verify modsecurity proxy_cache proxy_ssl_verify";
 
 /// The directives of the `http` block that only define something for others to use.
 const DEFINITIONS: &str = "geo limit_conn_zone limit_req_zone lua_shared_dict map server upstream";
@@ -74,6 +76,7 @@ pub(super) struct Overrides {
     pub(super) body_max: Option<u64>,
     /// For connecting, sending and reading.
     pub(super) timeouts: [Option<Duration>; 3],
+    pub(super) satisfy_any: Option<bool>,
     pub(super) buffers_requests: Option<bool>,
     pub(super) replacements: Vec<Replacement>,
     pub(super) tls_name: Option<Template>,
@@ -172,6 +175,27 @@ impl Translator<'_> {
                 block.steps.push(Step::If(condition, inner.steps, Box::new(inner.edits)));
                 Ok(fault)
             }
+            ("limit_except", Context::Route | Context::Location) => {
+                if !matches!(directives, [only] if only.name == "deny" && only.arguments == ["all"])
+                {
+                    return Err("is available only with `deny all`".into());
+                }
+                let methods = directive
+                    .arguments
+                    .iter()
+                    .map(|method| fancy_regex::escape(method).replace("GET", "GET|HEAD"));
+                let pattern =
+                    Pattern::new(&format!("^({})$", methods.collect::<Vec<_>>().join("|")), true)
+                        .map_err(invalid)?;
+                let condition = Condition {
+                    subject: self.template("$request_method")?,
+                    test: Test::Matches(pattern),
+                    is_negated: true,
+                };
+                let denial = vec![Step::Return(StatusCode::FORBIDDEN, None)];
+                block.steps.insert(0, Step::If(condition, denial, Box::default()));
+                Ok(None)
+            }
             ("location", Context::Server | Context::Route | Context::Location) => {
                 // Only directives that are not available can refer to a named location.
                 if let Some(selector) = selector(&directive.arguments)? {
@@ -195,6 +219,8 @@ impl Translator<'_> {
         let is_if = matches!(context, Context::If | Context::ServerIf);
         match (directive.name.as_str(), &arguments[..]) {
             ("break", []) => block.steps.push(Step::Break),
+            // ingress-nginx sets these again after the snippet.
+            ("set", ["$best_http_host" | "$pass_access_scheme" | "$pass_port", _]) => {}
             ("set", [name, value]) => {
                 block.steps.push(Step::Set(own_name(name)?, self.template(value)?))
             }
@@ -217,8 +243,11 @@ impl Translator<'_> {
             ("internal", []) if context == Context::Location => {
                 block.steps.insert(0, Step::Return(StatusCode::NOT_FOUND, None));
             }
-            // Such a location has no backend to protect.
-            ("auth_basic" | "auth_request", ["off"]) if context == Context::Location => {}
+            ("proxy_pass_request_body" | "proxy_pass_request_headers", ["on"]) => {}
+            ("satisfy", [mode @ ("any" | "all")]) if context == Context::Route => {
+                self.overrides.satisfy_any = Some(*mode == "any")
+            }
+            ("satisfy", ["all"]) => {}
             ("default_type", [name]) if !is_if => {
                 block.edits.default_type = Some(values::header_text(name).map_err(invalid)?);
             }
@@ -375,8 +404,8 @@ fn selector(arguments: &[String]) -> Result<Option<Selector>, String> {
     };
     Ok(Some(match modifier {
         "@" => return Ok(None),
-        "=" => Selector::Exact(super::paths::key(path).into()),
-        "" | "^~" => Selector::Prefix(super::paths::key(path).into(), modifier == "^~"),
+        "=" => Selector::Exact(path.to_owned()),
+        "" | "^~" => Selector::Prefix(path.to_owned(), modifier == "^~"),
         "~" | "~*" => Selector::Pattern(Pattern::new(path, modifier == "~*").map_err(invalid)?),
         _ => return Err(invalid("expected =, ^~, ~ or ~*".into())),
     }))
