@@ -14,7 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use conf::cluster::{Change, Delta, ObjectName, PodFact};
+use conf::cluster::{Change, ObjectName, PodFact};
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 use rustix::net::{
@@ -102,7 +102,9 @@ impl Feed {
             let is_changed = match message {
                 Message::Scan(scan) => {
                     let delta = manifests.apply(scan);
-                    publisher.compiler.notice(delta.as_ref().unwrap_or(&Delta::default()));
+                    if let Some(delta) = &delta {
+                        publisher.compiler.notice(delta);
+                    }
                     delta.is_some() || !is_loaded
                 }
                 Message::Applied(found) => {

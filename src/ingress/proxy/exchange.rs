@@ -152,10 +152,9 @@ impl Exchange {
             endpoint: record.endpoint,
             request_id: own_id.unwrap_or_else(|| String::from_utf8_lossy(&self.random_id)),
             user_agent: text("user-agent"),
-            reason: record
-                .reason
-                .as_deref()
-                .or((record.status == ABANDONED).then_some("the client closed the connection")),
+            reason: record.reason.as_deref().or_else(|| {
+                (record.status == ABANDONED).then_some("the client closed the connection")
+            }),
         }
     }
 }

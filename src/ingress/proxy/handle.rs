@@ -233,7 +233,7 @@ fn with_challenges(mut page: ResponseHead, replaced: &Answer) -> ResponseHead {
     const NAME: &str = "WWW-Authenticate";
     match replaced {
         Ok((head, _)) => {
-            head.fields.get_all(NAME).for_each(|value| page.fields.append(NAME, value))
+            head.fields.get_all(NAME).for_each(|value| page.fields.append(NAME, value));
         }
         Err(reply) => {
             let challenges = reply.headers.iter().filter(|(name, _)| *name == NAME);

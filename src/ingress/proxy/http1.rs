@@ -224,7 +224,7 @@ async fn send(
                         continue;
                     }
                     Ok(Some(Part::Trailers(trailers))) => {
-                        body::write_end(framing, &trailers, output)
+                        body::write_end(framing, &trailers, output);
                     }
                     Ok(None) => body::write_end(framing, &Fields::default(), output),
                     Err(error) => {

@@ -119,7 +119,11 @@ impl Backend {
                     subset.rotate_left(self.next.fetch_add(1, Ordering::Relaxed) % subset.len());
                 }
                 ranked.retain(|endpoint| !tried.contains(&endpoint.address));
-                ranked.iter().find(|endpoint| endpoint.admits(now)).or(ranked.first()).copied()
+                ranked
+                    .iter()
+                    .find(|endpoint| endpoint.admits(now))
+                    .or_else(|| ranked.first())
+                    .copied()
             }
         }
     }

@@ -90,19 +90,19 @@ pub(crate) fn admit<'t>(
     matched: &mut Matched<'t>,
 ) -> Result<Admitted<'t>, Reply> {
     let site = table.sites(&request.host).next();
-    match site {
-        Some(Site::Server(server)) => {
-            server.class.forwarding.identify(request);
-            request.server_name = &server.name;
-            request.reads_underscores =
-                server.class.name_characters.is_none_or(|allowed| allowed.contains(&b'_'));
-            matched.server = Some(server);
-        }
+    matched.server = match site {
+        Some(Site::Server(server)) => Some(server),
         Some(Site::Redirect(host, policy)) => {
             matched.policy = Some(policy);
             return Err(redirect_to_host(host, policy, request));
         }
-        Some(Site::None | Site::Alias(_)) | None => {}
+        Some(Site::None | Site::Alias(_)) | None => table.catch_all.as_deref(),
+    };
+    if let Some(Server { name, class, .. }) = matched.server {
+        class.forwarding.identify(request);
+        request.server_name = name;
+        request.reads_underscores =
+            class.name_characters.is_none_or(|allowed| allowed.contains(&b'_'));
     }
     let mut key = key_of(request, matched)?;
     let mut found = find(table, request, matched, &key)?;

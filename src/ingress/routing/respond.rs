@@ -70,7 +70,8 @@ pub(crate) fn edit(
     is_from_backend: bool,
 ) {
     let policy = matched.route.map(|route| &route.policy);
-    let class = policy.map(|policy| &policy.class).or(matched.server.map(|server| &server.class));
+    let class =
+        policy.map(|policy| &policy.class).or_else(|| matched.server.map(|server| &server.class));
     let Some(class) = class else { return };
     // Values may refer to headers that are hidden or replaced, so all are computed first.
     let changes = changes(head, request, matched);

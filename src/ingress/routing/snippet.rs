@@ -32,7 +32,7 @@ pub(crate) enum Step {
     Rewrite(Pattern, Template, Flag),
     /// A status with a location or a body.
     Return(StatusCode, Option<Template>),
-    If(Condition, Vec<Step>, Box<Edits>),
+    If(Condition, Vec<Self>, Box<Edits>),
     Break,
 }
 

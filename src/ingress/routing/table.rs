@@ -25,6 +25,8 @@ pub(crate) struct Table {
     pub(crate) hosts: SharedMap<Box<str>, Host>,
     /// The route for requests that match nothing else, if no Ingress has one.
     pub(crate) fallback: Option<Arc<Route>>,
+    /// Applies ingress-nginx's ConfigMap to the hosts that no Ingress covers.
+    pub(crate) catch_all: Option<Arc<Server>>,
     pub(crate) default_certificate: Option<Arc<Identity>>,
     /// Whether any Ingress is of a class of ingress-nginx.
     pub(crate) serves_nginx: bool,
@@ -75,13 +77,16 @@ pub(crate) struct Server {
     pub(crate) settings: Option<Box<ServerSettings>>,
 }
 
+/// The authorities for client certificates, or why there are none.
+type Authorities = Result<Arc<Trust>, String>;
+
 /// What applies to all paths of a host, whichever Ingress they come from.
 #[derive(Debug, Default)]
 pub(crate) struct ServerSettings {
     /// Where `/` redirects to, and the policy that asks for it.
     pub(crate) root: Option<(Template, Arc<Policy>)>,
-    /// The rules for client certificates, with their authorities or the reason that there are none.
-    pub(crate) client_auth: Option<(Arc<ClientAuth>, Result<Arc<Trust>, String>)>,
+    /// The rules for client certificates.
+    pub(crate) client_auth: Option<(Arc<ClientAuth>, Authorities)>,
     pub(crate) snippet: Option<Arc<Block>>,
     /// Why all requests are rejected.
     pub(crate) fault: Option<Arc<str>>,
@@ -238,12 +243,15 @@ impl Server {
 }
 
 impl Table {
-    /// Returns the entries of the name and of the wildcard that cover `host`. A wildcard covers one
-    /// label.
+    /// Returns the entries of the name and of the wildcards that cover `host`. The wildcard of a rule
+    /// covers one label, and that of an alias any number.
     fn named<'t>(&'t self, host: &str) -> impl Iterator<Item = &'t Host> {
         let name = Some(host).filter(|host| !host.is_empty() && !host.starts_with('.'));
-        let wildcard = name.and_then(|name| name.find('.').map(|dot| &name[dot..]));
-        [name, wildcard].into_iter().filter_map(|key| self.hosts.get(key?))
+        let domains =
+            name.into_iter().flat_map(|name| name.match_indices('.').map(|(dot, _)| &name[dot..]));
+        name.into_iter().chain(domains).enumerate().filter_map(|(labels, key)| {
+            self.hosts.get(key).filter(|host| labels <= 1 || matches!(host.site, Site::Alias(_)))
+        })
     }
 
     /// Returns the entry that an alias or a redirect refers to, or else `host` itself.
@@ -268,7 +276,11 @@ impl Table {
 
     /// Returns the most specific server for `host`.
     pub(crate) fn server(&self, host: &str) -> Option<&Server> {
-        if let Site::Server(server) = self.sites(host).next()? { Some(server) } else { None }
+        match self.sites(host).next() {
+            Some(Site::Server(server)) => Some(server),
+            Some(_) => None,
+            None => self.catch_all.as_deref(),
+        }
     }
 
     /// Whether an Ingress names `host`.

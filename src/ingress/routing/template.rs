@@ -99,7 +99,7 @@ impl Template {
                     text.extend(set.map(|(_, value)| value.as_str()));
                 }
                 Part::Header(name) => {
-                    text += &field(request.fields(), name, request.reads_underscores)
+                    text += &field(request.fields(), name, request.reads_underscores);
                 }
                 Part::Cookie(name) => text.extend(request.cookie(name)),
                 Part::Argument(name) => {

@@ -247,6 +247,14 @@ QDqLmiRnsXL0CE/U9XhwMIdXlP+8rwOGMHpE17DJ1g==
 -----END CERTIFICATE-----";
     const ISSUED_S: u64 = 1798315754;
 
+    /// From `openssl ca -gencrl` without a CRL number, so it has version 1. It revokes the client.
+    const LIST: &str = "-----BEGIN X509 CRL-----
+MIGmME8wCgYIKoZIzj0EAwIwDTELMAkGA1UEAwwCQ0EXDTI2MTIyNjIwMzUwNFoX
+DTM2MTIyMzIwMzUwNFowFDASAgECFw0yNjEyMjYyMDM1MDRaMAoGCCqGSM49BAMC
+A0cAMEQCIFLn0HMBT+HNf/bYN+7w5OEr/aonuC0MIaLqxluckzksAiBgmTFUPlIY
+zMGVWFvxnRclcrMgoAlbVt1XC7tMRpJF4g==
+-----END X509 CRL-----";
+
     fn verify(authority: &str, leaf: &str, age_days: u64) -> Result<(), String> {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(ISSUED_S + age_days * 86_400));
         let leaf = CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap();
@@ -262,11 +270,76 @@ QDqLmiRnsXL0CE/U9XhwMIdXlP+8rwOGMHpE17DJ1g==
     }
 
     #[test]
+    fn version_1_list_revokes() {
+        let trust = Trust::parse(AUTHORITY.as_bytes(), Some(LIST.as_bytes())).unwrap();
+        let client = CertificateDer::from_pem_slice(CLIENT.as_bytes()).unwrap();
+        assert!(trust.is_revoked(&Certificate::parse(&client).unwrap()));
+    }
+
+    /// Builds a root, an intermediate and a client, after `change` has seen their parameters. Both
+    /// authorities are configured.
+    fn verify_chain(
+        change: impl FnOnce(&mut [rcgen::CertificateParams; 3], &mut Vec<u8>),
+        depth: usize,
+    ) -> bool {
+        let mut all = ["root", "intermediate", "client"].map(|name| {
+            let mut parameters = rcgen::CertificateParams::default();
+            parameters.distinguished_name.push(rcgen::DnType::CommonName, name);
+            parameters.serial_number = Some(vec![name.as_bytes()[0]].into());
+            parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            parameters
+        });
+        all[2].is_ca = rcgen::IsCa::ExplicitNoCa;
+        let mut revoked = Vec::new();
+        change(&mut all, &mut revoked);
+        let ([root, middle, client], key) = (all, || rcgen::KeyPair::generate().unwrap());
+        let root = rcgen::CertifiedIssuer::self_signed(root, key()).unwrap();
+        let middle = rcgen::CertifiedIssuer::signed_by(middle, key(), &root).unwrap();
+        let client = client.signed_by(&key(), &middle).unwrap();
+        let mut trust = Trust::parse((middle.pem() + &root.pem()).as_bytes(), None).unwrap();
+        trust
+            .revoked
+            .push((Certificate::parse(root.der()).unwrap().signed().subject().clone(), revoked));
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(ISSUED_S));
+        trust.verify((client.der(), &[]), Usage::Client, depth, now).is_ok()
+    }
+
+    #[test]
+    fn configured_authorities_are_checked_too() {
+        let past = rcgen::date_time_ymd(2001, 1, 1);
+        assert!(verify_chain(|_, _| {}, 1));
+        assert!(
+            verify_chain(|all, _| all[2].is_ca = all[1].is_ca, 1),
+            "a client marked as an authority"
+        );
+        assert!(!verify_chain(|_, _| {}, 0), "the intermediate counts");
+        assert!(!verify_chain(|_, revoked| revoked.push(b'i'), 1));
+        assert!(!verify_chain(|all, _| all[0].not_after = past, 1));
+        assert!(!verify_chain(|all, _| all[1].not_after = past, 1));
+        assert!(!verify_chain(|all, _| all[1].is_ca = rcgen::IsCa::ExplicitNoCa, 1));
+        assert!(!verify_chain(
+            |all, _| all[2].extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ServerAuth),
+            1
+        ));
+    }
+
+    #[test]
     fn names_are_written_as_by_openssl() {
         let client =
             Certificate::parse(&CertificateDer::from_pem_slice(CLIENT.as_bytes()).unwrap())
                 .unwrap();
         assert_eq!(client.subject(), r"emailAddress=ada@example.com,CN=ada,O=Example\, Inc.");
         assert!(client.names().cover("ada") && !client.names().cover("x.ada"));
+
+        let mut parameters = rcgen::CertificateParams::default();
+        parameters.distinguished_name.push(rcgen::DnType::LocalityName, "M\u{fc}nchen");
+        parameters.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 97]), "PSD-1");
+        let own = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        assert!(
+            Certificate::parse(own.der())
+                .unwrap()
+                .subject()
+                .starts_with(r"organizationIdentifier=PSD-1,L=M\C3\BCnchen,")
+        );
     }
 }

@@ -116,7 +116,7 @@ impl OwnObjects {
             match object {
                 HttpObject::Ingress(ingress) => ingresses.push((ingress.id.clone(), ingress)),
                 HttpObject::Class(class) => {
-                    classes.push((ObjectName::new("", Arc::clone(&class.name)), class))
+                    classes.push((ObjectName::new("", Arc::clone(&class.name)), class));
                 }
             }
         }

@@ -221,3 +221,30 @@ impl Writer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use conf::cluster::parse::ingress::load_balancer_addresses;
+    use conf::cluster::parse::{ApiObject, parse_api};
+    use conf::cluster::{Change, ObjectKind};
+
+    use super::*;
+
+    #[test]
+    fn status_has_the_host_names_and_proxied_addresses_of_the_load_balancer() {
+        let entries =
+            json!([{"hostname": "lb.example.com"}, {"ip": "198.51.100.7", "ipMode": "Proxy"}]);
+        let service = json!({
+            "metadata": {"name": "proxy", "namespace": "own"},
+            "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
+            "status": {"loadBalancer": {"ingress": entries}},
+        });
+        let service: ApiObject = serde_json::from_value(service).unwrap();
+        let mut state = ClusterState::default();
+        state.apply([Change::Set(parse_api(ObjectKind::Service, &service).unwrap().object)]);
+        let (balancer, service) =
+            (load_balancer_addresses(&service), Some(ObjectName::new("own", "proxy")));
+        let publish = Publish { service, balancer, ..Publish::default() };
+        assert_eq!(publish.addresses(&state).unwrap(), ["198.51.100.7", "lb.example.com"]);
+    }
+}

@@ -39,7 +39,7 @@ pub(crate) use self::reader::{Finding, Support};
 use self::references::References;
 use self::resources::Lookup;
 use super::routing::policy::Policy;
-use super::routing::table::{Matcher, Route, host_key};
+use super::routing::table::{Matcher, Route, Server, host_key};
 
 /// Keeps a table current. What is unchanged keeps its state, such as rate limits and the health of
 /// endpoints.
@@ -188,6 +188,10 @@ impl Compiler {
         }
         (self.nginx, self.inputs) = (config_map::read(&inputs, &self.options), inputs);
         self.latest.config_map = self.nginx.findings.as_slice().into();
+        self.latest.table.catch_all = (!self.nginx.findings.is_empty()).then(|| {
+            let (name, class) = ("".into(), Arc::clone(&self.nginx.dialect.class));
+            Arc::new(Server { name, class, routes: Vec::new(), default: None, settings: None })
+        });
         self.latest.table.rejects_unknown_names = self.nginx.rejects_unknown_names;
         self.latest.table.proxy_protocol.clone_from(&self.nginx.proxy_protocol);
         true

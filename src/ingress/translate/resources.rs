@@ -67,7 +67,8 @@ impl Lookup<'_> {
             }
         }
         if let Some(auth) = &policy.access.external {
-            let port = auth.port.unwrap_or(if auth.is_tls == Some(true) { 443 } else { 80 });
+            let port =
+                auth.port.unwrap_or_else(|| if auth.is_tls == Some(true) { 443 } else { 80 });
             let service = wishes
                 .auth
                 .service

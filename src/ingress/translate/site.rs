@@ -13,6 +13,7 @@ use super::references::ServiceRef;
 use super::resources::Lookup;
 use crate::ingress::routing::backend::{Backend, Protocol, Targets};
 use crate::ingress::routing::certificates::Identity;
+use crate::ingress::routing::snippet::Step;
 use crate::ingress::routing::table::{
     Alternative, Host, Matcher, Resources, Route, Server, ServerSettings, Site,
 };
@@ -26,10 +27,11 @@ pub(super) fn build(name: &Arc<str>, all: &[Arc<Parsed>], lookup: &mut Lookup<'_
         .partition(|parsed| parsed.is_main());
     let mut build = Build { name, lookup, claims: HashMap::new(), canaries: Vec::new() };
     canaries.iter().for_each(|canary| build.add_canary(canary));
-    let site = match owners.iter().find(|parsed| parsed.flavor.is_nginx()).or(owners.first()) {
-        Some(leader) => Site::Server(build.server(leader, &owners)),
-        None => further_name(name, &all),
-    };
+    let site =
+        match owners.iter().find(|parsed| parsed.flavor.is_nginx()).or_else(|| owners.first()) {
+            Some(leader) => Site::Server(build.server(leader, &owners)),
+            None => further_name(name, &all),
+        };
     for (parsed, path, _) in build.canaries {
         build
             .lookup
@@ -359,6 +361,7 @@ fn needs_decryption(server: &Server, settings: &ServerSettings) -> Option<&'stat
     let routes = || server.all_routes().filter(|route| !route.is_acme);
     let of_routes = routes().filter_map(|route| route.policy.snippet.as_deref());
     let mut blocks = of_routes.chain(settings.snippet.as_deref()).chain([&server.class.block]);
+    let decides = |step: &Step| !matches!(step, Step::Set(..));
     if server.root_route().is_none_or(|route| route.is_implied) {
         Some("it has no route for /")
     } else if settings.client_auth.is_some() || routes().any(|route| route.policy.access.has_auth())
@@ -369,7 +372,7 @@ fn needs_decryption(server: &Server, settings: &ServerSettings) -> Option<&'stat
         || routes().any(|route| route.fault.is_some())
     {
         Some("a route of the host is closed")
-    } else if blocks.any(|block| !block.steps.is_empty() || !block.locations.is_empty()) {
+    } else if blocks.any(|block| block.steps.iter().any(decides) || !block.locations.is_empty()) {
         Some("a snippet decides on its requests")
     } else {
         None

@@ -106,3 +106,14 @@ rows:
 - name: a Service as auth-url
   annotations: {auth-url: "http://auth.shared.svc.cluster.local:8000/"}
   requests: [{auth_reply: {status: 403}, status: 403}, {}]
+- name: auth-url with the target port of a Service
+  annotations: {auth-url: "http://login.<ns>.svc.cluster.local:8080/"}
+  objects:
+  - {apiVersion: v1, kind: Service, metadata: {name: login}, spec: {clusterIP: None, ports: [{port: 80, targetPort: 8080}]}}
+  - apiVersion: discovery.k8s.io/v1
+    kind: EndpointSlice
+    metadata: {name: login, labels: {kubernetes.io/service-name: login}}
+    addressType: IPv4
+    ports: [{port: 8080}]
+    endpoints: [{addresses: [198.18.0.5]}]
+  requests: [{auth_reply: {status: 403}, status: 403}, {}]

@@ -58,3 +58,17 @@ rows:
 - name: satisfy
   annotations: {auth-type: basic, auth-secret: users, configuration-snippet: "satisfy any; allow <client>; deny all;"}
   requests: [{}, {from: 192.0.2.70, status: 401}]
+- name: more_set_headers without a colon sets nothing
+  annotations: {configuration-snippet: 'more_set_headers "X-From $remote_addr";'}
+  requests: [{response: {X-From: null}}]
+- name: a wildcard alias covers any number of labels
+  annotations: {server-alias: "*.<host>"}
+  requests: [{url: "http://a.<host>/"}, {url: "http://a.b.<host>/"}]
+---
+configmap: {server-snippet: "location = /lb { return 200 up; }", block-cidrs: 192.0.2.70}
+rows:
+- name: the ConfigMap covers unknown hosts
+  requests:
+  - {url: "http://unknown.test/lb", status: 200, response: {body: up}}
+  - {url: "http://unknown.test/", status: 404}
+  - {url: "http://unknown.test/", from: 192.0.2.70, status: 403}

@@ -121,7 +121,7 @@ fn conditions(text: &str) -> Result<Retries, String> {
             ("invalid_header", _) => retries.on_invalid_head = true,
             ("non_idempotent", _) => retries.repeats_any_method = true,
             (_, Some(status @ (403 | 404 | 429 | 500 | 502..=504))) => {
-                retries.on_statuses.push(status)
+                retries.on_statuses.push(status);
             }
             _ => {
                 return Err(
@@ -164,8 +164,8 @@ pub(super) fn tls(
     let variables = reader.variables;
     let name = reader.get("proxy-ssl-name", |text| values::server_name(text, variables));
     let name = overrides.tls_name.clone().or(name);
-    let sends_name =
-        overrides.sends_tls_name.or(reader.get("proxy-ssl-server-name", values::switch));
+    let sends_name = reader.get("proxy-ssl-server-name", values::switch);
+    let sends_name = overrides.sends_tls_name.or(sends_name);
     // Without the Secret, ingress-nginx reads none of them, and serves the routes.
     if subject.dialect.class.is_nginx && !reader.has("proxy-ssl-secret") {
         ["proxy-ssl-verify", "proxy-ssl-verify-depth", "proxy-ssl-name"]

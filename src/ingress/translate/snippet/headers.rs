@@ -15,10 +15,10 @@ pub(super) fn add(
     let edit = |name, value| edit(name, value, variables);
     match (directive, arguments) {
         ("proxy_set_header" | "grpc_set_header", [name, value]) => {
-            edits.request.extend(edit(name, value)?)
+            edits.request.extend(edit(name, value)?);
         }
         ("proxy_hide_header" | "grpc_hide_header", [name]) => {
-            edits.hidden.push(values::token(name)?)
+            edits.hidden.push(values::token(name)?);
         }
         ("add_header", [name, value, always @ ..]) if matches!(always, [] | ["always"]) => {
             let statuses = if always.is_empty() { SUCCESSFUL.to_vec() } else { Vec::new() };
@@ -70,6 +70,8 @@ fn more(arguments: &[&str], clears: bool, variables: &[String]) -> Result<Vec<Ed
             option if option.starts_with('-') => {
                 return Err(format!("unknown option {option:.16}"));
             }
+            // Without a colon, nginx takes all of it for the name of a header to remove.
+            header if header.trim().contains(' ') && !header.contains(':') => {}
             header => {
                 let (name, value) = header.split_once(':').unwrap_or((header, ""));
                 edits.extend(edit(name.trim(), if clears { "" } else { value.trim() }, variables)?);

@@ -222,13 +222,13 @@ impl Translator<'_> {
             // ingress-nginx sets these again after the snippet.
             ("set", ["$best_http_host" | "$pass_access_scheme" | "$pass_port", _]) => {}
             ("set", [name, value]) => {
-                block.steps.push(Step::Set(own_name(name)?, self.template(value)?))
+                block.steps.push(Step::Set(own_name(name)?, self.template(value)?));
             }
             ("auth_request_set", [name, value]) if context == Context::Route => {
                 block.after_auth.push((own_name(name)?, self.template(value)?));
             }
             ("return", [first, rest @ ..]) if rest.len() < 2 => {
-                block.steps.push(self.reply(first, rest.first().copied())?)
+                block.steps.push(self.reply(first, rest.first().copied())?);
             }
             ("rewrite", [pattern, target, flag @ ..]) if flag.len() < 2 => {
                 let flag = rewrite_flag(target, flag.first().copied())?;
@@ -245,7 +245,7 @@ impl Translator<'_> {
             }
             ("proxy_pass_request_body" | "proxy_pass_request_headers", ["on"]) => {}
             ("satisfy", [mode @ ("any" | "all")]) if context == Context::Route => {
-                self.overrides.satisfy_any = Some(*mode == "any")
+                self.overrides.satisfy_any = Some(*mode == "any");
             }
             ("satisfy", ["all"]) => {}
             ("default_type", [name]) if !is_if => {
@@ -305,13 +305,13 @@ impl Translator<'_> {
             ("send_timeout", [time], _) => overrides.timeouts[1] = Some(values::time(time)?),
             ("read_timeout", [time], _) => overrides.timeouts[2] = Some(values::time(time)?),
             ("request_buffering", [state], _) => {
-                overrides.buffers_requests = Some(values::switch(state)?)
+                overrides.buffers_requests = Some(values::switch(state)?);
             }
             ("ssl_name", [name], _) => {
-                overrides.tls_name = Some(values::server_name(name, self.variables)?)
+                overrides.tls_name = Some(values::server_name(name, self.variables)?);
             }
             ("ssl_server_name", [state], _) => {
-                overrides.sends_tls_name = Some(values::switch(state)?)
+                overrides.sends_tls_name = Some(values::switch(state)?);
             }
             _ => return Ok(false),
         }
