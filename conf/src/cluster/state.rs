@@ -93,15 +93,15 @@ pub struct ClusterState {
     network_policies: Namespaced<Arc<NetworkPolicy>>,
     cluster_policies: BTreeMap<(ObjectKind, Arc<str>), Arc<ClusterPolicy>>,
     allocations: Allocations,
-    /// Slice names, indexed by Service.
-    slices_of: Namespaced<BTreeSet<Arc<str>>>,
+    /// Sorted slice names, indexed by Service. Most have one, for which a set is too large.
+    slices_of: Namespaced<Vec<Arc<str>>>,
     /// Pods by each of their labels.
     pods_by_label: BTreeMap<Arc<str>, ByLabel>,
     /// Services by the first label of their selectors.
     services_by_label: BTreeMap<Arc<str>, ByLabel>,
     pods_by_node: BTreeMap<Arc<str>, BTreeSet<ObjectName>>,
     pods_by_address: BTreeMap<IpAddr, BTreeSet<ObjectName>>,
-    services_by_address: BTreeMap<IpAddr, BTreeSet<ObjectName>>,
+    services_by_address: BTreeSet<(IpAddr, ObjectName)>,
     /// Why the pod at each of these addresses fails its readiness probe.
     unready: BTreeMap<IpAddr, String>,
 }
@@ -161,7 +161,7 @@ impl ClusterState {
             services_by_label: BTreeMap::new(),
             pods_by_node: BTreeMap::new(),
             pods_by_address: BTreeMap::new(),
-            services_by_address: BTreeMap::new(),
+            services_by_address: BTreeSet::new(),
             unready: BTreeMap::new(),
         }
     }
@@ -550,10 +550,10 @@ impl ClusterState {
             }
         }
         for address in before.into_iter().flat_map(|view| &view.cluster_ips) {
-            remove_from(&mut self.services_by_address, address, &id);
+            self.services_by_address.remove(&(*address, id.clone()));
         }
         for address in after.into_iter().flat_map(|view| &view.cluster_ips) {
-            self.services_by_address.entry(*address).or_default().insert(id.clone());
+            self.services_by_address.insert((*address, id.clone()));
         }
     }
 
@@ -574,14 +574,17 @@ impl ClusterState {
         };
         if let Some((slice, service)) = before.and_then(|slice| Some((slice, owner(slice)?))) {
             let names = self.slices_of.entry(&service);
-            names.remove(&slice.id.name);
+            names.retain(|name| *name != slice.id.name);
             if names.is_empty() {
                 self.slices_of.remove(&service);
             }
             work.services.insert(service);
         }
         if let Some((slice, service)) = after.and_then(|slice| Some((slice, owner(slice)?))) {
-            self.slices_of.entry(&service).insert(Arc::clone(&slice.id.name));
+            let names = self.slices_of.entry(&service);
+if let Err(ix) = names.binary_search(&slice.id.name) {
+names.insert(ix, Arc::clone(&slice.id.name));
+}
             work.services.insert(service);
         }
     }
@@ -604,7 +607,8 @@ impl ClusterState {
 
     /// Looks up a Service by cluster IP.
     pub fn service_at(&self, address: IpAddr) -> Option<&Arc<ServiceView>> {
-        self.services.find(self.services_by_address.get(&address)?.first()?)
+        let (found, id) = self.services_by_address.range((address, ObjectName::new("", ""))..).next()?;
+self.services.find(id).filter(|_| *found == address)
     }
 
     /// Looks up a pod.

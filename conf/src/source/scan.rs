@@ -33,7 +33,7 @@ pub struct Scanner {
     unreadable: BTreeSet<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Known {
     stamp: Stamp,
     /// Whether the file may have changed with the same metadata and must be read again.
@@ -138,6 +138,10 @@ impl Scanner {
         for file in gone {
             self.known.remove(&file);
             found.push(Found::Gone { file });
+        }
+        if found.len() >= LARGE {
+            // The entries were allocated between the texts, whose pages they would keep in use.
+            self.known = self.known.iter().map(|(file, known)| (file.clone(), *known)).collect();
         }
         Ok(found)
     }
