@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 
-use super::Worker;
 use super::upload::Upload;
 use super::upstream::{self, Destination};
+use super::worker::Worker;
 use crate::ingress::message::head::ResponseHead;
 use crate::ingress::routing::backend::{Backend, Choice, Protocol, Targets};
 use crate::ingress::routing::decide::{Matched, needs_service};

@@ -15,10 +15,12 @@ use tokio_rustls::server::StartHandshake;
 use super::exchange::{Activity, Client};
 use super::stats::{self, Failure};
 use super::wire::{HEAD_READ, Wire};
-use super::{Accepted, Worker, http1, http2, passthrough};
+use super::worker::Worker;
+use super::{http1, http2, passthrough};
 use crate::ingress::message::proxy_protocol;
 use crate::ingress::routing::request::Peer;
 use crate::ingress::routing::{decide, tls};
+use crate::share::Permit;
 
 /// Seconds for the TLS handshake and the first request head, and for each later head.
 const HEAD_S: u32 = 10;
@@ -38,6 +40,14 @@ const CLOSING_S: u32 = 6;
 
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
+
+/// A connection on its way to a worker.
+pub(super) struct Accepted {
+    pub(super) stream: std::net::TcpStream,
+    pub(super) peer: SocketAddr,
+    pub(super) is_tls: bool,
+    pub(super) permit: Permit,
+}
 
 /// Serves a connection until it ends, times out or is displaced.
 pub(super) async fn supervise(worker: Rc<Worker>, accepted: Accepted) {

@@ -13,8 +13,9 @@ use jiff::Timestamp;
 use rand::RngExt as _;
 
 use super::access_log::Line;
+use super::stats;
 use super::upload::Progress;
-use super::{Worker, stats};
+use super::worker::Worker;
 use crate::ingress::message::head::RequestHead;
 use crate::ingress::routing::policy::Policy;
 use crate::ingress::routing::rate::Active;

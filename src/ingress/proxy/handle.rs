@@ -7,12 +7,13 @@ use http::{Method, StatusCode};
 use jiff::Timestamp;
 use rand::RngExt as _;
 
+use super::auth;
 use super::exchange::{Exchange, Record};
 use super::response::{Body, Response};
 use super::stats::Failure;
 use super::upload::Upload;
 use super::upstream::{self, Destination, Download};
-use super::{Worker, auth};
+use super::worker::Worker;
 use crate::ingress::message::head::{RequestHead, ResponseHead};
 use crate::ingress::routing::backend::{Backend, Choice};
 use crate::ingress::routing::decide::{self, Admitted, Matched};

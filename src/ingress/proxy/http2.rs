@@ -14,11 +14,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 
 use super::exchange::{Client, Exchange};
+use super::executor::LocalExecutor;
 use super::response::{Body, Response};
 use super::stats::Failure;
 use super::upload::{Source, Upload};
 use super::wire::Wire;
-use super::{LocalExecutor, convert, handle};
+use super::{convert, handle};
 use crate::ingress::message::HEAD_MAX;
 use crate::ingress::message::body::Part;
 use crate::ingress::message::head::{self, Framing, RequestHead};

@@ -4,10 +4,13 @@ mod access_log;
 mod auth;
 mod connection;
 mod convert;
+mod encoders;
 mod exchange;
+mod executor;
 mod handle;
 mod http1;
 mod http2;
+mod key;
 mod link;
 mod names;
 mod passthrough;
@@ -20,10 +23,10 @@ mod tunnel;
 mod upload;
 mod upstream;
 mod wire;
+mod worker;
 
-use std::cell::{Cell, RefCell};
 use std::io;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -31,95 +34,25 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
-use ipnetwork::IpNetwork;
-use rand::rngs::StdRng;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_local;
 
 use self::access_log::AccessLog;
-use self::names::Names;
-use self::pool::Pool;
-use self::response::Encoders;
+use self::connection::Accepted;
 use self::spool::DiskUse;
 use self::stats::{Failure, Stats};
+pub(super) use self::worker::Settings;
+use self::worker::{Shared, Worker};
 use super::live::Live;
-use super::routing::backend::Endpoint;
-use crate::share::{Limiter, Limits, Permit};
+use crate::share::{Limiter, Limits};
 
 /// Maximum number of client connections.
 const CONNECTIONS_MAX: usize = 10_000;
 
 /// Interval at which a worker writes its access log and closes idle backend connections.
 const UPKEEP: Duration = Duration::from_millis(200);
-
-#[derive(Debug)]
-pub(super) struct Settings {
-    pub(super) threads: usize,
-    /// The load balancers whose connections start with a PROXY protocol header.
-    pub(super) proxy_protocol: Vec<IpNetwork>,
-    pub(super) has_access_log: bool,
-    /// The DNS servers. Empty means the system's resolver.
-    pub(super) name_servers: Vec<SocketAddr>,
-}
-
-/// What all workers share.
-struct Shared {
-    settings: Settings,
-    live: Arc<Live>,
-    tls: tls::Configs,
-    /// Limits the password hashes that are computed at a time.
-    hashing: Arc<Semaphore>,
-    disk: DiskUse,
-    is_draining: AtomicBool,
-}
-
-/// The state of one thread.
-struct Worker {
-    shared: Arc<Shared>,
-    stats: Arc<Stats>,
-    pool: Pool,
-    names: Names,
-    log: Option<AccessLog>,
-    encoders: Encoders,
-    /// The value of the `Date` header.
-    date: RefCell<String>,
-    random: RefCell<StdRng>,
-    /// The number of requests in progress.
-    requests: Cell<usize>,
-}
-
-impl Worker {
-    fn is_draining(&self) -> bool {
-        self.shared.is_draining.load(Ordering::Relaxed)
-    }
-
-    fn record_failure(&self, endpoint: &Endpoint) {
-        self.stats.fail(Failure::Backend);
-        if endpoint.failed(Instant::now()) {
-            self.stats.fail(Failure::Ejection);
-        }
-    }
-}
-
-/// A connection on its way to a worker.
-struct Accepted {
-    stream: TcpStream,
-    peer: SocketAddr,
-    is_tls: bool,
-    permit: Permit,
-}
-
-/// Runs hyper's background tasks on the current thread.
-#[derive(Debug, Clone, Copy)]
-struct LocalExecutor;
-
-impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
-    fn execute(&self, task: F) {
-        spawn_local(task);
-    }
-}
 
 /// The running workers.
 pub(super) struct Proxy {
@@ -146,17 +79,7 @@ impl Proxy {
             queues.push(queue);
             all_stats.push(Arc::clone(&stats));
             let run = move || {
-                let worker = Worker {
-                    shared,
-                    stats,
-                    pool: Pool::default(),
-                    names: Names::default(),
-                    log: log.map(AccessLog::new),
-                    encoders: Encoders::default(),
-                    date: RefCell::new(httpdate::fmt_http_date(SystemTime::now())),
-                    random: RefCell::new(rand::make_rng()),
-                    requests: Cell::new(0),
-                };
+                let worker = Worker::new(shared, stats, log.map(AccessLog::new));
                 if let Err(error) = work(&Rc::new(worker), accepted) {
                     tracing::error!(%error, "cannot start a proxy thread");
                 }

@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 
 use super::exchange::{Client, Exchange, Record};
 use super::wire::Wire;
-use super::{Worker, tunnel, upstream};
+use super::worker::Worker;
+use super::{tunnel, upstream};
 use crate::ingress::message::head::RequestHead;
 use crate::ingress::routing::backend::Choice;
 use crate::ingress::routing::reply::Reply;

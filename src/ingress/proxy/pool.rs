@@ -3,9 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
@@ -15,13 +13,13 @@ use hyper_util::rt::TokioIo;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
+use super::executor::LocalExecutor;
+use super::key::Key;
 use super::link::{Http1Link, Http2Link, Http2Sender};
+use super::tls;
 use super::upload::Upload;
 use super::wire::Wire;
-use super::{LocalExecutor, tls};
 use crate::ingress::message::HEAD_MAX;
-use crate::ingress::routing::backend::Protocol;
-use crate::ingress::routing::tls::BackendTls;
 
 /// How long a connection may be idle.
 const IDLE_MAX: Duration = Duration::from_secs(50);
@@ -42,19 +40,6 @@ const STREAM_WINDOW: u32 = 256 << 10;
 /// How long sent data may be unacknowledged. It detects a backend that has vanished, or that a new
 /// NetworkPolicy has cut off, long before the read timeout.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
-
-/// What makes connections interchangeable.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Key {
-    pub(super) address: SocketAddr,
-    pub(super) protocol: Protocol,
-    /// The name of a TLS backend that has one.
-    pub(super) name: Option<Arc<str>>,
-    pub(super) tls: Option<Arc<BackendTls>>,
-    /// Whether requests may fill the backend's receive window, which [`UNACKNOWLEDGED_MAX`] would
-    /// mistake for a failure.
-    pub(super) is_bulk: bool,
-}
 
 /// A connection, or a share of one.
 pub(super) enum Link {

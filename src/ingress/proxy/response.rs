@@ -8,13 +8,11 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
+use super::encoders::Encoders;
 use super::link::LinkError;
 use super::upstream::Download;
 use crate::ingress::message::body::Part;
 use crate::ingress::message::head::ResponseHead;
-
-/// Maximum number of responses that one worker compresses at a time. Each needs about 350 kB.
-const ENCODERS_MAX: usize = 128;
 
 pub(super) struct Response {
     pub(super) head: ResponseHead,
@@ -58,23 +56,17 @@ impl Body {
 
     /// Compresses the body with gzip, unless too many are being compressed. Returns whether it does.
     pub(super) fn compress(&mut self, level: u32, encoders: &Encoders) -> bool {
-        let has_room = Rc::strong_count(&encoders.0) <= ENCODERS_MAX;
-        if has_room {
-            *self = Self::Compressed(Box::new(Encoder {
-                plain: std::mem::take(self),
-                gzip: GzEncoder::new(Vec::new(), Compression::new(level)),
-                holds_data: false,
-                is_finished: false,
-                _slot: Rc::clone(&encoders.0),
-            }));
-        }
-        has_room
+        let Some(slot) = encoders.reserve() else { return false };
+        *self = Self::Compressed(Box::new(Encoder {
+            plain: std::mem::take(self),
+            gzip: GzEncoder::new(Vec::new(), Compression::new(level)),
+            holds_data: false,
+            is_finished: false,
+            _slot: slot,
+        }));
+        true
     }
 }
-
-/// Counts a worker's encoders, as the references to it.
-#[derive(Debug, Default)]
-pub(super) struct Encoders(Rc<()>);
 
 pub(super) struct Encoder {
     plain: Body,

@@ -22,7 +22,7 @@ use tokio_rustls::rustls::{
 };
 use webpki::RawPublicKeyEntity;
 
-use super::pool::Key;
+use super::key::Key;
 use crate::ingress::live::Live;
 use crate::ingress::routing::access::Demand;
 use crate::ingress::routing::certificates::{Certificate, Identity};

@@ -9,12 +9,13 @@ use std::time::Instant;
 
 use http::StatusCode;
 
-use super::Worker;
+use super::key::Key;
 use super::link::LinkError;
 use super::names::Endpoints;
-use super::pool::{Key, Link};
+use super::pool::Link;
 use super::upload::Upload;
 use super::wire::Wire;
+use super::worker::Worker;
 use crate::ingress::message::body::Part;
 use crate::ingress::message::head::{Framing, RequestHead, ResponseHead};
 use crate::ingress::routing::backend::{Backend, Choice, Endpoint, Protocol, Targets};

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use conf::cluster::ObjectName;
 use conf::cluster::parse::ingress::Ingress;
 
+use super::known::Support;
 use super::parsed::Parsed;
-use super::reader::{Finding, Support};
+use super::reader::Finding;
 use crate::ingress::routing::table::{SharedMap, Table};
 
 /// A copy shares everything that has not changed, so it is cheap to make.

@@ -9,10 +9,11 @@ use http::StatusCode;
 use ipnetwork::IpNetwork;
 
 use super::annotations::{self, Dialect, Subject};
+use super::known::{self, Support};
 use super::options::Options;
-use super::reader::{Defaults, Finding, Reader, Support};
+use super::reader::{Defaults, Finding, Reader};
 use super::snippet::{self, Context, Overrides};
-use super::{known, values};
+use super::values;
 use crate::ingress::message::fields::is_hop_by_hop;
 use crate::ingress::routing::class::{Blocked, Class, Compression, Forwarding};
 use crate::ingress::routing::pattern::Pattern;

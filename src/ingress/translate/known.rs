@@ -3,7 +3,32 @@
 //!
 //! Each list has names separated by spaces. A name that ends with `*` stands for all that start so.
 
-use super::reader::Support::{self, Rejected, WithoutEffect};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use self::Support::{Rejected, WithoutEffect};
+
+/// What Weft does with an annotation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Support {
+    #[serde(rename = "supported")]
+    Supported,
+    #[serde(rename = "without effect")]
+    WithoutEffect,
+    #[serde(rename = "rejected")]
+    Rejected,
+}
+
+impl fmt::Display for Support {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Supported => "supported",
+            Self::WithoutEffect => "without effect",
+            Self::Rejected => "rejected",
+        })
+    }
+}
 
 const TUNES: &str = "it only tunes nginx";
 const MISSING: &str = "Weft does not implement it";

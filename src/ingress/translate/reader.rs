@@ -1,12 +1,11 @@
 //! Typed access to annotations or ConfigMap keys, which records what became of each one.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use conf::cluster::parse::ingress::Ingress;
 use serde::{Deserialize, Serialize};
 
-use super::known;
+use super::known::{self, Support};
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
@@ -20,27 +19,6 @@ pub(super) const CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Maximum length of a value in bytes.
 const VALUE_MAX: usize = 64 << 10;
-
-/// What Weft does with an annotation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Support {
-    #[serde(rename = "supported")]
-    Supported,
-    #[serde(rename = "without effect")]
-    WithoutEffect,
-    #[serde(rename = "rejected")]
-    Rejected,
-}
-
-impl fmt::Display for Support {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Supported => "supported",
-            Self::WithoutEffect => "without effect",
-            Self::Rejected => "rejected",
-        })
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Finding {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use http::StatusCode;
 
 use self::syntax::Directive;
-use super::known::is_in;
-use super::reader::{Reader, Support};
+use super::known::{Support, is_in};
+use super::reader::Reader;
 use super::values;
 use crate::ingress::routing::access::Rule;
 use crate::ingress::routing::pattern::Pattern;
