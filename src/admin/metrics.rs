@@ -537,7 +537,7 @@ impl Writer<'_> {
         LatencyMetric(dns).encode(encoder)
     }
 
-    fn gauges<const N: usize>(
+    pub(crate) fn gauges<const N: usize>(
         &mut self,
         name: &str,
         help: &str,

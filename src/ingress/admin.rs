@@ -144,7 +144,13 @@ impl Collector for Metrics {
             "Routes in the table",
             compiled.table.routes().count() as f64,
         )?;
-        let problems = compiled.complaints().count();
+        out.gauges(
+            "weft_ingress_certificate_expiry_timestamp_seconds",
+            "When the certificate of a host expires",
+            compiled.table.expiries().map(|(host, at)| ([("host", host)], at.as_second() as f64)),
+        )?;
+        let expired = compiled.table.expired(jiff::Timestamp::now());
+        let problems = compiled.complaints().count() + expired.len();
         out.gauge(
             "weft_ingress_problems",
             "Errors and warnings in `weft ingress list`",

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::routing::backend::{Backend, Targets};
@@ -76,7 +77,8 @@ impl Report {
             configmap: compiled.config_map.to_vec(),
             skipped,
             errors: compiled.errors.clone(),
-            warnings: compiled.warnings.clone(),
+            warnings: [compiled.warnings.clone(), compiled.table.expired(Timestamp::now())]
+                .concat(),
         }
     }
 

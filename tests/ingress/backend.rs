@@ -191,13 +191,17 @@ async fn serve_http2(stream: Box<dyn Stream>, properties: Map) -> io::Result<()>
         let properties = properties.clone();
         async move {
             let (head, body) = request.into_parts();
-            let mut request = Message::from_http2(&head.headers, body).await?;
+            let request = Message::from_http2(&head.headers, body).await;
+            let mut request = request.map_err(|_| h2::Reason::INTERNAL_ERROR)?;
             request.set("method", head.method);
             request.set("target", head.uri.path_and_query().unwrap());
             request
                 .headers
                 .extend(head.uri.authority().map(|host| ("authority".into(), host.to_string())));
             let (reply, body) = record(request, &properties).await;
+            if let Some(code) = reply.reset {
+                return Err(h2::Error::from(h2::Reason::from(code)));
+            }
             let mut response = http::Response::builder().status(reply.status.unwrap_or(200));
             for (name, value) in &reply.headers {
                 response = response.header(name, value);
@@ -208,7 +212,7 @@ async fn serve_http2(stream: Box<dyn Stream>, properties: Map) -> io::Result<()>
                 .collect();
             let trailers = (!trailers.is_empty()).then_some(Ok::<_, Infallible>(trailers));
             let body = Full::new(Bytes::from(body)).with_trailers(ready(trailers));
-            response.body(body).map_err(io::Error::other)
+            Ok(response.body(body).unwrap())
         }
     };
     let mut builder = http2::Builder::new(TokioExecutor::new());

@@ -18,7 +18,8 @@ pub(crate) struct Site {
 const SHARED: Site = Site { number: 0, class: "" };
 
 /// Names for an endpoint of `auth` and one of `api`.
-pub(crate) const HOSTS_FILE: &str = "198.18.0.5 auth.test misnamed.test\n198.18.0.2 device.test\n";
+pub(crate) const HOSTS_FILE: &str =
+    "198.18.0.5 auth.test misnamed.test pods.shared.svc\n198.18.0.2 device.test\n";
 
 impl Site {
     pub(crate) fn namespace(&self) -> String {

@@ -138,6 +138,8 @@ pub(crate) struct Reply {
     pub(crate) hang: bool,
     /// Never replies, and the row continues while the request is in progress.
     pub(crate) hold: bool,
+    /// Resets the HTTP/2 stream with this error code, once the request is complete.
+    pub(crate) reset: Option<u32>,
     /// Applies to this many attempts; later ones succeed.
     pub(crate) attempts: Option<usize>,
     /// Applies only at the endpoint that served the previous request.

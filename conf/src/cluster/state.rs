@@ -582,9 +582,9 @@ impl ClusterState {
         }
         if let Some((slice, service)) = after.and_then(|slice| Some((slice, owner(slice)?))) {
             let names = self.slices_of.entry(&service);
-if let Err(ix) = names.binary_search(&slice.id.name) {
-names.insert(ix, Arc::clone(&slice.id.name));
-}
+            if let Err(ix) = names.binary_search(&slice.id.name) {
+                names.insert(ix, Arc::clone(&slice.id.name));
+            }
             work.services.insert(service);
         }
     }
@@ -607,8 +607,9 @@ names.insert(ix, Arc::clone(&slice.id.name));
 
     /// Looks up a Service by cluster IP.
     pub fn service_at(&self, address: IpAddr) -> Option<&Arc<ServiceView>> {
-        let (found, id) = self.services_by_address.range((address, ObjectName::new("", ""))..).next()?;
-self.services.find(id).filter(|_| *found == address)
+        let (found, id) =
+            self.services_by_address.range((address, ObjectName::new("", ""))..).next()?;
+        self.services.find(id).filter(|_| *found == address)
     }
 
     /// Looks up a pod.

@@ -23,7 +23,7 @@ pub(crate) struct RouteArgs {
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
     configmap: Option<ObjectName>,
 
-    /// Treat the classes of this controller like those of ingress-nginx (its --controller-class; repeatable)
+    /// ingress-nginx's --controller-class, whose classes to serve (repeatable) [default: k8s.io/ingress-nginx]
     #[arg(long, value_name = "NAME")]
     nginx_controller: Vec<String>,
 

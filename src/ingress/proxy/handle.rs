@@ -22,7 +22,7 @@ use crate::ingress::routing::rate::Exceeded;
 use crate::ingress::routing::reply::Reply;
 use crate::ingress::routing::request::{Request, with_query};
 use crate::ingress::routing::table::{Route, Table};
-use crate::ingress::routing::{forward, respond, select};
+use crate::ingress::routing::{accel, forward, respond, select};
 
 /// Produces the response to a request.
 pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
@@ -40,9 +40,16 @@ pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
         Ok(request) => request,
         Err(reply) => return refuse(&reply, record),
     };
+    let mut redirected = None;
     let (worker, matched) = (&client.worker, Matched::default());
     let mut handler = Handler { worker, request, matched, record, granted: None, now: *started };
-    let result = handler.forward(&compiled.table, body).await;
+    let result = match handler.forward(&compiled.table, body).await {
+        Ok((first, download)) if accel::is_asked(&first, &handler.matched) => {
+            drop(download);
+            Box::pin(handler.follow(&compiled.table, &first, &mut redirected)).await
+        }
+        result => result,
+    };
     let result = match handler.error_page(&result) {
         Some(page) => match Box::pin(handler.fetch_error_page(page)).await {
             Ok((head, body)) => Ok((with_challenges(head, &result), body)),
@@ -144,7 +151,30 @@ impl<'a> Handler<'a> {
         Ok((response, download))
     }
 
+    /// Routes the request again, as `X-Accel-Redirect` in `first` asks. `storage` holds its new head.
+    async fn follow(
+        &mut self,
+        table: &'a Table,
+        first: &ResponseHead,
+        storage: &'a mut Option<RequestHead>,
+    ) -> Answer {
+        let Request { head, peer, random_id, arrived_at, .. } = self.request;
+        let head = storage.insert(accel::request(head, first)?);
+        self.request = Request::new(head, peer, random_id, arrived_at)?;
+        (self.matched, self.granted, self.now) = (Matched::default(), None, Instant::now());
+        let (mut last, download) = self.forward(table, Upload::default()).await?;
+        if accel::is_asked(&last, &self.matched) {
+            return Err(Reply::new(StatusCode::BAD_GATEWAY, "a second X-Accel-Redirect"));
+        }
+        accel::keep_headers(first, &mut last);
+        Ok((last, download))
+    }
+
     fn limit_rate(&mut self, policy: &Policy) -> Result<(), Reply> {
+        // A request counts once, even if it is redirected internally.
+        if self.record.rate_slot.is_some() {
+            return Ok(());
+        }
         let Some((limits, client)) = policy.access.rate_limits.as_ref().zip(self.request.client)
         else {
             return Ok(());

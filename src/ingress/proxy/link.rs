@@ -19,6 +19,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::time::Sleep;
 
 use super::convert;
+use super::replay::Replay;
 use super::upload::{CLIENT_TIMEOUT, Fault, Progress, Upload};
 use super::wire::{BODY_READ, HEAD_READ, Wire};
 use crate::ingress::message::body::{self, Decoder, Part};
@@ -188,7 +189,7 @@ impl Http1Link {
 }
 
 /// The sending side of an HTTP/2 connection. The count of references gives its number of streams.
-pub(super) type Http2Sender = Rc<RefCell<http2::SendRequest<Upload>>>;
+pub(super) type Http2Sender = Rc<RefCell<http2::SendRequest<Replay>>>;
 
 /// A stream of an HTTP/2 connection.
 pub(super) struct Http2Link {
@@ -205,7 +206,7 @@ impl Http2Link {
     }
 
     /// Sends a request, and waits for the head of its response. An error comes with the body if the
-    /// request has not left the proxy.
+    /// backend has not processed the request.
     pub(super) async fn exchange(
         &mut self,
         (head, upload): (&RequestHead, Upload),
@@ -213,17 +214,23 @@ impl Http2Link {
         timeouts: &Timeouts,
     ) -> Result<ResponseHead, (LinkError, Option<Upload>)> {
         self.upload = upload.progress();
-        let request = http2_request(head, upload, is_tls);
+        let (framing, replay) = (upload.framing, Replay::new(upload));
+        let request = http2_request(head, (framing, replay.clone()), is_tls);
         let request = request.map_err(|_| (Fault::Broken.into(), None))?;
         let mut response = pin!(self.sender.borrow_mut().try_send_request(request));
         let response = poll_fn(|context| match response.as_mut().poll(context) {
             Poll::Ready(result) => Poll::Ready(result.map_err(|mut error| {
-                let unsent = error.take_message().map(http::Request::into_body);
-                (self.explain(error.into_error()), unsent)
+                let is_unprocessed = error.take_message().is_some() || is_refusal(error.error());
+                (self.explain(error.into_error()), is_unprocessed)
             })),
-            Poll::Pending => self.poll_timeout(context, timeouts).map(|error| Err((error, None))),
+            Poll::Pending => self.poll_timeout(context, timeouts).map(|error| Err((error, false))),
         });
-        let (parts, body) = response.await?.into_parts();
+        let (parts, body) = match response.await {
+            Ok(response) => response.into_parts(),
+            Err((error, true)) => return Err((error, replay.take_back())),
+            Err((error, false)) => return Err((error, None)),
+        };
+        replay.forget();
         (self.body, self.frames) = (Some(body), 1);
         let len = parts.headers.get(header::CONTENT_LENGTH);
         let len = len.and_then(|len| head::length(len.as_bytes()));
@@ -271,11 +278,21 @@ impl Http2Link {
     }
 }
 
+/// Whether the backend has promised that it did not process a stream (RFC 9113, section 8.7).
+fn is_refusal(error: &hyper::Error) -> bool {
+    let cause =
+        std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<h2::Error>());
+    cause.is_some_and(|cause| {
+        cause.is_remote()
+            && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
+    })
+}
+
 fn http2_request(
     head: &RequestHead,
-    upload: Upload,
+    (framing, body): (Framing, Replay),
     is_tls: bool,
-) -> http::Result<http::Request<Upload>> {
+) -> http::Result<http::Request<Replay>> {
     const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
     let mut headers = convert::to_headers(&head.fields)?;
     let host = headers.remove(header::HOST).filter(|host| !host.is_empty());
@@ -284,10 +301,10 @@ fn http2_request(
         .authority(host.as_ref().map_or(&b"localhost"[..], http::HeaderValue::as_bytes))
         .path_and_query(utf8_percent_encode(&head.target, NOT_IN_URI).to_string())
         .build()?;
-    if let Framing::Length(len) = upload.framing {
+    if let Framing::Length(len) = framing {
         headers.try_insert(header::CONTENT_LENGTH, len.into())?;
     }
-    let mut request = http::Request::new(upload);
+    let mut request = http::Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (head.method.clone(), uri);
     (*request.version_mut(), *request.headers_mut()) = (Version::HTTP_2, headers);
     Ok(request)

@@ -15,6 +15,7 @@ mod link;
 mod names;
 mod passthrough;
 mod pool;
+mod replay;
 mod response;
 mod spool;
 pub(super) mod stats;

@@ -16,8 +16,8 @@ use tokio::net::TcpStream;
 use super::executor::LocalExecutor;
 use super::key::Key;
 use super::link::{Http1Link, Http2Link, Http2Sender};
+use super::replay::Replay;
 use super::tls;
-use super::upload::Upload;
 use super::wire::Wire;
 use crate::ingress::message::HEAD_MAX;
 
@@ -53,7 +53,7 @@ pub(super) struct Pooled {
     used_at: Instant,
 }
 
-type Http2Connection = http2::Connection<TokioIo<Wire>, Upload, LocalExecutor>;
+type Http2Connection = http2::Connection<TokioIo<Wire>, Replay, LocalExecutor>;
 
 struct Multiplexed {
     sender: Http2Sender,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http::StatusCode;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body as _, Incoming};
 
 use super::convert;
 use super::spool::{DiskUse, Spool};
@@ -83,6 +83,8 @@ pub(super) enum Source {
 #[derive(Default)]
 pub(super) struct Upload {
     pub(super) framing: Framing,
+    /// The part that a backend has refused. It comes first.
+    start: Option<Bytes>,
     /// The part that has been buffered, and how much of it has been read.
     stored: Option<(Rc<Spool>, u64)>,
     /// The part that the client is still to send.
@@ -100,7 +102,7 @@ impl Upload {
     pub(super) fn new(framing: Framing, source: impl FnOnce() -> Source) -> Self {
         let is_empty = matches!(framing, Framing::None | Framing::Length(0));
         let arriving = || Arriving { source: source(), room: 0, progress: Rc::default() };
-        Self { framing, stored: None, rest: (!is_empty).then(|| Box::new(arriving())) }
+        Self { framing, start: None, stored: None, rest: (!is_empty).then(|| Box::new(arriving())) }
     }
 
     /// Allows `len_max` bytes to pass.
@@ -112,9 +114,25 @@ impl Upload {
         self.rest.as_ref().map(|rest| Rc::clone(&rest.progress))
     }
 
+    /// Puts back what has been read.
+    pub(super) fn with_start(mut self, mut start: Vec<u8>) -> Self {
+        start.extend(self.start.take().unwrap_or_default());
+        self.start = (!start.is_empty()).then(|| start.into());
+        self
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.start.is_none() && self.stored.is_none() && self.rest.is_none()
+    }
+
     /// Returns a copy, if the whole body is at hand.
     pub(super) fn try_clone(&self) -> Option<Self> {
-        let copy = || Self { framing: self.framing, stored: self.stored.clone(), rest: None };
+        let copy = || Self {
+            framing: self.framing,
+            start: self.start.clone(),
+            stored: self.stored.clone(),
+            rest: None,
+        };
         self.rest.is_none().then(copy)
     }
 
@@ -147,6 +165,9 @@ impl Upload {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Part>, Fault>> {
+        if let Some(start) = self.start.take() {
+            return Poll::Ready(Ok(Some(Part::Data(start))));
+        }
         if let Some((spool, offset)) = &mut self.stored {
             let data = spool.read(*offset).map_err(|_| Fault::Storage)?;
             *offset += data.len() as u64;
@@ -210,32 +231,6 @@ impl Drop for Upload {
                 while let Some(Ok(_)) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
                 }
             }));
-        }
-    }
-}
-
-/// For HTTP/2 backends.
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = Fault;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Fault>>> {
-        let part = ready!(self.poll_part(context))?;
-        Poll::Ready(part.map(|part| convert::to_frame(part).map_err(|_| Fault::Broken)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.stored.is_none() && self.rest.is_none()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match self.framing {
-            Framing::None => SizeHint::with_exact(0),
-            Framing::Length(len) => SizeHint::with_exact(len),
-            Framing::Chunked | Framing::UntilClose => SizeHint::default(),
         }
     }
 }

@@ -97,7 +97,7 @@ pub(super) async fn endpoints<'b>(
 /// An attempt without a response.
 struct Failed {
     error: LinkError,
-    /// The body, if the request has not left the proxy.
+    /// The body, if the backend has not processed the request.
     unsent: Option<Upload>,
     /// Whether the connection came from the pool, so that the backend may have closed it as idle.
     was_pooled: bool,

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{
@@ -171,6 +172,7 @@ impl Names {
 pub(crate) struct Identity {
     pub(crate) key: Arc<CertifiedKey>,
     pub(crate) names: Names,
+    pub(crate) expires_at: Timestamp,
 }
 
 impl Identity {
@@ -186,7 +188,9 @@ impl Identity {
         if key.public_key().is_some_and(|public| public != leaf.public_key()) {
             return Err("tls.key does not belong to the first certificate in tls.crt".into());
         }
-        Ok(Self { key: Arc::new(CertifiedKey::new(chain, key)), names: leaf.names() })
+        let expires_at = leaf.signed().validity().not_after.to_system_time();
+        let expires_at = Timestamp::try_from(expires_at).unwrap_or(Timestamp::MAX);
+        Ok(Self { key: Arc::new(CertifiedKey::new(chain, key)), names: leaf.names(), expires_at })
     }
 }
 

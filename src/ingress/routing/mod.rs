@@ -2,6 +2,7 @@
 //!
 //! The proxy and `weft explain --url` both call [`decide::admit`] and [`select::select`].
 
+pub(super) mod accel;
 pub(super) mod access;
 pub(super) mod backend;
 pub(super) mod certificates;

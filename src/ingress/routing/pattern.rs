@@ -25,7 +25,7 @@ pub(crate) struct Groups {
 
 impl Pattern {
     pub(crate) fn new(text: &str, ignores_case: bool) -> Result<Self, String> {
-        let regex = RegexBuilder::new(text)
+        let regex = RegexBuilder::new(&escape_literals(text))
             .bytes_mode(BytesMode::Ascii)
             .case_insensitive(ignores_case)
             .backtrack_limit(STEPS_MAX)
@@ -54,7 +54,70 @@ impl Pattern {
     }
 }
 
+/// Escapes what is literal in PCRE, but an operator or an error in the `regex` crate: `\Q...\E`, and
+/// in a class `[`, `&`, `~` and a hyphen beside an escape such as `\w`.
+fn escape_literals(mut text: &str) -> String {
+    let is_set = |text: &str| {
+        ["\\w", "\\W", "\\d", "\\D", "\\s", "\\S"].iter().any(|set| text.starts_with(set))
+    };
+    let (mut output, mut previous, mut is_in_class) = (String::new(), "", false);
+    while let Some(first) = text.chars().next() {
+        let rest = &text[first.len_utf8()..];
+        if let Some(quoted) = text.strip_prefix("\\Q") {
+            let (quoted, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
+            output += &fancy_regex::escape(quoted);
+            (previous, text) = ("", after);
+            continue;
+        }
+        let mut len = first.len_utf8();
+        match (first, is_in_class) {
+            ('\\', _) => len += rest.chars().next().map_or(0, char::len_utf8),
+            ('[', false) => {
+                // A bracket at the start of a class is a member.
+                len = ["[^]", "[]", "[^"]
+                    .iter()
+                    .find(|start| text.starts_with(**start))
+                    .map_or(1, |start| start.len());
+                is_in_class = true;
+            }
+            (']', true) => is_in_class = false,
+            ('[', true) if rest.starts_with(':') && rest.contains(":]") => {
+                len = text.find(":]").map_or(len, |end| end + 2);
+            }
+            ('[' | '&' | '~', true) => output.push('\\'),
+            ('-', true) if is_set(previous) || is_set(rest) => output.push('\\'),
+            _ => {}
+        }
+        (previous, text) = text.split_at(len);
+        output += previous;
+    }
+    output
+}
+
 /// Treating this as a mismatch would let a request skip the route that protects it.
 fn too_costly() -> Reply {
     Reply::new(StatusCode::INTERNAL_SERVER_ERROR, "a regular expression exceeded its step limit")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn literals_of_pcre_are_not_operators() {
+        for (pattern, matching, other) in [
+            (r"^[\w-.]+$", "a-b.c", "a/b"),
+            (r"^[.-\d]+$", "1-.", "/"),
+            (r"^[a-c]-\d$", "b-1", "--1"),
+            (r"^[[]$", "[", "]"),
+            (r"^[]a&&b~~]+$", "]a&~", "c"),
+            (r"^[^][:digit:]-]+$", "a:[", "1"),
+            (r"^\Qa.[\E+$", "a.[[", "ab["),
+            (r"^\[a\\Q$", r"[a\Q", "a"),
+        ] {
+            let compiled = Pattern::new(pattern, false).unwrap();
+            assert!(compiled.is_match(matching).unwrap(), "{pattern}");
+            assert!(!compiled.is_match(other).unwrap(), "{pattern}");
+        }
+    }
 }

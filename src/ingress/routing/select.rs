@@ -55,7 +55,8 @@ pub(crate) fn select<'r>(
     mut random: impl FnMut(u64) -> u64,
 ) -> Result<Selected<'r>, Reply> {
     let policy = &route.policy;
-    let session = match &policy.balance {
+    let balance = &route.balanced_by.as_ref().unwrap_or(policy).balance;
+    let session = match balance {
         Balance::Cookie(affinity) => request.cookie(&affinity.cookie).map(Session::parse),
         Balance::RoundRobin | Balance::Fastest | Balance::Hash(..) => None,
     };
@@ -73,7 +74,7 @@ pub(crate) fn select<'r>(
         }
     }
     let by_key = |key| Choice::Key { key, among: 1 };
-    let (choice, has_session) = match (&policy.balance, session) {
+    let (choice, has_session) = match (balance, session) {
         (Balance::RoundRobin, _) => (Choice::RoundRobin, false),
         (Balance::Fastest, _) => (Choice::Fastest, false),
         (Balance::Hash(value, among), _) => {

@@ -92,6 +92,8 @@ pub(crate) struct Edits {
     pub(crate) added: Vec<Edit>,
     /// The media type of the text in a `return`.
     pub(crate) default_type: Option<String>,
+    /// Whether `X-Accel-Redirect` is an ordinary header.
+    pub(crate) ignores_internal_redirects: bool,
 }
 
 #[derive(Debug, Default)]

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use jiff::Timestamp;
+
 use super::access::ClientAuth;
 use super::backend::{Backend, Targets};
 use super::certificates::Identity;
@@ -102,6 +104,8 @@ pub(crate) struct Route {
     pub(crate) matcher: Matcher,
     pub(crate) policy: Arc<Policy>,
     pub(crate) backend: Arc<Backend>,
+    /// The policy of another route to the same backend, if that one chooses the endpoint.
+    pub(crate) balanced_by: Option<Arc<Policy>>,
     pub(crate) canary: Option<Box<Alternative>>,
     pub(crate) resources: Arc<Resources>,
     /// Why all requests are rejected.
@@ -308,6 +312,31 @@ impl Table {
         first
     }
 
+    /// Returns when the certificate of each host expires. The default certificate has the host `*`.
+    pub(crate) fn expiries(&self) -> impl Iterator<Item = (String, Timestamp)> {
+        let own = self.hosts.iter().filter_map(|(key, host)| {
+            let name = match &**key {
+                "" => self.default_certificate.is_none().then(|| "*".to_owned())?,
+                domain if domain.starts_with('.') => format!("*{domain}"),
+                name => name.to_owned(),
+            };
+            Some((name, host.certificate.as_ref()?.expires_at))
+        });
+        own.chain(
+            self.default_certificate.iter().map(|default| ("*".to_owned(), default.expires_at)),
+        )
+    }
+
+    /// Returns a warning for each certificate that has expired.
+    pub(crate) fn expired(&self, now: Timestamp) -> Vec<String> {
+        let expired = self.expiries().filter(|(_, at)| *at < now);
+        let mut warnings: Vec<_> = expired
+            .map(|(host, at)| format!("the certificate for {host} expired at {at}"))
+            .collect();
+        warnings.sort();
+        warnings
+    }
+
     /// Returns why the host of a route rejects all requests.
     pub(crate) fn fault_of(&self, route: &Route) -> Option<&str> {
         let Site::Server(server) = &self.hosts.get(host_key(&route.host))?.site else {
@@ -327,5 +356,28 @@ impl Table {
         });
         let all = servers.flat_map(Server::all_routes).chain(self.fallback.as_deref());
         all.filter(|route| !route.is_implied || route.policy.redirects.fixed.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_certificates_get_a_warning() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(2030, 1, 1);
+        let chain = params.self_signed(&key).unwrap().pem();
+        let identity = Identity::parse(chain.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
+        let mut table = Table::default();
+        let host = Host { certificate: Some(Arc::new(identity)), ..Host::default() };
+        table.hosts.insert_mut(host_key("*.a.test").into(), host);
+        let warnings = |now: &str| table.expired(now.parse().unwrap());
+        assert_eq!(warnings("2030-01-01T00:00:00Z"), [""; 0]);
+        assert_eq!(
+            warnings("2030-01-01T00:00:01Z"),
+            ["the certificate for *.a.test expired at 2030-01-01T00:00:00Z"]
+        );
     }
 }

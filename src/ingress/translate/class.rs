@@ -54,12 +54,14 @@ pub(super) fn flavor<'a>(
     let is_migrating = options.serves_nginx && options.config_map.is_some();
     let name = named.unwrap_or(if is_for_nginx || is_migrating { "nginx" } else { "weft" });
     let nginx = if named.is_none() && is_old { Flavor::OldNginx } else { Flavor::Nginx };
+    let is_replaced = |controller: &str| match &options.nginx_controllers[..] {
+        [] => controller == NGINX_CONTROLLER,
+        listed => listed.iter().any(|own| own == controller),
+    };
     match (classes.get(name).map(|class| class.controller.as_str()), name) {
         (Some(WEFT_CONTROLLER), _) | (None, "weft") => Ok(Flavor::Weft),
-        (Some(NGINX_CONTROLLER), _) | (None, "nginx") => Ok(nginx),
-        (Some(controller), _) if options.nginx_controllers.iter().any(|own| own == controller) => {
-            Ok(nginx)
-        }
+        (Some(controller), _) if is_replaced(controller) => Ok(nginx),
+        (None, "nginx") if is_replaced(NGINX_CONTROLLER) => Ok(nginx),
         _ => Err(name),
     }
 }

@@ -139,6 +139,7 @@ impl Compiler {
                 matcher,
                 policy,
                 backend,
+                balanced_by: None,
                 canary,
                 resources,
                 fault,

@@ -208,7 +208,7 @@ fn resolve(
             };
             let addresses = match view.cluster_ips.first().filter(|_| service.uses_cluster_ip) {
                 Some(ip) => vec![SocketAddr::new(*ip, port.port)],
-                None => ready_addresses(view, &port.name),
+                None => ready_addresses(view, port, service.is_nginx),
             };
             if addresses.is_empty() {
                 Targets::None(format!("Service {name} has no ready endpoint"))
@@ -220,7 +220,10 @@ fn resolve(
     Backend::new(name, targets, protocol)
 }
 
-fn find_port<'v>(service: &ServiceRef, view: &'v ServiceView) -> Option<&'v ServicePort> {
+pub(super) fn find_port<'v>(
+    service: &ServiceRef,
+    view: &'v ServiceView,
+) -> Option<&'v ServicePort> {
     let ports = || view.service.ports.iter().filter(|port| port.protocol == Transport::Tcp);
     let own = ports().find(|port| match &service.port {
         None => true,
@@ -244,12 +247,21 @@ fn external_port(service: &ServiceRef, port: Option<&ServicePort>) -> Option<u16
 }
 
 /// Returns the ready endpoints. A dual-stack Service lists each pod twice, so one family is used.
-fn ready_addresses(view: &ServiceView, port: &str) -> Vec<SocketAddr> {
-    let port = view.endpoints.port(port, Transport::Tcp);
-    let ready = port
-        .into_iter()
-        .flat_map(|port| view.endpoints.of_port(port))
-        .filter(|(endpoint, _)| endpoint.ready);
+fn ready_addresses(view: &ServiceView, port: &ServicePort, is_nginx: bool) -> Vec<SocketAddr> {
+    let endpoints = &view.endpoints;
+    let listed: Vec<_> = match (endpoints.port(&port.name, Transport::Tcp), &port.target) {
+        (Some(named), _) => endpoints.of_port(named).collect(),
+        // ingress-nginx tolerates hand-written endpoints whose port has another name.
+        (None, _) if is_nginx && port.name.is_empty() => {
+            let first = endpoints.ports.iter().find(|port| port.protocol == Transport::Tcp);
+            first.into_iter().flat_map(|port| endpoints.of_port(port)).collect()
+        }
+        (None, TargetPort::Number(target)) if is_nginx => {
+            endpoints.endpoints.iter().map(|endpoint| (endpoint, *target)).collect()
+        }
+        (None, _) => Vec::new(),
+    };
+    let ready = listed.into_iter().filter(|(endpoint, _)| endpoint.ready);
     let all = ready.map(|(endpoint, port)| SocketAddr::new(endpoint.address, port));
     let (primary, other): (Vec<_>, Vec<_>) =
         all.partition(|address| view.families.first() == Some(&IpFamily::of(address.ip())));

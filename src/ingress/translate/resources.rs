@@ -8,7 +8,7 @@ use super::annotations::upstream::TlsWishes;
 use super::config_map::{ConfigMaps, header_edits};
 use super::options::Options;
 use super::parsed::Parsed;
-use super::references::{References, ServiceRef};
+use super::references::{References, ServiceRef, find_port};
 use crate::ingress::routing::backend::{Backend, Targets};
 use crate::ingress::routing::snippet::Edit;
 use crate::ingress::routing::table::Resources;
@@ -74,6 +74,14 @@ impl Lookup<'_> {
                 .service
                 .clone()
                 .map(|id| ServiceRef::new(id, Some(TargetPort::Number(port)), true));
+            // A headless Service's name resolves to its pods, on which any port may be open.
+            let needs_dns = |service: &ServiceRef| {
+                let view = self.state.service(&service.id.namespace, &service.id.name);
+                view.is_some_and(|view| {
+                    view.service.is_headless() && find_port(service, view).is_none()
+                })
+            };
+            let service = service.filter(|service| !needs_dns(service));
             resources.auth_backend = service.map(|service| self.backend(parsed, &service));
             let verification = match &wishes.auth.authorities {
                 Some(id) => {

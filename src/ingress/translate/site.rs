@@ -13,6 +13,7 @@ use super::references::ServiceRef;
 use super::resources::Lookup;
 use crate::ingress::routing::backend::{Backend, Protocol, Targets};
 use crate::ingress::routing::certificates::Identity;
+use crate::ingress::routing::policy::Balance;
 use crate::ingress::routing::snippet::Step;
 use crate::ingress::routing::table::{
     Alternative, Host, Matcher, Resources, Route, Server, ServerSettings, Site,
@@ -183,6 +184,7 @@ impl<'a> Build<'a, '_> {
                 }
             }
         }
+        share_balancing(&mut routes);
         routes.sort_by_cached_key(paths::rank);
         routes.shrink_to_fit();
         let default = self.default(&owners, &routes).map(Box::new);
@@ -332,6 +334,7 @@ impl<'a> Build<'a, '_> {
             matcher: Matcher::Any,
             policy: Arc::clone(parsed.policy()),
             backend,
+            balanced_by: None,
             canary: canary.map(|ix| Box::new(self.canaries.remove(ix).2)),
             resources: Arc::clone(resources),
             fault: fault.clone(),
@@ -353,6 +356,19 @@ impl<'a> Build<'a, '_> {
             parsed,
             &ServiceRef { uses_cluster_ip: parsed.annotated.uses_cluster_ip, ..service },
         )
+    }
+}
+
+/// Lets round-robin routes follow the affinity or hash of another route to the same Service port. In
+/// ingress-nginx, those settings belong to the backend.
+fn share_balancing(routes: &mut [Route]) {
+    let is_plain = |route: &Route| matches!(route.policy.balance, Balance::RoundRobin);
+    let mut by_backend = HashMap::new();
+    for route in routes.iter().filter(|route| route.policy.class.is_nginx && !is_plain(route)) {
+        by_backend.entry(route.backend.id).or_insert_with(|| Arc::clone(&route.policy));
+    }
+    for route in routes.iter_mut().filter(|route| route.policy.class.is_nginx && is_plain(route)) {
+        route.balanced_by = by_backend.get(&route.backend.id).cloned();
     }
 }
 

@@ -97,3 +97,11 @@ rows:
   others: [{paths: [Prefix / canary], annotations: {canary: true, canary-by-header: X-Beta, affinity-canary-behavior: legacy}}]
   cookies: true
   requests: [{headers: {X-Beta: always}, reached: canary}, {}]
+- name: affinity covers another Ingress for the same Service
+  class: nginx
+  annotations: {affinity: cookie}
+  paths: [Prefix / trio]
+  others: [{paths: [Prefix /socket trio]}]
+  cookies: true
+  requests: [{reached: trio}, {url: /socket, repeat: 6, reached: trio, response: {Set-Cookie: null}}]
+  endpoints: {trio: 1}

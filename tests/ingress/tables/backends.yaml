@@ -87,3 +87,9 @@ rows:
   annotations: {connection-proxy-header: close}
   requests: [{repeat: 2, size: 1, backend: {Connection: close}, connection: open}]
 - {name: an invalid connection-proxy-header, class: nginx, rejected: {connection-proxy-header: "a\nb"}, requests: [{backend: {Connection: null}}]}
+- name: endpoints whose port has another name
+  paths: [Prefix / renamed]
+  objects:
+  - {apiVersion: v1, kind: Service, metadata: {name: renamed}, spec: {ports: [{name: main, port: 8000, targetPort: 8080}]}}
+  - {apiVersion: v1, kind: Endpoints, metadata: {name: renamed}, subsets: [{addresses: [{ip: 198.18.0.2}], ports: [{name: other, port: 1}]}]}
+  requests: [{class: nginx, reached: api}, {class: weft, status: 503}]

@@ -1,3 +1,4 @@
+objects: [{apiVersion: v1, kind: Service, metadata: {name: pods}, spec: {clusterIP: None}}]
 rows:
 - name: only 2xx admits a request
   annotations: {auth-url: &auth "http://auth.test:8080/verify?a=1"}
@@ -116,4 +117,7 @@ rows:
     addressType: IPv4
     ports: [{port: 8080}]
     endpoints: [{addresses: [198.18.0.5]}]
+  requests: [{auth_reply: {status: 403}, status: 403}, {}]
+- name: auth-url with a port that a headless Service does not list
+  annotations: {auth-url: "http://pods.shared.svc:8080/"}
   requests: [{auth_reply: {status: 403}, status: 403}, {}]

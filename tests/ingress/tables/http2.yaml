@@ -42,3 +42,13 @@ rows:
   annotations: *grpc
   paths: *h2c
   requests: [{reached: h2c}, {repeat: 2, reply: {hold: true}}, {reached: h2c}, {repeat: 3, reply: {hold: true}}, {reached: h2c}]
+# RFC 9113, section 8.7. The error code 7 is REFUSED_STREAM, and 2 is INTERNAL_ERROR.
+- name: only a refused stream is repeated
+  annotations: *grpc
+  paths: *h2c
+  requests:
+  - {reached: h2c}
+  - {url: *root, http2: true, size: 60000, chunked: true, reply: {reset: 7, attempts: 1}, reached: h2c h2c}
+  - {size: 100, reply: {reset: 7, attempts: 1}, reached: h2c h2c}
+  - {size: 70000, reply: {reset: 7, attempts: 1}, status: 502, reached: h2c}
+  - {size: 100, reply: {reset: 2, attempts: 1}, status: 502, reached: h2c}

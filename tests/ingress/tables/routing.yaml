@@ -110,3 +110,19 @@ rows:
   rejected: {enable-access-log: never}
   requests: [{}]
   logged: true
+- name: X-Accel-Redirect routes the request again
+  class: nginx
+  paths: [Prefix / web, Prefix /files api]
+  others: [{annotations: {whitelist-source-range: 203.0.113.0/24}, paths: [Prefix /private api]}]
+  requests:
+  - raw: "POST / HTTP/1.1\r\n<head>Content-Length: 2\r\n\r\nab"
+    reply: {attempts: 1, headers: {X-Accel-Redirect: "/files/a b?c", Content-Disposition: attachment, X-Other: x}}
+    reached: web api
+    backend: {method: GET, target: "/files/a%20b?c", Content-Length: null}
+    response: {body: api, Content-Disposition: attachment, X-Other: null, X-Accel-Redirect: null}
+  - {reply: {attempts: 1, headers: {X-Accel-Redirect: /private}}, status: 403, reached: web}
+  - {reply: {headers: {X-Accel-Redirect: /files}}, status: 502, reached: web api}
+  - {reply: {headers: {X-Accel-Redirect: "@name"}}, status: 502, reached: web}
+- name: X-Accel-Redirect is an ordinary header in the class weft
+  class: weft
+  requests: [{reply: {headers: {X-Accel-Redirect: /files}}, response: {X-Accel-Redirect: /files}}]

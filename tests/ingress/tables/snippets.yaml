@@ -1,5 +1,8 @@
 flags: [--allow-snippets]
 rows:
+- name: proxy_ignore_headers
+  annotations: {configuration-snippet: "proxy_ignore_headers Expires X-Accel-Redirect;"}
+  requests: [{reply: {headers: {X-Accel-Redirect: /files}}, response: {X-Accel-Redirect: /files}}]
 - name: proxy_set_header
   annotations:
     configuration-snippet: |

@@ -13,6 +13,7 @@ use self::syntax::Directive;
 use super::known::{Support, is_in};
 use super::reader::Reader;
 use super::values;
+use crate::ingress::routing::accel;
 use crate::ingress::routing::access::Rule;
 use crate::ingress::routing::pattern::Pattern;
 use crate::ingress::routing::policy::{Replaced, Replacement};
@@ -136,6 +137,11 @@ impl Translator<'_> {
                 continue;
             } else if name == "proxy_cache" {
                 self.notes.push(format!("line {line}: responses are not cached"));
+                continue;
+            } else if name == "proxy_ignore_headers" {
+                // The others concern the cache and buffering.
+                let is_named = |header: &String| header.eq_ignore_ascii_case(accel::HEADER);
+                block.edits.ignores_internal_redirects |= directive.arguments.iter().any(is_named);
                 continue;
             } else if is_in(HARMLESS, name)
                 || (context == Context::Http && is_in(DEFINITIONS, name))
