@@ -56,7 +56,13 @@ fn call<T>(
     let answer =
         runtime.block_on(request(Client::new(socket).with_answer_timeout(Duration::from_secs(10))));
     answer.map_err(|error| {
-        let cause = if let ClientError::Connect { cause, .. } = &error { cause.to_string() } else { error.to_string().replace("weftd", "it") };
+        let cause = if let ClientError::Connect { cause, .. } = &error {
+            cause.to_string()
+        } else {
+            // The client's messages start with the daemon's name, which a path may have too.
+            let text = error.to_string();
+            text.strip_prefix("weftd").map_or_else(|| text.clone(), |rest| format!("it{rest}"))
+        };
         anyhow!("cannot query the Ingress proxy at {}: {cause}. Check that `weft ingress serve` is running, and use sudo", socket.display())
     })
 }

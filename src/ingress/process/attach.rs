@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use cni::args::{Command, Environment};
+use cni::link::{LinkError, Netlink};
 use cni::netns::Netns;
 use cni::rpc::{Client, ClientError, CniRequest, CniResponse};
 use conf::NodeConfig;
@@ -22,10 +23,13 @@ use tokio::sync::watch;
 use crate::api::applied::{self, AppliedList};
 use crate::api::containers::UNREADY_PATH;
 use crate::api::{MapPod, Status};
+use crate::dns::lookup::Resolver;
 use crate::dns::report::DnsStatus;
 
 /// The pod's namespace, its container ID and the value of its label.
 const NAME: &str = "weft-ingress";
+
+const INTERFACE: &str = "eth0";
 
 /// Interval at which the daemon is asked for its pods.
 const POLL: Duration = Duration::from_millis(250);
@@ -34,7 +38,7 @@ const POLL: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone)]
 pub(super) struct Network {
     pub(super) pods: Arc<[MapPod]>,
-    pub(super) name_servers: Vec<SocketAddr>,
+    pub(super) resolver: Resolver,
     /// The applied objects as manifest files, and their digest.
     pub(super) applied: Arc<BTreeMap<String, String>>,
     digest: String,
@@ -124,16 +128,17 @@ impl Attachment {
             if network.borrow().is_none() || !pods.iter().any(is_own) {
                 // A previous run that was killed has left its attachment behind.
                 self.call(Command::Del, &status).await?;
+                remove_interface().context("cannot remove the previous interface")?;
                 self.call(Command::Add, &status).await?;
                 tracing::info!("attached as the pod {NAME}/{}", status.name);
             }
             let dns: Option<DnsStatus> = self.daemon.get("/v1/dns").await?;
-            let name_servers = dns
-                .into_iter()
-                .flat_map(|dns| dns.addresses)
-                .map(|ip| SocketAddr::new(ip, 53))
-                .collect();
-            network.send_replace(Some(Network { pods, name_servers, applied, digest, unready }));
+            let resolver = dns.map(|dns| Resolver {
+                name_servers: dns.addresses.into_iter().map(|ip| SocketAddr::new(ip, 53)).collect(),
+                domain: Some(dns.domain),
+            });
+            let resolver = resolver.unwrap_or_default();
+            network.send_replace(Some(Network { pods, resolver, applied, digest, unready }));
         }
         *seen = generations;
         Ok(())
@@ -152,12 +157,11 @@ impl Attachment {
     }
 
     async fn call(&self, command: Command, status: &Status) -> Result<()> {
-        let netns = format!("/proc/{}/ns/net", std::process::id());
         let environment = Environment {
             command,
             container_id: NAME.into(),
-            netns,
-            ifname: "eth0".into(),
+            netns: own_netns(),
+            ifname: INTERFACE.into(),
             args: format!("K8S_POD_NAMESPACE={NAME};K8S_POD_NAME={}", status.name),
         };
         let labels = json!([{"key": "app.kubernetes.io/name", "value": NAME}]);
@@ -170,4 +174,14 @@ impl Attachment {
             CniResponse::Error(error) => bail!("CNI {command:?} failed: {error}"),
         }
     }
+}
+
+fn own_netns() -> String {
+    format!("/proc/{}/ns/net", std::process::id())
+}
+
+/// A daemon that has lost its state cannot delete the interface, whose old address would stay in use.
+fn remove_interface() -> Result<(), LinkError> {
+    let mut netlink = Netlink::open_in(own_netns().as_ref())?;
+    netlink.find_link(INTERFACE)?.map_or(Ok(()), |link| netlink.delete_link(link.index))
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::listeners::{Listeners, Role};
 use super::memory;
 use crate::api::MapPod;
+use crate::dns::lookup::Resolver;
 use crate::ingress::live::Publisher;
 use crate::ingress::source::manifests::Manifests;
 
@@ -36,7 +37,8 @@ const LISTENERS_MAX: usize = 8;
 pub(super) struct Hello {
     /// The role of each listener.
     pub(super) roles: Vec<Role>,
-    pub(super) name_servers: Vec<SocketAddr>,
+    #[serde(flatten)]
+    pub(super) resolver: Resolver,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -72,8 +74,8 @@ pub(super) fn send_listeners(socket: &UnixStream, listeners: &Listeners) -> io::
 pub(super) struct Feed(BufReader<UnixStream>);
 
 impl Feed {
-    /// Returns the feed, the listeners and the DNS servers.
-    pub(super) fn open(socket: UnixStream) -> Result<(Self, Listeners, Vec<SocketAddr>)> {
+    /// Returns the feed, the listeners and the resolver.
+    pub(super) fn open(socket: UnixStream) -> Result<(Self, Listeners, Resolver)> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(LISTENERS_MAX))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
@@ -84,9 +86,9 @@ impl Feed {
             }
         }
         let mut feed = Self(BufReader::new(socket));
-        let Hello { roles, name_servers } = feed.next()?.context("the supervisor has exited")?;
+        let Hello { roles, resolver } = feed.next()?.context("the supervisor has exited")?;
         ensure!(roles.len() == descriptors.len(), "some listeners are missing");
-        Ok((feed, roles.into_iter().zip(descriptors).collect(), name_servers))
+        Ok((feed, roles.into_iter().zip(descriptors).collect(), resolver))
     }
 
     fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {

@@ -27,6 +27,10 @@ pub(crate) struct RouteArgs {
     #[arg(long, value_name = "NAME")]
     nginx_controller: Vec<String>,
 
+    /// ingress-nginx's --ingress-class: the value of kubernetes.io/ingress.class to serve (repeatable) [default: nginx, or the controller's only class]
+    #[arg(long, value_name = "NAME")]
+    nginx_class: Vec<String>,
+
     /// Service for requests that match no route, and for custom-http-errors
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
     default_backend: Option<ObjectName>,
@@ -38,6 +42,7 @@ impl RouteArgs {
             || self.configmap.is_some()
             || self.default_backend.is_some()
             || !self.nginx_controller.is_empty()
+            || !self.nginx_class.is_empty()
     }
 
     pub(in crate::ingress) fn options(&self) -> Options {
@@ -45,6 +50,7 @@ impl RouteArgs {
             serves_nginx: true,
             allows_snippets: self.allow_snippets,
             nginx_controllers: self.nginx_controller.clone(),
+            nginx_classes: self.nginx_class.clone(),
             config_map: self.configmap.clone(),
             default_backend: self.default_backend.clone(),
             ..Options::default()

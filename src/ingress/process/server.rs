@@ -1,7 +1,6 @@
 //! The process that serves requests.
 
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
 use std::num::NonZero;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -25,6 +24,7 @@ use tokio::task::JoinSet;
 use super::feed::Feed;
 use super::listeners::{self, Listeners, Role};
 use super::options::{Nginx, ServeArgs};
+use crate::dns::lookup::Resolver;
 use crate::ingress::admin;
 use crate::ingress::live::{Live, Publisher};
 use crate::ingress::proxy::{Proxy, Settings};
@@ -60,7 +60,7 @@ pub(super) fn drop_privileges() -> rustix::io::Result<()> {
 
 pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (feed, listeners, name_servers) =
+    let (feed, listeners, resolver) =
         Feed::open(socket.try_clone()?).context("--child is for internal use")?;
     let live = Arc::<Live>::default();
     let publisher = Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live));
@@ -77,7 +77,7 @@ pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Res
             },
         }
     };
-    serve(arguments, (live, listeners, name_servers), || (&socket).write_all(b"\n"), stop).await
+    serve(arguments, (live, listeners, resolver), || (&socket).write_all(b"\n"), stop).await
 }
 
 pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
@@ -99,13 +99,13 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
         publish,
         Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live)),
     )?;
-    serve(arguments, (live, listeners, Vec::new()), || Ok(()), termination).await
+    serve(arguments, (live, listeners, Resolver::default()), || Ok(()), termination).await
 }
 
 /// Serves from the first table until `stop` completes, and then drains the connections.
 async fn serve(
     arguments: &ServeArgs,
-    (live, listeners, name_servers): (Arc<Live>, Listeners, Vec<SocketAddr>),
+    (live, listeners, resolver): (Arc<Live>, Listeners, Resolver),
     on_ready: impl FnOnce() -> io::Result<()>,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
@@ -116,7 +116,7 @@ async fn serve(
         threads,
         proxy_protocol: arguments.proxy_protocol.clone(),
         has_access_log: !arguments.no_access_log,
-        name_servers,
+        resolver,
     };
     let proxy = Proxy::start(settings, Arc::clone(&live))?;
     let (mut servers, mut ports, mut stop) = (JoinSet::new(), Vec::new(), pin!(stop));

@@ -1,7 +1,6 @@
 //! The process that keeps the privileges. It reads no network traffic.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
@@ -121,10 +120,10 @@ impl Supervisor<'_> {
             .process_group(0);
         let mut process =
             command.spawn().with_context(|| format!("cannot run {}", self.program.display()))?;
-        let name_servers: Vec<SocketAddr> =
-            self.network.borrow().iter().flat_map(|it| it.name_servers.clone()).collect();
+        let resolver =
+            self.network.borrow().as_ref().map(|it| it.resolver.clone()).unwrap_or_default();
         let hello =
-            Hello { roles: self.listeners.iter().map(|(role, _)| *role).collect(), name_servers };
+            Hello { roles: self.listeners.iter().map(|(role, _)| *role).collect(), resolver };
         let (scans, network) = (ScanLoop::new(self.directory), self.network.clone());
         let ((is_ready, ready), (alive, dismissed)) = (oneshot::channel(), oneshot::channel());
         self.children.spawn(async move {

@@ -39,8 +39,8 @@ const ALL_STREAMS_MAX: usize = 10_000;
 const EARLY_RESETS_MAX: usize = 100;
 const ERROR_RESETS_MAX: usize = 1024;
 
-/// Receive window of a connection in bytes. One stream may use half of it.
-const WINDOW: u32 = 512 << 10;
+/// Receive window of a stream in bytes, as in nginx.
+const STREAM_WINDOW: u32 = 64 << 10;
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -54,8 +54,9 @@ pub(super) async fn serve(client: &Rc<Client>, mut wire: Wire) {
         .max_local_error_reset_streams(ERROR_RESETS_MAX)
         .max_header_list_size(u32::try_from(HEAD_MAX).unwrap_or(u32::MAX))
         .max_send_buf_size(HEAD_MAX)
-        .initial_connection_window_size(WINDOW)
-        .initial_stream_window_size(WINDOW / 2);
+        // With room for every stream, stalled uploads cannot block the others.
+        .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW);
     let ended = {
         let service = service_fn(|request| respond(client, request));
         let mut connection = pin!(builder.serve_connection(TokioIo::new(&mut wire), service));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use conf::cluster::names::reachable_address;
 use http::StatusCode;
 
-use crate::dns;
+use crate::dns::lookup::Resolver;
 use crate::ingress::routing::backend::Endpoint;
 use crate::ingress::routing::reply::Reply;
 
@@ -34,12 +34,12 @@ struct Entry {
 pub(super) struct Names(RefCell<HashMap<(Arc<str>, u16), Entry>>);
 
 impl Names {
-    /// Resolves a name through `servers`, or through the system's resolver if there are none.
+    /// Resolves a name through `resolver`, or through the system's if that has no servers.
     pub(super) async fn resolve(
         &self,
         host: &Arc<str>,
         port: u16,
-        servers: &[SocketAddr],
+        resolver: &Resolver,
     ) -> Result<Endpoints, Reply> {
         let (key, now) = ((Arc::clone(host), port), Instant::now());
         let mut known = None;
@@ -52,7 +52,7 @@ impl Names {
             entry.tried_at = now;
             known = Some(Rc::clone(&entry.endpoints));
         }
-        let addresses = match addresses(host, servers).await {
+        let addresses = match addresses(host, resolver).await {
             Ok(addresses) => addresses,
             Err(why) => {
                 return known.ok_or_else(|| {
@@ -80,15 +80,15 @@ impl Names {
 }
 
 /// Returns the usable addresses of one family, IPv4 if there are any.
-async fn addresses(host: &str, servers: &[SocketAddr]) -> Result<Vec<IpAddr>, String> {
+async fn addresses(host: &str, resolver: &Resolver) -> Result<Vec<IpAddr>, String> {
     let found = match host.parse() {
         Ok(address) => vec![address],
-        Err(_) if servers.is_empty() => tokio::net::lookup_host((host, 0))
+        Err(_) if resolver.name_servers.is_empty() => tokio::net::lookup_host((host, 0))
             .await
             .map_err(|error| error.to_string())?
             .map(|it| it.ip())
             .collect(),
-        Err(_) => dns::lookup::addresses(host, servers).await,
+        Err(_) => resolver.addresses(host).await,
     };
     // The proxy's own ports and cloud metadata services must stay out of reach.
     let usable = found

@@ -90,7 +90,7 @@ pub(super) async fn endpoints<'b>(
     let Targets::Host(host, port) = &backend.targets else {
         return backend.refusal().map_or_else(|| Ok(backend.endpoints()), Err);
     };
-    let found = Box::pin(worker.names.resolve(host, *port, &worker.shared.settings.name_servers));
+    let found = Box::pin(worker.names.resolve(host, *port, &worker.shared.settings.resolver));
     Ok(resolved.insert(found.await?))
 }
 

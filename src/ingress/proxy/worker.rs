@@ -1,7 +1,6 @@
 //! The state of a worker thread, and what all workers share.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Instant, SystemTime};
@@ -17,6 +16,7 @@ use super::pool::Pool;
 use super::spool::DiskUse;
 use super::stats::{Failure, Stats};
 use super::tls;
+use crate::dns::lookup::Resolver;
 use crate::ingress::live::Live;
 use crate::ingress::routing::backend::Endpoint;
 
@@ -26,8 +26,8 @@ pub(crate) struct Settings {
     /// The load balancers whose connections start with a PROXY protocol header.
     pub(crate) proxy_protocol: Vec<IpNetwork>,
     pub(crate) has_access_log: bool,
-    /// The DNS servers. Empty means the system's resolver.
-    pub(crate) name_servers: Vec<SocketAddr>,
+    /// Without servers, the system's resolver is used.
+    pub(crate) resolver: Resolver,
 }
 
 /// What all workers share.

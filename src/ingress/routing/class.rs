@@ -86,7 +86,8 @@ impl Forwarding {
         if (self.believes_all || self.trusts(request))
             && let Some(scheme) = fields.elements("x-forwarded-proto").next_back()
         {
-            request.is_https = scheme.eq_ignore_ascii_case(b"https");
+            request.is_https =
+                scheme.eq_ignore_ascii_case(b"https") || scheme.eq_ignore_ascii_case(b"wss");
         }
     }
 

@@ -58,10 +58,59 @@ pub(super) fn flavor<'a>(
         [] => controller == NGINX_CONTROLLER,
         listed => listed.iter().any(|own| own == controller),
     };
+    // ingress-nginx compares the annotation with a flag, so installations may share a controller name.
+    let is_annotated = ingress.class.is_none() && annotated() == Some(name);
+    let is_listed = options.nginx_classes.iter().any(|own| own == name);
+    let has_rival =
+        || classes.values().any(|class| *class.name != *name && is_replaced(&class.controller));
+    let is_for_rival = || !options.nginx_classes.is_empty() || (name != "nginx" && has_rival());
     match (classes.get(name).map(|class| class.controller.as_str()), name) {
         (Some(WEFT_CONTROLLER), _) | (None, "weft") => Ok(Flavor::Weft),
+        _ if is_annotated && is_listed => Ok(nginx),
+        _ if is_annotated && is_for_rival() => Err(name),
         (Some(controller), _) if is_replaced(controller) => Ok(nginx),
         (None, "nginx") if is_replaced(NGINX_CONTROLLER) => Ok(nginx),
         _ => Err(name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use conf::cluster::parse::ingress::HttpObject;
+    use conf::cluster::parse::parse_for_proxy;
+
+    use super::*;
+
+    fn is_served(annotation: &str, classes: &[&str], flags: &[&str]) -> bool {
+        let mut text = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: a, annotations: {{{CLASS}: {annotation}}}}}, \
+             spec: {{rules: [{{host: a.test}}]}}}}"
+        );
+        for name in classes {
+            text += &format!(
+                "\n---\n{{apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {{name: {name}}}, \
+                 spec: {{controller: {NGINX_CONTROLLER}}}}}"
+            );
+        }
+        let (mut ingresses, mut classes) = (Vec::new(), BTreeMap::new());
+        for object in parse_for_proxy(&text).1 {
+            match object {
+                HttpObject::Ingress(ingress) => ingresses.push(ingress),
+                HttpObject::Class(class) => drop(classes.insert(Arc::clone(&class.name), class)),
+            }
+        }
+        let nginx_classes = flags.iter().map(ToString::to_string).collect();
+        flavor(&ingresses[0], &classes, &Options { nginx_classes, ..Options::default() }).is_ok()
+    }
+
+    #[test]
+    fn annotation_of_another_installation_is_skipped() {
+        let both = ["nginx", "private"];
+        assert!(is_served("nginx", &both, &[]));
+        assert!(!is_served("private", &both, &[]));
+        assert!(is_served("private", &["private"], &[]));
+        assert!(is_served("private", &[], &["private"]));
+        assert!(!is_served("nginx", &both, &["private"]));
+        assert!(is_served("weft", &both, &["private"]));
     }
 }

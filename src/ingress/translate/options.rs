@@ -10,6 +10,8 @@ pub(crate) struct Options {
     pub(crate) serves_nginx: bool,
     /// The names of further ingress-nginx controllers, whose classes are served too.
     pub(crate) nginx_controllers: Vec<String>,
+    /// The values of the class annotation that stand for ingress-nginx.
+    pub(crate) nginx_classes: Vec<String>,
     pub(crate) allows_snippets: bool,
     pub(crate) compresses: bool,
     /// ingress-nginx's ConfigMap, if it is named.

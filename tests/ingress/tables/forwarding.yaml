@@ -15,6 +15,7 @@ rows:
   annotations: {allowlist-source-range: 203.0.113.9, force-ssl-redirect: true}
   requests:
   - {from: 192.0.2.70, headers: {X-Forwarded-For: 203.0.113.9, X-Forwarded-Proto: https}, backend: {X-Real-IP: 203.0.113.9, X-Forwarded-Proto: https}}
+  - {from: 192.0.2.70, headers: {X-Forwarded-For: 203.0.113.9, X-Forwarded-Proto: wss}, backend: {X-Forwarded-Proto: https}}
   - {from: 192.0.2.70, headers: {X-Forwarded-For: "203.0.113.9, 203.0.113.1", X-Forwarded-Proto: https}, status: 403}
   - {url: "https://<host>/", headers: {X-Forwarded-For: 203.0.113.9}, status: 403}
 ---

@@ -1,6 +1,8 @@
 //! Failing endpoints, policies, upgrades and restarts.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::io::{Read as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -100,4 +102,49 @@ fn changes_and_upgrades_lose_no_request() {
     site.signal(Signal::TERM);
     assert!(site.proxy.wait().unwrap().success());
     assert!(site.lab.admin("n1").unwrap().pods().unwrap().is_empty());
+}
+
+#[test]
+fn proxy_follows_its_node_to_a_new_subnet() {
+    let mut site = Site::start("ing-subnet");
+    site.backend("web");
+    site.route("a", "web", &[]);
+    site.expect("a.test", "/", 200);
+    let addresses = |site: &Site| {
+        let pods = site.lab.admin("n1").unwrap().map_pods().unwrap();
+        pods.into_iter().find(|pod| pod.name == "n1").map(|pod| pod.addresses)
+    };
+    let before = addresses(&site).unwrap();
+    site.lab.stop("n1").unwrap();
+    fs::remove_dir_all(site.lab.config_file("n1").with_file_name("state")).unwrap();
+    site.lab.start("n1").unwrap();
+    eventually("the proxy has a new address", || addresses(&site).is_some_and(|new| new != before));
+    site.expect("a.test", "/", 200);
+}
+
+/// Otherwise, uploads that wait for their backend block all others (RFC 9113, section 6.9).
+#[test]
+fn http2_connection_window_has_room_for_all_streams() {
+    const SETTINGS: u8 = 4;
+    const WINDOW_UPDATE: u8 = 8;
+    const MAX_CONCURRENT_STREAMS: u8 = 3;
+    const INITIAL_WINDOW_SIZE: u8 = 4;
+    let site = Site::start("ing-window");
+    let mut stream = site.connect().unwrap();
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    let number = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all << 8 | usize::from(*byte));
+    let mut settings = BTreeMap::new();
+    let increment = loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).unwrap();
+        let mut payload = vec![0; number(&head[..3])];
+        stream.read_exact(&mut payload).unwrap();
+        match head[3] {
+            SETTINGS => settings.extend(payload.chunks(6).map(|it| (it[1], number(&it[2..])))),
+            WINDOW_UPDATE => break number(&payload),
+            _ => {}
+        }
+    };
+    let needed = settings[&MAX_CONCURRENT_STREAMS] * settings[&INITIAL_WINDOW_SIZE];
+    assert!(65_535 + increment >= needed, "{increment} for {settings:?}");
 }

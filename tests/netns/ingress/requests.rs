@@ -121,7 +121,7 @@ fn access_controls_apply_and_fail_closed() {
         site.expect(&format!("{name}.test"), "/", status);
     }
     // This name goes through cluster DNS and the Service's ClusterIP.
-    let spec = json!({"type": "ExternalName", "externalName": "web.default.svc.cluster.local", "ports": [{"name": "http", "port": 80}]});
+    let spec = json!({"type": "ExternalName", "externalName": "web.default.svc", "ports": [{"name": "http", "port": 80}]});
     site.apply(
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "alias"}, "spec": spec}),
     );
