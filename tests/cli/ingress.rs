@@ -204,7 +204,7 @@ fn flags_extend_the_classes_of_ingress_nginx() {
             ("http://a.test/ --from 192.0.2.1 --configmap default/settings", "403"),
             ("http://b.test/", "404"),
             ("http://b.test/ --nginx-controller k8s.io/internal", "b /"),
-            ("http://a.test/ --nginx-controller k8s.io/internal", "404"),
+            ("http://a.test/ --configmap default/settings --nginx-controller k8s.io/other", "404"),
         ],
     );
 }
