@@ -23,8 +23,10 @@ pub fn check_parsers(input: &[u8]) {
         let mut written = Vec::new();
         head.write(framing, &mut written);
         // Escaping the target, or adding its host, can take a head over a limit.
-        if let Ok(Some((again, again_len))) = RequestHead::parse(&written) {
+        if let Ok(Some((mut again, again_len))) = RequestHead::parse(&written) {
             assert_eq!((again_len, again.framing()), (written.len(), Ok(framing)));
+            // Writing has added the field for the framing.
+            again.fields.retain(|name| !is_hop_by_hop(name));
             assert!(again.target == head.target && again.fields.iter().eq(head.fields.iter()));
         }
         check_body(framing, &input[len..]);
