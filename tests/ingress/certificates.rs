@@ -66,7 +66,7 @@ impl Certificates {
         let with_root =
             |Identity { chain, key }| json!({"tls.crt": chain, "tls.key": key, "ca.crt": root});
         Some(match name {
-            "site" => with_root(self.identity(name, &[host, &format!("*.{host}")])),
+            "site" | "expired" => with_root(self.identity(name, &[host, &format!("*.{host}")])),
             "proxy" | "version-1" => with_root(self.identity(name, &[])),
             "ca" => json!({"ca.crt": root}),
             "ca-with-crl" => json!({"ca.crt": root, "ca.crl": self.revocation_list()}),

@@ -46,6 +46,19 @@ fn websocket_carries_early_data_both_ways() {
 }
 
 #[test]
+fn metrics_have_the_expiry_of_certificates() {
+    in_both_classes("tls: expired", async |scene| {
+        let mut stream = BufReader::new(TcpStream::connect("127.0.0.1:10254").await.unwrap());
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+        let mut metrics = String::new();
+        stream.read_to_string(&mut metrics).await.unwrap();
+        let (name, host) = ("weft_ingress_certificate_expiry_timestamp_seconds", scene.site.host());
+        // 2001-01-01T00:00:00Z
+        assert!(metrics.contains(&format!("{name}{{host=\"{host}\"}} 978307200")), "{metrics}");
+    });
+}
+
+#[test]
 fn declined_upgrade_opens_no_tunnel() {
     let row =
         "{others: [{paths: [Prefix /admin api], annotations: {denylist-source-range: 0.0.0.0/0}}]}";
