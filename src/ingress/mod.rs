@@ -83,3 +83,34 @@ pub fn forwarded_path(manifests: &str, url: &str) -> Option<String> {
         .ok()?
         .path
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INGRESS: &str = "
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: shop
+  annotations: {nginx.ingress.kubernetes.io/auth-url: 'http://login.auth.svc.cluster.local/'}
+spec:
+  ingressClassName: weft
+  defaultBackend: {service: {name: web, port: {number: 80}}}
+";
+
+    #[test]
+    fn auth_url_in_an_unwatched_namespace_is_resolved_by_name() {
+        let misses_service = |namespaces: &[&str]| {
+            let mut source = Manifests::new(&NodeConfig::new("", Vec::new()));
+            let file = Found::Text { file: String::new(), text: INGRESS.to_owned() };
+            source.apply(Scan::Found(vec![file]));
+            let namespaces = namespaces.iter().map(ToString::to_string).collect();
+            let mut compiler = Compiler::new(Options { namespaces, ..Options::default() });
+            let compiled = compiler.compile(&mut source.objects);
+            compiled.complaints().any(|complaint| format!("{complaint:?}").contains("auth/login"))
+        };
+        assert!(misses_service(&[]) && misses_service(&["default", "auth"]));
+        assert!(!misses_service(&["default"]));
+    }
+}

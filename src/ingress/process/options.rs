@@ -183,6 +183,7 @@ impl ServeArgs {
     pub(super) fn options(&self) -> Options {
         Options {
             is_cluster: self.kubernetes,
+            namespaces: self.namespace.clone(),
             serves_nginx: !self.kubernetes || self.nginx != Nginx::Off,
             compresses: self.compress,
             default_certificate: self.default_certificate.clone(),

@@ -18,6 +18,7 @@ use rustix::io::Errno;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{self as kernel, CapabilitySet, CapabilitySets};
 use tokio::net::{TcpListener, UnixListener};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -82,6 +83,8 @@ pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Res
 
 pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
     let termination = super::termination()?;
+    // There is no supervisor to upgrade, and the default action would end all requests.
+    let _ignored = signal(SignalKind::hangup())?;
     let listeners = listeners::open(arguments)?;
     let api =
         Api::new(Access { kubeconfig: arguments.kubeconfig.clone(), ..Access::default() }).await;
@@ -95,7 +98,7 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
     };
     kubernetes::start(
         &api.map_err(anyhow::Error::msg)?,
-        (&arguments.namespace, &arguments.options()),
+        &arguments.options(),
         publish,
         Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live)),
     )?;

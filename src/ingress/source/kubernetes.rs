@@ -64,14 +64,14 @@ struct Stream {
     is_synced: bool,
 }
 
-/// Starts mirroring `namespaces`, or all if it is empty. Must be called within a tokio runtime.
+/// Starts mirroring the watched namespaces. Must be called within a tokio runtime.
 pub(crate) fn start(
     api: &Api,
-    (namespaces, options): (&[String], &Options),
+    options: &Options,
     publish: Publish,
     publisher: Publisher,
 ) -> io::Result<()> {
-    let streams = streams(namespaces, options, &publish);
+    let streams = streams(&options.namespaces, options, &publish);
     let (sender, events) = mpsc::channel(16);
     for (ix, stream) in streams.iter().enumerate() {
         let selector = if let Kind::Other(ObjectKind::Secret) = stream.kind { SECRETS } else { "" };

@@ -7,6 +7,8 @@ use ipnetwork::IpNetwork;
 pub(crate) struct Options {
     /// Whether the objects come from a cluster, where not only the operator can create them.
     pub(crate) is_cluster: bool,
+    /// The namespaces whose objects are known, or none for all.
+    pub(crate) namespaces: Vec<String>,
     pub(crate) serves_nginx: bool,
     /// The names of further ingress-nginx controllers, whose classes are served too.
     pub(crate) nginx_controllers: Vec<String>,

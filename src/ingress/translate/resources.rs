@@ -74,14 +74,7 @@ impl Lookup<'_> {
                 .service
                 .clone()
                 .map(|id| ServiceRef::new(id, Some(TargetPort::Number(port)), true));
-            // A headless Service's name resolves to its pods, on which any port may be open.
-            let needs_dns = |service: &ServiceRef| {
-                let view = self.state.service(&service.id.namespace, &service.id.name);
-                view.is_some_and(|view| {
-                    view.service.is_headless() && find_port(service, view).is_none()
-                })
-            };
-            let service = service.filter(|service| !needs_dns(service));
+            let service = service.filter(|service| !self.needs_dns(service));
             resources.auth_backend = service.map(|service| self.backend(parsed, &service));
             let verification = match &wishes.auth.authorities {
                 Some(id) => {
@@ -134,6 +127,16 @@ impl Lookup<'_> {
             );
         }
         Ok(resources)
+    }
+
+    /// Whether the Service in a URL must be resolved by name, because its endpoints are unknown.
+    fn needs_dns(&self, service: &ServiceRef) -> bool {
+        let (namespace, watched) = (&*service.id.namespace, &self.options.namespaces);
+        match self.state.service(namespace, &service.id.name) {
+            // A headless Service's name resolves to its pods, on which any port may be open.
+            Some(view) => view.service.is_headless() && find_port(service, view).is_none(),
+            None => !watched.is_empty() && watched.iter().all(|name| name != namespace),
+        }
     }
 
     fn headers(

@@ -346,8 +346,8 @@ async fn clients(access: &Access) -> Result<Vec<(String, Client)>, String> {
         }
         None => Config::incluster_env().map_err(|error| {
             format!(
-                "cannot load in-cluster configuration ({error}); set kubeconfig under [objects], \
-                 or deploy weftd with conf/kubernetes/weft.yaml"
+                "cannot load the pod's service account ({error}); outside a cluster, set \
+                 kubeconfig under [objects] for weftd, or --kubeconfig for the Ingress proxy"
             )
         })?,
     };
