@@ -7,7 +7,7 @@ use std::time::Instant;
 use conf::cluster::{Change, NodeFact, ObjectName, PodFact};
 use overlay::node_id::NodeId;
 use overlay::pods::{LocalPod, Pod, PodEntry, PodMap};
-use overlay::subnet::SubnetMap;
+use overlay::subnet::{MemberState, SubnetMap};
 
 /// Turns snapshots of the map into changes.
 #[derive(Debug)]
@@ -17,6 +17,8 @@ pub struct Facts {
     own: BTreeMap<ObjectName, PodFact>,
     pods: Arc<PodMap>,
     nodes: BTreeMap<NodeId, NodeFact>,
+    /// The nodes whose pods count. The pod map may keep those of a node that has just left.
+    names: BTreeMap<NodeId, Arc<str>>,
     /// The reference point for timestamps.
     epoch: Instant,
 }
@@ -25,7 +27,7 @@ impl Facts {
     /// Creates an empty set of facts for the node named `node`.
     pub fn new(node: &str, epoch: Instant) -> Self {
         let (own, pods, nodes) = (BTreeMap::new(), Arc::default(), BTreeMap::new());
-        Self { node: node.into(), own, pods, nodes, epoch }
+        Self { node: node.into(), own, pods, nodes, names: BTreeMap::new(), epoch }
     }
 
     /// Replaces the local pods, whose ages are relative to `now`, and returns the changes.
@@ -63,9 +65,12 @@ impl Facts {
             addresses: Box::new([member.underlay]),
         };
         let nodes: BTreeMap<_, _> = active.map(|member| (member.id, fact(member))).collect();
-        if nodes == self.nodes {
+        let named = map.members.values().filter(|member| member.state != MemberState::Dead);
+        let names = named.map(|member| (member.id, member.name.as_str().into())).collect();
+        if nodes == self.nodes && names == self.names {
             return Vec::new();
         }
+        let names_before = std::mem::replace(&mut self.names, names);
         let before = std::mem::replace(&mut self.nodes, nodes);
         let mut changes = Vec::new();
         let names: BTreeSet<_> = self.nodes.values().map(|node| &node.name).collect();
@@ -76,7 +81,7 @@ impl Facts {
         // A node may have been renamed, which changes the node of its pods.
         let pods = Arc::clone(&self.pods);
         let all = pods.iter().map(|entry| entry.as_ref()).map(name_of).collect();
-        self.compare(&pods, &pods, &before, all, &mut changes);
+        self.compare(&pods, &pods, &names_before, all, &mut changes);
         changes
     }
 
@@ -103,8 +108,7 @@ impl Facts {
             names.extend([gone, fresh].into_iter().flatten().map(|entry| name_of(entry)));
         }
         let mut changes = Vec::new();
-        let nodes = self.nodes.clone();
-        self.compare(&before, &pods, &nodes, names, &mut changes);
+        self.compare(&before, &pods, &self.names, names, &mut changes);
         changes
     }
 
@@ -113,7 +117,7 @@ impl Facts {
         &self,
         before: &PodMap,
         after: &PodMap,
-        nodes_before: &BTreeMap<NodeId, NodeFact>,
+        nodes_before: &BTreeMap<NodeId, Arc<str>>,
         names: BTreeSet<(String, String)>,
         changes: &mut Vec<Change>,
     ) {
@@ -123,7 +127,7 @@ impl Facts {
                 continue;
             }
             let old = self.facts_of(before, nodes_before, &namespace, &name);
-            let new = self.facts_of(after, &self.nodes, &namespace, &name);
+            let new = self.facts_of(after, &self.names, &namespace, &name);
             for gone in old.iter().filter(|(node, _)| !new.contains_key(*node)) {
                 let (node, fact) = gone;
                 changes.push(Change::RemovePod { id: fact.id.clone(), node: Arc::clone(node) });
@@ -137,20 +141,20 @@ impl Facts {
     fn facts_of(
         &self,
         pods: &PodMap,
-        nodes: &BTreeMap<NodeId, NodeFact>,
+        nodes: &BTreeMap<NodeId, Arc<str>>,
         namespace: &str,
         name: &str,
     ) -> BTreeMap<Arc<str>, PodFact> {
         let mut latest: BTreeMap<Arc<str>, PodFact> = BTreeMap::new();
         for entry in pods.by_name(namespace, name) {
             let Some(node) = nodes.get(&entry.node) else { continue };
-            if node.name == self.node {
+            if *node == self.node {
                 continue;
             }
-            let fact = self.fact(&entry.pod, entry.since, &node.name);
-            match latest.get(&node.name) {
+            let fact = self.fact(&entry.pod, entry.since, node);
+            match latest.get(node) {
                 Some(other) if other.since_ms > fact.since_ms => {}
-                Some(_) | None => drop(latest.insert(Arc::clone(&node.name), fact)),
+                Some(_) | None => drop(latest.insert(Arc::clone(node), fact)),
             }
         }
         latest

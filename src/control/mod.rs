@@ -22,6 +22,7 @@ mod cluster;
 mod cni_verbs;
 mod containers;
 mod context;
+mod departures;
 mod docker;
 mod encryption;
 mod fast_path;
@@ -130,6 +131,7 @@ pub struct Control {
     readiness: readiness::Readiness,
     speaker: crate::bgp::Speaker,
     foreign: foreign::ForeignPeers,
+    departures: departures::Departures,
     stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
@@ -192,6 +194,7 @@ impl Control {
             readiness: readiness::Readiness::default(),
             speaker: crate::bgp::Speaker::default(),
             foreign: foreign::ForeignPeers::default(),
+            departures: departures::Departures::default(),
             cx,
             engine,
             started,
@@ -285,6 +288,7 @@ fn lease_of(ipam: &Ipam) -> HeldLease {
 impl Control {
     /// Applies a new view of the nodes and their subnets.
     pub fn set_map(&mut self, map: Arc<SubnetMap>) {
+        self.departures.set_nodes(&self.foreign.gossip, &map, Instant::now());
         self.foreign.gossip = map;
         let map = self.map_with_foreign_peers();
         self.cluster.set_nodes(&mut self.cx, &map);
@@ -419,7 +423,14 @@ impl Control {
 
     /// Applies the pods of all nodes, and keeps them for [`Control::map_pods`].
     pub fn set_pods(&mut self, pods: Arc<PodMap>) {
+        self.departures.set_pods(pods, self.node.map());
+        self.apply_pods();
+    }
+
+    fn apply_pods(&mut self) {
+        let pods = self.departures.pods();
         self.pods.set_pods(Arc::clone(&pods));
+        self.apply_readiness();
         self.set_pod_map(pods);
     }
 

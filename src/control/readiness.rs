@@ -103,11 +103,14 @@ impl Control {
         let mut all = self.cx.attributes.own.unready.clone();
         for (id, attributes) in &self.cx.attributes.others {
             let member = self.node.map().members.get(id);
-            if *id != self.cx.identity.id
-                && member.is_some_and(|it| it.state.is_active() && !it.shadowed)
-            {
+            let is_known = member.is_some_and(|it| it.state.is_active() && !it.shadowed)
+                || self.departures.contains(*id);
+            if *id != self.cx.identity.id && is_known {
                 all.extend(attributes.unready.clone());
             }
+        }
+        for address in self.departures.addresses() {
+            all.entry(address).or_insert_with(|| conf::cluster::DAEMON_STOPPED.to_owned());
         }
         all
     }

@@ -101,6 +101,9 @@ impl Control {
         self.cx.dirty.tables |= !mem::replace(&mut self.is_reattached, true);
         self.node.reopen_tunnel(&mut self.cx, &self.engine);
         self.node.expire_grace(&mut self.cx, Instant::now());
+        if self.departures.expire(Instant::now()) {
+            self.apply_pods();
+        }
         self.check_host();
         self.reconcile();
         self.apply_deletions();

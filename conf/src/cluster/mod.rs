@@ -31,7 +31,7 @@ pub use self::object::*;
 pub use self::service_map::{
     Authority, Grant, ServiceConfig, ServiceProblem, ServiceView, Used, grant_load_balancers,
 };
-pub use self::state::{Change, ClusterState, Delta, KnownNode};
+pub use self::state::{Change, ClusterState, DAEMON_STOPPED, Delta, KnownNode};
 
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,10 @@ use super::parse::mirror::source_of;
 use super::policy::{ClusterPolicy, NetworkPolicy};
 use super::service_map::{Allocations, Authority, ServiceConfig, ServiceView, Used};
 
+/// The reason in [`ClusterState::set_unready`] for a pod whose node's daemon has just stopped and
+/// may be restarting. Such a pod remains an endpoint of the Services that have no other ready pod.
+pub const DAEMON_STOPPED: &str = "the daemon on its node has stopped";
+
 /// A change to the declared or observed state.
 #[derive(Debug, Clone)]
 pub enum Change {
@@ -186,11 +190,13 @@ impl ClusterState {
         work.delta
     }
 
-    /// Replaces the addresses of the pods that fail a readiness probe, each with the reason.
+    /// Replaces the addresses of the pods that fail a readiness probe, each with the reason. See
+    /// also [`DAEMON_STOPPED`].
     pub fn set_unready(&mut self, unready: BTreeMap<IpAddr, String>) -> Delta {
         let before = std::mem::replace(&mut self.unready, unready);
+        let kind = |why: Option<&String>| why.map(|why| why == DAEMON_STOPPED);
         let changed = (before.keys().chain(self.unready.keys()))
-            .filter(|address| before.contains_key(address) != self.unready.contains_key(address));
+            .filter(|address| kind(before.get(address)) != kind(self.unready.get(address)));
         let pods = changed.flat_map(|address| self.pods_at(*address));
         let services: BTreeSet<_> =
             pods.flat_map(|pod| self.selecting(&pod.id.namespace, &pod.labels)).collect();
@@ -489,8 +495,15 @@ impl ClusterState {
         let slices = slices.map(AsRef::as_ref).filter(|slice| slice.proxied || !is_proxied);
         // Kubernetes overwrites the Endpoints object of a Service that has a selector.
         let slices = slices.filter(|slice| !computes || source_of(&slice.id.name).is_none());
-        let pods = selected.into_iter().flatten();
-        let pods = pods.map(|pod| (pod, pod.is_ready() && self.probe_failure(pod).is_none()));
+        let pods: Vec<_> = selected.into_iter().flatten().collect();
+        let passes = |pod: &PodView| pod.is_ready() && self.probe_failure(pod).is_none();
+        let has_ready = pods.iter().any(|pod| {
+            passes(pod) && !pod.is_terminating() && !pod.is_finished() && !pod.addresses.is_empty()
+        });
+        let is_last_resort = |pod: &PodView| {
+            !has_ready && pod.is_ready() && self.probe_failure(pod) == Some(DAEMON_STOPPED)
+        };
+        let pods = pods.into_iter().map(|pod| (pod, passes(pod) || is_last_resort(pod)));
         endpoints::gather(service, families, pods, slices)
     }
 

@@ -129,6 +129,15 @@ impl PodMap {
         self.pods.range((node, u64::MIN)..=(node, u64::MAX)).map(|(_, entry)| entry)
     }
 
+    /// Gives `node` the pods that it has in `earlier`, except those whose addresses another node's
+    /// pod has taken since.
+    pub fn restore_node(&mut self, node: NodeId, earlier: &Self) {
+        let is_free = |address: &IpAddr| self.by_address(*address).is_none_or(|it| it.node == node);
+        let pods = earlier.of_node(node).filter(|entry| entry.pod.addresses.iter().all(is_free));
+        let pods: Vec<_> = pods.map(|entry| PodEntry::clone(entry)).collect();
+        self.set_node(node, &pods);
+    }
+
     /// Replaces all pods of `node`. Returns whether anything changed.
     pub(crate) fn set_node(&mut self, node: NodeId, pods: &[PodEntry]) -> bool {
         let former: Vec<_> = self.of_node(node).cloned().collect();
@@ -245,6 +254,16 @@ mod tests {
         assert_eq!(map.by_address(address).unwrap().pod.name, "b");
         map.set_node(node, &[]);
         assert!(map.by_address(address).is_none());
+    }
+
+    #[test]
+    fn restored_pods_do_not_displace_those_of_other_nodes() {
+        let (one, two) = (NodeId([1; 16]), NodeId([2; 16]));
+        let (mut earlier, mut map) = (PodMap::default(), PodMap::default());
+        earlier.set_node(one, &[entry(1, 1, "kept", "10.1.0.1"), entry(1, 2, "old", "10.1.0.2")]);
+        map.set_node(two, &[entry(2, 1, "new", "10.1.0.2")]);
+        map.restore_node(one, &earlier);
+        assert_eq!(names(&map), ["kept", "new"]);
     }
 
     #[test]

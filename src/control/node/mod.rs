@@ -27,6 +27,7 @@ pub use self::lease::HeldLease;
 use self::lease::{OwnLease, gateway_v4, gateway_v6};
 pub(crate) use self::paths::is_up;
 pub(super) use self::paths::path_status;
+pub(super) use self::restart_grace::GRACE_PERIOD;
 use self::restart_grace::RestartGrace;
 use super::context::Context;
 use crate::api::LeasePhase;

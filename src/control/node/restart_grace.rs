@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use vswitch::tables::Awaited;
 
 /// Length of the grace period.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
+pub(in crate::control) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The state of the grace period.
 #[derive(Debug)]

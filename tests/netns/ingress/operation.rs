@@ -105,6 +105,26 @@ fn changes_and_upgrades_lose_no_request() {
 }
 
 #[test]
+fn requests_wait_while_the_backends_daemon_restarts() {
+    let mut site = Site::start("ing-remote");
+    site.backend("web");
+    site.route("a", "web", &[]);
+    site.expect("a.test", "/", 200);
+    site.lab.stop("n2").unwrap();
+    let route = || site.ask(&["ingress", "list"])["routes"][0].clone();
+    let admin = site.lab.admin("n1").unwrap();
+    eventually("n1 sees n2 leave", || admin.status().unwrap().nodes_alive == 1);
+    // The proxy polls the daemon, so a new route shows that it has seen the departure too.
+    site.route("b", "web", &[]);
+    eventually("the proxy has caught up", || {
+        site.ask(&["ingress", "list"])["routes"][1].is_object()
+    });
+    assert!(route()["endpoints"][0].is_string(), "{}", route());
+    site.lab.start("n2").unwrap();
+    site.expect("a.test", "/", 200);
+}
+
+#[test]
 fn proxy_follows_its_node_to_a_new_subnet() {
     let mut site = Site::start("ing-subnet");
     site.backend("web");

@@ -61,6 +61,39 @@ fn a_service_connection_survives_a_killed_daemon() {
 }
 
 #[test]
+fn a_stopped_daemons_pod_gets_new_connections_only_as_a_last_resort() {
+    require_labs();
+    let mut lab = TestLab::up(config("last-resort", 3));
+    fs::write(lab.manifests().join("web.yaml"), SERVICE).unwrap();
+    let servers = ["n2", "n3"].map(|node| {
+        let server = lab.add_pod_as(node, "default", [("app".into(), "web".into())].into());
+        server.inspect(|server| serve(&lab, server, 80)).unwrap()
+    });
+    let (client, service) = (pod(&lab, "n1-p1").namespace, SocketAddr::from(([10, 96, 0, 80], 80)));
+    let admin = lab.admin("n1").unwrap();
+    for server in &servers {
+        eventually("the pod answers", || {
+            tcp(&client, service).is_ok_and(|it| it.server == *server)
+        });
+    }
+
+    lab.stop("n3").unwrap();
+    eventually("n1 sees n3 leave", || admin.status().unwrap().nodes_alive == 2);
+    assert!((0..20).all(|_| tcp(&client, service).unwrap().server == servers[0]));
+    let is_listed = |name: &String| admin.map_pods().unwrap().iter().any(|pod| pod.name == *name);
+    eventually("n1 forgets n3's pod", || !is_listed(&servers[1]));
+
+    lab.stop("n2").unwrap();
+    eventually("n1 sees n2 leave", || admin.status().unwrap().nodes_alive == 1);
+    let request = thread::spawn(move || {
+        Connection::open_within(&client, service, Duration::from_secs(60)).map(|open| open.first)
+    });
+    lab.start("n2").unwrap();
+    assert_eq!(request.join().unwrap().unwrap().server, servers[0]);
+    lab.finish();
+}
+
+#[test]
 fn connections_to_a_node_survive_the_absence_of_either_daemon() {
     require_labs();
     require_programs(&[NFT]);

@@ -1,0 +1,84 @@
+//! The pods of nodes whose daemon has just stopped.
+//!
+//! Gossip drops a node's pods as soon as it leaves. Most such nodes are only restarting, and their
+//! pods keep running, so the pods stay known for a few seconds. Otherwise every restart would empty
+//! the Services and DNS names that have no pod elsewhere.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use overlay::node_id::NodeId;
+use overlay::pods::PodMap;
+use overlay::subnet::{MemberState, SubnetMap};
+
+use super::node::GRACE_PERIOD;
+
+/// Adds the pods of the nodes that left within [`GRACE_PERIOD`] to gossip's pod map.
+#[derive(Debug, Default)]
+pub(super) struct Departures {
+    /// The latest map from gossip.
+    live: Arc<PodMap>,
+    departed: BTreeMap<NodeId, Departed>,
+}
+
+#[derive(Debug)]
+struct Departed {
+    /// The last map from before the node left.
+    pods: Arc<PodMap>,
+    until: Instant,
+}
+
+impl Departures {
+    /// Records the nodes that left between two node maps. Call this before their pods disappear.
+    pub(super) fn set_nodes(&mut self, before: &SubnetMap, after: &SubnetMap, now: Instant) {
+        let was_active = |id| before.members.get(id).is_some_and(|it| it.state.is_active());
+        for (id, member) in &after.members {
+            if member.state == MemberState::Left && was_active(id) {
+                let pods = Arc::clone(&self.live);
+                self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });
+            }
+        }
+    }
+
+    /// Replaces gossip's map. A node that advertises pods again has returned.
+    pub(super) fn set_pods(&mut self, live: Arc<PodMap>, nodes: &SubnetMap) {
+        self.departed.retain(|id, _| {
+            let is_active = nodes.members.get(id).is_some_and(|it| it.state.is_active());
+            !is_active || live.of_node(*id).next().is_none()
+        });
+        self.live = live;
+    }
+
+    /// Forgets the nodes whose grace period has ended. Returns whether there were any.
+    pub(super) fn expire(&mut self, now: Instant) -> bool {
+        let before = self.departed.len();
+        self.departed.retain(|_, departed| now < departed.until);
+        self.departed.len() < before
+    }
+
+    /// Returns the pods of the live and the departed nodes.
+    pub(super) fn pods(&self) -> Arc<PodMap> {
+        let mut pods = Arc::clone(&self.live);
+        for (id, departed) in &self.departed {
+            Arc::make_mut(&mut pods).restore_node(*id, &departed.pods);
+        }
+        pods
+    }
+
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.departed.contains_key(&node)
+    }
+
+    /// Returns the addresses of the departed nodes' pods, unless another node's pod has them now.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let pods = self.departed.iter().flat_map(|(id, departed)| departed.pods.of_node(*id));
+        pods.flat_map(|entry| {
+            let is_its = |address: &IpAddr| {
+                self.live.by_address(*address).is_none_or(|other| other.node == entry.node)
+            };
+            entry.pod.addresses.iter().copied().filter(is_its)
+        })
+    }
+}
