@@ -125,7 +125,8 @@ codes! {
     AddressTranslated = "address-translated", Error:
         "A node's gossip arrives from a different address than it advertises: there is NAT \
          between the nodes, or it selected the wrong interface." =>
-        "Set `address` under [underlay] on that node.";
+        "On that node, set `address` under [advertise] if it is behind NAT, and otherwise under \
+         [underlay].";
     Stranger = "stranger", Warn:
         "A sender's gossip is plaintext or cannot be authenticated with this node's keys." =>
         "If it is a node of this cluster, give it the keys that `weft key list` shows on the \

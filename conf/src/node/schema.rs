@@ -890,8 +890,8 @@ const METRICS: Section = Section {
         name: "listen",
         kind: Kind::Text { form: "address:port, or \"off\"", check: parses::<MetricsListen> },
         default: Default::Fixed,
-        doc: "TCP address for `/metrics` (Prometheus) and `/healthz`. Both are read-only and \
-              unauthenticated.",
+        doc: "TCP address for `/metrics` (Prometheus), `/healthz` and `/readyz`. They are \
+              read-only and unauthenticated.",
     }],
 };
 
