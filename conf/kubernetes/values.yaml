@@ -5,7 +5,8 @@ image:
   # Default: the chart's appVersion.
   tag: ""
   pullPolicy: Never
-# For a private registry: [{name: SECRET}], with the Secret in kube-system.
+# For a private registry: [{name: SECRET}], with the Secret in kube-system and, for the Ingress
+# controller, in weft-ingress.
 imagePullSecrets: []
 
 # Use the address ranges and the kubelet kubeconfig path of k3s as defaults.
@@ -34,8 +35,10 @@ admissionPolicy: true
 # The Ingress controller: docs/ingress.md
 ingress:
   enabled: false
-  # Run on ports 80 and 443 of every node instead of behind a LoadBalancer Service.
+  # Run on ports 80 and 443 of every node without taints, instead of behind a LoadBalancer Service.
   hostPorts: false
+  # The taints that the proxy tolerates, as in a Pod.
+  tolerations: []
   replicas: 2
   # Default: any address from loadBalancerPool.
   loadBalancerIP: ""
@@ -43,7 +46,7 @@ ingress:
   defaultClass: false
   # What to do with Ingresses for ingress-nginx: "off", "serve" or "own".
   nginx: "off"
-  # Further flags of `weft ingress serve`.
+  # Further flags of `weft ingress serve`. They override the chart's own.
   extraArgs: []
 
 # Additional settings for weft.toml, as TOML text by table name:

@@ -135,13 +135,16 @@ fn invalid_values_are_rejected() {
 
 #[test]
 fn ingress_runs_behind_a_load_balancer_or_on_host_ports() {
+    const TOLERATION: &str = "ingress.tolerations[0].operator=Exists";
     for (values, kind, port) in [
         ("ingress.replicas=3", "Deployment", None),
         ("ingress.hostPorts=true", "DaemonSet", Some(80)),
     ] {
-        let mut objects = render(&["ingress.enabled=true", "image.tag=7", values]);
+        let mut objects = render(&["ingress.enabled=true", "image.tag=7", TOLERATION, values]);
         objects.retain(|object| object["metadata"]["name"] == "weft-ingress");
-        let container = &object(&objects, kind)["spec"]["template"]["spec"]["containers"][0];
+        let pod = &object(&objects, kind)["spec"]["template"]["spec"];
+        assert_eq!(pod["tolerations"][0]["operator"], "Exists");
+        let container = &pod["containers"][0];
         assert_eq!(container["image"], "localhost/weft:7");
         assert_eq!(container["ports"][0]["hostPort"].as_u64(), port);
         assert_eq!(object(&objects, "Service")["spec"]["type"] == "LoadBalancer", port.is_none());

@@ -23,6 +23,7 @@
     {{- $_ = set $container "imagePullPolicy" $.Values.image.pullPolicy }}
     {{- $_ = set $container "args" (concat $container.args $args) }}
     {{- $_ = set $spec.template.spec "imagePullSecrets" $.Values.imagePullSecrets }}
+    {{- $_ = set $spec.template.spec "tolerations" $ingress.tolerations }}
     {{- $_ = set $spec "replicas" $ingress.replicas }}
     {{- if $ingress.hostPorts }}
       {{- $_ = set $object "kind" "DaemonSet" }}

@@ -64,6 +64,8 @@ impl RouteArgs {
 /// Without --kubernetes, SIGHUP switches to the currently installed binary and loses no request.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").required(true).multiple(true))]
+// A deployment may append a flag to those of the shipped manifest.
+#[command(args_override_self = true)]
 #[command(after_help = "\
 Examples:
   sudo weft ingress serve --attach            ports 80 and 443 of a node without Kubernetes

@@ -35,6 +35,8 @@ impl Site {
             "ingress",
             "serve",
             "--attach",
+            // The later of two values counts.
+            "--threads=1",
             "--threads=2",
             "--drain-timeout=5",
             "--config",
