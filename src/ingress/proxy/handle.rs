@@ -161,12 +161,13 @@ impl<'a> Handler<'a> {
         let Request { head, peer, random_id, arrived_at, .. } = self.request;
         let head = storage.insert(accel::request(head, first)?);
         self.request = Request::new(head, peer, random_id, arrived_at)?;
+        self.request.is_redirected = true;
         (self.matched, self.granted, self.now) = (Matched::default(), None, Instant::now());
         let (mut last, download) = self.forward(table, Upload::default()).await?;
         if accel::is_asked(&last, &self.matched) {
             return Err(Reply::new(StatusCode::BAD_GATEWAY, "a second X-Accel-Redirect"));
         }
-        accel::keep_headers(first, &mut last);
+        accel::keep_headers(&first.fields, &mut last.fields);
         Ok((last, download))
     }
 

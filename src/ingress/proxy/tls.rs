@@ -284,7 +284,8 @@ impl ServerCertVerifier for BackendCheck {
             Verification::Trust(trust, depth) => (&*trust.0, *depth),
         };
         let invalid = |why: String| Error::General(format!("invalid backend certificate: {why}"));
-        trust.verify((leaf, intermediates), Usage::Server, depth, now).map_err(invalid)?;
+        let verified = trust.verify((leaf, intermediates), Usage::Server, depth, now);
+        verified.map_err(|why| invalid(why.to_string()))?;
         let name = name.to_str().to_ascii_lowercase();
         if !Certificate::parse(leaf).map_err(invalid)?.names().cover(&name) {
             return Err(invalid(format!("it is not for {name}")));

@@ -3,13 +3,18 @@
 use http::{Method, StatusCode};
 
 use super::decide::Matched;
+use super::path::escape_target;
 use super::reply::Reply;
+use crate::ingress::message::fields::Fields;
 use crate::ingress::message::head::{RequestHead, ResponseHead};
 
 pub(crate) const HEADER: &str = "x-accel-redirect";
 
 /// The headers of the first response that replace those of the final one.
-const KEPT: [&str; 4] = ["Content-Type", "Content-Disposition", "Cache-Control", "Expires"];
+const REPLACED: [&str; 2] = ["Content-Disposition", "Expires"];
+
+/// Those that are added to it.
+const ADDED: [&str; 2] = ["Cache-Control", "Set-Cookie"];
 
 pub(crate) fn is_asked(response: &ResponseHead, matched: &Matched<'_>) -> bool {
     matched.route.is_some_and(|route| route.policy.class.is_nginx)
@@ -27,7 +32,7 @@ pub(crate) fn request(
     let target = target
         .ok_or_else(|| Reply::new(StatusCode::BAD_GATEWAY, "X-Accel-Redirect has no path"))?;
     let mut head = original.clone();
-    head.target = target.replace(' ', "%20").replace('\t', "%09");
+    head.target = escape_target(target).into_owned();
     if head.method != Method::HEAD {
         head.method = Method::GET;
     }
@@ -38,10 +43,35 @@ pub(crate) fn request(
 }
 
 /// Copies what the response that has redirected says about the final one.
-pub(crate) fn keep_headers(first: &ResponseHead, last: &mut ResponseHead) {
-    for name in KEPT.into_iter().filter(|name| first.fields.contains(name)) {
-        last.fields.remove(name);
-        first.fields.get_all(name).for_each(|value| last.fields.append(name, value));
+pub(crate) fn keep_headers(first: &Fields, last: &mut Fields) {
+    // Frameworks label even an empty response as HTML, which a file must not inherit.
+    let lacks_type = !last.contains("Content-Type");
+    for name in REPLACED.into_iter().filter(|name| first.contains(name)) {
+        last.remove(name);
     }
-    first.fields.get_all("set-cookie").for_each(|value| last.fields.append("Set-Cookie", value));
+    for name in REPLACED.into_iter().chain(ADDED).chain(lacks_type.then_some("Content-Type")) {
+        first.get_all(name).for_each(|value| last.append(name, value));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_keeps_its_media_type() {
+        let fields = |media_type: &str, cache: &str| {
+            let mut fields = Fields::default();
+            fields.append("Content-Type", media_type);
+            fields.append("Cache-Control", cache);
+            fields
+        };
+        let (first, mut last) = (fields("text/html", "private"), fields("image/png", "max-age=1"));
+        keep_headers(&first, &mut last);
+        assert_eq!(Vec::from_iter(last.get_all("content-type")), [b"image/png"]);
+        assert_eq!(last.get_all("cache-control").count(), 2);
+        last.remove("content-type");
+        keep_headers(&first, &mut last);
+        assert_eq!(last.text("content-type"), Some("text/html"));
+    }
 }

@@ -13,7 +13,7 @@ use super::pattern::Pattern;
 use super::reply::Reply;
 use super::request::{ClientCertificate, Peer, Request};
 use super::template::Template;
-use super::trust::{Trust, Usage};
+use super::trust::{Invalid, Trust, Usage};
 
 /// An `allow` or `deny` directive.
 #[derive(Debug, Clone, Copy)]
@@ -58,7 +58,7 @@ pub(crate) enum Demand {
     Required,
     /// A client may have none, but not an invalid one.
     Optional,
-    /// The backend decides.
+    /// The same, but the backend decides about an unknown issuer.
     Any,
 }
 
@@ -78,9 +78,8 @@ impl ClientAuth {
         request.certificate = self.verify(trust, request.peer, now);
         let problem = match (self.demand, request.certificate.as_ref().map(|found| &found.result)) {
             (Demand::Required, None) => Some("a client certificate is required".to_owned()),
-            (Demand::Required | Demand::Optional, Some(Err(why))) => {
-                Some(format!("invalid client certificate: {why}"))
-            }
+            (Demand::Off, _) | (Demand::Any, Some(Err(Invalid::UnknownIssuer))) => None,
+            (_, Some(Err(why))) => Some(format!("invalid client certificate: {why}")),
             _ => None,
         };
         if let Some(problem) = problem {

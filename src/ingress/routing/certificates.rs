@@ -100,6 +100,11 @@ impl Certificate {
     }
 }
 
+/// Returns a form of a name that ignores string types, case and extra spaces (RFC 5280 §7.1).
+pub(super) fn comparable_name(name: &Name) -> String {
+    Vec::from_iter(distinguished_name(name).to_lowercase().split_whitespace()).join(" ")
+}
+
 /// Writes a name as nginx does (RFC 2253), since applications compare the text.
 fn distinguished_name(name: &Name) -> String {
     let reversed = |mut parts: Vec<String>, separator| {
@@ -172,6 +177,7 @@ impl Names {
 pub(crate) struct Identity {
     pub(crate) key: Arc<CertifiedKey>,
     pub(crate) names: Names,
+    /// When the first certificate of the chain that is not a root expires.
     pub(crate) expires_at: Timestamp,
 }
 
@@ -188,7 +194,11 @@ impl Identity {
         if key.public_key().is_some_and(|public| public != leaf.public_key()) {
             return Err("tls.key does not belong to the first certificate in tls.crt".into());
         }
-        let expires_at = leaf.signed().validity().not_after.to_system_time();
+        let end = |it: &Certificate| it.signed().validity().not_after.to_system_time();
+        // Clients ignore a root, and report what they cannot parse themselves.
+        let others = chain[1..].iter().flat_map(|der| Certificate::parse(der));
+        let intermediates = others.filter(|it| it.signed().issuer() != it.signed().subject());
+        let expires_at = intermediates.map(|it| end(&it)).fold(end(&leaf), Ord::min);
         let expires_at = Timestamp::try_from(expires_at).unwrap_or(Timestamp::MAX);
         Ok(Self { key: Arc::new(CertifiedKey::new(chain, key)), names: leaf.names(), expires_at })
     }

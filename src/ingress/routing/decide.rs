@@ -255,6 +255,8 @@ fn enter<'t>(
     matched.set_route(route, request);
     if let Some(fault) = &route.fault {
         return Err(Reply::unavailable(fault.to_string()));
+    } else if is_hidden(request, matched) {
+        return Err(internal_only());
     } else if route.wants_slash(key) {
         let location = with_query(&format!("{}/", request.path), request.query.as_deref());
         let reason = "the route's path ends with a slash";
@@ -288,6 +290,15 @@ fn enter<'t>(
     Ok((!reroutes).then_some(route))
 }
 
+/// Whether a client asks directly for a path that is marked `internal`.
+fn is_hidden(request: &Request<'_>, matched: &Matched<'_>) -> bool {
+    !request.is_redirected && matched.edits().any(|edits| edits.is_internal)
+}
+
+fn internal_only() -> Reply {
+    Reply::new(StatusCode::NOT_FOUND, "the path is internal")
+}
+
 /// Applies a `location` block, which has no backend. Returns only if it rewrites the path.
 fn enter_location<'t>(
     block: &'t Block,
@@ -298,6 +309,8 @@ fn enter_location<'t>(
     matched.location = Some(block);
     if let Some(fault) = &block.fault {
         return Err(Reply::unavailable(fault.to_string()));
+    } else if is_hidden(request, matched) {
+        return Err(internal_only());
     }
     let nested = snippet::find_location(block.locations.iter(), (key, Rival::Prefix(0)), request)?;
     if let Some(nested) = nested {
@@ -324,17 +337,19 @@ fn redirect_or_rewrite(route: &Route, request: &mut Request<'_>) -> Result<bool,
     let Some(rewrite) = route.policy.rewrite.as_ref().filter(|_| route.rewrites) else {
         return Ok(false);
     };
-    let matched_len = if let Matcher::Pattern(_, pattern) = &route.matcher {
+    let uri;
+    let rest = if let Matcher::Pattern(_, pattern) = &route.matcher {
         // A snippet may have changed the path or the groups.
         if !snippet::matches_path(pattern, request)? {
             return Ok(false);
         }
-        request.groups.numbered[0].len()
+        uri = super::path::uri(&request.path);
+        let matched = request.groups.numbered[0].as_str();
+        request.path.strip_prefix(matched).or_else(|| uri.strip_prefix(matched))
     } else {
-        route.matcher.text().len()
+        request.path.get(route.matcher.text().len()..)
     };
-    let mut target = rewrite.target.expand(request);
-    let rest = request.path.get(matched_len..).unwrap_or_default();
+    let (mut target, rest) = (rewrite.target.expand(request), rest.unwrap_or_default());
     if rewrite.is_prefix && !rest.is_empty() {
         target = format!("{}/{}", target.trim_end_matches('/'), rest.trim_start_matches('/'));
     }

@@ -91,10 +91,17 @@ pub(crate) fn decode(path: &str) -> Cow<'_, str> {
         rest = if byte.is_some() { &after[2..] } else { after };
     }
     // Bytes that are not UTF-8 match no text, and must not hide the rest of the path.
-    let pieces = decoded
-        .utf8_chunks()
-        .map(|chunk| format!("{}{}", chunk.valid(), percent_encode(chunk.invalid(), CONTROLS)));
-    pieces.collect::<String>().into()
+    escape_invalid_utf8(&decoded).into()
+}
+
+/// Converts bytes to text, with an escape for each byte that is not UTF-8.
+pub(super) fn escape_invalid_utf8(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(percent_encode(chunk.invalid(), CONTROLS));
+    }
+    text
 }
 
 /// Returns the value of nginx's `$uri` for a normalized path.

@@ -3,6 +3,7 @@
 use fancy_regex::{BytesMode, Regex, RegexBuilder};
 use http::StatusCode;
 
+use super::path::escape_invalid_utf8;
 use super::reply::Reply;
 
 /// Maximum memory of one compiled pattern, and of its cache per thread, in bytes.
@@ -11,6 +12,10 @@ const SIZE_MAX: usize = 256 << 10;
 /// Maximum number of backtracking steps. Only look-around and back-references need any: other
 /// patterns run in linear time.
 const STEPS_MAX: usize = 100_000;
+
+/// Escapes that the `regex` crate reads differently, each with a form that also works in a class.
+const SYNONYMS: [(&str, &str); 4] =
+    [(r"\<", r"\x3C"), (r"\>", r"\x3E"), (r"\h", r"[\x20\t]"), (r"\H", r"[^\x20\t]")];
 
 #[derive(Debug)]
 pub(crate) struct Pattern(Regex);
@@ -46,7 +51,8 @@ impl Pattern {
         let mut groups = Groups::default();
         for (number, name) in self.0.capture_names().enumerate() {
             let group = captures.get(number).map_or(&[][..], |group| group.as_bytes());
-            let group = String::from_utf8_lossy(group).into_owned();
+            // A group may end inside a character.
+            let group = escape_invalid_utf8(group);
             groups.named.extend(name.map(|name| (name.to_ascii_lowercase(), group.clone())));
             groups.numbered.push(group);
         }
@@ -54,8 +60,9 @@ impl Pattern {
     }
 }
 
-/// Escapes what is literal in PCRE, but an operator or an error in the `regex` crate: `\Q...\E`, and
-/// in a class `[`, `&`, `~` and a hyphen beside an escape such as `\w`.
+/// Escapes what is literal in PCRE, but an operator or an error in the `regex` crate: `\Q...\E`, `\<`,
+/// `\>`, and in a class `[`, `&`, `~` and a hyphen beside an escape such as `\w`. Also spells out
+/// `\h`, which would be a hexadecimal digit.
 fn escape_literals(mut text: &str) -> String {
     let is_set = |text: &str| {
         ["\\w", "\\W", "\\d", "\\D", "\\s", "\\S"].iter().any(|set| text.starts_with(set))
@@ -67,6 +74,11 @@ fn escape_literals(mut text: &str) -> String {
             let (quoted, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
             output += &fancy_regex::escape(quoted);
             (previous, text) = ("", after);
+            continue;
+        }
+        if let Some((escape, same)) = SYNONYMS.iter().find(|(escape, _)| text.starts_with(escape)) {
+            output += same;
+            (previous, text) = text.split_at(escape.len());
             continue;
         }
         let mut len = first.len_utf8();
@@ -113,6 +125,8 @@ mod tests {
             (r"^[]a&&b~~]+$", "]a&~", "c"),
             (r"^[^][:digit:]-]+$", "a:[", "1"),
             (r"^\Qa.[\E+$", "a.[[", "ab["),
+            (r"^\<a[\>]$", "<a>", "a>"),
+            (r"^\h[\hx]\H$", " \ta", "afa"),
             (r"^\[a\\Q$", r"[a\Q", "a"),
         ] {
             let compiled = Pattern::new(pattern, false).unwrap();

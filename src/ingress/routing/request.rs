@@ -15,7 +15,7 @@ use super::certificates::Certificate;
 use super::path;
 use super::pattern::Groups;
 use super::reply::Reply;
-use super::trust::Trust;
+use super::trust::{Invalid, Trust};
 use crate::ingress::message::fields::Fields;
 use crate::ingress::message::head::RequestHead;
 
@@ -52,7 +52,7 @@ impl Peer {
 #[derive(Debug)]
 pub(crate) struct ClientCertificate {
     pub(super) parsed: Certificate,
-    pub(super) result: Result<(), String>,
+    pub(super) result: Result<(), Invalid>,
     /// The authorities and the depth that the result holds for.
     pub(super) checked_against: (Arc<Trust>, usize),
 }
@@ -98,6 +98,8 @@ pub(crate) struct Request<'a> {
     pub(crate) path: Cow<'a, str>,
     pub(crate) query: Option<Cow<'a, str>>,
     pub(crate) is_rewritten: bool,
+    /// Whether a backend has asked for it with `X-Accel-Redirect`.
+    pub(crate) is_redirected: bool,
     pub(crate) place: Place<'a>,
     pub(crate) certificate: Option<Rc<ClientCertificate>>,
     /// The groups of the latest match, and the variables that snippets have set.
@@ -140,6 +142,7 @@ impl<'a> Request<'a> {
             path,
             query: query.map(Cow::Borrowed),
             is_rewritten: false,
+            is_redirected: false,
             place: Place::default(),
             certificate: None,
             groups: Groups::default(),

@@ -6,7 +6,7 @@ use http::StatusCode;
 
 use super::access::Rule;
 use super::path;
-use super::pattern::Pattern;
+use super::pattern::{Groups, Pattern};
 use super::reply::Reply;
 use super::request::{Request, split_query, with_query};
 use super::template::Template;
@@ -94,6 +94,8 @@ pub(crate) struct Edits {
     pub(crate) default_type: Option<String>,
     /// Whether `X-Accel-Redirect` is an ordinary header.
     pub(crate) ignores_internal_redirects: bool,
+    /// Whether only `X-Accel-Redirect` may lead here.
+    pub(crate) is_internal: bool,
 }
 
 #[derive(Debug, Default)]
@@ -203,12 +205,16 @@ fn reply(status: StatusCode, text: Option<&Template>, request: &Request<'_>) -> 
 }
 
 /// Matches a pattern against the decoded path, and captures its groups. They keep escapes such as
-/// `%24` if the pattern also matches the path with those.
+/// `%24` if the pattern divides the path with those in the same way.
 pub(super) fn matches_path(pattern: &Pattern, request: &mut Request<'_>) -> Result<bool, Reply> {
     let uri = path::uri(&request.path);
     let Some(groups) = pattern.groups(&uri)? else { return Ok(false) };
     let escaped = if uri == request.path { None } else { pattern.groups(&request.path)? };
-    request.capture(escaped.unwrap_or(groups));
+    let is_same = |escaped: &Groups| {
+        let decoded = escaped.numbered.iter().map(|group| path::uri(group));
+        decoded.eq(groups.numbered.iter().map(String::as_str))
+    };
+    request.capture(escaped.filter(is_same).unwrap_or(groups));
     Ok(true)
 }
 

@@ -327,12 +327,21 @@ impl Table {
         )
     }
 
-    /// Returns a warning for each certificate that has expired.
+    /// Returns a warning for each certificate, authority and revocation list that has expired.
     pub(crate) fn expired(&self, now: Timestamp) -> Vec<String> {
         let expired = self.expiries().filter(|(_, at)| *at < now);
         let mut warnings: Vec<_> = expired
             .map(|(host, at)| format!("the certificate for {host} expired at {at}"))
             .collect();
+        for (name, host) in &self.hosts {
+            let Site::Server(server) = &host.site else { continue };
+            let auth = server.settings.as_ref().and_then(|settings| settings.client_auth.as_ref());
+            if let Some((at_s, what)) = auth.and_then(|(_, trust)| trust.as_ref().ok()?.expiry())
+                && i64::try_from(at_s).is_ok_and(|at_s| at_s < now.as_second())
+            {
+                warnings.push(format!("{what} for the clients of {name} has expired"));
+            }
+        }
         warnings.sort();
         warnings
     }

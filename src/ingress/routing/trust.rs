@@ -4,6 +4,9 @@
 //! those of version 1 and those marked as an authority, and private deployments have many of them.
 //! Such a certificate is accepted if one of the configured authorities has signed it directly.
 
+use std::cell::Cell;
+use std::collections::{HashMap, HashSet};
+
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{
@@ -15,10 +18,9 @@ use x509_cert::crl::TbsCertList;
 use x509_cert::der::asn1::{AnyRef, ObjectIdentifier};
 use x509_cert::der::oid::db::rfc5280;
 use x509_cert::der::{Decode as _, Encode as _, SliceReader, Tag};
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage};
-use x509_cert::name::Name;
+use x509_cert::ext::pkix::{self, BasicConstraints, ExtendedKeyUsage};
 
-use super::certificates::{Certificate, certificates, seconds};
+use super::certificates::{Certificate, certificates, comparable_name, seconds};
 
 /// Maximum length of a chain among the configured authorities.
 const HEIGHT_MAX: usize = 8;
@@ -38,6 +40,27 @@ pub(crate) enum Usage {
     Server,
 }
 
+/// Why a certificate is not accepted, in the words of OpenSSL, which backends may compare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Invalid {
+    #[error("unable to verify the first certificate")]
+    UnknownIssuer,
+    #[error("certificate has expired or is not yet valid")]
+    Expired,
+    #[error("certificate revoked")]
+    Revoked,
+    #[error("unable to get certificate CRL")]
+    NoList,
+    #[error("CRL has expired")]
+    ListExpired,
+    #[error("certificate chain too long")]
+    TooDeep,
+    #[error("unsupported certificate purpose")]
+    Purpose,
+    #[error("invalid certificate")]
+    Malformed,
+}
+
 /// The certificate authorities that a peer's certificate must come from.
 #[derive(Debug, Default)]
 pub(crate) struct Trust {
@@ -46,8 +69,8 @@ pub(crate) struct Trust {
     authorities: Vec<Authority>,
     /// The configured certificates that may not sign others. Each is trusted as itself.
     pinned: Vec<Certificate>,
-    /// The issuers and serial numbers of revoked certificates.
-    revoked: Vec<(Name, Vec<u8>)>,
+    /// The serial numbers in the revocation lists, by the [`comparable_name`] of their issuer.
+    revoked: HashMap<String, HashSet<Vec<u8>>>,
     /// When the first revocation list expires, in seconds since 1970.
     lists_expire_s: Option<u64>,
 }
@@ -77,9 +100,8 @@ impl Trust {
             let list =
                 der.ok().and_then(|der| revocation_list(&der).ok()).ok_or("ca.crl is invalid")?;
             let serials = list.revoked_certificates.iter().flatten();
-            trust.revoked.extend(
-                serials.map(|entry| (list.issuer.clone(), entry.serial_number.as_bytes().to_vec())),
-            );
+            let revoked = trust.revoked.entry(comparable_name(&list.issuer)).or_default();
+            revoked.extend(serials.map(|entry| entry.serial_number.as_bytes().to_vec()));
             let expires_s = list.next_update.map_or(u64::MAX, seconds);
             trust.lists_expire_s = Some(expires_s.min(trust.lists_expire_s.unwrap_or(u64::MAX)));
         }
@@ -115,87 +137,156 @@ impl Trust {
         usage: Usage,
         depth: usize,
         now: UnixTime,
-    ) -> Result<(), String> {
-        let parsed = Certificate::parse(leaf)?;
+    ) -> Result<(), Invalid> {
+        let parsed = Certificate::parse(leaf).map_err(|_| Invalid::Malformed)?;
         if self.lists_expire_s.is_some_and(|expiry| expiry < now.as_secs()) {
-            return Err("the revocation list has expired".into());
-        } else if self.is_revoked(&parsed) {
-            return Err("certificate revoked".into());
+            return Err(Invalid::ListExpired);
         } else if !parsed.is_current(now) {
-            return Err("certificate has expired or is not yet valid".into());
+            return Err(Invalid::Expired);
+        } else if !allows(&parsed, usage, Role::Leaf) {
+            return Err(Invalid::Purpose);
         }
+        // webpki takes only its own errors, so the reason for rejecting a path is kept aside.
+        let rejection = Cell::new(Invalid::UnknownIssuer);
+        let accepts =
+            |checked: Result<(), Invalid>| checked.map_err(|it| rejection.set(it)).is_ok();
         let check_path = |path: &VerifiedPath<'_>| {
-            let is_revoked = |der: CertificateDer<'_>| {
-                Certificate::parse(&der).map_or(true, |parsed| self.is_revoked(&parsed))
-            };
-            let room = depth.checked_sub(path.intermediate_certificates().count());
-            let room = room.ok_or(webpki::Error::MaximumPathDepthExceeded)?;
-            let mut same = (0..self.anchors.len()).filter(|ix| self.anchors[*ix] == *path.anchor());
-            if path.intermediate_certificates().any(|found| is_revoked(found.der())) {
-                Err(webpki::Error::CertRevoked)
-            } else if same.any(|ix| self.leads_to_root(ix, room, now)) {
-                Ok(())
-            } else {
-                Err(webpki::Error::UnknownIssuer)
-            }
+            let is_accepted = accepts(self.check_path(path, usage, depth, now));
+            if is_accepted { Ok(()) } else { Err(webpki::Error::UnknownIssuer) }
         };
         let algorithms = default_provider().signature_verification_algorithms.all;
         let purpose =
             if usage == Usage::Client { KeyUsage::client_auth() } else { KeyUsage::server_auth() };
-        let verified = EndEntityCert::try_from(leaf).and_then(|leaf| {
-            let (anchors, check_path) = (&self.anchors, Some(&check_path as &_));
-            leaf.verify_for_usage(
-                algorithms,
-                anchors,
-                intermediates,
-                now,
-                purpose,
-                None,
-                check_path,
-            )
-            .map(drop)
+        let has_path = EndEntityCert::try_from(leaf).is_ok_and(|leaf| {
+            let (anchors, check) = (&self.anchors, Some(&check_path as &_));
+            leaf.verify_for_usage(algorithms, anchors, intermediates, now, purpose, None, check)
+                .is_ok()
         });
         let vouches = |(ix, Authority { certificate, .. }): (usize, &Authority)| {
             let has_signed =
                 self.anchors[ix].name_constraints.is_none() && parsed.is_signed_by(certificate);
-            (has_signed || *certificate == parsed) && self.leads_to_root(ix, depth, now)
+            (has_signed || *certificate == parsed)
+                && accepts(self.check_authority(ix, usage, depth, now))
         };
         let is_direct =
             || self.pinned.contains(&parsed) || self.authorities.iter().enumerate().any(vouches);
-        verified.or_else(|error| {
-            if allows(&parsed, usage) && is_direct() { Ok(()) } else { Err(error.to_string()) }
-        })
+        if has_path || (is_understood(&parsed) && is_direct()) {
+            self.check_revocation(&parsed, usage)
+        } else {
+            Err(rejection.get())
+        }
     }
 
-    /// Whether an authority and those above it are valid, with at most `room` of them below the top.
-    fn leads_to_root(&self, ix: usize, room: usize, now: UnixTime) -> bool {
+    /// Returns when all certificates become invalid, in seconds since 1970, and what expires then.
+    pub(crate) fn expiry(&self) -> Option<(u64, &'static str)> {
+        let all = self.authorities.iter().map(|it| &it.certificate).chain(&self.pinned);
+        let last = all.map(|it| seconds(it.signed().validity().not_after)).max();
+        let list = self.lists_expire_s.map(|at| (at, "the revocation list"));
+        last.map(|at| (at, "the certificate authority")).into_iter().chain(list).min()
+    }
+
+    /// Checks what webpki does not, for the authorities of a path.
+    fn check_path(
+        &self,
+        path: &VerifiedPath<'_>,
+        usage: Usage,
+        depth: usize,
+        now: UnixTime,
+    ) -> Result<(), Invalid> {
+        let room = depth.checked_sub(path.intermediate_certificates().count());
+        let room = room.ok_or(Invalid::TooDeep)?;
+        for found in path.intermediate_certificates() {
+            let parsed = Certificate::parse(&found.der()).map_err(|_| Invalid::Malformed)?;
+            if !allows(&parsed, usage, Role::Authority) {
+                return Err(Invalid::Purpose);
+            }
+            self.check_revocation(&parsed, usage)?;
+        }
+        let same = (0..self.anchors.len()).filter(|ix| self.anchors[*ix] == *path.anchor());
+        any_passes(same.map(|ix| self.check_authority(ix, usage, room, now)))
+    }
+
+    /// Checks an authority and those above it, of which at most `room` may be below the top.
+    fn check_authority(
+        &self,
+        ix: usize,
+        usage: Usage,
+        room: usize,
+        now: UnixTime,
+    ) -> Result<(), Invalid> {
         let Authority { certificate, issuers } = &self.authorities[ix];
-        let continues =
-            |issuer: &usize| room > 0 && self.leads_to_root(*issuer, room.min(HEIGHT_MAX) - 1, now);
-        certificate.is_current(now)
-            && !self.is_revoked(certificate)
-            && (issuers.is_empty() || issuers.iter().any(continues))
+        if !certificate.is_current(now) {
+            return Err(Invalid::Expired);
+        } else if !allows(certificate, usage, Role::Authority) {
+            return Err(Invalid::Purpose);
+        }
+        match self.check_revocation(certificate, usage) {
+            // Nothing is known about the issuer of the topmost authority.
+            Ok(()) | Err(Invalid::NoList) if issuers.is_empty() => return Ok(()),
+            checked => checked?,
+        }
+        let room = room.min(HEIGHT_MAX).checked_sub(1).ok_or(Invalid::TooDeep)?;
+        any_passes(issuers.iter().map(|issuer| self.check_authority(*issuer, usage, room, now)))
     }
 
-    fn is_revoked(&self, certificate: &Certificate) -> bool {
-        let issuer = certificate.signed().issuer();
-        self.revoked.iter().any(|(name, serial)| serial == certificate.serial() && name == issuer)
+    /// As in nginx, revocation lists must cover every issuer of a client's chain. Otherwise a list
+    /// that names its issuer wrongly would revoke nothing.
+    fn check_revocation(&self, certificate: &Certificate, usage: Usage) -> Result<(), Invalid> {
+        if self.revoked.is_empty() {
+            return Ok(());
+        }
+        match self.revoked.get(&comparable_name(certificate.signed().issuer())) {
+            Some(serials) if serials.contains(certificate.serial()) => Err(Invalid::Revoked),
+            None if usage == Usage::Client => Err(Invalid::NoList),
+            Some(_) | None => Ok(()),
+        }
     }
 }
 
-/// Whether a certificate's own extensions allow this use.
-fn allows(certificate: &Certificate, usage: Usage) -> bool {
+/// Returns the first success, or else the last failure.
+fn any_passes(results: impl Iterator<Item = Result<(), Invalid>>) -> Result<(), Invalid> {
+    let mut last = Err(Invalid::UnknownIssuer);
+    for result in results {
+        last = result;
+        if last.is_ok() {
+            break;
+        }
+    }
+    last
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Role {
+    Leaf,
+    Authority,
+}
+
+/// Whether a certificate's key usage and extended key usage allow this use, as OpenSSL judges it.
+fn allows(certificate: &Certificate, usage: Usage, role: Role) -> bool {
     let purpose = if usage == Usage::Client {
         rfc5280::ID_KP_CLIENT_AUTH
     } else {
         rfc5280::ID_KP_SERVER_AUTH
     };
-    let purposes = certificate.signed().get_extension::<ExtendedKeyUsage>();
+    let has_operation = |key: pkix::KeyUsage| match role {
+        Role::Authority => key.key_cert_sign(),
+        Role::Leaf => {
+            key.digital_signature()
+                || key.key_agreement()
+                || (usage == Usage::Server && key.key_encipherment())
+        }
+    };
+    let signed = certificate.signed();
+    let purposes = signed.get_extension::<ExtendedKeyUsage>();
+    let operations = signed.get_extension::<pkix::KeyUsage>();
+    purposes.is_ok_and(|found| found.is_none_or(|(_, purposes)| purposes.0.contains(&purpose)))
+        && operations.is_ok_and(|found| found.is_none_or(|(_, key)| has_operation(key)))
+}
+
+/// Whether a certificate has no critical extension that only webpki could check.
+fn is_understood(certificate: &Certificate) -> bool {
     let mut extensions = certificate.signed().extensions().into_iter().flatten();
-    purposes
-        .is_ok_and(|purposes| purposes.is_none_or(|(_, purposes)| purposes.0.contains(&purpose)))
-        && extensions
-            .all(|extension| !extension.critical || UNDERSTOOD.contains(&extension.extn_id))
+    extensions.all(|extension| !extension.critical || UNDERSTOOD.contains(&extension.extn_id))
 }
 
 /// Parses a revocation list. It comes with the authorities, so its signature adds nothing.
@@ -210,6 +301,9 @@ fn revocation_list(der: &[u8]) -> x509_cert::der::Result<TbsCertList<Raw>> {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use base64::Engine as _;
+    use base64::prelude::BASE64_STANDARD;
 
     use super::*;
 
@@ -255,10 +349,15 @@ A0cAMEQCIFLn0HMBT+HNf/bYN+7w5OEr/aonuC0MIaLqxluckzksAiBgmTFUPlIY
 zMGVWFvxnRclcrMgoAlbVt1XC7tMRpJF4g==
 -----END X509 CRL-----";
 
-    fn verify(authority: &str, leaf: &str, age_days: u64) -> Result<(), String> {
+    fn verify(authority: &str, leaf: &str, age_days: u64) -> Result<(), Invalid> {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(ISSUED_S + age_days * 86_400));
         let leaf = CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap();
-        Trust::parse(authority.as_bytes(), None)?.verify((&leaf, &[]), Usage::Client, 1, now)
+        Trust::parse(authority.as_bytes(), None).unwrap().verify(
+            (&leaf, &[]),
+            Usage::Client,
+            1,
+            now,
+        )
     }
 
     #[test]
@@ -273,7 +372,36 @@ zMGVWFvxnRclcrMgoAlbVt1XC7tMRpJF4g==
     fn version_1_list_revokes() {
         let trust = Trust::parse(AUTHORITY.as_bytes(), Some(LIST.as_bytes())).unwrap();
         let client = CertificateDer::from_pem_slice(CLIENT.as_bytes()).unwrap();
-        assert!(trust.is_revoked(&Certificate::parse(&client).unwrap()));
+        let check = |trust: &Trust| {
+            trust.check_revocation(&Certificate::parse(&client).unwrap(), Usage::Client)
+        };
+        assert_eq!(check(&trust), Err(Invalid::Revoked));
+
+        // RFC 5280, section 7.1: the string type and the case of a name do not count.
+        let with_issuer = |name: &[u8; 4]| {
+            let mut der =
+                CertificateRevocationListDer::from_pem_slice(LIST.as_bytes()).unwrap().to_vec();
+            let at = der.windows(4).position(|it| it == b"\x0c\x02CA").unwrap();
+            der[at..at + 4].copy_from_slice(name);
+            let text = BASE64_STANDARD.encode(der);
+            let list = format!("-----BEGIN X509 CRL-----\n{text}\n-----END X509 CRL-----");
+            Trust::parse(AUTHORITY.as_bytes(), Some(list.as_bytes())).unwrap()
+        };
+        assert_eq!(check(&with_issuer(b"\x13\x02ca")), Err(Invalid::Revoked));
+        assert_eq!(check(&with_issuer(b"\x0c\x02CB")), Err(Invalid::NoList));
+    }
+
+    #[test]
+    fn trust_expires_with_its_last_authority_or_its_first_list() {
+        let expiry = |list: Option<&str>| {
+            let trust = Trust::parse(AUTHORITY.as_bytes(), list.map(str::as_bytes)).unwrap();
+            trust.expiry().unwrap()
+        };
+        // 2036-12-23T20:09:13Z, which is before the list's next update.
+        let of_authority = (2_113_675_753, "the certificate authority");
+        assert_eq!([expiry(None), expiry(Some(LIST))], [of_authority; 2]);
+        let trust = Trust { lists_expire_s: Some(7), ..Trust::default() };
+        assert_eq!(trust.expiry(), Some((7, "the revocation list")));
     }
 
     /// Builds a root, an intermediate and a client, after `change` has seen their parameters. Both
@@ -297,9 +425,10 @@ zMGVWFvxnRclcrMgoAlbVt1XC7tMRpJF4g==
         let middle = rcgen::CertifiedIssuer::signed_by(middle, key(), &root).unwrap();
         let client = client.signed_by(&key(), &middle).unwrap();
         let mut trust = Trust::parse((middle.pem() + &root.pem()).as_bytes(), None).unwrap();
-        trust
-            .revoked
-            .push((Certificate::parse(root.der()).unwrap().signed().subject().clone(), revoked));
+        for issuer in [root.der(), middle.der()] {
+            let name = comparable_name(Certificate::parse(issuer).unwrap().signed().subject());
+            trust.revoked.insert(name, [revoked.clone()].into());
+        }
         let now = UnixTime::since_unix_epoch(Duration::from_secs(ISSUED_S));
         trust.verify((client.der(), &[]), Usage::Client, depth, now).is_ok()
     }
@@ -317,10 +446,12 @@ zMGVWFvxnRclcrMgoAlbVt1XC7tMRpJF4g==
         assert!(!verify_chain(|all, _| all[0].not_after = past, 1));
         assert!(!verify_chain(|all, _| all[1].not_after = past, 1));
         assert!(!verify_chain(|all, _| all[1].is_ca = rcgen::IsCa::ExplicitNoCa, 1));
-        assert!(!verify_chain(
-            |all, _| all[2].extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ServerAuth),
-            1
-        ));
+        for ix in [1, 2] {
+            let purpose = rcgen::ExtendedKeyUsagePurpose::ServerAuth;
+            assert!(!verify_chain(|all, _| all[ix].extended_key_usages.push(purpose), 1));
+            let operation = rcgen::KeyUsagePurpose::KeyEncipherment;
+            assert!(!verify_chain(|all, _| all[ix].key_usages.push(operation), 1));
+        }
     }
 
     #[test]

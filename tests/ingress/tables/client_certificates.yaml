@@ -56,6 +56,11 @@ rows:
   - {url: *root, backend: {ssl-client-verify: NONE}}
   - {url: *root, certificate: alice, backend: {ssl-client-verify: SUCCESS}}
   - {url: *root, certificate: stranger, backend: {ssl-client-verify: "~^FAILED:", ssl-client-subject-dn: "CN=stranger,O=Tests"}}
+  - {url: *root, certificate: expired, status: 400}
+- name: optional_no_ca rejects a revoked certificate
+  tls: site
+  annotations: {auth-tls-secret: <ns>/ca-with-crl, auth-tls-verify-client: optional_no_ca}
+  requests: [{url: *root, certificate: revoked, status: 400}]
 - name: auth-tls-verify-client off
   tls: site
   annotations: {auth-tls-secret: <ns>/ca, auth-tls-verify-client: off}
@@ -77,7 +82,11 @@ rows:
 - name: a revocation list
   tls: site
   annotations: {auth-tls-secret: <ns>/ca-with-crl}
-  requests: [{url: *root, certificate: alice}, {url: *root, certificate: revoked, status: 400}]
+  requests:
+  - {url: *root, certificate: alice}
+  - {url: *root, certificate: revoked, status: 400}
+  # Its issuer has no revocation list.
+  - {url: *root, certificate: depth-1, status: 400}
 - name: several authorities
   tls: site
   annotations: {auth-tls-secret: <ns>/both-cas}

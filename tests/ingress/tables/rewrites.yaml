@@ -1,4 +1,12 @@
 rows:
+- name: groups come from the decoded path
+  annotations: {rewrite-target: /$1/x/$2, use-regex: true}
+  paths: ['ImplementationSpecific /u/([\w.@]+):?(.*) web', 'ImplementationSpecific /f/(.)(.*) web']
+  requests:
+  - {url: /u/ann%40example.com, backend: {target: /ann@example.com/x/}}
+  - {url: /u/app%3Av1, backend: {target: /app/x/v1}}
+  - {url: /u/a:%24b, backend: {target: /a/x/%24b}}
+  - {url: /f/%C3%A9a, backend: {target: /%C3/x/%A9a}}
 - name: rewrite-target with groups
   annotations: {rewrite-target: /$2, use-regex: true}
   paths: ["ImplementationSpecific /app(/|$)(.*) web"]

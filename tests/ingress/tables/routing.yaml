@@ -120,6 +120,7 @@ rows:
     reached: web api
     backend: {method: GET, target: "/files/a%20b?c", Content-Length: null}
     response: {body: api, Content-Disposition: attachment, X-Other: null, X-Accel-Redirect: null}
+  - {reply: {attempts: 1, headers: {X-Accel-Redirect: "/files/é#7"}}, reached: web api, backend: {target: "/files/%C3%A9%237"}}
   - {reply: {attempts: 1, headers: {X-Accel-Redirect: /private}}, status: 403, reached: web}
   - {reply: {headers: {X-Accel-Redirect: /files}}, status: 502, reached: web api}
   - {reply: {headers: {X-Accel-Redirect: "@name"}}, status: 502, reached: web}

@@ -3,6 +3,14 @@ rows:
 - name: proxy_ignore_headers
   annotations: {configuration-snippet: "proxy_ignore_headers Expires X-Accel-Redirect;"}
   requests: [{reply: {headers: {X-Accel-Redirect: /files}}, response: {X-Accel-Redirect: /files}}]
+- name: internal
+  class: nginx
+  annotations: {configuration-snippet: "internal;"}
+  paths: [Prefix /files api]
+  others: [{paths: [Prefix / web]}]
+  requests:
+  - {url: /files/a, status: 404}
+  - {reply: {attempts: 1, headers: {X-Accel-Redirect: /files/a}}, reached: web api}
 - name: proxy_set_header
   annotations:
     configuration-snippet: |

@@ -225,6 +225,9 @@ impl Translator<'_> {
         let is_if = matches!(context, Context::If | Context::ServerIf);
         match (directive.name.as_str(), &arguments[..]) {
             ("break", []) => block.steps.push(Step::Break),
+            ("internal", []) if matches!(context, Context::Route | Context::Location) => {
+                block.edits.is_internal = true;
+            }
             // ingress-nginx sets these again after the snippet.
             ("set", ["$best_http_host" | "$pass_access_scheme" | "$pass_port", _]) => {}
             ("set", [name, value]) => {
