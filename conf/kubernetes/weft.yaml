@@ -182,7 +182,7 @@ spec:
             - --config=/etc/weft/weft.toml
             - --node-name=$(NODE_NAME)
             - --take-over
-            - --fast-path=auto
+            - --default-fast-path=auto
             - --health-file=/run/weft-pod/health
           env:
             - name: NODE_NAME

@@ -28,7 +28,7 @@ pub use error::{Errors, Problem};
 pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
 pub use node::peers::{BgpConfig, BgpRouter, Community, PeersConfig, StaticPeer};
 pub use node::settings::{
-    AdvertiseConfig, DnsRecursionConfig, EncryptionConfig, EncryptionMode, FastPathConfig,
+    AdvertiseConfig, Bypass, DnsRecursionConfig, EncryptionConfig, EncryptionMode, FastPathConfig,
     FastPathMode, FirewallConfig, LinkLocalConfig, ReclaimConfig, RoutingConfig, SegmentsConfig,
     Settings,
 };

@@ -148,7 +148,7 @@ impl Tunnel {
         Self::open_on(config, None)
     }
 
-    /// Like [`Tunnel::open`], but sends only through `device` if one is given. The tunnel must be
+    /// Like [`Tunnel::open`], but sends and receives only through `device` if one is given. The tunnel must be
     /// reopened after that device is recreated.
     ///
     /// # Errors
@@ -202,6 +202,10 @@ impl Tunnel {
             None => ReceiveSocket::bind_group(address, RECEIVERS)
                 .map_err(|source| TunnelError::Bind { address, source })?,
         };
+        if let Some(device) = device {
+            let bound = sockets.iter().try_for_each(|socket| socket.bind_device(device));
+            bound.map_err(|source| TunnelError::Bind { address, source })?;
+        }
         let receivers = sockets.iter().map(ReceiveSocket::watch).collect();
         let offences = Arc::new(ArrayQueue::new(OFFENCES_MAX));
         let decapsulator = Decapsulator::new(vni, mtu, Arc::clone(&offences));

@@ -220,6 +220,11 @@ impl ReceiveSocket {
         })
     }
 
+    /// Accepts only the datagrams that arrive on one interface.
+    pub(crate) fn bind_device(&self, device: &str) -> io::Result<()> {
+        self.socket.bind_device(Some(device.as_bytes()))
+    }
+
     /// Readable when datagrams wait that were not read yet.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()

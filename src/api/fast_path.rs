@@ -26,4 +26,13 @@ pub struct FastPathStatus {
     pub direct_packets: u64,
     /// The nodes that are reached without encapsulation.
     pub direct_nodes: Vec<String>,
+    /// Whether packets between nodes may skip the host's IP stack.
+    #[serde(default)]
+    pub bypass: bool,
+    /// Why they may not.
+    #[serde(default)]
+    pub bypass_obstacle: Option<String>,
+    /// The nodes for which they do not, because packets without a UDP checksum do not arrive.
+    #[serde(default)]
+    pub checksum_nodes: Vec<String>,
 }

@@ -56,6 +56,20 @@ pub(super) fn data_path(fast_path: &FastPathStatus) -> String {
     }
 }
 
+/// Describes how the kernel's packets reach other nodes.
+fn tunnel_route(fast_path: &FastPathStatus) -> Option<String> {
+    if let Some(obstacle) = &fast_path.bypass_obstacle {
+        return Some(format!("through the host's stack: {obstacle}"));
+    }
+    fast_path.bypass.then(|| match &fast_path.checksum_nodes[..] {
+        [] => "may bypass the host's stack".to_owned(),
+        nodes => format!(
+            "may bypass the host's stack, except to {}: packets without a UDP checksum do not arrive",
+            join(nodes)
+        ),
+    })
+}
+
 fn print_status(
     status: &Status,
     fast_path: &FastPathStatus,
@@ -79,6 +93,9 @@ fn print_status(
     line("underlay", format!("{underlay}, mtu {}", or_dash(status.underlay_mtu)))?;
     line("pods", format!("{}, mtu {}", status.pods, or_dash(status.pod_mtu)))?;
     line("data path", data_path(fast_path))?;
+    if let Some(route) = tunnel_route(fast_path) {
+        line("tunnel", route)?;
+    }
     if !fast_path.direct_nodes.is_empty() {
         line("direct", join(&fast_path.direct_nodes))?;
     }

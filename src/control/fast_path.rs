@@ -18,6 +18,9 @@ use crate::fast_path::{self, FastPath, Links, Loaded};
 const FAST: &str = "+ebpf";
 const DIRECT: &str = ".direct";
 
+/// The release whose programs answer only unencapsulated UDP probes.
+const WITH_FEWER_PROBES: &str = "weft/0.1.1+";
+
 impl Control {
     /// Starts the fast path with `programs`, or removes that of a previous daemon.
     ///
@@ -82,15 +85,18 @@ impl Control {
         let Some(fast_path) = self.cx.fast_path.as_mut().filter(|_| self.is_reattached) else {
             return;
         };
-        let peers_with = |suffix| {
+        let peers_with = |has: fn(&str) -> bool| {
             let peers = self.node.map().reachable(self.cx.identity.id);
-            peers.filter(|peer| peer.software.contains(suffix)).map(|peer| peer.vtep_mac).collect()
+            peers.filter(|peer| has(&peer.software)).map(|peer| peer.vtep_mac).collect()
         };
         let links = Links {
             veths: self.observers.without_observed(&tables, self.pods.fast_veths()),
-            fast_peers: peers_with(FAST),
-            direct_peers: peers_with(DIRECT),
-            is_bound: self.node.tunnel_device().is_some(),
+            fast_peers: peers_with(|software| software.contains(FAST)),
+            direct_peers: peers_with(|software| software.contains(DIRECT)),
+            answering_peers: peers_with(|software| {
+                software.contains(FAST) && !software.starts_with(WITH_FEWER_PROBES)
+            }),
+            subnets: self.node.leases(),
         };
         let published = fast_path.publish(tables, links);
         report(&mut self.cx, Subject::FastPathRoutes, published);
@@ -100,19 +106,24 @@ impl Control {
     pub(super) fn maintain_fast_path(&mut self, have_links_changed: bool) {
         let Some(fast_path) = &mut self.cx.fast_path else { return };
         let diagnostics = &mut self.cx.diagnostics;
+        let tables = self.engine.tables();
+        let may_differ =
+            have_links_changed || diagnostics.host_problems.contains_key(&Subject::FastPath);
         let mut maintain = || {
-            if (have_links_changed || diagnostics.host_problems.contains_key(&Subject::FastPath))
-                && let Some(drift) = fast_path.repair_tunnel()?
-            {
+            // This comes first, because a failed repair must not keep a new firewall rule from applying.
+            let activity = self.node.tunnel().map(|tunnel| &*tunnel.probes().activity);
+            let ticked = fast_path.tick(&tables, activity);
+            if may_differ && let Some(drift) = fast_path.repair_tunnel()? {
                 diagnostics.repaired(Subject::FastPath, &drift, Instant::now());
             }
-            let activity = self.node.tunnel().map(|tunnel| &*tunnel.probes().activity);
-            self.cx.dirty.tables |= fast_path.tick(&self.engine.tables(), activity)?;
+            self.cx.dirty.tables |= ticked?;
+            diagnostics.set_host_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
             let mut lines = super::reconcile::REJECTED_LINES_MAX;
             for rejected in fast_path.take_rejected()? {
                 diagnostics.refused.note(&rejected, &mut lines, &diagnostics.events);
             }
             self.node.add_kernel_drops(fast_path.take_kernel_drops()?);
+            fast_path.stay_first(may_differ)?;
             fast_path.take_cache_error()
         };
         let maintained = maintain();

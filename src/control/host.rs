@@ -26,6 +26,7 @@ use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
 use crate::host::iptables::AcceptRules;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
 use crate::host::sysctl::Sysctls;
+use crate::host::tunnel_guard::TunnelGuard;
 use crate::host::{self, Host, link_local, nft};
 
 /// The problem that `weft0` is unusable. It makes the node not ready.
@@ -211,9 +212,14 @@ impl HostNetwork {
     fn update_desired(&mut self, cx: &mut Context, node: &NodeState, cluster: &ClusterView) {
         let service_ranges = cluster.service_tables().ranges();
         let overlay = &cx.config.overlay;
+        let bound = node.tunnel_device().zip(node.underlay_address());
+        let guard = bound.filter(|_| cx.fast_path.is_some()).map(|(device, address)| TunnelGuard {
+            address: (address, overlay.vxlan_port).into(),
+            device: device.to_owned(),
+        });
         if cx.config.secondary {
             let untracked = vec![overlay.vxlan_port, overlay.gossip_port];
-            self.desired.table = Some(Table { untracked, host: None });
+            self.desired.table = Some(Table { untracked, guard, host: None });
             return;
         }
         let overlap =
@@ -245,7 +251,7 @@ impl HostNetwork {
                 forwards_link_local: config.link_local.forward,
             };
             self.desired.table =
-                Some(Table { untracked: vec![overlay.vxlan_port], host: Some(host) });
+                Some(Table { untracked: vec![overlay.vxlan_port], guard, host: Some(host) });
         }
         self.desired.accept_rules =
             cluster.is_synced().then(|| match config.firewall.accept_rules {

@@ -23,6 +23,7 @@ pub(super) enum Subject {
     /// The fast path's tunnel devices and flow map.
     FastPath,
     FastPathRoutes,
+    DirectRouting,
     /// The saved ports, and the bridges of L2 segments.
     Ports,
     Segments,
@@ -42,7 +43,7 @@ impl Subject {
             Self::Part(Part::Table) => "nftables",
             Self::Part(Part::AcceptRules | Part::Firewall) => "iptables",
             Self::PodDevices | Self::Ports | Self::Segments => "pod_devices",
-            Self::FastPath | Self::FastPathRoutes => "fast_path",
+            Self::FastPath | Self::FastPathRoutes | Self::DirectRouting => "fast_path",
         }
     }
 }

@@ -63,8 +63,12 @@ struct Options {
     node_name: Option<NodeName>,
 
     /// Override `fast_path.mode` in the configuration file.
-    #[arg(long, value_name = "MODE", value_parser = PossibleValuesParser::new(FastPathMode::NAMES).try_map(|name| FastPathMode::of_name(&name).ok_or("unknown mode")))]
+    #[arg(long, value_name = "MODE", value_parser = fast_path_modes())]
     fast_path: Option<FastPathMode>,
+
+    /// Use this `fast_path.mode` unless the configuration file sets one.
+    #[arg(long, value_name = "MODE", value_parser = fast_path_modes())]
+    default_fast_path: Option<FastPathMode>,
 
     /// Be a peer of flannel nodes, with the network of flannel's net-conf.json in FILE.
     #[arg(long, value_name = "FILE")]
@@ -102,6 +106,11 @@ struct Options {
     files: bool,
 }
 
+fn fast_path_modes() -> impl clap::builder::TypedValueParser<Value = FastPathMode> {
+    PossibleValuesParser::new(FastPathMode::NAMES)
+        .try_map(|name| FastPathMode::of_name(&name).ok_or("unknown mode"))
+}
+
 const EXAMPLES: &str = "\
 A minimal configuration has two lines:
   network = \"prod\"
@@ -127,7 +136,12 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => error.exit(),
     };
     let origin = Origin { file: options.config, node_name: options.node_name };
-    let source = Source { origin, fast_path: options.fast_path, flannel: options.flannel };
+    let source = Source {
+        origin,
+        fast_path: options.fast_path,
+        default_fast_path: options.default_fast_path,
+        flannel: options.flannel,
+    };
     let loaded = match &options.in_force {
         Some(file) => succession::in_force(file),
         None => source.load(),

@@ -15,6 +15,8 @@ use crate::reload::Origin;
 pub(super) struct Source {
     pub(super) origin: Origin,
     pub(super) fast_path: Option<FastPathMode>,
+    /// The mode for a file without one.
+    pub(super) default_fast_path: Option<FastPathMode>,
     /// flannel's `net-conf.json`.
     pub(super) flannel: Option<PathBuf>,
 }
@@ -22,6 +24,11 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn load(&self) -> Result<Settings> {
         let mut settings = self.origin.load_settings()?;
+        if let Some(mode) = self.default_fast_path
+            && !self.names_fast_path_mode()?
+        {
+            settings.fast_path.mode = mode;
+        }
         settings.fast_path.mode = self.fast_path.unwrap_or(settings.fast_path.mode);
         if let Some(path) = &self.flannel {
             let mut apply = || {
@@ -35,6 +42,11 @@ impl Source {
         Ok(settings)
     }
 
+    fn names_fast_path_mode(&self) -> Result<bool> {
+        let file: toml::Table = std::fs::read_to_string(&self.origin.file)?.parse()?;
+        Ok(file.get("fast_path").is_some_and(|section| section.get("mode").is_some()))
+    }
+
     /// Returns the flags that select the same settings.
     pub(super) fn flags(&self) -> Vec<OsString> {
         let mut flags = vec!["--config".into(), self.origin.file.clone().into()];
@@ -43,6 +55,9 @@ impl Source {
         }
         if let Some(mode) = self.fast_path {
             flags.extend(["--fast-path".into(), mode.name().into()]);
+        }
+        if let Some(mode) = self.default_fast_path {
+            flags.extend(["--default-fast-path".into(), mode.name().into()]);
         }
         if let Some(path) = &self.flannel {
             flags.extend(["--flannel".into(), path.into()]);

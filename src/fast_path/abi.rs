@@ -34,6 +34,7 @@ layouts! {
         underlay: Address, underlay_index: u32, vxlan_index: u32, tap_index: u32, vni: u32,
         vtep: [u8; 6], port: [u8; 2], is_ipv6: u8, may_bypass: u8, is_direct: u8, is_routed: u8,
     }
+    Limits { bypass_until: u64, bound_index: u32, is_draining: u32 }
     Route {
         underlay: Address, veth: u32, mac: [u8; 6], mtu: u16, index: u16, port: [u8; 2],
         kind: u8, flags: u8, pad: [u8; 2],
@@ -58,6 +59,8 @@ pub(super) mod flag {
     pub(in crate::fast_path) const OWN_HEADER: u8 = 4;
     pub(in crate::fast_path) const DIRECT: u8 = 8;
     pub(in crate::fast_path) const OUTLIVES: u8 = 16;
+    pub(in crate::fast_path) const VIA_BOUND: u8 = 32;
+    pub(in crate::fast_path) const DISTRUSTED: u8 = 64;
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -70,6 +73,23 @@ pub(super) enum Statistic {
     NotForUs,
     PortGone,
     Unsent,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Finding {
+    DirectUdp,
+    DirectTcp,
+    Tunnel,
+    Unsendable,
+    Rejected,
+}
+
+impl Finding {
+    pub(super) fn of(notice: &Notice) -> Option<(IpAddr, Self)> {
+        let all =
+            [Self::DirectUdp, Self::DirectTcp, Self::Tunnel, Self::Unsendable, Self::Rejected];
+        Some((ip(notice.address), *all.get(notice.statistic as usize)?))
+    }
 }
 
 pub(super) fn address(ip: IpAddr) -> Address {

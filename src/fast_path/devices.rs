@@ -1,13 +1,16 @@
 //! The fast path's interfaces and tc filters on the host.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
+use aya::programs::LinkOrder;
 use cni::link::{Difference, Link, LinkError, Netlink, Pair, is_host_off, keep_host_off};
 use conf::NodeConfig;
 
 use super::programs::{Hook, Programs};
+use super::tcx::{self, TcxLink};
 
 /// Only the pods' MTU and the path MTU limit packet size. Both kinds of device accept this.
 const MTU: u32 = 65_000;
@@ -31,6 +34,18 @@ pub(super) struct Devices {
     stem: String,
     vxlan: String,
     pub(super) tap: String,
+    /// The devices on which the program must run first, by index.
+    own: BTreeMap<u32, OwnDevice>,
+    /// The program of the underlay interface, unless that is a filter.
+    underlay_link: Option<TcxLink>,
+}
+
+#[derive(Debug)]
+struct OwnDevice {
+    name: String,
+    hook: Hook,
+    /// Present if another program would otherwise come first.
+    link: Option<TcxLink>,
 }
 
 impl Devices {
@@ -45,6 +60,8 @@ impl Devices {
             stem: format!("weftX{id}"),
             vxlan: format!("weftX{id}{port:04x}"),
             tap: format!("weftU{id}"),
+            own: BTreeMap::new(),
+            underlay_link: None,
         })
     }
 
@@ -60,6 +77,20 @@ impl Devices {
         Ok(self.netlink.attached_program(vxlan, self.filter)?)
     }
 
+    /// Takes the steps that a host may refuse, so that the daemon can still choose userspace. The
+    /// programs drop all tunnel packets until they are configured.
+    pub(super) fn try_out(&mut self, programs: &Programs) -> Result<()> {
+        let (one, other) = (format!("{}a", self.tap), format!("{}b", self.tap));
+        if !self.has_link(&one)? {
+            self.netlink.create_veth(&one, &other, None)?;
+        }
+        let index = self.netlink.link(&one)?.index;
+        self.netlink.delete_link(index)?;
+        let vxlan = self.vxlan_index()?;
+        self.open_device(programs, self.vxlan.clone(), vxlan, Hook::Vxlan)?;
+        self.bind_port(vxlan)
+    }
+
     fn vxlan_index(&mut self) -> Result<u32, LinkError> {
         if self.netlink.find_link(&self.vxlan)?.is_none() {
             self.netlink.create_external_vxlan(&self.vxlan, self.port)?;
@@ -72,25 +103,29 @@ impl Devices {
         Ok((self.vxlan_index()?, self.netlink.link(&self.tap)?.index, self.netlink.link(underlay)?))
     }
 
-    /// Attaches the tunnel's programs and binds the UDP port. `underlay` is `None` for an interface
-    /// that the programs do not support.
-    pub(super) fn open_tunnel(
-        &mut self,
-        programs: &Programs,
-        vxlan: u32,
-        tap: u32,
-        underlay: Option<u32>,
-    ) -> Result<()> {
-        for (name, index, hook) in
-            [(self.tap.clone(), tap, Hook::Send), (self.vxlan.clone(), vxlan, Hook::Vxlan)]
-        {
-            keep_host_off(&name)?;
-            self.netlink.set_no_arp(index)?;
-            self.netlink.set_mtu(index, MTU)?;
-            self.attach(programs, index, hook)?;
-        }
+    /// Attaches the tunnel's programs and binds the UDP port.
+    pub(super) fn open_tunnel(&mut self, programs: &Programs, vxlan: u32, tap: u32) -> Result<()> {
+        self.open_device(programs, self.tap.clone(), tap, Hook::Send)?;
+        self.open_device(programs, self.vxlan.clone(), vxlan, Hook::Vxlan)?;
         self.netlink.set_queue_len(tap, QUEUE_LEN)?;
         self.netlink.set_up(tap)?;
+        self.bind_port(vxlan)
+    }
+
+    fn open_device(
+        &mut self,
+        programs: &Programs,
+        name: String,
+        index: u32,
+        hook: Hook,
+    ) -> Result<()> {
+        keep_host_off(&name)?;
+        self.netlink.set_no_arp(index)?;
+        self.netlink.set_mtu(index, MTU)?;
+        self.attach_own(programs, name, index, hook)
+    }
+
+    fn bind_port(&mut self, vxlan: u32) -> Result<()> {
         self.netlink.set_up(vxlan).map_err(|error| {
             anyhow!(
                 "cannot receive VXLAN on UDP port {}: {error}. If another program or vxlan device has the \
@@ -98,11 +133,39 @@ impl Devices {
                  another `vxlan_port` on this node",
                 self.port
             )
-        })?;
-        if let Some(index) = underlay {
+        })
+    }
+
+    /// Moves the underlay's program to `underlay`, or removes it. Unless it must `outlive` the
+    /// daemon, it uses tcx, which leaves the interface's qdisc to traffic shapers.
+    pub(super) fn open_underlay(
+        &mut self,
+        programs: &mut Programs,
+        underlay: Option<&Link>,
+        outlives: bool,
+    ) -> Result<()> {
+        let filtered = underlay.filter(|_| outlives || !tcx::is_available()).map(|link| link.index);
+        self.underlay_link = None;
+        self.detach_from_underlays(filtered)?;
+        if let Some(index) = filtered {
             self.attach(programs, index, Hook::Underlay)?;
+        } else if let Some(Link { name, .. }) = underlay {
+            self.underlay_link =
+                Some(tcx::attach(programs, Hook::Underlay, name, LinkOrder::last())?);
         }
-        self.detach_from_underlays(underlay)
+        Ok(())
+    }
+
+    fn attach_own(
+        &mut self,
+        programs: &Programs,
+        name: String,
+        index: u32,
+        hook: Hook,
+    ) -> Result<()> {
+        self.own.retain(|known, device| *known == index || device.name != name);
+        self.own.entry(index).or_insert(OwnDevice { name, hook, link: None });
+        self.attach(programs, index, hook)
     }
 
     fn attach(&mut self, programs: &Programs, index: u32, hook: Hook) -> Result<()> {
@@ -134,7 +197,12 @@ impl Devices {
         else {
             return Ok(None);
         };
-        let is_attached = self.has_program(programs, link.index, Hook::Underlay)?;
+        let is_attached = match self.underlay_link {
+            Some(_) => {
+                tcx::attached(&link.name)?.iter().any(|it| it.id == programs.id(Hook::Underlay))
+            }
+            None => self.has_program(programs, link.index, Hook::Underlay)?,
+        };
         Ok((!is_attached).then(|| format!("the eBPF filter of {} was removed", link.name)))
     }
 
@@ -177,12 +245,52 @@ impl Devices {
         Ok(Wiring { veth, tap })
     }
 
-    pub(super) fn open_pod(&mut self, programs: &Programs, wiring: Wiring) -> Result<()> {
-        for (index, hook) in [(wiring.tap, Hook::Deliver), (wiring.veth, Hook::Pod)] {
-            self.attach(programs, index, hook)?;
+    pub(super) fn open_pod(
+        &mut self,
+        programs: &Programs,
+        pair: &Pair,
+        wiring: Wiring,
+    ) -> Result<()> {
+        let devices =
+            [(wiring.tap, &pair.tap, Hook::Deliver), (wiring.veth, &pair.veth, Hook::Pod)];
+        for (index, name, hook) in devices {
+            self.attach_own(programs, name.clone(), index, hook)?;
             self.netlink.set_up(index)?;
         }
         Ok(())
+    }
+
+    pub(super) fn close_pod(&mut self, wiring: Wiring) {
+        self.own.remove(&wiring.veth);
+        self.own.remove(&wiring.tap);
+    }
+
+    /// Describes a tc filter or tcx program of another program on the ingress of a device.
+    pub(super) fn foreign_program(&mut self, name: &str) -> Result<Option<String>> {
+        let Some(link) = self.netlink.find_link(name)? else { return Ok(None) };
+        if let Some(found) = tcx::attached(name)?.iter().find(|it| !it.is_wefts()) {
+            return Ok(Some(format!("the tcx program {}", found.name)));
+        }
+        let priority = self.netlink.first_foreign_filter(link.index)?;
+        Ok(priority.map(|priority| format!("a tc filter with priority {priority}")))
+    }
+
+    /// Puts the programs first on Weft's own devices. Classic filters are read only if they
+    /// `may_have_changed`; the kernel announces no change of tcx programs.
+    pub(super) fn stay_first(
+        &mut self,
+        programs: &mut Programs,
+        may_have_changed: bool,
+    ) -> Result<()> {
+        let mut result = Ok(());
+        for (index, device) in &mut self.own {
+            let moved = device.move_first(&mut self.netlink, *index, programs, may_have_changed);
+            // A deleted device is repaired elsewhere.
+            if moved.is_err() && self.netlink.find_link(&device.name)?.is_some() {
+                result = moved;
+            }
+        }
+        result
     }
 
     /// Returns the differences from the result of [`Devices::open_pod`].
@@ -207,6 +315,33 @@ impl Devices {
         let (vxlan, tap) =
             (self.netlink.lost_packets(&self.vxlan)?, self.netlink.tx_dropped(&self.tap)?);
         Ok(vxlan.unwrap_or(0) + tap.unwrap_or(0))
+    }
+}
+
+impl OwnDevice {
+    fn move_first(
+        &mut self,
+        netlink: &mut Netlink,
+        index: u32,
+        programs: &mut Programs,
+        reads_filters: bool,
+    ) -> Result<()> {
+        let name = &self.name;
+        let is_behind = match tcx::attached(name)?.first() {
+            Some(first) => first.id != programs.id(self.hook),
+            None => reads_filters && netlink.first_foreign_filter(index)?.is_some(),
+        };
+        if is_behind {
+            ensure!(
+                tcx::is_available(),
+                "{name} has a tc filter of another program, which may keep packets from Weft's. \
+                 Remove it, or use Linux 6.6 or later"
+            );
+            // A program can be attached only once.
+            self.link = None;
+            self.link = Some(tcx::attach(programs, self.hook, name, LinkOrder::first())?);
+        }
+        Ok(())
     }
 }
 

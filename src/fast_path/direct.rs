@@ -1,87 +1,16 @@
-//! Direct routing: probes of the unencapsulated path, and an uplink that uses it.
-//!
-//! A probe is a UDP datagram between the SNAT addresses of two nodes, so it meets the same source
-//! checks as pod traffic, such as a cloud's anti-spoofing filter. The peer's program returns it the
-//! same way. Without BGP, the sending program drops the probes for a peer behind a router.
+//! Direct routing for the switch's frames: an uplink that skips the tunnel where probes allow it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ipnetwork::IpNetwork;
 use vswitch::frame::Frame;
-use vswitch::mac::Mac;
 use vswitch::port::{Context, NodeIx, Sink, Uplink};
 use vswitch::tables::Tables;
-use vswitch::wire::{self, Network, checksum, udp};
+use vswitch::wire::{self, Fragment, Ip, Network, Transport};
 
 use super::abi::PEERS_MAX;
-
-/// Number of unanswered probes in a row after which VXLAN is used.
-const MISSES_MAX: u8 = 3;
-/// Maximum number of probes per round. With more subnets, they take turns.
-const PROBES_MAX: usize = 256;
-/// The ports of `bpf/programs.c`, and the length of a datagram without payload. No checksum.
-const UDP_HEADER: [u8; 8] = [0, 9, 0, 7, 0, 8, 0, 0];
-
-/// The state of the direct path to each subnet.
-#[derive(Debug, Default)]
-pub(super) struct Prober {
-    /// The number of unanswered probes of each subnet whose path works.
-    up: BTreeMap<IpNetwork, u8>,
-    /// The subnets of the last round.
-    probed: Vec<IpNetwork>,
-    next: usize,
-}
-
-impl Prober {
-    /// Evaluates the `replies` to the last round and returns the frames of the next one.
-    pub(super) fn round(
-        &mut self,
-        tables: &Tables,
-        peers: &BTreeSet<Mac>,
-        replies: &BTreeSet<IpAddr>,
-    ) -> Vec<Vec<u8>> {
-        for subnet in self.probed.drain(..) {
-            if replies.contains(&subnet.network()) {
-                self.up.insert(subnet, 0);
-            } else if let Some(misses) = self.up.get_mut(&subnet) {
-                *misses += 1;
-            }
-        }
-        let peers = tables.peers().iter().filter(|peer| peers.contains(&peer.vtep_mac));
-        let subnets: BTreeSet<_> = peers.flat_map(|peer| &peer.leases).collect();
-        self.up.retain(|subnet, misses| *misses < MISSES_MAX && subnets.contains(subnet));
-        let turn = subnets.iter().cycle().skip(self.next).take(subnets.len().min(PROBES_MAX));
-        self.probed.extend(turn.copied());
-        self.next = (self.next + self.probed.len()) % subnets.len().max(1);
-        let targets = self.probed.iter().map(IpNetwork::network);
-        targets.filter_map(|to| probe(tables.masquerade().for_family_of(to)?, to)).collect()
-    }
-
-    /// The subnets whose direct path works.
-    pub(super) fn up(&self) -> BTreeSet<IpNetwork> {
-        self.up.keys().copied().collect()
-    }
-}
-
-fn probe(from: IpAddr, to: IpAddr) -> Option<Vec<u8>> {
-    let packet = match (from, to) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => {
-            let start = [0x45, 0, 0, 28, 0, 0, 0x40, 0, 64, udp::PROTOCOL, 0, 0];
-            let mut header = [&start[..], &from.octets(), &to.octets()].concat();
-            checksum::set_ipv4_header(&mut header);
-            [&[0x08, 0x00], &header[..]].concat()
-        }
-        (IpAddr::V6(from), IpAddr::V6(to)) => {
-            let start = [0x86, 0xdd, 0x60, 0, 0, 0, 0, 8, udp::PROTOCOL, 64];
-            [&start[..], &from.octets(), &to.octets()].concat()
-        }
-        _ => return None,
-    };
-    Some([&Mac::BROADCAST.0[..], &Mac::ROUTER.0, &packet, &UDP_HEADER].concat())
-}
 
 /// One flag per node index. A stale flag is harmless, because the program encapsulates after all.
 #[derive(Debug, Clone)]
@@ -116,15 +45,11 @@ impl Uplink for DirectUplink {
     fn send(&mut self, context: &mut Context<'_>, node: NodeIx, frame: Frame) {
         let is_direct =
             self.nodes.0.get(node.ix()).is_some_and(|flag| flag.load(Ordering::Relaxed));
-        // Packets from or to an underlay address or a routed prefix would bypass the receiving switch.
-        let has_pod_addresses =
-            |tables: &Tables| match wire::parse(frame.data()).map(|it| it.network) {
-                Ok(Network::Ip(ip)) => [ip.source, ip.destination]
-                    .iter()
-                    .all(|it| !tables.is_node(*it) && !tables.is_in_routed_prefix(*it)),
-                Ok(Network::Arp) | Err(_) => false,
-            };
-        if is_direct && has_pod_addresses(context.tables) {
+        let may_go_direct = |tables: &Tables| match wire::parse(frame.data()).map(|it| it.network) {
+            Ok(Network::Ip(ip)) => is_like_probes(tables, &ip),
+            Ok(Network::Arp) | Err(_) => false,
+        };
+        if is_direct && may_go_direct(context.tables) {
             self.tap.send(context, frame);
         } else {
             self.tunnel.send(context, node, frame);
@@ -135,4 +60,14 @@ impl Uplink for DirectUplink {
         self.tap.flush(context);
         self.tunnel.flush(context);
     }
+}
+
+/// Whether a packet is whole TCP or UDP between pod subnets. Networks may drop anything else, and
+/// a packet from or to a node's address or a routed prefix would bypass the receiving switch.
+fn is_like_probes(tables: &Tables, ip: &Ip) -> bool {
+    let is_of_pods = |address| !tables.is_node(address) && !tables.is_in_routed_prefix(address);
+    matches!(ip.transport, Transport::Tcp { .. } | Transport::Udp { .. })
+        && ip.fragment == Fragment::Whole
+        && is_of_pods(ip.source)
+        && is_of_pods(ip.destination)
 }

@@ -1,6 +1,5 @@
 //! The programs without devices, for tests that compare them with the switch.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,12 +10,12 @@ use vswitch::flows::FlowTable;
 use vswitch::port::PortIx;
 use vswitch::tables::Tables;
 
-use super::abi::{self, Config};
+use super::abi::{self, Config, Limits};
 use super::cache_thread::read_requests;
 use super::flows::{FlowCache, View};
 use super::marks::Marks;
 use super::programs::{Hook, Loaded, Maps, Programs};
-use super::routes::{Links, Routes};
+use super::routes::{Links, Paths, Routes};
 
 /// The interface index of a test run: that of the loopback device.
 const LOOPBACK: u32 = 1;
@@ -72,10 +71,16 @@ impl DryRun {
             ..Config::default()
         };
         self.maps.config.set(0, config, 0)?;
+        self.maps.limits.set(0, Limits { bypass_until: u64::MAX, ..Limits::default() }, 0)?;
         self.maps.partners.insert(LOOPBACK, LOOPBACK, 0)?;
         let pods = tables.ports().map(|(ix, _)| ix).filter(|ix| *ix != PortIx::HOST);
         let veths = pods.map(|ix| (ix, LOOPBACK + u32::from(ix != sender))).collect();
-        self.routes.update(&tables, &Links { veths, ..Links::default() }, &BTreeSet::new(), now)?;
+        self.routes.update(
+            &tables,
+            &Links { veths, ..Links::default() },
+            &Paths::default(),
+            now,
+        )?;
         let view = self.view.insert(View {
             tables,
             pods: self.routes.pods(),

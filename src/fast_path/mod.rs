@@ -12,6 +12,7 @@
 //! and devices outlive the daemon, whose successor copies the maps and replaces the programs.
 
 mod abi;
+mod bypass;
 mod cache_thread;
 mod counters;
 mod devices;
@@ -20,18 +21,21 @@ mod dry_run;
 mod flows;
 mod mapped;
 mod marks;
+mod probes;
 mod programs;
 mod routes;
+mod tcx;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cni::link::{Difference, LinkError, Pair};
-use conf::Settings;
+use conf::{Bypass, Settings};
 use overlay::decap::RejectedDatagram;
 use overlay::path::activity::Activity;
 use overlay::underlay::Underlay;
@@ -41,24 +45,35 @@ use vswitch::flows::FlowTable;
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
 use vswitch::port::{NodeIx, PortIx, Source, Uplink};
-use vswitch::tables::Tables;
+use vswitch::tables::{Peer, Tables};
 
-use self::abi::{Config, Statistic};
+use self::abi::{Config, Finding, Limits, Statistic};
+use self::bypass::{BypassCheck, UnderlayDevice};
 use self::cache_thread::CacheThread;
 use self::devices::Devices;
 pub(crate) use self::devices::{Wiring, remove};
-use self::direct::{DirectNodes, DirectUplink, Prober};
+use self::direct::{DirectNodes, DirectUplink};
 pub use self::dry_run::DryRun;
 use self::flows::{FlowCache, View};
+use self::probes::{DirectProber, Findings, HeaderProber};
 pub(crate) use self::programs::Loaded;
 use self::programs::{Maps, Programs, State, drain};
 pub(crate) use self::routes::Links;
-use self::routes::Routes;
+use self::routes::{Paths, Routes};
 use crate::api::fast_path::FastPathStatus;
-use crate::host::ipsec::IpsecPolicies;
 
 /// The port index of the tunnel's TAP. It is above any real port's, so it has no counters.
 const NO_PORT: PortIx = PortIx(u16::MAX);
+
+/// How long unencapsulated packets are still accepted after the bypass has ended. Peers notice by
+/// their unanswered probes.
+const DRAIN_TIME: Duration = Duration::from_secs(5);
+
+/// Interval between searches for tcx programs on Weft's devices.
+const TCX_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Maximum number of nodes that a problem names.
+const NODES_NAMED: usize = 5;
 
 /// The running fast path of a network.
 #[derive(Debug)]
@@ -69,11 +84,21 @@ pub(crate) struct FastPath {
     routes: Routes,
     cache: CacheThread,
     config: Config,
-    /// The tunnel's TAP and the name of the underlay interface, once the tunnel is open.
-    tunnel: Option<(Tap, String)>,
-    ipsec: IpsecPolicies,
+    limits: Limits,
+    /// The tunnel's TAP and the underlay interface, once the tunnel is open.
+    tunnel: Option<(Tap, UnderlayDevice)>,
+    bypass: BypassCheck,
+    /// Why packets between nodes take the host's IP stack.
+    obstacle: Option<String>,
+    /// When the bypass was last allowed.
+    bypassed_at: Option<Instant>,
+    next_tcx_search: Instant,
     links: Links,
-    prober: Prober,
+    direct_prober: DirectProber,
+    header_prober: HeaderProber,
+    /// What the route map was last built from.
+    paths: Paths,
+    checksum_names: Vec<String>,
     direct_nodes: DirectNodes,
     direct_names: Vec<String>,
     /// Whether the last update of the route map failed.
@@ -107,7 +132,10 @@ impl FastPath {
                     "cannot copy the previous daemon's eBPF maps, so traffic pauses briefly: {error:#}"
                 );
             }
+        } else {
+            devices.try_out(&programs)?;
         }
+        let bypass = BypassCheck::new(settings.fast_path.bypass)?;
         ensure!(
             flows.set_observer(Arc::clone(&state.marks) as _),
             "the fast path is already running"
@@ -123,7 +151,7 @@ impl FastPath {
         Ok(Self {
             cache: CacheThread::start(cache, requests, state.marks, Arc::clone(flows))?,
             lost: devices.lost_packets()?,
-            ipsec: IpsecPolicies::open()?,
+            bypass,
             programs,
             maps,
             devices,
@@ -131,7 +159,14 @@ impl FastPath {
             config,
             tunnel: None,
             links: Links::default(),
-            prober: Prober::default(),
+            limits: Limits::default(),
+            obstacle: None,
+            bypassed_at: None,
+            next_tcx_search: Instant::now(),
+            direct_prober: DirectProber::default(),
+            header_prober: HeaderProber::default(),
+            paths: Paths::default(),
+            checksum_names: Vec::new(),
             direct_nodes: DirectNodes::new(),
             direct_names: Vec::new(),
             is_stale: false,
@@ -139,38 +174,65 @@ impl FastPath {
     }
 
     /// Binds the tunnel's port in the kernel. Returns the source of the frames that the programs
-    /// leave to the switch. The previous source must have been closed.
-    pub(crate) fn open_tunnel(&mut self, underlay: &Underlay) -> Result<Box<dyn Source>> {
+    /// leave to the switch. The previous source must have been closed. If the tunnel `is_bound`, its
+    /// packets leave only through the underlay interface.
+    pub(crate) fn open_tunnel(
+        &mut self,
+        underlay: &Underlay,
+        is_bound: bool,
+    ) -> Result<Box<dyn Source>> {
         self.tunnel = None;
         let tap = Tap::open(&self.devices.tap)?;
         self.config.underlay = abi::address(underlay.address);
         self.config.is_ipv6 = underlay.address.is_ipv6().into();
         // An IPv4 address can have a label, as in `eth0:1`.
-        let interface = underlay.interface.split(':').next().unwrap_or_default().to_owned();
-        self.configure_tunnel(&interface)?;
+        let name = underlay.interface.split(':').next().unwrap_or_default().to_owned();
+        let device =
+            UnderlayDevice { name, is_ipv4: underlay.address.is_ipv4(), is_bound, fault: None };
+        let device = self.configure_tunnel(device)?;
         let source = Box::new(tap.source(NO_PORT));
-        self.tunnel = Some((tap, interface));
+        self.tunnel = Some((tap, device));
         Ok(source)
     }
 
-    fn configure_tunnel(&mut self, interface: &str) -> Result<()> {
-        let (vxlan, tap, underlay) = self.devices.find(interface)?;
-        let is_ethernet = underlay.mac.is_some_and(|mac| Mac(mac).is_unicast());
-        let underlay = is_ethernet.then_some(underlay.index);
+    fn configure_tunnel(&mut self, mut device: UnderlayDevice) -> Result<UnderlayDevice> {
+        let (vxlan, tap, link) = self.devices.find(&device.name)?;
+        let is_ethernet = link.mac.is_some_and(|mac| Mac(mac).is_unicast());
         self.config.vxlan_index = vxlan;
         self.config.tap_index = tap;
-        self.config.underlay_index = underlay.unwrap_or(0);
-        self.write_config()?;
-        self.devices.open_tunnel(&self.programs, vxlan, tap, underlay)
+        self.config.underlay_index = link.index;
+        self.limits.bound_index = if device.is_bound { link.index } else { 0 };
+        device.fault = (!is_ethernet).then(|| format!("{} is not an Ethernet device", link.name));
+        self.decide_bypass(&device)?;
+        self.devices.open_tunnel(&self.programs, vxlan, tap)?;
+        let is_used = is_ethernet && !device.is_bound && self.bypass.setting != Bypass::Never;
+        // Without the program, the host drops direct packets, and its firewall sees the others.
+        let outlives = self.config.is_direct != 0 || self.bypass.setting == Bypass::Always;
+        let opened =
+            self.devices.open_underlay(&mut self.programs, is_used.then_some(&link), outlives);
+        if let Err(error) = opened {
+            device.fault = Some(format!("{error:#}"));
+            self.decide_bypass(&device)?;
+        }
+        Ok(device)
     }
 
-    fn write_config(&mut self) -> Result<()> {
-        // Packets that skip the host's IP stack would also skip its IPsec policies.
-        let has_ipsec = self.ipsec.exist();
-        self.config.may_bypass =
-            (self.config.underlay_index != 0 && matches!(has_ipsec, Ok(false))).into();
-        self.maps.config.set(0, self.config, 0)?;
-        Ok(has_ipsec.map(drop)?)
+    /// Checks the host's configuration, and writes the programs' settings.
+    fn decide_bypass(&mut self, device: &UnderlayDevice) -> Result<()> {
+        let now = Instant::now();
+        let obstacle = self.bypass.obstacle(device, &mut self.devices, now);
+        match (&obstacle, &self.obstacle) {
+            (Some(why), None) => tracing::info!("tunnel packets take the host's stack: {why}"),
+            (None, Some(_)) => tracing::info!("tunnel packets bypass the host's stack"),
+            (Some(_), Some(_)) | (None, None) => {}
+        }
+        self.obstacle = obstacle;
+        self.config.may_bypass = self.obstacle.is_none().into();
+        self.bypassed_at = self.obstacle.is_none().then_some(now).or(self.bypassed_at);
+        self.limits.is_draining = self.bypassed_at.is_some_and(|at| now < at + DRAIN_TIME).into();
+        self.limits.bypass_until = self.bypass.deadline_ns();
+        self.maps.limits.set(0, self.limits, 0)?;
+        Ok(self.maps.config.set(0, self.config, 0)?)
     }
 
     /// Adds direct routing to an uplink, if it is enabled.
@@ -184,15 +246,29 @@ impl FastPath {
 
     /// Restores the tunnel's devices and filters. Returns what had been changed, if anything.
     pub(crate) fn repair_tunnel(&mut self) -> Result<Option<String>> {
-        let Some((_, interface)) = &self.tunnel else { return Ok(None) };
-        let interface = interface.clone();
-        let filtered = (self.config.underlay_index != 0).then_some(interface.as_str());
-        let drift = self.devices.tunnel_drift(&self.programs, filtered)?;
+        let Some(device) = self.tunnel.as_ref().map(|(_, device)| device.clone()) else {
+            return Ok(None);
+        };
+        let has_program =
+            device.fault.is_none() && !device.is_bound && self.bypass.setting != Bypass::Never;
+        let drift =
+            self.devices.tunnel_drift(&self.programs, has_program.then_some(&device.name))?;
         // The worker that reads a deleted TAP reports it, and the tunnel is then reopened.
         if drift.is_some() && self.devices.has_link(&self.devices.tap.clone())? {
-            self.configure_tunnel(&interface)?;
+            let device = self.configure_tunnel(device)?;
+            self.tunnel = self.tunnel.take().map(|(tap, _)| (tap, device));
         }
         Ok(drift)
+    }
+
+    /// Keeps the programs in front of those of other software on Weft's devices.
+    pub(crate) fn stay_first(&mut self, have_filters_changed: bool) -> Result<()> {
+        let now = Instant::now();
+        if !have_filters_changed && now < self.next_tcx_search {
+            return Ok(());
+        }
+        self.next_tcx_search = now + TCX_INTERVAL;
+        self.devices.stay_first(&mut self.programs, have_filters_changed)
     }
 
     /// Connects a pod's existing TAP to its interface, which is created if it is missing.
@@ -200,12 +276,13 @@ impl FastPath {
         let wiring = self.devices.prepare_pod(pair, netns, ifname)?;
         self.maps.partners.insert(wiring.veth, wiring.tap, 0)?;
         self.maps.partners.insert(wiring.tap, wiring.veth, 0)?;
-        self.devices.open_pod(&self.programs, wiring)?;
+        self.devices.open_pod(&self.programs, pair, wiring)?;
         Ok(wiring)
     }
 
     /// Releases the map entries of a pod whose port is closed.
     pub(crate) fn disconnect(&mut self, wiring: Wiring) -> Result<()> {
+        self.devices.close_pod(wiring);
         Ok([wiring.veth, wiring.tap]
             .iter()
             .try_for_each(|index| self.maps.partners.remove(index))?)
@@ -223,10 +300,13 @@ impl FastPath {
 
     /// Applies new tables. Routes are updated on return, and flows within milliseconds.
     pub(crate) fn publish(&mut self, tables: Arc<Tables>, links: Links) -> Result<()> {
-        let direct = self.prober.up();
-        let updated = self.routes.update(&tables, &links, &direct, Instant::now());
+        self.paths = self.current_paths();
+        let updated = self.routes.update(&tables, &links, &self.paths, Instant::now());
         self.is_stale = updated.is_err();
-        self.direct_names = self.direct_nodes.set(&tables, &direct);
+        self.direct_names = self.direct_nodes.set(&tables, &self.paths.direct);
+        let peers =
+            tables.peers().iter().filter(|it| self.paths.need_checksum.contains(&it.vtep_mac));
+        self.checksum_names = peers.map(|peer| peer.name.clone()).collect();
         self.links = links;
         self.cache.publish(View {
             tables,
@@ -237,28 +317,85 @@ impl FastPath {
         updated
     }
 
-    /// Probes the direct paths and passes on which peers are in use. Returns whether the tables have
-    /// to be published again. Call this once a second.
+    /// Checks the host, probes the paths and passes on which peers are in use. Returns whether the
+    /// tables have to be published again. Call this once a second.
     pub(crate) fn tick(&mut self, tables: &Tables, activity: Option<&Activity>) -> Result<bool> {
-        let peers = (0..=u16::MAX).zip(self.maps.activity.iter()).take(tables.peers().len());
-        for (ix, _) in peers.filter(|(_, is_active)| is_active.swap(0, Ordering::Relaxed) != 0) {
-            activity.inspect(|activity| activity.mark(NodeIx(ix)));
-        }
-        let before = self.prober.up();
-        if let Some((tap, _)) = self.tunnel.as_ref().filter(|_| self.config.is_direct != 0) {
-            let replies =
-                drain(&mut self.maps.answered)?.iter().map(|it| abi::ip(it.address)).collect();
-            for probe in self.prober.round(tables, &self.links.direct_peers, &replies) {
-                if let Err(error) = tap.write(&probe) {
-                    // It counts as unanswered, and the TAP is repaired separately.
-                    tracing::debug!("cannot send a probe of the direct path: {error}");
-                }
+        let mut active = BTreeSet::new();
+        for ((ix, is_active), peer) in
+            (0..=u16::MAX).zip(self.maps.activity.iter()).zip(tables.peers())
+        {
+            if is_active.swap(0, Ordering::Relaxed) != 0 {
+                activity.inspect(|activity| activity.mark(NodeIx(ix)));
+                active.insert(peer.vtep_mac);
             }
         }
-        if self.tunnel.is_some() {
-            self.write_config()?;
+        if let Some(device) = self.tunnel.as_ref().map(|(_, device)| device.clone()) {
+            self.decide_bypass(&device)?;
+            self.probe(tables, &active)?;
         }
-        Ok(self.is_stale || self.routes.is_due(Instant::now()) || self.prober.up() != before)
+        Ok(self.is_stale
+            || self.routes.is_due(Instant::now())
+            || self.current_paths() != self.paths)
+    }
+
+    fn probe(&mut self, tables: &Tables, active: &BTreeSet<Mac>) -> Result<()> {
+        let findings: Findings =
+            drain(&mut self.maps.answered)?.iter().filter_map(Finding::of).collect();
+        let Some((tap, _)) = self.tunnel.as_ref().filter(|_| self.obstacle.is_none()) else {
+            self.direct_prober.reset();
+            self.header_prober = HeaderProber::default();
+            return Ok(());
+        };
+        let mut probes = self.header_prober.round(tables, &self.links, &findings, active);
+        if self.config.is_direct != 0 {
+            probes.extend(self.direct_prober.round(tables, &self.links, &findings, Instant::now()));
+        }
+        for probe in probes {
+            if let Err(error) = tap.write(&probe) {
+                // It counts as unanswered, and the TAP is repaired separately.
+                tracing::debug!("cannot send a probe: {error}");
+            }
+        }
+        Ok(())
+    }
+
+    fn current_paths(&self) -> Paths {
+        Paths {
+            is_bound: self.limits.bound_index != 0,
+            direct: self.direct_prober.up(),
+            distrusted: self.direct_prober.distrusted(Instant::now()),
+            need_checksum: self.header_prober.failing(),
+        }
+    }
+
+    /// Describes why direct routing is enabled and not in use.
+    pub(crate) fn direct_problem(&self, tables: &Tables) -> Option<String> {
+        if self.config.is_direct == 0 {
+            return None;
+        } else if let Some(obstacle) = &self.obstacle {
+            return Some(format!(
+                "direct routing would bypass the host's configuration, so VXLAN is used: {obstacle}. See \
+                 `bypass` under [fast_path], or remove `direct` under [routing]"
+            ));
+        }
+        let names = |is_named: &dyn Fn(&Peer) -> bool| {
+            let peers = tables.peers().iter().filter(|peer| is_named(peer)).take(NODES_NAMED);
+            Some(Vec::from_iter(peers.map(|peer| &*peer.name)).join(", "))
+                .filter(|it| !it.is_empty())
+        };
+        if let Some(names) = names(&|peer| self.paths.distrusted.contains(&peer.vtep_mac)) {
+            return Some(format!(
+                "direct routing with {names} is suspended, and VXLAN is used: packets with their pods' \
+                 addresses came from another MAC address than the next hop's, as with a balancing \
+                 bond, several routers or a spoofing host"
+            ));
+        }
+        let names = names(&|peer| self.direct_prober.is_silent(peer))?;
+        Some(format!(
+            "the probes of direct routing to {names} get no answer, so VXLAN is used. The network may \
+             filter pod addresses, TCP or UDP, or an underlay may be a bridge with \
+             `bridge-nf-call-iptables`. See also `weft status` there"
+        ))
     }
 
     /// Fails if the flow map could not be updated since the last call.
@@ -303,6 +440,9 @@ impl FastPath {
         status.active = true;
         status.pods = self.links.veths.len();
         status.flows = self.cache.flows();
+        status.bypass = self.config.may_bypass != 0;
+        status.bypass_obstacle.clone_from(&self.obstacle);
+        status.checksum_nodes.clone_from(&self.checksum_names);
         status.direct_nodes.clone_from(&self.direct_names);
         status.packets = self.maps.statistic(Statistic::Forwarded)?.packets;
         status.direct_packets = self.maps.statistic(Statistic::SentDirect)?.packets;

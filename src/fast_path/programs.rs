@@ -12,7 +12,8 @@ use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
 
 use super::abi::{
-    Address, Config, FLOWS_MAX, Flow, FlowKey, Notice, PEERS_MAX, PortTraffic, Route, Traffic,
+    Address, Config, FLOWS_MAX, Flow, FlowKey, Limits, Notice, PEERS_MAX, PortTraffic, Route,
+    Traffic,
 };
 use super::mapped::Mapped;
 use super::marks::Marks;
@@ -49,6 +50,7 @@ pub(super) struct Programs {
 /// The maps that the control plane uses.
 pub(super) struct Maps {
     pub(super) config: Array<MapData, Config>,
+    pub(super) limits: Array<MapData, Limits>,
     pub(super) partners: HashMap<MapData, u32, u32>,
     pub(super) activity: Mapped,
     pub(super) ports: PerCpuArray<MapData, PortTraffic>,
@@ -113,6 +115,7 @@ impl Loaded {
         let mut take = |name: &'static str| object.take_map(name).context(name);
         let maps = Maps {
             config: take("config_1")?.try_into()?,
+            limits: take("limits_1")?.try_into()?,
             partners: take("partners_1")?.try_into()?,
             activity: Mapped::new(&array(take("activity_1")?)?, PEERS_MAX)?,
             ports: take("ports_1")?.try_into()?,
@@ -154,6 +157,10 @@ impl State {
 impl Programs {
     pub(super) fn get(&self, hook: Hook) -> Result<&SchedClassifier> {
         Ok(self.object.program(hook.name()).context(hook.name())?.try_into()?)
+    }
+
+    pub(super) fn get_mut(&mut self, hook: Hook) -> Result<&mut SchedClassifier> {
+        Ok(self.object.program_mut(hook.name()).context(hook.name())?.try_into()?)
     }
 
     pub(super) fn fd(&self, hook: Hook) -> Result<BorrowedFd<'_>> {

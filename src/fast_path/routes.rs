@@ -29,8 +29,23 @@ pub(crate) struct Links {
     pub(crate) fast_peers: BTreeSet<Mac>,
     /// Those of them that have direct routing enabled.
     pub(crate) direct_peers: BTreeSet<Mac>,
-    /// Whether only the switch's sockets may send, because they are bound to a VPN device.
-    pub(crate) is_bound: bool,
+    /// Those of them that also answer TCP and tunnel probes.
+    pub(crate) answering_peers: BTreeSet<Mac>,
+    /// This node's subnets.
+    pub(crate) subnets: Vec<IpNetwork>,
+}
+
+/// The packet forms that work for each peer.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Paths {
+    /// Whether tunnel packets must leave through a VPN device.
+    pub(super) is_bound: bool,
+    /// The subnets whose direct path works.
+    pub(super) direct: BTreeSet<IpNetwork>,
+    /// The peers whose unencapsulated packets have been rejected.
+    pub(super) distrusted: BTreeSet<Mac>,
+    /// The peers that packets without a UDP checksum do not reach.
+    pub(super) need_checksum: BTreeSet<Mac>,
 }
 
 /// The route map and a copy of its contents.
@@ -72,10 +87,10 @@ impl Routes {
         &mut self,
         tables: &Tables,
         links: &Links,
-        direct: &BTreeSet<IpNetwork>,
+        paths: &Paths,
         now: Instant,
     ) -> Result<()> {
-        let mut wanted = compile(tables, links, direct);
+        let mut wanted = compile(tables, links, paths);
         let has_same_node = |prefix: &IpNetwork| {
             self.entries
                 .get(prefix)
@@ -159,16 +174,20 @@ fn retain(
     ends.filter(|(_, end)| now < *end).collect()
 }
 
-/// Returns the routes for `tables`. `direct` lists the subnets whose direct path works.
-fn compile(tables: &Tables, links: &Links, direct: &BTreeSet<IpNetwork>) -> Entries {
+/// Returns the routes for `tables`.
+fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
     let mut entries = Entries::new();
     let mut peers = Vec::new();
     for (index, peer) in (0..=u16::MAX).zip(tables.peers()) {
         let is_fast = links.fast_peers.contains(&peer.vtep_mac);
+        // IPv6 routers may drop UDP packets without a checksum.
+        let needs_checksum =
+            peer.underlay.is_ipv6() || paths.need_checksum.contains(&peer.vtep_mac);
+        let via_device = if paths.is_bound { flag::VIA_BOUND } else { flag::VIA_DEVICE };
         let flags = [
-            (flag::VIA_DEVICE, !links.is_bound && peer.underlay.port() == tables.node.vxlan_port),
-            // IPv6 routers may drop UDP packets without a checksum.
-            (flag::OWN_HEADER, !links.is_bound && is_fast && peer.underlay.is_ipv4()),
+            (via_device, peer.underlay.port() == tables.node.vxlan_port),
+            (flag::OWN_HEADER, !paths.is_bound && is_fast && !needs_checksum),
+            (flag::DISTRUSTED, paths.distrusted.contains(&peer.vtep_mac)),
             (flag::OUTLIVES, is_fast),
         ];
         let route = Route {
@@ -182,11 +201,16 @@ fn compile(tables: &Tables, links: &Links, direct: &BTreeSet<IpNetwork>) -> Entr
             ..Route::default()
         };
         for lease in &peer.leases {
-            let direct = if direct.contains(lease) { flag::DIRECT } else { 0 };
+            let direct = if paths.direct.contains(lease) { flag::DIRECT } else { 0 };
             entries.insert(*lease, Route { flags: route.flags | direct, ..route });
         }
         entries.insert(peer.underlay.ip().into(), Route { kind: kind::NODE, ..route });
         peers.push(route);
+    }
+    // The switch answers for unassigned addresses, also if a packet comes without encapsulation.
+    let unassigned = Route { kind: kind::LOCAL, mac: Mac::ROUTER.0, ..Route::default() };
+    for subnet in &links.subnets {
+        entries.entry(*subnet).or_insert(unassigned);
     }
     let masquerade = tables.masquerade();
     for address in masquerade.v4.map(IpAddr::V4).into_iter().chain(masquerade.v6.map(IpAddr::V6)) {
@@ -260,7 +284,7 @@ mod tests {
     #[test]
     fn only_fast_peers_are_retained_until_their_grace_period_ends_or_their_subnet_is_reused() {
         let (now, none) = (Instant::now(), BTreeMap::new());
-        let of = |links| compile(&tables(Some(4)), &links, &BTreeSet::new());
+        let of = |links| compile(&tables(Some(4)), &links, &Paths::default());
         assert_eq!(retain(&of(Links::default()), &none, &tables(None), now), none);
 
         let entries = of(Links { fast_peers: [Mac([4; 6])].into(), ..Links::default() });

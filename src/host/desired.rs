@@ -8,6 +8,7 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::sysctl::Sysctls;
+use super::tunnel_guard::TunnelGuard;
 use super::{firewall_drops, invalid_packets, link_local, local_sockets, source_validation};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
@@ -44,6 +45,7 @@ impl Interface {
 pub(crate) struct Table {
     /// The UDP ports that bypass conntrack.
     pub(crate) untracked: Vec<u16>,
+    pub(crate) guard: Option<TunnelGuard>,
     /// `None` for a secondary network, which has no interface on the host.
     pub(crate) host: Option<TableHost>,
 }
@@ -101,7 +103,8 @@ impl Table {
             gateways: &host.gateways,
             ways: steering,
         });
-        let script = Ruleset { table: name, untracked: &self.untracked, host }.text();
+        let mut script = Ruleset { table: name, untracked: &self.untracked, host }.text();
+        script.extend(self.guard.as_ref().map(|guard| guard.script(name)));
         let Some(host) = host else { return script };
         let (sockets, counters) =
             (local_sockets::rules(&host, features.udp_replies), firewall_drops::rules(&host));
@@ -133,6 +136,10 @@ impl Table {
 
     /// Returns whether any feature is lost if `nft` is not installed.
     pub(super) fn is_needed(&self, steering: &SteeringRules) -> bool {
-        self.host.as_ref().is_some_and(|host| !host.masqueraded.is_empty() || !steering.is_empty())
+        self.guard.is_some()
+            || self
+                .host
+                .as_ref()
+                .is_some_and(|host| !host.masqueraded.is_empty() || !steering.is_empty())
     }
 }

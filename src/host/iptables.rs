@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::command;
 use super::netlink::{Family, NftMonitor};
 
-const COMMENT_PREFIX: &str = "weft:";
+pub(super) const COMMENT_PREFIX: &str = "weft:";
 
 /// Deadline of one `iptables` run, and the part of it that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -103,16 +103,27 @@ impl Rule {
 
 /// One family of one iptables implementation.
 #[derive(Debug, Clone, Copy)]
-struct Backend {
+pub(super) struct Backend {
     is_ipv4: bool,
     suffix: &'static str,
 }
 
 impl Backend {
+    pub(super) fn nft(is_ipv4: bool) -> Self {
+        Self { is_ipv4, suffix: "nft" }
+    }
+
+    pub(super) fn legacy(is_ipv4: bool) -> Self {
+        Self { is_ipv4, suffix: "legacy" }
+    }
+
+    pub(super) fn program(self) -> String {
+        format!("{}-{}", if self.is_ipv4 { "iptables" } else { "ip6tables" }, self.suffix)
+    }
+
     /// Runs the program and returns its output, or `None` if it is not installed.
-    fn run(self, arguments: &str) -> io::Result<Option<String>> {
-        let program =
-            format!("{}-{}", if self.is_ipv4 { "iptables" } else { "ip6tables" }, self.suffix);
+    pub(super) fn run(self, arguments: &str) -> io::Result<Option<String>> {
+        let program = self.program();
         let mut command = Command::new(&program);
         command.args(["-w", LOCK_WAIT_S]).args(arguments.split(' '));
         let why = match command::run(&mut command, String::new(), TIMEOUT) {
@@ -132,10 +143,10 @@ fn backends(mut nft: Option<&mut NftMonitor>) -> io::Result<Vec<Backend>> {
     let mut backends = Vec::new();
     for (is_ipv4, family) in [(true, Family::Ipv4), (false, Family::Ipv6)] {
         if nft.as_mut().map_or(Ok(false), |nft| nft.has_table(family, "filter"))? {
-            backends.push(Backend { is_ipv4, suffix: "nft" });
+            backends.push(Backend::nft(is_ipv4));
         }
         if has_legacy_table(is_ipv4) {
-            backends.push(Backend { is_ipv4, suffix: "legacy" });
+            backends.push(Backend::legacy(is_ipv4));
         }
     }
     Ok(backends)
@@ -147,8 +158,13 @@ pub(super) fn uses_legacy() -> bool {
 }
 
 fn has_legacy_table(is_ipv4: bool) -> bool {
+    legacy_tables(is_ipv4).iter().any(|name| name == "filter")
+}
+
+/// Lists the legacy tables in use. The file is missing while their module is not loaded.
+pub(super) fn legacy_tables(is_ipv4: bool) -> Vec<String> {
     let file = if is_ipv4 { "/proc/net/ip_tables_names" } else { "/proc/net/ip6_tables_names" };
-    fs::read_to_string(file).is_ok_and(|names| names.lines().any(|name| name == "filter"))
+    fs::read_to_string(file).unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Host network configuration: the `weft0` interface, its addresses and routes, and masquerading.
 
 pub mod big_tcp;
+pub(crate) mod bypass;
 mod command;
 mod conflicts;
 pub(crate) mod conntrack;
@@ -18,6 +19,7 @@ mod source_validation;
 pub mod steering;
 pub mod sysctl;
 mod table;
+pub(crate) mod tunnel_guard;
 pub(crate) mod tx_drops;
 
 use std::collections::BTreeSet;

@@ -103,11 +103,7 @@ impl NftMonitor {
 
     /// Returns the number that every nftables transaction increments.
     pub(super) fn generation(&mut self) -> io::Result<u32> {
-        let mut id = None;
-        self.queries.request(NFT_MSG_GETGEN, 0, Family::Inet, None, |body| {
-            id = attribute(body, NFTA_GEN_ID).and_then(|id| id.try_into().ok());
-        })?;
-        id.map(u32::from_be_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        generation(&mut self.queries)
     }
 
     pub(super) fn has_table(&mut self, family: Family, table: &str) -> io::Result<bool> {
@@ -219,6 +215,15 @@ impl Socket {
     }
 }
 
+/// Like [`NftMonitor::generation`], on a netfilter socket.
+pub(super) fn generation(socket: &mut Socket) -> io::Result<u32> {
+    let mut id = None;
+    socket.request(NFT_MSG_GETGEN, 0, Family::Inet, None, |body| {
+        id = attribute(body, NFTA_GEN_ID).and_then(|id| id.try_into().ok());
+    })?;
+    id.map(u32::from_be_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
 fn body(payload: &[u8]) -> &[u8] {
     payload.get(NFGENMSG_LEN..).unwrap_or_default()
 }
@@ -239,6 +244,6 @@ pub(super) fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
     found.into_inner().get(4..len)
 }
 
-fn text(attribute: Option<&[u8]>) -> Option<&str> {
+pub(super) fn text(attribute: Option<&[u8]>) -> Option<&str> {
     std::ffi::CStr::from_bytes_until_nul(attribute?).ok()?.to_str().ok()
 }

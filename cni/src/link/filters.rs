@@ -75,6 +75,16 @@ impl Netlink {
         }))
     }
 
+    /// Returns the priority of the first ingress filter that [`Netlink::attach_program`] did not add.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn first_foreign_filter(&mut self, index: u32) -> Result<Option<u16>, LinkError> {
+        let priorities = self.filters(index, INGRESS)?.into_iter();
+        let priorities = priorities.map(|filter| TcHandle::from(filter.header.info).major);
+        Ok(priorities.filter(|priority| *priority != PRIORITY.major).min())
+    }
+
     /// Removes the program with `id`, if it is attached, and the qdisc if no other filter uses it.
     ///
     /// # Errors

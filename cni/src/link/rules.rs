@@ -128,6 +128,34 @@ impl Netlink {
         Ok(rules)
     }
 
+    /// Returns the priority of the first rule that can give a packet another route than the local
+    /// and main tables would.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn first_diverting_rule(&mut self, is_ipv4: bool) -> Result<Option<u32>, LinkError> {
+        /// The priority and the table of the kernel's last rule (ip-rule(8)).
+        const DEFAULT: (u32, u8) = (32_767, 253);
+        const MAIN_AND_LOCAL: [u8; 2] = [254, 255];
+        let mut request = RuleMessage::default();
+        request.header.family = family(is_ipv4);
+        let request = RouteNetlinkMessage::GetRule(request);
+        Ok(self.dump(&request, "list the rules")?.into_iter().find_map(|message| {
+            let RouteNetlinkMessage::NewRule(RuleMessage { header, attributes, .. }) = message
+            else {
+                return None;
+            };
+            let priority = attributes.iter().find_map(|attribute| match attribute {
+                RuleAttribute::Priority(number) => Some(*number),
+                _ => None,
+            });
+            let priority = priority.unwrap_or(0);
+            let is_usual = header.action == RuleAction::ToTable
+                && (MAIN_AND_LOCAL.contains(&header.table) || (priority, header.table) == DEFAULT);
+            (!is_usual).then_some(priority)
+        }))
+    }
+
     /// Adds a rule unless it exists.
     pub(super) fn set_rule(&mut self, rule: &Rule) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::NewRule(rule.message());

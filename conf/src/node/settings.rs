@@ -89,6 +89,22 @@ impl Deref for Settings {
 pub struct FastPathConfig {
     /// Whether eBPF programs forward packets.
     pub mode: FastPathMode,
+    /// Whether their packets to and from other nodes skip the host's IP stack.
+    pub bypass: Bypass,
+}
+
+/// When the fast path skips the host's firewall and routing rules.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Bypass {
+    /// While the host has no rule that could apply.
+    #[default]
+    Auto,
+    /// Even if it has.
+    Always,
+    /// Never.
+    Never,
 }
 
 /// Whether the kernel fast path is used.

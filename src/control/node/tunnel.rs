@@ -87,7 +87,8 @@ impl NodeState {
         if let (Some(fast_path), Some(underlay)) = (&mut cx.fast_path, &self.underlay) {
             // After a failure, the workers may still hold the tunnel's TAP.
             engine.set_tunnel(None)?;
-            transport = Transport::Kernel(fast_path.open_tunnel(underlay)?);
+            let is_bound = self.tunnel_device.is_some();
+            transport = Transport::Kernel(fast_path.open_tunnel(underlay, is_bound)?);
         }
         let tunnel = Tunnel::open_as(config, self.tunnel_device.as_deref(), transport)?;
         let uplinks = tunnel.uplinks.into_iter().map(|uplink| match &cx.fast_path {

@@ -29,11 +29,12 @@ HELPER(long, skb_change_type, skb_t *, __u32);
 HELPER(long, skb_get_tunnel_key, skb_t *, struct bpf_tunnel_key *, __u32, __u64);
 HELPER(long, skb_set_tunnel_key, skb_t *, struct bpf_tunnel_key *, __u32, __u64);
 HELPER(long, fib_lookup, skb_t *, struct bpf_fib_lookup *, int, __u32);
+HELPER(__u64, ktime_get_coarse_ns, void);
 HELPER(long, redirect, __u32, __u64);
 HELPER(long, redirect_peer, __u32, __u64);
 
 // BPF_F_ADJ_ROOM_DECAP_L3_IPV6, which older headers lack. Kernels before 6.3 reject it.
 #define DECAP_L3_IPV6 (1ULL << 8)
 
-enum { FAMILY_IPV4 = 2, FAMILY_IPV6 = 10, TYPE_HOST = 0 };
+enum { FAMILY_IPV4 = 2, FAMILY_IPV6 = 10, TYPE_HOST = 0, LOOPBACK_INDEX = 1 };
 enum { ICMP = 1, TCP = 6, UDP = 17, ICMPV6 = 58 };

@@ -17,6 +17,13 @@ struct config {
     __u8 is_routed;   // They may pass routers, which have the pod subnets from BGP.
 };
 
+// What the host's configuration allows.
+struct limits {
+    __u64 bypass_until;  // When sending returns to the host's IP stack, unless the daemon renews it.
+    __u32 bound_index;   // The VPN device that tunnel packets must leave through, or zero.
+    __u32 is_draining;   // The bypass has just ended, and peers may still send unencapsulated packets.
+};
+
 enum kind {
     LOCAL = 1,  // An address of this node that only the switch can deliver to.
     POD,        // A local pod with a veth pair.
@@ -29,6 +36,11 @@ enum flag {
     OWN_HEADER = 4,   // The peer accepts a header written here, which has no UDP checksum.
     DIRECT = 8,       // The peer answers unencapsulated probes.
     OUTLIVES = 16,    // The peer forwards without its daemon. Only the daemon reads this flag.
+};
+// More flags. Release 0.1.1 ignores them when it copies the routes.
+enum later_flag {
+    VIA_BOUND = 32,   // Like VIA_DEVICE, while the host routes to the peer through the VPN device.
+    DISTRUSTED = 64,  // The peer's unencapsulated probes get no answer.
 };
 struct prefix { __u32 bits; struct address address; };
 struct route {
@@ -56,6 +68,13 @@ enum statistic {
     STATISTICS,
 };
 
+// What a notice in `answered_1` says about its address.
+enum finding {
+    DIRECT_UDP, DIRECT_TCP, TUNNEL,  // It has answered a probe of this form.
+    UNSENDABLE,                      // The host has no suitable route for a probe to it.
+    REJECTED,                        // An unencapsulated packet of this node's pods was dropped.
+};
+
 #define MARK_WORDS (1 << 17)
 #define MISS_COUNTS 4096
 #define PEERS_MAX 8192
@@ -67,6 +86,7 @@ struct map { __u32 type, key_size, value_size, max_entries, flags; };
     struct map name SECTION("maps") = { BPF_MAP_TYPE_##type, sizeof(key), sizeof(value), entries, flags }
 
 MAP(config_1, ARRAY, __u32, struct config, 1, 0);
+MAP(limits_1, ARRAY, __u32, struct limits, 1, 0);
 MAP(routes_1, LPM_TRIE, struct prefix, struct route, 262144, BPF_F_NO_PREALLOC);
 // The interface index of a pod's TAP by that of its veth, and the reverse.
 MAP(partners_1, HASH, __u32, __u32, 2048, BPF_F_NO_PREALLOC);
@@ -79,7 +99,7 @@ MAP(activity_1, ARRAY, __u32, __u64, PEERS_MAX, BPF_F_MMAPABLE);
 MAP(misses_1, PERCPU_ARRAY, __u32, struct misses, 1, 0);
 MAP(ports_1, PERCPU_ARRAY, __u32, struct port_traffic, 1024, 0);
 MAP(statistics_1, PERCPU_ARRAY, __u32, struct traffic, STATISTICS, 0);
-// Sets that the daemon empties: senders of rejected packets, and sources of probe replies.
+// Sets that the daemon empties: senders of rejected packets, and the results of probes.
 MAP(rejected_1, HASH, struct notice, __u8, 64, 0);
 MAP(answered_1, HASH, struct notice, __u8, 1024, 0);
 // Tuples that are worth caching.

@@ -7,7 +7,9 @@
 #include "maps.h"
 #include "packet.h"
 
-enum { OVERHEAD = 50, VXLAN_FLAGS = 1 << 27, ECN = 3, PROBE_PORT = 7, REPLY_PORT = 9 };
+enum { OVERHEAD = 50, OVERHEAD_IPV6 = 70, VXLAN_FLAGS = 1 << 27, ECN = 3, PROBE_PORT = 7, REPLY_PORT = 9 };
+// No route has a lower MTU than this (`min_pmtu`).
+enum { PATH_MTU_MIN = 552 };
 // One miss in this many is reported to the daemon.
 enum { MISSES_PER_REQUEST = 4 };
 #define ROUTER_MAC { 2, 'W', 'E', 'F', 'T', 1 }
@@ -39,8 +41,8 @@ INLINE int drop(skb_t *skb, enum statistic reason) {
     return TC_ACT_SHOT;
 }
 
-INLINE void notify(void *set, const struct address *address, enum statistic statistic) {
-    struct notice notice = { *address, statistic };
+INLINE void notify(void *set, const struct address *address, __u32 what) {
+    struct notice notice = { *address, what };
     __u8 present = 1;
     if (!bpf_map_lookup_elem(set, &notice)) bpf_map_update_elem(set, &notice, &present, BPF_ANY);
 }
@@ -142,11 +144,10 @@ INLINE int to_switch(skb_t *skb, const struct config *c, const struct route *sen
     return bpf_redirect(c->tap_index, 0);
 }
 
-// Returns whether the host routes to the peer through the underlay interface and knows the next
-// hop's MAC address.
-INLINE int find_next_hop(skb_t *skb, const struct config *c, const struct route *peer, struct bpf_fib_lookup *hop) {
-    if (!c->may_bypass) return 0;
-    hop->ifindex = c->underlay_index;
+// Looks up the host's route for a tunnel packet to the peer.
+INLINE long look_up(skb_t *skb, const struct config *c, const struct route *peer, struct bpf_fib_lookup *hop) {
+    // Routing rules see the loopback device as the ingress of the host's own packets.
+    hop->ifindex = LOOPBACK_INDEX;
     hop->l4_protocol = UDP;
     hop->dport = peer->port;
     if (c->is_ipv6) {
@@ -158,10 +159,21 @@ INLINE int find_next_hop(skb_t *skb, const struct config *c, const struct route 
         hop->ipv4_src = c->underlay.word[3];
         hop->ipv4_dst = peer->underlay.word[3];
     }
-    return !bpf_fib_lookup(skb, hop, sizeof *hop, 0) && hop->ifindex == c->underlay_index;
+    return bpf_fib_lookup(skb, hop, sizeof *hop, 0);
 }
 
-// Whether the next hop is the peer itself, and not a router.
+// Returns whether the host routes to the peer through the underlay interface and knows the next
+// hop's MAC address.
+INLINE int find_next_hop(skb_t *skb, const struct config *c, const struct route *peer, struct bpf_fib_lookup *hop) {
+    return !look_up(skb, c, peer, hop) && hop->ifindex == c->underlay_index;
+}
+
+// Whether packets may be sent without the host's IP stack.
+INLINE int may_skip_host(const struct config *c) {
+    const struct limits *limits = element(&limits_1, 0);
+    return c->may_bypass && limits && bpf_ktime_get_coarse_ns() < limits->bypass_until;
+}
+
 // Whether `hop` delivers packets for the peer's pods: it is the peer, or a router that has their routes.
 INLINE int reaches_pods(const struct config *c, const struct route *peer, const struct bpf_fib_lookup *hop) {
     if (c->is_routed) return 1;
@@ -169,8 +181,21 @@ INLINE int reaches_pods(const struct config *c, const struct route *peer, const 
                       : hop->ipv4_dst == peer->underlay.word[3];
 }
 
-INLINE int set_tunnel_key(skb_t *skb, const struct config *c, const struct route *peer, __u8 traffic_class) {
-    struct bpf_tunnel_key key = { .tunnel_id = c->vni, .tunnel_tos = traffic_class, .tunnel_ttl = 64 };
+// Prepares a packet for the vxlan device. Returns 0 if that would send it outside the VPN, or drop
+// it for its length. `hop` is scratch space.
+INLINE int set_tunnel_key(skb_t *skb, const struct config *c, const struct route *peer, const struct packet *p,
+                          struct bpf_fib_lookup *hop) {
+    const struct limits *limits = element(&limits_1, 0);
+    if (!limits || !(peer->flags & (VIA_DEVICE | VIA_BOUND))) return 0;
+    __u32 bound = limits->bound_index, len = p->longest + (c->is_ipv6 ? OVERHEAD_IPV6 : OVERHEAD);
+    if (bound || len > PATH_MTU_MIN) {
+        __builtin_memset(hop, 0, sizeof *hop);
+        hop->tot_len = len;
+        long found = look_up(skb, c, peer, hop);
+        int has_route = found == BPF_FIB_LKUP_RET_SUCCESS || found == BPF_FIB_LKUP_RET_NO_NEIGH;
+        if (found == BPF_FIB_LKUP_RET_FRAG_NEEDED || (bound && !(has_route && hop->ifindex == bound))) return 0;
+    }
+    struct bpf_tunnel_key key = { .tunnel_id = c->vni, .tunnel_tos = p->traffic_class, .tunnel_ttl = 64 };
     if (c->is_ipv6) {
         copy(key.remote_ipv6, &peer->underlay, 16);
         copy(key.local_ipv6, &c->underlay, 16);
@@ -178,7 +203,7 @@ INLINE int set_tunnel_key(skb_t *skb, const struct config *c, const struct route
         key.remote_ipv4 = be32(peer->underlay.word[3]);
         key.local_ipv4 = be32(c->underlay.word[3]);
     }
-    return !bpf_skb_set_tunnel_key(skb, &key, sizeof key, c->is_ipv6 ? BPF_F_TUNINFO_IPV6 : 0);
+    return !bpf_skb_set_tunnel_key(skb, &key, sizeof key, c->is_ipv6 ? BPF_F_TUNINFO_IPV6 : BPF_F_DONT_FRAGMENT);
 }
 
 // Inserts the outer headers. The inner Ethernet header is left to `rewrite`. This fails, without a
@@ -211,12 +236,13 @@ INLINE int to_peer(skb_t *skb, const struct config *c, struct packet *p, const s
                    const struct decision *d) {
     const struct route *peer = d->to;
     struct bpf_fib_lookup hop = {};
-    int has_hop = peer->flags & (OWN_HEADER | DIRECT) && find_next_hop(skb, c, peer, &hop);
+    int has_hop = peer->flags & (OWN_HEADER | DIRECT) && may_skip_host(c) && find_next_hop(skb, c, peer, &hop);
     __u32 at = 0, device = c->underlay_index;
     __u16 destination[3], source[3];
     copy(destination, peer->mac, 6);
     copy(source, c->vtep, 6);
-    if (has_hop && peer->flags & DIRECT && reaches_pods(c, peer, &hop)) {
+    // Only TCP and UDP are probed, and networks may drop other protocols.
+    if (has_hop && peer->flags & DIRECT && p->has_ports && reaches_pods(c, peer, &hop)) {
         copy(destination, hop.dmac, 6);
         copy(source, hop.smac, 6);
         count(SENT_DIRECT, p->packets, skb->len);
@@ -226,9 +252,7 @@ INLINE int to_peer(skb_t *skb, const struct config *c, struct packet *p, const s
     } else {
         // Over a link with offloads, a socket would receive a UDP GSO frame as one datagram.
         int is_udp_gso = skb->gso_size && p->tuple.protocol == UDP;
-        if (!(peer->flags & VIA_DEVICE) || is_udp_gso || !set_tunnel_key(skb, c, peer, p->traffic_class)) {
-            return TC_ACT_UNSPEC;
-        }
+        if (is_udp_gso || !set_tunnel_key(skb, c, peer, p, &hop)) return TC_ACT_UNSPEC;
         device = c->vxlan_index;
     }
     forward(skb, at, p, from, d, destination, source);
@@ -277,6 +301,37 @@ INLINE int reject(skb_t *skb, const struct address *sender, enum statistic reaso
     return drop(skb, reason);
 }
 
+// Whether a packet that `read_transport` has accepted is a probe or its reply. They travel between
+// the nodes' SNAT addresses, whose routes have no MAC address.
+INLINE int is_probe(const struct packet *p, const struct route *own) {
+    __be16 from = p->tuple.ports[0], to = p->tuple.ports[1];
+    int has_ports = (from == be16(REPLY_PORT) && to == be16(PROBE_PORT)) ||
+                    (from == be16(PROBE_PORT) && to == be16(REPLY_PORT));
+    return has_ports && own && own->kind == LOCAL && !*(const __u32 *)own->mac;
+}
+
+// Records the reply to a probe, and returns whether the packet is one.
+INLINE int take_reply(const struct packet *p, enum finding form) {
+    if (p->tuple.ports[1] != be16(REPLY_PORT)) return 0;
+    notify(&answered_1, &p->tuple.source, form);
+    return 1;
+}
+
+// Turns a probe into its reply. Swapping fields leaves the checksums valid.
+INLINE void reflect(skb_t *skb, struct packet *p, const void *destination, const void *source) {
+    const struct tuple *t = &p->tuple;
+    struct tuple reply = { t->destination, t->source, { t->ports[1], t->ports[0] }, t->protocol };
+    translate(skb, 0, p, &reply);
+    rewrite(skb, 0, p, destination, source);
+}
+
+INLINE int answer_tunnel_probe(skb_t *skb, const struct config *c, const struct route *node, struct packet *p) {
+    struct bpf_fib_lookup hop;
+    if (take_reply(p, TUNNEL) || !set_tunnel_key(skb, c, node, p, &hop)) return TC_ACT_SHOT;
+    reflect(skb, p, node->mac, c->vtep);
+    return bpf_redirect(c->vxlan_index, 0);
+}
+
 // Ingress of the vxlan device, which has removed the outer headers.
 SECTION("classifier") int weft_vxlan(skb_t *skb) {
     const struct config *c = element(&config_1, 0);
@@ -306,6 +361,10 @@ SECTION("classifier") int weft_vxlan(skb_t *skb) {
     if (bpf_skb_load_bytes(skb, 0, &p.eth, ETH_HLEN) || !is_same_mac(p.eth.h_dest, c->vtep)) {
         return reject(skb, &sender, WRONG_VTEP);
     }
+    if (p.has_ports && is_probe(&p, find_route(&p.tuple.destination))) {
+        const struct route *source = find_route(&p.tuple.source);
+        if (source && is_same_address(&source->underlay, &sender)) return answer_tunnel_probe(skb, c, node, &p);
+    }
     return to_switch(skb, c, node);
 }
 
@@ -325,12 +384,11 @@ INLINE int from_tunnel(skb_t *skb, const struct config *c, const struct outer *o
     return to_pod(skb, &p, from, &d);
 }
 
-// Returns a probe to its sender. Swapping fields leaves the checksums valid.
-INLINE int answer_probe(skb_t *skb, struct packet *p) {
-    struct tuple reply = { p->tuple.destination, p->tuple.source, { p->tuple.ports[1], p->tuple.ports[0] }, UDP };
+INLINE int answer_direct_probe(skb_t *skb, const struct config *c, const struct route *from, struct packet *p) {
     struct ethhdr eth __attribute__((aligned(2))) = p->eth;
-    translate(skb, 0, p, &reply);
-    rewrite(skb, 0, p, eth.h_source, eth.h_dest);
+    enum finding form = p->tuple.protocol == UDP ? DIRECT_UDP : DIRECT_TCP;
+    if (take_reply(p, form) || !c->may_bypass || from->flags & DISTRUSTED) return TC_ACT_SHOT;
+    reflect(skb, p, eth.h_source, eth.h_dest);
     return bpf_redirect(skb->ifindex, 0);
 }
 
@@ -344,20 +402,14 @@ INLINE int from_link(skb_t *skb, const struct config *c) {
     if (!from || from->kind != PEER) return TC_ACT_UNSPEC;
     const struct route *own = find_route(&p.tuple.destination);
     if (!own || (own->kind != POD && own->kind != LOCAL)) return TC_ACT_UNSPEC;
+    int is_ordinary = read_transport(skb, 0, &p, 1), probes = is_ordinary && is_probe(&p, own);
     if (!find_next_hop(skb, c, from, &hop) || !reaches_pods(c, from, &hop) || !is_same_mac(hop.dmac, p.eth.h_source)) {
+        // Probes may pass where other packets do not, as through a bond or several routers.
+        if (!probes) notify(&answered_1, &from->underlay, REJECTED);
         return reject(skb, &p.tuple.source, NOT_MEMBER);
     }
-    if (read_transport(skb, 0, &p, 1)) {
-        // Probes travel between the nodes' SNAT addresses, which have no MAC address.
-        if (p.tuple.protocol == UDP && !*(const __u32 *)own->mac) {
-            if (p.tuple.ports[1] == be16(PROBE_PORT)) return answer_probe(skb, &p);
-            if (p.tuple.ports[1] == be16(REPLY_PORT)) {
-                notify(&answered_1, &p.tuple.source, FORWARDED);
-                return TC_ACT_SHOT;
-            }
-        }
-        if (decide(&p, from, &d) && d.to->kind == POD) return to_pod(skb, &p, from, &d);
-    }
+    if (probes) return answer_direct_probe(skb, c, from, &p);
+    if (is_ordinary && decide(&p, from, &d) && d.to->kind == POD) return to_pod(skb, &p, from, &d);
     return to_switch(skb, c, from);
 }
 
@@ -365,34 +417,44 @@ INLINE int from_link(skb_t *skb, const struct config *c) {
 SECTION("classifier") int weft_underlay(skb_t *skb) {
     const struct config *c = element(&config_1, 0);
     struct outer o;
-    if (!c || !c->may_bypass || skb->pkt_type != TYPE_HOST || skb->vlan_present) return TC_ACT_UNSPEC;
+    if (!c || skb->pkt_type != TYPE_HOST || skb->vlan_present) return TC_ACT_UNSPEC;
+    if (!c->may_bypass) {
+        const struct limits *limits = element(&limits_1, 0);
+        if (!limits || !limits->is_draining) return TC_ACT_UNSPEC;
+    }
     if (!c->is_ipv6 && skb->protocol == be16(ETH_P_IP) && !bpf_skb_load_bytes(skb, ETH_HLEN, &o, sizeof o) &&
         o.ip.daddr == c->underlay.word[3]) {
-        return o.ip.protocol == UDP && o.udp.dest == c->port ? from_tunnel(skb, c, &o) : TC_ACT_UNSPEC;
+        return c->may_bypass && o.ip.protocol == UDP && o.udp.dest == c->port ? from_tunnel(skb, c, &o) : TC_ACT_UNSPEC;
     }
     return c->is_direct ? from_link(skb, c) : TC_ACT_UNSPEC;
 }
 
-// Ingress of the tunnel's TAP: frames of the switch for directly reachable nodes, and probes of the
-// direct path, which have a group address as their destination MAC address.
+// Ingress of the tunnel's TAP: frames of the switch for directly reachable nodes, and probes. These
+// have a group address as their destination MAC address, whose last byte is zero for the tunnel.
 SECTION("classifier") int weft_send(skb_t *skb) {
     const struct config *c = element(&config_1, 0);
     struct packet p = {};
     struct bpf_fib_lookup hop = {};
     const struct route *peer = read_addresses(skb, 0, &p) ? find_route(&p.tuple.destination) : 0;
-    int is_probe = p.eth.h_dest[0] & 1;
-    if (c && peer && peer->kind == PEER) {
-        if ((is_probe || peer->flags & DIRECT) && find_next_hop(skb, c, peer, &hop) && reaches_pods(c, peer, &hop)) {
-            bpf_skb_store_bytes(skb, 0, hop.dmac, 6, 0);
-            bpf_skb_store_bytes(skb, 6, hop.smac, 6, 0);
-            if (!is_probe) count(SENT_DIRECT, skb->gso_size ? skb->len / skb->gso_size : 1, skb->len);
+    int probes = p.eth.h_dest[0] & 1;
+    if (!c || !peer || peer->kind != PEER) return probes ? TC_ACT_SHOT : drop(skb, UNSENT);
+    int has_hop = (probes || peer->flags & DIRECT) && may_skip_host(c) && find_next_hop(skb, c, peer, &hop);
+    if (probes && !p.eth.h_dest[5]) {
+        if (has_hop && encapsulate(skb, c, peer, &p, &hop)) {
+            rewrite(skb, OVERHEAD, &p, peer->mac, c->vtep);
             return bpf_redirect(c->underlay_index, 0);
         }
-        if (!is_probe && peer->flags & VIA_DEVICE && set_tunnel_key(skb, c, peer, p.traffic_class)) {
-            return bpf_redirect(c->vxlan_index, 0);
-        }
+    } else if (has_hop && reaches_pods(c, peer, &hop)) {
+        bpf_skb_store_bytes(skb, 0, hop.dmac, 6, 0);
+        bpf_skb_store_bytes(skb, 6, hop.smac, 6, 0);
+        if (!probes) count(SENT_DIRECT, skb->gso_size ? skb->len / skb->gso_size : 1, skb->len);
+        return bpf_redirect(c->underlay_index, 0);
     }
-    return is_probe ? TC_ACT_SHOT : drop(skb, UNSENT);
+    if (probes) {
+        notify(&answered_1, &p.tuple.destination, UNSENDABLE);
+        return TC_ACT_SHOT;
+    }
+    return set_tunnel_key(skb, c, peer, &p, &hop) ? bpf_redirect(c->vxlan_index, 0) : drop(skb, UNSENT);
 }
 
 // bpf_fib_lookup is available only to programs with a GPL-compatible licence.

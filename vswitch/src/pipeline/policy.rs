@@ -125,10 +125,23 @@ impl<'t> Stage<'t> {
             || (self.tables.established() == Established::Keep && hit.was_admitted())
     }
 
-    /// Whether the flow's next packet would pass, without counting or reporting anything. `tuple`
-    /// and `hit` are those of the client's packets.
+    /// Whether the next packet of a cached flow would pass. `tuple` and `hit` are those of the
+    /// client's packets.
+    ///
+    /// The switch will not see that packet if it passes, so its rules are counted and audited here.
+    /// A denial is left to the switch.
     pub(super) fn allows(&self, hit: &Hit, tuple: &Tuple) -> bool {
-        self.stays(hit) || self.sides(&Ends::of_flow(tuple, hit)).verdict().is_ok()
+        if self.stays(hit) {
+            return true;
+        }
+        let ends = Ends::of_flow(tuple, hit);
+        let sides = self.sides(&ends);
+        let passes = sides.verdict().is_ok();
+        if passes {
+            self.report(&ends, &sides, 1);
+            self.flows.set_admitted(hit, self.policies().generation());
+        }
+        passes
     }
 
     /// Whether the packet can only be a reply in a tracked flow, or an ICMP error for one. Later

@@ -7,14 +7,25 @@ use crate::node::settings::FastPathMode;
 pub(super) const FAST_PATH: Section = Section {
     name: "fast_path",
     doc: "The [kernel fast path](fast-path.md): eBPF programs that forward what the switch has decided.",
-    fields: &[Field {
-        name: "mode",
-        kind: Kind::Choice(&FastPathMode::NAMES),
-        default: Default::Fixed,
-        doc: "With `auto`, the switch forwards every packet where eBPF is unavailable, and `weft \
+    fields: &[
+        Field {
+            name: "mode",
+            kind: Kind::Choice(&FastPathMode::NAMES),
+            default: Default::Fixed,
+            doc: "With `auto`, the switch forwards every packet where eBPF is unavailable, and `weft \
               status` gives the reason. With `required`, the daemon does not start there. The flag \
-              `weftd --fast-path` overrides this field.",
-    }],
+              `weftd --fast-path` overrides this field, and `weftd --default-fast-path` replaces its \
+              default.",
+        },
+        Field {
+            name: "bypass",
+            kind: Kind::Choice(&["auto", "always", "never"]),
+            default: Default::Fixed,
+            doc: "Whether packets between nodes [skip the host's stack](fast-path.md#the-hosts-rules). With \
+              `auto`, they do while no firewall rule, routing rule or tc filter could apply to them. With \
+              `always`, such rules have no effect on them.",
+        },
+    ],
 };
 
 pub(super) const ROUTING: Section = Section {

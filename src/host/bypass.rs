@@ -1,0 +1,246 @@
+//! Detection of host configuration that tunnel packets must not bypass.
+//!
+//! Rules are not analyzed. Any rule that a tunnel packet would pass counts, unless it is on a short
+//! list of harmless ones. Constants are from `linux/netfilter/nf_tables.h`.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cni::link::Netlink;
+use netlink_packet_core::NLM_F_DUMP;
+use rustix::net::netlink::NETFILTER;
+
+use super::iptables::{self, Backend};
+use super::netlink::{Family, Socket, attribute, encode, generation, text};
+use super::nft;
+
+const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
+const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
+const NFTA_TABLE: u16 = 1;
+const NFTA_RULE_CHAIN: u16 = 2;
+const NFTA_CHAIN_NAME: u16 = 3;
+const NFTA_CHAIN_HOOK: u16 = 4;
+const NFTA_CHAIN_POLICY: u16 = 5;
+const NFTA_CHAIN_TYPE: u16 = 7;
+const NFTA_HOOK_HOOKNUM: u16 = 1;
+const NF_INET_FORWARD: u32 = 2;
+const NF_NETDEV_INGRESS: u32 = 0;
+const NF_DROP: u32 = 0;
+const NFPROTO_NETDEV: u8 = 5;
+
+/// Minimum interval between readings of the firewall, which may run `iptables`.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// The nftables tables of container runtimes, whose rules concern their own bridges.
+const HARMLESS_TABLES: [&str; 2] = ["docker-bridges", "netavark"];
+
+/// The iptables chains that a tunnel packet passes, and their tables. Tunnel packets are not
+/// tracked, so no NAT rule applies to them.
+const IPTABLES_CHAINS: [&str; 4] = ["PREROUTING", "INPUT", "OUTPUT", "POSTROUTING"];
+const IPTABLES_TABLES: [&str; 4] = ["raw", "mangle", "filter", "security"];
+
+/// The chains of the kubelet, kube-proxy and podman.
+const HARMLESS_TARGETS: [&str; 6] = [
+    "KUBE-FIREWALL",
+    "KUBE-PROXY-FIREWALL",
+    "KUBE-NODEPORTS",
+    "KUBE-EXTERNAL-SERVICES",
+    "KUBE-SERVICES",
+    "NETAVARK_INPUT",
+];
+
+/// The host's routing rules and firewall.
+#[derive(Debug)]
+pub(crate) struct HostRules {
+    routes: Netlink,
+    /// `None` if the kernel has no netfilter.
+    netfilter: Option<Socket>,
+    firewall: Option<Reading>,
+}
+
+#[derive(Debug)]
+struct Reading {
+    at: Instant,
+    is_ipv4: bool,
+    /// The nftables transaction that it reflects.
+    generation: Option<u32>,
+    rule: Option<String>,
+}
+
+/// An nftables chain that is attached to a hook.
+#[derive(Debug)]
+struct BaseChain {
+    family: u8,
+    table: String,
+    name: String,
+    drops: bool,
+}
+
+impl HostRules {
+    pub(crate) fn open() -> Result<Self> {
+        let netfilter = match Socket::open(Some(NETFILTER), &[]) {
+            Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => None,
+            socket => Some(socket?),
+        };
+        Ok(Self { routes: Netlink::open()?, netfilter, firewall: None })
+    }
+
+    /// Describes a rule that could apply to tunnel packets of one family, if there is any.
+    pub(crate) fn find(&mut self, is_ipv4: bool, now: Instant) -> Result<Option<String>> {
+        if let Some(priority) = self.routes.first_diverting_rule(is_ipv4)? {
+            let command = if is_ipv4 { "ip rule" } else { "ip -6 rule" };
+            return Ok(Some(format!(
+                "there is a routing rule at priority {priority} (`{command}`)"
+            )));
+        }
+        let generation = match self.netfilter.as_mut().map(generation) {
+            // The kernel has no nftables.
+            Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => None,
+            generation => generation.transpose()?,
+        };
+        let legacy = iptables::legacy_tables(is_ipv4);
+        // Legacy iptables has no generation, so it is polled.
+        let is_current = |last: &Reading| {
+            last.is_ipv4 == is_ipv4
+                && (now < last.at + INTERVAL
+                    || (last.generation == generation && legacy.is_empty()))
+        };
+        if let Some(last) = self.firewall.as_ref().filter(|last| is_current(last)) {
+            return Ok(last.rule.clone());
+        }
+        let mut rule = match self.netfilter.as_mut().filter(|_| generation.is_some()) {
+            Some(socket) => find_in_nftables(socket, is_ipv4)?,
+            None => None,
+        };
+        for table in legacy.iter().filter(|table| IPTABLES_TABLES.contains(&table.as_str())) {
+            if rule.is_none() {
+                rule = find_in_iptables(Backend::legacy(is_ipv4), &format!("-t {table} -S"))?;
+            }
+        }
+        self.firewall = Some(Reading { at: now, is_ipv4, generation, rule: rule.clone() });
+        Ok(rule)
+    }
+}
+
+fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<String>> {
+    let own_family = if is_ipv4 { Family::Ipv4 } else { Family::Ipv6 } as u8;
+    for BaseChain { family, table, name, drops } in base_chains(socket, own_family)? {
+        let is_wefts = table.split('-').next() == Some(nft::TABLE);
+        if is_wefts || HARMLESS_TABLES.contains(&table.as_str()) {
+            continue;
+        }
+        if !drops && !has_rules(socket, family, &table, &name)? {
+            continue;
+        }
+        let is_of_iptables = family == own_family
+            && IPTABLES_TABLES.contains(&table.as_str())
+            && IPTABLES_CHAINS.contains(&name.as_str());
+        // `iptables` may be missing, or fail on a rule that `nft` has added.
+        let listed = is_of_iptables
+            .then(|| find_in_iptables(Backend::nft(is_ipv4), &format!("-t {table} -S {name}")));
+        match listed {
+            Some(Ok(None)) => {}
+            Some(Ok(rule)) => return Ok(rule),
+            Some(Err(_)) | None => {
+                return Ok(Some(format!("the nftables table {table} filters in its chain {name}")));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Lists the chains that a tunnel packet of `own_family` passes, and that a bypass would skip.
+fn base_chains(socket: &mut Socket, own_family: u8) -> io::Result<Vec<BaseChain>> {
+    let number = |bytes: Option<&[u8]>| Some(u32::from_be_bytes(bytes?.try_into().ok()?));
+    let read = |family: u8, body: &[u8]| {
+        let hook = number(attribute(attribute(body, NFTA_CHAIN_HOOK)?, NFTA_HOOK_HOOKNUM))?;
+        let is_passed = if family == NFPROTO_NETDEV {
+            hook == NF_NETDEV_INGRESS
+        } else {
+            [own_family, Family::Inet as u8].contains(&family) && hook != NF_INET_FORWARD
+        };
+        let is_nat = text(attribute(body, NFTA_CHAIN_TYPE)) == Some("nat");
+        let name = |kind| text(attribute(body, kind)).unwrap_or("?").to_owned();
+        (is_passed && !is_nat).then(|| BaseChain {
+            family,
+            table: name(NFTA_TABLE),
+            name: name(NFTA_CHAIN_NAME),
+            drops: number(attribute(body, NFTA_CHAIN_POLICY)) == Some(NF_DROP),
+        })
+    };
+    let mut chains = Vec::new();
+    socket.exchange(NFT_MSG_GETCHAIN, NLM_F_DUMP, 0, &[], |family, body| {
+        chains.extend(read(family, body));
+    })?;
+    Ok(chains)
+}
+
+fn has_rules(socket: &mut Socket, family: u8, table: &str, chain: &str) -> io::Result<bool> {
+    let name = |kind, name: &str| encode(kind, &[name.as_bytes(), &[0]].concat());
+    let filter = [name(NFTA_TABLE, table)?, name(NFTA_RULE_CHAIN, chain)?].concat();
+    let mut has_rules = false;
+    socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, family, &filter, |_, _| has_rules = true)?;
+    Ok(has_rules)
+}
+
+fn find_in_iptables(backend: Backend, arguments: &str) -> io::Result<Option<String>> {
+    let program = backend.program();
+    let missing = || io::Error::other(format!("`{program}` is not installed"));
+    let listing = backend.run(arguments)?.ok_or_else(missing)?;
+    let rule = listing.lines().find(|line| !is_harmless(line));
+    Ok(rule.map(|rule| format!("`{program} {arguments}` has `{rule:.120}`")))
+}
+
+/// Whether a line of `iptables -S` cannot affect a tunnel packet.
+fn is_harmless(line: &str) -> bool {
+    let is_docker = |device: &str| {
+        let id = device.strip_prefix("br-").unwrap_or_default();
+        device == "docker0" || (id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit()))
+    };
+    match Vec::from_iter(line.split_whitespace())[..] {
+        ["-A" | "-P", chain, ..] if !IPTABLES_CHAINS.contains(&chain) => true,
+        ["-N", _] | ["-P", _, "ACCEPT"] | ["#", ..] | [] => true,
+        // Docker keeps other hosts from its containers' addresses and loopback ports.
+        ["-A", "PREROUTING", "-d", _, "!", "-i", device, .., "-j", "DROP"] if is_docker(device) => {
+            true
+        }
+        ["-A", "PREROUTING", "-d", to, "!", "-i", "lo", .., "-j", "DROP"] => to.starts_with("127."),
+        ["-A", .., "-j", "ACCEPT"] => line.contains(iptables::COMMENT_PREFIX),
+        ["-A", .., "-j", target] => HARMLESS_TARGETS.contains(&target),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_rules_of_known_programs_are_harmless() {
+        for line in [
+            "-P INPUT ACCEPT",
+            "-P FORWARD DROP",
+            "-N DOCKER-USER",
+            "-A FORWARD -j DOCKER-USER",
+            "-A OUTPUT -j KUBE-FIREWALL",
+            "-A KUBE-FIREWALL ! -s 127.0.0.0/8 -d 127.0.0.0/8 -j DROP",
+            "-A PREROUTING -d 172.17.0.2/32 ! -i docker0 -j DROP",
+            "-A PREROUTING -d 172.18.0.2/32 ! -i br-0123456789ab -p tcp -m tcp --dport 80 -j DROP",
+            "-A PREROUTING -d 127.0.0.1/32 ! -i lo -p tcp -m tcp --dport 8080 -j DROP",
+        ] {
+            assert!(is_harmless(line), "{line}");
+        }
+        for line in [
+            "-P INPUT DROP",
+            "-A INPUT -j ufw-before-input",
+            "-A INPUT -j KUBE-ROUTER-INPUT",
+            "-A OUTPUT -o eth0 -p udp -m udp --dport 4789 -j REJECT --reject-with icmp-port-unreachable",
+            "-A OUTPUT -j MARK --set-xmark 0x1/0xffffffff",
+            "-A PREROUTING -d 100.64.0.1/32 ! -i br-vpn -j DROP",
+            "-A PREROUTING -d 100.64.0.1/32 ! -i lo -j DROP",
+        ] {
+            assert!(!is_harmless(line), "{line}");
+        }
+    }
+}
