@@ -3,13 +3,17 @@
 //! It only opens connections, so it can run beside another speaker that listens on port 179. When
 //! the daemon exits, a connection closes without a NOTIFICATION, which starts graceful restart.
 
+mod addresses;
+mod health;
 mod messages;
+mod notification;
 mod session;
 mod socket;
+mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
@@ -21,11 +25,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use self::health::Health;
 pub use self::messages::Local;
+use self::session::Progress;
 pub use self::session::Session;
+pub(crate) use self::withdrawal::withdraw_all;
 use crate::api::bgp::BgpSession;
 
 const TICK: Duration = Duration::from_millis(250);
+
+/// Interval at which the next hops are compared with the host's addresses.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a router may leave its receive window closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,6 +50,8 @@ const RETRY_MAX: Duration = Duration::from_secs(4);
 pub(crate) struct Routes {
     pub(crate) underlay: IpAddr,
     pub(crate) prefixes: BTreeSet<IpNetwork>,
+    /// The indexes of the configured routers that this node connects to.
+    pub(crate) routers: BTreeSet<usize>,
 }
 
 /// The state that the control plane shares with the sessions' tasks.
@@ -48,76 +60,107 @@ pub(crate) struct Speaker {
     /// `None` during startup. Routers drop the routes that a new session does not repeat, so none
     /// starts before they are known.
     pub(crate) routes: watch::Sender<Option<Routes>>,
-    /// Each session's status, with the time at which it went up or down.
-    sessions: watch::Sender<BTreeMap<SocketAddr, (BgpSession, Instant)>>,
+    /// By the index of the router.
+    sessions: watch::Sender<BTreeMap<usize, Health>>,
+}
+
+/// What a router's task keeps between its connections.
+struct Attempts {
+    ix: usize,
+    router: BgpRouter,
+    local: Local,
+    /// The number of failures that may be due to the source address. It selects the next one.
+    turn: usize,
 }
 
 impl Speaker {
     pub(crate) fn sessions(&self) -> Vec<BgpSession> {
-        let sessions = self.sessions.borrow();
-        let aged = |(it, since): &(BgpSession, Instant)| BgpSession {
-            since_s: since.elapsed().as_secs(),
-            ..it.clone()
-        };
-        sessions.values().map(aged).collect()
+        let all = self.sessions.borrow();
+        let mut sessions = Vec::from_iter(all.values().map(|health| health.status(Instant::now())));
+        sessions.sort_by_key(|session| session.router);
+        sessions
     }
 
-    /// Keeps a session with `router` while it applies to this node. `fallback_id` identifies a node
-    /// without an IPv4 underlay.
-    pub(crate) async fn run(self, config: BgpConfig, router: BgpRouter, fallback_id: Ipv4Addr) {
-        let applies =
-            |routes: &Routes| router.nodes.is_none_or(|nodes| nodes.contains(routes.underlay));
-        let (mut routes, mut backoff) = (self.routes.subscribe(), RETRY_MIN);
-        let mut local =
-            Local { config, id: fallback_id, next_hops: Vec::new(), has_restarted: true };
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let (sessions, routes) = (self.sessions.borrow(), self.routes.borrow());
+        let Some(routes) = &*routes else { return Vec::new() };
+        health::problems(&Vec::from_iter(sessions.values()), &routes.prefixes, Instant::now())
+    }
+
+    /// Keeps a session with the router number `ix` while it applies to this node. `fallback_id`
+    /// identifies a node without an IPv4 underlay.
+    pub(crate) async fn run(self, config: BgpConfig, ix: usize, fallback_id: Ipv4Addr) {
+        let applies = |it: &Option<Routes>| it.as_ref().is_some_and(|it| it.routers.contains(&ix));
+        let (mut routes, mut backoff, router) =
+            (self.routes.subscribe(), RETRY_MIN, config.routers[ix]);
+        let local = Local { config, id: fallback_id, next_hops: Vec::new(), has_restarted: true };
+        let mut attempts = Attempts { ix, router, local, turn: 0 };
         loop {
-            let ready = routes.wait_for(|it| it.as_ref().is_some_and(applies)).await;
+            let ready = routes.wait_for(applies).await;
             let Some(underlay) = ready.ok().and_then(|it| Some(it.as_ref()?.underlay)) else {
                 return;
             };
-            local.id = if let IpAddr::V4(v4) = underlay { v4 } else { fallback_id };
+            attempts.local.id = if let IpAddr::V4(v4) = underlay { v4 } else { fallback_id };
             let started = Instant::now();
+            self.sessions.send_modify(|all| {
+                all.entry(ix).or_insert_with(|| Health::new(&router, started));
+            });
             // A defect in the codec must not let a router stop the daemon.
-            let ended = AssertUnwindSafe(self.connect(&mut local, router, underlay)).catch_unwind();
+            let ended = AssertUnwindSafe(self.connect(&mut attempts, underlay)).catch_unwind();
             let Err(error) = ended.await.unwrap_or_else(|_| Err(anyhow!("the session panicked")));
-            self.report(router, Err(format!("{error:#}")));
+            self.report(&attempts, &Err(format!("{error:#}")));
+            // A source that has had a session is right.
+            attempts.turn += usize::from(attempts.local.has_restarted);
             backoff =
                 if started.elapsed() > RETRY_MAX { RETRY_MIN } else { RETRY_MAX.min(backoff * 2) };
             tokio::time::sleep(backoff).await;
-            if !routes.borrow().as_ref().is_some_and(applies) {
-                self.sessions.send_modify(|all| drop(all.remove(&router.address)));
+            if !applies(&routes.borrow()) {
+                self.sessions.send_modify(|all| drop(all.remove(&ix)));
             }
         }
     }
 
-    async fn connect(
-        &self,
-        local: &mut Local,
-        router: BgpRouter,
-        underlay: IpAddr,
-    ) -> Result<Infallible> {
-        if !self.sessions.borrow().contains_key(&router.address) {
-            self.report(router, Err("connecting".to_owned()));
-        }
-        let mut stream =
-            socket::connect(router.address, local.config.password_file.as_deref()).await?;
-        local.next_hops = socket::next_hops(stream.local_addr()?.ip())?;
-        let mut session = Session::new(local.clone(), router.asn, Instant::now())?;
+    async fn connect(&self, attempts: &mut Attempts, underlay: IpAddr) -> Result<Infallible> {
+        let Attempts { ix, router, .. } = *attempts;
+        let sources = addresses::sources(&router, |address| address == underlay)?;
+        let source = sources[attempts.turn % sources.len()];
+        let mut stream = socket::connect(&attempts.local.config, &router, source).await?;
+        let own = stream.local_addr()?;
+        attempts.local.next_hops = addresses::next_hops(own, &attempts.local.next_hops)?;
+        let mut session = Session::new(attempts.local.clone(), router.asn, Instant::now())?;
         let (mut routes, mut buffer, mut result) =
             (self.routes.subscribe(), vec![0; 16 << 10], Ok(()));
+        let mut next_check = Instant::now() + ADDRESS_INTERVAL;
         loop {
+            if Instant::now() >= next_check {
+                next_check = Instant::now() + ADDRESS_INTERVAL;
+                let hops = addresses::next_hops(own, &attempts.local.next_hops)?;
+                // The OPEN names the families, so they need a new session.
+                ensure!(
+                    hops.len() == attempts.local.next_hops.len(),
+                    "the node's address families changed"
+                );
+                if hops != attempts.local.next_hops {
+                    session.set_next_hops(&hops);
+                    attempts.local.next_hops = hops;
+                }
+            }
             result = result.and_then(|()| {
                 let routes = routes.borrow_and_update();
                 let routes = routes.as_ref().filter(|it| it.underlay == underlay);
-                session
-                    .poll(&routes.context("the node's address changed")?.prefixes, Instant::now())
+                let routes = routes.context("the node's address changed")?;
+                if !routes.routers.contains(&ix) {
+                    session.cease()?;
+                    anyhow::bail!("the router is no longer for this node");
+                }
+                session.poll(&routes.prefixes, Instant::now())
             });
             let written = timeout(WRITE_TIMEOUT, stream.write_all(&session.take_output())).await;
             result?;
             written.context("the router does not read")??;
             if let Some(progress) = session.progress() {
-                local.has_restarted = false;
-                self.report(router, Ok(progress));
+                attempts.local.has_restarted = false;
+                self.report(attempts, &Ok(progress));
             }
             result = tokio::select! {
                 len = stream.read(&mut buffer) => {
@@ -130,31 +173,17 @@ impl Speaker {
         }
     }
 
-    /// Records a session's [progress](Session::progress), or why it is down.
-    fn report(&self, router: BgpRouter, state: Result<(usize, bool), String>) {
-        let (announced, graceful_restart) = state.as_ref().copied().unwrap_or_default();
-        let (BgpRouter { address: router, asn, .. }, established) = (router, state.is_ok());
-        let new = BgpSession {
-            router,
-            asn,
-            established,
-            since_s: 0,
-            announced,
-            graceful_restart,
-            error: state.err(),
-        };
+    /// Records a session's progress, or why it is down.
+    fn report(&self, attempts: &Attempts, state: &Result<Progress, String>) {
+        let router = attempts.router.address;
         self.sessions.send_modify(|all| {
-            let before = all.get(&router).map(|(it, since)| (it.established, *since));
-            match (before, &new.error) {
-                (Some((false, _)), None) => tracing::info!(%router, "BGP session established"),
-                (Some((true, _)), Some(error)) => {
-                    tracing::warn!(%router, "BGP session lost: {error}");
+            if all.get_mut(&attempts.ix).is_some_and(|it| it.update(state.clone(), Instant::now()))
+            {
+                match state {
+                    Ok(_) => tracing::info!(%router, "BGP session established"),
+                    Err(error) => tracing::warn!(%router, "BGP session lost: {error}"),
                 }
-                _ => {}
             }
-            let since =
-                before.filter(|(was, _)| *was == established).map_or_else(Instant::now, |it| it.1);
-            all.insert(router, (new, since));
         });
     }
 }

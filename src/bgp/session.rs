@@ -2,23 +2,25 @@
 //! Performs no I/O.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, anyhow, bail};
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use conf::BgpConfig;
 use ipnetwork::IpNetwork;
 use netgauze_bgp_pkt::BgpMessage;
 use netgauze_bgp_pkt::capabilities::BgpCapability;
 use netgauze_bgp_pkt::codec::{BgpCodec, BgpCodecDecoderError};
 use netgauze_bgp_pkt::notification::{
-    BgpNotificationMessage as Notification, FiniteStateMachineError, HoldTimerExpiredError,
-    MessageHeaderError, OpenMessageError,
+    BgpNotificationMessage as Notification, CeaseError, FiniteStateMachineError,
+    HoldTimerExpiredError, MessageHeaderError, OpenMessageError,
 };
 use netgauze_bgp_pkt::open::BgpOpenMessage;
 use tokio_util::codec::{Decoder as _, Encoder as _};
 
 use super::messages::{self, Local, PREFIXES_MAX, family};
+use super::notification;
 
 /// How long the router may take to send its OPEN.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,6 +28,23 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// RFC 4271 §4.1.
 const HEADER_LEN: usize = 19;
 const MESSAGE_LEN_MAX: usize = 4096;
+const MARKER: [u8; 16] = [0xff; 16];
+const UPDATE: u8 = 2;
+const NOTIFICATION: u8 = 3;
+/// RFC 2918 §3.
+const ROUTE_REFRESH: u8 = 5;
+
+/// What an established session has achieved.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// The number of prefixes that the router has.
+    pub(super) announced: usize,
+    /// Whether it keeps them during a restart.
+    pub(super) has_graceful_restart: bool,
+    /// The families that both sides support.
+    pub(super) has_ipv4: bool,
+    pub(super) has_ipv6: bool,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -83,10 +102,28 @@ impl Session {
         self.output.split()
     }
 
-    /// The number of announced prefixes, and whether the router keeps them during a restart. `None`
-    /// until the session is established.
-    pub(super) fn progress(&self) -> Option<(usize, bool)> {
-        Some((self.announced.as_ref()?.len(), self.has_graceful_restart))
+    /// `None` until the session is established.
+    pub(super) fn progress(&self) -> Option<Progress> {
+        Some(Progress {
+            announced: self.announced.as_ref()?.len(),
+            has_graceful_restart: self.has_graceful_restart,
+            has_ipv4: self.local.next_hops.iter().any(IpAddr::is_ipv4),
+            has_ipv6: self.local.next_hops.iter().any(IpAddr::is_ipv6),
+        })
+    }
+
+    /// Replaces the next hops of the session's families, and announces all routes again.
+    pub(super) fn set_next_hops(&mut self, new: &[IpAddr]) {
+        for hop in &mut self.local.next_hops {
+            *hop = new.iter().copied().find(|it| it.is_ipv4() == hop.is_ipv4()).unwrap_or(*hop);
+        }
+        self.needs_refresh = true;
+    }
+
+    /// Queues the NOTIFICATION that ends the session for good.
+    pub(super) fn cease(&mut self) -> Result<()> {
+        let reason = CeaseError::PeerDeConfigured { value: [].into() };
+        self.send(BgpMessage::Notification(Notification::CeaseError(reason)))
     }
 
     fn send(&mut self, message: BgpMessage) -> Result<()> {
@@ -98,17 +135,37 @@ impl Session {
         self.send(BgpMessage::Notification(notification)).err().unwrap_or_else(|| anyhow!("{why}"))
     }
 
-    /// Processes received bytes. The router's routes are checked and discarded.
+    /// Processes received bytes. The router's routes are discarded without being parsed, so none can
+    /// end the session.
     ///
     /// # Errors
     /// Fails on a NOTIFICATION, or on a malformed or unexpected message.
     pub fn receive(&mut self, bytes: &[u8], now: Instant) -> Result<()> {
         self.input.extend_from_slice(bytes);
-        while let Some(&[.., high, low, _]) = self.input.first_chunk::<HEADER_LEN>() {
-            if !(HEADER_LEN..=MESSAGE_LEN_MAX).contains(&u16::from_be_bytes([high, low]).into()) {
+        while let Some(&[marker @ .., high, low, kind]) = self.input.first_chunk::<HEADER_LEN>() {
+            let len = usize::from(u16::from_be_bytes([high, low]));
+            if !(HEADER_LEN..=MESSAGE_LEN_MAX).contains(&len) {
                 let error = MessageHeaderError::BadMessageLength { value: [high, low].into() };
                 let why = "malformed message: invalid length";
                 return Err(self.fail(Notification::MessageHeaderError(error), why));
+            }
+            if self.input.len() < len {
+                break;
+            }
+            let is_established = self.state == State::Established;
+            match kind {
+                NOTIFICATION if marker == MARKER => {
+                    let why = notification::describe(&self.input[HEADER_LEN..len]);
+                    bail!("the router closed the session: {why}");
+                }
+                // Repeating all routes answers a request for any family.
+                UPDATE | ROUTE_REFRESH if marker == MARKER && is_established => {
+                    self.needs_refresh |= kind == ROUTE_REFRESH;
+                    self.last_received = now;
+                    self.input.advance(len);
+                    continue;
+                }
+                _ => {}
             }
             match self.codec.decode(&mut self.input) {
                 Ok(None) => break,
@@ -126,13 +183,9 @@ impl Session {
     fn handle(&mut self, message: BgpMessage, now: Instant) -> Result<()> {
         self.last_received = now;
         match (self.state, message) {
-            (_, BgpMessage::Notification(error)) => {
-                bail!("the router closed the session: {error:?}")
-            }
             (State::OpenSent, BgpMessage::Open(open)) => self.accept(&open)?,
             (State::OpenConfirm, BgpMessage::KeepAlive) => self.state = State::Established,
-            (State::Established, BgpMessage::KeepAlive | BgpMessage::Update(_)) => {}
-            (State::Established, BgpMessage::RouteRefresh(_)) => self.needs_refresh = true,
+            (State::Established, BgpMessage::KeepAlive) => {}
             (state, _) => {
                 let error = FiniteStateMachineError::Unspecific { value: [].into() };
                 let why = format!("unexpected message in the state {state:?}");
@@ -226,8 +279,6 @@ impl Session {
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use conf::Community;
 
     use super::*;
@@ -260,12 +311,28 @@ mod tests {
         let mut wanted = BTreeSet::from_iter((0..5000).map(address));
         node.poll(&wanted, now).unwrap();
         router.receive(&node.take_output(), now).unwrap();
-        assert_eq!(node.progress(), Some((5000, true)));
+        let progress = node.progress().unwrap();
+        assert_eq!((progress.announced, progress.has_graceful_restart), (5000, true));
         node.poll(&wanted, now).unwrap();
         assert!(node.take_output().is_empty());
         wanted.pop_first();
         node.poll(&wanted, now).unwrap();
-        assert_eq!((node.take_output().len(), node.progress()), (47, Some((4999, true))));
+        assert_eq!((node.take_output().len(), node.progress().unwrap().announced), (47, 4999));
+    }
+
+    #[test]
+    fn no_update_or_route_refresh_ends_the_session() {
+        let now = Instant::now();
+        let (mut node, _) = established(now);
+        // Only-to-Customer with the Partial bit (RFC 9234), a truncated UPDATE, and an unknown family.
+        let partial = [0, 0, 0, 7, 0xe0, 35, 4, 0, 0, 0xfd, 0xe7, 24, 192, 0, 2];
+        for (kind, body) in
+            [(UPDATE, &partial[..]), (UPDATE, &[0, 9]), (ROUTE_REFRESH, &[0x77, 7, 0, 99])]
+        {
+            let len = u8::try_from(HEADER_LEN + body.len()).unwrap();
+            node.receive(&[&MARKER[..], &[0, len, kind], body].concat(), now).unwrap();
+        }
+        assert!(node.take_output().is_empty() && node.needs_refresh);
     }
 
     /// Returns the error and the code of the NOTIFICATION.
@@ -282,12 +349,12 @@ mod tests {
         let result = node.poll(&BTreeSet::new(), now + Duration::from_secs(9));
         assert_eq!(failure(&mut node, result), ("the hold timer expired".to_owned(), 4));
 
-        let short_update = [&[0xff; 16][..], &[0, 23, 2, 0, 9, 0, 0]].concat();
-        for (message, code) in [(vec![0xff; 19], 1), (vec![0; 19], 1), (short_update, 3)] {
+        let unmarked_update = [&[0; 16][..], &[0, 23, 2, 0, 0, 0, 0]].concat();
+        for message in [vec![0xff; 19], vec![0; 19], unmarked_update] {
             let (mut node, _) = established(now);
             let result = node.receive(&message, now);
             let (why, sent) = failure(&mut node, result);
-            assert!(why.starts_with("malformed") && sent == code, "{why} {sent}");
+            assert!(why.starts_with("malformed") && sent == 1, "{why} {sent}");
         }
 
         let mut node = session(1, 2, now);

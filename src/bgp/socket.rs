@@ -1,6 +1,6 @@
 //! TCP connections to routers, with optional MD5 signatures (RFC 2385).
 
-// No safe crate in use sets `TCP_MD5SIG`.
+// No safe crate in use sets `TCP_MD5SIG` or `IP_MINTTL`.
 #![allow(unsafe_code)]
 
 use std::io::{self, Read as _};
@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use conf::{BgpConfig, BgpRouter};
 use socket2::SockAddr;
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -28,14 +29,43 @@ struct Md5Key {
     key: [u8; PASSWORD_LEN_MAX],
 }
 
-pub(super) async fn connect(router: SocketAddr, password_file: Option<&Path>) -> Result<TcpStream> {
-    let socket = if router.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if let Some(file) = password_file {
-        sign(&socket, router, file)
+/// The TTL of a packet that has passed no router (RFC 5082).
+const TTL_MAX: u8 = 255;
+
+pub(super) async fn connect(
+    config: &BgpConfig,
+    router: &BgpRouter,
+    source: IpAddr,
+) -> Result<TcpStream> {
+    let to = super::addresses::destination(router)?;
+    let (socket, level, [ttl, min_ttl]) = match to {
+        SocketAddr::V4(_) => {
+            (TcpSocket::new_v4()?, libc::IPPROTO_IP, [libc::IP_TTL, libc::IP_MINTTL])
+        }
+        SocketAddr::V6(_) => (
+            TcpSocket::new_v6()?,
+            libc::IPPROTO_IPV6,
+            [libc::IPV6_UNICAST_HOPS, libc::IPV6_MINHOPCOUNT],
+        ),
+    };
+    for name in [ttl].into_iter().chain(config.ttl_security.then_some(min_ttl)) {
+        set_option(&socket, level, name, &libc::c_int::from(TTL_MAX))?;
+    }
+    if let Some(file) = &config.password_file {
+        sign(&socket, to, file)
             .with_context(|| format!("cannot use the password in {}", file.display()))?;
     }
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(router)).await.ok();
-    Ok(connected.context("no response; check the firewall, and that the passwords match")??)
+    // This keeps the scope of a link-local address.
+    let mut from = to;
+    from.set_ip(source);
+    from.set_port(0);
+    socket.bind(from).with_context(|| format!("cannot connect from {source}"))?;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(to)).await.ok();
+    let connected = connected.with_context(|| {
+        let ttl = if config.ttl_security { ", that the router sends a TTL of 255" } else { "" };
+        format!("no response to {source}; check the firewall{ttl}, and that the passwords match")
+    });
+    Ok(connected??)
 }
 
 fn sign(socket: &TcpSocket, router: SocketAddr, file: &Path) -> Result<()> {
@@ -55,20 +85,17 @@ fn sign(socket: &TcpSocket, router: SocketAddr, file: &Path) -> Result<()> {
         key: [0; PASSWORD_LEN_MAX],
     };
     key.key[..password.len()].copy_from_slice(password);
-    let (value, len) = ((&raw const key).cast(), size_of::<Md5Key>().try_into()?);
-    // SAFETY: `value` points to a live structure of `len` bytes, which the kernel only reads.
-    let result = unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_MD5SIG, value, len)
-    };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error().into()) }
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_MD5SIG, &key)
 }
 
-/// Returns `local`, and a global address of the other family on the same interface if it has one.
-pub(super) fn next_hops(local: IpAddr) -> Result<Vec<IpAddr>> {
-    let all = overlay::interfaces::interfaces()?;
-    let interface = all.iter().find(|it| it.address == local).map(|it| &it.interface);
-    let others = all.iter().filter(|it| Some(&it.interface) == interface).map(|it| it.address);
-    let mut others = others.filter(|it| it.is_ipv4() != local.is_ipv4());
-    let other = others.find(|it| conf::cluster::names::reachable_address(&it.to_string()).is_ok());
-    Ok([local].into_iter().chain(other).collect())
+fn set_option<T>(
+    socket: &TcpSocket,
+    level: libc::c_int,
+    name: libc::c_int,
+    value: &T,
+) -> Result<()> {
+    let (value, len) = (std::ptr::from_ref(value).cast(), size_of::<T>().try_into()?);
+    // SAFETY: `value` points to a live value of `len` bytes, which the kernel only reads.
+    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, value, len) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error().into()) }
 }

@@ -28,6 +28,11 @@ pub(super) struct Attributes {
     pub(super) unready: BTreeMap<IpAddr, String>,
     /// Its WireGuard public key in Base64, if it encrypts.
     pub(super) tunnel_key: String,
+    /// The host's addresses besides that of the underlay, if it encrypts.
+    pub(super) addresses: BTreeSet<IpAddr>,
+    /// Some of the live nodes to which its data path is down, and whether those are all of them.
+    pub(super) unreachable: BTreeSet<NodeId>,
+    pub(super) is_isolated: bool,
 }
 
 /// This node's attributes and those of the others.
@@ -61,18 +66,23 @@ impl NodeAttributes {
         peers.filter_map(|member| Some((member, self.others.get(&member.id)?)))
     }
 
-    fn update(&mut self, entries: &Entries) {
+    /// Returns whether the reach of any node has changed.
+    fn update(&mut self, entries: &Entries) -> bool {
+        let mut has_changed = false;
         self.others.retain(|id, _| entries.get(&Key::Node(*id)).is_some());
         for entry in entries.differing(&self.seen) {
             let Key::Node(id) = entry.key() else { continue };
             let text = entry.value().filter(|text| !text.is_empty()).unwrap_or("{}");
-            let attributes = serde_json::from_str(text).unwrap_or_else(|error| {
+            let attributes: Attributes = serde_json::from_str(text).unwrap_or_else(|error| {
                 tracing::warn!(node = %id, "ignoring a node's attributes: {error}");
                 Attributes::default()
             });
-            self.others.insert(*id, attributes);
+            let reach = (attributes.unreachable.clone(), attributes.is_isolated);
+            let old = self.others.insert(*id, attributes).unwrap_or_default();
+            has_changed |= reach != (old.unreachable, old.is_isolated);
         }
         self.seen = entries.clone();
+        has_changed
     }
 }
 
@@ -84,9 +94,10 @@ impl Control {
 
     /// Applies gossip's view of the replicated table.
     pub(crate) fn set_replica(&mut self, replica: &Replica) {
-        let before = self.remote_prefixes();
-        self.cx.attributes.update(&replica.entries);
-        self.cx.dirty.tables |= before != self.remote_prefixes();
+        let before = (self.remote_prefixes(), self.address_owners());
+        self.cx.dirty.announcements |= self.cx.attributes.update(&replica.entries);
+        self.cx.dirty.tables |= before != (self.remote_prefixes(), self.address_owners());
+        self.update_node_addresses();
         self.update_links();
         self.configure_segments();
         self.receive_applied(replica);

@@ -10,11 +10,8 @@ use vswitch::tables::{ROUTER_V4, ROUTER_V6};
 use super::Control;
 use super::repairs::Subject;
 use crate::api::LeasePhase;
-use crate::api::bgp::{BgpSession, BgpStatus};
+use crate::api::bgp::BgpStatus;
 use crate::bgp::{Routes, Speaker};
-
-/// Seconds for which a session may be down before that is a problem.
-const DOWN_MAX_S: u64 = 5;
 
 impl Control {
     pub(crate) fn speaker(&self) -> Speaker {
@@ -33,19 +30,26 @@ impl Control {
         let mut prefixes = BTreeSet::new();
         if self.node.phase() == LeasePhase::Held {
             prefixes.extend(self.node.leases().into_iter().filter(|_| config.announce_pods));
-            // While this node or another restarts, gossip may lack the endpoints for a moment.
             let before = self.speaker.routes.borrow();
-            let is_kept = |prefix| {
-                self.node.is_in_grace()
-                    && before.as_ref().is_none_or(|it| it.prefixes.contains(&prefix))
-            };
-            for (address, has_endpoints) in self.cluster.balancers().served(self.cx.identity.id) {
-                prefixes.extend(
-                    Some(IpNetwork::from(address)).filter(|it| has_endpoints || is_kept(*it)),
-                );
+            for (address, can_serve) in self.cluster.balancers().candidacies() {
+                let prefix = IpNetwork::from(address);
+                // While this node or another restarts, gossip may lack the endpoints for a moment.
+                let is_announced = match &*before {
+                    _ if can_serve || !self.node.is_in_grace() => can_serve,
+                    Some(before) => before.prefixes.contains(&prefix),
+                    // Only the routers know what the previous run has announced.
+                    None => return,
+                };
+                prefixes.extend(is_announced.then_some(prefix));
             }
         }
-        let routes = Some(Routes { underlay, prefixes });
+        let (name, cluster) = (&self.cx.identity.name, self.cluster());
+        let node = cluster.read().node(name).cloned();
+        let labels = node.as_ref().map(|node| &node.labels);
+        let routers = config.routers.iter().enumerate();
+        let routers =
+            routers.filter(|(_, it)| it.is_for(name, underlay, labels)).map(|(ix, _)| ix).collect();
+        let routes = Some(Routes { underlay, prefixes, routers });
         if *self.speaker.routes.borrow() != routes {
             self.speaker.routes.send_replace(routes);
             self.maintain_bgp(true);
@@ -60,14 +64,9 @@ impl Control {
                 error.map(|why| format!("cannot export the BGP routes: {why:#}. Retrying"));
             self.cx.diagnostics.set_host_problem(Subject::BgpTable, problem);
         }
-        let describe = |session: BgpSession| {
-            let error = session.error.filter(|_| session.since_s >= DOWN_MAX_S)?;
-            Some(format!("the BGP session with {} is down: {error}", session.router))
-        };
-        let down = Vec::from_iter(self.speaker.sessions().into_iter().filter_map(describe));
-        self.cx
-            .diagnostics
-            .set_host_problem(Subject::BgpSessions, (!down.is_empty()).then(|| down.join("; ")));
+        let problems = self.speaker.problems();
+        let problem = (!problems.is_empty()).then(|| problems.join("; "));
+        self.cx.diagnostics.set_host_problem(Subject::BgpSessions, problem);
     }
 
     fn export_routes(&self) -> Result<()> {

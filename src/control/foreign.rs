@@ -1,7 +1,7 @@
 //! Static peers and flannel nodes. They do not gossip, so they are added to gossip's map.
 
-use std::collections::{BTreeMap, HashSet};
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -9,14 +9,19 @@ use conf::Settings;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Claim, Lease, Member, MemberState, Profile, SubnetMap};
 
-use super::Control;
+use super::{Control, Topic};
 use crate::flannel::Endpoint;
+
+/// Maximum number of ignored peers that the problem names.
+const CONFLICTS_NAMED: usize = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct ForeignPeers {
     /// The map without them.
     pub(super) gossip: Arc<SubnetMap>,
     flannel: Vec<Endpoint>,
+    /// The underlay addresses of those that are in use.
+    pub(super) addresses: BTreeSet<IpAddr>,
 }
 
 fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
@@ -41,28 +46,61 @@ impl Control {
         self.set_map(Arc::clone(&self.foreign.gossip));
     }
 
-    /// Returns gossip's map with the foreign peers. A live Weft node takes precedence over one with
-    /// the same address or subnet. An absent one is replaced: it may have returned to flannel.
-    pub(super) fn map_with_foreign_peers(&self) -> Arc<SubnetMap> {
-        let ForeignPeers { gossip, flannel } = &self.foreign;
-        let mut peers =
-            Vec::from_iter(static_peers(&self.cx.config).chain(flannel.iter().cloned()));
+    /// Returns gossip's map with the foreign peers, and reports those that it has to leave out. An
+    /// absent Weft node is replaced: it may have returned to flannel.
+    pub(super) fn map_with_foreign_peers(&mut self) -> Arc<SubnetMap> {
+        let (peers, conflicts) = self.usable_peers();
+        let problem = (!conflicts.is_empty()).then(|| conflicts.join("; "));
+        self.cx.diagnostics.set_problem(Topic::Services("foreign peers"), problem);
+        self.foreign.addresses = peers.iter().map(|peer| peer.address.ip()).collect();
+        let gossip = &self.foreign.gossip;
         if peers.is_empty() {
             return Arc::clone(gossip);
         }
-        let live = || gossip.members.values().filter(|member| member.state.is_active());
-        let mut addresses: HashSet<_> = live().map(|it| it.underlay).collect();
-        let subnets: HashSet<_> = live().flat_map(Member::routes).collect();
-        peers.retain(|peer| {
-            peer.name != self.cx.identity.name
-                && !peer.subnets.iter().any(|subnet| subnets.contains(subnet))
-                && addresses.insert(peer.address.ip())
-        });
         let mut map = SubnetMap::clone(gossip);
-        let replaced: HashSet<_> = peers.iter().map(|peer| peer.address.ip()).collect();
-        map.members.retain(|_, member| !replaced.contains(&member.underlay));
+        map.members.retain(|_, member| !self.foreign.addresses.contains(&member.underlay));
         map.members.extend(peers.into_iter().map(|peer| self.member(peer)).map(|it| (it.id, it)));
         Arc::new(map)
+    }
+
+    /// Returns the peers, and why others are ignored. A live Weft node takes precedence over one with
+    /// the same address or subnet, and so does an earlier peer with the same address.
+    fn usable_peers(&self) -> (Vec<Endpoint>, Vec<String>) {
+        let ForeignPeers { gossip, flannel, .. } = &self.foreign;
+        if flannel.is_empty() && self.cx.config.peers.vxlan.is_empty() {
+            return (Vec::new(), Vec::new());
+        }
+        let live = || gossip.members.values().filter(|member| member.state.is_active());
+        // Weft nodes have flannel's annotations too.
+        let names: HashSet<_> =
+            live().map(|it| &*it.name).chain([&*self.cx.identity.name]).collect();
+        let flannel = flannel.iter().filter(|peer| !names.contains(&*peer.name)).cloned();
+        let all = static_peers(&self.cx.config).map(|peer| ("static peer", peer));
+        let mut addresses: HashMap<_, _> =
+            live().map(|it| (it.underlay, it.name.clone())).collect();
+        let subnets: HashMap<_, _> =
+            live().flat_map(|it| it.routes().map(|net| (net, &it.name))).collect();
+        let (mut peers, mut conflicts) = (Vec::new(), Vec::new());
+        for (kind, peer) in all.chain(flannel.map(|peer| ("flannel node", peer))) {
+            let address = peer.address.ip();
+            let by_subnet = peer.subnets.iter().find_map(|net| Some((subnets.get(net)?, net)));
+            let conflict = match (addresses.get(&address), by_subnet) {
+                (Some(other), _) => format!("the node {other} has its address {address}"),
+                (None, Some((other, subnet))) => {
+                    format!("the node {other} holds its subnet {subnet}")
+                }
+                (None, None) => {
+                    addresses.insert(address, peer.name.clone());
+                    peers.push(peer);
+                    continue;
+                }
+            };
+            if conflicts.len() < CONFLICTS_NAMED {
+                conflicts
+                    .push(format!("the {kind} {} is unreachable, because {conflict}", peer.name));
+            }
+        }
+        (peers, conflicts)
     }
 
     fn member(&self, Endpoint { name, address, mac, subnets }: Endpoint) -> Member {

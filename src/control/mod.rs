@@ -29,6 +29,7 @@ mod fast_path;
 mod foreign;
 mod host;
 mod node;
+mod node_addresses;
 mod observe;
 mod pods;
 mod ports;
@@ -74,7 +75,7 @@ use self::context::Context;
 pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;
 pub(crate) use self::docker::{DockerEndpoint, docker_peer};
-pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;
+pub(crate) use self::encryption::{KEY_FILE as TUNNEL_KEY_FILE, removed_software};
 use self::host::HostNetwork;
 pub use self::node::HeldLease;
 use self::node::NodeState;
@@ -132,6 +133,7 @@ pub struct Control {
     speaker: crate::bgp::Speaker,
     foreign: foreign::ForeignPeers,
     departures: departures::Departures,
+    node_addresses: node_addresses::NodeAddresses,
     stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
@@ -195,6 +197,7 @@ impl Control {
             speaker: crate::bgp::Speaker::default(),
             foreign: foreign::ForeignPeers::default(),
             departures: departures::Departures::default(),
+            node_addresses: node_addresses::NodeAddresses::default(),
             cx,
             engine,
             started,

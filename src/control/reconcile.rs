@@ -54,6 +54,7 @@ impl Control {
             self.cluster.reconcile_announcements(
                 &self.cx,
                 &self.node,
+                &self.engine.tables(),
                 self.host.device().is_some(),
             );
             self.reconcile_bgp();
@@ -63,6 +64,8 @@ impl Control {
     /// Compiles the switch's tables and gives them to the workers.
     fn publish(&mut self) {
         self.generation += 1;
+        // Which node can serve a LoadBalancer IP depends on the routes to its endpoints.
+        self.cx.dirty.announcements |= self.cluster.balancers().candidacies().next().is_some();
         let (peers, awaited) = self.node.peers(&mut self.cx, Instant::now());
         let absent = self.node.absent(Instant::now());
         let mut blocked = self.node.cut_off().clone();
@@ -70,7 +73,7 @@ impl Control {
         let (tables, left_out) = compile::compile(compile::Inputs {
             generation: self.generation,
             node: self.node.table_entry(&self.cx),
-            ranges: [self.cx.config.lease.ranges.clone(), self.node.withheld(&absent)].concat(),
+            ranges: [self.cx.config.lease.ranges.clone(), self.withheld(&absent)].concat(),
             awaited,
             host_mtu: self.host.device().map(|_| self.node.pod_mtu()),
             pods: self.pods.table_entries(&blocked, self.cluster.is_synced()),
@@ -83,6 +86,9 @@ impl Control {
         let tables = tables.with_link_local(self.host.link_local().clone());
         let tables = tables.with_source_validation(self.host.validates_sources());
         let tables = tables.with_host_addresses(self.host.addresses().clone());
+        let tables = tables.with_foreign_nodes(self.foreign.addresses.clone());
+        let tables =
+            tables.with_node_aliases(&self.cx.attributes.own.addresses, self.address_owners());
         let tables = self.with_ports(tables).with_observers(self.observers.running());
         self.pods.adopt_connections(&tables, self.engine.flows());
         let tables = Arc::new(tables);
@@ -105,6 +111,7 @@ impl Control {
             self.apply_pods();
         }
         self.check_host();
+        self.update_node_addresses();
         self.reconcile();
         self.apply_deletions();
         self.scan_for_gone_pods();

@@ -1,8 +1,9 @@
 //! The flannel-compatible mode, in which this node is a peer of flannel nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -13,6 +14,7 @@ use http::Method;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::state_file;
+use overlay::underlay::source_towards;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -48,12 +50,15 @@ pub(super) fn adopt_mac(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Deletes flannel's device, which holds the UDP port, and restores the saved peers.
+/// Deletes flannel's device, which holds the UDP port, and its firewall rules. Also restores the saved peers.
 pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> Result<()> {
     if let Some(link) = device(settings)? {
         Netlink::open()?.delete_link(link.index)?;
         tracing::info!("deleted flannel's device {}", link.name);
     }
+    let removed = tokio::task::spawn_blocking(crate::host::flannel_rules::remove).await?;
+    let problem = removed.err().map(|why| format!("cannot remove flannel's firewall rules (FLANNEL-POSTRTG): {why}. Remove them, and restart weftd"));
+    control.with(|control| control.set_problem(Topic::Services("flannel rules"), problem)).await?;
     let path = settings.paths.state.join(FILE);
     let saved = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Saved::default()),
@@ -67,8 +72,17 @@ pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> R
 pub(super) async fn run(settings: Settings, api: Api, control: SharedControl) -> Result<()> {
     let (sender, mut events) = mpsc::channel(16);
     let watch = mirror::run(api.clone(), ("/api/v1/nodes".to_owned(), ""), sender, |batch| batch);
-    let mut nodes =
-        Nodes { settings, api, control, known: BTreeMap::new(), applied: None, saved: None };
+    let mut nodes = Nodes {
+        settings,
+        api,
+        control,
+        known: BTreeMap::new(),
+        ready: BTreeSet::new(),
+        underlay: None,
+        cleared: None,
+        applied: None,
+        saved: None,
+    };
     let follow = async {
         let (mut interval, mut is_synced) = (tokio::time::interval(PUBLISH_INTERVAL), false);
         loop {
@@ -95,6 +109,11 @@ struct Nodes {
     control: SharedControl,
     /// The annotated Nodes by name, or why they are unusable.
     known: BTreeMap<String, Result<Endpoint>>,
+    /// The names of the Nodes whose kubelet reports.
+    ready: BTreeSet<String>,
+    underlay: Option<IpAddr>,
+    /// The subnet whose blackhole route has been removed.
+    cleared: Option<IpNetwork>,
     applied: Option<Vec<Endpoint>>,
     saved: Option<Vec<Endpoint>>,
 }
@@ -107,10 +126,16 @@ impl Nodes {
             match event {
                 mirror::Event::Set(id, node) => {
                     self.known.remove(&*id.name);
+                    self.ready.remove(&*id.name);
+                    let is_ready = matches!(node.condition("Ready"), "True" | "False" | "");
+                    self.ready.extend(is_ready.then(|| id.name.to_string()));
                     let found = flannel::endpoint(&node, &self.settings).transpose();
                     self.known.extend(found.map(|found| (id.name.to_string(), found)));
                 }
-                mirror::Event::Deleted(id) => drop(self.known.remove(&*id.name)),
+                mirror::Event::Deleted(id) => {
+                    self.known.remove(&*id.name);
+                    self.ready.remove(&*id.name);
+                }
                 mirror::Event::Synced => is_synced = true,
                 // The daemon's main watch of the Nodes reports an outage.
                 mirror::Event::Failed(failure) => {
@@ -122,7 +147,9 @@ impl Nodes {
     }
 
     async fn apply(&mut self) -> Result<()> {
-        let nodes = Vec::from_iter(self.known.values().flatten().cloned());
+        let mut nodes = Vec::from_iter(self.known.values().flatten().cloned());
+        // Of two Nodes with one address, the first counts, and the other is probably a leftover.
+        nodes.sort_by_key(|node| !self.ready.contains(&node.name));
         if self.applied.replace(nodes.clone()).is_some_and(|before| before == nodes) {
             return Ok(());
         }
@@ -134,9 +161,31 @@ impl Nodes {
         let unusable = self.known.iter().filter_map(|(name, found)| {
             Some(format!("the flannel node {name} is unreachable: {:#}", found.as_ref().err()?))
         });
-        let problems = Vec::from_iter(failed.into_iter().chain(unusable).take(5));
+        let problems = Vec::from_iter(
+            failed.into_iter().chain(self.interface_problem()).chain(unusable).take(5),
+        );
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
         self.control.with(|control| control.set_problem(Topic::Services("flannel"), problem)).await
+    }
+
+    /// flannel and the kubelet may have chosen different interfaces, and Weft follows the kubelet.
+    fn interface_problem(&self) -> Option<String> {
+        let (underlay, nodes) = (self.underlay?, self.applied.as_ref()?);
+        let own =
+            |node: &&Endpoint| source_towards(node.address).is_ok_and(|it| it == node.address.ip());
+        let peer = nodes.iter().find(|node| !own(node))?;
+        let source = source_towards(peer.address).ok()?;
+        let all = overlay::interfaces::interfaces().ok()?;
+        let interface_of = |ip| all.iter().find(|it| it.address == ip).map(|it| &it.interface);
+        let (used, routed) = (interface_of(underlay)?, interface_of(source)?);
+        (used != routed).then(|| {
+            format!(
+                "the flannel node {} is reached from {source} on {routed}, but the underlay is \
+                 {underlay} on {used}, so it may drop this node's packets. Set `address = \"{routed}\"` \
+                 under [underlay], and list addresses of that network in `seeds`",
+                peer.name
+            )
+        })
     }
 
     async fn publish(&mut self) -> Result<()> {
@@ -147,6 +196,12 @@ impl Nodes {
         else {
             return Ok(());
         };
+        self.underlay = Some(underlay);
+        if self.cleared != Some(subnet.into()) {
+            // flanneld adds it with --ip-blackhole-route.
+            Netlink::open()?.delete_blackhole(subnet.into())?;
+            self.cleared = Some(subnet.into());
+        }
         let address = settings.advertise.address.unwrap_or(underlay);
         anyhow::ensure!(address.is_ipv4(), "flannel nodes need an IPv4 underlay, not {address}");
         let own = self.known.get(&status.name).and_then(|found| found.as_ref().ok());

@@ -18,9 +18,7 @@ use super::underlay::Selected;
 use crate::api::{LeasePhase, ProblemTopic};
 use crate::control::{Control, HeldLease, SharedControl, Topic};
 use crate::events::log_gossip;
-
-/// Name of the gossip state in the state directory.
-pub(super) const STATE_FILE: &str = "gossip.json";
+pub(super) use crate::uninstall::GOSSIP_STATE as STATE_FILE;
 
 /// Timeout for sending the leave message.
 const LEAVE_MAX: Duration = Duration::from_secs(3);

@@ -157,7 +157,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         return check(&config, &source.origin.file);
     }
     if options.uninstall {
-        return report(&uninstall::uninstall(&config, options.files));
+        let warn = |text: String| eprintln!("warning: {}", escape_line(&text));
+        return report(&uninstall::uninstall_node(&config, options.files, warn));
     }
     logging::start(&config);
     let succession = match (options.take_over, options.stand_by) {

@@ -20,9 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::gossip;
 use crate::kubernetes::placement;
 use crate::uninstall::ALLOCATIONS;
-
-/// Name of the node ID's file in the state directory.
-pub(super) const NODE_ID: &str = "node-id";
+pub(super) use crate::uninstall::NODE_ID;
 
 const MACHINE: &str = "machine.json";
 

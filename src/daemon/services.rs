@@ -50,10 +50,10 @@ pub(super) async fn start_bgp(
 ) -> Result<()> {
     let (speaker, NodeId([.., a, b, c, d])) =
         control.with(|control| (control.speaker(), control.identity().id)).await?;
-    for router in &config.routers {
+    for ix in 0..config.routers.len() {
         // Some routers reject an identifier that is not a unicast address.
         let id = Ipv4Addr::new(1 + a % 126, b, c, d);
-        tasks.spawn(endless("BGP session", speaker.clone().run(config.clone(), *router, id)));
+        tasks.spawn(endless("BGP session", speaker.clone().run(config.clone(), ix, id)));
     }
     Ok(())
 }

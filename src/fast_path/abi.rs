@@ -61,6 +61,7 @@ pub(super) mod flag {
     pub(in crate::fast_path) const OUTLIVES: u8 = 16;
     pub(in crate::fast_path) const VIA_BOUND: u8 = 32;
     pub(in crate::fast_path) const DISTRUSTED: u8 = 64;
+    pub(in crate::fast_path) const ANY_VTEP: u8 = 128;
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -189,6 +189,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             (flag::OWN_HEADER, !paths.is_bound && is_fast && !needs_checksum),
             (flag::DISTRUSTED, paths.distrusted.contains(&peer.vtep_mac)),
             (flag::OUTLIVES, is_fast),
+            (flag::ANY_VTEP, tables.is_foreign_node(peer.underlay.ip())),
         ];
         let route = Route {
             underlay: abi::address(peer.underlay.ip()),

@@ -1,5 +1,7 @@
 //! Detection of host routes and routing rules that conflict with the cluster's ranges.
 
+use std::net::IpAddr;
+
 use cni::link::{LinkError, Netlink, Route};
 use ipnetwork::IpNetwork;
 
@@ -11,7 +13,7 @@ const ROUTES_NAMED: usize = 4;
 pub(super) fn describe(
     netlink: &mut Netlink,
     index: u32,
-    ranges: &[IpNetwork],
+    (ranges, gateways): (&[IpNetwork], &[IpAddr]),
     routes: &[Route],
     shared: &[IpNetwork],
 ) -> Result<Option<String>, LinkError> {
@@ -44,11 +46,15 @@ pub(super) fn describe(
     let mut diverted = Vec::new();
     for range in ranges {
         // The last address of a range is never one of this node's own.
-        let probe = range.broadcast();
-        if !shared.iter().any(|subnet| subnet.contains(probe))
-            && netlink.egress_index(probe)? != Some(index)
-        {
-            let family = if probe.is_ipv4() { "" } else { " -6" };
+        let local_pods =
+            gateways.iter().map(|gateway| next(*gateway)).filter(|it| range.contains(*it));
+        let mut is_diverted = false;
+        for probe in local_pods.chain([range.broadcast()]) {
+            is_diverted |= !shared.iter().any(|subnet| subnet.contains(probe))
+                && netlink.egress_index(probe)? != Some(index);
+        }
+        if is_diverted {
+            let family = if range.is_ipv4() { "" } else { " -6" };
             diverted.push(format!("`ip{family} rule add to {range} lookup main priority 1`"));
         }
     }
@@ -59,4 +65,11 @@ pub(super) fn describe(
             diverted.join(", ")
         )
     }))
+}
+
+fn next(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(v4) => IpAddr::V4(v4.to_bits().wrapping_add(1).into()),
+        IpAddr::V6(v6) => IpAddr::V6(v6.to_bits().wrapping_add(1).into()),
+    }
 }

@@ -7,6 +7,7 @@ mod conflicts;
 pub(crate) mod conntrack;
 pub(crate) mod desired;
 mod firewall_drops;
+pub(crate) mod flannel_rules;
 mod invalid_packets;
 pub(crate) mod ipsec;
 pub(crate) mod iptables;

@@ -309,8 +309,13 @@ impl Reconciler {
         }
         if is_drift {
             let ranges = [wanted.ranges, wanted.ways].concat();
-            let conflict =
-                conflicts::describe(&mut netlink, index, &ranges, &routes, &self.shared_subnets)?;
+            let conflict = conflicts::describe(
+                &mut netlink,
+                index,
+                (&ranges, &interface.gateways),
+                &routes,
+                &self.shared_subnets,
+            )?;
             outcome.record(Part::Conflicts, conflict, None);
         }
         Ok(())

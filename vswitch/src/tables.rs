@@ -5,7 +5,7 @@
 
 mod guests;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasher as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Deref;
@@ -60,6 +60,8 @@ pub struct Tables {
     link_local: LinkLocal,
     host_validates_sources: bool,
     host_addresses: BTreeSet<IpAddr>,
+    /// The underlay addresses of the peers that do not run Weft.
+    foreign_nodes: BTreeSet<IpAddr>,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
     pub(crate) observers: Vec<Arc<Observer>>,
@@ -299,6 +301,42 @@ impl Tables {
         self
     }
 
+    /// Marks the peers that do not run Weft, by their underlay addresses.
+    #[must_use]
+    pub fn with_foreign_nodes(mut self, addresses: BTreeSet<IpAddr>) -> Self {
+        self.foreign_nodes = addresses;
+        self
+    }
+
+    /// Whether `address` was marked by [`Tables::with_foreign_nodes`].
+    #[inline]
+    pub fn is_foreign_node(&self, address: IpAddr) -> bool {
+        !self.foreign_nodes.is_empty() && self.foreign_nodes.contains(&address)
+    }
+
+    /// Adds further addresses of this node, and of peers given by their underlay address. Pods reach
+    /// them like underlay addresses, through the tunnel.
+    #[must_use]
+    pub fn with_node_aliases(
+        self,
+        own: &BTreeSet<IpAddr>,
+        of_peers: BTreeMap<IpAddr, IpAddr>,
+    ) -> Self {
+        let mut builder = TablesBuilder { tables: self, exempt: Vec::new() };
+        for address in own {
+            builder.add_route((*address).into(), Route::Host);
+        }
+        for (address, underlay) in of_peers {
+            if let (Some(ix), Route::Outside | Route::Nobody) =
+                (builder.tables.peer_by_underlay(underlay), builder.tables.route(address))
+            {
+                builder.add_route(address.into(), Route::Node(ix));
+                builder.tables.by_underlay.insert(address, ix);
+            }
+        }
+        builder.tables
+    }
+
     /// Sets the running captures, of which the first [`OBSERVERS_MAX`] get packets.
     #[must_use]
     pub fn with_observers(mut self, observers: Vec<Arc<Observer>>) -> Self {
@@ -514,6 +552,7 @@ impl TablesBuilder {
             generation,
             stamp: Stamp::new(),
             segment_port: node.vxlan_port,
+            foreign_nodes: BTreeSet::new(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),
             observers: Vec::new(),

@@ -224,6 +224,22 @@ impl Netlink {
         })
     }
 
+    /// Deletes the main table's blackhole route to `destination`. Succeeds if there is none.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    pub fn delete_blackhole(&mut self, destination: IpNetwork) -> Result<(), LinkError> {
+        let mut route = RouteMessage::default();
+        route.header.address_family = family(destination.is_ipv4());
+        route.header.destination_prefix_length = destination.prefix();
+        (route.header.table, route.header.kind) =
+            (RouteHeader::RT_TABLE_MAIN, RouteType::BlackHole);
+        route.header.scope = KernelScope::NoWhere;
+        route.attributes.push(RouteAttribute::Destination(destination.network().into()));
+        let what = || format!("delete the blackhole route to {destination}");
+        unless(self.execute(RouteNetlinkMessage::DelRoute(route), 0, what), libc::ESRCH)
+    }
+
     /// Deletes a route. Succeeds if it does not exist.
     ///
     /// # Errors

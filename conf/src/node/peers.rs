@@ -5,11 +5,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use arrayvec::ArrayString;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 use vswitch::mac::Mac;
 
+use crate::cluster::Labels;
 use crate::cluster::names::reachable_address;
+
+/// The longest label key, an equals sign and the longest value.
+const SELECTOR_LEN_MAX: usize = 317 + 1 + 63;
+
+/// `IFNAMSIZ` without its terminator.
+const INTERFACE_LEN_MAX: usize = 15;
 
 /// The `[bgp]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +40,8 @@ pub struct BgpConfig {
     pub restart_time_s: u16,
     /// The kernel routing table to export the prefixes to.
     pub kernel_table: Option<u32>,
+    /// Whether only packets with a TTL of 255 are accepted.
+    pub ttl_security: bool,
 }
 
 impl Default for BgpConfig {
@@ -45,6 +55,7 @@ impl Default for BgpConfig {
             hold_time_s: 9,
             restart_time_s: 30,
             kernel_table: None,
+            ttl_security: false,
         }
     }
 }
@@ -56,7 +67,7 @@ impl BgpConfig {
     }
 }
 
-/// A BGP peer, written as `ADDRESS as ASN` with an optional `for RANGE`.
+/// A BGP peer, written as `ADDRESS as ASN`, optionally followed by `for NODES` and `from SOURCE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 #[non_exhaustive]
@@ -67,28 +78,116 @@ pub struct BgpRouter {
     pub asn: u32,
     /// The underlay addresses of the nodes that connect to it. `None` means all.
     pub nodes: Option<IpNetwork>,
+    /// The range of the session's source address. `None` selects it by the route to the router.
+    pub source: Option<IpNetwork>,
+    /// A node name or `LABEL=VALUE`. Fixed-size texts keep this type `Copy`.
+    selector: Option<ArrayString<SELECTOR_LEN_MAX>>,
+    interface: Option<ArrayString<INTERFACE_LEN_MAX>>,
+}
+
+impl BgpRouter {
+    /// The interface of a router with an IPv6 link-local address.
+    pub fn interface(&self) -> Option<&str> {
+        self.interface.as_deref()
+    }
+
+    /// Whether a node connects to it. `labels` are those of its Node object, if it has one.
+    pub fn is_for(&self, name: &str, underlay: IpAddr, labels: Option<&Labels>) -> bool {
+        let selects = |selector: &str| match selector.split_once('=') {
+            Some((key, value)) => {
+                labels.and_then(|it| it.get(key)).is_some_and(|it| **it == *value)
+            }
+            None => selector == name,
+        };
+        self.nodes.is_none_or(|nodes| nodes.contains(underlay))
+            && self.selector.as_deref().is_none_or(selects)
+    }
+}
+
+/// Parses an address with an optional port, or a link-local IPv6 address with its interface.
+fn router_address(
+    text: &str,
+) -> Result<(SocketAddr, Option<ArrayString<INTERFACE_LEN_MAX>>), String> {
+    const BGP_PORT: u16 = 179;
+    let (text, interface) =
+        text.split_once('%').map_or((text, None), |(ip, name)| (ip, Some(name)));
+    let given = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, BGP_PORT)));
+    match (given, interface) {
+        (Ok(at @ SocketAddr::V6(v6)), _) if v6.ip().is_unicast_link_local() => {
+            let name = interface
+                .filter(|name| !name.is_empty())
+                .and_then(|name| ArrayString::from(name).ok());
+            let name = name.filter(|_| at.port() == BGP_PORT);
+            Ok((
+                at,
+                Some(
+                    name.ok_or(
+                        "a link-local IPv6 address needs its interface, as in fe80::1%eth0",
+                    )?,
+                ),
+            ))
+        }
+        (_, Some(_)) => Err("only a link-local IPv6 address has an interface".into()),
+        (Ok(at @ SocketAddr::V4(v4)), None) if v4.ip().is_link_local() && at.port() != 0 => {
+            Ok((at, None))
+        }
+        (Ok(_) | Err(_), None) => {
+            let (address, port) = endpoint(text)?;
+            Ok((SocketAddr::new(address, port.unwrap_or(BGP_PORT)), None))
+        }
+    }
 }
 
 impl FromStr for BgpRouter {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (address, asn, nodes) = match Vec::from_iter(text.split_whitespace())[..] {
-            [address, "as", asn] => (address, asn, None),
-            [address, "as", asn, "for", nodes] => (address, asn, Some(subnet(nodes)?)),
+        let words = Vec::from_iter(text.split_whitespace());
+        let (words, source) = match &words[..] {
+            [words @ .., "from", source] => (words, Some(*source)),
+            words => (words, None),
+        };
+        let (address, asn, nodes, selector) = match *words {
+            [address, "as", asn] => (address, asn, None, None),
+            [address, "as", asn, "for", "node", name] if !name.contains('=') => {
+                (address, asn, None, Some(name))
+            }
+            [address, "as", asn, "for", label] if label.contains('=') => {
+                (address, asn, None, Some(label))
+            }
+            [address, "as", asn, "for", nodes] => (address, asn, Some(subnet(nodes)?), None),
             _ => return Err("it does not have the expected words".into()),
         };
-        let (address, port) = endpoint(address)?;
+        let (address, interface) = router_address(address)?;
         let asn = asn.parse().ok().filter(|asn| (1..u32::MAX).contains(asn));
         let asn = asn.ok_or("the AS number must be from 1 to 4294967294")?;
-        Ok(Self { address: SocketAddr::new(address, port.unwrap_or(179)), asn, nodes })
+        let selector = selector
+            .map(ArrayString::from)
+            .transpose()
+            .map_err(|_| "the name or label is too long")?;
+        let source = source
+            .map(|text| text.parse::<IpAddr>().map(IpNetwork::from).or_else(|_| subnet(text)));
+        let source = source.transpose()?;
+        if source.is_some_and(|source| source.is_ipv4() != address.is_ipv4()) {
+            return Err("the source must be in the router's address family".into());
+        }
+        Ok(Self { address, asn, nodes, source, selector, interface })
     }
 }
 
 impl fmt::Display for BgpRouter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} as {}", self.address, self.asn)?;
-        self.nodes.map_or(Ok(()), |nodes| write!(f, " for {nodes}"))
+        match self.interface {
+            Some(name) => write!(f, "{}%{name} as {}", self.address.ip(), self.asn)?,
+            None => write!(f, "{} as {}", self.address, self.asn)?,
+        }
+        match (self.nodes, self.selector) {
+            (Some(nodes), _) => write!(f, " for {nodes}")?,
+            (None, Some(label)) if label.contains('=') => write!(f, " for {label}")?,
+            (None, Some(name)) => write!(f, " for node {name}")?,
+            (None, None) => {}
+        }
+        self.source.map_or(Ok(()), |source| write!(f, " from {source}"))
     }
 }
 
@@ -211,6 +310,27 @@ mod tests {
     }
 
     #[test]
+    fn routers_select_their_nodes() {
+        let labels = [("zone", "a")].into_iter().collect();
+        for (text, is_selected) in [
+            ("169.254.255.1:179 as 1", true),
+            ("fe80::1%eth0 as 1 for node n1", true),
+            ("10.0.0.1:179 as 1 for node n2 from 10.0.0.0/8", false),
+            ("10.0.0.1:179 as 1 for zone=a", true),
+            ("10.0.0.1:179 as 1 for zone=b", false),
+            ("10.0.0.1:179 as 1 for 10.0.1.0/24", false),
+        ] {
+            let router: crate::BgpRouter = text.parse().unwrap();
+            assert_eq!(router.to_string(), text);
+            assert_eq!(
+                router.is_for("n1", [10, 0, 0, 9].into(), Some(&labels)),
+                is_selected,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn mistakes_are_named() {
         let peer =
             |subnet, mac| format!("'10.244.{subnet}.0/24 via 10.0.0.9 mac 02:00:00:00:00:0{mac}'");
@@ -224,6 +344,10 @@ mod tests {
                 format!("{RESERVED}[{}]\n[encryption]\nmode = 'require'", peer(8, 1)),
                 "do not encrypt",
             ),
+            ("[bgp]\nasn = 1\nrouters = ['fe80::1 as 2']".into(), "needs its interface"),
+            ("[bgp]\nasn = 1\nrouters = ['10.0.0.1%eth0 as 2']".into(), "only a link-local"),
+            ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2 from fd00::1']".into(), "family"),
+            ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2 for 10.0.0.1']".into(), "subnet"),
             ("[bgp]\ncommunities = ['70000:1']".into(), "16-bit"),
             (format!("{RESERVED}[{}]", peer(1, 1)), "is not reserved"),
             (format!("{RESERVED}[{}, {}]", peer(8, 1), peer(8, 1)), "conflicts with"),

@@ -48,6 +48,9 @@ pub(super) struct Session {
     tunnel: Tunn,
     /// Whether the peer has proved that it has the session keys. A replayed initiation does not.
     is_confirmed: bool,
+    /// Whether the peer's last initiation was rejected for its timestamp. Its clock may have been
+    /// set back, and then only a handshake from this side can succeed.
+    is_peer_behind: bool,
     next_handshake: Instant,
     backoff: Duration,
 }
@@ -69,7 +72,13 @@ impl Session {
     pub(super) fn new(own: &Identity, peer: Key, now: Instant) -> Self {
         let (indexes, limiter) = (own.indexes.clone(), Arc::clone(&own.limiter));
         let tunnel = Tunn::new(own.secret.clone(), peer.into(), None, None, indexes, limiter);
-        Self { tunnel, is_confirmed: false, next_handshake: now, backoff: RETRY_MIN }
+        Self {
+            tunnel,
+            is_confirmed: false,
+            is_peer_behind: false,
+            next_handshake: now,
+            backoff: RETRY_MIN,
+        }
     }
 
     pub(super) fn age(&self) -> Option<Duration> {
@@ -82,9 +91,10 @@ impl Session {
         let due = self.tunnel.update_timers().ok().flatten();
         // The library measures the age with its own clock.
         let age = self.age().map(|age| age + now.saturating_duration_since(Instant::now()));
-        if age.is_some_and(|age| age < RENEW_AFTER) {
+        if age.is_some_and(|age| age < RENEW_AFTER) && !self.is_peer_behind {
             self.backoff = RETRY_MIN;
         } else if now >= self.next_handshake {
+            self.is_peer_behind = false;
             self.next_handshake = now + self.backoff;
             self.backoff = RETRY_MAX.min(self.backoff * 2);
             return self.tunnel.format_handshake_initiation(true).map(Packet::into_bytes);
@@ -129,7 +139,10 @@ impl Session {
             TunnResult::WriteToTunnel(payload) if !payload.is_empty() => Opened::Payload(payload),
             TunnResult::WriteToTunnel(_) | TunnResult::Done => Opened::Nothing,
             TunnResult::WriteToNetwork(reply) => Opened::Reply(reply.into()),
-            TunnResult::Err(error) => return Err(rejection(&error)),
+            TunnResult::Err(error) => {
+                self.is_peer_behind |= matches!(error, WireGuardError::WrongTai64nTimestamp);
+                return Err(rejection(&error));
+            }
         };
         self.is_confirmed |= is_proof;
         Ok(opened)

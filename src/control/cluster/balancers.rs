@@ -13,8 +13,10 @@ use overlay::node_id::NodeId;
 use overlay::subnet::SubnetMap;
 use tokio::sync::watch;
 use vswitch::service::Protocol;
+use vswitch::tables::Tables;
 
 use super::ClusterView;
+use super::serving::Serving;
 use crate::announce::{Plan, Report, Wanted};
 use crate::api::LeasePhase;
 use crate::compile::reserved;
@@ -29,6 +31,9 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 /// The release that cannot match a shortened gossip name with a Node object or an endpoint.
 const WITHOUT_LONG_NAMES: &str = "weft/0.1.0";
 
+/// The releases that elect an announcer whether or not it can serve the address.
+const WITHOUT_SERVING: [&str; 2] = ["weft/0.1.0", "weft/0.1.1"];
+
 const OWN_SOFTWARE: &str = concat!("weft/", env!("CARGO_PKG_VERSION"));
 
 /// The external addresses and health check of a Service.
@@ -38,8 +43,8 @@ pub(super) struct Balancer {
     addresses: Vec<IpAddr>,
     /// The nodes with endpoints under traffic policy `Local`; `None` if every node is eligible.
     nodes: Option<BTreeSet<Arc<str>>>,
-    /// Whether any endpoint can serve a connection.
-    has_endpoints: bool,
+    /// The endpoints that can serve a connection.
+    endpoints: Vec<IpAddr>,
     /// The health check node port and the number of ready local endpoints.
     health: Option<(u16, usize)>,
 }
@@ -77,12 +82,12 @@ impl Balancer {
                 here.filter(|end| end.ready).map(|end| end.address).collect();
             (port, ready.len())
         });
-        let has_endpoints =
-            endpoints.iter().any(|end| end.ready || (end.serving && end.terminating));
+        let serving = endpoints.iter().filter(|end| end.ready || (end.serving && end.terminating));
+        let endpoints = serving.map(|end| end.address).collect();
         (!addresses.is_empty() || health.is_some()).then_some(Self {
             addresses,
             nodes,
-            has_endpoints,
+            endpoints,
             health,
         })
     }
@@ -93,6 +98,8 @@ impl Balancer {
 pub(in crate::control) struct Balancers {
     /// The Services that have a pool address or a health check.
     services: BTreeMap<ObjectName, Balancer>,
+    /// The addresses for which this node is a candidate, each with whether it can serve it.
+    candidacies: BTreeMap<IpAddr, bool>,
     plans: watch::Sender<Arc<Plan>>,
     health_checks: watch::Sender<HealthChecks>,
     /// The node that announces each address.
@@ -106,12 +113,13 @@ impl ClusterView {
 
     /// Sends the announcer and the health check server their current inputs.
     pub(in crate::control) fn reconcile_announcements(
-        &self,
+        &mut self,
         cx: &Context,
         node: &NodeState,
+        tables: &Tables,
         has_host: bool,
     ) {
-        self.balancers.plan(cx, node, &self.shared.read(), has_host);
+        self.balancers.plan(cx, node, (&self.shared.read(), tables), has_host);
     }
 
     pub(in crate::control) fn set_announced(
@@ -133,16 +141,10 @@ impl Balancers {
         self.health_checks.subscribe()
     }
 
-    /// Returns the LoadBalancer IPs whose traffic the node `id` may receive, each with whether its
-    /// Service has endpoints.
-    pub(in crate::control) fn served(&self, id: NodeId) -> impl Iterator<Item = (IpAddr, bool)> {
-        let plan = Arc::clone(&self.plans.borrow());
-        let all = self.services.values();
-        let all =
-            all.flat_map(|it| it.addresses.iter().map(|address| (*address, it.has_endpoints)));
-        all.filter(move |(it, _)| {
-            plan.wanted.addresses.get(it).is_some_and(|nodes| nodes.contains(&id))
-        })
+    /// Returns the LoadBalancer IPs whose traffic this node may receive, each with whether it can
+    /// serve that traffic now.
+    pub(in crate::control) fn candidacies(&self) -> impl Iterator<Item = (IpAddr, bool)> {
+        self.candidacies.iter().map(|(address, can_serve)| (*address, *can_serve))
     }
 
     /// Re-reads the external addresses and health checks of `services`.
@@ -163,12 +165,21 @@ impl Balancers {
     }
 
     /// Sends changed inputs to the announcer and the health check server.
-    fn plan(&self, cx: &Context, node: &NodeState, state: &ClusterState, has_host: bool) {
+    fn plan(
+        &mut self,
+        cx: &Context,
+        node: &NodeState,
+        (state, tables): (&ClusterState, &Tables),
+        has_host: bool,
+    ) {
         if cx.config.secondary {
             // A secondary network is not reachable externally.
             return;
         }
-        let plan = Arc::new(self.make_plan(cx, node, state));
+        let mut plan = self.make_plan(cx, node, state);
+        self.restrict(cx, node, &Serving::new(cx, node, state, tables), &mut plan);
+        self.candidacies.values_mut().for_each(|can_serve| *can_serve &= has_host);
+        let plan = Arc::new(plan);
         self.plans.send_if_modified(|old| {
             let is_new = *old != plan;
             if is_new {
@@ -198,6 +209,32 @@ impl Balancers {
             }
             is_new
         });
+    }
+
+    /// Removes the candidates that cannot serve an address, and records whether this node can.
+    fn restrict(&mut self, cx: &Context, node: &NodeState, serving: &Serving<'_>, plan: &mut Plan) {
+        let own = cx.identity.id;
+        let is_older = |software: &str| {
+            WITHOUT_SERVING.iter().any(|it| software.split('+').next() == Some(it))
+        };
+        let is_agreed = !node.map().reachable(own).any(|member| is_older(&member.software));
+        self.candidacies.clear();
+        for balancer in self.services.values() {
+            let places = serving.places(&balancer.endpoints);
+            // With the policy `Local`, each candidate has an endpoint itself.
+            let can_serve =
+                |id: &NodeId| balancer.nodes.is_some() || serving.can_serve(*id, &places);
+            for address in &balancer.addresses {
+                let Some(candidates) = plan.wanted.addresses.get_mut(address) else { continue };
+                if candidates.contains(&own) {
+                    *self.candidacies.entry(*address).or_default() |= can_serve(&own);
+                }
+                // If no node can serve it, one still answers ARP, so that connections fail at once.
+                if is_agreed && candidates.iter().any(can_serve) {
+                    candidates.retain(can_serve);
+                }
+            }
+        }
     }
 
     fn make_plan(&self, cx: &Context, node: &NodeState, state: &ClusterState) -> Plan {

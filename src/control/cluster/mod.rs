@@ -3,6 +3,7 @@
 mod balancers;
 mod denials;
 mod host_ports;
+mod serving;
 mod shared;
 mod source;
 mod write_back;

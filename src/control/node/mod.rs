@@ -54,8 +54,6 @@ pub(super) struct NodeState {
     tunnel: Option<TunnelStatus>,
     /// `None` if encryption is off.
     links: Option<Arc<Links>>,
-    /// The underlay addresses of all known nodes, if encryption is required.
-    pub(super) node_addresses: BTreeSet<IpAddr>,
     /// The only device through which the tunnel may send.
     tunnel_device: Option<String>,
     /// Packets that the kernel dropped at the tunnel's sockets since startup.
@@ -86,7 +84,6 @@ impl NodeState {
             underlay: None,
             tunnel: None,
             links,
-            node_addresses: BTreeSet::new(),
             tunnel_device: None,
             absence_ends: None,
             peer_addresses: BTreeMap::new(),
@@ -133,15 +130,6 @@ impl NodeState {
             prefixes.extend(any.into_iter().flat_map(|any| IpNetwork::new(any, 0)));
         }
         prefixes
-    }
-
-    /// Returns the addresses that pods must not reach through the host, which would bypass required
-    /// encryption: those of the nodes that are `absent` or known without being peers.
-    pub(super) fn withheld(&self, absent: &[IpNetwork]) -> Vec<IpNetwork> {
-        if !self.links.as_ref().is_some_and(|links| links.is_required()) {
-            return Vec::new();
-        }
-        absent.iter().copied().chain(self.node_addresses.iter().map(|ip| (*ip).into())).collect()
     }
 
     /// Whether this daemon has just restarted, or a peer has just disappeared.

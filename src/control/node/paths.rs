@@ -21,6 +21,9 @@ use crate::control::encryption::is_mismatch;
 use crate::control::problems::Topic;
 use crate::events::Code;
 
+/// Maximum number of unreachable nodes that a node advertises by name.
+const UNREACHABLE_MAX: usize = 32;
+
 impl NodeState {
     /// Applies an event of the path monitor.
     pub(in crate::control) fn apply_path_event(
@@ -67,6 +70,7 @@ impl NodeState {
         let reports = self.paths.reports();
         let mut down = BTreeSet::new();
         let mut peers = BTreeSet::new();
+        let mut unreachable = BTreeSet::new();
         for member in self.map.reachable(cx.identity.id) {
             let Some(PathReport { state, mtu, max, .. }) = reports.get(&member.id) else {
                 continue;
@@ -76,12 +80,21 @@ impl NodeState {
             let is_blocked = is_mismatch(cx.config.encryption.mode, member);
             if is_blocked || *state == PathState::Down {
                 down.insert(to);
+                unreachable.insert(member.id);
                 let describe = if is_blocked { describe_blocked } else { describe_down };
                 cx.diagnostics.raise(Topic::Data(to), describe(member));
             }
             let [mtu, max] = [mtu, max].map(|it| it + self.overhead(member));
             let reduced = (mtu < max).then(|| describe_reduced_mtu(&member.name, to, mtu, max));
             cx.diagnostics.set_problem(Topic::Path(to), reduced);
+        }
+        let is_isolated = !down.is_empty() && down == peers;
+        let unreachable: BTreeSet<_> = unreachable.into_iter().take(UNREACHABLE_MAX).collect();
+        let own = &cx.attributes.own;
+        if (&own.unreachable, own.is_isolated) != (&unreachable, is_isolated) {
+            cx.attributes
+                .edit(|own| (own.unreachable, own.is_isolated) = (unreachable, is_isolated));
+            cx.dirty.announcements = true;
         }
         cx.diagnostics.problems.retain(|topic, _| {
             if let Topic::Data(to) = topic {

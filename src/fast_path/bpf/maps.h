@@ -41,6 +41,7 @@ enum flag {
 enum later_flag {
     VIA_BOUND = 32,   // Like VIA_DEVICE, while the host routes to the peer through the VPN device.
     DISTRUSTED = 64,  // The peer's unencapsulated probes get no answer.
+    ANY_VTEP = 128,   // The peer does not run Weft, and may use this node's former MAC address.
 };
 struct prefix { __u32 bits; struct address address; };
 struct route {

@@ -358,7 +358,7 @@ SECTION("classifier") int weft_vxlan(skb_t *skb) {
     const struct route *node = find_route(&sender);
     if (!node || node->kind != NODE) return reject(skb, &sender, NOT_MEMBER);
     if (key.tunnel_id != c->vni) return reject(skb, &sender, WRONG_VNI);
-    if (bpf_skb_load_bytes(skb, 0, &p.eth, ETH_HLEN) || !is_same_mac(p.eth.h_dest, c->vtep)) {
+    if (bpf_skb_load_bytes(skb, 0, &p.eth, ETH_HLEN) || !(node->flags & ANY_VTEP || is_same_mac(p.eth.h_dest, c->vtep))) {
         return reject(skb, &sender, WRONG_VTEP);
     }
     if (p.has_ports && is_probe(&p, find_route(&p.tuple.destination))) {

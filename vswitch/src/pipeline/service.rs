@@ -130,9 +130,9 @@ impl Translated {
 
     /// Whether the packet must pass through the host, whatever its destination.
     #[inline(always)]
-    pub(crate) fn is_for_host(&self) -> bool {
+    pub(crate) fn is_for_host(&self, tables: &Tables) -> bool {
         match self {
-            Self::Packet(hit) | Self::Error(_, hit) => is_for_host(hit),
+            Self::Packet(hit) | Self::Error(_, hit) => is_for_host(tables, hit),
             Self::Fragment { is_for_host, .. } => *is_for_host,
         }
     }
@@ -570,14 +570,24 @@ impl<'t> Stage<'t> {
         }
     }
 
+    fn is_from_client(&self, tuple: &Tuple) -> bool {
+        self.flows.find(tuple, self.now).is_some_and(|hit| hit.direction == Direction::Original)
+    }
+
     fn serve_later_fragment(&self, frame: &Frame, ip: &Ip) -> Served {
         let found =
             fragment_key(frame, ip).and_then(|key| self.flows.fragments().find(&key, self.now));
         match found {
             Some(to) => {
-                // Such a flow is not translated, so `to` is the packet's own tuple.
+                // If the flow is not translated, `to` is the packet's own tuple.
                 let flow = self.flows.find(&to, self.now);
-                let is_for_host = flow.as_ref().is_some_and(is_for_host);
+                let is_for_host = match flow {
+                    Some(hit) => is_for_host(self.tables, &hit),
+                    None => {
+                        self.tables.is_foreign_node(to.destination.0)
+                            && self.is_from_client(&to.inverse())
+                    }
+                };
                 Served::Translated(Translated::Fragment { to: to.packed(), is_for_host })
             }
             None => match self.decide_portless(ip) {
@@ -609,12 +619,19 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
     is_tcp && is_asked && !answers && !is_masqueraded
 }
 
+/// A node that does not run Weft reaches Services beside the tunnel, and its reverse path filter
+/// would drop replies from inside it.
 #[inline(always)]
-fn is_for_host(hit: &Hit) -> bool {
-    matches!(
-        (hit.service, hit.direction),
-        (VIA_HOST, Direction::Reply) | (BESIDE_TUNNEL, Direction::Original)
-    )
+fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
+    match hit.direction {
+        Direction::Original => hit.service == BESIDE_TUNNEL,
+        Direction::Reply => {
+            hit.service == VIA_HOST
+                || (tables.is_foreign_node(hit.packed().destination())
+                    && !hit.is_plain()
+                    && hit.service != APART)
+        }
+    }
 }
 
 /// Whether a pseudo Service ID stands for a flow that keeps both of its addresses.

@@ -212,7 +212,7 @@ impl Switch {
                 if sender.is_pod() && is_tunnel(tables, ip, address, port) {
                     return Verdict::Drop(Reason::TunnelPort);
                 }
-                match translated.is_for_host() {
+                match translated.is_for_host(tables) {
                     true => RouteResult::Out(Egress::Port(PortIx::HOST)),
                     false => route_translated(tables, address),
                 }
@@ -710,7 +710,7 @@ fn is_hop(sender: Sender<'_>, egress: Egress) -> bool {
 fn check_link(tables: &Tables, sender: Sender<'_>, headers: &Headers) -> Result<(), Reason> {
     let destination = headers.destination;
     match sender {
-        Sender::Node(_) if destination != tables.node.vtep_mac => Err(Reason::VxlanVtep),
+        Sender::Node(node) if destination != tables.node.vtep_mac => check_other_vtep(tables, node),
         Sender::Node(_) => Ok(()),
         Sender::Port(entry) if entry.kind == PortKind::Pod && headers.source != entry.mac => {
             Err(Reason::Spoofed)
@@ -718,6 +718,14 @@ fn check_link(tables: &Tables, sender: Sender<'_>, headers: &Headers) -> Result<
         Sender::Port(_) if destination == Mac::ROUTER || destination.is_multicast() => Ok(()),
         Sender::Port(_) => Err(Reason::NotForRouter),
     }
+}
+
+/// A peer that does not run Weft cannot learn that a reinstalled node has a new MAC address.
+#[cold]
+#[inline(never)]
+fn check_other_vtep(tables: &Tables, node: NodeIx) -> Result<(), Reason> {
+    let is_foreign = tables.peer(node).is_some_and(|it| tables.is_foreign_node(it.underlay.ip()));
+    if is_foreign { Ok(()) } else { Err(Reason::VxlanVtep) }
 }
 
 /// Admits a source address that is not the port's own, if it is routed to the port.

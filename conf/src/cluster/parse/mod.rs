@@ -498,6 +498,16 @@ impl ApiObject {
         all.and_then(|all| all.field(key)?.as_text()).unwrap_or_default()
     }
 
+    /// Returns the `status` of the condition `kind`, or an empty string if there is none.
+    pub fn condition(&self, kind: &str) -> &str {
+        let all = self.0.field("status").and_then(|status| status.field("conditions")?.as_list());
+        let found = all
+            .into_iter()
+            .flatten()
+            .find(|it| it.field("type").and_then(Node::as_text) == Some(kind));
+        found.and_then(|it| it.field("status")?.as_text()).unwrap_or_default()
+    }
+
     /// Returns a top-level string field, or an empty string if it is missing.
     pub fn text(&self, field: &str) -> &str {
         self.0.field(field).and_then(Node::as_text).unwrap_or_default()

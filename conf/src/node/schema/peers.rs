@@ -23,9 +23,10 @@ pub(super) const BGP: Section = Section {
                 count_max: 256,
             },
             default: Default::Fixed,
-            doc: "The routers to connect to, on port 179 unless the address has one. With `for`, \
-                  only nodes with an underlay address in that range connect, so all racks can \
-                  share one file.",
+            doc: "The routers to connect to, on port 179 unless the address has one. `for RANGE`, \
+                  `for node NAME` or `for LABEL=VALUE` [selects the nodes](bgp.md#choose-routers-and-addresses) \
+                  that connect, so all racks can share one file. A final `from RANGE` selects the source \
+                  address.",
         },
         Field {
             name: "password_file",
@@ -33,6 +34,13 @@ pub(super) const BGP: Section = Section {
             default: Default::Found("none"),
             doc: "File with the TCP MD5 password (RFC 2385) of all sessions, at most 80 bytes. It is \
                   read for each connection. No session starts while it is unreadable.",
+        },
+        Field {
+            name: "ttl_security",
+            kind: Kind::Switch,
+            default: Default::Fixed,
+            doc: "Accept only packets with a TTL of 255 (RFC 5082), which the routers must then send. \
+                  Weft's own packets always have it.",
         },
         Field {
             name: "communities",

@@ -1,13 +1,16 @@
 //! Removal of Weft's devices, rules and files from a node.
 
+mod farewell;
+
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use cni::plugin::PODS_MARKER;
-use conf::NodeConfig;
+use conf::{NodeConfig, Settings};
 use ipam::Ipam;
 
+pub(crate) use self::farewell::{GOSSIP_STATE, NODE_ID};
 use crate::control::{TUNNEL_KEY_FILE, device, now_unix_s, remove_ports};
 use crate::{fast_path, host};
 
@@ -23,6 +26,21 @@ pub const FORMER_CONFIG: &str = "former.json";
 ///
 /// Continues after errors and returns a description of everything that could not be removed.
 pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
+    remove(config, files, || {})
+}
+
+/// Like [`uninstall`], but first notifies routers and other nodes. Failures to do so go to `warn`,
+/// because the node is removed all the same.
+pub(crate) fn uninstall_node(
+    settings: &Settings,
+    files: bool,
+    warn: impl FnMut(String),
+) -> Vec<String> {
+    remove(settings, files, || farewell::send(settings).into_iter().for_each(warn))
+}
+
+/// `prepare` runs once it is certain that no daemon does.
+fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<String> {
     let allocations = config.paths.state.join(ALLOCATIONS);
     let mut problems = Vec::new();
     match Ipam::open(&allocations) {
@@ -36,6 +54,7 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
         }
         Err(error) => problems.push(format!("pods' interfaces: {error}")),
     }
+    prepare();
     // The pods' programs were deleted with their interfaces.
     problems
         .extend(fast_path::remove(config, []).err().map(|error| format!("fast path: {error:#}")));

@@ -1,0 +1,105 @@
+//! The choice of a session's source address and next hops among the host's addresses.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context as _, Result};
+use cni::link::{Address, Netlink};
+use conf::BgpRouter;
+use conf::cluster::names::reachable_address;
+use ipnetwork::IpNetwork;
+use overlay::underlay::source_towards;
+
+/// The index of the loopback device, which often holds a routed host's address.
+const LOOPBACK: u32 = 1;
+
+fn usable_addresses() -> Result<Vec<Address>> {
+    let mut all = Netlink::open()?.addresses(None)?;
+    all.retain(|held| !held.is_tentative);
+    Ok(all)
+}
+
+/// Returns the router's socket address, with the index of its interface if it names one.
+pub(super) fn destination(router: &BgpRouter) -> Result<SocketAddr> {
+    let mut address = router.address;
+    if let (SocketAddr::V6(v6), Some(name)) = (&mut address, router.interface()) {
+        v6.set_scope_id(Netlink::open()?.link(name)?.index);
+    }
+    Ok(address)
+}
+
+/// Returns the source addresses to try in turn. The routing table's choice comes first. The router
+/// may instead know the node by another address of that interface, or of the loopback device, for
+/// which `is_candidate` holds.
+pub(super) fn sources(
+    router: &BgpRouter,
+    is_candidate: impl Fn(IpAddr) -> bool,
+) -> Result<Vec<IpAddr>> {
+    let all = usable_addresses()?;
+    if let Some(range) = router.source {
+        let found = all.iter().map(|held| held.address.ip()).find(|ip| range.contains(*ip));
+        return Ok(vec![found.with_context(|| format!("this node has no address in {range}"))?]);
+    }
+    let routed = source_towards(destination(router)?).context("cannot reach it")?;
+    let index = all.iter().find(|held| held.address.ip() == routed).map(|held| held.index);
+    let nearby = all.iter().filter(|held| Some(held.index) == index || held.index == LOOPBACK);
+    let others = nearby.map(|held| held.address.ip()).filter(|ip| {
+        *ip != routed && ip.is_ipv4() == routed.is_ipv4() && is_global(*ip) && is_candidate(*ip)
+    });
+    // A link-local router expects a link-local peer.
+    let others = others.filter(|_| router.interface().is_none());
+    Ok([routed].into_iter().chain(others).collect())
+}
+
+/// Returns the next hop of each family for a session from `local`. Those in `current` stay while
+/// they are as good as any other.
+pub(super) fn next_hops(local: SocketAddr, current: &[IpAddr]) -> Result<Vec<IpAddr>> {
+    Ok(choose_next_hops(&usable_addresses()?, local, current))
+}
+
+fn choose_next_hops(all: &[Address], local: SocketAddr, current: &[IpAddr]) -> Vec<IpAddr> {
+    let (own, scope) = match local {
+        SocketAddr::V4(_) => (local.ip(), 0),
+        SocketAddr::V6(v6) => (local.ip(), v6.scope_id()),
+    };
+    let index = all.iter().find(|held| held.address.ip() == own).map(|held| held.index);
+    let index = Some(scope).filter(|scope| *scope != 0).or(index);
+    let best = |is_ipv4: bool| {
+        let beside = all.iter().filter(|held| Some(held.index) == index).map(|held| held.address);
+        // An address without a subnet is often a virtual one that moves between hosts.
+        let rank = |it: &IpNetwork| (*it == IpNetwork::from(it.ip()), !current.contains(&it.ip()));
+        let usable = beside.filter(|it| it.is_ipv4() == is_ipv4 && is_global(it.ip()));
+        usable.min_by_key(rank).map(|it| it.ip())
+    };
+    let same_family = if scope == 0 { own } else { best(false).unwrap_or(own) };
+    [same_family].into_iter().chain(best(!own.is_ipv4())).collect()
+}
+
+fn is_global(address: IpAddr) -> bool {
+    reachable_address(&address.to_string()).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn choose(addresses: &[&str], local: &str, current: &[&str]) -> Vec<String> {
+        let held =
+            |text: &&str| Address { index: 2, address: text.parse().unwrap(), is_tentative: false };
+        let current = Vec::from_iter(current.iter().map(|it| it.parse().unwrap()));
+        let all = Vec::from_iter(addresses.iter().map(held));
+        choose_next_hops(&all, local.parse().unwrap(), &current)
+            .iter()
+            .map(ToString::to_string)
+            .collect()
+    }
+
+    #[test]
+    fn next_hops_are_the_interfaces_stable_addresses() {
+        let all = ["10.0.0.1/24", "fe80::1/64", "fd00::100/128", "fd00::2/64", "fd00::1/64"];
+        assert_eq!(choose(&all[..2], "10.0.0.1:1", &[]), ["10.0.0.1"]);
+        assert_eq!(choose(&all, "10.0.0.1:1", &["fd00::100"]), ["10.0.0.1", "fd00::2"]);
+        assert_eq!(choose(&all, "10.0.0.1:1", &["fd00::1"]), ["10.0.0.1", "fd00::1"]);
+        assert_eq!(choose(&all, "[fe80::1%2]:1", &[]), ["fd00::2", "10.0.0.1"]);
+        assert_eq!(choose(&all[..2], "[fe80::1%2]:1", &[]), ["fe80::1", "10.0.0.1"]);
+    }
+}

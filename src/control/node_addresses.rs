@@ -1,0 +1,135 @@
+//! The addresses of other nodes, to which a pod's traffic must be encrypted or dropped.
+//!
+//! Encrypting nodes advertise their addresses, and packets to those go through the tunnel. With
+//! `require`, any other address that is known to be a node's is withheld from pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use ipnetwork::IpNetwork;
+use overlay::state_file;
+
+/// The file in the state directory with one node address per line.
+pub(super) const FILE: &str = "node-addresses";
+
+/// Maximum number of addresses that a node advertises besides its underlay address.
+pub(super) const ADVERTISED_MAX: usize = 256;
+
+/// The known addresses of all nodes. They are saved, because a node that starts alone would not
+/// know them.
+#[derive(Debug, Default)]
+pub(super) struct NodeAddresses {
+    known: BTreeSet<IpAddr>,
+    file: File,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum File {
+    #[default]
+    Unread,
+    /// It cannot be used, for this reason. Any address may then be a node's.
+    Damaged(String),
+    Outdated,
+    Current,
+}
+
+impl NodeAddresses {
+    /// Replaces the addresses. Unless `current` `is_complete`, the saved ones stay too.
+    pub(super) fn update(
+        &mut self,
+        path: &Path,
+        mut current: BTreeSet<IpAddr>,
+        is_complete: bool,
+    ) -> Result<()> {
+        if matches!(self.file, File::Unread | File::Damaged(_)) {
+            match read(path) {
+                Ok(saved) => (self.known, self.file) = (saved, File::Current),
+                Err(_) if is_complete => self.file = File::Outdated,
+                Err(why) => self.file = File::Damaged(format!("{why:#}")),
+            }
+        }
+        if let File::Damaged(why) = &self.file {
+            anyhow::bail!(
+                "{why}. Pods cannot reach external hosts until another node answers; on a single \
+                 node, delete the file"
+            );
+        }
+        current.extend(self.known.iter().filter(|_| !is_complete));
+        if current != self.known || self.file == File::Outdated {
+            (self.known, self.file) = (current, File::Outdated);
+            let text = String::from_iter(self.known.iter().map(|ip| format!("{ip}\n")));
+            state_file::write(path, text.as_bytes())?;
+            self.file = File::Current;
+        }
+        Ok(())
+    }
+
+    /// Returns what pods must not reach through the host, which has the addresses `own`.
+    pub(super) fn withheld(&self, own: &BTreeSet<IpAddr>) -> Vec<IpNetwork> {
+        if matches!(self.file, File::Damaged(_)) {
+            let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
+            return any.into_iter().flat_map(|any| IpNetwork::new(any, 0)).collect();
+        }
+        self.known.difference(own).map(|ip| IpNetwork::from(*ip)).collect()
+    }
+}
+
+fn read(path: &Path) -> Result<BTreeSet<IpAddr>> {
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        text => text?,
+    };
+    let parse = |line: &str| line.parse().with_context(|| format!("{line:.64?} is not an address"));
+    text.lines().map(parse).collect()
+}
+
+/// Returns the underlay address of the node that each address belongs to. An address that several
+/// nodes have, such as that of Docker's bridge, or that is in `own`, belongs to none.
+pub(super) fn owners<'a>(
+    nodes: impl Iterator<Item = (IpAddr, &'a BTreeSet<IpAddr>)>,
+    own: &BTreeSet<IpAddr>,
+) -> BTreeMap<IpAddr, IpAddr> {
+    let mut owners = BTreeMap::new();
+    for (underlay, addresses) in nodes {
+        for address in addresses.difference(own).take(ADVERTISED_MAX) {
+            owners.entry(*address).and_modify(|owner| *owner = None).or_insert(Some(underlay));
+        }
+    }
+    owners.into_iter().filter_map(|(address, owner)| Some((address, owner?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(last_bytes: &[u8]) -> BTreeSet<IpAddr> {
+        last_bytes.iter().map(|last| IpAddr::from([192, 0, 2, *last])).collect()
+    }
+
+    #[test]
+    fn a_damaged_file_withholds_everything_until_the_nodes_are_known() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mut addresses) = (dir.path().join(FILE), NodeAddresses::default());
+        fs::write(&path, "192.0.2.1\n192.0.\0\0").unwrap();
+        assert!(addresses.update(&path, set(&[1]), false).is_err());
+        assert!(addresses.withheld(&set(&[])).iter().map(IpNetwork::prefix).eq([0, 0]));
+        addresses.update(&path, set(&[1, 2]), true).unwrap();
+
+        let mut restarted = NodeAddresses::default();
+        restarted.update(&path, set(&[1]), false).unwrap();
+        assert_eq!(restarted.withheld(&set(&[1])), ["192.0.2.2/32".parse().unwrap()]);
+        restarted.update(&path, set(&[1]), true).unwrap();
+        assert_eq!(restarted.withheld(&set(&[1])), []);
+    }
+
+    #[test]
+    fn shared_addresses_have_no_owner() {
+        let (one, two) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let found = owners([(one, &set(&[1, 7, 9])), (two, &set(&[7]))].into_iter(), &set(&[9]));
+        assert_eq!(found, [([192, 0, 2, 1].into(), one)].into());
+    }
+}
