@@ -48,6 +48,11 @@ impl Health {
         has_changed
     }
 
+    /// Records that this node has ended the session on purpose, which is no flapping.
+    pub(super) fn restart(&mut self, why: &str, now: Instant) {
+        (self.state, self.since) = (Err(why.to_owned()), now);
+    }
+
     pub(super) fn status(&self, now: Instant) -> BgpSession {
         let progress = self.state.clone().unwrap_or_default();
         BgpSession {

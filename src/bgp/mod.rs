@@ -64,6 +64,11 @@ pub(crate) struct Speaker {
     sessions: watch::Sender<BTreeMap<usize, Health>>,
 }
 
+/// The error with which this node ends a session that no longer fits it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Outdated(&'static str);
+
 /// What a router's task keeps between its connections.
 struct Attempts {
     ix: usize,
@@ -108,7 +113,14 @@ impl Speaker {
             // A defect in the codec must not let a router stop the daemon.
             let ended = AssertUnwindSafe(self.connect(&mut attempts, underlay)).catch_unwind();
             let Err(error) = ended.await.unwrap_or_else(|_| Err(anyhow!("the session panicked")));
-            self.report(&attempts, &Err(format!("{error:#}")));
+            if let Some(Outdated(why)) = error.downcast_ref() {
+                tracing::info!(router = %router.address, "BGP session closed: {why}");
+                self.sessions.send_modify(|all| {
+                    all.entry(ix).and_modify(|health| health.restart(why, Instant::now()));
+                });
+            } else {
+                self.report(&attempts, &Err(format!("{error:#}")));
+            }
             // A source that has had a session is right.
             attempts.turn += usize::from(attempts.local.has_restarted);
             backoff =
@@ -138,7 +150,7 @@ impl Speaker {
                 // The OPEN names the families, so they need a new session.
                 ensure!(
                     hops.len() == attempts.local.next_hops.len(),
-                    "the node's address families changed"
+                    Outdated("the node's address families changed")
                 );
                 if hops != attempts.local.next_hops {
                     session.set_next_hops(&hops);
@@ -148,10 +160,10 @@ impl Speaker {
             result = result.and_then(|()| {
                 let routes = routes.borrow_and_update();
                 let routes = routes.as_ref().filter(|it| it.underlay == underlay);
-                let routes = routes.context("the node's address changed")?;
+                let routes = routes.ok_or(Outdated("the node's address changed"))?;
                 if !routes.routers.contains(&ix) {
                     session.cease()?;
-                    anyhow::bail!("the router is no longer for this node");
+                    return Err(Outdated("the router is no longer for this node").into());
                 }
                 session.poll(&routes.prefixes, Instant::now())
             });
