@@ -13,8 +13,8 @@ use conf::source::kubernetes::mirror::{self, Event};
 use conf::source::kubernetes::reflector::Failure;
 use tokio::sync::{mpsc, watch};
 
-use super::write_back;
 pub(crate) use super::write_back::Publish;
+use super::{pending, write_back};
 use crate::ingress::live::Publisher;
 use crate::ingress::translate::{Objects, Options, USUAL_NAME};
 
@@ -89,13 +89,25 @@ pub(crate) fn start(
         publish.owns_nginx,
         addresses.subscribe(),
     ));
+    let pending = watch::Sender::new(None);
+    if let Some(id) = publish.service.clone() {
+        tokio::spawn(pending::report(api.clone(), id, pending.subscribe()));
+    }
     let state = ClusterState::new(ServiceConfig {
         authority: Authority::Kubernetes,
         ..ServiceConfig::default()
     });
     let objects = Objects { state, ..Objects::default() };
-    let mirror =
-        Mirror { streams, objects, failures: BTreeMap::new(), publisher, publish, addresses };
+    let mirror = Mirror {
+        streams,
+        objects,
+        failures: BTreeMap::new(),
+        publisher,
+        publish,
+        addresses,
+        own_uid: String::new(),
+        pending,
+    };
     thread::Builder::new().name("weft-routes".into()).spawn(move || mirror.run(events)).map(drop)
 }
 
@@ -147,6 +159,10 @@ struct Mirror {
     publisher: Publisher,
     publish: Publish,
     addresses: watch::Sender<Option<Vec<String>>>,
+    /// The UID of the proxy's own Service.
+    own_uid: String,
+    /// The same while that Service waits for a load balancer.
+    pending: watch::Sender<Option<String>>,
 }
 
 impl Mirror {
@@ -169,6 +185,12 @@ impl Mirror {
                 self.publisher.publish(&mut self.objects);
             }
             let addresses = self.publish.addresses(&self.objects.state);
+            let own = self.publish.service.as_ref();
+            let own = own.and_then(|id| self.objects.state.service(&id.namespace, &id.name));
+            let is_pending = addresses.as_ref().is_some_and(Vec::is_empty)
+                && own.is_some_and(|view| view.service.wants_load_balancer());
+            let pending = is_pending.then(|| self.own_uid.clone());
+            self.pending.send_if_modified(|known| std::mem::replace(known, pending) != *known);
             self.addresses.send_if_modified(|known| std::mem::replace(known, addresses) != *known);
         }
     }
@@ -213,6 +235,8 @@ impl Mirror {
             }
             Kind::Other(kind) => {
                 if kind == ObjectKind::Service && self.publish.service.as_ref() == Some(&id) {
+                    self.own_uid =
+                        object.as_ref().map(|it| it.uid().to_owned()).unwrap_or_default();
                     self.publish.balancer =
                         object.as_ref().map(load_balancer_addresses).unwrap_or_default();
                 }

@@ -3,4 +3,5 @@
 mod definitions;
 pub(super) mod kubernetes;
 pub(super) mod manifests;
+mod pending;
 mod write_back;

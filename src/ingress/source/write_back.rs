@@ -188,13 +188,9 @@ impl Writer {
                         ingress.id.name.to_string(),
                         ingress.uid.to_string(),
                     );
-                    if let Err(error) = self
-                        .post(
-                            &Notice { kind: "Ingress".into(), namespace, name, uid, reason, note },
-                            hash,
-                        )
-                        .await
-                    {
+                    let notice =
+                        Notice { kind: "Ingress".into(), namespace, name, uid, reason, note };
+                    if let Err(error) = post_event(&self.api, &notice, hash).await {
                         failure = Some(error);
                         continue;
                     }
@@ -204,21 +200,23 @@ impl Writer {
         }
         failure
     }
+}
 
-    async fn post(&self, notice: &Notice, hash: u64) -> Result<(), Failure> {
-        let mut event = writes::event(notice, "weft-ingress", Timestamp::now());
-        event.body["metadata"] =
-            json!({"name": format!("weft-ingress.{hash:016x}"), "namespace": notice.namespace});
+/// Creates an Event, unless another replica has created the one with this `hash`.
+pub(super) async fn post_event(api: &Api, notice: &Notice, hash: u64) -> Result<(), Failure> {
+    let mut event = writes::event(notice, "weft-ingress", Timestamp::now());
+    event.body["metadata"] =
+        json!({"name": format!("weft-ingress.{hash:016x}"), "namespace": notice.namespace});
+    if notice.kind == "Ingress" {
         event.body["regarding"]["apiVersion"] = "networking.k8s.io/v1".into();
-        event.body["reportingController"] = "weft.io/ingress".into();
-        match self
-            .api
-            .send(Method::POST, &event.path, event.media_type, event.body.to_string().into_bytes())
-            .await
-        {
-            Ok(_) | Err(Failure::Refused { status: 409, .. }) => Ok(()),
-            Err(failure) => Err(failure),
-        }
+    }
+    event.body["reportingController"] = "weft.io/ingress".into();
+    match api
+        .send(Method::POST, &event.path, event.media_type, event.body.to_string().into_bytes())
+        .await
+    {
+        Ok(_) | Err(Failure::Refused { status: 409, .. }) => Ok(()),
+        Err(failure) => Err(failure),
     }
 }
 
