@@ -15,9 +15,8 @@ k3s: false
 # Must match the controller manager's --cluster-cidr. Default: 10.244.0.0/16 (k3s: 10.42.0.0/16).
 podRanges: []
 # Must match the API server's --service-cluster-ip-range. Default: 10.96.0.0/12 (k3s: 10.43.0.0/16).
-# Setting it also requires dnsAddress.
 serviceRanges: []
-# Must match the kubelet's clusterDNS. Default: 10.96.0.10 (k3s: 10.43.0.10).
+# Must match the kubelet's clusterDNS. Default: the tenth address of the first Service range.
 dnsAddress: ""
 # Must match the kubelet's clusterDomain. Default: cluster.local.
 clusterDomain: ""
@@ -26,6 +25,18 @@ apiServers: []
 # Address ranges for Services of type LoadBalancer. Only with a pool may nodes write the status of
 # Services.
 loadBalancerPool: []
+
+# "auto", "off" or "required": docs/fast-path.md. Default: "auto".
+fastPath: ""
+# Send pod traffic without encapsulation where possible: docs/fast-path.md#direct-routing
+directRouting: false
+# "off", "prefer" or "require": docs/encryption.md
+encryption: "off"
+# Announce pod subnets and LoadBalancer IPs: docs/bgp.md
+bgp:
+  asn: 0
+  # For example: ["10.0.1.1 as 65001"]
+  routers: []
 
 # With false, weftd gets explicit capabilities: docs/kubernetes.md#least-privilege
 privileged: true
@@ -48,6 +59,9 @@ ingress:
   nginx: "off"
   # Further flags of `weft ingress serve`. They override the chart's own.
   extraArgs: []
+
+# Remove Weft from all nodes, before `helm uninstall`: docs/kubernetes.md#remove
+remove: false
 
 # Additional settings for weft.toml, as TOML text by table name:
 #   extraConfig:

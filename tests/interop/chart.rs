@@ -119,13 +119,58 @@ fn values_reach_the_objects() {
 }
 
 #[test]
+fn features_have_values_that_combine_with_extra_settings() {
+    let settings = config(&render(&[
+        "fastPath=required,directRouting=true,bgp.asn=4200000000,bgp.routers={10.0.0.1 as 1}",
+        "extraConfig.bgp=hold_time_s = 30",
+    ]));
+    assert_eq!(settings.fast_path.mode, conf::FastPathMode::Required);
+    assert!(settings.routing.direct);
+    let bgp = settings.bgp;
+    assert_eq!((bgp.asn, bgp.routers.len(), bgp.hold_time_s), (Some(4_200_000_000), 1, 30));
+    let settings = config(&render(&["encryption=require"]));
+    assert_eq!(settings.encryption.mode, conf::EncryptionMode::Require);
+}
+
+#[test]
+fn dual_stack_needs_only_the_ranges() {
+    for (ranges, address) in
+        [("10.97.0.0/16,fd00:97::/112", "10.97.0.10"), ("fd00:97::/112,10.97.0.0/16", "fd00:97::a")]
+    {
+        let ranges = format!("serviceRanges={{{ranges}}},podRanges={{10.244.0.0/16,fd00:10::/56}}");
+        assert_eq!(config(&render(&[&ranges])).dns.addresses[0].to_string(), address);
+    }
+}
+
+#[test]
+fn ingress_values_do_not_roll_the_daemons() {
+    let with_ingress = render(&["ingress.enabled=true,ingress.replicas=5"]);
+    assert_eq!(pod_template(&with_ingress), pod_template(&render(&[])));
+}
+
+#[test]
+fn removal_replaces_the_daemons_with_the_same_image() {
+    let objects =
+        render(&["remove=true,ingress.enabled=true,image.repository=registry.example.com/weft"]);
+    let pod = &pod_template(&objects)["spec"];
+    assert_eq!(pod["initContainers"][0]["name"], "remove");
+    assert!(
+        pod["initContainers"][0]["image"].as_str().unwrap().starts_with("registry.example.com/")
+    );
+    let count = |kind: &str| objects.iter().filter(|object| object["kind"] == kind).count();
+    assert_eq!(["DaemonSet", "ConfigMap", "Deployment"].map(count), [1, 1, 0]);
+}
+
+#[test]
 fn invalid_values_are_rejected() {
     for (value, expected) in [
         ("podRange=10.1.0.0/16", "podRange"),
         ("podRanges={10.1.0.0}", "podRanges"),
         ("dnsAddress=10.96.0", "dnsAddress"),
         ("apiServers={192.0.2.1:6443}", "apiServers"),
-        ("serviceRanges={10.1.0.0/16}", "dnsAddress"),
+        ("serviceRanges={10.1.0.128/25}", "dnsAddress"),
+        ("bgp.routers={10.0.0.1 as 1}", "bgp.asn"),
+        ("encryption=require,directRouting=true", "excludes"),
     ] {
         let output = helm_template(&[value]);
         let error = String::from_utf8_lossy(&output.stderr);
@@ -143,7 +188,7 @@ fn ingress_runs_behind_a_load_balancer_or_on_host_ports() {
         let mut objects = render(&["ingress.enabled=true", "image.tag=7", TOLERATION, values]);
         objects.retain(|object| object["metadata"]["name"] == "weft-ingress");
         let pod = &object(&objects, kind)["spec"]["template"]["spec"];
-        assert_eq!(pod["tolerations"][0]["operator"], "Exists");
+        assert_eq!(pod["tolerations"][1]["operator"], "Exists");
         let container = &pod["containers"][0];
         assert_eq!(container["image"], "localhost/weft:7");
         assert_eq!(container["ports"][0]["hostPort"].as_u64(), port);

@@ -148,7 +148,7 @@ fn cleanup_daemon_set_replaces_the_daemon() {
     }
     assert!(containers(&template["spec"]).all(|container| container["image"] == *image));
     let page = fs::read_to_string("docs/kubernetes.md").unwrap();
-    assert!(page.contains(&format!("kubectl apply -f {REMOVE}")));
+    assert!(page.contains(&format!("kubectl replace -f {REMOVE}")));
 }
 
 #[test]

@@ -70,10 +70,15 @@ spec:
       nodeSelector: {kubernetes.io/os: linux}
       # Longer than the shutdown delay and the drain timeout together.
       terminationGracePeriodSeconds: 75
+      # On a new cluster, both replicas would otherwise go to the first node whose network is ready.
+      tolerations:
+        - {key: node.kubernetes.io/not-ready, effect: NoSchedule}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
+          # During an update, the old pods do not count.
+          matchLabelKeys: [pod-template-hash]
           labelSelector:
             matchLabels: {app.kubernetes.io/name: weft-ingress}
       securityContext:

@@ -1,7 +1,7 @@
 {{- /* Renders ingress/ingress.yaml with the values substituted. */ -}}
 
 {{- $ingress := .Values.ingress }}
-{{- if $ingress.enabled }}
+{{- if and $ingress.enabled (not .Values.remove) }}
 {{- $tag := .Values.image.tag | default .Chart.AppVersion }}
 {{- $tag = kindIs "string" $tag | ternary $tag (int64 $tag) }}
 {{- $args := concat (list (print "--nginx=" $ingress.nginx)) $ingress.extraArgs }}
@@ -23,7 +23,7 @@
     {{- $_ = set $container "imagePullPolicy" $.Values.image.pullPolicy }}
     {{- $_ = set $container "args" (concat $container.args $args) }}
     {{- $_ = set $spec.template.spec "imagePullSecrets" $.Values.imagePullSecrets }}
-    {{- $_ = set $spec.template.spec "tolerations" $ingress.tolerations }}
+    {{- $_ = set $spec.template.spec "tolerations" (concat $spec.template.spec.tolerations ($ingress.tolerations | default list)) }}
     {{- $_ = set $spec "replicas" $ingress.replicas }}
     {{- if $ingress.hostPorts }}
       {{- $_ = set $object "kind" "DaemonSet" }}

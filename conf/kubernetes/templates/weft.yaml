@@ -3,13 +3,37 @@
 {{- $values := .Values }}
 {{- $pods := $values.podRanges | default (list (ternary "10.42.0.0/16" "10.244.0.0/16" $values.k3s)) }}
 {{- $services := $values.serviceRanges | default (list (ternary "10.43.0.0/16" "10.96.0.0/12" $values.k3s)) }}
-{{- $dns := $values.dnsAddress | default (ternary "10.43.0.10" "10.96.0.10" $values.k3s) }}
+{{- $tenth := regexReplaceAll "::/[0-9]+$" (regexReplaceAll "[.]0/[0-9]+$" (first $services) ".10") "::a" }}
+{{- $dns := $values.dnsAddress | default $tenth }}
 {{- $kubeconfig := ternary "/var/lib/rancher/k3s/agent/kubelet.kubeconfig" "/etc/kubernetes/kubelet.conf" $values.k3s }}
 {{- $tag := $values.image.tag | default .Chart.AppVersion }}
 {{- $tag = kindIs "string" $tag | ternary $tag (int64 $tag) }}
 {{- $image := printf "%s:%v" $values.image.repository $tag }}
-{{- if and $values.serviceRanges (not $values.dnsAddress) }}
-  {{- fail "serviceRanges also needs dnsAddress, the kubelet's clusterDNS" }}
+{{- if contains "/" $dns }}
+  {{- fail "this serviceRanges also needs dnsAddress, the kubelet's clusterDNS" }}
+{{- end }}
+
+{{- /* The values that stand for settings join extraConfig. */}}
+{{- $own := dict }}
+{{- with $values.fastPath }}
+  {{- $_ := set $own "fast_path" (printf "mode = %q" .) }}
+{{- end }}
+{{- if $values.directRouting }}
+  {{- $_ := set $own "routing" "direct = true" }}
+{{- end }}
+{{- if ne ($values.encryption | default "off") "off" }}
+  {{- if or $values.directRouting (eq ($values.fastPath | default "") "required") }}
+    {{- fail "encryption excludes directRouting and fastPath=required" }}
+  {{- end }}
+  {{- $_ := set $own "encryption" (printf "mode = %q" $values.encryption) }}
+{{- end }}
+{{- with ($values.bgp).routers }}
+  {{- $asn := $values.bgp.asn | default nil | required "bgp.routers also needs bgp.asn" }}
+  {{- $_ := set $own "bgp" (printf "asn = %d\nrouters = %s" (int64 $asn) (toJson .)) }}
+{{- end }}
+{{- $extra := deepCopy $values.extraConfig }}
+{{- range $table, $settings := $own }}
+  {{- $_ := set $extra $table (print $settings "\n" (get $extra $table)) }}
 {{- end }}
 
 {{- /* [dns] is the last table of weft.toml. JSON strings and arrays are valid TOML. */}}
@@ -21,7 +45,7 @@
 {{- /* Extra settings follow the header of their table, which is appended if necessary. */}}
 {{- $manifest := .Files.Get "weft.yaml" }}
 {{- $additions := list }}
-{{- range $table, $settings := $values.extraConfig }}
+{{- range $table, $settings := $extra }}
   {{- $header := printf "\n    [%s]" $table }}
   {{- $text := print $header (trim $settings | nindent 4) }}
   {{- if contains $header $manifest }}
@@ -49,8 +73,8 @@
   {{- $additions = append $additions (list "privileged: true" (toJson $container.securityContext)) }}
 {{- end }}
 
-{{- /* The checksum annotation rolls the pods when a value changes. */}}
-{{- $checksum := printf "      annotations: {checksum/values: %q}\n" (toJson $values | sha256sum) }}
+{{- /* The checksum annotation rolls the pods when one of their values changes. */}}
+{{- $checksum := printf "      annotations: {checksum/values: %q}\n" (omit $values "ingress" | toJson | sha256sum) }}
 
 {{- $replacements := list
   (list "ranges = [\"10.244.0.0/16\"]" (printf "ranges = %s" (toJson $pods)))
@@ -74,6 +98,18 @@
 {{- end }}
 {{- range $index, $pair := $replacements }}
   {{- $manifest = replace (printf "<<%d>>" $index) (last $pair) $manifest }}
+{{- end }}
+{{- /* To remove Weft, the DaemonSet of remove.yaml takes the daemons' place. */}}
+{{- if $values.remove }}
+  {{- $removal := .Files.Get "remove.yaml" | fromYaml }}
+  {{- $pod := $removal.spec.template.spec }}
+  {{- $_ := set $pod "imagePullSecrets" $values.imagePullSecrets }}
+  {{- range concat $pod.initContainers $pod.containers }}
+    {{- $_ := set . "image" $image }}
+    {{- $_ = set . "imagePullPolicy" $values.image.pullPolicy }}
+  {{- end }}
+  {{- $others := splitList "\n---\napiVersion: apps/v1\nkind: DaemonSet\n" $manifest | first }}
+  {{- $manifest = print $others "\n---\n" (toYaml $removal) }}
 {{- end }}
 {{ $manifest }}
 {{- if $values.admissionPolicy }}
