@@ -26,6 +26,15 @@ pub(crate) fn start(
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
 }
 
+/// Waits until a daemon from [`start`] is ready for pods.
+#[track_caller]
+pub(crate) fn wait_until_ready(lab: &Lab, node: &str) {
+    let admin = lab.admin(node).unwrap();
+    super::eventually(&format!("{node} is ready"), || {
+        admin.status().is_ok_and(|status| status.ready)
+    });
+}
+
 /// Returns the log of the daemon most recently started on a node.
 pub(crate) fn log(lab: &Lab, node: &str) -> PathBuf {
     lab.dir().join("nodes").join(node).join("beside.log")

@@ -16,6 +16,13 @@ pub(crate) struct End {
     pub(crate) addresses: Vec<IpAddr>,
 }
 
+/// The nftables matches for VXLAN packets that direct routing would have sent: those with IPv4 TCP,
+/// and those with IPv6 TCP or UDP. IPv4 UDP is left out because of fragments and probes.
+pub(crate) const ENCAPSULATED: [&str; 2] = [
+    "udp dport 4789 @th,224,16 0x0800 @th,312,8 6",
+    "udp dport 4789 @th,224,16 0x86dd @th,288,8 { 6, 17 }",
+];
+
 /// Sends pings, whole and fragmented datagrams, and a verified TCP stream of `bulk_len` bytes in
 /// both directions, over each IP family that both endpoints have.
 #[track_caller]

@@ -16,7 +16,7 @@ use super::cluster::{
 use super::exchange::{Dependency, Exchange, HttpClient, STALL_MAX};
 use super::operations::Policy;
 use crate::common::service::{Connection, ask_at_length, tcp, udp_socket};
-use crate::common::{counted, is_expected, within};
+use crate::common::{counted, is_expected, run, within};
 
 /// How long a short connection waits for its answer. A mismatch is retried.
 const PATIENCE: Duration = Duration::from_millis(400);
@@ -33,6 +33,7 @@ impl Cluster {
         within(STALL_MAX, || self.full_packets_pass());
         within(STALL_MAX, || self.peer_reaches_current_pods());
         within(STALL_MAX, || self.ingress_has_current_routes());
+        within(STALL_MAX, || self.routes_are_announced());
         self.check_affinity();
         self.check_exchanges();
         self.check_leaks();
@@ -56,7 +57,8 @@ impl Cluster {
         let members = admin.nodes()?;
         for (other, node) in &self.nodes {
             let member = members.iter().find(|member| member.name == *other);
-            let mtu = node.mtu.min(self.nodes[name].mtu) - encryption_overhead();
+            let own = &self.nodes[name];
+            let mtu = node.mtu.min(own.mtu) - node.mode.overhead().min(own.mode.overhead());
             let is_current = member.is_some_and(|member| {
                 let path = member.path.as_ref().map(|path| (path.state, path.mtu));
                 (member.underlay, member.underlay_mtu) == (node.address, node.mtu)
@@ -147,9 +149,9 @@ impl Cluster {
 
     fn full_packets_pass(&self) -> Result<(), String> {
         for (from, to) in NODES.into_iter().zip(NODES.into_iter().cycle().skip(1)) {
-            let mtu = self.nodes[from].mtu.min(self.nodes[to].mtu)
-                - VXLAN_OVERHEAD
-                - encryption_overhead();
+            let [one, other] = [from, to].map(|name| &self.nodes[name]);
+            let overhead = VXLAN_OVERHEAD + one.mode.overhead().max(other.mode.overhead());
+            let mtu = one.mtu.min(other.mtu) - overhead;
             let pod = self.namespace(&format!("{from}-p1"));
             // The pod remembers a smaller MTU of an earlier round for ten minutes.
             pod.run(|| std::fs::write("/proc/sys/net/ipv4/route/flush", "1")).unwrap().unwrap();
@@ -195,6 +197,18 @@ impl Cluster {
         let found = [client.get("web.test")?, client.get("second.test")?];
         let expected = [200, self.second_host.status()];
         anyhow::ensure!(found == expected, "the Ingress answers {found:?}");
+        Ok(())
+    }
+
+    /// Each node has an endpoint of the LoadBalancer Service, so it announces that and its subnets.
+    fn routes_are_announced(&self) -> anyhow::Result<()> {
+        for name in NODES {
+            let status = self.lab.admin(name)?.bgp()?;
+            let table = run(&self.namespace(name), "ip route show table all");
+            let exported = table.lines().filter(|line| line.contains(" table 100 ")).count();
+            let announced = Vec::from_iter(status.sessions.iter().map(|session| session.announced));
+            anyhow::ensure!(announced == [3] && exported == 3, "{name}: {status:?}\n{table}");
+        }
         Ok(())
     }
 
@@ -248,8 +262,4 @@ impl Cluster {
         assert!(is_damaged || leaks == self.leaks, "{} packets leaked", leaks - self.leaks);
         self.leaks = leaks;
     }
-}
-
-fn encryption_overhead() -> u16 {
-    std::env::var_os("WEFT_SOAK_ENCRYPTION").map_or(0, |_| overlay::wireguard::OVERHEAD)
 }

@@ -11,10 +11,11 @@ use std::time::Instant;
 use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY, WORLD};
 
 use super::exchange::{Dependency, Exchange, Route, Transport, serve_http};
-use super::operations::{Policy, SecondHost};
+use super::operations::{Mode, Policy, SecondHost};
+use super::router;
 use crate::common::place::{add_pod_with_host_port, pod};
 use crate::common::service::{address, serve};
-use crate::common::{TestLab, daemon, fast_path_obstacle, nft, run};
+use crate::common::{TestLab, daemon, nft, run};
 use crate::group::Group;
 
 pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -46,9 +47,6 @@ ranges = ["10.96.0.0/12", "fd00:10:96::/112"]
 load_balancer_pool = ["192.168.77.240/32"]
 balancing = "random"
 "#;
-
-/// Added on two of the nodes, where the kernel allows it.
-const FAST_PATH: &str = "[fast_path]\nmode = \"required\"\n";
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -97,6 +95,7 @@ pub(super) struct Node {
     pub(super) daemon: Option<Child>,
     pub(super) address: IpAddr,
     pub(super) mtu: u16,
+    pub(super) mode: Mode,
     /// The changing pod.
     pub(super) pod: Option<String>,
 }
@@ -112,6 +111,8 @@ pub(super) struct Cluster {
     pub(super) affinity: BTreeMap<String, String>,
     /// The router's count of leaked packets at the last check.
     pub(super) leaks: u64,
+    /// When a BGP session was last blocked.
+    pub(super) bgp_blocked_at: Option<Instant>,
     pub(super) policy: Policy,
     pub(super) second_host: SecondHost,
     /// The external peer of the changing pods.
@@ -122,16 +123,12 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start() -> Self {
-        let fast = ["n1", "n3"].into_iter().filter(|_| fast_path_obstacle().is_none());
-        let extra_of_node = match std::env::var("WEFT_SOAK_ENCRYPTION") {
-            Ok(mode) => NODES
-                .map(|node| (node.to_owned(), format!("[encryption]\nmode = \"{mode}\"\n")))
-                .into(),
-            Err(_) => fast.map(|node| (node.to_owned(), FAST_PATH.to_owned())).collect(),
-        };
+        let mode_of =
+            |node| if node == "n2" { Mode::Userspace } else { Mode::Kernel }.or_possible();
+        let extra_of_node = NODES.map(|node| (node.to_owned(), mode_of(node).config())).into();
         let config = LabConfig {
             pods_per_node: 0,
-            extra: CONFIG.into(),
+            extra: [CONFIG, router::CONFIG].concat(),
             extra_of_node,
             ..LabConfig::new("soak")
         };
@@ -139,6 +136,7 @@ impl Cluster {
         fs::write(lab.manifests().join("stable.yaml"), SERVICES).unwrap();
         nft(&lab.namespace(UNDERLAY).unwrap(), LEAKS);
         serve(&lab, WORLD, PORT);
+        router::start(&lab.namespace(UNDERLAY).unwrap());
         let mut nodes = BTreeMap::new();
         for name in NODES {
             let pod = add_pod_with_host_port(&mut lab, name, "web", (HOST_PORT, PORT));
@@ -151,7 +149,10 @@ impl Cluster {
             });
             run(&lab.namespace(name).unwrap(), "ip link add bystander type bridge");
             let address = lab.state().node(name).unwrap().underlay;
-            nodes.insert(name, Node { daemon: None, address, mtu: 1500, pod: None });
+            nodes.insert(
+                name,
+                Node { daemon: None, address, mtu: 1500, mode: mode_of(name), pod: None },
+            );
         }
         let mut proxy = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
         proxy.args([
@@ -172,6 +173,7 @@ impl Cluster {
             failback: None,
             affinity: BTreeMap::new(),
             leaks: 0,
+            bgp_blocked_at: None,
             policy: Policy::None,
             second_host: SecondHost::Absent,
             peer: lab.namespace(WORLD).unwrap().run(bind).unwrap().unwrap(),

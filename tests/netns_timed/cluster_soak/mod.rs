@@ -8,6 +8,7 @@ mod checks;
 mod cluster;
 mod exchange;
 mod operations;
+mod router;
 
 use std::time::Instant;
 
@@ -21,7 +22,7 @@ use crate::common::{IP, NFT, require_labs, require_programs};
 #[test]
 fn connections_survive_random_operations() {
     require_labs();
-    require_programs(&[IP, NFT, ("sysctl", "procps")]);
+    require_programs(&[IP, NFT, ("sysctl", "procps"), ("tc", "iproute2")]);
     let seed = std::env::var("WEFT_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("WEFT_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);

@@ -17,7 +17,7 @@ use crate::common::damage::DAMAGES;
 use crate::common::manual::shell;
 use crate::common::place::add_pod_with_host_port;
 use crate::common::service::{Connection, ask, ask_at_length, serve, udp_socket, udp_socket_from};
-use crate::common::{daemon, eventually, nft, run, within};
+use crate::common::{daemon, eventually, fast_path_obstacle, nft, run, within};
 
 /// A pause below this never moves a LoadBalancer IP.
 const FAILOVER_MIN: Duration = Duration::from_millis(400);
@@ -50,6 +50,54 @@ pub(super) enum Operation {
     Capture(&'static str),
     /// Applies a Service with this port, and waits until all nodes have stored it.
     Apply(&'static str, u16),
+    /// Restarts a node with another data path.
+    ChangeMode(&'static str, Mode),
+    /// Adds or removes a routing rule, which ends the bypass of the host's stack.
+    SetRoutingRule(&'static str, bool),
+    /// Adds or removes a filter that ends the tc chain of the underlay and the fast path's devices.
+    SetFilters(&'static str, bool),
+    /// Blocks a node's BGP session until `weft status` reports it.
+    BlockBgp(&'static str),
+}
+
+/// A node's data path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Userspace,
+    Kernel,
+    /// `prefer`, because the other nodes may not encrypt.
+    Encrypted,
+    /// On all nodes throughout, with `WEFT_SOAK_ENCRYPTION`.
+    AlwaysEncrypted,
+}
+
+impl Mode {
+    /// Returns the nearest mode that this run allows.
+    pub(super) fn or_possible(self) -> Self {
+        match self {
+            _ if std::env::var_os("WEFT_SOAK_ENCRYPTION").is_some() => Self::AlwaysEncrypted,
+            Self::Kernel if fast_path_obstacle().is_some() => Self::Userspace,
+            Self::Userspace | Self::Kernel | Self::Encrypted | Self::AlwaysEncrypted => self,
+        }
+    }
+
+    pub(super) fn config(self) -> String {
+        let (section, mode) = match self {
+            Self::Userspace => ("fast_path", "off".to_owned()),
+            Self::Kernel => ("fast_path", "required".to_owned()),
+            Self::Encrypted => ("encryption", "prefer".to_owned()),
+            Self::AlwaysEncrypted => ("encryption", std::env::var("WEFT_SOAK_ENCRYPTION").unwrap()),
+        };
+        format!("[{section}]\nmode = \"{mode}\"\n")
+    }
+
+    pub(super) fn overhead(self) -> u16 {
+        if matches!(self, Self::Userspace | Self::Kernel) {
+            0
+        } else {
+            overlay::wireguard::OVERHEAD
+        }
+    }
 }
 
 /// The policy in effect. None of them denies a long-lived connection.
@@ -95,7 +143,7 @@ impl Operation {
         use Policy::{AllowAll, DenyEgress, DenyIngress, OnlyFromStablePods};
         let node = *NODES.choose(rng).unwrap();
         let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
-        match rng.random_range(0..22) {
+        match rng.random_range(0..28) {
             0..=2 => Self::ReplacePod(node),
             3 => Self::RemovePod(node),
             4 => Self::ChangeService { is_local: rng.random(), is_node_port: rng.random() },
@@ -111,6 +159,13 @@ impl Operation {
             17 => Self::BlockTunnel(node),
             18 => Self::Capture(node),
             19 => Self::Apply(node, rng.random_range(1..1000)),
+            22 | 23 => {
+                let modes = [Mode::Userspace, Mode::Kernel, Mode::Kernel, Mode::Encrypted];
+                Self::ChangeMode(node, modes.choose(rng).unwrap().or_possible())
+            }
+            24 => Self::SetRoutingRule(node, rng.random()),
+            25 | 26 => Self::SetFilters(node, rng.random()),
+            27 => Self::BlockBgp(node),
             _ => Self::Damage(node, DAMAGES.choose(rng).unwrap().0),
         }
     }
@@ -130,7 +185,7 @@ impl Cluster {
                 self.write_routes();
             }
             Operation::Restart(node) => {
-                self.wait_until_ready(node);
+                daemon::wait_until_ready(&self.lab, node);
                 daemon::stop(self.node(node).daemon.take().unwrap());
                 self.launch(node, &[]);
                 self.disturbed.push(Dependency::Membership);
@@ -148,14 +203,14 @@ impl Cluster {
             Operation::SendOversized(node) => self.send_oversized(node),
             Operation::BlockTunnel(node) => self.block_tunnel(node),
             Operation::Capture(node) => {
-                self.wait_until_ready(node);
+                daemon::wait_until_ready(&self.lab, node);
                 let mut lines = 0..50;
                 let each =
                     |_| lines.next().map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(()));
                 self.lab.admin(node).unwrap().capture(&CaptureQuery::default(), each).unwrap();
             }
             Operation::Apply(node, port) => {
-                self.wait_until_ready(node);
+                daemon::wait_until_ready(&self.lab, node);
                 let service = format!(
                     "{{apiVersion: v1, kind: Service, metadata: {{name: applied}}, spec: {{clusterIP: None, ports: [{{port: {port}}}]}}}}"
                 );
@@ -165,18 +220,65 @@ impl Cluster {
                 );
             }
             Operation::Damage(node, damage) => {
-                // A command fails if an earlier operation has removed its target.
-                let script = format!("PATH=$PATH:/usr/sbin:/sbin; {damage}; true");
-                let mut shell = self.lab.command(node, "sh").unwrap();
-                assert!(shell.args(["-c", &script]).output().unwrap().status.success());
+                self.try_on(node, damage);
                 self.disturbed.push(Dependency::Kernel(node));
             }
+            Operation::ChangeMode(node, mode) => {
+                daemon::wait_until_ready(&self.lab, node);
+                let (file, old) = (self.lab.config_file(node), self.nodes[node].mode.config());
+                fs::write(&file, fs::read_to_string(&file).unwrap().replace(&old, &mode.config()))
+                    .unwrap();
+                self.node(node).mode = mode;
+                self.apply(Operation::Restart(node));
+            }
+            Operation::SetRoutingRule(node, exists) => {
+                let verb = if exists { "add" } else { "del" };
+                self.try_on(node, &format!("ip rule {verb} iif lo lookup 77 priority 77"));
+            }
+            Operation::SetFilters(node, exist) => self.set_filters(node, exist),
+            Operation::BlockBgp(node) => self.block_bgp(node),
         }
     }
 
-    fn wait_until_ready(&self, node: &str) {
+    /// Runs commands that fail if an earlier operation has created or removed their target.
+    fn try_on(&self, node: &str, commands: &str) {
+        let script = format!("PATH=$PATH:/usr/sbin:/sbin; {commands}; true");
+        let mut shell = self.lab.command(node, "sh").unwrap();
+        assert!(shell.args(["-c", &script]).output().unwrap().status.success());
+    }
+
+    fn set_filters(&self, node: &str, exist: bool) {
+        let command = match exist {
+            true => "tc filter add dev $device ingress prio 7 u32 match u32 0 0 flowid :1",
+            false => "tc filter del dev $device ingress prio 7",
+        };
+        let devices = "eth0 $(ip -br link | grep -o '^weft[VTXU][0-9a-z]*')";
+        self.try_on(
+            node,
+            &format!("tc qdisc add dev eth0 ingress; for device in {devices}; do {command}; done"),
+        );
+    }
+
+    fn block_bgp(&mut self, node: &str) {
+        // Frequent losses would be reported as flapping for a minute.
+        if self.bgp_blocked_at.is_some_and(|at| at.elapsed() < Duration::from_secs(45)) {
+            return;
+        }
+        self.wait_until_converged();
+        let (wire, address) = (self.namespace(UNDERLAY), self.nodes[node].address);
+        let rule = format!("ip saddr {address} tcp dport 179 reject with tcp reset");
+        nft(
+            &wire,
+            &format!(
+                "table ip block {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}"
+            ),
+        );
         let admin = self.lab.admin(node).unwrap();
-        eventually(&format!("{node} is ready"), || admin.status().is_ok_and(|it| it.ready));
+        eventually("the status reports the session", || {
+            admin.status().unwrap().problems.iter().any(|it| it.text.contains("BGP session"))
+        });
+        nft(&wire, "delete table ip block");
+        self.bgp_blocked_at = Some(Instant::now());
     }
 
     fn remove_pod(&mut self, node: &'static str) {
@@ -187,7 +289,7 @@ impl Cluster {
 
     fn replace_pod(&mut self, node: &'static str) {
         self.remove_pod(node);
-        self.wait_until_ready(node);
+        daemon::wait_until_ready(&self.lab, node);
         let pod = add_pod_with_host_port(&mut self.lab, node, "changing", (PEER_PORT, PEER_PORT));
         // The pod speaks first, so that the kernel masquerades its port to the host port.
         let peer = SocketAddr::new(Plan::world(Family::V4).ip(), PEER_PORT);
@@ -288,14 +390,14 @@ impl Cluster {
     }
 
     fn hand_over(&mut self, node: &'static str) {
-        self.wait_until_ready(node);
+        daemon::wait_until_ready(&self.lab, node);
         let mut former = self.launch(node, &["--take-over"]).unwrap();
         eventually("the old daemon stands by", || {
             let arguments = fs::read(format!("/proc/{}/cmdline", former.id())).unwrap();
             String::from_utf8_lossy(&arguments).contains("--stand-by")
         });
         let paused = Instant::now();
-        self.wait_until_ready(node);
+        daemon::wait_until_ready(&self.lab, node);
         // On a busy machine, the other nodes may detect the pause and fail over.
         self.disturbed.extend((paused.elapsed() > FAILOVER_MIN).then_some(Dependency::Announcer));
         former.kill().unwrap();
