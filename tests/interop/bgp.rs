@@ -12,7 +12,7 @@ use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
 
 use crate::common::place::{leases, pod};
 use crate::common::service::{serve, tcp};
-use crate::common::traffic::both_ways;
+use crate::common::traffic::{ENCAPSULATED, both_ways};
 use crate::common::{
     IP, Missing, NFT, TestLab, counted, daemon, eventually, find, nft, require_fast_path,
     require_labs, require_programs, run, skip, unexpected_problems, within,
@@ -409,12 +409,128 @@ fn pods_behind_a_router_talk_without_encapsulation() {
         both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 1 << 20);
         counted(&underlay, "inet wire routed")
     };
-    // Tunnel packets with an inner IPv4 or IPv6 packet.
-    eventually("VXLAN is not used", || {
-        forwarded("udp dport 4789 @th,224,16 { 0x0800, 0x86dd }") == 0
-    });
+    eventually("VXLAN is not used", || forwarded(&ENCAPSULATED.join(" counter; ")) == 0);
     let own: IpAddr = pod(&lab, "n1-p1").addresses[0];
     assert!(forwarded(&format!("ip saddr {own}")) > 0);
+    drop(router);
+    lab.finish();
+}
+
+/// Starts BIRD on the lab's router with these sessions, each the start of a `protocol bgp` block.
+fn bird(lab: &Lab, sessions: &[&str]) -> Router {
+    let sessions = String::from_iter(sessions.iter().map(|session| {
+        format!(
+            "protocol bgp {{ {session} passive; graceful restart on; \
+             ipv4 {{ import all; export none; }}; ipv6 {{ import all; export none; }}; }}\n"
+        )
+    }));
+    let kernels = "protocol kernel { merge paths on; ipv4 { export all; }; }\n\
+                   protocol kernel { merge paths on; ipv6 { export all; }; }";
+    let config = format!(
+        "router id 192.168.77.254;\nprotocol device {{ scan time 1; }}\n{kernels}\n{sessions}"
+    );
+    Software::Bird.start(lab, UNDERLAY, &config)
+}
+
+#[test]
+fn sessions_start_with_link_local_routers_other_sources_and_ttl_security() {
+    Software::Bird.require();
+    let routers = "'169.254.255.1 as 65001 for node n1', 'fe80::254%eth0 as 65001 for node n2', \
+                   '192.168.77.254 as 65001 for rack=a from 192.168.77.96/28'";
+    let lab = cluster(
+        "routers",
+        &format!("[bgp]\nasn = 1\nttl_security = true\nrouters = [{routers}]\n"),
+    );
+    let on = |place: &str, command: &str| run(&lab.namespace(place).unwrap(), command);
+    let route = on(UNDERLAY, "ip -o route get 192.168.77.1");
+    let bridge = route.split(' ').skip_while(|word| *word != "dev").nth(1).unwrap();
+    on(UNDERLAY, &format!("ip address add 169.254.255.1/32 dev {bridge}"));
+    on(UNDERLAY, &format!("ip address add fe80::254/64 dev {bridge} nodad"));
+    on("n2", "ip address flush dev eth0 scope link");
+    on("n2", "ip address add fe80::2/64 dev eth0 nodad");
+    on("n2", "ip address add 192.168.77.102/24 dev eth0");
+    // The routing table prefers another address than the one by which the router knows n1.
+    on("n1", "ip address add 192.168.77.201/32 dev eth0");
+    on("n1", "ip route add 169.254.255.1 dev eth0 src 192.168.77.201");
+    let node = "{apiVersion: v1, kind: Node, metadata: {name: n2, labels: {rack: a}}}";
+    fs::write(lab.manifests().join("node.yaml"), node).unwrap();
+    let router = bird(
+        &lab,
+        &[
+            "local 169.254.255.1 as 65001; neighbor 192.168.77.1 as 1; multihop 1; ttl security on;",
+            &format!(
+                "local fe80::254 as 65001; neighbor fe80::2 as 1; interface \"{bridge}\"; ttl security on;"
+            ),
+            "local 192.168.77.254 as 65001; neighbor 192.168.77.102 as 1; ttl security on;",
+        ],
+    );
+    for (node, count) in [("n1", 1), ("n2", 2)] {
+        within(PATIENCE, || {
+            let sessions = lab.admin(node).unwrap().bgp().unwrap().sessions;
+            let is_right = sessions.len() == count && sessions.iter().all(|it| it.announced == 2);
+            if is_right { Ok(()) } else { Err(format!("{node}: {sessions:?}")) }
+        });
+    }
+    drop(router);
+    lab.finish();
+}
+
+#[test]
+fn next_hops_follow_the_addresses_and_uninstall_withdraws_at_once() {
+    Software::Bird.require();
+    let mut lab = cluster("hops", &format!("{SPEAKER}restart_time_s = 600\n"));
+    let (router, node) = (Software::Bird.route(&lab, None), lab.namespace("n1").unwrap());
+    let subnets = leases(&lab, "n1");
+    wait_for_hops(&lab, &subnets, &[1]);
+    run(&node, "ip -6 address flush dev eth0 scope global");
+    eventually("the missing family is reported", || {
+        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("IPv6 prefixes"))
+    });
+    run(&node, "ip address add fd00:77::7/128 dev eth0 nodad");
+    wait_for_hops(&lab, &subnets[1..], &[7]);
+    run(&node, "ip address add fd00:77::8/64 dev eth0 nodad");
+    wait_for_hops(&lab, &subnets[1..], &[8]);
+
+    lab.stop("n1").unwrap();
+    wait_for_hops(&lab, &subnets[..1], &[1]);
+    assert!(daemon::start(&lab, "n1", &["--uninstall"], |text| text).wait().unwrap().success());
+    wait_for_hops(&lab, &subnets, &[]);
+    drop(router);
+    lab.finish();
+}
+
+#[test]
+fn a_node_announces_an_address_only_while_it_can_serve_it() {
+    Software::Bird.require();
+    let mut lab = cluster("serving", SPEAKER);
+    let router = Software::Bird.route(&lab, None);
+    let manifest = lab.manifests().join("web.yaml");
+    fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace("Local", "Cluster"))
+        .unwrap();
+    let server = add_server(&mut lab, "n2");
+    wait_for_hops(&lab, &BALANCED, &[1, 2]);
+
+    let n1 = lab.namespace("n1").unwrap();
+    nft(
+        &n1,
+        "table ip block { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }",
+    );
+    wait_for_hops(&lab, &BALANCED, &[2]);
+    nft(&n1, "delete table ip block");
+    wait_for_hops(&lab, &BALANCED, &[1, 2]);
+
+    let leaving = "{apiVersion: v1, kind: Node, metadata: {name: n1}, \
+        spec: {taints: [{key: ToBeDeletedByClusterAutoscaler, effect: NoSchedule}]}}";
+    fs::write(lab.manifests().join("node.yaml"), leaving).unwrap();
+    wait_for_hops(&lab, &BALANCED, &[2]);
+
+    lab.remove_pod(&server).unwrap();
+    wait_for_hops(&lab, &BALANCED, &[]);
+    lab.stop("n2").unwrap();
+    lab.start("n2").unwrap();
+    let routes = || lab.admin("n2").unwrap().bgp().unwrap().routes;
+    let first = within(PATIENCE, || Some(routes()).filter(|it| !it.is_empty()).ok_or("no routes"));
+    assert_eq!(first, leases(&lab, "n2"), "a restart announces no address without endpoints");
     drop(router);
     lab.finish();
 }

@@ -5,7 +5,7 @@ use weft::lab::LabConfig;
 use crate::common::place::{leases, pod};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{
-    IP, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
+    IP, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
 };
 
 #[test]
@@ -42,5 +42,36 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
         lab.start("n1").unwrap();
     }
     eventually("there is no problem", || unexpected_problems(&lab, "n1").is_empty());
+
+    // After a reinstallation, the peer's entries have the node's former MAC address.
+    let former = "02:00:00:00:00:77";
+    run(&peer.namespace, &format!("bridge fdb append {former} dev weft-peer dst 192.168.77.1"));
+    run(&peer.namespace, &format!("ip neighbor replace {subnet} lladdr {former} dev weft-peer"));
+    both_ways(&pod(&lab, "n1-p1"), &peer, 1 << 20);
+    lab.finish();
+}
+
+#[test]
+fn a_peer_whose_subnet_a_node_holds_is_reported() {
+    require_labs();
+    let mut lab = TestLab::up(LabConfig {
+        nodes: 2,
+        pods_per_node: 0,
+        ipv6: false,
+        ..LabConfig::new("taken")
+    });
+    let taken = leases(&lab, "n2")[0];
+    lab.stop("n1").unwrap();
+    let daemon = daemon::start(&lab, "n1", &[], |text| {
+        text.replace("[lease]\n", &format!("[lease]\nreserved = ['{taken}']\n"))
+            + &format!("\n[peers]\nvxlan = ['{taken} via 192.168.77.9 mac 02:00:00:00:00:09']\n")
+    });
+    daemon::wait_until_ready(&lab, "n1");
+    let expected =
+        format!("192.168.77.9 is unreachable, because the node n2 holds its subnet {taken}");
+    eventually("the conflict is reported", || {
+        unexpected_problems(&lab, "n1").iter().any(|problem| problem.text.contains(&expected))
+    });
+    daemon::stop(daemon);
     lab.finish();
 }

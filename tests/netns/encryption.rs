@@ -11,11 +11,11 @@ use weft::lab::probe::Ping;
 use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::{node, pod};
-use crate::common::service::{Connection, serve};
+use crate::common::service::{Connection, serve, tcp};
 use crate::common::traffic::both_ways;
 use crate::common::{
-    StopOnDrop, TestLab, daemon, eventually, fast_path_obstacle, require_labs, unexpected_problems,
-    within,
+    IP, NFT, StopOnDrop, TestLab, daemon, eventually, fast_path_obstacle, nft, require_labs,
+    require_programs, run, unexpected_problems, within,
 };
 
 const NODES: [&str; 2] = ["n1", "n2"];
@@ -216,5 +216,53 @@ fn a_node_without_encryption_or_without_the_gossip_key_is_cut_off() {
     assert!(generate.output().unwrap().status.success());
     eventually("the session ends", || states(&lab, "n1").is_empty());
     assert!(!reaches(&lab));
+    lab.finish();
+}
+
+#[test]
+fn every_address_of_a_node_is_reached_through_the_tunnel() {
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster("aliases", Family::V4, REQUIRE);
+    run(&lab.namespace("n2").unwrap(), "ip address add 192.168.77.102/24 dev eth0");
+    serve(&lab, "n2", 80);
+    let client = pod(&lab, "n1-p1");
+    let [v4, v6] = [client.addresses[0], client.addresses[1]];
+    let targets = [("192.168.77.102:80", v4), ("[fd00:77::2]:80", v6)];
+    for (target, own) in targets {
+        // Beside the tunnel, the node would see n1's address.
+        eventually("the node sees the pod's address", || {
+            tcp(&client.namespace, target.parse().unwrap())
+                .is_ok_and(|it| it.seen.to_canonical() == own)
+        });
+    }
+    lab.stop("n2").unwrap();
+    lab.wait_for_map(&["n1"], PATIENCE).unwrap();
+    assert!(targets.iter().all(|(to, _)| tcp(&client.namespace, to.parse().unwrap()).is_err()));
+    lab.finish();
+}
+
+#[test]
+fn an_uninstalled_node_is_released() {
+    let mut lab = cluster("released", Family::V4, REQUIRE);
+    let file = lab.config_file("n1").with_file_name("state/node-addresses");
+    let is_withheld = || fs::read_to_string(&file).unwrap().lines().any(|it| it == "192.168.77.2");
+    lab.stop("n2").unwrap();
+    lab.wait_for_map(&["n1"], PATIENCE).unwrap();
+    assert!(is_withheld());
+    let uninstall = daemon::start(&lab, "n2", &["--uninstall", "--files"], |text| text).wait();
+    assert!(uninstall.unwrap().success());
+    eventually("n1 releases the address", || !is_withheld());
+    lab.finish();
+}
+
+#[test]
+fn a_link_that_is_blocked_one_way_is_not_shown_as_encrypted() {
+    require_programs(&[NFT]);
+    let lab = cluster("one-way", Family::V4, REQUIRE);
+    wait_for(&lab, LinkState::Encrypted);
+    let block =
+        "table ip block { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }";
+    nft(&lab.namespace("n2").unwrap(), block);
+    wait_for(&lab, LinkState::Blocked);
     lab.finish();
 }

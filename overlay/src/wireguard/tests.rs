@@ -142,3 +142,20 @@ fn plaintext_goes_only_to_peers_that_do_not_encrypt() {
     assert!(!a.reaches(&b) && b.reaches(&a));
     assert_eq!(Node::new(3, true).seal(&b, DATA), None);
 }
+
+#[test]
+fn a_peer_whose_clock_was_set_back_gets_a_handshake() {
+    // Its initiation is older than one that the other side has accepted.
+    let (a, restarted) = (Node::new(1, true), Node::new(2, true));
+    restarted.learn(&a);
+    let b = Node::new(2, true);
+    a.learn(&b);
+    b.learn(&a);
+    b.step(&a);
+    settle(&a, &b);
+    restarted.step(&a);
+    assert_eq!(a.links.dropped(Rejection::Replayed), 1);
+    a.links.tick(Instant::now() + Duration::from_secs(3));
+    settle(&a, &restarted);
+    assert!(restarted.reaches(&a) && a.reaches(&restarted));
+}

@@ -1,5 +1,6 @@
 //! Direct routing between nodes on one subnet.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use vswitch::verdict::Reason;
@@ -7,11 +8,13 @@ use weft::lab::probe::Ping;
 use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use super::{
-    RANGES, REQUIRED, SERVICE, allow_only, cluster, connect, reaches, server, start, status,
+    RANGES, REQUIRED, SERVICE, TC, allow_only, cluster, connect, filter_wire, reaches, server,
+    start, status,
 };
 use crate::common::place::{node, pod};
-use crate::common::traffic::both_ways;
-use crate::common::{NFT, counted, eventually, nft, require_programs, run};
+use crate::common::service::tcp;
+use crate::common::traffic::{ENCAPSULATED, both_ways};
+use crate::common::{counted, eventually, nft, require_programs, run, unexpected_problems};
 
 const DIRECT: &str = "[routing]\ndirect = true\n";
 
@@ -21,21 +24,13 @@ fn wait_for_direct(lab: &Lab) {
     }
 }
 
-/// Adds `rule` to the wire, for the frames that `n1` sends.
-fn filter_wire(lab: &Lab, rule: &str) {
-    require_programs(&[NFT]);
-    let chain = format!("chain in {{ type filter hook ingress device n1 priority 0; {rule}; }}");
-    nft(&lab.namespace(UNDERLAY).unwrap(), &format!("table netdev wire {{ {chain}; }}"));
-}
-
 #[test]
 fn pod_traffic_is_not_encapsulated() {
     for underlay in Family::ALL {
         let extra = format!("{REQUIRED}{RANGES}{DIRECT}");
         let lab = start(LabConfig { nodes: 2, underlay, extra, ..LabConfig::new("direct") });
         wait_for_direct(&lab);
-        // Tunnel packets with an inner IPv4 or IPv6 packet. Path probes have another EtherType.
-        filter_wire(&lab, "udp dport 4789 @th,224,16 { 0x0800, 0x86dd } counter");
+        filter_wire(&lab, &format!("{} counter", ENCAPSULATED.join(" counter; ")));
         both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 8 << 20);
         for service in SERVICE {
             connect(&lab, "n1-p1", service.parse::<SocketAddr>().unwrap()).many(1000).unwrap();
@@ -48,6 +43,19 @@ fn pod_traffic_is_not_encapsulated() {
         assert!(reaches(&lab, "n1-p1", "n2-p1") && !reaches(&lab, "n1-p2", "n2-p1"));
         lab.finish();
     }
+}
+
+#[test]
+fn the_deleted_filter_of_the_underlay_is_restored() {
+    require_programs(&[TC]);
+    let lab = cluster("refilter", DIRECT);
+    let node = lab.namespace("n1").unwrap();
+    run(&node, "tc qdisc del dev eth0 clsact");
+    eventually("the filter is back", || {
+        run(&node, "tc filter show dev eth0 ingress").contains("weft_underlay")
+    });
+    wait_for_direct(&lab);
+    lab.finish();
 }
 
 #[test]
@@ -77,5 +85,58 @@ fn other_hosts_on_the_link_cannot_use_pod_addresses() {
     Ping { source: Some(stolen), count: 20, ..Ping::new(target) }.run(&router).unwrap();
     assert_eq!(lab.dropped("n1", Reason::VxlanNotMember), before.1 + 20);
     assert!(delivered() < before.0 + 20);
+    lab.finish();
+}
+
+fn reports(lab: &Lab, node: &str, text: &str) -> bool {
+    unexpected_problems(lab, node).iter().any(|problem| problem.text.contains(text))
+}
+
+#[test]
+fn vxlan_is_used_and_reported_on_a_link_that_passes_only_udp() {
+    let lab = cluster("udp-only", DIRECT);
+    wait_for_direct(&lab);
+    filter_wire(&lab, "meta l4proto != udp ip saddr 10.244.0.0/16 drop");
+    assert!(reaches(&lab, "n1-p1", "n2-p1"), "ICMP is always encapsulated");
+    connect(&lab, "n1-p1", server(&lab, "n2-p1", true));
+    eventually("n1 reports it", || reports(&lab, "n1", "direct routing to n2"));
+    lab.finish();
+}
+
+/// A bond in the mode `balance-alb` sends from the address of each of its links.
+#[test]
+fn a_path_that_fails_for_real_packets_returns_to_vxlan() {
+    let lab = cluster("bond", DIRECT);
+    wait_for_direct(&lab);
+    let to = server(&lab, "n2-p1", true);
+    filter_wire(&lab, &format!("ip daddr {} ether saddr set 02:00:00:00:01:02", to.ip()));
+    connect(&lab, "n1-p1", to);
+    assert!(reports(&lab, "n2", "another MAC address"));
+    lab.finish();
+}
+
+#[test]
+fn a_routing_rule_ends_direct_routing_without_an_outage() {
+    let lab = cluster("ruled", DIRECT);
+    wait_for_direct(&lab);
+    let mut connection = connect(&lab, "n1-p1", server(&lab, "n2-p1", true));
+    run(&lab.namespace("n2").unwrap(), "ip rule add iif lo lookup 100");
+    eventually("n1 returns to VXLAN", || {
+        connection.again().unwrap();
+        status(&lab, "n1").direct_nodes.is_empty()
+    });
+    assert!(reports(&lab, "n2", "routing rule"));
+    lab.finish();
+}
+
+#[test]
+fn a_connection_to_a_deleted_pod_fails_at_once() {
+    let mut lab = cluster("deleted", DIRECT);
+    wait_for_direct(&lab);
+    let (client, gone) = (lab.namespace("n1-p1").unwrap(), server(&lab, "n2-p2", true));
+    lab.remove_pod("n2-p2").unwrap();
+    eventually("there is no route to the pod", || {
+        tcp(&client, gone).is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
+    });
     lab.finish();
 }

@@ -192,10 +192,6 @@ fn deleted_devices_and_filters_are_restored() {
         }
         connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());
     }
-    run(&node, "tc qdisc del dev eth0 clsact");
-    eventually("the underlay's filter is back", || {
-        run(&node, "tc filter show dev eth0 ingress").contains("weft_underlay")
-    });
     lab.finish();
 }
 

@@ -3,6 +3,7 @@
 mod differential;
 mod direct;
 mod forwarding;
+mod host;
 mod lifecycle;
 
 use std::fs;
@@ -11,13 +12,16 @@ use std::time::Duration;
 
 use weft::api::fast_path::FastPathStatus;
 use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig};
+use weft::lab::{Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, serve};
-use crate::common::{IP, TestLab, eventually, require_fast_path, require_programs, within};
+use crate::common::{
+    IP, NFT, TestLab, eventually, nft, require_fast_path, require_programs, within,
+};
 
 const PORT: u16 = 8080;
+const TC: (&str, &str) = ("tc", "iproute2");
 const REQUIRED: &str = "[fast_path]\nmode = \"required\"\n";
 const RANGES: &str = "[services]\nranges = [\"10.96.0.0/12\", \"fd00:10:96::/112\"]\n";
 const SERVICE: [&str; 2] = ["10.96.0.80:80", "[fd00:10:96::80]:80"];
@@ -75,6 +79,13 @@ fn write(lab: &Lab, name: &str, text: &str) {
     let new = lab.dir().join("new.yaml");
     fs::write(&new, text).unwrap();
     fs::rename(new, lab.manifests().join(name)).unwrap();
+}
+
+/// Adds `rule` to the wire, for the frames that `n1` sends.
+fn filter_wire(lab: &Lab, rule: &str) {
+    require_programs(&[NFT]);
+    let chain = format!("chain in {{ type filter hook ingress device n1 priority 0; {rule}; }}");
+    nft(&lab.namespace(UNDERLAY).unwrap(), &format!("table netdev wire {{ {chain}; }}"));
 }
 
 fn status(lab: &Lab, node: &str) -> FastPathStatus {

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod dns;
+mod flannel;
 mod names;
 mod outage;
 mod ranges;

@@ -1,14 +1,18 @@
 //! An underlay inside a VPN, selected by `address = "auto"`.
 
+use std::net::UdpSocket;
 use std::process::Child;
 
+use overlay::path::probe::PathState;
 use rustix::process::{Pid, Signal, kill_process};
+use vswitch::verdict::Reason;
 use weft::api::ProblemTopic;
-use weft::lab::Lab;
+use weft::lab::{Lab, LabConfig, UNDERLAY};
 
 use super::{config, on, pings, reports, state_dir, wait_for_traffic};
 use crate::common::{
-    IP, NFT, SOCAT, TestLab, daemon, eventually, find, require_labs, require_programs, run,
+    IP, NFT, SOCAT, TestLab, daemon, eventually, find, require_fast_path, require_labs,
+    require_programs, run,
 };
 
 /// One end of a VPN between n1 and n2. Dropping it removes the device `vpn0`.
@@ -49,9 +53,13 @@ fn start(lab: &Lab, node: &str, selector: &str) -> Child {
 
 /// Moves a lab into a VPN, and counts the VXLAN and pod packets that leave outside of it.
 fn cluster(name: &str) -> (TestLab, [Vpn; 2], [Child; 2]) {
+    cluster_with(name, "")
+}
+
+fn cluster_with(name: &str, extra: &str) -> (TestLab, [Vpn; 2], [Child; 2]) {
     require_labs();
     require_programs(&[IP, NFT, SOCAT]);
-    let mut lab = TestLab::up(config(name, 2));
+    let mut lab = TestLab::up(LabConfig { extra: extra.to_owned(), ..config(name, 2) });
     let vpns = [1, 2].map(|number| Vpn::start(&lab, number));
     for node in ["n1", "n2"] {
         lab.stop(node).unwrap();
@@ -66,6 +74,13 @@ fn cluster(name: &str) -> (TestLab, [Vpn; 2], [Child; 2]) {
         on(&lab, node, &rules);
     }
     let daemons = ["n1", "n2"].map(|node| start(&lab, node, "auto"));
+    // The fast path's old routes may carry traffic before the nodes have met.
+    for node in ["n1", "n2"] {
+        eventually("the path through the VPN is up", || {
+            let members = lab.admin(node).unwrap().nodes().unwrap_or_default();
+            members.iter().any(|it| it.path.as_ref().is_some_and(|it| it.state == PathState::Up))
+        });
+    }
     wait_for_traffic(&lab);
     (lab, vpns, daemons)
 }
@@ -138,4 +153,51 @@ fn a_node_follows_renumbering_and_moves_only_on_request() {
     let n2 = start(&lab, "n2", "eth0");
     eventually("n2 uses eth0", || underlay() == Some([192, 168, 77, 2].into()));
     [n1, n2].into_iter().for_each(daemon::stop);
+}
+
+/// Asserts that n2 takes a tunnel packet from n1's address only through the VPN.
+#[track_caller]
+fn assert_bare_packets_are_ignored(lab: &TestLab) {
+    // n2 counts each packet that it takes, because the VNI is wrong.
+    let send = |from: &str| {
+        let socket = lab.namespace(from).unwrap().run(|| UdpSocket::bind("100.64.0.1:0")).unwrap();
+        let frame = [&[2; 12][..], &[8, 0], &[0; 46]].concat();
+        let packet = [&[8, 0, 0, 0, 0, 0, 99, 0][..], &frame].concat();
+        socket.unwrap().send_to(&packet, "100.64.0.2:4789").unwrap();
+    };
+    on(lab, "n2", &["sysctl -qw net.ipv4.conf.all.rp_filter=2"]);
+    on(
+        lab,
+        UNDERLAY,
+        &["ip address add 100.64.0.1/32 dev lo", "ip route add 100.64.0.2 via 192.168.77.2"],
+    );
+    (0..10).for_each(|_| send(UNDERLAY));
+    send("n1");
+    eventually("n2 gets the VPN's packet", || lab.dropped("n2", Reason::VxlanVni) > 0);
+    assert_eq!(lab.dropped("n2", Reason::VxlanVni), 1);
+}
+
+#[test]
+fn tunnel_packets_from_outside_the_vpn_are_ignored() {
+    require_programs(&[("sysctl", "procps")]);
+    let (lab, _vpns, daemons) = cluster("vpn-bare");
+    assert_bare_packets_are_ignored(&lab);
+    daemons.into_iter().for_each(daemon::stop);
+}
+
+#[test]
+fn the_fast_path_stays_inside_the_vpn_also_without_its_daemon() {
+    require_fast_path();
+    require_programs(&[("sysctl", "procps")]);
+    let (lab, _vpns, [mut n1, n2]) = cluster_with("vpn-fast", "[fast_path]\nmode = \"required\"\n");
+    eventually("the guard is loaded", || {
+        run(&lab.namespace("n2").unwrap(), "nft list table inet weft").contains("tunnel_input")
+    });
+    assert_bare_packets_are_ignored(&lab);
+    n1.kill().and_then(|()| n1.wait()).unwrap();
+    wait_for_traffic(&lab);
+    on(&lab, "n1", &["ip route del 100.64.0.0/24"]);
+    assert!(!pings(&lab, "n1-p1", "n2-p1"));
+    assert_no_leak(&lab);
+    daemon::stop(n2);
 }
