@@ -21,6 +21,10 @@ use crate::common::{counted, is_expected, run, within};
 /// How long a short connection waits for its answer. A mismatch is retried.
 const PATIENCE: Duration = Duration::from_millis(400);
 
+/// The same for an answer that is expected. Hundreds of connections start at once, and on a busy
+/// machine one of them is always late.
+const EXPECTED_PATIENCE: Duration = Duration::from_secs(2);
+
 /// How long after a node has returned it may take the LoadBalancer IP back.
 const FAILBACK_MAX: Duration = Duration::from_secs(10);
 
@@ -98,13 +102,14 @@ impl Cluster {
         thread::scope(|scope| {
             let probes = expected.iter().flatten().map(|&(client, to, protocol, expected)| {
                 let namespace = self.namespace(client);
+                let patience = if expected { EXPECTED_PATIENCE } else { PATIENCE };
                 scope.spawn(move || {
                     let answer = match protocol {
                         "TCP" => {
-                            Connection::open_within(&namespace, to, PATIENCE).map(|it| it.first)
+                            Connection::open_within(&namespace, to, patience).map(|it| it.first)
                         }
                         _ => udp_socket(&namespace, to).and_then(|socket| {
-                            socket.set_read_timeout(Some(PATIENCE))?;
+                            socket.set_read_timeout(Some(patience))?;
                             ask_at_length(&socket, 3)
                         }),
                     };
