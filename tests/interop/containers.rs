@@ -428,6 +428,8 @@ impl Podman {
         command.env("CONTAINERS_CONF", self.dir.join("containers.conf"));
         // Debian 12's crun does not support hybrid cgroup hierarchies.
         command.args(["--runtime", "runc"]).arg("--root").arg(self.dir.join("root"));
+        // The overlay driver mounts its directory, and concurrent podman processes leave the mount.
+        command.args(["--storage-driver", "vfs"]);
         command.arg("--runroot").arg(self.dir.join("run")).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         self.on.start_inside(&mut command, false).unwrap();
@@ -463,6 +465,11 @@ impl Drop for Podman {
     /// Removes containers that a failed test left running.
     fn drop(&mut self) {
         let _ = self.run(&["rm", "-f", "-a", "-t", "0"]);
+        if !std::thread::panicking() {
+            // conmon starts `podman container cleanup` after each container has ended.
+            let root = self.dir.join("root").to_string_lossy().into_owned();
+            eventually("podman's helpers have exited", || !is_on_a_command_line(&root));
+        }
     }
 }
 
