@@ -35,4 +35,7 @@ pub struct FastPathStatus {
     /// The nodes for which they do not, because packets without a UDP checksum do not arrive.
     #[serde(default)]
     pub checksum_nodes: Vec<String>,
+    /// The nodes that the switch sends to, because packets of the `vxlan` device do not arrive.
+    #[serde(default)]
+    pub userspace_nodes: Vec<String>,
 }

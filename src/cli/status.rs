@@ -58,6 +58,12 @@ pub(super) fn data_path(fast_path: &FastPathStatus) -> String {
 
 /// Describes how the kernel's packets reach other nodes.
 fn tunnel_route(fast_path: &FastPathStatus) -> Option<String> {
+    if !fast_path.userspace_nodes.is_empty() {
+        return Some(format!(
+            "in userspace to {}: the probes of the vxlan device get no answer",
+            join(&fast_path.userspace_nodes)
+        ));
+    }
     if let Some(obstacle) = &fast_path.bypass_obstacle {
         return Some(format!("through the host's stack: {obstacle}"));
     }

@@ -1,10 +1,12 @@
 //! The control plane's use of the kernel fast path.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
-use conf::FastPathMode;
+use conf::{Bypass, FastPathMode};
+use vswitch::mac::Mac;
 use vswitch::tables::Tables;
 
 use super::Control;
@@ -85,14 +87,19 @@ impl Control {
         let Some(fast_path) = self.cx.fast_path.as_mut().filter(|_| self.is_reattached) else {
             return;
         };
-        let peers_with = |has: fn(&str) -> bool| {
+        let peers_with = |has: fn(&str) -> bool| -> BTreeSet<Mac> {
             let peers = self.node.map().reachable(self.cx.identity.id);
             peers.filter(|peer| has(&peer.software)).map(|peer| peer.vtep_mac).collect()
+        };
+        let blocked_peers = match self.cx.config.fast_path.bypass {
+            Bypass::Always => BTreeSet::new(),
+            _ => self.node.peers_with_path_down(self.cx.identity.id),
         };
         let links = Links {
             veths: self.observers.without_observed(&tables, self.pods.fast_veths()),
             fast_peers: peers_with(|software| software.contains(FAST)),
-            direct_peers: peers_with(|software| software.contains(DIRECT)),
+            direct_peers: &peers_with(|software| software.contains(DIRECT)) - &blocked_peers,
+            blocked_peers,
             answering_peers: peers_with(|software| {
                 software.contains(FAST) && !software.starts_with(WITH_FEWER_PROBES)
             }),

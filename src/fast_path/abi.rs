@@ -34,7 +34,7 @@ layouts! {
         underlay: Address, underlay_index: u32, vxlan_index: u32, tap_index: u32, vni: u32,
         vtep: [u8; 6], port: [u8; 2], is_ipv6: u8, may_bypass: u8, is_direct: u8, is_routed: u8,
     }
-    Limits { bypass_until: u64, bound_index: u32, is_draining: u32 }
+    Limits { bypass_until: u64, accept_until: u64, bound_index: u32, pad: u32 }
     Route {
         underlay: Address, veth: u32, mac: [u8; 6], mtu: u16, index: u16, port: [u8; 2],
         kind: u8, flags: u8, pad: [u8; 2],
@@ -83,12 +83,19 @@ pub(super) enum Finding {
     Tunnel,
     Unsendable,
     Rejected,
+    Device,
 }
 
 impl Finding {
     pub(super) fn of(notice: &Notice) -> Option<(IpAddr, Self)> {
-        let all =
-            [Self::DirectUdp, Self::DirectTcp, Self::Tunnel, Self::Unsendable, Self::Rejected];
+        let all = [
+            Self::DirectUdp,
+            Self::DirectTcp,
+            Self::Tunnel,
+            Self::Unsendable,
+            Self::Rejected,
+            Self::Device,
+        ];
         Some((ip(notice.address), *all.get(notice.statistic as usize)?))
     }
 }

@@ -4,14 +4,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use conf::Bypass;
+use ipnetwork::IpNetwork;
 use rustix::time::{ClockId, clock_gettime};
 
+use super::abi::Limits;
 use super::devices::Devices;
 use crate::host::bypass::HostRules;
 use crate::host::ipsec::IpsecPolicies;
 
 /// How long a decision lasts unless it is renewed. Without a daemon, no new rule would be noticed.
 const LEASE: Duration = Duration::from_secs(4);
+
+/// How long unencapsulated packets are still accepted after the bypass has ended. Peers notice by
+/// their unanswered probes.
+const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// The interface that carries the tunnel.
 #[derive(Debug, Clone)]
@@ -29,11 +35,19 @@ pub(super) struct BypassCheck {
     pub(super) setting: Bypass,
     ipsec: IpsecPolicies,
     rules: HostRules,
+    /// The families of unencapsulated packets, as whether each is IPv4.
+    direct_families: Vec<bool>,
 }
 
 impl BypassCheck {
     pub(super) fn new(setting: Bypass) -> Result<Self> {
-        Ok(Self { setting, ipsec: IpsecPolicies::open()?, rules: HostRules::open()? })
+        let (ipsec, rules) = (IpsecPolicies::open()?, HostRules::open()?);
+        Ok(Self { setting, ipsec, rules, direct_families: Vec::new() })
+    }
+
+    /// Also checks the rules for packets from and to these subnets.
+    pub(super) fn set_direct_subnets(&mut self, subnets: &[IpNetwork]) {
+        self.direct_families = subnets.iter().map(IpNetwork::is_ipv4).collect();
     }
 
     /// Returns why packets must take the host's normal path. What cannot be checked counts too.
@@ -66,17 +80,23 @@ impl BypassCheck {
             None
         } else if let Some(rule) = self.rules.find(underlay.is_ipv4, now)? {
             Some(rule)
+        } else if self.direct_families.contains(&!underlay.is_ipv4)
+            && let Some(rule) = self.rules.find(!underlay.is_ipv4, now)?
+        {
+            Some(rule)
         } else {
             devices.foreign_program(name)?.map(|found| format!("{name} has {found}"))
         })
     }
 
-    /// Returns until when a decision made now holds, in the programs' clock.
-    pub(super) fn deadline_ns(&self) -> u64 {
-        if self.setting == Bypass::Always {
-            return u64::MAX;
-        }
+    /// Sets until when a decision made now holds, in the programs' clock.
+    pub(super) fn set_deadlines(&self, limits: &mut Limits, may_bypass: bool) {
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
-        (now + LEASE).as_nanos().try_into().unwrap_or(u64::MAX)
+        let after = |time: Duration| (now + time).as_nanos().try_into().unwrap_or(u64::MAX);
+        (limits.bypass_until, limits.accept_until) = match (may_bypass, self.setting) {
+            (false, _) => (0, limits.accept_until.min(after(DRAIN_TIME))),
+            (true, Bypass::Always) => (u64::MAX, u64::MAX),
+            (true, _) => (after(LEASE), after(LEASE + DRAIN_TIME)),
+        };
     }
 }

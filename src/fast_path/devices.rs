@@ -24,6 +24,17 @@ pub(crate) struct Wiring {
     pub(super) tap: u32,
 }
 
+/// How the underlay interface gets its program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attachment {
+    /// With tcx if possible, which leaves the interface's qdisc to traffic shapers.
+    WhileRunning,
+    /// As a filter, which outlives the daemon.
+    Lasting,
+    /// As a filter, and in front of other programs.
+    First,
+}
+
 /// The devices of one network. Their names and the ID of their filters derive from its name.
 #[derive(Debug)]
 pub(super) struct Devices {
@@ -136,24 +147,27 @@ impl Devices {
         })
     }
 
-    /// Moves the underlay's program to `underlay`, or removes it. Unless it must `outlive` the
-    /// daemon, it uses tcx, which leaves the interface's qdisc to traffic shapers.
+    /// Moves the underlay's program to `underlay`, or removes it.
     pub(super) fn open_underlay(
         &mut self,
         programs: &mut Programs,
         underlay: Option<&Link>,
-        outlives: bool,
+        attachment: Attachment,
     ) -> Result<()> {
-        let filtered = underlay.filter(|_| outlives || !tcx::is_available()).map(|link| link.index);
+        let is_filter = attachment != Attachment::WhileRunning || !tcx::is_available();
         self.underlay_link = None;
-        self.detach_from_underlays(filtered)?;
-        if let Some(index) = filtered {
-            self.attach(programs, index, Hook::Underlay)?;
-        } else if let Some(Link { name, .. }) = underlay {
+        self.own.retain(|_, device| device.hook != Hook::Underlay);
+        self.detach_from_underlays(underlay.filter(|_| is_filter).map(|link| link.index))?;
+        let Some(Link { name, index, .. }) = underlay else { return Ok(()) };
+        if attachment == Attachment::First {
+            self.attach_own(programs, name.clone(), *index, Hook::Underlay)
+        } else if is_filter {
+            self.attach(programs, *index, Hook::Underlay)
+        } else {
             self.underlay_link =
                 Some(tcx::attach(programs, Hook::Underlay, name, LinkOrder::last())?);
+            Ok(())
         }
-        Ok(())
     }
 
     fn attach_own(
@@ -327,8 +341,13 @@ impl OwnDevice {
         reads_filters: bool,
     ) -> Result<()> {
         let name = &self.name;
-        let is_behind = match tcx::attached(name)?.first() {
-            Some(first) => first.id != programs.id(self.hook),
+        let own = programs.id(self.hook);
+        // The programs of other networks on the same underlay leave this network's packets alone.
+        let is_shared = self.hook == Hook::Underlay;
+        let attached = tcx::attached(name)?;
+        let first = attached.iter().find(|it| it.id == own || !(is_shared && it.is_wefts()));
+        let is_behind = match first {
+            Some(first) => first.id != own,
             None => reads_filters && netlink.first_foreign_filter(index)?.is_some(),
         };
         if is_behind {

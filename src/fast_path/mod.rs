@@ -50,12 +50,12 @@ use vswitch::tables::{Peer, Tables};
 use self::abi::{Config, Finding, Limits, Statistic};
 use self::bypass::{BypassCheck, UnderlayDevice};
 use self::cache_thread::CacheThread;
-use self::devices::Devices;
+use self::devices::{Attachment, Devices};
 pub(crate) use self::devices::{Wiring, remove};
 use self::direct::{DirectNodes, DirectUplink};
 pub use self::dry_run::DryRun;
 use self::flows::{FlowCache, View};
-use self::probes::{DirectProber, Findings, HeaderProber};
+use self::probes::{DirectProber, Findings, TunnelForm, TunnelProber};
 pub(crate) use self::programs::Loaded;
 use self::programs::{Maps, Programs, State, drain};
 pub(crate) use self::routes::Links;
@@ -64,10 +64,6 @@ use crate::api::fast_path::FastPathStatus;
 
 /// The port index of the tunnel's TAP. It is above any real port's, so it has no counters.
 const NO_PORT: PortIx = PortIx(u16::MAX);
-
-/// How long unencapsulated packets are still accepted after the bypass has ended. Peers notice by
-/// their unanswered probes.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// Interval between searches for tcx programs on Weft's devices.
 const TCX_INTERVAL: Duration = Duration::from_secs(3);
@@ -90,15 +86,15 @@ pub(crate) struct FastPath {
     bypass: BypassCheck,
     /// Why packets between nodes take the host's IP stack.
     obstacle: Option<String>,
-    /// When the bypass was last allowed.
-    bypassed_at: Option<Instant>,
     next_tcx_search: Instant,
     links: Links,
     direct_prober: DirectProber,
-    header_prober: HeaderProber,
+    header_prober: TunnelProber,
+    device_prober: TunnelProber,
     /// What the route map was last built from.
     paths: Paths,
     checksum_names: Vec<String>,
+    userspace_names: Vec<String>,
     direct_nodes: DirectNodes,
     direct_names: Vec<String>,
     /// Whether the last update of the route map failed.
@@ -161,12 +157,13 @@ impl FastPath {
             links: Links::default(),
             limits: Limits::default(),
             obstacle: None,
-            bypassed_at: None,
             next_tcx_search: Instant::now(),
             direct_prober: DirectProber::default(),
-            header_prober: HeaderProber::default(),
+            header_prober: TunnelProber::new(TunnelForm::OwnHeader),
+            device_prober: TunnelProber::new(TunnelForm::Device),
             paths: Paths::default(),
             checksum_names: Vec::new(),
+            userspace_names: Vec::new(),
             direct_nodes: DirectNodes::new(),
             direct_names: Vec::new(),
             is_stale: false,
@@ -207,9 +204,13 @@ impl FastPath {
         self.devices.open_tunnel(&self.programs, vxlan, tap)?;
         let is_used = is_ethernet && !device.is_bound && self.bypass.setting != Bypass::Never;
         // Without the program, the host drops direct packets, and its firewall sees the others.
-        let outlives = self.config.is_direct != 0 || self.bypass.setting == Bypass::Always;
+        let attachment = match (self.bypass.setting, self.config.is_direct) {
+            (Bypass::Always, _) => Attachment::First,
+            (_, 0) => Attachment::WhileRunning,
+            (_, _) => Attachment::Lasting,
+        };
         let opened =
-            self.devices.open_underlay(&mut self.programs, is_used.then_some(&link), outlives);
+            self.devices.open_underlay(&mut self.programs, is_used.then_some(&link), attachment);
         if let Err(error) = opened {
             device.fault = Some(format!("{error:#}"));
             self.decide_bypass(&device)?;
@@ -228,9 +229,7 @@ impl FastPath {
         }
         self.obstacle = obstacle;
         self.config.may_bypass = self.obstacle.is_none().into();
-        self.bypassed_at = self.obstacle.is_none().then_some(now).or(self.bypassed_at);
-        self.limits.is_draining = self.bypassed_at.is_some_and(|at| now < at + DRAIN_TIME).into();
-        self.limits.bypass_until = self.bypass.deadline_ns();
+        self.bypass.set_deadlines(&mut self.limits, self.obstacle.is_none());
         self.maps.limits.set(0, self.limits, 0)?;
         Ok(self.maps.config.set(0, self.config, 0)?)
     }
@@ -304,9 +303,15 @@ impl FastPath {
         let updated = self.routes.update(&tables, &links, &self.paths, Instant::now());
         self.is_stale = updated.is_err();
         self.direct_names = self.direct_nodes.set(&tables, &self.paths.direct);
-        let peers =
-            tables.peers().iter().filter(|it| self.paths.need_checksum.contains(&it.vtep_mac));
-        self.checksum_names = peers.map(|peer| peer.name.clone()).collect();
+        let names = |of: &BTreeSet<Mac>| {
+            let peers = tables.peers().iter().filter(|it| of.contains(&it.vtep_mac));
+            peers.map(|peer| peer.name.clone()).collect()
+        };
+        self.checksum_names = names(&(&self.paths.need_checksum - &self.paths.need_socket));
+        self.userspace_names = names(&self.paths.need_socket);
+        if self.config.is_direct != 0 {
+            self.bypass.set_direct_subnets(&links.subnets);
+        }
         self.links = links;
         self.cache.publish(View {
             tables,
@@ -341,13 +346,15 @@ impl FastPath {
     fn probe(&mut self, tables: &Tables, active: &BTreeSet<Mac>) -> Result<()> {
         let findings: Findings =
             drain(&mut self.maps.answered)?.iter().filter_map(Finding::of).collect();
-        let Some((tap, _)) = self.tunnel.as_ref().filter(|_| self.obstacle.is_none()) else {
+        let Some((tap, _)) = &self.tunnel else { return Ok(()) };
+        let mut probes = self.device_prober.round(tables, &self.links, &findings, active);
+        if self.obstacle.is_some() {
             self.direct_prober.reset();
-            self.header_prober = HeaderProber::default();
-            return Ok(());
-        };
-        let mut probes = self.header_prober.round(tables, &self.links, &findings, active);
-        if self.config.is_direct != 0 {
+            self.header_prober = TunnelProber::new(TunnelForm::OwnHeader);
+        } else {
+            probes.extend(self.header_prober.round(tables, &self.links, &findings, active));
+        }
+        if self.obstacle.is_none() && self.config.is_direct != 0 {
             probes.extend(self.direct_prober.round(tables, &self.links, &findings, Instant::now()));
         }
         for probe in probes {
@@ -365,6 +372,7 @@ impl FastPath {
             direct: self.direct_prober.up(),
             distrusted: self.direct_prober.distrusted(Instant::now()),
             need_checksum: self.header_prober.failing(),
+            need_socket: self.device_prober.failing(),
         }
     }
 
@@ -393,8 +401,8 @@ impl FastPath {
         let names = names(&|peer| self.direct_prober.is_silent(peer))?;
         Some(format!(
             "the probes of direct routing to {names} get no answer, so VXLAN is used. The network may \
-             filter pod addresses, TCP or UDP, or an underlay may be a bridge with \
-             `bridge-nf-call-iptables`. See also `weft status` there"
+             filter pod addresses, TCP or UDP, the route may use another interface than the underlay, \
+             or an underlay may be a bridge with `bridge-nf-call-iptables`. See also `weft status` there"
         ))
     }
 
@@ -443,6 +451,7 @@ impl FastPath {
         status.bypass = self.config.may_bypass != 0;
         status.bypass_obstacle.clone_from(&self.obstacle);
         status.checksum_nodes.clone_from(&self.checksum_names);
+        status.userspace_nodes.clone_from(&self.userspace_names);
         status.direct_nodes.clone_from(&self.direct_names);
         status.packets = self.maps.statistic(Statistic::Forwarded)?.packets;
         status.direct_packets = self.maps.statistic(Statistic::SentDirect)?.packets;

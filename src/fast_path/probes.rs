@@ -1,5 +1,5 @@
-//! Probes of the two packet forms that skip the host's IP stack: unencapsulated packets, and VXLAN
-//! packets without a UDP checksum.
+//! Probes of the packet forms that differ from the switch's own: unencapsulated packets, VXLAN
+//! packets without a UDP checksum, and those of the vxlan device.
 //!
 //! A probe travels between the SNAT addresses of two nodes, through the same program as the
 //! switch's frames, so it meets the same filters as pod traffic. The peer's program returns it.
@@ -131,16 +131,30 @@ impl DirectProber {
     }
 }
 
-/// Whether VXLAN packets without a checksum reach each peer. They are used until probes fail.
-#[derive(Debug, Default)]
-pub(super) struct HeaderProber {
+/// How the kernel encapsulates a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TunnelForm {
+    /// The program writes the header, which has no UDP checksum.
+    OwnHeader,
+    /// The vxlan device does. Its packets belong to no process, which owner rules may require.
+    Device,
+}
+
+/// Whether VXLAN packets of one form reach each peer. They are used until probes fail.
+#[derive(Debug)]
+pub(super) struct TunnelProber {
+    form: TunnelForm,
     /// The unanswered probes in a row, for the peers that have any.
     misses: BTreeMap<Mac, u8>,
     probed: Vec<(Mac, IpAddr)>,
     next: usize,
 }
 
-impl HeaderProber {
+impl TunnelProber {
+    pub(super) fn new(form: TunnelForm) -> Self {
+        Self { form, misses: BTreeMap::new(), probed: Vec::new(), next: 0 }
+    }
+
     /// Like [`DirectProber::round`]. Only the `active` peers and the failing ones are probed.
     pub(super) fn round(
         &mut self,
@@ -149,10 +163,15 @@ impl HeaderProber {
         findings: &Findings,
         active: &BTreeSet<Mac>,
     ) -> Vec<Vec<u8>> {
+        let is_device = self.form == TunnelForm::Device;
+        let (protocol, answer) = match self.form {
+            TunnelForm::OwnHeader => (udp::PROTOCOL, Finding::Tunnel),
+            TunnelForm::Device => (tcp::PROTOCOL, Finding::Device),
+        };
         for (peer, address) in self.probed.drain(..) {
-            if findings.contains(&(address, Finding::Tunnel)) {
+            if findings.contains(&(address, answer)) {
                 self.misses.remove(&peer);
-            } else if !findings.contains(&(address, Finding::Unsendable)) {
+            } else if is_device || !findings.contains(&(address, Finding::Unsendable)) {
                 let misses = self.misses.entry(peer).or_default();
                 *misses = misses.saturating_add(1);
             }
@@ -161,7 +180,7 @@ impl HeaderProber {
         let peers = tables.peers().iter().filter(|peer| {
             // The answer leaves through the peer's vxlan device, which knows only its own port.
             links.answering_peers.contains(&peer.vtep_mac)
-                && peer.underlay.is_ipv4()
+                && (is_device || peer.underlay.is_ipv4())
                 && peer.underlay.port() == tables.node.vxlan_port
                 && (active.contains(&peer.vtep_mac) || self.misses.contains_key(&peer.vtep_mac))
         });
@@ -170,10 +189,10 @@ impl HeaderProber {
         self.probed = take_turn(&Vec::from_iter(targets), &mut self.next);
         self.probed.retain(|(_, to)| tables.masquerade().for_family_of(*to).is_some());
         let targets = self.probed.iter();
-        targets.filter_map(|(_, to)| probe(tables, FOR_TUNNEL, udp::PROTOCOL, *to)).collect()
+        targets.filter_map(|(_, to)| probe(tables, FOR_TUNNEL, protocol, *to)).collect()
     }
 
-    /// The peers that get their packets through the vxlan device instead.
+    /// The peers that this form does not reach.
     pub(super) fn failing(&self) -> BTreeSet<Mac> {
         self.misses
             .iter()

@@ -31,6 +31,8 @@ pub(crate) struct Links {
     pub(crate) direct_peers: BTreeSet<Mac>,
     /// Those of them that also answer TCP and tunnel probes.
     pub(crate) answering_peers: BTreeSet<Mac>,
+    /// The peers whose path through the host's stack is down. An unknown rule may be the reason.
+    pub(crate) blocked_peers: BTreeSet<Mac>,
     /// This node's subnets.
     pub(crate) subnets: Vec<IpNetwork>,
 }
@@ -46,6 +48,8 @@ pub(super) struct Paths {
     pub(super) distrusted: BTreeSet<Mac>,
     /// The peers that packets without a UDP checksum do not reach.
     pub(super) need_checksum: BTreeSet<Mac>,
+    /// The peers that the packets of the vxlan device do not reach.
+    pub(super) need_socket: BTreeSet<Mac>,
 }
 
 /// The route map and a copy of its contents.
@@ -101,9 +105,11 @@ impl Routes {
         self.returned.retain(|prefix, end| now < *end && has_same_node(prefix));
         self.retained = retain(&self.entries, &self.retained, tables, now);
         self.retained.retain(|prefix, _| !wanted.contains_key(prefix));
-        wanted.extend(
-            self.retained.keys().filter_map(|prefix| Some((*prefix, *self.entries.get(prefix)?))),
-        );
+        wanted.extend(self.retained.keys().filter_map(|prefix| {
+            // A node without its daemon soon stops accepting unencapsulated packets.
+            let route = self.entries.get(prefix)?;
+            Some((*prefix, Route { flags: route.flags & !flag::DIRECT, ..*route }))
+        }));
 
         let mut result = Ok(());
         let mut stale: Vec<_> =
@@ -184,9 +190,11 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
         let needs_checksum =
             peer.underlay.is_ipv6() || paths.need_checksum.contains(&peer.vtep_mac);
         let via_device = if paths.is_bound { flag::VIA_BOUND } else { flag::VIA_DEVICE };
+        let has_same_port = peer.underlay.port() == tables.node.vxlan_port;
+        let may_bypass = !paths.is_bound && !links.blocked_peers.contains(&peer.vtep_mac);
         let flags = [
-            (via_device, peer.underlay.port() == tables.node.vxlan_port),
-            (flag::OWN_HEADER, !paths.is_bound && is_fast && !needs_checksum),
+            (via_device, has_same_port && !paths.need_socket.contains(&peer.vtep_mac)),
+            (flag::OWN_HEADER, may_bypass && is_fast && !needs_checksum),
             (flag::DISTRUSTED, paths.distrusted.contains(&peer.vtep_mac)),
             (flag::OUTLIVES, is_fast),
             (flag::ANY_VTEP, tables.is_foreign_node(peer.underlay.ip())),

@@ -25,15 +25,18 @@ const NFTA_CHAIN_POLICY: u16 = 5;
 const NFTA_CHAIN_TYPE: u16 = 7;
 const NFTA_HOOK_HOOKNUM: u16 = 1;
 const NF_INET_FORWARD: u32 = 2;
-const NF_NETDEV_INGRESS: u32 = 0;
 const NF_DROP: u32 = 0;
 const NFPROTO_NETDEV: u8 = 5;
 
 /// Minimum interval between readings of the firewall, which may run `iptables`.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// The nftables tables of container runtimes, whose rules concern their own bridges.
-const HARMLESS_TABLES: [&str; 2] = ["docker-bridges", "netavark"];
+/// The nftables tables of container runtimes and kube-proxy, whose rules concern their own bridges
+/// and Service addresses.
+const HARMLESS_TABLES: [&str; 3] = ["docker-bridges", "netavark", "kube-proxy"];
+
+/// A chain that the table of every Weft network has. An operator's table may have a similar name.
+const WEFTS_CHAIN: &str = "untracked_in";
 
 /// The iptables chains that a tunnel packet passes, and their tables. Tunnel packets are not
 /// tracked, so no NAT rule applies to them.
@@ -41,12 +44,15 @@ const IPTABLES_CHAINS: [&str; 4] = ["PREROUTING", "INPUT", "OUTPUT", "POSTROUTIN
 const IPTABLES_TABLES: [&str; 4] = ["raw", "mangle", "filter", "security"];
 
 /// The chains of the kubelet, kube-proxy and podman.
-const HARMLESS_TARGETS: [&str; 6] = [
+const HARMLESS_TARGETS: [&str; 9] = [
     "KUBE-FIREWALL",
     "KUBE-PROXY-FIREWALL",
     "KUBE-NODEPORTS",
     "KUBE-EXTERNAL-SERVICES",
     "KUBE-SERVICES",
+    "KUBE-IPVS-FILTER",
+    "KUBE-IPVS-OUT-FILTER",
+    "KUBE-NODE-PORT",
     "NETAVARK_INPUT",
 ];
 
@@ -56,13 +62,13 @@ pub(crate) struct HostRules {
     routes: Netlink,
     /// `None` if the kernel has no netfilter.
     netfilter: Option<Socket>,
-    firewall: Option<Reading>,
+    /// The last reading for IPv6 and for IPv4.
+    firewall: [Option<Reading>; 2],
 }
 
 #[derive(Debug)]
 struct Reading {
     at: Instant,
-    is_ipv4: bool,
     /// The nftables transaction that it reflects.
     generation: Option<u32>,
     rule: Option<String>,
@@ -83,7 +89,7 @@ impl HostRules {
             Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => None,
             socket => Some(socket?),
         };
-        Ok(Self { routes: Netlink::open()?, netfilter, firewall: None })
+        Ok(Self { routes: Netlink::open()?, netfilter, firewall: [None, None] })
     }
 
     /// Describes a rule that could apply to tunnel packets of one family, if there is any.
@@ -102,11 +108,10 @@ impl HostRules {
         let legacy = iptables::legacy_tables(is_ipv4);
         // Legacy iptables has no generation, so it is polled.
         let is_current = |last: &Reading| {
-            last.is_ipv4 == is_ipv4
-                && (now < last.at + INTERVAL
-                    || (last.generation == generation && legacy.is_empty()))
+            now < last.at + INTERVAL || (last.generation == generation && legacy.is_empty())
         };
-        if let Some(last) = self.firewall.as_ref().filter(|last| is_current(last)) {
+        let reading = &mut self.firewall[usize::from(is_ipv4)];
+        if let Some(last) = reading.as_ref().filter(|last| is_current(last)) {
             return Ok(last.rule.clone());
         }
         let mut rule = match self.netfilter.as_mut().filter(|_| generation.is_some()) {
@@ -115,36 +120,41 @@ impl HostRules {
         };
         for table in legacy.iter().filter(|table| IPTABLES_TABLES.contains(&table.as_str())) {
             if rule.is_none() {
-                rule = find_in_iptables(Backend::legacy(is_ipv4), &format!("-t {table} -S"))?;
+                rule = find_in_legacy_table(is_ipv4, table)?;
             }
         }
-        self.firewall = Some(Reading { at: now, is_ipv4, generation, rule: rule.clone() });
+        *reading = Some(Reading { at: now, generation, rule: rule.clone() });
         Ok(rule)
     }
 }
 
 fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<String>> {
     let own_family = if is_ipv4 { Family::Ipv4 } else { Family::Ipv6 } as u8;
-    for BaseChain { family, table, name, drops } in base_chains(socket, own_family)? {
-        let is_wefts = table.split('-').next() == Some(nft::TABLE);
+    let chains = base_chains(socket, own_family)?;
+    for BaseChain { family, table, name, drops } in &chains {
+        let is_wefts = *family == Family::Inet as u8
+            && table.split('-').next() == Some(nft::TABLE)
+            && chains.iter().any(|it| it.table == *table && it.name == WEFTS_CHAIN);
         if is_wefts || HARMLESS_TABLES.contains(&table.as_str()) {
             continue;
         }
-        if !drops && !has_rules(socket, family, &table, &name)? {
+        let rules = count_rules(socket, *family, table, name)?;
+        if !drops && rules == 0 {
             continue;
         }
-        let is_of_iptables = family == own_family
+        let is_of_iptables = *family == own_family
             && IPTABLES_TABLES.contains(&table.as_str())
             && IPTABLES_CHAINS.contains(&name.as_str());
         // `iptables` may be missing, or fail on a rule that `nft` has added.
-        let listed = is_of_iptables
-            .then(|| find_in_iptables(Backend::nft(is_ipv4), &format!("-t {table} -S {name}")));
-        match listed {
-            Some(Ok(None)) => {}
-            Some(Ok(rule)) => return Ok(rule),
-            Some(Err(_)) | None => {
-                return Ok(Some(format!("the nftables table {table} filters in its chain {name}")));
-            }
+        let (backend, arguments) = (Backend::nft(is_ipv4), format!("-t {table} -S {name}"));
+        let listing = is_of_iptables.then(|| backend.run(&arguments).ok()?).flatten();
+        let lines = || listing.iter().flat_map(|listing| listing.lines());
+        if let Some(rule) = lines().find(|line| !is_harmless(line)) {
+            return Ok(Some(format!("`{} {arguments}` has `{rule:.120}`", backend.program())));
+        }
+        // It lists a chain with its own name and another priority as empty.
+        if *drops || lines().filter(|line| line.starts_with("-A ")).count() != rules {
+            return Ok(Some(format!("the nftables table {table} filters in its chain {name}")));
         }
     }
     Ok(None)
@@ -155,11 +165,8 @@ fn base_chains(socket: &mut Socket, own_family: u8) -> io::Result<Vec<BaseChain>
     let number = |bytes: Option<&[u8]>| Some(u32::from_be_bytes(bytes?.try_into().ok()?));
     let read = |family: u8, body: &[u8]| {
         let hook = number(attribute(attribute(body, NFTA_CHAIN_HOOK)?, NFTA_HOOK_HOOKNUM))?;
-        let is_passed = if family == NFPROTO_NETDEV {
-            hook == NF_NETDEV_INGRESS
-        } else {
-            [own_family, Family::Inet as u8].contains(&family) && hook != NF_INET_FORWARD
-        };
+        let is_passed = family == NFPROTO_NETDEV
+            || ([own_family, Family::Inet as u8].contains(&family) && hook != NF_INET_FORWARD);
         let is_nat = text(attribute(body, NFTA_CHAIN_TYPE)) == Some("nat");
         let name = |kind| text(attribute(body, kind)).unwrap_or("?").to_owned();
         (is_passed && !is_nat).then(|| BaseChain {
@@ -176,23 +183,24 @@ fn base_chains(socket: &mut Socket, own_family: u8) -> io::Result<Vec<BaseChain>
     Ok(chains)
 }
 
-fn has_rules(socket: &mut Socket, family: u8, table: &str, chain: &str) -> io::Result<bool> {
+fn count_rules(socket: &mut Socket, family: u8, table: &str, chain: &str) -> io::Result<usize> {
     let name = |kind, name: &str| encode(kind, &[name.as_bytes(), &[0]].concat());
     let filter = [name(NFTA_TABLE, table)?, name(NFTA_RULE_CHAIN, chain)?].concat();
-    let mut has_rules = false;
-    socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, family, &filter, |_, _| has_rules = true)?;
-    Ok(has_rules)
+    let mut count = 0;
+    socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, family, &filter, |_, _| count += 1)?;
+    Ok(count)
 }
 
-fn find_in_iptables(backend: Backend, arguments: &str) -> io::Result<Option<String>> {
-    let program = backend.program();
+fn find_in_legacy_table(is_ipv4: bool, table: &str) -> io::Result<Option<String>> {
+    let backend = Backend::legacy(is_ipv4);
+    let program = format!("{}-save", backend.program());
     let missing = || io::Error::other(format!("`{program}` is not installed"));
-    let listing = backend.run(arguments)?.ok_or_else(missing)?;
+    let listing = backend.save(table)?.ok_or_else(missing)?;
     let rule = listing.lines().find(|line| !is_harmless(line));
-    Ok(rule.map(|rule| format!("`{program} {arguments}` has `{rule:.120}`")))
+    Ok(rule.map(|rule| format!("`{program} -t {table}` has `{rule:.120}`")))
 }
 
-/// Whether a line of `iptables -S` cannot affect a tunnel packet.
+/// Whether a line of `iptables -S` or `iptables-save` cannot affect a tunnel packet.
 fn is_harmless(line: &str) -> bool {
     let is_docker = |device: &str| {
         let id = device.strip_prefix("br-").unwrap_or_default();
@@ -201,6 +209,9 @@ fn is_harmless(line: &str) -> bool {
     match Vec::from_iter(line.split_whitespace())[..] {
         ["-A" | "-P", chain, ..] if !IPTABLES_CHAINS.contains(&chain) => true,
         ["-N", _] | ["-P", _, "ACCEPT"] | ["#", ..] | [] => true,
+        [chain, "ACCEPT" | "-", _] if chain.starts_with(':') => true,
+        [":FORWARD", ..] | ["COMMIT"] => true,
+        [table] => table.starts_with('*'),
         // Docker keeps other hosts from its containers' addresses and loopback ports.
         ["-A", "PREROUTING", "-d", _, "!", "-i", device, .., "-j", "DROP"] if is_docker(device) => {
             true
@@ -222,6 +233,12 @@ mod tests {
             "-P INPUT ACCEPT",
             "-P FORWARD DROP",
             "-N DOCKER-USER",
+            "*filter",
+            ":INPUT ACCEPT [0:0]",
+            ":FORWARD DROP [0:0]",
+            ":DOCKER - [0:0]",
+            "COMMIT",
+            "-A INPUT -m comment --comment \"kubernetes ipvs access filter\" -j KUBE-IPVS-FILTER",
             "-A FORWARD -j DOCKER-USER",
             "-A OUTPUT -j KUBE-FIREWALL",
             "-A KUBE-FIREWALL ! -s 127.0.0.0/8 -d 127.0.0.0/8 -j DROP",
@@ -233,6 +250,7 @@ mod tests {
         }
         for line in [
             "-P INPUT DROP",
+            ":OUTPUT DROP [0:0]",
             "-A INPUT -j ufw-before-input",
             "-A INPUT -j KUBE-ROUTER-INPUT",
             "-A OUTPUT -o eth0 -p udp -m udp --dport 4789 -j REJECT --reject-with icmp-port-unreachable",

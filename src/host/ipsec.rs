@@ -10,6 +10,9 @@ const XFRM_MSG_GETSPDINFO: u16 = 0x25;
 /// `struct xfrmu_spdinfo`, which starts with the numbers of inbound and outbound policies.
 const XFRMA_SPD_INFO: u16 = 1;
 
+const XFRM_MSG_GETDEFAULT: u16 = 0x28;
+const XFRM_USERPOLICY_BLOCK: u8 = 1;
+
 /// A query socket, or `None` if the kernel has no IPsec.
 #[derive(Debug)]
 pub(crate) struct IpsecPolicies(Option<Socket>);
@@ -22,7 +25,7 @@ impl IpsecPolicies {
         }
     }
 
-    /// Whether the host has any inbound or outbound policy.
+    /// Whether the host has any inbound or outbound policy, or blocks what matches none.
     pub(crate) fn exist(&mut self) -> io::Result<bool> {
         let Some(socket) = &mut self.0 else { return Ok(false) };
         let mut exist = None;
@@ -32,6 +35,11 @@ impl IpsecPolicies {
                 .and_then(<[u8]>::first_chunk)
                 .map(|counts| *counts != [0; 8]);
         })?;
-        exist.ok_or_else(|| io::ErrorKind::InvalidData.into())
+        let mut blocks = false;
+        // The response has one byte for each of input, forwarding and output.
+        socket.exchange_raw(XFRM_MSG_GETDEFAULT, 0, &[0; 4], |defaults| {
+            blocks = [0, 2].iter().any(|at| defaults.get(*at) == Some(&XFRM_USERPOLICY_BLOCK));
+        })?;
+        Ok(exist.ok_or(io::ErrorKind::InvalidData)? || blocks)
     }
 }

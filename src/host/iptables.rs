@@ -123,19 +123,28 @@ impl Backend {
 
     /// Runs the program and returns its output, or `None` if it is not installed.
     pub(super) fn run(self, arguments: &str) -> io::Result<Option<String>> {
-        let program = self.program();
-        let mut command = Command::new(&program);
-        command.args(["-w", LOCK_WAIT_S]).args(arguments.split(' '));
-        let why = match command::run(&mut command, String::new(), TIMEOUT) {
-            Ok(output) if output.status.success() => {
-                return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Ok(output) => command::stderr_line(&output),
-            Err(error) => error.to_string(),
-        };
-        Err(io::Error::other(format!("`{program} {arguments}` failed: {why}")))
+        output_of(&self.program(), &["-w", LOCK_WAIT_S], arguments)
     }
+
+    /// Like [`Backend::run`] for `iptables-save`, which neither waits for the xtables lock nor keeps
+    /// other programs from it.
+    pub(super) fn save(self, table: &str) -> io::Result<Option<String>> {
+        output_of(&format!("{}-save", self.program()), &[], &format!("-t {table}"))
+    }
+}
+
+fn output_of(program: &str, options: &[&str], arguments: &str) -> io::Result<Option<String>> {
+    let mut command = Command::new(program);
+    command.args(options).args(arguments.split(' '));
+    let why = match command::run(&mut command, String::new(), TIMEOUT) {
+        Ok(output) if output.status.success() => {
+            return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Ok(output) => command::stderr_line(&output),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!("`{program} {arguments}` failed: {why}")))
 }
 
 /// Returns the backends that have a `filter` table.

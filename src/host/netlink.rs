@@ -192,9 +192,21 @@ impl Socket {
         attributes: &[u8],
         mut each: impl FnMut(u8, &[u8]),
     ) -> io::Result<()> {
+        self.exchange_raw(kind, flags, &[&[family, 0, 0, 0], attributes].concat(), |payload| {
+            each(payload.first().copied().unwrap_or_default(), body(payload));
+        })
+    }
+
+    /// Sends a request and passes the payload of each response to `each`.
+    pub(super) fn exchange_raw(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        payload: &[u8],
+        mut each: impl FnMut(&[u8]),
+    ) -> io::Result<()> {
         let mut request = vec![0; size_of::<libc::nlmsghdr>()];
-        request.extend([family, 0, 0, 0]);
-        request.extend(attributes);
+        request.extend(payload);
         let len = u32::try_from(request.len()).map_err(io::Error::other)?;
         let mut header = NetlinkBuffer::new(&mut request);
         header.set_length(len);
@@ -206,7 +218,7 @@ impl Socket {
             NLMSG_ERROR | NLMSG_DONE => {
                 errno = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
             }
-            _ => each(payload.first().copied().unwrap_or_default(), body(payload)),
+            _ => each(payload),
         })?;
         if !complete {
             return Err(Errno::NOBUFS.into());

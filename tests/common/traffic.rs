@@ -17,9 +17,10 @@ pub(crate) struct End {
 }
 
 /// The nftables matches for VXLAN packets that direct routing would have sent: those with IPv4 TCP,
-/// and those with IPv6 TCP or UDP. IPv4 UDP is left out because of fragments and probes.
+/// and those with IPv6 TCP or UDP. IPv4 UDP is left out because of fragments and probes, and so are
+/// the ports of TCP probes.
 pub(crate) const ENCAPSULATED: [&str; 2] = [
-    "udp dport 4789 @th,224,16 0x0800 @th,312,8 6",
+    "udp dport 4789 @th,224,16 0x0800 @th,312,8 6 @th,400,32 != { 0x90007, 0x70009 }",
     "udp dport 4789 @th,224,16 0x86dd @th,288,8 { 6, 17 }",
 ];
 

@@ -278,6 +278,8 @@ impl Netlink {
     /// Fails if the kernel rejects the request.
     pub fn create_external_vxlan(&mut self, name: &str, port: u16) -> Result<(), LinkError> {
         let vxlan = LinkMessageBuilder::<LinkVxlan>::new(name).port(port).collect_metadata(true);
+        // The source ports of RFC 7348, section 5. The default is the host's local port range.
+        let vxlan = vxlan.port_range(49_152, u16::MAX);
         let vxlan = vxlan.learning(false).udp_zero_csum6_rx(true).down();
         self.create(vxlan, || format!("create {name}, which takes the module vxlan"))
     }

@@ -11,6 +11,7 @@ use overlay::node_id::NodeId;
 use overlay::path::peers::PathTarget;
 use overlay::path::probe::{PathEvent, PathReport, PathState};
 use overlay::subnet::{Member, Profile, inner_mtu};
+use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
 use super::NodeState;
@@ -37,11 +38,12 @@ impl NodeState {
         };
         let (name, to) = (&member.name, member.underlay);
         match event {
-            PathEvent::Down => {}
+            PathEvent::Down => cx.dirty.tables |= cx.fast_path.is_some(),
             PathEvent::Up { after } => {
                 let text = match after {
                     None => format!("data path to node {name} is up"),
                     Some(after) => {
+                        cx.dirty.tables |= cx.fast_path.is_some();
                         format!("data path to node {name} is up again after {after:.1?}")
                     }
                 };
@@ -56,6 +58,13 @@ impl NodeState {
         if event != (PathEvent::Up { after: None }) {
             self.report_paths(cx);
         }
+    }
+
+    /// Returns the VTEP addresses of the live peers whose probes get no answer.
+    pub(in crate::control) fn peers_with_path_down(&self, own: NodeId) -> BTreeSet<Mac> {
+        let reports = self.paths.reports();
+        let is_down = |id| reports.get(id).is_some_and(|it| it.state == PathState::Down);
+        self.map.reachable(own).filter(|it| is_down(&it.id)).map(|it| it.vtep_mac).collect()
     }
 
     /// The bytes that encryption adds to packets for `member`. Path MTUs exclude them.
@@ -169,7 +178,7 @@ fn describe_down(member: &Member) -> String {
     format!(
         "data path to node {name} ({underlay}) is down although gossip works: its pods are \
          unreachable. Check that UDP port {vxlan_port} is open between the nodes in both \
-         directions"
+         directions. Tunnel packets are untracked, so a rule for conntrack state NEW misses them"
     )
 }
 

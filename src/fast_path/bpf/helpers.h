@@ -31,6 +31,7 @@ HELPER(long, skb_set_tunnel_key, skb_t *, struct bpf_tunnel_key *, __u32, __u64)
 HELPER(long, fib_lookup, skb_t *, struct bpf_fib_lookup *, int, __u32);
 HELPER(__u64, ktime_get_coarse_ns, void);
 HELPER(long, redirect, __u32, __u64);
+HELPER(long, clone_redirect, skb_t *, __u32, __u64);
 HELPER(long, redirect_peer, __u32, __u64);
 
 // BPF_F_ADJ_ROOM_DECAP_L3_IPV6, which older headers lack. Kernels before 6.3 reject it.

@@ -20,8 +20,9 @@ struct config {
 // What the host's configuration allows.
 struct limits {
     __u64 bypass_until;  // When sending returns to the host's IP stack, unless the daemon renews it.
+    __u64 accept_until;  // The same for unencapsulated packets of peers, which need time to notice.
     __u32 bound_index;   // The VPN device that tunnel packets must leave through, or zero.
-    __u32 is_draining;   // The bypass has just ended, and peers may still send unencapsulated packets.
+    __u32 pad;
 };
 
 enum kind {
@@ -74,6 +75,7 @@ enum finding {
     DIRECT_UDP, DIRECT_TCP, TUNNEL,  // It has answered a probe of this form.
     UNSENDABLE,                      // The host has no suitable route for a probe to it.
     REJECTED,                        // An unencapsulated packet of this node's pods was dropped.
+    DEVICE,                          // It has answered a probe through the vxlan device.
 };
 
 #define MARK_WORDS (1 << 17)

@@ -133,6 +133,8 @@ INLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct route *
 INLINE int to_pod(skb_t *skb, struct packet *p, const struct route *from, const struct decision *d) {
     const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
     forward(skb, 0, p, from, d, d->to->mac, router);
+    // The host's firewall marks mean nothing in the pod.
+    skb->mark = 0;
     // The type was set by the MAC address of the device that received the frame.
     bpf_skb_change_type(skb, TYPE_HOST);
     return bpf_redirect_peer(d->to->veth, 0);
@@ -181,12 +183,15 @@ INLINE int reaches_pods(const struct config *c, const struct route *peer, const 
                       : hop->ipv4_dst == peer->underlay.word[3];
 }
 
+// Whether pod traffic to the peer may take the vxlan device.
+INLINE int takes_device(const struct route *peer) { return peer->flags & (VIA_DEVICE | VIA_BOUND); }
+
 // Prepares a packet for the vxlan device. Returns 0 if that would send it outside the VPN, or drop
 // it for its length. `hop` is scratch space.
 INLINE int set_tunnel_key(skb_t *skb, const struct config *c, const struct route *peer, const struct packet *p,
                           struct bpf_fib_lookup *hop) {
     const struct limits *limits = element(&limits_1, 0);
-    if (!limits || !(peer->flags & (VIA_DEVICE | VIA_BOUND))) return 0;
+    if (!limits) return 0;
     __u32 bound = limits->bound_index, len = p->longest + (c->is_ipv6 ? OVERHEAD_IPV6 : OVERHEAD);
     if (bound || len > PATH_MTU_MIN) {
         __builtin_memset(hop, 0, sizeof *hop);
@@ -252,7 +257,7 @@ INLINE int to_peer(skb_t *skb, const struct config *c, struct packet *p, const s
     } else {
         // Over a link with offloads, a socket would receive a UDP GSO frame as one datagram.
         int is_udp_gso = skb->gso_size && p->tuple.protocol == UDP;
-        if (is_udp_gso || !set_tunnel_key(skb, c, peer, p, &hop)) return TC_ACT_UNSPEC;
+        if (is_udp_gso || !takes_device(peer) || !set_tunnel_key(skb, c, peer, p, &hop)) return TC_ACT_UNSPEC;
         device = c->vxlan_index;
     }
     forward(skb, at, p, from, d, destination, source);
@@ -327,7 +332,8 @@ INLINE void reflect(skb_t *skb, struct packet *p, const void *destination, const
 
 INLINE int answer_tunnel_probe(skb_t *skb, const struct config *c, const struct route *node, struct packet *p) {
     struct bpf_fib_lookup hop;
-    if (take_reply(p, TUNNEL) || !set_tunnel_key(skb, c, node, p, &hop)) return TC_ACT_SHOT;
+    enum finding form = p->tuple.protocol == UDP ? TUNNEL : DEVICE;
+    if (take_reply(p, form) || !set_tunnel_key(skb, c, node, p, &hop)) return TC_ACT_SHOT;
     reflect(skb, p, node->mac, c->vtep);
     return bpf_redirect(c->vxlan_index, 0);
 }
@@ -387,7 +393,7 @@ INLINE int from_tunnel(skb_t *skb, const struct config *c, const struct outer *o
 INLINE int answer_direct_probe(skb_t *skb, const struct config *c, const struct route *from, struct packet *p) {
     struct ethhdr eth __attribute__((aligned(2))) = p->eth;
     enum finding form = p->tuple.protocol == UDP ? DIRECT_UDP : DIRECT_TCP;
-    if (take_reply(p, form) || !c->may_bypass || from->flags & DISTRUSTED) return TC_ACT_SHOT;
+    if (take_reply(p, form) || !may_skip_host(c) || from->flags & DISTRUSTED) return TC_ACT_SHOT;
     reflect(skb, p, eth.h_source, eth.h_dest);
     return bpf_redirect(skb->ifindex, 0);
 }
@@ -418,19 +424,20 @@ SECTION("classifier") int weft_underlay(skb_t *skb) {
     const struct config *c = element(&config_1, 0);
     struct outer o;
     if (!c || skb->pkt_type != TYPE_HOST || skb->vlan_present) return TC_ACT_UNSPEC;
-    if (!c->may_bypass) {
-        const struct limits *limits = element(&limits_1, 0);
-        if (!limits || !limits->is_draining) return TC_ACT_UNSPEC;
-    }
+    const struct limits *limits = element(&limits_1, 0);
+    __u64 now = bpf_ktime_get_coarse_ns();
+    if (!limits || now >= limits->accept_until) return TC_ACT_UNSPEC;
     if (!c->is_ipv6 && skb->protocol == be16(ETH_P_IP) && !bpf_skb_load_bytes(skb, ETH_HLEN, &o, sizeof o) &&
         o.ip.daddr == c->underlay.word[3]) {
-        return c->may_bypass && o.ip.protocol == UDP && o.udp.dest == c->port ? from_tunnel(skb, c, &o) : TC_ACT_UNSPEC;
+        int is_tunnel = o.ip.protocol == UDP && o.udp.dest == c->port;
+        return is_tunnel && c->may_bypass && now < limits->bypass_until ? from_tunnel(skb, c, &o) : TC_ACT_UNSPEC;
     }
     return c->is_direct ? from_link(skb, c) : TC_ACT_UNSPEC;
 }
 
 // Ingress of the tunnel's TAP: frames of the switch for directly reachable nodes, and probes. These
 // have a group address as their destination MAC address, whose last byte is zero for the tunnel.
+// There, UDP probes the header that is written here, and TCP the vxlan device.
 SECTION("classifier") int weft_send(skb_t *skb) {
     const struct config *c = element(&config_1, 0);
     struct packet p = {};
@@ -438,8 +445,17 @@ SECTION("classifier") int weft_send(skb_t *skb) {
     const struct route *peer = read_addresses(skb, 0, &p) ? find_route(&p.tuple.destination) : 0;
     int probes = p.eth.h_dest[0] & 1;
     if (!c || !peer || peer->kind != PEER) return probes ? TC_ACT_SHOT : drop(skb, UNSENT);
+    int probes_tunnel = probes && !p.eth.h_dest[5];
+    if (probes_tunnel && p.tuple.protocol == TCP) {
+        if (set_tunnel_key(skb, c, peer, &p, &hop)) {
+            rewrite(skb, 0, &p, peer->mac, c->vtep);
+            // Like a pod's packet, a clone belongs to no socket of the host, as owner rules see it.
+            bpf_clone_redirect(skb, c->vxlan_index, 0);
+        }
+        return TC_ACT_SHOT;
+    }
     int has_hop = (probes || peer->flags & DIRECT) && may_skip_host(c) && find_next_hop(skb, c, peer, &hop);
-    if (probes && !p.eth.h_dest[5]) {
+    if (probes_tunnel) {
         if (has_hop && encapsulate(skb, c, peer, &p, &hop)) {
             rewrite(skb, OVERHEAD, &p, peer->mac, c->vtep);
             return bpf_redirect(c->underlay_index, 0);
@@ -451,10 +467,13 @@ SECTION("classifier") int weft_send(skb_t *skb) {
         return bpf_redirect(c->underlay_index, 0);
     }
     if (probes) {
-        notify(&answered_1, &p.tuple.destination, UNSENDABLE);
+        // A neighbor on another interface counts as unanswered, so that it is reported.
+        int is_elsewhere = !probes_tunnel && hop.ifindex != c->underlay_index && reaches_pods(c, peer, &hop);
+        if (!is_elsewhere) notify(&answered_1, &p.tuple.destination, UNSENDABLE);
         return TC_ACT_SHOT;
     }
-    return set_tunnel_key(skb, c, peer, &p, &hop) ? bpf_redirect(c->vxlan_index, 0) : drop(skb, UNSENT);
+    if (!takes_device(peer) || !set_tunnel_key(skb, c, peer, &p, &hop)) return drop(skb, UNSENT);
+    return bpf_redirect(c->vxlan_index, 0);
 }
 
 // bpf_fib_lookup is available only to programs with a GPL-compatible licence.

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use vswitch::verdict::Reason;
 use weft::lab::probe::Ping;
@@ -12,7 +13,7 @@ use super::{
     start, status,
 };
 use crate::common::place::{node, pod};
-use crate::common::service::tcp;
+use crate::common::service::{Connection, tcp};
 use crate::common::traffic::{ENCAPSULATED, both_ways};
 use crate::common::{counted, eventually, nft, require_programs, run, unexpected_problems};
 
@@ -112,6 +113,56 @@ fn a_path_that_fails_for_real_packets_returns_to_vxlan() {
     filter_wire(&lab, &format!("ip daddr {} ether saddr set 02:00:00:00:01:02", to.ip()));
     connect(&lab, "n1-p1", to);
     assert!(reports(&lab, "n2", "another MAC address"));
+    lab.finish();
+}
+
+#[test]
+fn a_rule_for_the_other_family_ends_direct_routing() {
+    let lab = cluster("ruled6", DIRECT);
+    wait_for_direct(&lab);
+    let rules = "table ip6 own { chain c { type filter hook input priority 0; counter; }; }";
+    nft(&lab.namespace("n2").unwrap(), rules);
+    eventually("n2 reports it", || reports(&lab, "n2", "table own"));
+    lab.finish();
+}
+
+#[test]
+fn a_firewall_applies_to_a_direct_node_without_its_daemon() {
+    let mut lab = cluster("unattended", DIRECT);
+    wait_for_direct(&lab);
+    let (to, from) = (server(&lab, "n2-p1", true), lab.namespace("n1-p1").unwrap());
+    let connects = || Connection::open_within(&from, to, Duration::from_secs(1)).is_ok();
+    lab.kill("n2").unwrap();
+    let node = lab.namespace("n2").unwrap();
+    nft(&node, "table ip own { chain c { type filter hook input priority 0; policy drop; }; }");
+    eventually("the firewall holds", || !connects());
+    nft(&node, "delete table ip own");
+    eventually("VXLAN carries the traffic", connects);
+    lab.finish();
+}
+
+#[test]
+fn a_forced_bypass_runs_before_the_filters_of_the_underlay() {
+    require_programs(&[TC]);
+    let extra = format!("{REQUIRED}bypass = \"always\"\n{RANGES}{DIRECT}");
+    let lab = start(LabConfig { nodes: 2, extra, ..LabConfig::new("forced-first") });
+    wait_for_direct(&lab);
+    let to = server(&lab, "n2-p1", true);
+    let filter = format!("prio 1 protocol ip u32 match ip dst {} flowid :1", to.ip());
+    run(&lab.namespace("n2").unwrap(), &format!("tc filter add dev eth0 ingress {filter}"));
+    connect(&lab, "n1-p1", to);
+    wait_for_direct(&lab);
+    lab.finish();
+}
+
+#[test]
+fn a_neighbor_on_another_interface_is_reported() {
+    let lab = cluster("two-links", DIRECT);
+    wait_for_direct(&lab);
+    let (node, peer) = (lab.namespace("n1").unwrap(), "192.168.77.2");
+    run(&node, "ip link add eth1 link eth0 up type macvlan");
+    run(&node, &format!("ip route add {peer} dev eth1"));
+    eventually("n1 reports it", || reports(&lab, "n1", "another interface"));
     lab.finish();
 }
 

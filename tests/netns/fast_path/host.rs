@@ -51,6 +51,9 @@ fn rules_of_the_host_end_the_bypass_while_they_exist() {
         "iptables-nft -N KUBE-FIREWALL",
         "iptables-nft -A OUTPUT -j KUBE-FIREWALL",
         "iptables-nft -t nat -A POSTROUTING -s 172.17.0.0/16 -j MASQUERADE",
+        "nft add table ip kube-proxy ; add chain ip kube-proxy in { type filter hook input priority 0 ; } ; \
+         add rule ip kube-proxy in counter",
+        "iptables-legacy -P FORWARD DROP",
         "ip rule add to 10.244.0.0/16 lookup main priority 1",
     ] {
         on_n1(&lab, harmless);
@@ -63,6 +66,31 @@ fn rules_of_the_host_end_the_bypass_while_they_exist() {
              add rule inet own in counter",
             "nft delete table inet own",
             "table own",
+        ),
+        (
+            "nft add table inet weft-own ; \
+             add chain inet weft-own out { type filter hook output priority 0 ; } ; \
+             add rule inet weft-own out counter",
+            "nft delete table inet weft-own",
+            "table weft-own",
+        ),
+        (
+            "nft add table ip raw ; add chain ip raw OUTPUT { type filter hook output priority 5 ; } ; \
+             add rule ip raw OUTPUT counter",
+            "nft delete table ip raw",
+            "table raw",
+        ),
+        (
+            "nft add table netdev own ; \
+             add chain netdev own out { type filter hook egress device eth0 priority 0 ; } ; \
+             add rule netdev own out counter",
+            "nft delete table netdev own",
+            "table own",
+        ),
+        (
+            "iptables-legacy -A OUTPUT -d 192.0.2.2 -j DROP",
+            "iptables-legacy -F OUTPUT",
+            "192.0.2.2",
         ),
     ] {
         wait_for_obstacle(&lab, None);
@@ -96,6 +124,65 @@ fn a_firewall_rule_applies_unless_the_bypass_is_forced() {
         }
         lab.finish();
     }
+}
+
+#[test]
+fn a_default_ipsec_policy_ends_the_bypass() {
+    let lab = cluster("xfrm-default", "");
+    on_n1(&lab, "ip xfrm policy setdefault out block");
+    wait_for_obstacle(&lab, Some("IPsec"));
+    on_n1(&lab, "ip xfrm policy setdefault out accept");
+    wait_for_obstacle(&lab, None);
+    lab.finish();
+}
+
+#[test]
+fn a_rule_that_is_taken_for_harmless_applies_once_the_path_is_down() {
+    require_programs(&[("iptables-nft", "iptables")]);
+    let lab = cluster("unnoticed", "");
+    on_n1(&lab, "iptables-nft -N KUBE-FIREWALL");
+    on_n1(&lab, "iptables-nft -A OUTPUT -j KUBE-FIREWALL");
+    on_n1(&lab, "iptables-nft -A KUBE-FIREWALL -p udp --dport 4789 -j DROP");
+    eventually("the rule drops pod traffic", || !pings_by_ipv4(&lab));
+    on_n1(&lab, "iptables-nft -F KUBE-FIREWALL");
+    eventually("traffic resumes", || pings_by_ipv4(&lab));
+    lab.finish();
+}
+
+#[test]
+fn the_switch_sends_while_only_packets_of_processes_may_leave() {
+    require_programs(&[NFT]);
+    let lab = cluster("owner", "");
+    let rules = "table ip guard { chain out { type filter hook output priority 0; \
+        meta skuid >= 0 accept; udp dport 4789 drop; }; }";
+    nft(&lab.namespace("n1").unwrap(), rules);
+    eventually("n1 falls back", || {
+        pings_by_ipv4(&lab) && status(&lab, "n1").userspace_nodes == ["n2"]
+    });
+    on_n1(&lab, "nft delete table ip guard");
+    eventually("n1 returns", || status(&lab, "n1").userspace_nodes.is_empty());
+    lab.finish();
+}
+
+/// RFC 7348, section 5, recommends source ports from 49152.
+#[test]
+fn the_vxlan_device_uses_high_source_ports_and_the_hosts_marks_stay_outside_pods() {
+    require_programs(&[NFT]);
+    let lab = cluster("marks", "");
+    let [node, pod] = ["n1", "n1-p1"].map(|name| lab.namespace(name).unwrap());
+    let chain = |rules: &str| {
+        format!("table ip t {{ chain c {{ type filter hook prerouting priority 0; {rules}; }}; }}")
+    };
+    nft(&node, &chain("meta mark set 1"));
+    nft(&pod, &chain("meta mark 1 counter"));
+    filter_wire(&lab, "udp dport 4789 udp sport < 49152 counter");
+    wait_for_obstacle(&lab, Some("table t"));
+    for _ in 0..20 {
+        connect(&lab, "n1-p1", server(&lab, "n2-p1", true));
+    }
+    assert_eq!(counted(&pod, "ip t c"), 0);
+    assert_eq!(counted(&lab.namespace(UNDERLAY).unwrap(), "netdev wire in"), 0);
+    lab.finish();
 }
 
 #[test]
