@@ -20,6 +20,21 @@ pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     pub(crate) mac: Mac,
     pub(crate) subnets: Vec<IpNetwork>,
+    /// Present if a Weft daemon has written the annotations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) weft: Option<Mark>,
+    /// The address that flannel was told to use instead of the Node's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) chosen: Option<IpAddr>,
+}
+
+/// What Weft adds to `backend-data`. flannel ignores it, and removes it when it takes a node back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Mark {
+    pub(crate) encrypts: bool,
+    /// Whether `public-ip` is still flannel's choice, and does not follow the Node's address.
+    pub(crate) keeps_address: bool,
 }
 
 /// Makes `settings` match the flannel network that `net_conf` describes.
@@ -101,7 +116,15 @@ pub(crate) fn endpoint(node: &ApiObject, settings: &Settings) -> Result<Option<E
         bail!("the Node object is invalid");
     };
     let subnet = object.pod_cidrs.iter().find(|it| settings.lease.is_lease(**it));
+    let weft = Mark::deserialize(&data["Weft"]).ok();
+    let is_chosen = weft.map_or_else(
+        || object.addresses.first().is_some_and(|first| *first != address),
+        |mark| mark.keeps_address,
+    );
+    let overwrite = annotation("public-ip-overwrite").parse::<Ipv4Addr>().ok();
     Ok(Some(Endpoint {
+        weft,
+        chosen: overwrite.or(is_chosen.then_some(address)).map(IpAddr::V4),
         name: node.name().to_owned(),
         address: (address, settings.overlay.vxlan_port).into(),
         mac: mac.context("invalid VtepMAC")?,
@@ -110,11 +133,14 @@ pub(crate) fn endpoint(node: &ApiObject, settings: &Settings) -> Result<Option<E
 }
 
 /// Returns the merge patch that makes a Node a flannel peer.
-pub(crate) fn annotations(address: IpAddr, mac: Mac, vni: u32) -> Value {
+pub(crate) fn annotations(address: IpAddr, mac: Mac, vni: u32, mark: Mark) -> Value {
     let annotations = [
         ("kube-subnet-manager", "true".to_owned()),
         ("backend-type", "vxlan".to_owned()),
-        ("backend-data", json!({ "VNI": vni, "VtepMAC": mac.to_string() }).to_string()),
+        (
+            "backend-data",
+            json!({ "VNI": vni, "VtepMAC": mac.to_string(), "Weft": mark }).to_string(),
+        ),
         ("public-ip", address.to_string()),
     ];
     let annotations =
@@ -162,12 +188,13 @@ mod tests {
     fn published_annotations_describe_an_endpoint() {
         let (settings, mac) = (apply(r#""Type": "vxlan""#).unwrap(), Mac([2, 0, 0, 0, 0, 9]));
         let read = |vni, subnet: &str| {
-            let mut node = annotations([192, 168, 0, 9].into(), mac, vni);
+            let mut node = annotations([192, 168, 0, 9].into(), mac, vni, Mark::default());
             (node["metadata"]["name"], node["spec"]) = (json!("n9"), json!({ "podCIDR": subnet }));
             endpoint(&serde_json::from_value(node).unwrap(), &settings)
         };
         let found = read(1, "10.42.9.0/24").unwrap().unwrap();
         assert_eq!((found.address.to_string(), found.mac), ("192.168.0.9:8472".to_owned(), mac));
+        assert_eq!((found.weft, found.chosen), (Some(Mark::default()), None));
         assert!(read(2, "10.42.9.0/24").is_err() && read(1, "10.43.9.0/24").is_err());
     }
 }

@@ -37,6 +37,8 @@ bgp:
   asn: 0
   # For example: ["10.0.1.1 as 65001"]
   routers: []
+  # A Secret in kube-system whose key `password` is the TCP MD5 password.
+  passwordSecret: ""
 
 # With false, weftd gets explicit capabilities: docs/kubernetes.md#least-privilege
 privileged: true

@@ -47,7 +47,17 @@ pub(super) fn sources(
     });
     // A link-local router expects a link-local peer.
     let others = others.filter(|_| router.interface().is_none());
-    Ok([routed].into_iter().chain(others).collect())
+    let stable = stable_source(&all, routed, router.address.ip());
+    let others = others.filter(|ip| Some(*ip) != stable);
+    Ok(stable.into_iter().chain([routed]).chain(others).collect())
+}
+
+/// Returns an address in the router's subnet to use instead of `routed`, if that has no subnet. It
+/// is then often a virtual one, which IPv6 prefers for being newer.
+fn stable_source(all: &[Address], routed: IpAddr, router: IpAddr) -> Option<IpAddr> {
+    let index = all.iter().find(|held| held.address == IpNetwork::from(routed))?.index;
+    let found = all.iter().find(|held| held.index == index && held.address.contains(router));
+    Some(found?.address.ip()).filter(|_| index != LOOPBACK)
 }
 
 /// Returns the next hop of each family for a session from `local`. Those in `current` stay while
@@ -91,6 +101,17 @@ mod tests {
             .iter()
             .map(ToString::to_string)
             .collect()
+    }
+
+    #[test]
+    fn a_virtual_address_is_not_the_first_source() {
+        let held =
+            |text: &str| Address { index: 2, address: text.parse().unwrap(), is_tentative: false };
+        let all = ["fd00::100/128", "fd01::1/64", "fd00::1/64"].map(held);
+        let [floating, _, own] = [0, 1, 2].map(|ix| all[ix].address.ip());
+        let router = "fd00::254".parse().unwrap();
+        assert_eq!(stable_source(&all, floating, router), Some(own));
+        assert_eq!(stable_source(&all, own, router), None);
     }
 
     #[test]

@@ -45,6 +45,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(4);
 
+/// Number of failures after which the next source address is tried. A starting router rejects all.
+const TRIES_PER_SOURCE: usize = 3;
+
 /// What this node announces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Routes {
@@ -135,7 +138,7 @@ impl Speaker {
     async fn connect(&self, attempts: &mut Attempts, underlay: IpAddr) -> Result<Infallible> {
         let Attempts { ix, router, .. } = *attempts;
         let sources = addresses::sources(&router, |address| address == underlay)?;
-        let source = sources[attempts.turn % sources.len()];
+        let source = sources[attempts.turn / TRIES_PER_SOURCE % sources.len()];
         let mut stream = socket::connect(&attempts.local.config, &router, source).await?;
         let own = stream.local_addr()?;
         attempts.local.next_hops = addresses::next_hops(own, &attempts.local.next_hops)?;

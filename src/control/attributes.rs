@@ -28,7 +28,7 @@ pub(super) struct Attributes {
     pub(super) unready: BTreeMap<IpAddr, String>,
     /// Its WireGuard public key in Base64, if it encrypts.
     pub(super) tunnel_key: String,
-    /// The host's addresses besides that of the underlay, if it encrypts.
+    /// The host's addresses besides the one in its record: see [`super::node_addresses`].
     pub(super) addresses: BTreeSet<IpAddr>,
     /// Some of the live nodes to which its data path is down, and whether those are all of them.
     pub(super) unreachable: BTreeSet<NodeId>,

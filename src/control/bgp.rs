@@ -46,9 +46,11 @@ impl Control {
         let (name, cluster) = (&self.cx.identity.name, self.cluster());
         let node = cluster.read().node(name).cloned();
         let labels = node.as_ref().map(|node| &node.labels);
-        let routers = config.routers.iter().enumerate();
-        let routers =
-            routers.filter(|(_, it)| it.is_for(name, underlay, labels)).map(|(ix, _)| ix).collect();
+        let mut routers = BTreeSet::<usize>::new();
+        for (ix, router) in config.routers.iter().enumerate() {
+            let is_repeated = routers.iter().any(|it| config.routers[*it].is_same_peer(router));
+            routers.extend((router.is_for(name, underlay, labels) && !is_repeated).then_some(ix));
+        }
         let routes = Some(Routes { underlay, prefixes, routers });
         if *self.speaker.routes.borrow() != routes {
             self.speaker.routes.send_replace(routes);
@@ -64,7 +66,17 @@ impl Control {
                 error.map(|why| format!("cannot export the BGP routes: {why:#}. Retrying"));
             self.cx.diagnostics.set_host_problem(Subject::BgpTable, problem);
         }
-        let problems = self.speaker.problems();
+        let mut problems = self.speaker.problems();
+        let config = &self.cx.config.bgp;
+        let has_none =
+            self.speaker.routes.borrow().as_ref().is_some_and(|it| it.routers.is_empty());
+        if has_none && config.announce_pods && config.kernel_table.is_none() {
+            problems.push(
+                "no entry of `routers` under [bgp] is for this node, so its pod subnets are not \
+                 announced. Correct their `for`, or set `announce_pods = false`"
+                    .to_owned(),
+            );
+        }
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
         self.cx.diagnostics.set_host_problem(Subject::BgpSessions, problem);
     }

@@ -1,18 +1,15 @@
 //! Tunnel encryption: this node's key, the peers' keys, and the state of the links.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use conf::cluster::names::reachable_address;
-use conf::{EncryptionMode, ObjectSource, Settings};
-use ipnetwork::IpNetwork;
+use conf::{EncryptionMode, Settings};
 use overlay::path::probe::PathState;
 use overlay::state_file;
 use overlay::subnet::Member;
@@ -20,8 +17,7 @@ use overlay::wireguard::{Key, Links, Rejection};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
-use super::node_addresses::{self, ADVERTISED_MAX};
-use super::{Control, Topic};
+use super::Control;
 use crate::api::encryption::{EncryptionStatus, LinkState, LinkStatus};
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
@@ -30,9 +26,9 @@ pub(crate) const KEY_FILE: &str = "tunnel-key";
 
 /// Suffixes of the advertised software version. Unlike the key, which is an attribute, they arrive
 /// together with the node itself, and vanish when it is rolled back to an older release.
-const ENCRYPTS: &str = "+wg";
+pub(super) const ENCRYPTS: &str = "+wg";
 const REQUIRES: &str = "+wg.only";
-const REMOVED: &str = ".removed";
+pub(super) const REMOVED: &str = ".removed";
 
 /// Returns the software version with which an uninstalled node says that it will not return.
 pub(crate) fn removed_software() -> String {
@@ -78,88 +74,6 @@ pub(super) fn open_links(config: &Settings) -> Result<Option<Arc<Links>>> {
 impl Control {
     pub(crate) fn links(&self) -> Option<Arc<Links>> {
         self.node.links().cloned()
-    }
-
-    /// Advertises the host's addresses, and tracks those that pods may reach only through the tunnel.
-    pub(super) fn update_node_addresses(&mut self) {
-        if self.cx.config.encryption.mode == EncryptionMode::Off {
-            return;
-        }
-        let mut own = self.aliases();
-        let mut problem = (own.len() > ADVERTISED_MAX).then(|| {
-            format!("this host has more than {ADVERTISED_MAX} addresses; pods' traffic to the rest is not encrypted")
-        });
-        own.truncate(ADVERTISED_MAX);
-        let own = BTreeSet::from_iter(own);
-        self.cx.dirty.tables |= own != self.cx.attributes.own.addresses;
-        self.cx.attributes.edit(|attributes| attributes.addresses = own);
-        if self.cx.config.encryption.mode == EncryptionMode::Require {
-            let path = self.cx.config.paths.state.join(node_addresses::FILE);
-            let before = self.withheld(&[]);
-            // Once a peer has answered, the map also has the nodes that are down.
-            let is_complete = self.foreign.gossip.members.len() > 1;
-            let updated = self.node_addresses.update(&path, self.addresses_of_nodes(), is_complete);
-            self.cx.dirty.tables |= self.withheld(&[]) != before;
-            let failure =
-                updated.err().map(|why| format!("cannot use {}: {why:#}", path.display()));
-            problem = failure.or(problem);
-        }
-        self.cx.diagnostics.set_problem(Topic::Services("encrypted nodes"), problem);
-    }
-
-    /// Returns the host's addresses that other nodes would reach beside the tunnel.
-    fn aliases(&self) -> Vec<IpAddr> {
-        let ranges =
-            [&self.cx.config.lease.ranges, self.cluster.service_tables().ranges()].concat();
-        let is_alias = |address: &IpAddr| {
-            reachable_address(&address.to_string()).is_ok()
-                && Some(*address) != self.node.underlay_address()
-                && !ranges.iter().any(|range| range.contains(*address))
-        };
-        self.host.addresses().iter().copied().filter(is_alias).collect()
-    }
-
-    /// Returns every known address of the nodes that have not been removed.
-    fn addresses_of_nodes(&self) -> BTreeSet<IpAddr> {
-        let cluster = self.cluster();
-        let state = cluster.read();
-        let lists_nodes =
-            self.cx.config.objects.source == ObjectSource::Kubernetes && self.cluster.is_synced();
-        let is_removed = |member: &Member| {
-            !member.state.is_active()
-                && (member.software.ends_with(REMOVED)
-                    || (lists_nodes && state.node(&member.name).is_none()))
-        };
-        let mut addresses =
-            BTreeSet::from_iter(state.nodes().flat_map(|node| node.addresses.iter().copied()));
-        for member in self.foreign.gossip.members.values().filter(|member| !is_removed(member)) {
-            addresses.insert(member.underlay);
-            let attributes = self.cx.attributes.others.get(&member.id);
-            addresses.extend(attributes.iter().flat_map(|it| &it.addresses).take(ADVERTISED_MAX));
-        }
-        addresses
-    }
-
-    /// Returns the underlay address of the peer that has each further address, if this node encrypts.
-    pub(super) fn address_owners(&self) -> BTreeMap<IpAddr, IpAddr> {
-        if self.node.links().is_none() {
-            return BTreeMap::new();
-        }
-        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        let peers = peers.filter(|(peer, _)| peer.software.contains(ENCRYPTS));
-        node_addresses::owners(
-            peers.map(|(peer, it)| (peer.underlay, &it.addresses)),
-            self.host.addresses(),
-        )
-    }
-
-    /// Returns the addresses that pods must not reach through the host, which would bypass required
-    /// encryption: those of the nodes that are `absent`, and all others of known nodes.
-    pub(super) fn withheld(&self, absent: &[IpNetwork]) -> Vec<IpNetwork> {
-        if self.cx.config.encryption.mode != EncryptionMode::Require {
-            return Vec::new();
-        }
-        [absent, &self.node_addresses.withheld(self.host.addresses())].concat()
     }
 
     /// Advertises the public key, and keeps one link per live peer that encrypts.

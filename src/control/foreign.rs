@@ -6,14 +6,20 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::Settings;
+use overlay::config::overlaps;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Claim, Lease, Member, MemberState, Profile, SubnetMap};
 
 use super::{Control, Topic};
 use crate::flannel::Endpoint;
 
+const STATIC: &str = "static peer";
+
 /// Maximum number of ignored peers that the problem names.
 const CONFLICTS_NAMED: usize = 5;
+
+/// Maximum number of gossip seeds that are taken from flannel's annotations.
+const SEEDS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct ForeignPeers {
@@ -22,6 +28,8 @@ pub(super) struct ForeignPeers {
     flannel: Vec<Endpoint>,
     /// The underlay addresses of those that are in use.
     pub(super) addresses: BTreeSet<IpAddr>,
+    /// Those of them that run flannel.
+    pub(super) flannel_addresses: BTreeSet<IpAddr>,
 }
 
 fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
@@ -33,6 +41,8 @@ fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
             address,
             mac: peer.mac,
             subnets: Vec::new(),
+            weft: None,
+            chosen: None,
         };
         peers.entry(peer.address).or_insert_with(new).subnets.push(peer.subnet);
     }
@@ -46,6 +56,38 @@ impl Control {
         self.set_map(Arc::clone(&self.foreign.gossip));
     }
 
+    /// Returns the other nodes that have moved from flannel. The usual seeds may all still run it.
+    pub(crate) fn migrated_nodes(&self) -> Vec<IpAddr> {
+        let others = self.foreign.flannel.iter().filter(|it| it.name != self.cx.identity.name);
+        others.filter(|it| it.weft.is_some()).take(SEEDS_MAX).map(|it| it.address.ip()).collect()
+    }
+
+    /// Returns the address that this node's Node object prescribes, by its label or through flannel.
+    pub(crate) fn prescribed_address(&self) -> Option<IpAddr> {
+        let name = &self.cx.identity.name;
+        let labelled = self.cluster().read().node(name).and_then(|node| node.labelled_address());
+        labelled.or_else(|| self.foreign.flannel.iter().find(|it| it.name == *name)?.chosen)
+    }
+
+    /// Reports the flannel nodes that send from another address than they have announced.
+    pub(super) fn report_flannel_senders(&mut self) {
+        let cluster = self.cluster();
+        let state = cluster.read();
+        let mut senders = self.cx.diagnostics.refused.senders.iter().map(|it| it.address);
+        let problem = senders.find_map(|sender| {
+            let has_it = |name| state.node(name).is_some_and(|it| it.addresses.contains(&sender));
+            let mut others = self.foreign.flannel.iter().filter(|it| it.weft.is_none());
+            let node = others.find(|it| it.address.ip() != sender && has_it(&it.name))?;
+            Some(format!(
+                "the flannel node {} sends from {sender} instead of its public-ip {}, so its packets \
+                 are dropped: make that the source address of its route to this node",
+                node.name,
+                node.address.ip()
+            ))
+        });
+        self.cx.diagnostics.set_problem(Topic::Services("flannel senders"), problem);
+    }
+
     /// Returns gossip's map with the foreign peers, and reports those that it has to leave out. An
     /// absent Weft node is replaced: it may have returned to flannel.
     pub(super) fn map_with_foreign_peers(&mut self) -> Arc<SubnetMap> {
@@ -53,6 +95,9 @@ impl Control {
         let problem = (!conflicts.is_empty()).then(|| conflicts.join("; "));
         self.cx.diagnostics.set_problem(Topic::Services("foreign peers"), problem);
         self.foreign.addresses = peers.iter().map(|peer| peer.address.ip()).collect();
+        let of_flannel = self.foreign.flannel.iter().filter(|it| it.weft.is_none());
+        let of_flannel = BTreeSet::from_iter(of_flannel.map(|it| it.address.ip()));
+        self.foreign.flannel_addresses = &of_flannel & &self.foreign.addresses;
         let gossip = &self.foreign.gossip;
         if peers.is_empty() {
             return Arc::clone(gossip);
@@ -64,7 +109,7 @@ impl Control {
     }
 
     /// Returns the peers, and why others are ignored. A live Weft node takes precedence over one with
-    /// the same address or subnet, and so does an earlier peer with the same address.
+    /// the same address or subnet, and so does an earlier peer with the same address or MAC address.
     fn usable_peers(&self) -> (Vec<Endpoint>, Vec<String>) {
         let ForeignPeers { gossip, flannel, .. } = &self.foreign;
         if flannel.is_empty() && self.cx.config.peers.vxlan.is_empty() {
@@ -75,25 +120,42 @@ impl Control {
         let names: HashSet<_> =
             live().map(|it| &*it.name).chain([&*self.cx.identity.name]).collect();
         let flannel = flannel.iter().filter(|peer| !names.contains(&*peer.name)).cloned();
-        let all = static_peers(&self.cx.config).map(|peer| ("static peer", peer));
+        let all = static_peers(&self.cx.config).map(|peer| (STATIC, peer));
         let mut addresses: HashMap<_, _> =
             live().map(|it| (it.underlay, it.name.clone())).collect();
         let subnets: HashMap<_, _> =
             live().flat_map(|it| it.routes().map(|net| (net, &it.name))).collect();
+        let mut macs: HashMap<_, _> = live().map(|it| (it.vtep_mac, it.name.clone())).collect();
+        let encrypts = self.node.links().is_some();
         let (mut peers, mut conflicts) = (Vec::new(), Vec::new());
         for (kind, peer) in all.chain(flannel.map(|peer| ("flannel node", peer))) {
             let address = peer.address.ip();
-            let by_subnet = peer.subnets.iter().find_map(|net| Some((subnets.get(net)?, net)));
-            let conflict = match (addresses.get(&address), by_subnet) {
-                (Some(other), _) => format!("the node {other} has its address {address}"),
-                (None, Some((other, subnet))) => {
-                    format!("the node {other} holds its subnet {subnet}")
-                }
-                (None, None) => {
-                    addresses.insert(address, peer.name.clone());
-                    peers.push(peer);
-                    continue;
-                }
+            let by_subnet = peer.subnets.iter().find_map(|net| {
+                // Kubernetes gives all nodes subnets of one size.
+                let overlapping = || subnets.iter().find(|(other, _)| overlaps(**other, *net));
+                let is_static = kind == STATIC;
+                let holder = subnets.get(net).or_else(|| Some(is_static.then(overlapping)??.1));
+                Some((holder?, net))
+            });
+            let conflict = if let Some(other) = addresses.get(&address) {
+                format!("the node {other} has its address {address}")
+            } else if let Some((other, subnet)) = by_subnet {
+                format!("the node {other} holds its subnet {subnet}")
+            } else if let Some(other) = macs.get(&peer.mac) {
+                format!("the node {other} has its MAC address {}", peer.mac)
+            } else if self
+                .node
+                .underlay_address()
+                .is_some_and(|it| it.is_ipv4() != address.is_ipv4())
+            {
+                "the underlay has another address family".to_owned()
+            } else if encrypts && peer.weft.is_some_and(|mark| mark.encrypts) {
+                "it runs Weft with encryption, and does not answer gossip".to_owned()
+            } else {
+                addresses.insert(address, peer.name.clone());
+                macs.insert(peer.mac, peer.name.clone());
+                peers.push(peer);
+                continue;
             };
             if conflicts.len() < CONFLICTS_NAMED {
                 conflicts
@@ -103,7 +165,7 @@ impl Control {
         (peers, conflicts)
     }
 
-    fn member(&self, Endpoint { name, address, mac, subnets }: Endpoint) -> Member {
+    fn member(&self, Endpoint { name, address, mac, subnets, .. }: Endpoint) -> Member {
         let hash = digest(&SHA256, address.ip().to_string().as_bytes());
         let profile = Profile {
             id: NodeId(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")),

@@ -6,6 +6,7 @@ use std::mem;
 use std::net::IpAddr;
 use std::time::Instant;
 
+use conf::EncryptionMode;
 use ipam::Attachment;
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
@@ -16,6 +17,7 @@ use vswitch::tables::LinkLocal;
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::node::NodeState;
+use super::node_addresses;
 use super::problems::Topic;
 use super::repairs::Subject;
 use crate::api::ProblemTopic;
@@ -46,6 +48,8 @@ pub(super) struct HostNetwork {
     /// The link-local addresses that pods may reach.
     link_local: LinkLocal,
     addresses: BTreeSet<IpAddr>,
+    /// Those that mean nothing to other hosts, if the node advertises any.
+    private_addresses: BTreeSet<IpAddr>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -66,6 +70,7 @@ impl HostNetwork {
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
+            private_addresses: BTreeSet::new(),
             kernel_drops: 0,
             past_fallbacks: 0,
         }
@@ -145,7 +150,12 @@ impl HostNetwork {
         if cx.config.secondary {
             return;
         }
-        let found = host::addresses();
+        let found = host::addresses().and_then(|all| {
+            if node_addresses::are_advertised(&cx.config) {
+                self.private_addresses = host::private_addresses()?;
+            }
+            Ok(all)
+        });
         let problem = found.as_ref().err().map(|error| {
             format!("pods cannot reach this node's link-local addresses: {error}. Retrying")
         });
@@ -164,6 +174,10 @@ impl HostNetwork {
 
     pub(super) fn addresses(&self) -> &BTreeSet<IpAddr> {
         &self.addresses
+    }
+
+    pub(super) fn public_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses.difference(&self.private_addresses).copied()
     }
 
     pub(super) fn link_local(&self) -> &LinkLocal {
@@ -249,6 +263,8 @@ impl HostNetwork {
                 dns: dns.clone(),
                 gateways: gateways.clone(),
                 forwards_link_local: config.link_local.forward,
+                encrypted_beyond: (config.encryption.mode == EncryptionMode::Require)
+                    .then(|| node.leases()),
             };
             self.desired.table =
                 Some(Table { untracked: vec![overlay.vxlan_port], guard, host: Some(host) });

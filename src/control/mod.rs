@@ -133,7 +133,7 @@ pub struct Control {
     speaker: crate::bgp::Speaker,
     foreign: foreign::ForeignPeers,
     departures: departures::Departures,
-    node_addresses: node_addresses::NodeAddresses,
+    withheld: node_addresses::Withheld,
     stage: Stage,
     /// Whether the previous run's flows and pods are restored. Until then packets wait in `weft0`:
     /// the switch would treat those of existing connections as new ones.
@@ -197,7 +197,7 @@ impl Control {
             speaker: crate::bgp::Speaker::default(),
             foreign: foreign::ForeignPeers::default(),
             departures: departures::Departures::default(),
-            node_addresses: node_addresses::NodeAddresses::default(),
+            withheld: node_addresses::Withheld::default(),
             cx,
             engine,
             started,

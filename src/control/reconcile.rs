@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{iter, mem};
 
+use ipnetwork::IpNetwork;
 use vswitch::port::PortIx;
 use vswitch::verdict::Reason;
 
@@ -70,10 +71,11 @@ impl Control {
         let absent = self.node.absent(Instant::now());
         let mut blocked = self.node.cut_off().clone();
         blocked.extend(self.unidentified().flat_map(ipam::Allocation::addresses));
+        let withheld = self.withheld(&absent);
         let (tables, left_out) = compile::compile(compile::Inputs {
             generation: self.generation,
             node: self.node.table_entry(&self.cx),
-            ranges: [self.cx.config.lease.ranges.clone(), self.withheld(&absent)].concat(),
+            ranges: [&self.cx.config.lease.ranges[..], &withheld].concat(),
             awaited,
             host_mtu: self.host.device().map(|_| self.node.pod_mtu()),
             pods: self.pods.table_entries(&blocked, self.cluster.is_synced()),
@@ -83,6 +85,12 @@ impl Control {
             established: self.cx.config.policy.established,
         });
         let tables = tables.with_absent(absent);
+        let ranges = &self.cx.config.lease.ranges;
+        let hosts = withheld.iter().map(IpNetwork::ip).filter(|address| {
+            !address.is_unspecified() && !ranges.iter().any(|range| range.contains(*address))
+        });
+        let tables = tables.with_withheld_hosts(hosts.collect());
+        let tables = tables.with_flannel_nodes(self.foreign.flannel_addresses.clone());
         let tables = tables.with_link_local(self.host.link_local().clone());
         let tables = tables.with_source_validation(self.host.validates_sources());
         let tables = tables.with_host_addresses(self.host.addresses().clone());
@@ -112,6 +120,7 @@ impl Control {
         }
         self.check_host();
         self.update_node_addresses();
+        self.report_flannel_senders();
         self.reconcile();
         self.apply_deletions();
         self.scan_for_gone_pods();

@@ -8,19 +8,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use cni::link::{Link, Netlink};
-use conf::Settings;
 use conf::source::kubernetes::{Api, mirror};
+use conf::{EncryptionMode, Settings};
 use http::Method;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::state_file;
-use overlay::underlay::source_towards;
+use overlay::underlay::{UnderlaySelector, source_towards};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::recovery;
 use crate::control::{SharedControl, Topic};
-use crate::flannel::{self, Endpoint};
+use crate::flannel::{self, Endpoint, Mark};
+use crate::host::flannel_rules;
 
 /// The flannel nodes in the state directory, for a start without the API server.
 const FILE: &str = "flannel-nodes.json";
@@ -50,13 +51,25 @@ pub(super) fn adopt_mac(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Deletes flannel's device, which holds the UDP port, and its firewall rules. Also restores the saved peers.
-pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> Result<()> {
+/// Deletes flannel's device, which holds the UDP port.
+pub(super) fn delete_device(settings: &Settings) -> Result<()> {
     if let Some(link) = device(settings)? {
         Netlink::open()?.delete_link(link.index)?;
         tracing::info!("deleted flannel's device {}", link.name);
     }
-    let removed = tokio::task::spawn_blocking(crate::host::flannel_rules::remove).await?;
+    Ok(())
+}
+
+/// Deletes flannel's firewall rules, and restores the saved peers.
+pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> Result<()> {
+    let ranges = settings.lease.ranges.clone();
+    let removed = tokio::task::spawn_blocking(move || flannel_rules::remove(&ranges)).await?;
+    // The rules do what Weft's own do, unless some traffic is exempt.
+    let matters = !settings.host.masquerade || !settings.routing.no_masquerade.is_empty();
+    let removed = removed.or_else(|why| match why.kind() {
+        ErrorKind::NotFound if !matters => Ok(()),
+        _ => Err(why),
+    });
     let problem = removed.err().map(|why| format!("cannot remove flannel's firewall rules (FLANNEL-POSTRTG): {why}. Remove them, and restart weftd"));
     control.with(|control| control.set_problem(Topic::Services("flannel rules"), problem)).await?;
     let path = settings.paths.state.join(FILE);
@@ -202,12 +215,25 @@ impl Nodes {
             Netlink::open()?.delete_blackhole(subnet.into())?;
             self.cleared = Some(subnet.into());
         }
-        let address = settings.advertise.address.unwrap_or(underlay);
+        let prescribed = self.control.with(|control| control.prescribed_address()).await?;
+        // The underlay follows a prescribed address shortly, unless the configuration selects it.
+        let local = overlay::interfaces::interfaces()?;
+        let prescribed = prescribed.filter(|address| {
+            settings.underlay.address == UnderlaySelector::Auto
+                || !local.iter().any(|it| it.address == *address)
+        });
+        let address = settings.advertise.address.or(prescribed).unwrap_or(underlay);
         anyhow::ensure!(address.is_ipv4(), "flannel nodes need an IPv4 underlay, not {address}");
         let own = self.known.get(&status.name).and_then(|found| found.as_ref().ok());
-        if own.is_none_or(|own| (own.address.ip(), own.mac) != (address, status.vtep_mac)) {
-            let patch =
-                flannel::annotations(address, status.vtep_mac, settings.overlay.vni).to_string();
+        let mark = Mark {
+            encrypts: settings.encryption.mode != EncryptionMode::Off,
+            keeps_address: settings.advertise.address.is_none()
+                && own.is_some_and(|own| own.chosen.is_some() && own.chosen == prescribed),
+        };
+        let wanted = (address, status.vtep_mac, Some(mark));
+        if own.is_none_or(|own| (own.address.ip(), own.mac, own.weft) != wanted) {
+            let patch = flannel::annotations(address, status.vtep_mac, settings.overlay.vni, mark);
+            let patch = patch.to_string();
             let path = format!("/api/v1/nodes/{}/status", status.name);
             let sent = self
                 .api

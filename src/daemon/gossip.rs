@@ -1,5 +1,6 @@
 //! The link between the gossip agent and the control plane.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub(super) struct Gossip {
     /// The most recently advertised addresses and grants.
     advertised: Holdings,
     full_names: FullNames,
+    /// The nodes that have moved from flannel, which are further seeds.
+    migrated: Vec<IpAddr>,
 }
 
 /// An update from the gossip agent.
@@ -120,6 +123,7 @@ impl Gossip {
             events,
             advertised,
             full_names,
+            migrated: Vec::new(),
         };
         gossip.advertise_holdings(control).await?;
         Ok(gossip)
@@ -128,7 +132,22 @@ impl Gossip {
     /// Applies a new lease configuration and new seeds.
     pub(super) async fn configure(&self, config: &NodeConfig) {
         self.agent.configure(config.lease.clone()).await;
-        self.agent.set_seeds(seeds(config)).await;
+        let migrated = self.migrated.iter().map(ToString::to_string);
+        self.agent.set_seeds(seeds(config).into_iter().chain(migrated).collect()).await;
+    }
+
+    /// Adds the nodes that have moved from flannel to the seeds.
+    pub(super) async fn follow_migration(
+        &mut self,
+        config: &NodeConfig,
+        control: &SharedControl,
+    ) -> Result<()> {
+        let migrated = control.with(|control| control.migrated_nodes()).await?;
+        if migrated != self.migrated {
+            self.migrated = migrated;
+            self.configure(config).await;
+        }
+        Ok(())
     }
 
     /// Whether another node is alive.

@@ -90,6 +90,9 @@ pub(super) async fn run(
         Some(programs) => programs,
         None => fast_path::prepare(&config).await?,
     };
+    if source.flannel.is_some() {
+        flannel::delete_device(&config)?;
+    }
     let loaded = acquired.activate(&config, programs).await?;
     let mut daemon = Daemon::start(config, source, loaded).await?;
     match daemon.main_loop(&mut signals, &watchdog, &status).await? {
@@ -157,6 +160,7 @@ impl Daemon {
             None => Some(Arc::clone(&config)),
         };
         let mut underlay = UnderlayAddress::new(&settings);
+        underlay.follow_node(&control).await?;
         if let Some(placed) = &placed {
             underlay.choose(placed, &control);
         }
@@ -359,6 +363,10 @@ impl Daemon {
             (cluster, place)
         });
         let (cluster, place) = checked.await.context("the control plane panicked")?;
+        self.underlay.follow_node(&self.control).await?;
+        if let (Some(gossip), Some(placed)) = (&mut self.gossip, &self.placed) {
+            gossip.follow_migration(placed, &self.control).await?;
+        }
         match place {
             Place::Same => {}
             Place::New(config) => {

@@ -107,11 +107,23 @@ struct Choice {
     loaded: Option<Pin>,
 }
 
+/// The address that the Node object prescribes.
+#[derive(Debug, Clone, Copy)]
+enum Prescribed {
+    /// The host has it, so it is the underlay address.
+    Local(IpAddr),
+    /// It belongs to a NAT gateway, so it is advertised.
+    Translated(IpAddr),
+}
+
 /// The underlay address in use, and the selection of the next one.
 #[derive(Debug)]
 pub(super) struct UnderlayAddress {
     /// `address` under `[advertise]`.
     public: Option<IpAddr>,
+    /// Whether the configuration leaves the selection to Weft.
+    is_auto: bool,
+    prescribed: Option<Prescribed>,
     known: Option<Selected>,
     seeds: Seeds,
     choosing: Option<JoinHandle<Result<Option<Choice>>>>,
@@ -127,6 +139,8 @@ impl UnderlayAddress {
         let path = settings.paths.state.join(underlay_pin::FILE);
         Self {
             public: settings.advertise.address,
+            is_auto: settings.underlay.address == UnderlaySelector::Auto,
+            prescribed: None,
             known: None,
             seeds: Seeds::default(),
             choosing: None,
@@ -135,6 +149,33 @@ impl UnderlayAddress {
             is_pinned: false,
             file: PinFile { path, saved: None, saving: None, error: None },
         }
+    }
+
+    /// Reads the address that the Node object prescribes. It applies from the next check.
+    pub(super) async fn follow_node(&mut self, control: &SharedControl) -> Result<()> {
+        self.prescribed = match control.with(|control| control.prescribed_address()).await? {
+            None => None,
+            Some(address) if interfaces()?.iter().any(|it| it.address == address) => {
+                Some(Prescribed::Local(address))
+            }
+            Some(address) => Some(Prescribed::Translated(address)),
+        };
+        Ok(())
+    }
+
+    /// Returns `config` and the address to advertise. Settings win over the Node object.
+    fn effective(&self, config: &Arc<NodeConfig>) -> (Arc<NodeConfig>, Option<IpAddr>) {
+        let mut config = Arc::clone(config);
+        match self.prescribed {
+            Some(Prescribed::Translated(address)) => {
+                return (config, self.public.or(Some(address)));
+            }
+            Some(Prescribed::Local(address)) if self.is_auto => {
+                Arc::make_mut(&mut config).underlay.address = UnderlaySelector::Address(address);
+            }
+            Some(Prescribed::Local(_)) | None => {}
+        }
+        (config, self.public)
     }
 
     /// The address in use.
@@ -195,7 +236,8 @@ impl UnderlayAddress {
         config: &Arc<NodeConfig>,
         control: &SharedControl,
     ) {
-        let choice = choose(Arc::clone(config), control.clone(), self.public, limit, former);
+        let (config, public) = self.effective(config);
+        let choice = choose(config, control.clone(), public, limit, former);
         self.choosing = Some(tokio::spawn(choice));
     }
 
@@ -245,10 +287,11 @@ impl UnderlayAddress {
             }
             return Ok(false);
         };
+        let (config, public) = &self.effective(config);
         let check = {
             let (config, known, seeds) =
                 (Arc::clone(config), known.clone(), self.seeds.addresses.clone());
-            let public = self.public;
+            let public = *public;
             move |control: &mut Control| check(control, &config, public, &known, &seeds)
         };
         let look = control.with(check).await??;

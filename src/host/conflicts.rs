@@ -3,10 +3,14 @@
 use std::net::IpAddr;
 
 use cni::link::{LinkError, Netlink, Route};
+use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
 
 /// Maximum number of routes that a report names.
 const ROUTES_NAMED: usize = 4;
+
+/// Maximum number of the host's addresses whose routing is checked.
+const SOURCES_MAX: usize = 256;
 
 /// Describes what keeps parts of `ranges` from the interface `index`. `routes` is the main table;
 /// those inside `shared` belong to other CNI plugins that use Weft's IPAM.
@@ -44,6 +48,7 @@ pub(super) fn describe(
         )));
     }
     let mut diverted = Vec::new();
+    let sources = sources_with_rules(netlink)?;
     for range in ranges {
         // The last address of a range is never one of this node's own.
         let local_pods =
@@ -52,6 +57,11 @@ pub(super) fn describe(
         for probe in local_pods.chain([range.broadcast()]) {
             is_diverted |= !shared.iter().any(|subnet| subnet.contains(probe))
                 && netlink.egress_index(probe)? != Some(index);
+        }
+        // A rule for a source address diverts the replies of servers on it.
+        for source in sources.iter().filter(|it| it.is_ipv4() == range.is_ipv4()) {
+            is_diverted |= !shared.iter().any(|subnet| subnet.contains(range.broadcast()))
+                && netlink.egress_index_from(Some(*source), range.broadcast())? != Some(index);
         }
         if is_diverted {
             let family = if range.is_ipv4() { "" } else { " -6" };
@@ -65,6 +75,20 @@ pub(super) fn describe(
             diverted.join(", ")
         )
     }))
+}
+
+/// Returns the host's addresses of the families that have routing rules.
+fn sources_with_rules(netlink: &mut Netlink) -> Result<Vec<IpAddr>, LinkError> {
+    let mut sources = Vec::new();
+    for is_ipv4 in [true, false] {
+        if netlink.first_diverting_rule(is_ipv4)?.is_some() {
+            let held = netlink.addresses(None)?.into_iter().filter(|it| !it.is_tentative);
+            let addresses = held.map(|it| it.address.ip()).filter(|it| it.is_ipv4() == is_ipv4);
+            let routable = addresses.filter(|it| reachable_address(&it.to_string()).is_ok());
+            sources.extend(routable.take(SOURCES_MAX));
+        }
+    }
+    Ok(sources)
 }
 
 fn next(address: IpAddr) -> IpAddr {

@@ -9,7 +9,9 @@ use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::sysctl::Sysctls;
 use super::tunnel_guard::TunnelGuard;
-use super::{firewall_drops, invalid_packets, link_local, local_sockets, source_validation};
+use super::{
+    firewall_drops, invalid_packets, link_local, local_sockets, plaintext_guard, source_validation,
+};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
 /// that the state of the previous run keeps working during startup.
@@ -63,6 +65,8 @@ pub(crate) struct TableHost {
     pub(crate) gateways: Vec<IpAddr>,
     /// Whether link-local traffic of pods may leave the node.
     pub(crate) forwards_link_local: bool,
+    /// The node's subnets, if packets for all others must be encrypted.
+    pub(crate) encrypted_beyond: Option<Vec<IpNetwork>>,
 }
 
 /// The parts of the table that an old kernel or `nft` may reject.
@@ -118,6 +122,10 @@ impl Table {
             )
         });
         let sources = sources.unwrap_or_default();
+        let plaintext = String::from_iter(self.host.iter().filter_map(|host| {
+            let own = host.encrypted_beyond.as_ref()?;
+            Some(plaintext_guard::rules(&host.interface, own, &host.ranges, &host.service_ranges))
+        }));
         let replies = features.conntrack_labels.then(|| steering::reply_rules(host.interface));
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
         let exempt =
@@ -130,7 +138,7 @@ impl Table {
         }));
         format!(
             "{script}table inet {name} {{\n\
-             {sockets}{counters}{link_local}{sources}{replies}{invalid}}}\n{exempt}"
+             {sockets}{counters}{link_local}{sources}{plaintext}{replies}{invalid}}}\n{exempt}"
         )
     }
 

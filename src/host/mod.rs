@@ -15,6 +15,7 @@ pub(crate) mod link_local;
 pub(crate) mod local_sockets;
 mod netlink;
 pub mod nft;
+mod plaintext_guard;
 pub(crate) mod reconciler;
 mod source_validation;
 pub mod steering;
@@ -45,6 +46,22 @@ pub use self::{big_tcp as long_frames, steering as ways};
 /// Returns the addresses of all interfaces.
 pub(crate) fn addresses() -> Result<BTreeSet<IpAddr>, LinkError> {
     Ok(link::Netlink::open()?.addresses(None)?.iter().map(|held| held.address.ip()).collect())
+}
+
+/// Returns the addresses of the bridges that serve only this host. Other hosts often have the same.
+pub(crate) fn private_addresses() -> Result<BTreeSet<IpAddr>, LinkError> {
+    const PREFIXES: [&str; 7] = ["docker", "podman", "cni", "virbr", "lxcbr", "lxdbr", "incusbr"];
+    let is_private = |link: &link::Link| {
+        let id = link.name.strip_prefix("br-").unwrap_or_default();
+        let is_dockers = id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_of_runtime = is_dockers || PREFIXES.iter().any(|it| link.name.starts_with(it));
+        link.kind == "bridge" && (is_of_runtime || !link.has_carrier)
+    };
+    let mut netlink = link::Netlink::open()?;
+    let bridges =
+        BTreeSet::from_iter(netlink.links()?.into_iter().filter(is_private).map(|it| it.index));
+    let held = netlink.addresses(None)?.into_iter().filter(|it| bridges.contains(&it.index));
+    Ok(held.map(|it| it.address.ip()).collect())
 }
 
 /// The TAP interface that connects the host to the switch.

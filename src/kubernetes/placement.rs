@@ -117,7 +117,8 @@ fn seeds(name: &str, state: &ClusterState) -> Vec<IpAddr> {
     let next = others[after..].iter().chain(&others[..after]).take(NEXT_SEEDS);
     let chosen = others.iter().take(FIRST_SEEDS).chain(next);
     let mut seen = BTreeSet::new();
-    chosen.filter_map(|node| address(node)).filter(|address| seen.insert(*address)).collect()
+    let addresses = chosen.filter_map(|node| node.labelled_address().or_else(|| address(node)));
+    addresses.filter(|address| seen.insert(*address)).collect()
 }
 
 impl Placement {

@@ -1,8 +1,10 @@
 //! Messages to routers and other nodes, which would otherwise wait for this node's return.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use cni::link::Netlink;
 use conf::{EncryptionMode, ObjectSource, Settings};
 use overlay::agent::{Agent, AgentConfig, AgentOptions};
 use overlay::gossip::{GossipConfig, LocalNode, PersistedState};
@@ -34,6 +36,8 @@ pub(super) fn send(settings: &Settings) -> Vec<String> {
         Err(error) => return vec![format!("cannot notify routers and other nodes: {error}")],
     };
     let mut failures = runtime.block_on(crate::bgp::withdraw_all(&settings.bgp));
+    let emptied = empty_kernel_table(settings).err();
+    failures.extend(emptied.map(|error| format!("cannot withdraw the exported routes: {error:#}")));
     // On Kubernetes, the deletion of the Node object says the same.
     if settings.encryption.mode == EncryptionMode::Require
         && settings.objects.source == ObjectSource::Manifests
@@ -43,6 +47,14 @@ pub(super) fn send(settings: &Settings) -> Vec<String> {
         failures.push(format!("pods on other nodes may be unable to reach this host: {error:#}"));
     }
     failures
+}
+
+/// The kernel would delete the IPv4 routes together with the interface, but tell nobody.
+fn empty_kernel_table(settings: &Settings) -> Result<()> {
+    let Some(table) = settings.bgp.kernel_table else { return Ok(()) };
+    let mut netlink = Netlink::open()?;
+    let Some(link) = netlink.find_link(&settings.host.interface)? else { return Ok(()) };
+    Ok(netlink.replace_routes(table, link.index, &BTreeSet::new())?)
 }
 
 /// Joins the cluster once more, with a record that says that the node is removed.

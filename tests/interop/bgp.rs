@@ -356,6 +356,10 @@ fn the_hosts_daemon_announces_the_kernel_table(software: Software, language: &st
     lab.remove_pod(&server).unwrap();
     wait_for_hops(&lab, &BALANCED[..1], &[]);
     assert_eq!(unexpected_problems(&lab, "n1"), []);
+    let subnets = leases(&lab, "n1");
+    lab.stop("n1").unwrap();
+    assert!(daemon::start(&lab, "n1", &["--uninstall"], |text| text).wait().unwrap().success());
+    wait_for_hops(&lab, &subnets[..1], &[]);
     drop(daemons);
     lab.finish();
 }
@@ -374,7 +378,7 @@ fn frr_on_the_host_announces_the_kernel_table() {
 fn pods_behind_a_router_talk_without_encapsulation() {
     Software::Bird.require();
     require_fast_path();
-    let lab = cluster(
+    let mut lab = cluster(
         "routed",
         &format!("[fast_path]\nmode = 'required'\n[routing]\ndirect = true\n{SPEAKER}"),
     );
@@ -412,7 +416,12 @@ fn pods_behind_a_router_talk_without_encapsulation() {
     eventually("VXLAN is not used", || forwarded(&ENCAPSULATED.join(" counter; ")) == 0);
     let own: IpAddr = pod(&lab, "n1-p1").addresses[0];
     assert!(forwarded(&format!("ip saddr {own}")) > 0);
+    // Without its daemon, a node loses its routes, so the others return to VXLAN.
+    let to = SocketAddr::new(pod(&lab, "n2-p1").addresses[0], 80);
+    lab.stop("n2").unwrap();
     drop(router);
+    run(&underlay, "ip route flush proto bird");
+    within(PATIENCE, || tcp(&lab.namespace("n1-p1").unwrap(), to));
     lab.finish();
 }
 
@@ -500,6 +509,27 @@ fn next_hops_follow_the_addresses_and_uninstall_withdraws_at_once() {
 }
 
 #[test]
+fn pods_reach_the_other_addresses_of_a_node_without_masquerading() {
+    let lab = cluster("exempt", "[routing]\nno_masquerade = ['192.168.77.0/24']\n");
+    run(&lab.namespace("n2").unwrap(), "ip address add 192.168.77.102/32 dev eth0");
+    serve(&lab, "n2", 80);
+    let client = pod(&lab, "n1-p1");
+    let answer = within(PATIENCE, || tcp(&client.namespace, ([192, 168, 77, 102], 80).into()));
+    assert_eq!(answer.seen.to_canonical(), client.addresses[0]);
+    lab.finish();
+}
+
+#[test]
+fn a_node_without_a_router_is_reported() {
+    let lab =
+        cluster("unselected", "[bgp]\nasn = 1\nrouters = ['192.168.77.254 as 2 for node n2']\n");
+    eventually("n1 reports it", || {
+        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("is for this node"))
+    });
+    lab.finish();
+}
+
+#[test]
 fn a_node_announces_an_address_only_while_it_can_serve_it() {
     Software::Bird.require();
     let mut lab = cluster("serving", SPEAKER);
@@ -523,6 +553,22 @@ fn a_node_announces_an_address_only_while_it_can_serve_it() {
         spec: {taints: [{key: ToBeDeletedByClusterAutoscaler, effect: NoSchedule}]}}";
     fs::write(lab.manifests().join("node.yaml"), leaving).unwrap();
     wait_for_hops(&lab, &BALANCED, &[2]);
+    fs::remove_file(lab.manifests().join("node.yaml")).unwrap();
+    let only_ipv4 = format!(
+        "{{apiVersion: v1, kind: Endpoints, metadata: {{name: web, namespace: lab}}, \
+         subsets: [{{addresses: [{{ip: {}}}], ports: [{{port: 80}}]}}]}}",
+        pod(&lab, &server).addresses[0]
+    );
+    let service = fs::read_to_string(&manifest).unwrap();
+    fs::write(
+        &manifest,
+        format!("{}\n---\n{only_ipv4}", service.replace("selector: {app: web}, ", "")),
+    )
+    .unwrap();
+    wait_for_hops(&lab, &BALANCED[1..], &[]);
+    // n1 still counts as leaving, although its Node is gone.
+    wait_for_hops(&lab, &BALANCED[..1], &[2]);
+    fs::write(&manifest, service).unwrap();
 
     lab.remove_pod(&server).unwrap();
     wait_for_hops(&lab, &BALANCED, &[]);

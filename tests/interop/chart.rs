@@ -132,6 +132,28 @@ fn features_have_values_that_combine_with_extra_settings() {
     assert_eq!(settings.encryption.mode, conf::EncryptionMode::Require);
 }
 
+/// YAML reads an unquoted `off` as false.
+#[test]
+fn false_means_off() {
+    let settings = config(&render(&["encryption=false,fastPath=false"]));
+    assert_eq!(settings.encryption.mode, conf::EncryptionMode::Off);
+    assert_eq!(settings.fast_path.mode, conf::FastPathMode::Off);
+    let objects = render(&["fastPath=false,ingress.enabled=true,ingress.nginx=false"]);
+    let text = Value::from(objects).to_string();
+    assert!(text.contains("--nginx=off") && text.contains(r#"mode = \"off\""#));
+}
+
+#[test]
+fn the_bgp_password_is_mounted_from_a_secret() {
+    let objects = render(&["bgp.asn=1,bgp.routers={10.0.0.1 as 2},bgp.passwordSecret=md5"]);
+    assert_eq!(config(&objects).bgp.password_file, Some("/etc/weft-keys/bgp-password".into()));
+    let secret = &pod_template(&objects)["spec"]["volumes"][1]["projected"]["sources"][1]["secret"];
+    assert_eq!(
+        (&secret["name"], &secret["items"][0]["path"]),
+        (&"md5".into(), &"bgp-password".into())
+    );
+}
+
 #[test]
 fn dual_stack_needs_only_the_ranges() {
     for (ranges, address) in

@@ -61,6 +61,7 @@ fn a_peer_whose_subnet_a_node_holds_is_reported() {
         ..LabConfig::new("taken")
     });
     let taken = leases(&lab, "n2")[0];
+    let taken = format!("{}/25", taken.network());
     lab.stop("n1").unwrap();
     let daemon = daemon::start(&lab, "n1", &[], |text| {
         text.replace("[lease]\n", &format!("[lease]\nreserved = ['{taken}']\n"))

@@ -1,21 +1,22 @@
 //! Encrypted tunnels, observed on the underlay.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
 use vswitch::device::veth::{PacketBuffers, Veth};
+use vswitch::verdict::Reason;
 use weft::api::encryption::LinkState;
 use weft::lab::probe::Ping;
 use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::{node, pod};
-use crate::common::service::{Connection, serve, tcp};
+use crate::common::service::{Connection, serve, tcp, udp_socket};
 use crate::common::traffic::both_ways;
 use crate::common::{
-    IP, NFT, StopOnDrop, TestLab, daemon, eventually, fast_path_obstacle, nft, require_labs,
-    require_programs, run, unexpected_problems, within,
+    IP, NFT, StopOnDrop, TestLab, counted, daemon, eventually, fast_path_obstacle, nft,
+    require_labs, require_programs, run, unexpected_problems, within,
 };
 
 const NODES: [&str; 2] = ["n1", "n2"];
@@ -241,9 +242,107 @@ fn every_address_of_a_node_is_reached_through_the_tunnel() {
     lab.finish();
 }
 
+/// Counts the packets from or to `address` that `node` sends without encapsulation.
+fn count_bare(lab: &Lab, node: &str, address: IpAddr) -> impl Fn() -> u64 + use<> {
+    let underlay = lab.namespace(UNDERLAY).unwrap();
+    let chain = format!(
+        "chain {node} {{ type filter hook ingress device {node} priority 0; \
+         ip saddr {address} counter; ip daddr {address} counter; }}"
+    );
+    nft(&underlay, &format!("table netdev bare {{ {chain}; }}"));
+    let chain = format!("netdev bare {node}");
+    move || counted(&underlay, &chain)
+}
+
+fn reports(lab: &Lab, node: &str, text: &str) -> bool {
+    unexpected_problems(lab, node).iter().any(|problem| problem.text.contains(text))
+}
+
 #[test]
-fn an_uninstalled_node_is_released() {
+fn the_host_routes_no_pod_traffic_beside_the_tunnel() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster("diverted", Family::V4, REQUIRE);
+    let (client, n2) = (pod(&lab, "n1-p1"), lab.namespace("n2").unwrap());
+    let alias = SocketAddr::from(([192, 168, 77, 102], 80));
+    serve(&lab, "n2", 80);
+    run(&n2, "ip address add 192.168.77.102/32 dev eth0");
+    let is_tunnelled = || {
+        tcp(&client.namespace, alias).is_ok_and(|it| it.seen.to_canonical() == client.addresses[0])
+    };
+    eventually("the address is advertised", is_tunnelled);
+    let leaks = count_bare(&lab, "n2", client.addresses[0]);
+
+    run(&n2, "ip route add default via 192.168.77.254 table 100");
+    run(&n2, "ip rule add from 192.168.77.102 lookup 100");
+    assert!(!is_tunnelled());
+    let remedy = "ip rule add to 10.244.0.0/16 lookup main priority 1";
+    eventually("the rule is reported", || reports(&lab, "n2", remedy));
+    run(&n2, remedy);
+    eventually("the remedy works", is_tunnelled);
+
+    // The address moves to the router. For a moment n2 would forward, and then n1 would masquerade.
+    let masqueraded = count_bare(&lab, "n1", alias.ip());
+    run(&lab.namespace(UNDERLAY).unwrap(), "ip address add 192.168.77.102/32 dev lo");
+    run(&n2, "ip address del 192.168.77.102/32 dev eth0");
+    let socket = udp_socket(&client.namespace, alias).unwrap();
+    eventually("n1 rejects the address", || {
+        socket.send(SECRET).is_err() || lab.dropped("n1", Reason::NoSuchAddress) > 0
+    });
+    assert_eq!((leaks(), masqueraded()), (0, 0));
+    lab.finish();
+}
+
+#[test]
+fn hosts_use_node_ports_whatever_the_state_of_their_daemons() {
+    require_programs(&[IP, NFT]);
+    let services = "[services]\nranges = ['10.96.0.0/12']\n";
+    let mut lab = cluster("host-clients", Family::V4, &format!("{REQUIRE}{services}"));
+    let [n1, n2] = NODES.map(|node| lab.namespace(node).unwrap());
+    run(&n2, "ip address add 192.168.77.102/24 dev eth0");
+    ["n2", "n1-p1"].iter().for_each(|server| serve(&lab, server, 80));
+    let ends = [
+        (30_001, "192.168.77.102".to_owned()),
+        (30_002, pod(&lab, "n1-p1").addresses[0].to_string()),
+    ];
+    for (port, end) in ends {
+        let meta = format!("apiVersion: v1, metadata: {{name: s{port}}}");
+        let manifest = format!(
+            "{{{meta}, kind: Service, spec: {{type: NodePort, ports: [{{port: 80, nodePort: {port}}}]}}}}\n---\n\
+             {{{meta}, kind: Endpoints, subsets: [{{addresses: [{{ip: {end}}}], ports: [{{port: 80}}]}}]}}"
+        );
+        fs::write(lab.manifests().join(format!("{port}.yaml")), manifest).unwrap();
+    }
+    let file = lab.config_file("n1").with_file_name("state/node-addresses");
+    eventually("n1 knows the address", || fs::read_to_string(&file).unwrap().contains(".102"));
+    within(PATIENCE, || tcp(&n1, ([192, 168, 77, 1], 30_001).into()));
+    lab.stop("n2").unwrap();
+    lab.wait_for_map(&["n1"], PATIENCE).unwrap();
+    within(PATIENCE, || tcp(&n2, ([192, 168, 77, 1], 30_002).into()));
+    lab.finish();
+}
+
+#[test]
+fn the_addresses_of_private_bridges_are_not_advertised() {
+    require_programs(&[IP]);
+    let lab = cluster("bridges", Family::V4, REQUIRE);
+    let n2 = lab.namespace("n2").unwrap();
+    run(&n2, "ip link add docker0 up type bridge");
+    run(&n2, "ip address add 172.17.0.1/16 dev docker0");
+    run(&n2, "ip address add 192.168.77.102/24 dev eth0");
+    let file = lab.config_file("n1").with_file_name("state/node-addresses");
+    let known = || fs::read_to_string(&file).unwrap();
+    eventually("n1 knows the other address", || known().contains("192.168.77.102"));
+    assert!(!known().contains("172.17.0.1"));
+    lab.finish();
+}
+
+#[test]
+fn a_node_that_was_once_reinstalled_is_released_when_it_is_uninstalled() {
     let mut lab = cluster("released", Family::V4, REQUIRE);
+    lab.stop("n2").unwrap();
+    fs::remove_dir_all(lab.config_file("n2").with_file_name("state")).unwrap();
+    lab.start("n2").unwrap();
+    wait_for(&lab, LinkState::Encrypted);
     let file = lab.config_file("n1").with_file_name("state/node-addresses");
     let is_withheld = || fs::read_to_string(&file).unwrap().lines().any(|it| it == "192.168.77.2");
     lab.stop("n2").unwrap();

@@ -62,6 +62,10 @@ pub struct Tables {
     host_addresses: BTreeSet<IpAddr>,
     /// The underlay addresses of the peers that do not run Weft.
     foreign_nodes: BTreeSet<IpAddr>,
+    /// Those of them that run flannel.
+    flannel_nodes: BTreeSet<IpAddr>,
+    own_aliases: BTreeSet<IpAddr>,
+    withheld_hosts: BTreeSet<IpAddr>,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
     pub(crate) observers: Vec<Arc<Observer>>,
@@ -314,6 +318,56 @@ impl Tables {
         !self.foreign_nodes.is_empty() && self.foreign_nodes.contains(&address)
     }
 
+    /// Marks the foreign nodes that run flannel. As under flannel, pods open connections to these
+    /// addresses through the host, and only pod subnets are sources in the tunnel to them.
+    #[must_use]
+    pub fn with_flannel_nodes(mut self, addresses: BTreeSet<IpAddr>) -> Self {
+        self.flannel_nodes = addresses;
+        self
+    }
+
+    #[inline]
+    pub(crate) fn has_flannel_nodes(&self) -> bool {
+        !self.flannel_nodes.is_empty()
+    }
+
+    #[inline(never)]
+    pub(crate) fn is_flannel_node(&self, address: IpAddr) -> bool {
+        self.flannel_nodes.contains(&address)
+    }
+
+    /// Whether `address` routes to a flannel node.
+    pub(crate) fn is_on_flannel_node(&self, address: IpAddr) -> bool {
+        self.has_flannel_nodes() && self.node_of(address).is_some_and(|it| self.is_flannel_node(it))
+    }
+
+    /// Whether `address` routes to a peer that does not run Weft.
+    pub(crate) fn is_on_foreign_node(&self, address: IpAddr) -> bool {
+        !self.foreign_nodes.is_empty()
+            && self.node_of(address).is_some_and(|it| self.is_foreign_node(it))
+    }
+
+    /// Returns the underlay address of the peer that `address` routes to.
+    fn node_of(&self, address: IpAddr) -> Option<IpAddr> {
+        let Route::Node(ix) = self.route(address) else { return None };
+        Some(self.peer(ix)?.underlay.ip())
+    }
+
+    /// Names the hosts that are among the builder's ranges only so that pods cannot reach them. They
+    /// still get the replies of Services, like any external client.
+    #[must_use]
+    pub fn with_withheld_hosts(mut self, addresses: BTreeSet<IpAddr>) -> Self {
+        self.withheld_hosts = addresses;
+        self
+    }
+
+    #[inline]
+    pub(crate) fn is_withheld_host(&self, address: IpAddr) -> bool {
+        !self.withheld_hosts.is_empty()
+            && self.route(address) == Route::Nobody
+            && self.withheld_hosts.contains(&address)
+    }
+
     /// Adds further addresses of this node, and of peers given by their underlay address. Pods reach
     /// them like underlay addresses, through the tunnel.
     #[must_use]
@@ -324,7 +378,10 @@ impl Tables {
     ) -> Self {
         let mut builder = TablesBuilder { tables: self, exempt: Vec::new() };
         for address in own {
-            builder.add_route((*address).into(), Route::Host);
+            if builder.tables.route(*address) != Route::Host {
+                builder.add_route((*address).into(), Route::Host);
+                builder.tables.own_aliases.insert(*address);
+            }
         }
         for (address, underlay) in of_peers {
             if let (Some(ix), Route::Outside | Route::Nobody) =
@@ -483,9 +540,10 @@ impl Tables {
         if self.policies.enforcement() == Enforcement::Off { Gate::OPEN } else { Gate::JUDGED }
     }
 
-    /// Whether `address` is the SNAT address of another node.
+    /// Whether `address` is the SNAT address of another Weft node.
     pub(crate) fn is_masquerade_elsewhere(&self, address: IpAddr) -> bool {
         self.lease_elsewhere(address).is_some_and(|lease| lease.network() == address)
+            && !self.is_on_foreign_node(address)
     }
 
     /// Whether `address` routes to a pod on another node.
@@ -500,6 +558,12 @@ impl Tables {
         }
     }
 
+    /// Like `is_pod_elsewhere`, without the workloads of static peers, which policies never know.
+    pub(crate) fn is_cluster_pod_elsewhere(&self, address: IpAddr) -> bool {
+        self.is_pod_elsewhere(address)
+            && (!self.is_on_foreign_node(address) || self.is_on_flannel_node(address))
+    }
+
     /// Returns the remote node subnet that contains `address`. Routes to single pods do not count.
     fn lease_elsewhere(&self, address: IpAddr) -> Option<&IpNetwork> {
         let Route::Node(node) = self.route(address) else { return None };
@@ -511,14 +575,17 @@ impl Tables {
         leases.into_iter().find(|lease| lease.contains(address))
     }
 
-    /// Whether `address` is one of this node's own.
+    /// Whether `address` is one of this node's own, which policies always allow.
     pub(crate) fn is_own(&self, address: IpAddr) -> bool {
-        self.route(address) == Route::Host || self.services.is_node_own(address)
+        (self.route(address) == Route::Host && !self.own_aliases.contains(&address))
+            || self.services.is_node_own(address)
     }
 
-    /// Whether `address` is the underlay address of a live node, or of this one.
+    /// Whether `address` is the underlay address or an alias of a live node, or of this one.
     pub fn is_node(&self, address: IpAddr) -> bool {
-        self.node.underlay == Some(address) || self.by_underlay.contains_key(&address)
+        self.node.underlay == Some(address)
+            || self.by_underlay.contains_key(&address)
+            || self.own_aliases.contains(&address)
     }
 }
 
@@ -553,6 +620,9 @@ impl TablesBuilder {
             stamp: Stamp::new(),
             segment_port: node.vxlan_port,
             foreign_nodes: BTreeSet::new(),
+            flannel_nodes: BTreeSet::new(),
+            own_aliases: BTreeSet::new(),
+            withheld_hosts: BTreeSet::new(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),
             observers: Vec::new(),

@@ -140,7 +140,20 @@ impl Netlink {
     /// # Errors
     /// Fails if the kernel rejects the request.
     pub fn egress_index(&mut self, address: IpAddr) -> Result<Option<u32>, LinkError> {
-        let mut attributes = self.look_up(address)?.into_iter().flat_map(|route| route.attributes);
+        self.egress_index_from(None, address)
+    }
+
+    /// Like [`Netlink::egress_index`], for a socket that is bound to the host's address `source`.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    pub fn egress_index_from(
+        &mut self,
+        source: Option<IpAddr>,
+        address: IpAddr,
+    ) -> Result<Option<u32>, LinkError> {
+        let found = self.look_up_from(source, address)?;
+        let mut attributes = found.into_iter().flat_map(|route| route.attributes);
         Ok(attributes.find_map(|attribute| match attribute {
             RouteAttribute::Oif(index) => Some(index),
             _ => None,
@@ -148,9 +161,21 @@ impl Netlink {
     }
 
     fn look_up(&mut self, address: IpAddr) -> Result<Option<RouteMessage>, LinkError> {
+        self.look_up_from(None, address)
+    }
+
+    fn look_up_from(
+        &mut self,
+        source: Option<IpAddr>,
+        address: IpAddr,
+    ) -> Result<Option<RouteMessage>, LinkError> {
         let mut request = RouteMessage::default();
         request.header.address_family = family(address.is_ipv4());
         request.header.destination_prefix_length = IpNetwork::from(address).prefix();
+        if let Some(source) = source {
+            request.header.source_prefix_length = IpNetwork::from(source).prefix();
+            request.attributes.push(RouteAttribute::Source(source.into()));
+        }
         request.attributes.push(RouteAttribute::Destination(address.into()));
         let what = || format!("look up the route to {address}");
         match self.ask(RouteNetlinkMessage::GetRoute(request), what) {

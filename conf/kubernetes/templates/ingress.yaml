@@ -4,7 +4,7 @@
 {{- if and $ingress.enabled (not .Values.remove) }}
 {{- $tag := .Values.image.tag | default .Chart.AppVersion }}
 {{- $tag = kindIs "string" $tag | ternary $tag (int64 $tag) }}
-{{- $args := concat (list (print "--nginx=" $ingress.nginx)) $ingress.extraArgs }}
+{{- $args := concat (list (print "--nginx=" ($ingress.nginx | default "off"))) $ingress.extraArgs }}
 {{- if $ingress.hostPorts }}
   {{- $args = append $args "--publish-nodes" }}
 {{- end }}

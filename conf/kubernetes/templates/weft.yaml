@@ -15,7 +15,8 @@
 
 {{- /* The values that stand for settings join extraConfig. */}}
 {{- $own := dict }}
-{{- with $values.fastPath }}
+{{- /* YAML reads an unquoted `off` as false. */}}
+{{- with kindIs "bool" $values.fastPath | ternary "off" $values.fastPath }}
   {{- $_ := set $own "fast_path" (printf "mode = %q" .) }}
 {{- end }}
 {{- if $values.directRouting }}
@@ -30,6 +31,9 @@
 {{- with ($values.bgp).routers }}
   {{- $asn := $values.bgp.asn | default nil | required "bgp.routers also needs bgp.asn" }}
   {{- $_ := set $own "bgp" (printf "asn = %d\nrouters = %s" (int64 $asn) (toJson .)) }}
+  {{- if $values.bgp.passwordSecret }}
+    {{- $_ = set $own "bgp" (print $own.bgp "\npassword_file = \"/etc/weft-keys/bgp-password\"") }}
+  {{- end }}
 {{- end }}
 {{- $extra := deepCopy $values.extraConfig }}
 {{- range $table, $settings := $own }}
@@ -57,6 +61,12 @@
 {{- with $values.imagePullSecrets }}
   {{- $account := "serviceAccountName: weft" }}
   {{- $additions = append $additions (list $account (printf "%s\n      imagePullSecrets: %s" $account (toJson .))) }}
+{{- end }}
+
+{{- with ($values.bgp).passwordSecret }}
+  {{- $token := "- secret: {name: weft-token, items: [{key: token, path: token}]}" }}
+  {{- $password := printf "- secret: {name: %q, items: [{key: password, path: bgp-password}]}" . }}
+  {{- $additions = append $additions (list $token (print $token (nindent 14 $password))) }}
 {{- end }}
 
 {{- with $values.loadBalancerPool }}

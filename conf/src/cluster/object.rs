@@ -623,6 +623,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the address at which other nodes reach it, if the label `weft.io/address` has one.
+    pub fn labelled_address(&self) -> Option<IpAddr> {
+        self.labels.get("weft.io/address")?.parse().ok()
+    }
+
     /// Returns the value of the `topology.kubernetes.io/zone` label.
     pub fn zone(&self) -> Option<&Arc<str>> {
         self.labels.get("topology.kubernetes.io/zone").filter(|zone| !zone.is_empty())

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use vswitch::mac::Mac;
 
 use crate::cluster::Labels;
-use crate::cluster::names::reachable_address;
+use crate::cluster::names::{label_value, qualified_name, reachable_address};
 
 /// The longest label key, an equals sign and the longest value.
 const SELECTOR_LEN_MAX: usize = 317 + 1 + 63;
@@ -91,6 +91,19 @@ impl BgpRouter {
         self.interface.as_deref()
     }
 
+    /// Whether it has the address of `other`, and certainly applies to some of the same nodes.
+    pub(crate) fn repeats(&self, other: &Self) -> bool {
+        let selection = |it: &Self| (it.nodes, it.selector);
+        let is_for_all = |it: &Self| selection(it) == (None, None);
+        self.is_same_peer(other)
+            && (is_for_all(self) || is_for_all(other) || selection(self) == selection(other))
+    }
+
+    /// Whether a node would open the same session for both.
+    pub fn is_same_peer(&self, other: &Self) -> bool {
+        (self.address, self.interface) == (other.address, other.interface)
+    }
+
     /// Whether a node connects to it. `labels` are those of its Node object, if it has one.
     pub fn is_for(&self, name: &str, underlay: IpAddr, labels: Option<&Labels>) -> bool {
         let selects = |selector: &str| match selector.split_once('=') {
@@ -158,6 +171,10 @@ impl FromStr for BgpRouter {
             [address, "as", asn, "for", nodes] => (address, asn, Some(subnet(nodes)?), None),
             _ => return Err("it does not have the expected words".into()),
         };
+        if let Some((key, value)) = selector.and_then(|it| it.split_once('=')) {
+            let checked = qualified_name(key).and_then(|()| label_value(value));
+            checked.map_err(|why| format!("`for` takes one LABEL=VALUE, which {why}"))?;
+        }
         let (address, interface) = router_address(address)?;
         let asn = asn.parse().ok().filter(|asn| (1..u32::MAX).contains(asn));
         let asn = asn.ok_or("the AS number must be from 1 to 4294967294")?;
@@ -331,6 +348,15 @@ mod tests {
     }
 
     #[test]
+    fn one_router_address_may_serve_several_groups_of_nodes() {
+        let routers = "['fe80::1%eth0 as 1 for rack=a', 'fe80::1%eth0 as 2 for rack=b']";
+        assert_eq!(
+            parse(&format!("[bgp]\nasn = 1\nrouters = {routers}")).unwrap().bgp.routers.len(),
+            2
+        );
+    }
+
+    #[test]
     fn mistakes_are_named() {
         let peer =
             |subnet, mac| format!("'10.244.{subnet}.0/24 via 10.0.0.9 mac 02:00:00:00:00:0{mac}'");
@@ -348,6 +374,12 @@ mod tests {
             ("[bgp]\nasn = 1\nrouters = ['10.0.0.1%eth0 as 2']".into(), "only a link-local"),
             ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2 from fd00::1']".into(), "family"),
             ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2 for 10.0.0.1']".into(), "subnet"),
+            ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2 for a=b,c=d']".into(), "one LABEL=VALUE"),
+            ("[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2 for a!=b']".into(), "one LABEL=VALUE"),
+            (
+                "[bgp]\nasn = 1\nrouters = ['10.0.0.1 as 2 for a=b', '10.0.0.1 as 2']".into(),
+                "twice",
+            ),
             ("[bgp]\ncommunities = ['70000:1']".into(), "16-bit"),
             (format!("{RESERVED}[{}]", peer(1, 1)), "is not reserved"),
             (format!("{RESERVED}[{}, {}]", peer(8, 1), peer(8, 1)), "conflicts with"),

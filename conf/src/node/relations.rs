@@ -65,10 +65,7 @@ fn bgp(config: &Settings, findings: &mut Findings) {
         findings.contradiction(&["bgp.routers", "bgp.asn"], "bgp.asn is missing", why, fix);
     }
     for (ix, router) in routers.iter().enumerate() {
-        if routers[..ix]
-            .iter()
-            .any(|other| (other.address, other.interface()) == (router.address, router.interface()))
-        {
+        if routers[..ix].iter().any(|other| other.repeats(router)) {
             let what = format!("bgp.routers has {} twice", router.address);
             let why = "a router accepts one session per node";
             findings.contradiction(&[&entry("bgp.routers", ix)], what, why, "remove one entry");

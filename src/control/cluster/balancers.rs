@@ -100,6 +100,8 @@ pub(in crate::control) struct Balancers {
     services: BTreeMap<ObjectName, Balancer>,
     /// The addresses for which this node is a candidate, each with whether it can serve it.
     candidacies: BTreeMap<IpAddr, bool>,
+    /// The nodes that are marked for deletion, or were until they were deleted.
+    leaving: BTreeSet<NodeId>,
     plans: watch::Sender<Arc<Plan>>,
     health_checks: watch::Sender<HealthChecks>,
     /// The node that announces each address.
@@ -177,7 +179,9 @@ impl Balancers {
             return;
         }
         let mut plan = self.make_plan(cx, node, state);
-        self.restrict(cx, node, &Serving::new(cx, node, state, tables), &mut plan);
+        let serving = Serving::new(cx, node, state, tables, &self.leaving);
+        self.restrict(cx, node, &serving, &mut plan);
+        self.leaving = serving.leaving;
         self.candidacies.values_mut().for_each(|can_serve| *can_serve &= has_host);
         let plan = Arc::new(plan);
         self.plans.send_if_modified(|old| {
@@ -220,11 +224,15 @@ impl Balancers {
         let is_agreed = !node.map().reachable(own).any(|member| is_older(&member.software));
         self.candidacies.clear();
         for balancer in self.services.values() {
-            let places = serving.places(&balancer.endpoints);
-            // With the policy `Local`, each candidate has an endpoint itself.
-            let can_serve =
-                |id: &NodeId| balancer.nodes.is_some() || serving.can_serve(*id, &places);
             for address in &balancer.addresses {
+                let endpoints =
+                    || balancer.endpoints.iter().filter(|it| it.is_ipv4() == address.is_ipv4());
+                let places = serving.places(endpoints());
+                let can_serve = |id: &NodeId| match balancer.nodes {
+                    // With the policy `Local`, each candidate has an endpoint itself.
+                    Some(_) => endpoints().next().is_some(),
+                    None => serving.can_serve(*id, &places),
+                };
                 let Some(candidates) = plan.wanted.addresses.get_mut(address) else { continue };
                 if candidates.contains(&own) {
                     *self.candidacies.entry(*address).or_default() |= can_serve(&own);
@@ -295,6 +303,9 @@ impl Balancers {
             match self.announced.holders.get(address) {
                 Some(Some(holder)) => {
                     format!("{address} is announced by {}", holder_name(cx, map, Some(*holder)))
+                }
+                Some(None) if self.services.get(id).is_some_and(|it| it.nodes.is_none()) => {
+                    format!("{address} is not announced: every node has the label {EXCLUDED}")
                 }
                 Some(None) => format!(
                     "{address} is not announced: externalTrafficPolicy is Local and no node has \

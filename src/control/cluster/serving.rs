@@ -11,8 +11,10 @@ use overlay::node_id::NodeId;
 use vswitch::mac::Mac;
 use vswitch::tables::{Route, Tables};
 
+use crate::api::ProblemTopic;
 use crate::control::context::Context;
 use crate::control::node::NodeState;
+use crate::control::problems::Topic;
 
 /// The state that decides it.
 pub(super) struct Serving<'a> {
@@ -21,7 +23,9 @@ pub(super) struct Serving<'a> {
     own_subnets: Vec<IpNetwork>,
     by_vtep: HashMap<Mac, NodeId>,
     /// The nodes that are marked for deletion.
-    leaving: BTreeSet<NodeId>,
+    pub(super) leaving: BTreeSet<NodeId>,
+    /// The addresses of the absent nodes, if this node's own underlay is why they are absent.
+    cut_off: BTreeSet<IpAddr>,
 }
 
 /// Where the endpoints of a Service are.
@@ -32,15 +36,21 @@ pub(super) struct Places {
 }
 
 impl<'a> Serving<'a> {
+    /// The nodes that `were_leaving` still are once their Node object is gone.
     pub(super) fn new(
         cx: &'a Context,
         node: &NodeState,
         state: &ClusterState,
         tables: &'a Tables,
+        were_leaving: &BTreeSet<NodeId>,
     ) -> Self {
         let members = || node.map().members.values();
-        let leaving = members().filter(|it| state.node(&it.name).is_some_and(|it| it.leaving));
+        let leaving = members().filter(|member| {
+            state.node(&member.name).map_or(were_leaving.contains(&member.id), |it| it.leaving)
+        });
+        let is_cut_off = cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay));
         Self {
+            cut_off: members().filter(|_| is_cut_off).map(|it| it.underlay).collect(),
             cx,
             tables,
             own_subnets: node.leases(),
@@ -50,7 +60,7 @@ impl<'a> Serving<'a> {
     }
 
     /// Locates endpoints. Those on absent nodes have no place.
-    pub(super) fn places(&self, endpoints: &[IpAddr]) -> Places {
+    pub(super) fn places<'e>(&self, endpoints: impl Iterator<Item = &'e IpAddr>) -> Places {
         let mut places = Places::default();
         for address in endpoints {
             let is_here = || self.own_subnets.iter().any(|subnet| subnet.contains(*address));
@@ -61,7 +71,7 @@ impl<'a> Serving<'a> {
                 }
                 Route::Nobody | Route::Router => is_here().then_some(self.cx.identity.id),
                 Route::Outside => {
-                    places.is_outside = true;
+                    places.is_outside |= !self.cut_off.contains(address);
                     None
                 }
             });

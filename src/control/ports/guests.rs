@@ -66,7 +66,7 @@ impl Control {
         Ok(())
     }
 
-    fn prefix_fault(&self, prefix: IpNetwork) -> Option<&'static str> {
+    pub(in crate::control) fn prefix_fault(&self, prefix: IpNetwork) -> Option<&'static str> {
         let ranges =
             self.cx.config.lease.ranges.iter().chain(self.cluster.service_tables().ranges());
         let overlaps = |range: &IpNetwork| {

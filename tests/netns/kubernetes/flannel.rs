@@ -1,16 +1,17 @@
 //! `weftd --flannel` beside a node whose kernel vxlan device is configured as flanneld does.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use serde_json::{Value, json};
 use weft::lab::Namespace;
 
 use super::{Cluster, node, service, slice};
 use crate::common::place::pod;
-use crate::common::service::{serve, tcp};
+use crate::common::service::{ask, serve, tcp, udp};
 use crate::common::{
-    IP, NFT, daemon, eventually, nft, require_labs, require_programs, run, unexpected_problems,
+    IP, NFT, counted, daemon, eventually, fast_path_obstacle, nft, require_labs, require_programs,
+    run, unexpected_problems,
 };
 
 const PREFIX: &str = "flannel.alpha.coreos.com";
@@ -44,6 +45,9 @@ fn flanneld(host: &Namespace, own: u8, other: u8) {
         format!("bridge fdb add {to} dev flannel.1 dst 192.168.77.{other}"),
         format!("ip neighbor add {subnet} lladdr {to} dev flannel.1 nud permanent"),
         format!("ip route add {subnet}/24 via {subnet} dev flannel.1 onlink"),
+        // Releases before 0.20 have no chain of their own.
+        "iptables-nft -t nat -A POSTROUTING -s 10.244.0.0/16 ! -d 224.0.0.0/4 -j MASQUERADE"
+            .to_owned(),
         "sysctl -qw net.ipv4.conf.all.rp_filter=1".to_owned(),
     ] {
         run(host, &command);
@@ -54,7 +58,13 @@ fn flanneld(host: &Namespace, own: u8, other: u8) {
 #[test]
 fn a_migrated_node_works_with_flannel_nodes() {
     require_labs();
-    require_programs(&[IP, NFT, ("bridge", "iproute2"), ("sysctl", "procps")]);
+    require_programs(&[
+        IP,
+        NFT,
+        ("bridge", "iproute2"),
+        ("sysctl", "procps"),
+        ("iptables-nft", "iptables"),
+    ]);
     let mut cluster = Cluster::new("flannel", 0, "");
     let [n1, n2] = [(1, 2), (2, 1)].map(|(own, other)| {
         let name = cluster.lab.add_idle_node().unwrap();
@@ -76,7 +86,9 @@ fn a_migrated_node_works_with_flannel_nodes() {
     let net_conf = cluster.folder.path().join("net-conf.json");
     fs::write(&net_conf, r#"{"Network": "10.244.0.0/16", "Backend": {"Type": "vxlan"}}"#).unwrap();
     let flag = format!("--flannel={}", net_conf.display());
-    let daemon = daemon::start(&cluster.lab, "n1", &[&flag], |text| text);
+    let daemon = daemon::start(&cluster.lab, "n1", &[&flag, "--default-fast-path=auto"], |text| {
+        text.replace("address = \"192.168.77.1\"\n", "")
+    });
     let lab = &mut cluster.lab;
     daemon::wait_until_ready(lab, "n1");
 
@@ -94,6 +106,18 @@ fn a_migrated_node_works_with_flannel_nodes() {
     works(&n2, (own.addresses[0], 80).into());
     works(&n1, (own.addresses[0], 80).into());
     assert!(!run(&n1, "nft list tables").contains("flannel"));
+    assert!(!run(&n1, "iptables-nft -t nat -S POSTROUTING").contains("MASQUERADE"));
+    let fast_path = lab.admin("n1").unwrap().fast_path().unwrap();
+    assert_eq!(fast_path.active, fast_path_obstacle().is_none(), "{fast_path:?}");
+
+    // As under flannel, a pod's traffic to another host is masqueraded.
+    for request in [tcp, udp] {
+        let answer = request(&own.namespace, ([192, 168, 77, 2], 80).into()).unwrap();
+        assert_eq!(answer.seen.to_canonical(), IpAddr::from([192, 168, 77, 1]));
+    }
+    let bound = n2.run(|| UdpSocket::bind("192.168.77.2:0")).unwrap().unwrap();
+    bound.connect((own.addresses[0], 80)).unwrap();
+    ask(&bound).unwrap();
 
     // The reply must return beside the tunnel, or the reverse path filter drops it.
     let mut web = service("web", "NodePort", "10.96.0.20");
@@ -102,10 +126,51 @@ fn a_migrated_node_works_with_flannel_nodes() {
     cluster.store.set("endpointslices", &slice(own.addresses[0], 80));
     works(&n2, ([192, 168, 77, 1], 30_080).into());
 
+    cluster.store.set("endpointslices", &slice([10, 244, 102, 2].into(), 80));
+    eventually("the node uses its own NodePort", || {
+        tcp(&n1, ([192, 168, 77, 1], 30_080).into()).is_ok_and(|it| it.server == "n2")
+    });
+
     let names = |text: &str| unexpected_problems(lab, "n1").iter().any(|it| it.text.contains(text));
     eventually("the leftover is reported", || names("flannel node n0 is unreachable"));
     cluster.store.delete("nodes", "", "n0");
     eventually("it no longer is", || !names("flannel"));
+
+    let annotate = |number, key: &str, value: Value| {
+        let mut object = annotated(number, number);
+        object["metadata"]["annotations"][format!("{PREFIX}/{key}")] = value;
+        cluster.store.set("nodes", &object);
+    };
+    annotate(3, "backend-data", json!({"VNI": 1, "VtepMAC": mac(2)}).to_string().into());
+    eventually("the copied MAC address is reported", || names("has its MAC address"));
+    // A node that has moved to Weft becomes a seed.
+    run(&n2, "ip address add 192.168.77.103/32 dev eth0");
+    nft(
+        &n2,
+        "table ip seed { chain in { type filter hook input priority 0; ip daddr 192.168.77.103 udp dport 7946 counter; }; }",
+    );
+    let mut migrated = annotated(3, 103);
+    migrated["metadata"]["annotations"][format!("{PREFIX}/backend-data")] =
+        json!({"VNI": 1, "VtepMAC": mac(3), "Weft": {}}).to_string().into();
+    cluster.store.set("nodes", &migrated);
+    eventually("n1 contacts it", || counted(&n2, "ip seed in") > 0);
+    cluster.store.delete("nodes", "", "n3");
+
+    let advertised = || {
+        let nodes = lab.admin("n1").unwrap().nodes().unwrap();
+        nodes.iter().find(|it| it.name == "n1").map(|it| it.underlay.to_string())
+    };
+    annotate(1, "public-ip-overwrite", json!("203.0.113.7"));
+    eventually("flannel's public address is kept", || {
+        advertised().is_some_and(|it| it == "203.0.113.7")
+    });
+    run(&n1, "ip address add 192.168.77.101/24 dev eth0");
+    let mut labelled = annotated(1, 1);
+    labelled["metadata"]["labels"] = json!({"weft.io/address": "192.168.77.101"});
+    cluster.store.set("nodes", &labelled);
+    eventually("the label selects the underlay", || {
+        lab.admin("n1").unwrap().status().unwrap().underlay == Some([192, 168, 77, 101].into())
+    });
 
     run(&n1, "ip link add other0 up type veth peer name other1");
     run(&n1, "ip link set other1 up");

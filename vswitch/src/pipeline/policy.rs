@@ -358,12 +358,12 @@ impl<'t> Stage<'t> {
             (from_here && tables.is_own(ends.to)) || (to_here && tables.is_own(ends.from));
         let question =
             Question { from: ends.from, to: ends.to, traffic: ends.traffic(), is_own_node };
-        let to_elsewhere = ends.is_masqueraded && tables.is_pod_elsewhere(ends.to);
+        let to_elsewhere = ends.is_masqueraded && tables.is_cluster_pod_elsewhere(ends.to);
         // The node that applied SNAT has already evaluated the real client.
         let is_decided = to_here && tables.is_masquerade_elsewhere(ends.from);
         let asks_ingress = to_elsewhere || (to_here && !is_decided);
         // The sender's node only evaluated the address before DNAT.
-        let from_elsewhere = ends.is_translated && tables.is_pod_elsewhere(ends.from);
+        let from_elsewhere = ends.is_translated && tables.is_cluster_pod_elsewhere(ends.from);
         let asks_egress = from_here || from_elsewhere;
         let is_pending = (asks_egress && self.waits_for(Direction::Egress, ends.from, ends.to))
             || (asks_ingress && self.waits_for(Direction::Ingress, ends.to, ends.from))
@@ -381,7 +381,7 @@ impl<'t> Stage<'t> {
         let rules = self.policies().subject(own).and_then(|subject| subject.rules(direction));
         rules.is_some_and(|rules| {
             rules.needs_labels()
-                && self.tables.is_pod_elsewhere(peer)
+                && self.tables.is_cluster_pod_elsewhere(peer)
                 && self.policies().subject(peer).is_none()
         })
     }

@@ -190,6 +190,11 @@ impl<'t> Stage<'t> {
             Transport::Sctp { .. } => flows::mark(frame, ip) == sctp::chunk::INIT,
             Transport::Udp { .. } | Transport::Icmp { .. } | Transport::Other => false,
         };
+        if self.tables.has_flannel_nodes()
+            && [ip.source, ip.destination].iter().any(|end| self.tables.is_flannel_node(*end))
+        {
+            return true;
+        }
         if self.flows.is_empty() {
             return opens
                 && (self.tables.may_be_service(ip.source)
@@ -447,6 +452,19 @@ impl<'t> Stage<'t> {
             {
                 (BESIDE_TUNNEL, tuple.destination)
             }
+            Decision::Pass
+                if may_be_first
+                    && class == Class::Pod
+                    && self.tables.is_flannel_node(tuple.destination.0) =>
+            {
+                (BESIDE_TUNNEL, tuple.destination)
+            }
+            // The pod's replies must not be taken for the above.
+            Decision::Pass
+                if may_be_first && class == Class::Peer && self.tables.is_flannel_node(client) =>
+            {
+                (APART, tuple.destination)
+            }
             Decision::Pass if may_be_first && self.is_mistakable(tuple) => {
                 (APART, tuple.destination)
             }
@@ -620,14 +638,15 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
 }
 
 /// A node that does not run Weft reaches Services beside the tunnel, and its reverse path filter
-/// would drop replies from inside it.
+/// would drop replies from inside it. A node whose daemon is down has no tunnel.
 #[inline(always)]
 fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
     match hit.direction {
         Direction::Original => hit.service == BESIDE_TUNNEL,
         Direction::Reply => {
+            let client = hit.packed().destination();
             hit.service == VIA_HOST
-                || (tables.is_foreign_node(hit.packed().destination())
+                || ((tables.is_foreign_node(client) || tables.is_withheld_host(client))
                     && !hit.is_plain()
                     && hit.service != APART)
         }

@@ -117,7 +117,7 @@ pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> 
         // an unassigned cluster IP, because its Service may not have synced yet.
         None if table.owns(address) && !tables.is_node(address) => refuse(None, Reason::NoSuchPort),
         None if table.is_in_range(address) => drop(None, Reason::NoSuchService),
-        None if class == Class::Outside
+        None if matches!(class, Class::Outside | Class::Node)
             && target.port.is_some()
             && is_handed_on(tables, source, address) =>
         {
@@ -161,10 +161,13 @@ fn choose<'t>(
 
 /// Whether a packet routed in by the host is from a machine outside the cluster to a pod on another
 /// node. Such packets need SNAT, as for remote Service endpoints: the peer would drop the foreign
-/// source, and replies would bypass this node.
+/// source, and replies would bypass this node. So do those from this node's address to a pod on a
+/// flannel node, which would masquerade the replies.
 #[inline]
 pub(crate) fn is_handed_on(tables: &Tables, source: IpAddr, destination: IpAddr) -> bool {
-    tables.route(source) == Route::Outside && tables.is_pod_elsewhere(destination)
+    let is_foreign_source = tables.route(source) == Route::Outside
+        || (tables.is_on_flannel_node(destination) && tables.is_node(source));
+    is_foreign_source && tables.is_pod_elsewhere(destination)
 }
 
 /// Whether the source ranges of the LoadBalancer IP `address` allow `source`.
@@ -223,8 +226,13 @@ pub fn must_masquerade(tables: &Tables, class: Class, source: IpAddr, endpoint: 
         },
         Class::Node => match route {
             Route::Port(_) => false,
-            // Peers accept this node's own addresses and reply to them through the tunnel.
-            Route::Node(_) => tables.route(source) != Route::Host,
+            // Peers accept this node's own addresses, and Weft's pods reply to them through the
+            // tunnel. A host replies to another host beside it.
+            Route::Node(_) => {
+                let is_routed_by_host =
+                    tables.is_node(endpoint) || tables.is_on_foreign_node(endpoint);
+                tables.route(source) != Route::Host || (is_routed_by_host && tables.is_node(source))
+            }
             // Replies from the node or from external hosts would bypass the switch.
             Route::Host | Route::Outside | Route::Router | Route::Nobody => true,
         },

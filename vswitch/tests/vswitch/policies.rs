@@ -885,3 +885,33 @@ proptest! {
         }
     }
 }
+
+/// The underlay address of the node of `REMOTE`.
+const OTHER_NODE: &str = "192.0.2.2";
+
+#[test]
+fn the_snat_address_of_a_flannel_node_is_not_trusted() {
+    let tables =
+        || tables_of(policies(1, ingress_of(B, isolated(vec![]))), Established::Recheck, &[]);
+    let verdict = |tables| tcp(&mut Bench::with_tables(tables), (OTHER_SWITCH, 5000), (B, 80), SYN);
+    assert_eq!(verdict(tables()), None);
+    assert_eq!(verdict(tables().with_foreign_nodes([ip(OTHER_NODE)].into())), INGRESS);
+}
+
+#[test]
+fn the_workloads_of_a_static_peer_are_not_awaited_as_pods() {
+    let rules = isolated(vec![allow(peers(&[WEB], &[]), &[])]);
+    let tables = tables_of(policies(1, ingress_of(B, rules)), Established::Recheck, &[]);
+    let tables = tables.with_foreign_nodes([ip(OTHER_NODE)].into());
+    let verdict = |tables| tcp(&mut Bench::with_tables(tables), (UNKNOWN, 5000), (B, 80), SYN);
+    assert_eq!(verdict(tables.clone()), INGRESS);
+    assert_eq!(verdict(tables.with_flannel_nodes([ip(OTHER_NODE)].into())), PENDING);
+}
+
+#[test]
+fn an_alias_of_the_node_is_not_exempt_from_policies() {
+    let tables = tables_of(policies(1, egress_of(A, isolated(vec![]))), Established::Recheck, &[]);
+    let mut bench = Bench::with_tables(tables.with_node_aliases(&[ip(EXTERNAL)].into(), [].into()));
+    assert_eq!(tcp(&mut bench, (A, 5000), (NODE, 80), SYN), None);
+    assert_eq!(tcp(&mut bench, (A, 5000), (EXTERNAL, 80), SYN), EGRESS);
+}

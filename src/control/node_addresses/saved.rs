@@ -1,9 +1,6 @@
-//! The addresses of other nodes, to which a pod's traffic must be encrypted or dropped.
-//!
-//! Encrypting nodes advertise their addresses, and packets to those go through the tunnel. With
-//! `require`, any other address that is known to be a node's is withheld from pods.
+//! The saved addresses of all nodes, which a node that starts alone would not know.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -16,13 +13,9 @@ use overlay::state_file;
 /// The file in the state directory with one node address per line.
 pub(super) const FILE: &str = "node-addresses";
 
-/// Maximum number of addresses that a node advertises besides its underlay address.
-pub(super) const ADVERTISED_MAX: usize = 256;
-
-/// The known addresses of all nodes. They are saved, because a node that starts alone would not
-/// know them.
+/// The known addresses of all nodes.
 #[derive(Debug, Default)]
-pub(super) struct NodeAddresses {
+pub(super) struct SavedAddresses {
     known: BTreeSet<IpAddr>,
     file: File,
 }
@@ -37,7 +30,7 @@ enum File {
     Current,
 }
 
-impl NodeAddresses {
+impl SavedAddresses {
     /// Replaces the addresses. Unless `current` `is_complete`, the saved ones stay too.
     pub(super) fn update(
         &mut self,
@@ -87,21 +80,6 @@ fn read(path: &Path) -> Result<BTreeSet<IpAddr>> {
     text.lines().map(parse).collect()
 }
 
-/// Returns the underlay address of the node that each address belongs to. An address that several
-/// nodes have, such as that of Docker's bridge, or that is in `own`, belongs to none.
-pub(super) fn owners<'a>(
-    nodes: impl Iterator<Item = (IpAddr, &'a BTreeSet<IpAddr>)>,
-    own: &BTreeSet<IpAddr>,
-) -> BTreeMap<IpAddr, IpAddr> {
-    let mut owners = BTreeMap::new();
-    for (underlay, addresses) in nodes {
-        for address in addresses.difference(own).take(ADVERTISED_MAX) {
-            owners.entry(*address).and_modify(|owner| *owner = None).or_insert(Some(underlay));
-        }
-    }
-    owners.into_iter().filter_map(|(address, owner)| Some((address, owner?))).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,23 +91,16 @@ mod tests {
     #[test]
     fn a_damaged_file_withholds_everything_until_the_nodes_are_known() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, mut addresses) = (dir.path().join(FILE), NodeAddresses::default());
+        let (path, mut addresses) = (dir.path().join(FILE), SavedAddresses::default());
         fs::write(&path, "192.0.2.1\n192.0.\0\0").unwrap();
         assert!(addresses.update(&path, set(&[1]), false).is_err());
         assert!(addresses.withheld(&set(&[])).iter().map(IpNetwork::prefix).eq([0, 0]));
         addresses.update(&path, set(&[1, 2]), true).unwrap();
 
-        let mut restarted = NodeAddresses::default();
+        let mut restarted = SavedAddresses::default();
         restarted.update(&path, set(&[1]), false).unwrap();
         assert_eq!(restarted.withheld(&set(&[1])), ["192.0.2.2/32".parse().unwrap()]);
         restarted.update(&path, set(&[1]), true).unwrap();
         assert_eq!(restarted.withheld(&set(&[1])), []);
-    }
-
-    #[test]
-    fn shared_addresses_have_no_owner() {
-        let (one, two) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
-        let found = owners([(one, &set(&[1, 7, 9])), (two, &set(&[7]))].into_iter(), &set(&[9]));
-        assert_eq!(found, [([192, 0, 2, 1].into(), one)].into());
     }
 }

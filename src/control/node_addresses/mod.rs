@@ -1,0 +1,260 @@
+//! The further addresses of nodes, which pods reach through the tunnel.
+//!
+//! A node advertises them if it encrypts, or if pods would send to them without masquerading: it
+//! drops pod addresses that arrive beside the tunnel. With `require`, anything else that is known
+//! to be a node's is withheld from pods.
+
+mod saved;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use conf::cluster::ClusterState;
+use conf::cluster::names::reachable_address;
+use conf::{EncryptionMode, ObjectSource, Settings};
+use ipnetwork::IpNetwork;
+use overlay::node_id::NodeId;
+use overlay::subnet::{Member, SubnetMap};
+
+use self::saved::SavedAddresses;
+use super::attributes::NodeAttributes;
+use super::encryption::{ENCRYPTS, REMOVED};
+use super::{Control, Topic};
+
+/// Maximum number of addresses that a node advertises besides its underlay address.
+const ADVERTISED_MAX: usize = 256;
+
+/// How long an address or a prefix stays withheld after its node has stopped advertising it. It may
+/// be moving to another node, or the node's daemon may be restarting.
+const LINGER: Duration = Duration::from_secs(15);
+
+/// The release that encrypts and advertises no addresses.
+const WITHOUT_ADDRESSES: &str = "weft/0.1.1+";
+
+/// Maximum number of nodes that a problem names.
+const NODES_NAMED: usize = 5;
+
+/// Whether a node with these settings advertises any address.
+pub(super) fn are_advertised(config: &Settings) -> bool {
+    config.encryption.mode != EncryptionMode::Off
+        || !config.host.masquerade
+        || !config.routing.no_masquerade.is_empty()
+}
+
+fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
+    !config.host.masquerade || config.routing.no_masquerade.iter().any(|it| it.contains(address))
+}
+
+/// What pods must not reach through the host while encryption is required.
+#[derive(Debug, Default)]
+pub(super) struct Withheld {
+    saved: SavedAddresses,
+    /// What each node has advertised, with the end of its [`LINGER`] time.
+    advertised: BTreeMap<(NodeId, IpNetwork), Instant>,
+    /// The former identities of nodes that have been reinstalled at their address.
+    superseded: BTreeSet<NodeId>,
+}
+
+/// What gossip and the API server say about the nodes.
+struct Nodes<'a> {
+    own: NodeId,
+    map: &'a SubnetMap,
+    attributes: &'a NodeAttributes,
+    state: &'a ClusterState,
+    /// Whether every node has a Node object in `state`.
+    are_listed: bool,
+}
+
+impl Withheld {
+    /// Returns the addresses of the nodes that have not been removed, and notes what they advertise.
+    /// `is_routable` selects the prefixes that would be routed to them.
+    fn follow(
+        &mut self,
+        nodes: &Nodes<'_>,
+        is_routable: impl Fn(IpNetwork) -> bool,
+        now: Instant,
+    ) -> BTreeSet<IpAddr> {
+        let all = || nodes.map.members.values();
+        let in_use =
+            BTreeSet::from_iter(all().filter(|it| it.state.is_active()).map(|it| it.underlay));
+        let absent = || all().filter(|it| !it.state.is_active());
+        self.superseded = absent()
+            .filter(|it| in_use.contains(&it.underlay) || self.superseded.contains(&it.id))
+            .map(|it| it.id)
+            .collect();
+        let is_removed = |member: &&Member| {
+            member.software.ends_with(REMOVED)
+                || self.superseded.contains(&member.id)
+                || (nodes.are_listed && nodes.state.node(&member.name).is_none())
+        };
+        let removed = BTreeSet::from_iter(absent().filter(is_removed).map(|it| it.id));
+        self.advertised.retain(|(id, _), end| now < *end && !removed.contains(id));
+
+        let (mut addresses, mut complete) = (BTreeSet::new(), BTreeSet::new());
+        for member in all().filter(|it| !removed.contains(&it.id)) {
+            addresses.insert(member.underlay);
+            if member.id == nodes.own {
+                complete.insert(&*member.name);
+                continue;
+            }
+            let Some(attributes) = nodes.attributes.others.get(&member.id) else { continue };
+            let own = attributes.addresses.iter().take(ADVERTISED_MAX);
+            addresses.extend(own.clone());
+            let prefixes = attributes.prefixes.iter().take(ADVERTISED_MAX).copied();
+            let all =
+                own.map(|it| IpNetwork::from(*it)).chain(prefixes.filter(|it| is_routable(*it)));
+            self.advertised.extend(all.map(|prefix| ((member.id, prefix), now + LINGER)));
+            if !attributes.tunnel_key.is_empty() && !member.software.starts_with(WITHOUT_ADDRESSES)
+            {
+                complete.insert(&*member.name);
+            }
+        }
+        // A Node's other addresses, such as a cloud's ExternalIP, belong to a NAT gateway.
+        let others = nodes.state.nodes().filter(|node| !complete.contains(&*node.name));
+        addresses.extend(others.flat_map(|node| node.addresses.iter().copied()));
+        addresses
+    }
+
+    /// Lists it for a host that has the addresses `own`.
+    fn list(&self, own: &BTreeSet<IpAddr>) -> BTreeSet<IpNetwork> {
+        let advertised = self.advertised.keys().map(|(_, prefix)| *prefix);
+        let is_own = |it: &IpNetwork| *it == IpNetwork::from(it.ip()) && own.contains(&it.ip());
+        advertised.filter(|it| !is_own(it)).chain(self.saved.withheld(own)).collect()
+    }
+}
+
+impl Nodes<'_> {
+    /// Describes the Nodes that have never run Weft.
+    fn strangers(&self) -> Option<String> {
+        let members = BTreeSet::from_iter(self.map.members.values().map(|it| &*it.name));
+        let strangers = self.state.nodes().filter(|node| !members.contains(&*node.name));
+        let names =
+            strangers.filter_map(|it| Some(format!("{} ({})", it.name, it.addresses.first()?)));
+        let names = Vec::from_iter(names.take(NODES_NAMED)).join(", ");
+        (!names.is_empty() && !members.is_empty()).then(|| {
+            format!(
+                "pods cannot reach the hosts {names}, because encryption is required and no Weft \
+                 daemon has joined from them"
+            )
+        })
+    }
+}
+
+impl Control {
+    /// Advertises the host's addresses, and tracks those that pods may reach only through the tunnel.
+    pub(super) fn update_node_addresses(&mut self) {
+        if !are_advertised(&self.cx.config) {
+            return;
+        }
+        let mut own = self.aliases();
+        let mut problem = (own.len() > ADVERTISED_MAX).then(|| {
+            format!("this host has more than {ADVERTISED_MAX} addresses; pods reach the rest beside the tunnel")
+        });
+        own.truncate(ADVERTISED_MAX);
+        let own = BTreeSet::from_iter(own);
+        self.cx.dirty.tables |= own != self.cx.attributes.own.addresses;
+        self.cx.attributes.edit(|attributes| attributes.addresses = own);
+        if self.cx.config.encryption.mode == EncryptionMode::Require {
+            let mut withheld = std::mem::take(&mut self.withheld);
+            let before = withheld.list(self.host.addresses());
+            problem = self.update_withheld(&mut withheld).or(problem);
+            self.cx.dirty.tables |= withheld.list(self.host.addresses()) != before;
+            self.withheld = withheld;
+        }
+        self.cx.diagnostics.set_problem(Topic::Services("encrypted nodes"), problem);
+    }
+
+    /// Returns a problem, if there is any.
+    fn update_withheld(&self, withheld: &mut Withheld) -> Option<String> {
+        let (config, cluster) = (&self.cx.config, self.cluster());
+        let state = cluster.read();
+        let nodes = Nodes {
+            own: self.cx.identity.id,
+            map: &self.foreign.gossip,
+            attributes: &self.cx.attributes,
+            state: &state,
+            are_listed: config.objects.source == ObjectSource::Kubernetes
+                && self.cluster.is_synced(),
+        };
+        let addresses =
+            withheld.follow(&nodes, |it| self.prefix_fault(it).is_none(), Instant::now());
+        // Once a peer has answered, the map also has the nodes that are down.
+        let is_complete =
+            nodes.map.members.len() > 1 || (nodes.are_listed && state.nodes().count() == 1);
+        let path = config.paths.state.join(saved::FILE);
+        let failure = withheld.saved.update(&path, addresses, is_complete).err();
+        failure
+            .map(|why| format!("cannot use {}: {why:#}", path.display()))
+            .or_else(|| nodes.strangers())
+    }
+
+    /// Returns the host's addresses that other nodes' pods must not reach beside the tunnel.
+    fn aliases(&self) -> Vec<IpAddr> {
+        let config = &self.cx.config;
+        let ranges = [&config.lease.ranges, self.cluster.service_tables().ranges()].concat();
+        // Behind NAT, the record in gossip does not have the underlay address.
+        let known = self.foreign.gossip.members.get(&self.cx.identity.id).map(|it| it.underlay);
+        let is_alias = |address: &IpAddr| {
+            reachable_address(&address.to_string()).is_ok()
+                && Some(*address) != known.or(self.node.underlay_address())
+                && !ranges.iter().any(|range| range.contains(*address))
+                && (config.encryption.mode != EncryptionMode::Off
+                    || is_unmasqueraded(config, *address))
+        };
+        self.host.public_addresses().filter(is_alias).collect()
+    }
+
+    /// Returns the underlay address of the peer to which each further address is tunnelled.
+    pub(super) fn address_owners(&self) -> BTreeMap<IpAddr, IpAddr> {
+        let config = &self.cx.config;
+        if !are_advertised(config) {
+            return BTreeMap::new();
+        }
+        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
+        let claims = peers.flat_map(|(peer, attributes)| {
+            let encrypts = self.node.links().is_some() && peer.software.contains(ENCRYPTS);
+            let addresses = attributes.addresses.difference(self.host.addresses());
+            let addresses = addresses.filter(move |it| encrypts || is_unmasqueraded(config, **it));
+            addresses.take(ADVERTISED_MAX).map(|address| (*address, peer.underlay))
+        });
+        owners(claims, config.encryption.mode == EncryptionMode::Require)
+    }
+
+    /// Returns the addresses that pods must not reach through the host, which would bypass required
+    /// encryption: those of the nodes that are `absent`, and all others of known nodes.
+    pub(super) fn withheld(&self, absent: &[IpNetwork]) -> Vec<IpNetwork> {
+        if self.cx.config.encryption.mode != EncryptionMode::Require {
+            return Vec::new();
+        }
+        absent.iter().copied().chain(self.withheld.list(self.host.addresses())).collect()
+    }
+}
+
+/// Maps each address to the node that claims it. One that several nodes have, as with anycast, is
+/// left to the network, unless it `must_tunnel`.
+fn owners(
+    claims: impl Iterator<Item = (IpAddr, IpAddr)>,
+    must_tunnel: bool,
+) -> BTreeMap<IpAddr, IpAddr> {
+    let mut owners = BTreeMap::<_, Option<IpAddr>>::new();
+    for (address, node) in claims {
+        let choose =
+            |owner: &mut Option<IpAddr>| *owner = (*owner).min(Some(node)).filter(|_| must_tunnel);
+        owners.entry(address).and_modify(choose).or_insert(Some(node));
+    }
+    owners.into_iter().filter_map(|(address, owner)| Some((address, owner?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_addresses_have_an_owner_only_if_they_must() {
+        let [one, two, own, shared] = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
+        let claims = [(shared, two), (own, two), (shared, one)];
+        assert_eq!(owners(claims.into_iter(), false), [(own, two)].into());
+        assert_eq!(owners(claims.into_iter(), true), [(own, two), (shared, one)].into());
+    }
+}
