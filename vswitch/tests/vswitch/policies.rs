@@ -900,11 +900,12 @@ fn the_snat_address_of_a_flannel_node_is_not_trusted() {
 
 #[test]
 fn the_workloads_of_a_static_peer_are_not_awaited_as_pods() {
-    let rules = isolated(vec![allow(peers(&[WEB], &[]), &[])]);
+    let admin = vec![rule(Tier::Admin, Action::Deny, peers(&[ADMIN], &[]), &[])];
+    let rules = Some(Arc::new(RuleSet::new(RuleSetSpec { admin, ..RuleSetSpec::default() })));
     let tables = tables_of(policies(1, ingress_of(B, rules)), Established::Recheck, &[]);
     let tables = tables.with_foreign_nodes([ip(OTHER_NODE)].into());
     let verdict = |tables| tcp(&mut Bench::with_tables(tables), (UNKNOWN, 5000), (B, 80), SYN);
-    assert_eq!(verdict(tables.clone()), INGRESS);
+    assert_eq!(verdict(tables.clone()), None);
     assert_eq!(verdict(tables.with_flannel_nodes([ip(OTHER_NODE)].into())), PENDING);
 }
 
