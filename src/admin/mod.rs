@@ -152,6 +152,7 @@ pub async fn serve(
         .route("/v1/ports/{device}", delete(remove_port))
         .route("/v1/cni", post(cni))
         .route(api::containers::IDENTIFY_PATH, post(identify_container))
+        .route(api::containers::DRAIN_PATH, post(drain_container))
         .route(
             api::containers::UNREADY_PATH,
             get(async |State(control)| read(control, Control::unready).await),
@@ -327,6 +328,16 @@ async fn identify_container(
 ) -> Result<Json<()>, Response> {
     let done = blocking(control, move |control| control.identify(&container)).await?;
     done.map(Json).map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
+}
+
+async fn drain_container(
+    State(control): State<SharedControl>,
+    Json(id): Json<String>,
+) -> Result<Json<()>, Response> {
+    let is_found = blocking(control, move |control| control.drain(&id)).await?;
+    is_found
+        .then_some(Json(()))
+        .ok_or_else(|| failure(StatusCode::NOT_FOUND, "no such container".to_owned()))
 }
 
 async fn release_address(

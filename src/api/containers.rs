@@ -10,6 +10,9 @@ pub(crate) const IDENTIFY_PATH: &str = "/v1/containers/identify";
 /// The route that lists the addresses whose pods fail a readiness probe, with the reasons.
 pub(crate) const UNREADY_PATH: &str = "/v1/containers/unready";
 
+/// The route that makes the container with a given ID unready until it is detached.
+pub(crate) const DRAIN_PATH: &str = "/v1/containers/drain";
+
 /// A container, also as `args.weft` in a CNI request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Container {

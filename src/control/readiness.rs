@@ -28,6 +28,13 @@ pub(crate) struct Target {
 pub(super) struct Readiness {
     targets: watch::Sender<BTreeSet<Target>>,
     failing: BTreeMap<Target, String>,
+    /// The address and creation time of each pod that is about to stop.
+    draining: BTreeSet<(IpAddr, u64)>,
+}
+
+/// Distinguishes a pod from a later one with its address.
+fn identity(held: &ipam::Allocation) -> Option<(IpAddr, u64)> {
+    Some((held.addresses().next()?, held.record.created_unix_s))
 }
 
 impl Control {
@@ -46,8 +53,22 @@ impl Control {
         self.reconcile();
     }
 
+    /// Removes a container from its Services. Returns whether it is attached.
+    pub(crate) fn drain(&mut self, id: &str) -> bool {
+        let attached = self.pods.ipam().iter().filter(|held| held.attachment.container_id == id);
+        let found = Vec::from_iter(attached.filter_map(identity));
+        self.readiness.draining.extend(&found);
+        self.apply_readiness();
+        self.reconcile();
+        !found.is_empty()
+    }
+
     /// Matches the declared probes with the local pods.
     pub(super) fn select_probes(&mut self) {
+        let is_gone = |pod: &_| !self.pods.ipam().iter().any(|held| identity(held) == Some(*pod));
+        if self.readiness.draining.extract_if(.., is_gone).count() > 0 {
+            self.apply_readiness();
+        }
         let Some(directory) = self.cluster.directory() else { return };
         let rules = Vec::from_iter(directory.lock().probes().cloned());
         let (state, mut targets) = (self.cluster.shared().read(), BTreeSet::new());
@@ -71,7 +92,7 @@ impl Control {
             }));
         }
         drop(state);
-        let Readiness { targets: running, failing } = &mut self.readiness;
+        let Readiness { targets: running, failing, .. } = &mut self.readiness;
         if *running.borrow() == targets {
             return;
         }
@@ -92,7 +113,10 @@ impl Control {
         let own = own.map(|(ix, (target, why))| {
             (target.address, if ix < REASONS_MAX { why.clone() } else { String::new() })
         });
-        let unready = own.collect();
+        let draining = self.readiness.draining.iter();
+        let unready = own
+            .chain(draining.map(|(address, _)| (*address, "it is stopping".to_owned())))
+            .collect();
         self.cx.attributes.edit(|own| own.unready = unready);
         let all = self.unready();
         self.cluster.set_unready(&mut self.cx, all);

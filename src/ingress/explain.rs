@@ -117,7 +117,7 @@ fn follow<'t>(
     answer.route = matched.policy.map(|policy| policy.name.to_string());
     let Admitted { route, needs_auth } = admitted?;
     if request.client.is_none()
-        && !(matched.rules().is_empty() && route.policy.access.denied.is_empty())
+        && !(matched.rules().next().is_none() && route.policy.access.denied.is_empty())
     {
         answer.notes.push("the route restricts source addresses; check one with --from".into());
     }

@@ -47,6 +47,17 @@ fn configmap_applies_offline() {
     }
 }
 
+#[test]
+fn passthrough_to_a_plain_port_gets_a_warning() {
+    for (port, is_warned) in [(80, true), (443, false)] {
+        let mut objects = objects("annotations: {ssl-passthrough: true}");
+        objects[0]["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"] =
+            json!({"number": port});
+        let output = format!("{:?}", weft("ingress check", &objects));
+        assert_eq!(output.contains("ssl-passthrough sends TLS"), is_warned, "{output}");
+    }
+}
+
 fn objects(row: &str) -> Vec<Value> {
     SITE.objects(&serde_saphyr::from_str(row).unwrap())
 }

@@ -46,6 +46,30 @@ fn websocket_carries_early_data_both_ways() {
 }
 
 #[test]
+fn a_reset_without_an_error_does_not_complete_an_upload() {
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const END_HEADERS: u8 = 4;
+    let frame = |kind, flags, payload: &[u8]| {
+        [&[0, 0, payload.len().try_into().unwrap(), kind, flags, 0, 0, 0, 1], payload].concat()
+    };
+    in_both_classes(TO_MANUAL_UNBUFFERED, async |scene| {
+        let (mut client, host) = (scene.connect("http").await, scene.site.host());
+        // POST, http, / and the authority, in HPACK.
+        let head =
+            [&[0x83, 0x86, 0x84, 1, host.len().try_into().unwrap()], host.as_bytes()].concat();
+        send(&mut client, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
+        send(&mut client, [frame(HEADERS, END_HEADERS, &head), frame(DATA, 0, b"half")].concat())
+            .await;
+        let (mut server, _) = scene.accept().await;
+        receive(&mut server, b"4\r\nhalf\r\n").await;
+        send(&mut client, frame(RST_STREAM, 0, &[0; 4])).await;
+        assert_closed(&mut server).await;
+    });
+}
+
+#[test]
 fn metrics_have_the_expiry_of_certificates() {
     in_both_classes("tls: expired", async |scene| {
         let mut stream = BufReader::new(TcpStream::connect("127.0.0.1:10254").await.unwrap());

@@ -2,9 +2,11 @@
 //! and can be selected by them.
 
 use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -21,7 +23,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::api::applied::{self, AppliedList};
-use crate::api::containers::UNREADY_PATH;
+use crate::api::containers::{DRAIN_PATH, UNREADY_PATH};
 use crate::api::{MapPod, Status};
 use crate::dns::lookup::Resolver;
 use crate::dns::report::DnsStatus;
@@ -33,6 +35,9 @@ const INTERFACE: &str = "eth0";
 
 /// Interval at which the daemon is asked for its pods.
 const POLL: Duration = Duration::from_millis(250);
+
+/// How long the other nodes get to stop sending new connections to a proxy that is stopping.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 
 /// What the daemon reports.
 #[derive(Debug, Clone)]
@@ -58,6 +63,9 @@ impl Network {
 #[derive(Debug, Clone)]
 pub(super) struct Attachment {
     daemon: Client,
+    run_directory: PathBuf,
+    /// The lock on that directory, which only the node's attached proxy has.
+    lock: Arc<OnceLock<File>>,
 }
 
 impl Attachment {
@@ -68,6 +76,8 @@ impl Attachment {
         move_into_link_name_space(netns.as_fd(), Some(LinkNameSpaceType::Network))?;
         Ok(Self {
             daemon: Client::new(config.paths.socket()).with_answer_timeout(Duration::from_secs(10)),
+            run_directory: config.paths.run.clone(),
+            lock: Arc::default(),
         })
     }
 
@@ -126,6 +136,7 @@ impl Attachment {
                     && pod.node_id == status.node_id
             };
             if network.borrow().is_none() || !pods.iter().any(is_own) {
+                self.lock()?;
                 // A previous run that was killed has left its attachment behind.
                 self.call(Command::Del, &status).await?;
                 remove_interface().context("cannot remove the previous interface")?;
@@ -152,7 +163,37 @@ impl Attachment {
         }
     }
 
+    /// Fails while another proxy is attached, whose interface this one would take.
+    fn lock(&self) -> Result<()> {
+        if self.lock.get().is_none() {
+            let context = || format!("cannot lock {}", self.run_directory.display());
+            let directory = File::open(&self.run_directory).with_context(context)?;
+            match directory.try_lock() {
+                Err(TryLockError::WouldBlock) => {
+                    bail!(
+                        "another proxy is attached to this node; this one starts when that has stopped"
+                    )
+                }
+                locked => locked.with_context(context)?,
+            }
+            self.lock.get_or_init(|| directory);
+        }
+        Ok(())
+    }
+
+    /// Removes the pod from its Services, and waits for that to spread.
+    pub(super) async fn withdraw(&self) -> Result<()> {
+        if self.lock.get().is_some() {
+            self.daemon.post::<()>(DRAIN_PATH, &NAME).await?;
+            tokio::time::sleep(WITHDRAWAL_TIME).await;
+        }
+        Ok(())
+    }
+
     pub(super) async fn detach(&self) -> Result<()> {
+        if self.lock.get().is_none() {
+            return Ok(());
+        }
         self.call(Command::Del, &self.daemon.get("/v1/status").await?).await
     }
 

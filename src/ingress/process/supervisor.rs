@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +44,7 @@ struct Supervisor<'a> {
 }
 
 pub(super) async fn run(arguments: &ServeArgs, config: &NodeConfig) -> Result<()> {
-    let mut termination = pin!(super::termination()?);
+    let termination = super::termination()?;
     let mut listeners = listeners::open(arguments)?;
     let attachment = arguments.attach.then(|| Attachment::enter(config)).transpose()?;
     let (sender, network) = watch::channel(None);
@@ -62,8 +61,16 @@ pub(super) async fn run(arguments: &ServeArgs, config: &NodeConfig) -> Result<()
         network,
         children: JoinSet::new(),
     };
+    let withdrawn = async {
+        termination.await;
+        if let Some(attachment) = &attachment
+            && let Err(error) = attachment.withdraw().await
+        {
+            tracing::warn!("cannot leave the proxy's Services before draining: {error:#}");
+        }
+    };
     let result = tokio::select! {
-        () = &mut termination => Ok(()),
+        () = withdrawn => Ok(()),
         result = supervisor.supervise() => result,
     };
     supervisor.listeners.clear();

@@ -266,6 +266,11 @@ impl Http2Link {
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context) else {
             return Poll::Ready(Err(ready!(self.poll_timeout(context, timeouts))));
         };
+        // hyper takes RST_STREAM with NO_ERROR for the end of the body.
+        if frame.is_none() && !self.is_done() {
+            let why = "the backend reset the stream before the end of the body";
+            return Poll::Ready(Err(io::Error::new(ErrorKind::UnexpectedEof, why).into()));
+        }
         self.frames += 1;
         Poll::Ready(Ok(frame
             .transpose()

@@ -209,7 +209,11 @@ impl Arriving {
                 ready!(wire.poll_part(context)).map_err(|_| Fault::Broken)?
             }
             Source::Http2(body) => {
-                let frame = ready!(Pin::new(body).poll_frame(context)).transpose();
+                let frame = ready!(Pin::new(&mut *body).poll_frame(context)).transpose();
+                // hyper takes RST_STREAM with NO_ERROR for the end of the body.
+                if matches!(frame, Ok(None)) && !body.is_end_stream() {
+                    return Poll::Ready(Err(Fault::Broken));
+                }
                 frame.map_err(|_| Fault::Broken)?.map(convert::to_part)
             }
         };

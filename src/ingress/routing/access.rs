@@ -24,9 +24,12 @@ pub(crate) struct Rule {
 }
 
 /// Returns the verdict of the first rule that covers `client`.
-pub(super) fn verdict(rules: &[Rule], client: IpAddr) -> Option<bool> {
+pub(super) fn verdict<'r>(
+    mut rules: impl Iterator<Item = &'r Rule>,
+    client: IpAddr,
+) -> Option<bool> {
     let covers = |rule: &&Rule| rule.range.is_none_or(|range| range.contains(client));
-    rules.iter().find(covers).map(|rule| rule.allows)
+    rules.find(covers).map(|rule| rule.allows)
 }
 
 pub(super) fn is_in(ranges: &[IpNetwork], address: IpAddr) -> bool {

@@ -18,7 +18,7 @@ use super::path::{match_key, normalize, split_at_escaped_slashes};
 use super::policy::{Access, HttpsRedirect, Policy};
 use super::reply::Reply;
 use super::request::{Place, Request, with_query};
-use super::snippet::{self, Block, Edits, Flow, Rival};
+use super::snippet::{self, Block, Edit, Edits, Flow, Rival};
 use super::table::{Matcher, Route, Server, ServerSettings, Site, Table};
 use super::template::Template;
 use crate::ingress::message::head;
@@ -62,11 +62,29 @@ impl<'t> Matched<'t> {
     }
 
     /// Returns the `allow` and `deny` rules of the most specific block that has any.
-    pub(crate) fn rules(&self) -> &'t [Rule] {
+    pub(crate) fn rules(&self) -> impl Iterator<Item = &'t Rule> + use<'t> {
         let of_route = self.route.map(|route| &route.policy.access.rules);
-        let own = self.location.map(|block| &block.rules).into_iter().chain(of_route);
-        let mut all = own.chain(self.server_blocks().rev().map(|block| &block.rules));
-        all.find(|rules| !rules.is_empty()).map_or(&[], Vec::as_slice)
+        self.inherited([self.location.map(|block| &block.rules), of_route], |block| &block.rules)
+    }
+
+    /// Returns the `add_header` directives of the most specific block that has any.
+    pub(crate) fn added_headers(&self) -> impl Iterator<Item = &'t Edit> + use<'t> {
+        let of_route = self.route.and_then(|route| route.policy.snippet.as_deref());
+        let [location, route] = [self.location, of_route].map(|block| Some(&block?.edits.added));
+        let inner = [self.conditional.map(|edits| &edits.added), location, route];
+        self.inherited(inner, |block| &block.edits.added)
+    }
+
+    /// Returns the first `inner` list that is not empty, or else the host's. The server snippets of
+    /// an Ingress and of the ConfigMap form one block, in this order.
+    fn inherited<T: 't, const N: usize>(
+        &self,
+        inner: [Option<&'t Vec<T>>; N],
+        of_block: fn(&'t Block) -> &'t Vec<T>,
+    ) -> impl Iterator<Item = &'t T> + use<'t, T, N> {
+        let own = inner.into_iter().flatten().find(|list| !list.is_empty());
+        let of_host = self.server_blocks().rev().map(of_block).filter(move |_| own.is_none());
+        own.into_iter().chain(of_host).flatten()
     }
 
     fn set_route(&mut self, route: &'t Route, request: &mut Request<'t>) {
@@ -349,7 +367,7 @@ fn redirect_or_rewrite(route: &Route, request: &mut Request<'_>) -> Result<bool,
     } else {
         request.path.get(route.matcher.text().len()..)
     };
-    let (mut target, rest) = (rewrite.target.expand(request), rest.unwrap_or_default());
+    let (mut target, rest) = (rewrite.target.expand_target(request), rest.unwrap_or_default());
     if rewrite.is_prefix && !rest.is_empty() {
         target = format!("{}/{}", target.trim_end_matches('/'), rest.trim_start_matches('/'));
     }

@@ -99,19 +99,14 @@ fn changes<'t>(
     request: &Request<'_>,
     matched: &Matched<'t>,
 ) -> Vec<(&'t Edit, String)> {
-    let mut changes = Vec::new();
-    let mut add = |edits: &'t [Edit]| {
-        let applies = |edit: &&Edit| {
-            (edit.statuses.is_empty() || edit.statuses.contains(&head.status.as_u16()))
-                && (edit.types.is_empty() || has_type(head, &edit.types))
-        };
-        let values = edits.iter().filter(applies);
-        changes.extend(values.map(|edit| (edit, edit.value.expand_with(request, Some(head)))));
+    let applies = |edit: &&Edit| {
+        (edit.statuses.is_empty() || edit.statuses.contains(&head.status.as_u16()))
+            && (edit.types.is_empty() || has_type(head, &edit.types))
     };
-    matched.edits().for_each(|edits| add(&edits.set));
-    matched.route.into_iter().for_each(|route| add(&route.resources.response_headers));
-    add(matched.edits().rfind(|edits| !edits.added.is_empty()).map_or(&[], |edits| &edits.added));
-    changes
+    let custom = matched.route.into_iter().flat_map(|route| &route.resources.response_headers);
+    let all = matched.edits().flat_map(|edits| &edits.set).chain(custom);
+    let all = all.chain(matched.added_headers()).filter(applies);
+    all.map(|edit| (edit, edit.value.expand_with(request, Some(head)))).collect()
 }
 
 fn has_type(head: &ResponseHead, types: &[String]) -> bool {
@@ -120,13 +115,18 @@ fn has_type(head: &ResponseHead, types: &[String]) -> bool {
     types.iter().any(|wanted| wanted == "*" || wanted.eq_ignore_ascii_case(found))
 }
 
-/// Applies `proxy-redirect-*` and `proxy-cookie-*`.
+/// Applies `proxy-redirect-*` and `proxy-cookie-*`. For each subject, the first match counts.
 fn replace(policy: &Policy, request: &mut Request<'_>, fields: &mut Fields) {
-    for replacement in &policy.replacements {
+    for subject in [Replaced::Location, Replaced::CookieDomain, Replaced::CookiePath] {
+        let rules = || policy.replacements.iter().filter(|rule| rule.subject == subject);
+        if rules().next().is_none() {
+            continue;
+        }
         let mut edited = fields.with_room_for();
         for (name, value) in fields.iter() {
             let text = str::from_utf8(value).ok();
-            let new = text.and_then(|text| replace_in(replacement, (name, text), request));
+            let new = text
+                .and_then(|text| rules().find_map(|rule| replace_in(rule, (name, text), request)));
             edited.append(name, new.as_ref().map_or(value, String::as_bytes));
         }
         *fields = edited;

@@ -153,7 +153,7 @@ pub(crate) fn run<'s>(
                 if !matches_path(pattern, request)? {
                     continue;
                 }
-                let target = target.expand(request);
+                let target = target.expand_target(request);
                 match *flag {
                     Flag::Redirect(status) => return Err(redirect(status, &target, request)),
                     Flag::Continue => reroutes = true,

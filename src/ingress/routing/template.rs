@@ -2,6 +2,8 @@
 //!
 //! A template is parsed once into typed parts. Request data is only ever inserted as a value.
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
 use super::request::Request;
 use super::variables::{self, Getter, before, field};
 use crate::ingress::message::head::ResponseHead;
@@ -69,6 +71,26 @@ impl Template {
     /// Expands the template into text that is safe in a header.
     pub(crate) fn expand(&self, request: &Request<'_>) -> String {
         self.expand_with(request, None)
+    }
+
+    /// The same for the target of a rewrite. Like nginx, it escapes the groups that move from the path
+    /// to the query, if the path has an escape or a plus sign.
+    pub(crate) fn expand_target(&self, request: &Request<'_>) -> String {
+        const DELIMITERS: &AsciiSet = &CONTROLS.add(b'&').add(b'+').add(b';');
+        let starts_query = |part: &Part| matches!(part, Part::Text(text) if text.contains('?'));
+        let start = self.0.iter().position(starts_query);
+        let Some(start) = start.filter(|_| request.path.contains(['%', '+'])) else {
+            return self.expand(request);
+        };
+        let mut escaped = self.clone();
+        for part in &mut escaped.0[start..] {
+            if let Part::Capture(number) = part
+                && let Some(group) = request.groups.numbered.get(*number)
+            {
+                *part = Part::Text(utf8_percent_encode(group, DELIMITERS).to_string());
+            }
+        }
+        escaped.expand(request)
     }
 
     /// The same for a template that may refer to a response.

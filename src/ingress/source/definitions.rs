@@ -58,6 +58,10 @@ impl<T: Clone + PartialEq> Definitions<T> {
         }
     }
 
+    pub(super) fn has_file(&self, file: &str) -> bool {
+        self.by_file.contains_key(file)
+    }
+
     /// Returns the file's first definition of each object.
     fn remove_file(&mut self, file: &str) -> BTreeMap<ObjectName, T> {
         let mut removed = BTreeMap::new();

@@ -12,6 +12,7 @@ use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 
 use super::definitions::Definitions;
+use super::unreadable;
 use crate::ingress::translate::Objects;
 
 /// The other kinds that routes depend on.
@@ -119,6 +120,10 @@ impl OwnObjects {
                     classes.push((ObjectName::new("", Arc::clone(&class.name)), class));
                 }
             }
+        }
+        if keeps_missing && !self.ingresses.has_file(file) {
+            let stand_in = unreadable::stand_in(file, text, &ingresses);
+            ingresses.extend(stand_in.map(|ingress| (ingress.id.clone(), ingress)));
         }
         let valid = config_maps.into_iter().map(|found| (found.id.clone(), Some(Arc::new(found))));
         let invalid = titles().filter(|title| title.kind == "ConfigMap");

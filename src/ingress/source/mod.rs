@@ -4,4 +4,5 @@ mod definitions;
 pub(super) mod kubernetes;
 pub(super) mod manifests;
 mod pending;
+mod unreadable;
 mod write_back;

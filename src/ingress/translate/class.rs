@@ -51,8 +51,9 @@ pub(super) fn flavor<'a>(
         .or_else(default);
     let (is_for_nginx, is_old) = nginx_annotations(ingress);
     // ingress-nginx may have served it, and the allowlist in its ConfigMap must then still apply.
-    let is_migrating = options.serves_nginx && options.config_map.is_some();
-    let name = named.unwrap_or(if is_for_nginx || is_migrating { "nginx" } else { "weft" });
+    let is_nginx = is_for_nginx || options.config_map.is_some();
+    // An annotation must not end its service: a shorter path would then expose its backend.
+    let name = named.unwrap_or(if is_nginx && options.serves_nginx { "nginx" } else { "weft" });
     let nginx = if named.is_none() && is_old { Flavor::OldNginx } else { Flavor::Nginx };
     let is_replaced = |controller: &str| match &options.nginx_controllers[..] {
         [] => controller == NGINX_CONTROLLER,
@@ -70,6 +71,7 @@ pub(super) fn flavor<'a>(
         _ if is_annotated && is_for_rival() => Err(name),
         (Some(controller), _) if is_replaced(controller) => Ok(nginx),
         (None, "nginx") if is_replaced(NGINX_CONTROLLER) => Ok(nginx),
+        _ if named.is_none() && options.config_map.is_none() => Ok(Flavor::Weft),
         _ => Err(name),
     }
 }
@@ -112,5 +114,21 @@ mod tests {
         assert!(is_served("private", &[], &["private"]));
         assert!(!is_served("nginx", &both, &["private"]));
         assert!(is_served("weft", &both, &["private"]));
+    }
+
+    #[test]
+    fn an_annotation_does_not_hide_an_ingress_without_a_class() {
+        let text = "{apiVersion: networking.k8s.io/v1, kind: Ingress, spec: {rules: [{host: a.test}]}, \
+            metadata: {name: a, annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: 10.0.0.0/8}}}";
+        let HttpObject::Ingress(ingress) = parse_for_proxy(text).1.remove(0) else { panic!() };
+        for (serves_nginx, controller, expected) in [
+            (true, NGINX_CONTROLLER, Flavor::Nginx),
+            (false, NGINX_CONTROLLER, Flavor::Weft),
+            (true, "example.com/private", Flavor::Weft),
+        ] {
+            let nginx_controllers = vec![controller.to_owned()];
+            let options = Options { serves_nginx, nginx_controllers, ..Options::default() };
+            assert_eq!(flavor(&ingress, &BTreeMap::new(), &options), Ok(expected));
+        }
     }
 }

@@ -123,14 +123,14 @@ impl<'a> Build<'a, '_> {
         for (path, backend) in paths.chain(default.map(|backend| ("", backend))).collect::<Vec<_>>()
         {
             match self.canaries.iter().find(|(_, taken, _)| *taken == path) {
-                Some((first, ..)) if first.ingress.id == parsed.ingress.id => {}
-                Some((first, ..)) => {
+                Some((first, ..)) if first.ingress.id != parsed.ingress.id => {
                     self.lookup.warn(
                         parsed,
                         format!("{}{path} already has the canary {}", self.name, first.ingress.id),
                     );
                 }
-                None => {
+                // An Ingress may list one path with several types.
+                Some(_) | None => {
                     let (backend, owner) =
                         (self.backend(parsed, backend), Arc::clone(&parsed.policy().name));
                     self.canaries.push((
@@ -296,7 +296,12 @@ impl<'a> Build<'a, '_> {
                 Some(Some(why)) => self
                     .lookup
                     .warn(parsed, format!("TLS for {name:?} is not passed through, because {why}")),
-                Some(None) => settings.is_passthrough = true,
+                Some(None) => {
+                    settings.is_passthrough = true;
+                    doubt_about_tls(parsed, server)
+                        .into_iter()
+                        .for_each(|it| self.lookup.warn(parsed, it));
+                }
                 None => {}
             }
         }
@@ -370,6 +375,20 @@ fn share_balancing(routes: &mut [Route]) {
     for route in routes.iter_mut().filter(|route| route.policy.class.is_nginx && is_plain(route)) {
         route.balanced_by = by_backend.get(&route.backend.id).cloned();
     }
+}
+
+/// Returns a warning if TLS is passed through to a port that usually has none. Such manifests work
+/// with an ingress-nginx that lacks `--enable-ssl-passthrough`.
+fn doubt_about_tls(parsed: &Parsed, server: &Server) -> Option<String> {
+    let backend = &server.root_route()?.backend.name;
+    let (_, port) = backend.rsplit_once(':')?;
+    let is_declared = parsed.findings().iter().any(|finding| finding.name() == "backend-protocol");
+    (!is_declared && ["80", "3000", "8000", "8080", "http", "web"].contains(&port)).then(|| {
+        format!(
+            "ssl-passthrough sends TLS to {backend}. If that port expects plain HTTP, remove the \
+             annotation; otherwise, set backend-protocol to HTTPS"
+        )
+    })
 }
 
 /// Returns what passing a host's TLS connections through would bypass, if anything.

@@ -1,4 +1,8 @@
 rows:
+- name: one path with two types
+  paths: [Exact /app web, Prefix /app web]
+  others: [{paths: [Exact /app canary, Prefix /app canary], annotations: {canary: true, canary-weight: 100}}]
+  requests: [{url: /app, reached: canary}, {url: /app/x, reached: canary}]
 - name: canary-by-header
   others: [{paths: &canary [Prefix / canary], annotations: {canary: true, canary-by-header: X-Beta}}]
   requests: [{headers: {X-Beta: always}, reached: canary}, {headers: {X-Beta: never}}, {headers: {X-Beta: Always}}, {}]

@@ -87,3 +87,10 @@ rows: [{name: an invalid global-auth-url, requests: [{class: nginx, status: 503}
 configmap: {location-snippet: "access_by_lua_block { ngx.exit(403) }"}
 check: {location-snippet: ~^rejected.*line 1}
 rows: [{name: Lua in location-snippet, requests: [{class: nginx, status: 503}, {class: weft}]}]
+---
+configmap: {allow-snippet-annotations: true, server-snippet: "allow 192.0.2.8/31; deny all; add_header X-All 1;"}
+rows:
+- name: the server snippets of an Ingress and of the ConfigMap form one block
+  class: nginx
+  annotations: {server-snippet: "deny 192.0.2.9; add_header X-Own 1; ssl_protocols TLSv1.2 TLSv1.3;"}
+  requests: [{from: 192.0.2.8, response: {X-All: 1, X-Own: 1}}, {from: 192.0.2.9, status: 403}, {from: 192.0.2.10, status: 403}]

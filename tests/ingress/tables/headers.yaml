@@ -84,3 +84,12 @@ rows:
   objects: [{apiVersion: v1, kind: ConfigMap, metadata: {name: headers}, data: {X-Price: "1\r\nX-Injected: 1"}}]
   requests: [{status: 503, response: {X-Injected: null}}]
 - {name: missing custom-headers, annotations: {custom-headers: <ns>/missing}, requests: [{status: 503}]}
+---
+configmap: {global-allowed-response-headers: X-Frame-Options, allow-snippet-annotations: true}
+objects: [{apiVersion: v1, kind: ConfigMap, metadata: {name: headers}, data: {X-Frame-Options: DENY}}]
+rows:
+- {name: shared custom-headers, class: nginx, annotations: {custom-headers: shared/headers}, requests: [{response: {X-Frame-Options: DENY}}]}
+- name: only the first matching replacement applies
+  class: nginx
+  annotations: {configuration-snippet: "proxy_cookie_path /in/ /app/; proxy_cookie_path / /app/;"}
+  requests: [{reply: {headers: {Set-Cookie: a=b; Path=/in/}}, response: {Set-Cookie: a=b; Path=/app/}}]

@@ -1,4 +1,8 @@
 rows:
+- name: a group in the query is escaped
+  annotations: {rewrite-target: "/find?q=$1", use-regex: true}
+  paths: ["ImplementationSpecific /u/(.*) web"]
+  requests: [{url: /u/c++&R%20D, backend: {target: "/find?q=c%2B%2B%26R%20D"}}, {url: /u/a&b, backend: {target: "/find?q=a&b"}}]
 - name: groups come from the decoded path
   annotations: {rewrite-target: /$1/x/$2, use-regex: true}
   paths: ['ImplementationSpecific /u/([\w.@]+):?(.*) web', 'ImplementationSpecific /f/(.)(.*) web']

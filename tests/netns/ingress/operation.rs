@@ -142,6 +142,67 @@ fn proxy_follows_its_node_to_a_new_subnet() {
     site.expect("a.test", "/", 200);
 }
 
+#[test]
+fn the_paths_of_an_unreadable_file_are_closed() {
+    let mut site = Site::start("ing-syntax");
+    site.backend("web");
+    site.route("a", "web", &[]);
+    let file = site.lab.manifests().join("admin.yaml");
+    let text = "apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: admin}\n\
+        spec: {rules: [{host: a.test, http: {paths: [{path: /admin,\n";
+    fs::write(&file, text).unwrap();
+    site.expect("a.test", "/", 200);
+    site.expect("a.test", "/admin/users", 503);
+    fs::remove_file(file).unwrap();
+    site.expect("a.test", "/admin/users", 200);
+}
+
+#[test]
+fn a_second_proxy_waits_while_the_first_serves_and_drains() {
+    let mut site = Site::start("ing-second");
+    site.backend("web");
+    site.route("a", "web", &[]);
+    let log = site.lab.dir().join("second.log");
+    let mut command = site.lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
+    command.args(
+        "ingress serve --attach --http=[::]:81 --https=off --metrics=off --config".split(' '),
+    );
+    command.arg(site.lab.config_file("n1")).arg("--socket").arg(site.lab.dir().join("second.sock"));
+    let second = command.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
+    let has_logged = |text| fs::read_to_string(&log).unwrap().contains(text);
+    eventually("the second proxy waits", || has_logged("another proxy is attached"));
+    site.expect("a.test", "/", 200);
+
+    let mut held = site.connect().unwrap();
+    held.write_all(b"GET /hang HTTP/1.1\r\nHost: a.test\r\n\r\n").unwrap();
+    site.signal(Signal::TERM);
+    let daemon = cni::rpc::Client::new(site.lab.admin("n2").unwrap().socket());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let unready = || -> BTreeMap<String, String> {
+        runtime.block_on(daemon.get("/v1/containers/unready")).unwrap()
+    };
+    eventually("the other node avoids the first", || unready().len() == 1);
+    drop(held);
+    assert!(std::mem::replace(&mut site.proxy, second).wait().unwrap().success());
+    eventually("the second takes over", || has_logged("attached as") && unready().is_empty());
+}
+
+#[test]
+fn only_wefts_class_follows_the_application_protocol() {
+    let mut site = Site::start("ing-protocol");
+    site.backend("web");
+    let port = json!({"name": "http", "port": 8080, "appProtocol": "https"});
+    let spec = json!({"selector": {"app": "web"}, "ports": [port]});
+    site.apply(
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "tls"}, "spec": spec}),
+    );
+    site.route("a", "tls", &[("ssl-redirect", "false")]);
+    site.expect("a.test", "/", 502);
+    let text = fs::read_to_string(site.lab.manifests().join("Ingress-a.json")).unwrap();
+    site.apply(serde_json::from_str(&text.replace("\"weft\"", "\"nginx\"")).unwrap());
+    site.expect("a.test", "/", 200);
+}
+
 /// Otherwise, uploads that wait for their backend block all others (RFC 9113, section 6.9).
 #[test]
 fn http2_connection_window_has_room_for_all_streams() {

@@ -182,7 +182,11 @@ pub(super) fn settings(reader: &mut Reader<'_>, mut subject: Subject<'_>) -> Ann
     let wishes = Wishes {
         backend_tls: upstream::tls(reader, subject, &overrides),
         default_backend: reader.get("default-backend", |text| subject.reference(text)),
-        custom_headers: reader.get("custom-headers", |text| subject.reference(text)),
+        // With a list of allowed headers, no other data of a foreign ConfigMap can leak.
+        custom_headers: reader.get("custom-headers", |text| match subject.dialect.custom_headers {
+            Some(_) => values::object_name(text, &subject.id.namespace),
+            None => subject.reference(text),
+        }),
         host,
         auth,
     };

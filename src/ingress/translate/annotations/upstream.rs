@@ -53,6 +53,7 @@ pub(super) fn read(
         Some(named @ BackendProtocol::Fixed(Protocol { is_tls: true, .. })) => named,
         _ if is_passthrough => BackendProtocol::Fixed(Protocol { is_tls: true, is_http2: false }),
         Some(named) => named,
+        None if is_nginx => BackendProtocol::Fixed(Protocol::default()),
         None => BackendProtocol::OfService,
     };
     let buffers_requests = reader.get("proxy-request-buffering", values::switch);

@@ -135,6 +135,12 @@ impl Translator<'_> {
                 || (is_in(OFF_BY_DEFAULT, name) && directive.arguments == ["off"])
             {
                 continue;
+            } else if name == "ssl_protocols"
+                && directive.arguments.iter().any(|it| it == "TLSv1.2")
+            {
+                self.notes
+                    .push(format!("line {line}: the host accepts the TLS versions of its class"));
+                continue;
             } else if name == "proxy_cache" {
                 self.notes.push(format!("line {line}: responses are not cached"));
                 continue;

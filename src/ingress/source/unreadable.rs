@@ -1,0 +1,88 @@
+//! A stand-in for the Ingresses in a file with a syntax error.
+//!
+//! Without it, another Ingress's shorter path would serve the requests that they protect.
+
+use std::sync::Arc;
+
+use conf::cluster::parse::ingress::{HttpObject, Ingress};
+use conf::cluster::parse::{FieldProblem, parse_for_proxy};
+use conf::cluster::{ObjectName, names};
+use serde_json::json;
+
+/// Maximum number of paths that are taken from one file.
+const PATHS_MAX: usize = 1000;
+
+/// It sorts after every real namespace, so the stand-in loses all conflicts.
+const NAMESPACE: &str = "~unreadable";
+
+/// Returns an invalid Ingress with the paths that `text` seems to have, apart from those of the
+/// `readable` Ingresses in it.
+pub(super) fn stand_in(
+    file: &str,
+    text: &str,
+    readable: &[(ObjectName, Arc<Ingress>)],
+) -> Option<Arc<Ingress>> {
+    let is_readable = |host: &str, path: &str| {
+        let mut rules = readable.iter().flat_map(|(_, ingress)| &ingress.rules);
+        rules.any(|rule| {
+            *rule.host == *host && rule.paths.iter().any(|it| literal_start(&it.path) == path)
+        })
+    };
+    let lost = paths(text).into_iter().filter(|(host, path)| !is_readable(host, path));
+    let rules = Vec::from_iter(lost.map(|(host, path)| {
+        json!({"host": host, "http": {"paths": [{"path": path, "pathType": "Prefix"}]}})
+    }));
+    if rules.is_empty() {
+        return None;
+    }
+    let object = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "unreadable"},
+        "spec": {"ingressClassName": "weft", "rules": rules},
+    });
+    let HttpObject::Ingress(mut ingress) = parse_for_proxy(&object.to_string()).1.pop()? else {
+        return None;
+    };
+    let edited = Arc::get_mut(&mut ingress)?;
+    edited.id = ObjectName::new(NAMESPACE, file);
+    let reason = "the file has a syntax error".to_owned();
+    edited.problems = [FieldProblem { line: 1, field: String::new(), reason }].into();
+    Some(ingress)
+}
+
+/// Returns each `path` after `kind: Ingress`, with the `host` before it.
+fn paths(text: &str) -> Vec<(&str, &str)> {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let is_separator = |it: char| it.is_whitespace() || "\"':,{}".contains(it);
+    let words = lines.flat_map(|line| line.split(is_separator)).filter(|word| !word.is_empty());
+    let (mut found, mut is_ingress, mut host) = (Vec::new(), false, "");
+    for (key, value) in words.clone().zip(words.skip(1)) {
+        match key {
+            "kind" => (is_ingress, host) = (value == "Ingress", ""),
+            "host" => host = value,
+            "path" if is_ingress && value.starts_with('/') && found.len() < PATHS_MAX => {
+                let is_valid = host.is_empty()
+                    || names::dns1123_subdomain(host.trim_start_matches("*.")).is_ok();
+                found.extend(is_valid.then(|| (host, literal_start(value))));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+/// Returns the part of a path before any syntax of a regular expression.
+fn literal_start(path: &str) -> &str {
+    path.split(['(', '[', '*', '+', '?', '$', '\\']).next().unwrap_or(path).trim_end_matches('.')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_paths_of_ingresses_are_found() {
+        let text = "kind: Pod\npath: /healthz\n---\nkind: Ingress\n- host: a.test\n  path: /admin(/|$)(.*)\n\
+            # path: /old\n{\"host\":\"*.b.test\",\"path\":\"/v1/.*\"\nhost: {{ .Values.host }}\npath: /";
+        assert_eq!(paths(text), [("a.test", "/admin"), ("*.b.test", "/v1/")]);
+    }
+}
