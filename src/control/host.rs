@@ -274,10 +274,13 @@ impl HostNetwork {
                 true => AcceptRules::new(interface, &gateways, &dns),
                 false => AcceptRules::default(),
             });
+        // The programs' route lookups fail without forwarding.
+        let looks_up_routes = cx.fast_path.is_some() && (bound.is_some() || config.routing.direct);
+        let looked_up = node.underlay_address().filter(|_| looks_up_routes);
         self.desired.sysctls = Some(Sysctls {
             interface: interface.clone(),
             underlay: node.underlay().map(|underlay| underlay.interface.clone()),
-            ipv6: gateways.iter().any(IpAddr::is_ipv6),
+            ipv6: gateways.iter().chain(&looked_up).any(IpAddr::is_ipv6),
         });
         let has_family =
             |range: &&IpNetwork| gateways.iter().any(|ip| ip.is_ipv4() == range.is_ipv4());

@@ -84,6 +84,7 @@ pub(super) enum Finding {
     Unsendable,
     Rejected,
     Device,
+    DirectStray,
 }
 
 impl Finding {
@@ -95,6 +96,7 @@ impl Finding {
             Self::Unsendable,
             Self::Rejected,
             Self::Device,
+            Self::DirectStray,
         ];
         Some((ip(notice.address), *all.get(notice.statistic as usize)?))
     }

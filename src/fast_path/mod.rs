@@ -401,8 +401,9 @@ impl FastPath {
         let names = names(&|peer| self.direct_prober.is_silent(peer))?;
         Some(format!(
             "the probes of direct routing to {names} get no answer, so VXLAN is used. The network may \
-             filter pod addresses, TCP or UDP, the route may use another interface than the underlay, \
-             or an underlay may be a bridge with `bridge-nf-call-iptables`. See also `weft status` there"
+             filter pod addresses, TCP or UDP or track connections, the route may use another interface \
+             than the underlay, or an underlay may be a bridge with `bridge-nf-call-iptables`. \
+             See also `weft status` there"
         ))
     }
 

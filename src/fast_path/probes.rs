@@ -21,8 +21,9 @@ use super::routes::Links;
 const MISSES_MAX: u8 = 3;
 /// The same for reporting a direct path. A peer's routes may take a while to reach the routers.
 const MISSES_REPORTED: u8 = 8;
-/// Maximum number of targets per round and form. With more, they take turns.
-const PROBES_MAX: usize = 256;
+/// Maximum number of targets per round and form. With more, they take turns. The answers to all
+/// five forms must fit the programs' map.
+const PROBES_MAX: usize = 200;
 
 /// How long a direct path stays unused after real packets have failed on it. Each retry may lose
 /// packets again, so the time grows by a factor, up to a limit.
@@ -34,6 +35,16 @@ const DISTRUST_MAX: Duration = Duration::from_secs(86_400);
 const PORTS: [u8; 4] = [0, 9, 0, 7];
 /// The destination MAC address that asks the program for encapsulation.
 const FOR_TUNNEL: Mac = Mac([0xff, 0xff, 0xff, 0xff, 0xff, 0]);
+
+/// The transport header of a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Segment {
+    Udp,
+    Syn,
+    /// A FIN outside any connection. A network that tracks TCP drops it, as it would drop the
+    /// connections that move between VXLAN and the direct path.
+    Stray,
+}
 
 /// What the programs have observed since the last round.
 pub(super) type Findings = BTreeSet<(IpAddr, Finding)>;
@@ -67,7 +78,8 @@ impl DirectProber {
         for (subnet, has_tcp) in self.probed.drain(..) {
             let found = |finding| findings.contains(&(subnet.network(), finding));
             let path = self.paths.entry(subnet).or_default();
-            if found(Finding::DirectUdp) && (!has_tcp || found(Finding::DirectTcp)) {
+            let passes_tcp = found(Finding::DirectTcp) && found(Finding::DirectStray);
+            if found(Finding::DirectUdp) && (!has_tcp || passes_tcp) {
                 *path = Path { is_up: true, misses: 0 };
             } else if found(Finding::Unsendable) && !path.is_up {
                 // The peer is behind a router, which is no fault.
@@ -92,9 +104,9 @@ impl DirectProber {
         self.paths.retain(|subnet, _| subnets.contains_key(subnet));
         self.probed = take_turn(&Vec::from_iter(subnets), &mut self.next);
         let probes = self.probed.iter().flat_map(|(subnet, has_tcp)| {
-            let protocols = [udp::PROTOCOL].into_iter().chain(has_tcp.then_some(tcp::PROTOCOL));
-            protocols
-                .filter_map(|protocol| probe(tables, Mac::BROADCAST, protocol, subnet.network()))
+            let all = [Segment::Udp, Segment::Syn, Segment::Stray].into_iter();
+            all.filter(|kind| *has_tcp || *kind == Segment::Udp)
+                .filter_map(|kind| probe(tables, Mac::BROADCAST, kind, subnet.network()))
         });
         probes.collect()
     }
@@ -164,9 +176,9 @@ impl TunnelProber {
         active: &BTreeSet<Mac>,
     ) -> Vec<Vec<u8>> {
         let is_device = self.form == TunnelForm::Device;
-        let (protocol, answer) = match self.form {
-            TunnelForm::OwnHeader => (udp::PROTOCOL, Finding::Tunnel),
-            TunnelForm::Device => (tcp::PROTOCOL, Finding::Device),
+        let (kind, answer) = match self.form {
+            TunnelForm::OwnHeader => (Segment::Udp, Finding::Tunnel),
+            TunnelForm::Device => (Segment::Syn, Finding::Device),
         };
         for (peer, address) in self.probed.drain(..) {
             if findings.contains(&(address, answer)) {
@@ -189,7 +201,7 @@ impl TunnelProber {
         self.probed = take_turn(&Vec::from_iter(targets), &mut self.next);
         self.probed.retain(|(_, to)| tables.masquerade().for_family_of(*to).is_some());
         let targets = self.probed.iter();
-        targets.filter_map(|(_, to)| probe(tables, FOR_TUNNEL, protocol, *to)).collect()
+        targets.filter_map(|(_, to)| probe(tables, FOR_TUNNEL, kind, *to)).collect()
     }
 
     /// The peers that this form does not reach.
@@ -210,13 +222,14 @@ fn take_turn<T: Copy>(all: &[T], next: &mut usize) -> Vec<T> {
     turn
 }
 
-/// Builds an empty UDP datagram or a TCP SYN, unless this node lacks the family of `to`.
-fn probe(tables: &Tables, form: Mac, protocol: u8, to: IpAddr) -> Option<Vec<u8>> {
+/// Builds an empty UDP datagram or TCP segment, unless this node lacks the family of `to`.
+fn probe(tables: &Tables, form: Mac, kind: Segment, to: IpAddr) -> Option<Vec<u8>> {
     let from = tables.masquerade().for_family_of(to)?;
-    let (rest, checksum_at): (&[u8], _) = if protocol == udp::PROTOCOL {
-        (&[0, 8, 0, 0], 6)
+    let flags = if kind == Segment::Syn { tcp::flag::SYN } else { tcp::flag::FIN | tcp::flag::ACK };
+    let (protocol, rest, checksum_at): (_, &[u8], _) = if kind == Segment::Udp {
+        (udp::PROTOCOL, &[0, 8, 0, 0], 6)
     } else {
-        (&[0, 0, 0, 1, 0, 0, 0, 0, 0x50, tcp::flag::SYN, 0xff, 0xff, 0, 0, 0, 0], 16)
+        (tcp::PROTOCOL, &[0, 0, 0, 1, 0, 0, 0, 0, 0x50, flags, 0xff, 0xff, 0, 0, 0, 0], 16)
     };
     let mut segment = [&PORTS, rest].concat();
     let sum = checksum::transport(from, to, protocol, &segment);

@@ -76,6 +76,7 @@ enum finding {
     UNSENDABLE,                      // The host has no suitable route for a probe to it.
     REJECTED,                        // An unencapsulated packet of this node's pods was dropped.
     DEVICE,                          // It has answered a probe through the vxlan device.
+    DIRECT_STRAY,                    // It has answered a TCP segment that belongs to no connection.
 };
 
 #define MARK_WORDS (1 << 17)

@@ -2,7 +2,7 @@
 //
 // Parsing and rewriting of frames. Headers are copied to the stack and written back.
 
-enum { FIN_SYN_RST = 7, FRAME_MIN = 60, DONT_FRAGMENT = 0x4000, FRAGMENT_BITS = 0x3fff };
+enum { FIN = 1, FIN_SYN_RST = 7, FRAME_MIN = 60, DONT_FRAGMENT = 0x4000, FRAGMENT_BITS = 0x3fff };
 
 struct packet {
     __u16 pad;  // Aligns the IP header.
@@ -31,13 +31,15 @@ INLINE int is_mapped(const struct address *address) {
     return !(address->word[0] | address->word[1] | (address->word[2] ^ be32(0xffff)));
 }
 
-INLINE __u16 header_checksum(const struct iphdr *ip) {
-    const __u16 *word = (const void *)ip;
-    __u32 sum = 0;
-    for (int i = 0; i < 10; i++) sum += word[i];
+// Adds 16-bit words to `sum` in ones' complement.
+INLINE __u16 add_words(__u32 sum, const void *words, int count) {
+    typedef __u16 __attribute__((may_alias)) word;
+    for (int i = 0; i < count; i++) sum += ((const word *)words)[i];
     sum = (sum & 0xffff) + (sum >> 16);
-    return ~(sum + (sum >> 16));
+    return sum + (sum >> 16);
 }
+
+INLINE __u16 header_checksum(const struct iphdr *ip) { return ~add_words(0, ip, 10); }
 
 // Reads the Ethernet and IP headers at `at`. Returns whether the frame has an IP header.
 INLINE int read_addresses(skb_t *skb, __u32 at, struct packet *p) {
@@ -104,18 +106,34 @@ INLINE int read_transport(skb_t *skb, __u32 at, struct packet *p, int may_be_pad
     return 1;
 }
 
+// Translates a UDP header whose checksum is final, and returns whether it is. The kernel's helper
+// assumes that a checksum offload is for this header, but in a pod's own tunnel it is for an inner one.
+INLINE int translate_final_udp(skb_t *skb, __u32 transport, const struct tuple *from, const struct tuple *to) {
+    struct udphdr udp __attribute__((aligned(4)));
+    if (skb->gso_size || bpf_skb_load_bytes(skb, transport, &udp, sizeof udp) || !udp.check) return 0;
+    __u16 addresses = add_words(0, from, 16);
+    // An offloaded checksum holds the sum of the pseudo-header.
+    if (udp.check == add_words(addresses + be16(UDP), &udp.len, 1)) return 0;
+    __u16 rest = ~add_words(addresses + udp.check, from->ports, 2);
+    udp.check = (__u16)~add_words(rest, to, 18) ?: 0xffff;
+    copy(&udp, to->ports, 4);
+    return !bpf_skb_store_bytes(skb, transport, &udp, sizeof udp, BPF_F_RECOMPUTE_CSUM);
+}
+
 // Gives the frame at `at` the addresses and ports of `to`. `rewrite` stores the addresses.
 INLINE void translate(skb_t *skb, __u32 at, struct packet *p, const struct tuple *to) {
     int is_udp = p->tuple.protocol == UDP;
     __u32 transport = at + ETH_HLEN + (p->is_ipv6 ? 40 : 20), checksum = transport + (is_udp ? 6 : 16);
     __u64 flags = (is_udp ? BPF_F_MARK_MANGLED_0 : 0) | 4;
     const __u32 *old = (const void *)&p->tuple, *new = (const void *)to;
-    for (int i = 0; i < 8; i++) {
-        if (old[i] != new[i]) bpf_l4_csum_replace(skb, checksum, old[i], new[i], flags | BPF_F_PSEUDO_HDR);
-    }
-    if (old[8] != new[8]) {
-        bpf_l4_csum_replace(skb, checksum, old[8], new[8], flags);
-        bpf_skb_store_bytes(skb, transport, to->ports, 4, 0);
+    if (!is_udp || !translate_final_udp(skb, transport, &p->tuple, to)) {
+        for (int i = 0; i < 8; i++) {
+            if (old[i] != new[i]) bpf_l4_csum_replace(skb, checksum, old[i], new[i], flags | BPF_F_PSEUDO_HDR);
+        }
+        if (old[8] != new[8]) {
+            bpf_l4_csum_replace(skb, checksum, old[8], new[8], flags);
+            bpf_skb_store_bytes(skb, transport, to->ports, 4, 0);
+        }
     }
     if (p->is_ipv6) {
         copy(&p->v6.saddr, &to->source, 32);

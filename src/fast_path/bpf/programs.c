@@ -392,7 +392,7 @@ INLINE int from_tunnel(skb_t *skb, const struct config *c, const struct outer *o
 
 INLINE int answer_direct_probe(skb_t *skb, const struct config *c, const struct route *from, struct packet *p) {
     struct ethhdr eth __attribute__((aligned(2))) = p->eth;
-    enum finding form = p->tuple.protocol == UDP ? DIRECT_UDP : DIRECT_TCP;
+    enum finding form = p->tuple.protocol == UDP ? DIRECT_UDP : p->changes_state == FIN ? DIRECT_STRAY : DIRECT_TCP;
     if (take_reply(p, form) || !may_skip_host(c) || from->flags & DISTRUSTED) return TC_ACT_SHOT;
     reflect(skb, p, eth.h_source, eth.h_dest);
     return bpf_redirect(skb->ifindex, 0);
@@ -409,7 +409,10 @@ INLINE int from_link(skb_t *skb, const struct config *c) {
     const struct route *own = find_route(&p.tuple.destination);
     if (!own || (own->kind != POD && own->kind != LOCAL)) return TC_ACT_UNSPEC;
     int is_ordinary = read_transport(skb, 0, &p, 1), probes = is_ordinary && is_probe(&p, own);
-    if (!find_next_hop(skb, c, from, &hop) || !reaches_pods(c, from, &hop) || !is_same_mac(hop.dmac, p.eth.h_source)) {
+    long found = look_up(skb, c, from, &hop);
+    // The neighbor cache was flushed, which says nothing about the sender.
+    if (found == BPF_FIB_LKUP_RET_NO_NEIGH) return drop(skb, NOT_MEMBER);
+    if (found || hop.ifindex != c->underlay_index || !reaches_pods(c, from, &hop) || !is_same_mac(hop.dmac, p.eth.h_source)) {
         // Probes may pass where other packets do not, as through a bond or several routers.
         if (!probes) notify(&answered_1, &from->underlay, REJECTED);
         return reject(skb, &p.tuple.source, NOT_MEMBER);

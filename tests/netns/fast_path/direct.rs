@@ -13,9 +13,12 @@ use super::{
     start, status,
 };
 use crate::common::place::{node, pod};
-use crate::common::service::{Connection, tcp};
+use crate::common::service::{Connection, tcp, udp_socket};
 use crate::common::traffic::{ENCAPSULATED, both_ways};
-use crate::common::{counted, eventually, nft, require_programs, run, unexpected_problems};
+use crate::common::{
+    TestLab, counted, eventually, nft, require_fast_path, require_programs, run,
+    unexpected_problems,
+};
 
 const DIRECT: &str = "[routing]\ndirect = true\n";
 
@@ -189,5 +192,49 @@ fn a_connection_to_a_deleted_pod_fails_at_once() {
     eventually("there is no route to the pod", || {
         tcp(&client, gone).is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
     });
+    lab.finish();
+}
+
+#[test]
+fn vxlan_is_used_on_a_network_that_tracks_connections() {
+    let lab = cluster("stateful", DIRECT);
+    wait_for_direct(&lab);
+    // This is the part of a tracker that the probes meet. A bridge may have no conntrack.
+    filter_wire(&lab, "tcp flags & syn == 0 drop");
+    eventually("n1 reports it", || reports(&lab, "n1", "track connections"));
+    connect(&lab, "n1-p1", server(&lab, "n2-p1", true));
+    lab.finish();
+}
+
+#[test]
+fn a_flushed_neighbor_cache_does_not_suspend_direct_routing() {
+    let lab = cluster("flushed", DIRECT);
+    wait_for_direct(&lab);
+    let socket = udp_socket(&lab.namespace("n1-p1").unwrap(), server(&lab, "n2-p1", true)).unwrap();
+    let before = lab.dropped("n2", Reason::VxlanNotMember);
+    eventually("a packet meets the empty cache", || {
+        run(&lab.namespace("n2").unwrap(), "ip neighbor flush dev eth0");
+        socket.send(b"x").unwrap();
+        lab.dropped("n2", Reason::VxlanNotMember) > before
+    });
+    let uptime = || lab.admin("n2").unwrap().status().unwrap().uptime_s;
+    let flushed_at = uptime();
+    eventually("a round of probes has passed", || uptime() > flushed_at + 2);
+    wait_for_direct(&lab);
+    lab.finish();
+}
+
+#[test]
+fn ipv4_pods_are_routed_directly_on_an_ipv6_underlay() {
+    require_fast_path();
+    let (extra, underlay) = (format!("{REQUIRED}{DIRECT}"), Family::V6);
+    let lab = TestLab::up(LabConfig {
+        nodes: 2,
+        ipv6: false,
+        underlay,
+        extra,
+        ..LabConfig::new("mixed")
+    });
+    wait_for_direct(&lab);
     lab.finish();
 }

@@ -5,6 +5,7 @@ mod direct;
 mod forwarding;
 mod host;
 mod lifecycle;
+mod nested;
 
 use std::fs;
 use std::net::SocketAddr;
