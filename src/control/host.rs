@@ -17,7 +17,6 @@ use vswitch::tables::LinkLocal;
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::node::NodeState;
-use super::node_addresses;
 use super::problems::Topic;
 use super::repairs::Subject;
 use crate::api::ProblemTopic;
@@ -27,6 +26,7 @@ use crate::host::conntrack::{Cleaner, Stale};
 use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
 use crate::host::iptables::AcceptRules;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
+use crate::host::subnets::{Subnet, Subnets};
 use crate::host::sysctl::Sysctls;
 use crate::host::tunnel_guard::TunnelGuard;
 use crate::host::{self, Host, link_local, nft};
@@ -48,8 +48,7 @@ pub(super) struct HostNetwork {
     /// The link-local addresses that pods may reach.
     link_local: LinkLocal,
     addresses: BTreeSet<IpAddr>,
-    /// Those that mean nothing to other hosts, if the node advertises any.
-    private_addresses: BTreeSet<IpAddr>,
+    subnets: Subnets,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -70,7 +69,7 @@ impl HostNetwork {
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
-            private_addresses: BTreeSet::new(),
+            subnets: Subnets::default(),
             kernel_drops: 0,
             past_fallbacks: 0,
         }
@@ -151,9 +150,12 @@ impl HostNetwork {
             return;
         }
         let found = host::addresses().and_then(|all| {
-            if node_addresses::are_advertised(&cx.config) {
-                self.private_addresses = host::private_addresses()?;
+            let subnets = Subnets::read()?;
+            if subnets.shared != self.subnets.shared {
+                cx.dirty.announcements = true;
+                cx.dirty.host |= cx.config.encryption.mode == EncryptionMode::Require;
             }
+            self.subnets = subnets;
             Ok(all)
         });
         let problem = found.as_ref().err().map(|error| {
@@ -177,7 +179,20 @@ impl HostNetwork {
     }
 
     pub(super) fn public_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.addresses.difference(&self.private_addresses).copied()
+        self.addresses.difference(&self.subnets.private).copied()
+    }
+
+    pub(super) fn subnets(&self) -> &[Subnet] {
+        &self.subnets.shared
+    }
+
+    /// Returns the host's own networks that lie in `ranges` by mistake. It must keep them.
+    fn networks_in(&self, ranges: &[IpNetwork]) -> Vec<IpNetwork> {
+        let is_inside = |it: &IpNetwork| {
+            ranges.iter().any(|range| range.contains(it.ip()) && range.prefix() < it.prefix())
+        };
+        let inside = self.subnets().iter().map(|subnet| subnet.address).filter(is_inside);
+        inside.flat_map(|it| IpNetwork::new(it.network(), it.prefix())).collect()
     }
 
     pub(super) fn link_local(&self) -> &LinkLocal {
@@ -264,7 +279,7 @@ impl HostNetwork {
                 gateways: gateways.clone(),
                 forwards_link_local: config.link_local.forward,
                 encrypted_beyond: (config.encryption.mode == EncryptionMode::Require)
-                    .then(|| node.leases()),
+                    .then(|| [node.leases(), self.networks_in(service_ranges)].concat()),
             };
             self.desired.table =
                 Some(Table { untracked: vec![overlay.vxlan_port], guard, host: Some(host) });

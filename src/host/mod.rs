@@ -19,6 +19,7 @@ mod plaintext_guard;
 pub(crate) mod reconciler;
 mod source_validation;
 pub mod steering;
+pub(crate) mod subnets;
 pub mod sysctl;
 mod table;
 pub(crate) mod tunnel_guard;
@@ -46,22 +47,6 @@ pub use self::{big_tcp as long_frames, steering as ways};
 /// Returns the addresses of all interfaces.
 pub(crate) fn addresses() -> Result<BTreeSet<IpAddr>, LinkError> {
     Ok(link::Netlink::open()?.addresses(None)?.iter().map(|held| held.address.ip()).collect())
-}
-
-/// Returns the addresses of the bridges that serve only this host. Other hosts often have the same.
-pub(crate) fn private_addresses() -> Result<BTreeSet<IpAddr>, LinkError> {
-    const PREFIXES: [&str; 7] = ["docker", "podman", "cni", "virbr", "lxcbr", "lxdbr", "incusbr"];
-    let is_private = |link: &link::Link| {
-        let id = link.name.strip_prefix("br-").unwrap_or_default();
-        let is_dockers = id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit());
-        let is_of_runtime = is_dockers || PREFIXES.iter().any(|it| link.name.starts_with(it));
-        link.kind == "bridge" && (is_of_runtime || !link.has_carrier)
-    };
-    let mut netlink = link::Netlink::open()?;
-    let bridges =
-        BTreeSet::from_iter(netlink.links()?.into_iter().filter(is_private).map(|it| it.index));
-    let held = netlink.addresses(None)?.into_iter().filter(|it| bridges.contains(&it.index));
-    Ok(held.map(|it| it.address.ip()).collect())
 }
 
 /// The TAP interface that connects the host to the switch.

@@ -238,6 +238,7 @@ fn every_address_of_a_node_is_reached_through_the_tunnel() {
     }
     lab.stop("n2").unwrap();
     lab.wait_for_map(&["n1"], PATIENCE).unwrap();
+    eventually("the address is named", || reports(&lab, "n1", "cannot reach 192.168.77.102"));
     assert!(targets.iter().all(|(to, _)| tcp(&client.namespace, to.parse().unwrap()).is_err()));
     lab.finish();
 }
@@ -322,17 +323,22 @@ fn hosts_use_node_ports_whatever_the_state_of_their_daemons() {
 }
 
 #[test]
-fn the_addresses_of_private_bridges_are_not_advertised() {
+fn private_and_external_addresses_are_left_to_the_network() {
     require_programs(&[IP]);
-    let lab = cluster("bridges", Family::V4, REQUIRE);
+    let lab = cluster("bridges", Family::V4, &format!("{REQUIRE}external = ['172.17.2.0/24']\n"));
     let n2 = lab.namespace("n2").unwrap();
+    n2.run(|| fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")).unwrap().unwrap();
+    run(&n2, "ip address add 192.168.77.100/32 dev lo");
+    run(&n2, "ip link add spare type veth peer name other");
+    run(&n2, "ip address add 172.17.1.1/24 dev spare");
+    run(&n2, "ip address add 172.17.2.1/24 dev eth0");
     run(&n2, "ip link add docker0 up type bridge");
     run(&n2, "ip address add 172.17.0.1/16 dev docker0");
     run(&n2, "ip address add 192.168.77.102/24 dev eth0");
     let file = lab.config_file("n1").with_file_name("state/node-addresses");
     let known = || fs::read_to_string(&file).unwrap();
     eventually("n1 knows the other address", || known().contains("192.168.77.102"));
-    assert!(!known().contains("172.17.0.1"));
+    assert!(!known().contains("172.17.") && !known().contains(".100"), "{}", known());
     lab.finish();
 }
 
@@ -363,5 +369,46 @@ fn a_link_that_is_blocked_one_way_is_not_shown_as_encrypted() {
         "table ip block { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }";
     nft(&lab.namespace("n2").unwrap(), block);
     wait_for(&lab, LinkState::Blocked);
+    lab.finish();
+}
+
+#[test]
+fn an_address_that_moves_to_a_node_without_its_daemon_stays_withheld() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let extra = REQUIRE.to_owned();
+    let mut lab =
+        TestLab::up(LabConfig { nodes: 3, pods_per_node: 1, extra, ..LabConfig::new("moved") });
+    let [client, n2, n3] = ["n1-p1", "n2", "n3"].map(|name| lab.namespace(name).unwrap());
+    let floating = SocketAddr::from(([192, 168, 77, 100], 80));
+    serve(&lab, "n3", 80);
+    run(&n2, "ip address add 192.168.77.100/32 dev eth0");
+    let file = lab.config_file("n1").with_file_name("state/node-addresses");
+    eventually("n1 knows the address", || fs::read_to_string(&file).unwrap().contains(".100"));
+    lab.stop("n3").unwrap();
+    run(&n2, "ip address del 192.168.77.100/32 dev eth0");
+    run(&n3, "ip address add 192.168.77.100/32 dev eth0");
+    eventually("the address is named", || reports(&lab, "n1", "cannot reach 192.168.77.100"));
+    let uptime = || lab.admin("n1").unwrap().status().unwrap().uptime_s;
+    let end = uptime() + 17;
+    within(PATIENCE, || (uptime() > end).then_some(()).ok_or("the usual 15 s have not passed"));
+    assert!(tcp(&client, floating).is_err());
+    lab.start("n3").unwrap();
+    within(PATIENCE, || tcp(&client, floating));
+    lab.finish();
+}
+
+#[test]
+fn hosts_keep_a_network_that_lies_in_the_service_range() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster("overlap", Family::V4, REQUIRE);
+    for (node, number) in NODES.into_iter().zip(1..) {
+        run(
+            &lab.namespace(node).unwrap(),
+            &format!("ip address add 10.100.0.{number}/24 dev eth0"),
+        );
+    }
+    serve(&lab, "n2", 80);
+    within(PATIENCE, || tcp(&lab.namespace("n1").unwrap(), ([10, 100, 0, 2], 80).into()));
     lab.finish();
 }

@@ -143,6 +143,8 @@ impl FastPathMode {
 pub struct EncryptionConfig {
     /// Whether the tunnel is encrypted.
     pub mode: EncryptionMode,
+    /// Ranges that pods reach as external hosts, even if a node has a further address in them.
+    pub external: Vec<IpNetwork>,
 }
 
 /// Whether the tunnel is encrypted.

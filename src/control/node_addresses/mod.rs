@@ -29,6 +29,9 @@ const ADVERTISED_MAX: usize = 256;
 /// be moving to another node, or the node's daemon may be restarting.
 const LINGER: Duration = Duration::from_secs(15);
 
+/// Maximum number of addresses and prefixes that stay withheld for longer, because a node is down.
+const KEPT_MAX: usize = 65_536;
+
 /// The release that encrypts and advertises no addresses.
 const WITHOUT_ADDRESSES: &str = "weft/0.1.1+";
 
@@ -46,6 +49,10 @@ fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
     !config.host.masquerade || config.routing.no_masquerade.iter().any(|it| it.contains(address))
 }
 
+fn is_external(config: &Settings, address: IpAddr) -> bool {
+    config.encryption.external.iter().any(|range| range.contains(address))
+}
+
 /// What pods must not reach through the host while encryption is required.
 #[derive(Debug, Default)]
 pub(super) struct Withheld {
@@ -54,10 +61,13 @@ pub(super) struct Withheld {
     advertised: BTreeMap<(NodeId, IpNetwork), Instant>,
     /// The former identities of nodes that have been reinstalled at their address.
     superseded: BTreeSet<NodeId>,
+    /// The nodes that are down and have not been removed.
+    down: BTreeSet<NodeId>,
 }
 
 /// What gossip and the API server say about the nodes.
 struct Nodes<'a> {
+    config: &'a Settings,
     own: NodeId,
     map: &'a SubnetMap,
     attributes: &'a NodeAttributes,
@@ -89,6 +99,11 @@ impl Withheld {
                 || (nodes.are_listed && nodes.state.node(&member.name).is_none())
         };
         let removed = BTreeSet::from_iter(absent().filter(is_removed).map(|it| it.id));
+        self.down = absent().map(|it| it.id).filter(|id| !removed.contains(id)).collect();
+        // An address may have moved to a node that cannot say so.
+        if !self.down.is_empty() && self.advertised.len() < KEPT_MAX {
+            self.advertised.values_mut().for_each(|end| *end = now + LINGER);
+        }
         self.advertised.retain(|(id, _), end| now < *end && !removed.contains(id));
 
         let (mut addresses, mut complete) = (BTreeSet::new(), BTreeSet::new());
@@ -100,6 +115,7 @@ impl Withheld {
             }
             let Some(attributes) = nodes.attributes.others.get(&member.id) else { continue };
             let own = attributes.addresses.iter().take(ADVERTISED_MAX);
+            let own = own.filter(|it| !is_external(nodes.config, **it));
             addresses.extend(own.clone());
             let prefixes = attributes.prefixes.iter().take(ADVERTISED_MAX).copied();
             let all =
@@ -114,6 +130,27 @@ impl Withheld {
         let others = nodes.state.nodes().filter(|node| !complete.contains(&*node.name));
         addresses.extend(others.flat_map(|node| node.addresses.iter().copied()));
         addresses
+    }
+
+    /// Describes the further addresses that are withheld because of the nodes that are down. A host
+    /// outside the cluster may have taken them over.
+    fn stranded(&self, nodes: &Nodes<'_>) -> Option<String> {
+        let down = &nodes.map.members.get(self.down.first()?)?.name;
+        let live = nodes.attributes.peers(nodes.map, nodes.own).map(|(_, attributes)| attributes);
+        let served =
+            BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|it| &it.addresses));
+        let hosts =
+            self.advertised.keys().map(|(_, it)| it).filter(|it| **it == IpNetwork::from(it.ip()));
+        let stranded =
+            BTreeSet::from_iter(hosts.map(IpNetwork::ip).filter(|it| !served.contains(it)));
+        let names =
+            Vec::from_iter(stranded.iter().take(NODES_NAMED).map(ToString::to_string)).join(", ");
+        (!names.is_empty()).then(|| {
+            format!(
+                "pods cannot reach {names}: encryption is required, and the node {down}, whose daemon is \
+                 down, may have these addresses. Start or remove that node, or see `external` under [encryption]"
+            )
+        })
     }
 
     /// Lists it for a host that has the addresses `own`.
@@ -170,6 +207,7 @@ impl Control {
         let (config, cluster) = (&self.cx.config, self.cluster());
         let state = cluster.read();
         let nodes = Nodes {
+            config,
             own: self.cx.identity.id,
             map: &self.foreign.gossip,
             attributes: &self.cx.attributes,
@@ -180,13 +218,17 @@ impl Control {
         let addresses =
             withheld.follow(&nodes, |it| self.prefix_fault(it).is_none(), Instant::now());
         // Once a peer has answered, the map also has the nodes that are down.
-        let is_complete =
-            nodes.map.members.len() > 1 || (nodes.are_listed && state.nodes().count() == 1);
+        let mut encrypting =
+            nodes.map.reachable(nodes.own).filter(|it| it.software.contains(ENCRYPTS));
+        let has_attributes = encrypting.all(|peer| nodes.attributes.others.contains_key(&peer.id));
+        let is_complete = (nodes.map.members.len() > 1 && has_attributes)
+            || (nodes.are_listed && state.nodes().count() == 1);
         let path = config.paths.state.join(saved::FILE);
-        let failure = withheld.saved.update(&path, addresses, is_complete).err();
+        let failure = withheld.saved.update(&path, addresses, is_complete, Instant::now()).err();
         failure
             .map(|why| format!("cannot use {}: {why:#}", path.display()))
             .or_else(|| nodes.strangers())
+            .or_else(|| withheld.stranded(&nodes))
     }
 
     /// Returns the host's addresses that other nodes' pods must not reach beside the tunnel.
@@ -215,7 +257,9 @@ impl Control {
         let claims = peers.flat_map(|(peer, attributes)| {
             let encrypts = self.node.links().is_some() && peer.software.contains(ENCRYPTS);
             let addresses = attributes.addresses.difference(self.host.addresses());
-            let addresses = addresses.filter(move |it| encrypts || is_unmasqueraded(config, **it));
+            let addresses = addresses.filter(move |it| {
+                (encrypts && !is_external(config, **it)) || is_unmasqueraded(config, **it)
+            });
             addresses.take(ADVERTISED_MAX).map(|address| (*address, peer.underlay))
         });
         owners(claims, config.encryption.mode == EncryptionMode::Require)

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use ipnetwork::IpNetwork;
@@ -13,10 +14,16 @@ use overlay::state_file;
 /// The file in the state directory with one node address per line.
 pub(super) const FILE: &str = "node-addresses";
 
+/// How long after the first contact gossip may take to repeat a saved address.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(15);
+
 /// The known addresses of all nodes.
 #[derive(Debug, Default)]
 pub(super) struct SavedAddresses {
     known: BTreeSet<IpAddr>,
+    /// Those from the file that this run has yet to learn, and when they are forgotten.
+    unconfirmed: BTreeSet<IpAddr>,
+    deadline: Option<Instant>,
     file: File,
 }
 
@@ -37,10 +44,14 @@ impl SavedAddresses {
         path: &Path,
         mut current: BTreeSet<IpAddr>,
         is_complete: bool,
+        now: Instant,
     ) -> Result<()> {
         if matches!(self.file, File::Unread | File::Damaged(_)) {
             match read(path) {
-                Ok(saved) => (self.known, self.file) = (saved, File::Current),
+                Ok(saved) => {
+                    self.unconfirmed.clone_from(&saved);
+                    (self.known, self.file) = (saved, File::Current);
+                }
                 Err(_) if is_complete => self.file = File::Outdated,
                 Err(why) => self.file = File::Damaged(format!("{why:#}")),
             }
@@ -51,6 +62,10 @@ impl SavedAddresses {
                  node, delete the file"
             );
         }
+        let is_overdue =
+            is_complete && now >= *self.deadline.get_or_insert(now + CONFIRMATION_TIME);
+        self.unconfirmed.retain(|address| !is_overdue && !current.contains(address));
+        current.extend(&self.unconfirmed);
         current.extend(self.known.iter().filter(|_| !is_complete));
         if current != self.known || self.file == File::Outdated {
             (self.known, self.file) = (current, File::Outdated);
@@ -90,17 +105,19 @@ mod tests {
 
     #[test]
     fn a_damaged_file_withholds_everything_until_the_nodes_are_known() {
-        let dir = tempfile::tempdir().unwrap();
+        let (dir, now) = (tempfile::tempdir().unwrap(), Instant::now());
         let (path, mut addresses) = (dir.path().join(FILE), SavedAddresses::default());
         fs::write(&path, "192.0.2.1\n192.0.\0\0").unwrap();
-        assert!(addresses.update(&path, set(&[1]), false).is_err());
+        assert!(addresses.update(&path, set(&[1]), false, now).is_err());
         assert!(addresses.withheld(&set(&[])).iter().map(IpNetwork::prefix).eq([0, 0]));
-        addresses.update(&path, set(&[1, 2]), true).unwrap();
+        addresses.update(&path, set(&[1, 2]), true, now).unwrap();
 
         let mut restarted = SavedAddresses::default();
-        restarted.update(&path, set(&[1]), false).unwrap();
+        restarted.update(&path, set(&[1]), false, now).unwrap();
         assert_eq!(restarted.withheld(&set(&[1])), ["192.0.2.2/32".parse().unwrap()]);
-        restarted.update(&path, set(&[1]), true).unwrap();
+        restarted.update(&path, set(&[1]), true, now).unwrap();
+        assert_eq!(restarted.withheld(&set(&[1])).len(), 1, "gossip may be about to repeat it");
+        restarted.update(&path, set(&[1]), true, now + CONFIRMATION_TIME).unwrap();
         assert_eq!(restarted.withheld(&set(&[1])), []);
     }
 }

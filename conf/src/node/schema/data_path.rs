@@ -71,13 +71,27 @@ pub(super) const SEGMENTS: Section = Section {
 pub(super) const ENCRYPTION: Section = Section {
     name: "encryption",
     doc: "[Encryption](encryption.md) of the traffic between nodes with the WireGuard protocol.",
-    fields: &[Field {
-        name: "mode",
-        kind: Kind::Choice(&["off", "prefer", "require"]),
-        default: Default::Fixed,
-        doc: "`prefer` encrypts traffic to the nodes that support it and also accepts plaintext. \
+    fields: &[
+        Field {
+            name: "mode",
+            kind: Kind::Choice(&["off", "prefer", "require"]),
+            default: Default::Fixed,
+            doc: "`prefer` encrypts traffic to the nodes that support it and also accepts plaintext. \
               `require` neither sends nor accepts plaintext. Both lower the pod MTU by 32 bytes and \
               disable the fast path. In a running cluster, set `prefer` on all nodes before \
               `require` on any.",
-    }],
+        },
+        Field {
+            name: "external",
+            kind: Kind::List {
+                form: "ranges like 10.0.0.0/8",
+                check: check_prefix,
+                count_min: 0,
+                count_max: 64,
+            },
+            default: Default::Fixed,
+            doc: "Ranges that this node's pods reach as external hosts, without encryption, even if another \
+              node has a [further address](encryption.md#the-addresses-of-nodes) in them.",
+        },
+    ],
 };

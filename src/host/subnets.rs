@@ -1,0 +1,69 @@
+//! The networks to which the host is attached, and the addresses that mean nothing to other hosts.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use cni::link::{Link, LinkError, Netlink, Sysctl};
+use ipnetwork::IpNetwork;
+use vswitch::mac::Mac;
+
+/// How the names of the bridges of container runtimes and hypervisors start.
+const PRIVATE_BRIDGES: [&str; 9] =
+    ["docker", "podman", "nerdctl", "cni", "virbr", "lxcbr", "lxdbr", "incusbr", "mpqemubr"];
+
+/// A network that the host shares with others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Subnet {
+    pub(crate) interface: String,
+    /// The host's address, with the network's prefix length.
+    pub(crate) address: IpNetwork,
+    pub(crate) is_ethernet: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Subnets {
+    pub(crate) shared: Vec<Subnet>,
+    /// The addresses at which other hosts do not reach this one. They often have the same.
+    pub(crate) private: BTreeSet<IpAddr>,
+}
+
+impl Subnets {
+    pub(crate) fn read() -> Result<Self, LinkError> {
+        let mut netlink = Netlink::open()?;
+        let (links, mut all, mut hidden) = (netlink.links()?, Self::default(), Vec::new());
+        for held in netlink.addresses(None)? {
+            let address = held.address;
+            if matches!(address.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local()) {
+                continue;
+            }
+            let Some(link) = links.iter().find(|link| link.index == held.index) else { continue };
+            if is_private(link) {
+                all.private.insert(address.ip());
+            } else if link.name == "lo" || link.kind == "dummy" {
+                hidden.extend(address.is_ipv4().then_some(address.ip()));
+            } else if address != IpNetwork::from(address.ip()) {
+                let is_ethernet = link.mac.is_some_and(|mac| Mac(mac).is_unicast());
+                all.shared.push(Subnet { interface: link.name.clone(), address, is_ethernet });
+            }
+        }
+        // A backend of a load balancer with direct server return has its address, and hides it from ARP.
+        all.private.extend(hidden.into_iter().filter(|address| {
+            let mut around = all.shared.iter().filter(|subnet| subnet.address.contains(*address));
+            around.any(|subnet| effective(&subnet.interface, "arp_ignore") > 0)
+        }));
+        Ok(all)
+    }
+}
+
+fn is_private(link: &Link) -> bool {
+    let id = link.name.strip_prefix("br-").unwrap_or_default();
+    let is_dockers = id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_of_runtime = is_dockers || PRIVATE_BRIDGES.iter().any(|it| link.name.starts_with(it));
+    !link.is_up || (link.kind == "bridge" && (is_of_runtime || !link.has_carrier))
+}
+
+/// Returns an IPv4 setting for which the kernel takes the greater of the interface's and `all`.
+pub(crate) fn effective(interface: &str, key: &str) -> u8 {
+    let read = |ifname| Sysctl::Ipv4 { ifname, key }.get()?.parse().ok();
+    read("all").max(read(interface)).unwrap_or(0)
+}
