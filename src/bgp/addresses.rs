@@ -2,12 +2,15 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use cni::link::{Address, Netlink};
 use conf::BgpRouter;
 use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
 use overlay::underlay::source_towards;
+
+use super::messages::VIA_IPV6;
+use crate::host::subnets::effective;
 
 /// The index of the loopback device, which often holds a routed host's address.
 const LOOPBACK: u32 = 1;
@@ -28,23 +31,30 @@ pub(super) fn destination(router: &BgpRouter) -> Result<SocketAddr> {
 }
 
 /// Returns the source addresses to try in turn. The routing table's choice comes first. The router
-/// may instead know the node by another address of that interface, or of the loopback device, for
-/// which `is_candidate` holds.
+/// may instead know the node by another address of that interface, or of the loopback device, which is
+/// in its subnet or for which `is_candidate` holds.
 pub(super) fn sources(
     router: &BgpRouter,
     is_candidate: impl Fn(IpAddr) -> bool,
 ) -> Result<Vec<IpAddr>> {
     let all = usable_addresses()?;
     if let Some(range) = router.source {
-        let found = all.iter().map(|held| held.address.ip()).find(|ip| range.contains(*ip));
-        return Ok(vec![found.with_context(|| format!("this node has no address in {range}"))?]);
+        let mut found = Vec::from_iter(
+            all.iter().map(|held| held.address).filter(|it| range.contains(it.ip())),
+        );
+        ensure!(!found.is_empty(), "this node has no address in {range}");
+        found.sort_by_key(|it| *it == IpNetwork::from(it.ip()));
+        return Ok(found.iter().map(IpNetwork::ip).collect());
     }
     let routed = source_towards(destination(router)?).context("cannot reach it")?;
     let index = all.iter().find(|held| held.address.ip() == routed).map(|held| held.index);
     let nearby = all.iter().filter(|held| Some(held.index) == index || held.index == LOOPBACK);
-    let others = nearby.map(|held| held.address.ip()).filter(|ip| {
-        *ip != routed && ip.is_ipv4() == routed.is_ipv4() && is_global(*ip) && is_candidate(*ip)
+    let nearby = nearby.filter(|held| {
+        is_candidate(held.address.ip()) || held.address.contains(router.address.ip())
     });
+    let others = nearby
+        .map(|held| held.address.ip())
+        .filter(|ip| *ip != routed && ip.is_ipv4() == routed.is_ipv4() && is_global(*ip));
     // A link-local router expects a link-local peer.
     let others = others.filter(|_| router.interface().is_none());
     let stable = stable_source(&all, routed, router.address.ip());
@@ -63,10 +73,32 @@ fn stable_source(all: &[Address], routed: IpAddr, router: IpAddr) -> Option<IpAd
 /// Returns the next hop of each family for a session from `local`. Those in `current` stay while
 /// they are as good as any other.
 pub(super) fn next_hops(local: SocketAddr, current: &[IpAddr]) -> Result<Vec<IpAddr>> {
-    Ok(choose_next_hops(&usable_addresses()?, local, current))
+    let expiring = Netlink::open()?.expiring_addresses()?;
+    Ok(choose_next_hops(&usable_addresses()?, &expiring, local, current))
 }
 
-fn choose_next_hops(all: &[Address], local: SocketAddr, current: &[IpAddr]) -> Vec<IpAddr> {
+/// Returns the interface towards `router`, if its reverse path filter drops the clients behind that.
+pub(super) fn strict_interface(router: &BgpRouter) -> Result<Option<String>> {
+    let mut netlink = Netlink::open()?;
+    let index = match router.interface() {
+        Some(name) => Some(netlink.link(name)?.index),
+        None => netlink.egress_index(router.address.ip())?,
+    };
+    // This documentation address stands for a remote client. Nothing is sent.
+    let replies = netlink.egress_index([192, 0, 2, 255].into())?;
+    if replies.is_none() || replies == index {
+        return Ok(None);
+    }
+    let name = netlink.links()?.into_iter().find(|it| Some(it.index) == index).map(|it| it.name);
+    Ok(name.filter(|name| effective(name, "rp_filter") == 1))
+}
+
+fn choose_next_hops(
+    all: &[Address],
+    expiring: &[IpAddr],
+    local: SocketAddr,
+    current: &[IpAddr],
+) -> Vec<IpAddr> {
     let (own, scope) = match local {
         SocketAddr::V4(_) => (local.ip(), 0),
         SocketAddr::V6(v6) => (local.ip(), v6.scope_id()),
@@ -76,12 +108,23 @@ fn choose_next_hops(all: &[Address], local: SocketAddr, current: &[IpAddr]) -> V
     let best = |is_ipv4: bool| {
         let beside = all.iter().filter(|held| Some(held.index) == index).map(|held| held.address);
         // An address without a subnet is often a virtual one that moves between hosts.
-        let rank = |it: &IpNetwork| (*it == IpNetwork::from(it.ip()), !current.contains(&it.ip()));
+        let rank = |it: &IpNetwork| {
+            (
+                *it == IpNetwork::from(it.ip()),
+                expiring.contains(&it.ip()),
+                !current.contains(&it.ip()),
+            )
+        };
         let usable = beside.filter(|it| it.is_ipv4() == is_ipv4 && is_global(it.ip()));
         usable.min_by_key(rank).map(|it| it.ip())
     };
-    let same_family = if scope == 0 { own } else { best(false).unwrap_or(own) };
-    [same_family].into_iter().chain(best(!own.is_ipv4())).collect()
+    let same_family = if own.is_ipv4() || (scope == 0 && !expiring.contains(&own)) {
+        own
+    } else {
+        best(false).unwrap_or(own)
+    };
+    let other_family = best(!own.is_ipv4()).or_else(|| own.is_ipv6().then_some(VIA_IPV6));
+    [same_family].into_iter().chain(other_family).collect()
 }
 
 fn is_global(address: IpAddr) -> bool {
@@ -97,7 +140,7 @@ mod tests {
             |text: &&str| Address { index: 2, address: text.parse().unwrap(), is_tentative: false };
         let current = Vec::from_iter(current.iter().map(|it| it.parse().unwrap()));
         let all = Vec::from_iter(addresses.iter().map(held));
-        choose_next_hops(&all, local.parse().unwrap(), &current)
+        choose_next_hops(&all, &[], local.parse().unwrap(), &current)
             .iter()
             .map(ToString::to_string)
             .collect()

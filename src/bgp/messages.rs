@@ -1,6 +1,6 @@
 //! The BGP messages that a speaker sends.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Result, anyhow};
 use conf::{BgpConfig, Community};
@@ -8,7 +8,8 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use ipnetwork::IpNetwork;
 use netgauze_bgp_pkt::BgpMessage;
 use netgauze_bgp_pkt::capabilities::{
-    BgpCapability, FourOctetAsCapability, GracefulRestartAddressFamily, GracefulRestartCapability,
+    BgpCapability, ExtendedNextHopEncoding, ExtendedNextHopEncodingCapability,
+    FourOctetAsCapability, GracefulRestartAddressFamily, GracefulRestartCapability,
     MultiProtocolExtensionsCapability,
 };
 use netgauze_bgp_pkt::community::{self, LargeCommunity};
@@ -19,13 +20,18 @@ use netgauze_bgp_pkt::path_attribute::{
     MpReach, MpUnreach, NextHop, Origin, PathAttribute, PathAttributeValue as Value,
 };
 use netgauze_bgp_pkt::update::BgpUpdateMessage;
-use netgauze_iana::address_family::AddressType;
+use netgauze_iana::address_family::{AddressFamily, AddressType};
 
 /// Prefixes per UPDATE. With all attributes, that many IPv6 addresses fit the limit of 4096 bytes.
 pub(super) const PREFIXES_MAX: usize = 200;
 
 /// Stands for a 4-byte AS number in the 2-byte field (RFC 6793).
 const AS_TRANS: u16 = 23_456;
+
+/// Stands for the IPv4 next hop on a link without IPv4. Routes then get the IPv6 one (RFC 8950).
+pub(super) const VIA_IPV6: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+pub(super) const IPV4_VIA_IPV6: ExtendedNextHopEncoding =
+    ExtendedNextHopEncoding::new(AddressType::Ipv4Unicast, AddressFamily::IPv6);
 
 /// The local side of a session.
 #[derive(Debug, Clone)]
@@ -56,6 +62,10 @@ impl Local {
             Vec::from_iter(protocols.map(BgpCapability::MultiProtocolExtensions));
         capabilities.push(BgpCapability::FourOctetAs(FourOctetAsCapability::new(self.asn())));
         capabilities.push(BgpCapability::RouteRefresh);
+        if self.next_hops.contains(&VIA_IPV6) {
+            let extended = ExtendedNextHopEncodingCapability::new([IPV4_VIA_IPV6]);
+            capabilities.push(BgpCapability::ExtendedNextHopEncoding(extended));
+        }
         if let time @ 1.. = self.config.restart_time_s {
             let kept =
                 Vec::from_iter(families().map(|it| GracefulRestartAddressFamily::new(true, it)));
@@ -67,7 +77,7 @@ impl Local {
         BgpMessage::Open(BgpOpenMessage::new(asn, self.config.hold_time_s, self.id, parameters))
     }
 
-    /// Announces `prefixes`, which must be in the family of `next_hop`.
+    /// Announces `prefixes`, which must be of one family. IPv6 needs an IPv6 `next_hop`.
     pub(super) fn announce(
         &self,
         is_internal: bool,
@@ -78,12 +88,19 @@ impl Local {
             .then(|| As4PathSegment::new(AsPathSegmentType::AsSequence, [self.asn()]));
         let path = AsPath::As4PathSegments(own.into_iter().collect());
         let mut values = vec![Value::Origin(Origin::IGP), Value::AsPath(path)];
-        let (v4, v6) = split(prefixes)?;
+        let (mut v4, v6) = split(prefixes)?;
+        // FRR finds the interface of a link-local next hop only if it is in both fields.
+        let link_local = |hop| Some(hop).filter(Ipv6Addr::is_unicast_link_local);
         values.push(match next_hop {
             IpAddr::V4(hop) => Value::NextHop(NextHop::new(hop)),
+            IpAddr::V6(hop) if v6.is_empty() => Value::MpReach(MpReach::Ipv4Unicast {
+                next_hop,
+                next_hop_local: link_local(hop),
+                nlri: std::mem::take(&mut v4).into(),
+            }),
             IpAddr::V6(next_hop_global) => Value::MpReach(MpReach::Ipv6Unicast {
                 next_hop_global,
-                next_hop_local: None,
+                next_hop_local: link_local(next_hop_global),
                 nlri: v6.into(),
             }),
         });

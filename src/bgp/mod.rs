@@ -146,13 +146,20 @@ impl Speaker {
         let (mut routes, mut buffer, mut result) =
             (self.routes.subscribe(), vec![0; 16 << 10], Ok(()));
         let mut next_check = Instant::now() + ADDRESS_INTERVAL;
+        let mut strict_interface = None;
         loop {
             if Instant::now() >= next_check {
+                // Only a warning depends on this, so a failure must not end the session.
+                strict_interface = addresses::strict_interface(&router).unwrap_or_else(|error| {
+                    tracing::debug!("cannot check the reverse path filter: {error:#}");
+                    None
+                });
                 next_check = Instant::now() + ADDRESS_INTERVAL;
                 let hops = addresses::next_hops(own, &attempts.local.next_hops)?;
                 // The OPEN names the families, so they need a new session.
+                let families = |hops: &[IpAddr]| (hops.len(), hops.contains(&messages::VIA_IPV6));
                 ensure!(
-                    hops.len() == attempts.local.next_hops.len(),
+                    families(&hops) == families(&attempts.local.next_hops),
                     Outdated("the node's address families changed")
                 );
                 if hops != attempts.local.next_hops {
@@ -175,7 +182,8 @@ impl Speaker {
             written.context("the router does not read")??;
             if let Some(progress) = session.progress() {
                 attempts.local.has_restarted = false;
-                self.report(attempts, &Ok(progress));
+                let strict_interface = strict_interface.clone().filter(|_| progress.has_ipv4);
+                self.report(attempts, &Ok(Progress { strict_interface, ..progress }));
             }
             result = tokio::select! {
                 len = stream.read(&mut buffer) => {

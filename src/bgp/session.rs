@@ -19,7 +19,7 @@ use netgauze_bgp_pkt::notification::{
 use netgauze_bgp_pkt::open::BgpOpenMessage;
 use tokio_util::codec::{Decoder as _, Encoder as _};
 
-use super::messages::{self, Local, PREFIXES_MAX, family};
+use super::messages::{self, IPV4_VIA_IPV6, Local, PREFIXES_MAX, VIA_IPV6, family};
 use super::notification;
 
 /// How long the router may take to send its OPEN.
@@ -44,6 +44,8 @@ pub(super) struct Progress {
     /// The families that both sides support.
     pub(super) has_ipv4: bool,
     pub(super) has_ipv6: bool,
+    /// The session's interface, if it drops the packets of remote clients.
+    pub(super) strict_interface: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,8 @@ enum State {
 #[derive(Debug)]
 pub struct Session {
     local: Local,
+    /// The next hop for [`VIA_IPV6`], even if the router takes no IPv6 routes.
+    ipv6_hop: Option<IpAddr>,
     peer_asn: u32,
     state: State,
     codec: BgpCodec,
@@ -80,6 +84,7 @@ impl Session {
     pub fn new(local: Local, peer_asn: u32, now: Instant) -> Result<Self> {
         let open = local.open();
         let mut session = Self {
+            ipv6_hop: local.next_hops.iter().copied().find(IpAddr::is_ipv6),
             local,
             peer_asn,
             state: State::OpenSent,
@@ -109,6 +114,7 @@ impl Session {
             has_graceful_restart: self.has_graceful_restart,
             has_ipv4: self.local.next_hops.iter().any(IpAddr::is_ipv4),
             has_ipv6: self.local.next_hops.iter().any(IpAddr::is_ipv6),
+            strict_interface: None,
         })
     }
 
@@ -117,6 +123,7 @@ impl Session {
         for hop in &mut self.local.next_hops {
             *hop = new.iter().copied().find(|it| it.is_ipv4() == hop.is_ipv4()).unwrap_or(*hop);
         }
+        self.ipv6_hop = new.iter().copied().find(IpAddr::is_ipv6);
         self.needs_refresh = true;
     }
 
@@ -201,6 +208,10 @@ impl Session {
             let BgpCapability::MultiProtocolExtensions(it) = capability else { return None };
             Some(it.address_type())
         }));
+        let takes_ipv6_hops = capabilities.iter().any(|capability| {
+            matches!(capability, BgpCapability::ExtendedNextHopEncoding(it) if it.encodings().contains(&IPV4_VIA_IPV6))
+        });
+        self.local.next_hops.retain(|hop| *hop != VIA_IPV6 || takes_ipv6_hops);
         // A router without the multiprotocol extensions has IPv4.
         self.local.next_hops.retain(|hop| {
             families.contains(&family(*hop)) || (families.is_empty() && hop.is_ipv4())
@@ -265,6 +276,7 @@ impl Session {
                 self.send(messages::withdraw(hop, prefixes)?)?;
             }
             for prefixes in new.chunks(PREFIXES_MAX) {
+                let hop = self.ipv6_hop.filter(|_| hop == VIA_IPV6).unwrap_or(hop);
                 self.send(self.local.announce(is_internal, hop, prefixes)?)?;
             }
             if is_first {

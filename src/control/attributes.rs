@@ -33,6 +33,8 @@ pub(super) struct Attributes {
     /// Some of the live nodes to which its data path is down, and whether those are all of them.
     pub(super) unreachable: BTreeSet<NodeId>,
     pub(super) is_isolated: bool,
+    /// Its addresses in the subnets on which it can announce LoadBalancer IPs.
+    pub(super) pool_subnets: Vec<IpNetwork>,
 }
 
 /// This node's attributes and those of the others.
@@ -77,9 +79,13 @@ impl NodeAttributes {
                 tracing::warn!(node = %id, "ignoring a node's attributes: {error}");
                 Attributes::default()
             });
-            let reach = (attributes.unreachable.clone(), attributes.is_isolated);
+            let reach = (
+                attributes.unreachable.clone(),
+                attributes.is_isolated,
+                attributes.pool_subnets.clone(),
+            );
             let old = self.others.insert(*id, attributes).unwrap_or_default();
-            has_changed |= reach != (old.unreachable, old.is_isolated);
+            has_changed |= reach != (old.unreachable, old.is_isolated, old.pool_subnets);
         }
         self.seen = entries.clone();
         has_changed

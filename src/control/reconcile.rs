@@ -53,9 +53,10 @@ impl Control {
         }
         if mem::take(&mut self.cx.dirty.announcements) {
             self.cluster.reconcile_announcements(
-                &self.cx,
+                &mut self.cx,
                 &self.node,
                 &self.engine.tables(),
+                self.host.subnets(),
                 self.host.device().is_some(),
             );
             self.reconcile_bgp();

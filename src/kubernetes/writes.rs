@@ -252,6 +252,28 @@ mod tests {
     }
 
     #[test]
+    fn annotations_request_and_share_an_address() {
+        let annotated = |text: String, key: &str| {
+            let both = format!(
+                "metallb.io/loadBalancerIPs: 'fd00::5, 192.0.2.5', metallb.io/allow-shared-ip: {key}"
+            );
+            text.replace("metadata: {", &format!("metadata: {{annotations: {{{both}}}, "))
+        };
+        let holder = service("b", 21, "status: {loadBalancer: {ingress: [{ip: 192.0.2.5}]}}\n");
+        for (key, ports, is_shared) in [
+            ("dns", "ports: [{protocol: UDP, ", true),
+            ("other", "ports: [{protocol: UDP, ", false),
+            ("dns", "ports: [{", false),
+            ("dns", "externalTrafficPolicy: Local, ports: [{protocol: UDP, ", false),
+        ] {
+            let new = annotated(service("a", 20, ""), key).replace("ports: [{", ports);
+            let (writes, _) = ingress(&state(&(new + &annotated(holder.clone(), "dns"))));
+            let granted = set_ingress(&ObjectName::new("default", "a"), &[[192, 0, 2, 5].into()]);
+            assert_eq!(writes, Vec::from_iter(is_shared.then_some(granted)), "{key} {ports}");
+        }
+    }
+
+    #[test]
     fn no_addresses_without_a_pool() {
         let mut state = ClusterState::new(ServiceConfig {
             authority: Authority::Kubernetes,

@@ -430,7 +430,7 @@ fn bird(lab: &Lab, sessions: &[&str]) -> Router {
     let sessions = String::from_iter(sessions.iter().map(|session| {
         format!(
             "protocol bgp {{ {session} passive; graceful restart on; \
-             ipv4 {{ import all; export none; }}; ipv6 {{ import all; export none; }}; }}\n"
+             ipv4 {{ import all; export none; extended next hop; }}; ipv6 {{ import all; export none; }}; }}\n"
         )
     }));
     let kernels = "protocol kernel { merge paths on; ipv4 { export all; }; }\n\
@@ -499,6 +499,11 @@ fn next_hops_follow_the_addresses_and_uninstall_withdraws_at_once() {
     wait_for_hops(&lab, &subnets[1..], &[7]);
     run(&node, "ip address add fd00:77::8/64 dev eth0 nodad");
     wait_for_hops(&lab, &subnets[1..], &[8]);
+    run(&node, "ip address add fd00:77::9/64 dev eth0 nodad");
+    run(&node, "ip address change fd00:77::8/64 dev eth0 nodad preferred_lft 0");
+    wait_for_hops(&lab, &subnets[1..], &[9]);
+    let probing = || fs::read_to_string("/proc/sys/net/ipv4/tcp_mtu_probing").unwrap();
+    assert_eq!(lab.namespace("n1-p1").unwrap().run(probing).unwrap(), "1\n");
 
     lab.stop("n1").unwrap();
     wait_for_hops(&lab, &subnets[..1], &[1]);
@@ -549,6 +554,15 @@ fn a_node_announces_an_address_only_while_it_can_serve_it() {
     nft(&n1, "delete table ip block");
     wait_for_hops(&lab, &BALANCED, &[1, 2]);
 
+    for (status, nodes) in [("False", &[2][..]), ("True", &[1, 2])] {
+        let node = format!(
+            "{{apiVersion: v1, kind: Node, metadata: {{name: n1}}, \
+             status: {{conditions: [{{type: Ready, status: '{status}', message: node is shutting down}}]}}}}"
+        );
+        fs::write(lab.manifests().join("node.yaml"), node).unwrap();
+        wait_for_hops(&lab, &BALANCED, nodes);
+    }
+
     let leaving = "{apiVersion: v1, kind: Node, metadata: {name: n1}, \
         spec: {taints: [{key: ToBeDeletedByClusterAutoscaler, effect: NoSchedule}]}}";
     fs::write(lab.manifests().join("node.yaml"), leaving).unwrap();
@@ -578,5 +592,55 @@ fn a_node_announces_an_address_only_while_it_can_serve_it() {
     let first = within(PATIENCE, || Some(routes()).filter(|it| !it.is_empty()).ok_or("no routes"));
     assert_eq!(first, leases(&lab, "n2"), "a restart announces no address without endpoints");
     drop(router);
+    lab.finish();
+}
+
+#[test]
+fn an_unnumbered_link_carries_ipv4_and_its_strict_filter_is_reported() {
+    Software::Bird.require();
+    let lab = cluster(
+        "unnumbered",
+        "[bgp]\nasn = 1\nrouters = ['fe80::254%eth1 as 65001 for node n1']\n",
+    );
+    let [node, underlay] = ["n1", UNDERLAY].map(|name| lab.namespace(name).unwrap());
+    let route = run(&underlay, "ip -o route get 192.168.77.1");
+    let bridge = route.split(' ').skip_while(|word| *word != "dev").nth(1).unwrap();
+    run(&underlay, &format!("ip address add fe80::254/64 dev {bridge} nodad"));
+    run(&node, "ip link add eth1 link eth0 address 02:00:00:00:00:01 up type macvlan");
+    let session =
+        format!("local fe80::254 as 65001; neighbor fe80::ff:fe00:1 as 1; interface \"{bridge}\";");
+    let (router, subnet) = (bird(&lab, &[&session]), leases(&lab, "n1")[0]);
+    eventually("the IPv4 route has an IPv6 next hop", || {
+        run(&underlay, &format!("ip route show {subnet}")).contains("via inet6 fe80::ff:fe00:1")
+    });
+    for name in ["all", "eth1"] {
+        node.run(|| fs::write(format!("/proc/sys/net/ipv4/conf/{name}/rp_filter"), "1"))
+            .unwrap()
+            .unwrap();
+    }
+    eventually("the filter is reported", || {
+        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("eth1/rp_filter=2"))
+    });
+    drop(router);
+    lab.finish();
+}
+
+#[test]
+fn with_the_policy_local_a_node_announces_only_the_families_of_its_endpoints() {
+    require_programs(&[IP]);
+    let mut lab = cluster("families", "[bgp]\nkernel_table = 100\n");
+    add_server(&mut lab, "n2");
+    let routes = |node| lab.admin(node).unwrap().bgp().unwrap().routes;
+    let announces = |node| BALANCED.map(|address| routes(node).contains(&address.parse().unwrap()));
+    eventually("n2 announces both", || announces("n2") == [true; 2]);
+    let slice = format!(
+        "{{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, ports: [{{port: 80}}], \
+         metadata: {{name: old, namespace: lab, labels: {{kubernetes.io/service-name: web}}}}, \
+         endpoints: [{{addresses: [{}], nodeName: n1}}]}}",
+        pod(&lab, "n1-p1").addresses[0]
+    );
+    fs::write(lab.manifests().join("old.yaml"), slice).unwrap();
+    eventually("n1 announces IPv4", || announces("n1")[0]);
+    assert!(!announces("n1")[1]);
     lab.finish();
 }

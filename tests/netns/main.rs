@@ -55,6 +55,7 @@ mod paths;
 mod policy;
 mod policy_attachments;
 mod policy_birth;
+mod pool_link;
 mod ports;
 mod restart;
 mod segments;

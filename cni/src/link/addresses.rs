@@ -52,6 +52,22 @@ impl Netlink {
             .collect())
     }
 
+    /// Lists the addresses that will not last: deprecated ones, and temporary ones (RFC 8981).
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn expiring_addresses(&mut self) -> Result<Vec<IpAddr>, LinkError> {
+        let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
+        let expiring = |message| {
+            let RouteNetlinkMessage::NewAddress(message) = message else { return None };
+            let (address, flags) = (read_address(&message)?.address.ip(), message.header.flags);
+            // In IPv6, this bit is IFA_F_TEMPORARY.
+            let is_temporary = address.is_ipv6() && flags.contains(AddressHeaderFlags::Secondary);
+            (is_temporary || flags.contains(AddressHeaderFlags::Deprecated)).then_some(address)
+        };
+        Ok(self.dump(&request, "list the addresses")?.into_iter().filter_map(expiring).collect())
+    }
+
     /// Adds an address to an interface. Succeeds if the address is already assigned.
     ///
     /// Sockets can bind to it immediately, but packets to an IPv6 address are accepted only after a

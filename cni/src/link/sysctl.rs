@@ -48,7 +48,21 @@ impl Sysctl<'_> {
 /// # Errors
 /// Fails if the sysctl does not exist or cannot be written.
 pub fn set_sysctl(sysctl: Sysctl<'_>, value: &str) -> Result<(), LinkError> {
-    let path = sysctl.path();
+    set_file(sysctl.path(), value)
+}
+
+/// Lets TCP in the namespace `netns` find the path MTU when ICMP errors are lost (RFC 4821).
+///
+/// # Errors
+/// Fails if the namespace cannot be entered or the sysctl cannot be written.
+pub fn enable_mtu_probing(netns: &Path) -> Result<(), LinkError> {
+    const PATH: &str = "/proc/sys/net/ipv4/tcp_mtu_probing";
+    // The pod may have chosen the stronger mode.
+    let is_on = || std::fs::read_to_string(PATH).is_ok_and(|mode| mode.trim_end() != "0");
+    crate::netns::run_in(netns, || if is_on() { Ok(()) } else { set_file(PATH.into(), "1") })?
+}
+
+fn set_file(path: PathBuf, value: &str) -> Result<(), LinkError> {
     let change = |path: &PathBuf| -> io::Result<()> {
         if std::fs::read_to_string(path)?.trim_end() == value {
             return Ok(());

@@ -12,6 +12,7 @@
 //! This module performs no I/O and reads no clock. The same objects produce the same state in any
 //! order, so nodes agree on addresses without coordination.
 
+mod address_request;
 mod endpoints;
 mod fact;
 mod labels;

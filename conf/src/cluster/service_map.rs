@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
+use super::address_request::Sharing;
 use super::endpoints::ServiceEndpoints;
 use super::object::{ClusterIp, FamilyPolicy, IpFamily, ObjectName, Service, ServiceType};
 use super::pool::{Outcome, Pool, Space};
@@ -128,6 +129,8 @@ pub(super) struct Allocations {
     config: ServiceConfig,
     cluster: [Option<AddressPool>; 2],
     load_balancer: [Option<AddressPool>; 2],
+    /// The Services that may share a LoadBalancer IP.
+    sharing: BTreeMap<ObjectName, Sharing>,
     node_ports: Pool<PortClaim>,
 }
 
@@ -145,7 +148,13 @@ impl Allocations {
         });
         let len = u64::from(*config.node_ports.end()) + 1 - u64::from(*config.node_ports.start());
         let low = low_numbers(len, 32, 128);
-        Self { cluster, load_balancer, node_ports: Pool::new(Space::new(len, low, [])), config }
+        Self {
+            cluster,
+            load_balancer,
+            sharing: BTreeMap::new(),
+            node_ports: Pool::new(Space::new(len, low, [])),
+            config,
+        }
     }
 
     pub(super) fn config(&self) -> &ServiceConfig {
@@ -178,6 +187,12 @@ impl Allocations {
         service: Option<&Service>,
         families: &[IpFamily],
     ) {
+        let sharing = service.and_then(Service::sharing);
+        if self.sharing.remove(id) != sharing {
+            // The other claimants of its addresses are evaluated again.
+            self.load_balancer.iter_mut().flatten().for_each(|pool| pool.want(id, None));
+        }
+        self.sharing.extend(sharing.map(|sharing| (id.clone(), sharing)));
         for (ix, family) in [IpFamily::V4, IpFamily::V6].into_iter().enumerate() {
             let of_family = |address: &&IpAddr| IpFamily::of(**address) == family;
             if let Some(pool) = &mut self.cluster[ix] {
@@ -363,6 +378,12 @@ impl Allocations {
                 found.load_balancer_ips.extend(pool.address(number));
                 return;
             }
+            Some(Outcome::Taken { by })
+                if service.sharing().is_some_and(|own| self.sharing.get(&by) == Some(&own)) =>
+            {
+                found.load_balancer_ips.extend(given.or(requested));
+                return;
+            }
             Some(Outcome::Taken { by }) => ServiceProblem::address_taken(&by),
             Some(Outcome::Exhausted) => {
                 let reason =
@@ -538,8 +559,8 @@ pub struct Grant<'a> {
 /// Allocates LoadBalancer IPs from `pool` to the Services of a Kubernetes cluster. Cluster IPs and
 /// node ports are ignored.
 ///
-/// A Service gets the address it requests if no Service holds it. Otherwise it keeps the address in
-/// its status. The remaining Services get free addresses.
+/// A Service gets the address it requests if it can share it with all holders. Otherwise it keeps
+/// the address in its status. The remaining Services get free addresses.
 pub fn grant_load_balancers<'a>(
     pool: &[IpNetwork],
     services: impl Iterator<Item = &'a ServiceView>,
@@ -551,23 +572,31 @@ pub fn grant_load_balancers<'a>(
         ..ServiceConfig::default()
     });
     let wanting: Vec<_> = services.filter(|view| view.service.wants_load_balancer()).collect();
-    let holders: BTreeMap<IpAddr, &ObjectName> = (wanting.iter())
-        .flat_map(|view| view.load_balancer_ips.iter().map(|address| (*address, &view.service.id)))
-        .collect();
+    let mut holders = BTreeMap::<IpAddr, Vec<&Service>>::new();
+    for view in &wanting {
+        view.load_balancer_ips
+            .iter()
+            .for_each(|ip| holders.entry(*ip).or_default().push(&view.service));
+    }
+    let holder_of = |address: IpAddr, service: &Service| {
+        Some(&holders.get(&address)?.iter().find(|holder| !service.can_share_with(holder))?.id)
+    };
     // The pool alone would decide by name, letting a new Service take an address that is in use.
     let rival = |service: &Service, family| {
         let LoadBalancerWants { given, requested } = lb_wants(service, family);
-        holders.get(&requested.filter(|_| given.is_none())?).copied()
+        holder_of(requested.filter(|_| given.is_none())?, service)
     };
     let with_request = |view: &'a ServiceView| {
+        let is_available = |asked: IpAddr| {
+            holder_of(asked, &view.service).is_none()
+                && pool.iter().any(|range| range.contains(asked))
+        };
+        let stays = |had: &IpAddr| {
+            !lb_wants(&view.service, IpFamily::of(*had)).requested.is_some_and(is_available)
+        };
         let mut service = Service::clone(&view.service);
-        let balancer = &mut service.load_balancer;
-        if let Some(asked) = balancer.requested.filter(|asked| !holders.contains_key(asked))
-            && pool.iter().any(|range| range.contains(asked))
-        {
-            let others = balancer.ingress.iter().filter(|had| had.is_ipv4() != asked.is_ipv4());
-            balancer.ingress = others.copied().collect();
-        }
+        service.load_balancer.ingress =
+            service.load_balancer.ingress.iter().copied().filter(stays).collect();
         (view, service)
     };
     let wanting: Vec<_> = wanting.into_iter().map(with_request).collect();
@@ -641,7 +670,7 @@ const HEALTH_CHECK: u16 = u16::MAX;
 struct LoadBalancerWants {
     /// Assigned in the Service's status.
     given: Option<IpAddr>,
-    /// Requested in `spec.loadBalancerIP`.
+    /// Requested in `spec.loadBalancerIP` or an annotation.
     requested: Option<IpAddr>,
 }
 
@@ -649,7 +678,7 @@ fn lb_wants(service: &Service, family: IpFamily) -> LoadBalancerWants {
     let of_family = |address: &&IpAddr| IpFamily::of(**address) == family;
     LoadBalancerWants {
         given: service.load_balancer.ingress.iter().find(of_family).copied(),
-        requested: service.load_balancer.requested.iter().find(of_family).copied(),
+        requested: service.requested_addresses().find(|address| of_family(&address)),
     }
 }
 

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use vswitch::service::Protocol;
 use vswitch::tables::Tables;
 
-use super::ClusterView;
 use super::serving::Serving;
+use super::{ClusterView, pool_link};
 use crate::announce::{Plan, Report, Wanted};
 use crate::api::LeasePhase;
 use crate::compile::reserved;
@@ -24,6 +24,7 @@ use crate::control::context::Context;
 use crate::control::node::NodeState;
 use crate::control::problems::Topic;
 use crate::health_check::{HealthCheck, HealthChecks, NodeHealth};
+use crate::host::subnets::Subnet;
 
 /// Node label that disables announcements, whatever its value (Kubernetes, "Well-Known Labels").
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -43,8 +44,8 @@ pub(super) struct Balancer {
     addresses: Vec<IpAddr>,
     /// The nodes with endpoints under traffic policy `Local`; `None` if every node is eligible.
     nodes: Option<BTreeSet<Arc<str>>>,
-    /// The endpoints that can serve a connection.
-    endpoints: Vec<IpAddr>,
+    /// The endpoints that can serve a connection, with their nodes.
+    endpoints: Vec<(IpAddr, Option<Arc<str>>)>,
     /// The health check node port and the number of ready local endpoints.
     health: Option<(u16, usize)>,
 }
@@ -83,7 +84,7 @@ impl Balancer {
             (port, ready.len())
         });
         let serving = endpoints.iter().filter(|end| end.ready || (end.serving && end.terminating));
-        let endpoints = serving.map(|end| end.address).collect();
+        let endpoints = serving.map(|end| (end.address, end.node.clone())).collect();
         (!addresses.is_empty() || health.is_some()).then_some(Self {
             addresses,
             nodes,
@@ -116,12 +117,13 @@ impl ClusterView {
     /// Sends the announcer and the health check server their current inputs.
     pub(in crate::control) fn reconcile_announcements(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         node: &NodeState,
         tables: &Tables,
+        subnets: &[Subnet],
         has_host: bool,
     ) {
-        self.balancers.plan(cx, node, (&self.shared.read(), tables), has_host);
+        self.balancers.plan(cx, node, (&self.shared.read(), tables), subnets, has_host);
     }
 
     pub(in crate::control) fn set_announced(
@@ -169,9 +171,10 @@ impl Balancers {
     /// Sends changed inputs to the announcer and the health check server.
     fn plan(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         node: &NodeState,
         (state, tables): (&ClusterState, &Tables),
+        subnets: &[Subnet],
         has_host: bool,
     ) {
         if cx.config.secondary {
@@ -179,6 +182,7 @@ impl Balancers {
             return;
         }
         let mut plan = self.make_plan(cx, node, state);
+        pool_link::select_interface(cx, subnets, &mut plan);
         let serving = Serving::new(cx, node, state, tables, &self.leaving);
         self.restrict(cx, node, &serving, &mut plan);
         self.leaving = serving.leaving;
@@ -225,12 +229,15 @@ impl Balancers {
         self.candidacies.clear();
         for balancer in self.services.values() {
             for address in &balancer.addresses {
-                let endpoints =
-                    || balancer.endpoints.iter().filter(|it| it.is_ipv4() == address.is_ipv4());
-                let places = serving.places(endpoints());
+                let endpoints = || {
+                    balancer.endpoints.iter().filter(|(it, _)| it.is_ipv4() == address.is_ipv4())
+                };
+                let places = serving.places(endpoints().map(|(endpoint, _)| endpoint));
+                let hosts =
+                    BTreeSet::from_iter(endpoints().filter_map(|(_, node)| node.as_deref()));
                 let can_serve = |id: &NodeId| match balancer.nodes {
-                    // With the policy `Local`, each candidate has an endpoint itself.
-                    Some(_) => endpoints().next().is_some(),
+                    // With the policy `Local`, a candidate's endpoints may all be of the other family.
+                    Some(_) => hosts.contains(&*holder_name(cx, node.map(), Some(*id))),
                     None => serving.can_serve(*id, &places),
                 };
                 let Some(candidates) = plan.wanted.addresses.get_mut(address) else { continue };
@@ -242,6 +249,9 @@ impl Balancers {
                     candidates.retain(can_serve);
                 }
             }
+        }
+        if is_agreed {
+            pool_link::prefer_attached(cx, plan);
         }
     }
 

@@ -3,6 +3,7 @@
 mod balancers;
 mod denials;
 mod host_ports;
+mod pool_link;
 mod serving;
 mod shared;
 mod source;

@@ -1,6 +1,7 @@
 //! Addresses, routes and MTU of the interfaces inside pods.
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cni::link::{self, ExistingInterface, PodInterface};
@@ -127,6 +128,7 @@ impl LocalPods {
         };
         let wanted = pod_interface(cx, node, allocation);
         wiring::connect_macvlan(cx, allocation)?;
+        prepare_for_ecmp(cx, &netns.path);
         let is_fast = wiring::is_fast(cx, allocation);
         if existing.has_stale_gateways(&wanted) {
             let (name, pinned) = (&existing.link().name, cluster_ranges(cx, cluster));
@@ -151,6 +153,7 @@ impl LocalPods {
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
         let Some(netns) = allocation.record.port.netns() else { return Ok(Vec::new()) };
         let ifname = &allocation.attachment.ifname;
+        prepare_for_ecmp(cx, &netns.path);
         wiring::connect_macvlan(cx, allocation)?;
         let wanted = pod_interface(cx, node, allocation);
         let routes =
@@ -216,4 +219,13 @@ pub(in crate::control) fn gateways_of(node: &NodeState, allocation: &Allocation)
         IpAddr::V6(_) => allocation.v6.is_some(),
     });
     gateways
+}
+
+/// With ECMP, an ICMP error may reach a node that does not have the connection that it is about.
+fn prepare_for_ecmp(cx: &Context, netns: &Path) {
+    if cx.config.bgp.is_enabled()
+        && let Err(error) = link::enable_mtu_probing(netns)
+    {
+        tracing::warn!(netns = %netns.display(), "cannot turn on TCP MTU probing in a pod: {error}");
+    }
 }

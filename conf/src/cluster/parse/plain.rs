@@ -73,6 +73,7 @@ pub(super) fn node(object: &mut Fields<'_>) -> Option<Arc<Node>> {
     }
     let (mut internal, mut external): (Vec<IpAddr>, Vec<IpAddr>) = (Vec::new(), Vec::new());
     let mut has_network = false;
+    let mut is_shutting_down = false;
     if let Some(mut status) = object.map("status") {
         for item in status.list("addresses", ADDRESSES_MAX) {
             let Some(mut fields) = item.fields() else { continue };
@@ -89,6 +90,11 @@ pub(super) fn node(object: &mut Fields<'_>) -> Option<Arc<Node>> {
             let Some(mut condition) = item.fields() else { continue };
             let mut is = |name, text| condition.get(name).is_some_and(|it| it.text() == Some(text));
             has_network |= is("type", "NetworkUnavailable") && is("status", "False");
+            if is("type", "Ready") && is("status", "False") {
+                // The kubelet has no other sign of a graceful node shutdown.
+                let message = condition.get("message").and_then(|item| item.text());
+                is_shutting_down = message.is_some_and(|it| it.contains("node is shutting down"));
+            }
         }
     }
     internal.append(&mut external);
@@ -98,7 +104,7 @@ pub(super) fn node(object: &mut Fields<'_>) -> Option<Arc<Node>> {
         labels: meta.labels,
         addresses: internal.into(),
         pod_cidrs: pod_cidrs.into(),
-        leaving: meta.terminating || is_deleted_soon,
+        leaving: meta.terminating || is_deleted_soon || is_shutting_down,
         has_network,
     }))
 }

@@ -8,6 +8,7 @@ use ipnetwork::IpNetwork;
 
 use super::meta::{labels, meta};
 use super::reader::{Fields, Item};
+use crate::cluster::address_request::{ADDRESSES, ANNOTATIONS};
 use crate::cluster::labels::Labels;
 use crate::cluster::names;
 use crate::cluster::object::{
@@ -102,10 +103,12 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
             );
         }
     }
+    let requests = meta.annotations.iter().filter(|_| kind == ServiceType::LoadBalancer);
+    let requests = requests.filter_map(|(key, item)| address_request(key, item));
     Some(Arc::new(Service {
         id: meta.id(),
         proxied: is_proxied(&meta.labels),
-        labels: meta.labels,
+        labels: meta.labels.pairs().iter().cloned().chain(requests).collect(),
         kind,
         selector,
         ports: ports.into(),
@@ -122,6 +125,18 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
         load_balancer,
         health_check_node_port,
     }))
+}
+
+/// Reads an annotation that concerns the LoadBalancer IPs.
+fn address_request(annotation: &str, item: &Item<'_>) -> Option<(Arc<str>, Arc<str>)> {
+    let (_, key) = ANNOTATIONS.into_iter().find(|(name, _)| *name == annotation)?;
+    let text =
+        item.lenient(|item| item.text().map(Arc::<str>::from)).filter(|it| !it.is_empty())?;
+    if key == ADDRESSES && text.split(',').any(|it| names::reachable_address(it.trim()).is_err()) {
+        item.note("is ignored: expected IP addresses, separated by commas");
+        return None;
+    }
+    Some((key.into(), text))
 }
 
 /// Whether the switch handles a Service or EndpointSlice with these labels.
