@@ -214,4 +214,18 @@ mod tests {
             assert_eq!(report(&mut running, vec![found]), expected, "step {step}");
         }
     }
+
+    #[test]
+    fn a_deleted_configmap_still_applies_in_a_cluster() {
+        let options = Options { serves_nginx: true, is_cluster: true, ..Options::default() };
+        let (mut running, file) = ((start().0, Compiler::new(options)), "a.yaml".to_owned());
+        let text = "{apiVersion: v1, kind: ConfigMap, data: {whitelist-source-range: 10.0.0.0/8}, \
+            metadata: {name: ingress-nginx-controller, namespace: ingress-nginx}}";
+        report(&mut running, vec![Found::Text { file: file.clone(), text: text.to_owned() }]);
+        let after = report(&mut running, vec![Found::Gone { file }]);
+        assert!(
+            after.contains("whitelist-source-range") && after.contains("was deleted"),
+            "{after}"
+        );
+    }
 }

@@ -77,6 +77,10 @@ impl Inputs {
         });
         Self { main: Some((id, main)), headers, unused: candidates }
     }
+
+    pub(super) fn name(&self) -> Option<&ObjectName> {
+        self.main.as_ref().map(|(id, _)| id)
+    }
 }
 
 /// What the ConfigMap means.

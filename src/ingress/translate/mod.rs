@@ -150,6 +150,13 @@ impl Compiler {
         });
         latest.errors = objects.errors.iter().chain(&self.nginx.error).cloned().collect();
         latest.warnings.clone_from(&objects.warnings);
+        let deleted = self
+            .inputs
+            .name()
+            .filter(|id| options.config_map.is_none() && !config_maps.contains_key(id));
+        latest.errors.extend(deleted.map(|id| {
+            format!("ConfigMap {id} was deleted, and applies only until the proxy restarts; create it again")
+        }));
         let unused = self.inputs.unused.iter();
         latest.warnings.extend(
             unused
@@ -185,7 +192,10 @@ impl Compiler {
                 .for_each(|id| self.mark_users_of(id));
         }
         let inputs = Inputs::find(&objects.config_maps, &self.options);
-        if inputs == self.inputs {
+        // Uninstalling ingress-nginx deletes its ConfigMap, which may have the only allowlist.
+        let is_deleted =
+            self.options.is_cluster && inputs.name().is_none() && self.inputs.name().is_some();
+        if inputs == self.inputs || is_deleted {
             return has_new_classes;
         }
         (self.nginx, self.inputs) = (config_map::read(&inputs, &self.options), inputs);

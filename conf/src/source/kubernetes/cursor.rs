@@ -12,7 +12,8 @@
 //! 1. Lists are paginated. Each page is applied immediately, but objects missing from the list are
 //!    only removed after the last page.
 //! 2. A watch starts at the list's resource version, which bookmarks advance. The next watch
-//!    resumes from there. The kind is only listed again if the version has expired.
+//!    resumes from there. The kind is only listed again if the version has expired, or after a long
+//!    outage.
 //! 3. Failures are retried with exponential backoff and jitter, so that a thousand nodes do not
 //!    reconnect at once. There is also a minimum interval between lists.
 
@@ -55,6 +56,10 @@ impl Default for Timing {
 
 /// The longest `Retry-After` delay that is respected.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
+
+/// After an outage of this length, etcd may have been restored from a backup. A watch from the last
+/// version would then miss changes without an error.
+const RELIST_AFTER: Duration = Duration::from_secs(30);
 
 /// The page size for lists, matching `kubectl`.
 pub const CHUNK_LEN: u32 = 500;
@@ -169,6 +174,10 @@ impl Cursor {
     pub(super) fn step(&mut self, now: Instant) -> Step {
         if now < self.not_before {
             return Step::Wait(self.not_before);
+        }
+        let is_long = self.trouble.as_ref().is_some_and(|it| now >= it.since + RELIST_AFTER);
+        if self.next == Next::Watch && self.is_unreachable() && is_long {
+            self.next = Next::List { from: None };
         }
         match &self.next {
             Next::List { from } => {
@@ -286,5 +295,20 @@ impl Cursor {
         let doublings = self.failures.saturating_sub(1).min(16);
         let full = (self.timing.retry_min * (1 << doublings)).min(self.timing.retry_max);
         full.mul_f64(self.rng.random_range(0.5..1.5))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_outage_leads_to_a_new_list() {
+        let start = Instant::now();
+        let mut cursor = Cursor::new(Timing::default(), 1, start);
+        cursor.listed("500".to_owned(), None);
+        cursor.failed(Failure::Unreachable("connection refused".to_owned()), start);
+        assert!(matches!(cursor.step(start + Duration::from_secs(29)), Step::Watch { .. }));
+        assert!(matches!(cursor.step(start + Duration::from_secs(30)), Step::List { .. }));
     }
 }
