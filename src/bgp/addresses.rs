@@ -3,14 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, Result, ensure};
-use cni::link::{Address, Netlink};
+use cni::link::{Address, Netlink, effective_sysctl};
 use conf::BgpRouter;
 use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
 use overlay::underlay::source_towards;
 
 use super::messages::VIA_IPV6;
-use crate::host::subnets::effective;
 
 /// The index of the loopback device, which often holds a routed host's address.
 const LOOPBACK: u32 = 1;
@@ -90,7 +89,7 @@ pub(super) fn strict_interface(router: &BgpRouter) -> Result<Option<String>> {
         return Ok(None);
     }
     let name = netlink.links()?.into_iter().find(|it| Some(it.index) == index).map(|it| it.name);
-    Ok(name.filter(|name| effective(name, "rp_filter") == 1))
+    Ok(name.filter(|name| effective_sysctl(name, "rp_filter") == 1))
 }
 
 fn choose_next_hops(

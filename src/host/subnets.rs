@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use cni::link::{Link, LinkError, Netlink, Sysctl};
+use cni::link::{Link, LinkError, Netlink, effective_sysctl};
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 
@@ -49,7 +49,7 @@ impl Subnets {
         // A backend of a load balancer with direct server return has its address, and hides it from ARP.
         all.private.extend(hidden.into_iter().filter(|address| {
             let mut around = all.shared.iter().filter(|subnet| subnet.address.contains(*address));
-            around.any(|subnet| effective(&subnet.interface, "arp_ignore") > 0)
+            around.any(|subnet| effective_sysctl(&subnet.interface, "arp_ignore") > 0)
         }));
         Ok(all)
     }
@@ -60,10 +60,4 @@ fn is_private(link: &Link) -> bool {
     let is_dockers = id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit());
     let is_of_runtime = is_dockers || PRIVATE_BRIDGES.iter().any(|it| link.name.starts_with(it));
     !link.is_up || (link.kind == "bridge" && (is_of_runtime || !link.has_carrier))
-}
-
-/// Returns an IPv4 setting for which the kernel takes the greater of the interface's and `all`.
-pub(crate) fn effective(interface: &str, key: &str) -> u8 {
-    let read = |ifname| Sysctl::Ipv4 { ifname, key }.get()?.parse().ok();
-    read("all").max(read(interface)).unwrap_or(0)
 }

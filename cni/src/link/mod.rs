@@ -34,4 +34,6 @@ pub use pod::{
 };
 pub use reattach::ExistingInterface;
 pub use routes::{Route, RouteScope};
-pub use sysctl::{Sysctl, enable_mtu_probing, is_host_off, keep_host_off, set_ipv6, set_sysctl};
+pub use sysctl::{
+    Sysctl, effective_sysctl, enable_mtu_probing, is_host_off, keep_host_off, set_ipv6, set_sysctl,
+};

@@ -51,6 +51,12 @@ pub fn set_sysctl(sysctl: Sysctl<'_>, value: &str) -> Result<(), LinkError> {
     set_file(sysctl.path(), value)
 }
 
+/// Returns an IPv4 setting for which the kernel takes the greater of the interface's and `all`.
+pub fn effective_sysctl(interface: &str, key: &str) -> u8 {
+    let read = |ifname| Sysctl::Ipv4 { ifname, key }.get()?.parse().ok();
+    read("all").max(read(interface)).unwrap_or(0)
+}
+
 /// Lets TCP in the namespace `netns` find the path MTU when ICMP errors are lost (RFC 4821).
 ///
 /// # Errors

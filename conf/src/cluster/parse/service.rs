@@ -82,7 +82,7 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
     let distribution = spec
         .get("trafficDistribution")
         .and_then(|item| item.lenient(|item| item.one_of(&DISTRIBUTIONS)));
-    let load_balancer = load_balancer(&mut spec, kind, status);
+    let mut load_balancer = load_balancer(&mut spec, kind, status);
     let health_check_node_port = health_check_node_port(&mut spec, kind, external_policy, &ports);
     spec.finish();
 
@@ -90,8 +90,12 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
     for (key, item) in &meta.annotations {
         if *key == "service.beta.kubernetes.io/load-balancer-source-ranges"
             && load_balancer.source_ranges.is_empty()
+            && kind == ServiceType::LoadBalancer
         {
-            item.note("does not restrict clients; set spec.loadBalancerSourceRanges instead");
+            let ranges = |text: &str| {
+                text.split(',').filter(|it| !it.trim().is_empty()).map(parse_range).collect()
+            };
+            load_balancer.source_ranges = item.checked(ranges).unwrap_or_default();
         }
         if ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"]
             .contains(key)

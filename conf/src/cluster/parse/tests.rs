@@ -480,13 +480,14 @@ fn empty_service_fields_get_their_defaults() {
 }
 
 #[test]
-fn source_ranges_annotation_gets_a_warning() {
+fn source_ranges_annotation_equals_the_field() {
     let key = "service.beta.kubernetes.io/load-balancer-source-ranges";
     let text = spec("type: LoadBalancer\nports: [{port: 80}]")
         .replace("name: web", &format!("name: web\n  annotations: {{{key}: 10.0.0.0/8}}"));
-    let manifests = parse(&text);
-    let [note] = &manifests.accepted[0].notes[..] else { panic!("{manifests:?}") };
-    assert!(note.reason.starts_with("does not restrict clients"), "{note}");
+    let with_field =
+        spec("type: LoadBalancer\nports: [{port: 80}]\nloadBalancerSourceRanges: [10.0.0.0/8]");
+    assert_eq!(parse(&text).accepted[0].object, parse(&with_field).accepted[0].object);
+    assert!(parse(&text.replace("10.0.0.0/8", "office")).accepted.is_empty());
 }
 
 #[test]
