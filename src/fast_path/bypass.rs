@@ -37,12 +37,14 @@ pub(super) struct BypassCheck {
     rules: HostRules,
     /// The families of unencapsulated packets, as whether each is IPv4.
     direct_families: Vec<bool>,
+    /// Whether tunnel packets must come from the daemon's socket to get their route.
+    pub(super) needs_socket: bool,
 }
 
 impl BypassCheck {
     pub(super) fn new(setting: Bypass) -> Result<Self> {
         let (ipsec, rules) = (IpsecPolicies::open()?, HostRules::open()?);
-        Ok(Self { setting, ipsec, rules, direct_families: Vec::new() })
+        Ok(Self { setting, ipsec, rules, direct_families: Vec::new(), needs_socket: false })
     }
 
     /// Also checks the rules for packets from and to these subnets.
@@ -68,7 +70,15 @@ impl BypassCheck {
         now: Instant,
     ) -> Result<Option<String>> {
         let name = &underlay.name;
-        Ok(if self.setting == Bypass::Never {
+        self.needs_socket = self.setting != Bypass::Always && !underlay.is_bound;
+        // An error leaves it set.
+        self.needs_socket =
+            self.needs_socket && self.rules.routes_by_owner(underlay.is_ipv4, now)?;
+        Ok(if self.needs_socket {
+            Some(
+                "there are routing rules, and the firewall matches an owner or a cgroup".to_owned(),
+            )
+        } else if self.setting == Bypass::Never {
             Some("`bypass` under [fast_path] is \"never\"".to_owned())
         } else if underlay.is_bound {
             Some(format!("{name} is a VPN device"))

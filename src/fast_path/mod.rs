@@ -299,7 +299,7 @@ impl FastPath {
 
     /// Applies new tables. Routes are updated on return, and flows within milliseconds.
     pub(crate) fn publish(&mut self, tables: Arc<Tables>, links: Links) -> Result<()> {
-        self.paths = self.current_paths();
+        self.paths = self.current_paths(&tables);
         let updated = self.routes.update(&tables, &links, &self.paths, Instant::now());
         self.is_stale = updated.is_err();
         self.direct_names = self.direct_nodes.set(&tables, &self.paths.direct);
@@ -340,7 +340,7 @@ impl FastPath {
         }
         Ok(self.is_stale
             || self.routes.is_due(Instant::now())
-            || self.current_paths() != self.paths)
+            || self.current_paths(tables) != self.paths)
     }
 
     fn probe(&mut self, tables: &Tables, active: &BTreeSet<Mac>) -> Result<()> {
@@ -366,13 +366,17 @@ impl FastPath {
         Ok(())
     }
 
-    fn current_paths(&self) -> Paths {
+    fn current_paths(&self, tables: &Tables) -> Paths {
+        let by_owner = tables.peers().iter().filter(|_| self.bypass.needs_socket);
         Paths {
             is_bound: self.limits.bound_index != 0,
             direct: self.direct_prober.up(),
             distrusted: self.direct_prober.distrusted(Instant::now()),
             need_checksum: self.header_prober.failing(),
-            need_socket: self.device_prober.failing(),
+            need_socket: by_owner
+                .map(|peer| peer.vtep_mac)
+                .chain(self.device_prober.failing())
+                .collect(),
         }
     }
 

@@ -14,9 +14,9 @@ use rustix::net::netlink::NETFILTER;
 use super::iptables::{self, Backend};
 use super::netlink::{Family, Socket, attribute, encode, generation, text};
 use super::nft;
+use super::owner_rules::{self, NFT_MSG_GETRULE};
 
 const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
-const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
 const NFTA_TABLE: u16 = 1;
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_CHAIN_NAME: u16 = 3;
@@ -63,15 +63,23 @@ pub(crate) struct HostRules {
     /// `None` if the kernel has no netfilter.
     netfilter: Option<Socket>,
     /// The last reading for IPv6 and for IPv4.
-    firewall: [Option<Reading>; 2],
+    firewall: [Option<Reading<Option<String>>>; 2],
+    owners: Option<Reading<bool>>,
 }
 
 #[derive(Debug)]
-struct Reading {
+struct Reading<T> {
     at: Instant,
     /// The nftables transaction that it reflects.
     generation: Option<u32>,
-    rule: Option<String>,
+    result: T,
+}
+
+impl<T> Reading<T> {
+    /// Legacy iptables has no generation, so it is polled.
+    fn is_current(&self, generation: Option<u32>, legacy_tables: &[String], now: Instant) -> bool {
+        now < self.at + INTERVAL || (self.generation == generation && legacy_tables.is_empty())
+    }
 }
 
 /// An nftables chain that is attached to a hook.
@@ -89,7 +97,7 @@ impl HostRules {
             Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => None,
             socket => Some(socket?),
         };
-        Ok(Self { routes: Netlink::open()?, netfilter, firewall: [None, None] })
+        Ok(Self { routes: Netlink::open()?, netfilter, firewall: [None, None], owners: None })
     }
 
     /// Describes a rule that could apply to tunnel packets of one family, if there is any.
@@ -100,19 +108,12 @@ impl HostRules {
                 "there is a routing rule at priority {priority} (`{command}`)"
             )));
         }
-        let generation = match self.netfilter.as_mut().map(generation) {
-            // The kernel has no nftables.
-            Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => None,
-            generation => generation.transpose()?,
-        };
-        let legacy = iptables::legacy_tables(is_ipv4);
-        // Legacy iptables has no generation, so it is polled.
-        let is_current = |last: &Reading| {
-            now < last.at + INTERVAL || (last.generation == generation && legacy.is_empty())
-        };
+        let (generation, legacy) = (self.generation()?, iptables::legacy_tables(is_ipv4));
         let reading = &mut self.firewall[usize::from(is_ipv4)];
-        if let Some(last) = reading.as_ref().filter(|last| is_current(last)) {
-            return Ok(last.rule.clone());
+        if let Some(last) =
+            reading.as_ref().filter(|last| last.is_current(generation, &legacy, now))
+        {
+            return Ok(last.result.clone());
         }
         let mut rule = match self.netfilter.as_mut().filter(|_| generation.is_some()) {
             Some(socket) => find_in_nftables(socket, is_ipv4)?,
@@ -123,8 +124,33 @@ impl HostRules {
                 rule = find_in_legacy_table(is_ipv4, table)?;
             }
         }
-        *reading = Some(Reading { at: now, generation, rule: rule.clone() });
+        *reading = Some(Reading { at: now, generation, result: rule.clone() });
         Ok(rule)
+    }
+
+    /// Whether the host may route a packet by its process, as a split-tunnel VPN does.
+    pub(crate) fn routes_by_owner(&mut self, is_ipv4: bool, now: Instant) -> Result<bool> {
+        if self.routes.first_diverting_rule(is_ipv4)?.is_none() {
+            return Ok(false);
+        }
+        let (generation, legacy) = (self.generation()?, iptables::legacy_tables(is_ipv4));
+        if let Some(last) =
+            self.owners.as_ref().filter(|last| last.is_current(generation, &legacy, now))
+        {
+            return Ok(last.result);
+        }
+        let result =
+            owner_rules::exist(self.netfilter.as_mut().filter(|_| generation.is_some()), is_ipv4)?;
+        self.owners = Some(Reading { at: now, generation, result });
+        Ok(result)
+    }
+
+    /// Returns `None` if the kernel has no nftables.
+    fn generation(&mut self) -> io::Result<Option<u32>> {
+        match self.netfilter.as_mut().map(generation) {
+            Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => Ok(None),
+            generation => generation.transpose(),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod link_local;
 pub(crate) mod local_sockets;
 mod netlink;
 pub mod nft;
+mod owner_rules;
 mod plaintext_guard;
 pub(crate) mod reconciler;
 mod source_validation;

@@ -164,6 +164,19 @@ fn the_switch_sends_while_only_packets_of_processes_may_leave() {
     lab.finish();
 }
 
+#[test]
+fn a_host_that_routes_by_owner_sends_from_the_daemons_socket() {
+    require_programs(&[NFT]);
+    let lab = cluster("split", "");
+    on_n1(&lab, "ip rule add fwmark 7 lookup 77");
+    wait_for_obstacle(&lab, Some("routing rule at"));
+    let rules = "table ip vpn { chain out { type route hook output priority 0; meta skuid 0 meta mark set 7; }; }";
+    nft(&lab.namespace("n1").unwrap(), rules);
+    eventually("n1 uses the switch", || status(&lab, "n1").userspace_nodes == ["n2"]);
+    eventually("pods connect", || pings_by_ipv4(&lab));
+    lab.finish();
+}
+
 /// RFC 7348, section 5, recommends source ports from 49152.
 #[test]
 fn the_vxlan_device_uses_high_source_ports_and_the_hosts_marks_stay_outside_pods() {

@@ -1,0 +1,52 @@
+//! Detection of firewall rules that match the process of a packet. The packets of the vxlan device
+//! have none. Constants are from `linux/netfilter/nf_tables.h`.
+
+use std::io;
+
+use netlink_packet_core::{NLM_F_DUMP, NlasIterator};
+
+use super::iptables::{self, Backend};
+use super::netlink::{Socket, attribute, text};
+
+pub(super) const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
+const NFTA_RULE_EXPRESSIONS: u16 = 4;
+const NFTA_EXPR_NAME: u16 = 1;
+const NFTA_EXPR_DATA: u16 = 2;
+const NFTA_MATCH_NAME: u16 = 1;
+const NFTA_META_KEY: u16 = 2;
+const NFTA_SOCKET_KEY: u16 = 1;
+const NFT_META_SKUID: u8 = 10;
+const NFT_META_SKGID: u8 = 11;
+const NFT_META_CGROUP: u8 = 23;
+const NFT_SOCKET_CGROUPV2: u8 = 3;
+
+pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<bool> {
+    let mut is_found = false;
+    if let Some(socket) = nftables {
+        socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, 0, &[], |_, rule| {
+            let expressions =
+                NlasIterator::new(attribute(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default());
+            is_found |= expressions.map_while(Result::ok).any(|it| matches_owner(it.value()));
+        })?;
+    }
+    // Only this table can change a packet's route.
+    if iptables::legacy_tables(is_ipv4).iter().any(|table| table == "mangle") {
+        let listing = Backend::legacy(is_ipv4).save("mangle")?;
+        is_found |=
+            listing.is_none_or(|it| it.contains(" -m owner ") || it.contains(" -m cgroup "));
+    }
+    Ok(is_found)
+}
+
+fn matches_owner(expression: &[u8]) -> bool {
+    let field = |kind| attribute(attribute(expression, NFTA_EXPR_DATA)?, kind);
+    match text(attribute(expression, NFTA_EXPR_NAME)) {
+        Some("match") => matches!(text(field(NFTA_MATCH_NAME)), Some("owner" | "cgroup")),
+        Some("meta") => matches!(
+            field(NFTA_META_KEY),
+            Some([0, 0, 0, NFT_META_SKUID | NFT_META_SKGID | NFT_META_CGROUP])
+        ),
+        Some("socket") => matches!(field(NFTA_SOCKET_KEY), Some([0, 0, 0, NFT_SOCKET_CGROUPV2])),
+        Some(_) | None => false,
+    }
+}
