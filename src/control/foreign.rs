@@ -66,7 +66,13 @@ impl Control {
     pub(crate) fn prescribed_address(&self) -> Option<IpAddr> {
         let name = &self.cx.identity.name;
         let labelled = self.cluster().read().node(name).and_then(|node| node.labelled_address());
-        labelled.or_else(|| self.foreign.flannel.iter().find(|it| it.name == *name)?.chosen)
+        labelled.or_else(|| {
+            let chosen = self.foreign.flannel.iter().find(|it| it.name == *name)?.chosen?;
+            // Another address in one of the host's subnets is its former one, and not a NAT gateway's.
+            let subnet = self.host.subnets().iter().find(|it| it.address.contains(chosen));
+            let successor = subnet.filter(|_| !self.host.addresses().contains(&chosen));
+            Some(successor.map_or(chosen, |it| it.address.ip()))
+        })
     }
 
     /// Reports the flannel nodes that send from another address than they have announced.

@@ -49,6 +49,8 @@ pub(super) struct HostNetwork {
     link_local: LinkLocal,
     addresses: BTreeSet<IpAddr>,
     subnets: Subnets,
+    /// Whether the pods of flannel nodes reach the host from their own addresses.
+    expects_flannel_pods: bool,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -70,6 +72,7 @@ impl HostNetwork {
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
+            expects_flannel_pods: false,
             kernel_drops: 0,
             past_fallbacks: 0,
         }
@@ -182,6 +185,10 @@ impl HostNetwork {
         self.addresses.difference(&self.subnets.private).copied()
     }
 
+    pub(super) fn expect_flannel_pods(&mut self, cx: &mut Context, expects: bool) {
+        cx.dirty.host |= mem::replace(&mut self.expects_flannel_pods, expects) != expects;
+    }
+
     pub(super) fn subnets(&self) -> &[Subnet] {
         &self.subnets.shared
     }
@@ -269,7 +276,12 @@ impl HostNetwork {
         let interface = &config.host.interface;
         // Until all of its inputs are known, the table of the previous run keeps connections alive.
         if cluster.is_synced() && (node.underlay().is_some() || !self.reconciler.has_table()) {
+            let of_flannel = config.lease.ranges.iter().filter(|_| self.expects_flannel_pods);
+            let foreign = config.peers.vxlan.iter().map(|peer| &peer.subnet).chain(of_flannel);
             let host = TableHost {
+                beside_tunnel: foreign
+                    .filter_map(|subnet| Some((*subnet, node.underlay_address()?)))
+                    .collect(),
                 interface: interface.clone(),
                 masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
                 exempt: config.routing.no_masquerade.clone(),

@@ -9,6 +9,7 @@ use vswitch::port::PortIx;
 use vswitch::verdict::Reason;
 
 use super::cluster::log_denials;
+use super::node_addresses::is_unmasqueraded;
 use super::repairs::Subject;
 use super::startup::Stage;
 use super::{Control, Topic};
@@ -92,6 +93,13 @@ impl Control {
         });
         let tables = tables.with_withheld_hosts(hosts.collect());
         let tables = tables.with_flannel_nodes(self.foreign.flannel_addresses.clone());
+        let is_unmasqueraded = !self.foreign.flannel_addresses.is_empty()
+            && self
+                .node
+                .underlay_address()
+                .is_some_and(|own| is_unmasqueraded(&self.cx.config, own));
+        self.host.expect_flannel_pods(&mut self.cx, is_unmasqueraded);
+        let tables = tables.with_unmasqueraded_underlay(is_unmasqueraded);
         let tables = tables.with_link_local(self.host.link_local().clone());
         let tables = tables.with_source_validation(self.host.validates_sources());
         let tables = tables.with_host_addresses(self.host.addresses().clone());

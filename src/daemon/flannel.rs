@@ -138,11 +138,19 @@ impl Nodes {
         for event in batch {
             match event {
                 mirror::Event::Set(id, node) => {
-                    self.known.remove(&*id.name);
+                    let before = self.known.remove(&*id.name).and_then(Result::ok);
                     self.ready.remove(&*id.name);
                     let is_ready = matches!(node.condition("Ready"), "True" | "False" | "");
                     self.ready.extend(is_ready.then(|| id.name.to_string()));
                     let found = flannel::endpoint(&node, &self.settings).transpose();
+                    // flannel keeps its routes to a Node that loses its annotations. Weft restores its own.
+                    let found = found.or_else(|| before.filter(|it| it.weft.is_none()).map(Ok));
+                    let missing = || {
+                        Err(anyhow::anyhow!(
+                            "it has no flannel annotations; restart flanneld there"
+                        ))
+                    };
+                    let found = found.or_else(|| (node.condition("Ready") == "True").then(missing));
                     self.known.extend(found.map(|found| (id.name.to_string(), found)));
                 }
                 mirror::Event::Deleted(id) => {
@@ -228,7 +236,7 @@ impl Nodes {
         let mark = Mark {
             encrypts: settings.encryption.mode != EncryptionMode::Off,
             keeps_address: settings.advertise.address.is_none()
-                && own.is_some_and(|own| own.chosen.is_some() && own.chosen == prescribed),
+                && own.is_some_and(|own| own.chosen.is_some() && prescribed.is_some()),
         };
         let wanted = (address, status.vtep_mac, Some(mark));
         if own.is_none_or(|own| (own.address.ip(), own.mac, own.weft) != wanted) {

@@ -65,6 +65,8 @@ pub(crate) struct TableHost {
     pub(crate) gateways: Vec<IpAddr>,
     /// Whether link-local traffic of pods may leave the node.
     pub(crate) forwards_link_local: bool,
+    /// The subnets of foreign peers, each with the node's address that it reaches beside the tunnel.
+    pub(crate) beside_tunnel: Vec<(IpNetwork, IpAddr)>,
     /// The node's subnets, if packets for all others must be encrypted.
     pub(crate) encrypted_beyond: Option<Vec<IpNetwork>>,
 }
@@ -119,6 +121,7 @@ impl Table {
             source_validation::rules(
                 &host.interface,
                 host.ranges.iter().chain(&host.service_ranges),
+                &host.beside_tunnel,
             )
         });
         let sources = sources.unwrap_or_default();

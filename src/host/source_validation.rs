@@ -6,14 +6,22 @@
 //! specific route, such as that of another plugin's bridge, makes its interface a valid source.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-/// Returns the chains, as part of a table's body. They need the kernel's `fib` expression.
-pub(super) fn rules<'a>(interface: &str, ranges: impl Iterator<Item = &'a IpNetwork>) -> String {
+use super::nft::family;
+
+/// Returns the chains, as part of a table's body. They need the kernel's `fib` expression. The sources
+/// in `beside_tunnel` may reach the host itself at the given address, but no pod or Service.
+pub(super) fn rules<'a>(
+    interface: &str,
+    ranges: impl Iterator<Item = &'a IpNetwork>,
+    beside_tunnel: &[(IpNetwork, IpAddr)],
+) -> String {
     let mut checks = String::new();
     for range in ranges {
-        let ip = if range.is_ipv4() { "ip" } else { "ip6" };
+        let ip = family(range);
         // Writing to a string cannot fail.
         let _ = writeln!(
             checks,
@@ -21,9 +29,14 @@ pub(super) fn rules<'a>(interface: &str, ranges: impl Iterator<Item = &'a IpNetw
              fib saddr . iif oif missing counter drop"
         );
     }
+    let exempt = beside_tunnel.iter().filter(|(from, to)| from.is_ipv4() == to.is_ipv4());
+    let exempt = String::from_iter(
+        exempt.map(|(from, to)| format!("{0} saddr {from} {0} daddr {to} accept\n", family(from))),
+    );
+    let repeated = if exempt.is_empty() { "" } else { &checks };
     format!(
-        "chain sources_in {{\ntype filter hook prerouting priority raw; policy accept;\n{checks}}}\n\
-         chain sources_forward {{\ntype filter hook forward priority raw; policy accept;\n\
+        "chain sources_in {{\ntype filter hook prerouting priority raw; policy accept;\n{exempt}{checks}}}\n\
+         chain sources_forward {{\ntype filter hook forward priority raw; policy accept;\n{repeated}\
          oifname \"{interface}\" iifname != \"{interface}\" fib saddr type local counter drop\n}}\n"
     )
 }

@@ -1,8 +1,11 @@
 //! A kernel vxlan device as a static peer, set up with the commands of `docs/static-peers.md`.
 
+use std::fs;
+
 use weft::lab::LabConfig;
 
 use crate::common::place::{leases, pod};
+use crate::common::service::{serve, tcp};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{
     IP, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
@@ -42,6 +45,16 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
         lab.start("n1").unwrap();
     }
     eventually("there is no problem", || unexpected_problems(&lab, "n1").is_empty());
+
+    serve(&lab, "n1", 80);
+    run(&peer.namespace, "ip route add 192.168.77.1 dev eth0 src 10.244.9.2");
+    for host in [&peer.namespace, &lab.namespace("n1").unwrap()] {
+        host.run(|| fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "2")).unwrap().unwrap();
+    }
+    eventually("a workload reaches the node", || {
+        tcp(&peer.namespace, ([192, 168, 77, 1], 80).into())
+            .is_ok_and(|it| it.seen.to_canonical() == peer.addresses[0])
+    });
 
     // After a reinstallation, the peer's entries have the node's former MAC address.
     let former = "02:00:00:00:00:77";

@@ -64,6 +64,8 @@ pub struct Tables {
     foreign_nodes: BTreeSet<IpAddr>,
     /// Those of them that run flannel.
     flannel_nodes: BTreeSet<IpAddr>,
+    /// Whether their pods reach this node's address without SNAT.
+    pub(crate) is_unmasqueraded: bool,
     own_aliases: BTreeSet<IpAddr>,
     withheld_hosts: BTreeSet<IpAddr>,
     guests: Vec<(PortIx, Guest)>,
@@ -323,6 +325,13 @@ impl Tables {
     #[must_use]
     pub fn with_flannel_nodes(mut self, addresses: BTreeSet<IpAddr>) -> Self {
         self.flannel_nodes = addresses;
+        self
+    }
+
+    /// Sets whether the pods of flannel nodes reach this node's address without SNAT.
+    #[must_use]
+    pub fn with_unmasqueraded_underlay(mut self, is_unmasqueraded: bool) -> Self {
+        self.is_unmasqueraded = is_unmasqueraded;
         self
     }
 
@@ -621,6 +630,7 @@ impl TablesBuilder {
             segment_port: node.vxlan_port,
             foreign_nodes: BTreeSet::new(),
             flannel_nodes: BTreeSet::new(),
+            is_unmasqueraded: false,
             own_aliases: BTreeSet::new(),
             withheld_hosts: BTreeSet::new(),
             guests: Vec::new(),

@@ -45,7 +45,7 @@ pub(super) fn are_advertised(config: &Settings) -> bool {
         || !config.routing.no_masquerade.is_empty()
 }
 
-fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
+pub(super) fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
     !config.host.masquerade || config.routing.no_masquerade.iter().any(|it| it.contains(address))
 }
 

@@ -131,10 +131,29 @@ fn a_migrated_node_works_with_flannel_nodes() {
         tcp(&n1, ([192, 168, 77, 1], 30_080).into()).is_ok_and(|it| it.server == "n2")
     });
 
+    let mut on_host = slice([192, 168, 77, 2].into(), 80);
+    (web["spec"]["ports"][0]["protocol"], on_host["ports"][0]["protocol"]) =
+        (json!("UDP"), json!("UDP"));
+    cluster.store.set("services", &web);
+    cluster.store.set("endpointslices", &on_host);
+    for client in [&own.namespace, &n1] {
+        eventually("a UDP server on the flannel host answers", || {
+            udp(client, ([10, 96, 0, 20], 80).into()).is_ok()
+        });
+    }
+
     let names = |text: &str| unexpected_problems(lab, "n1").iter().any(|it| it.text.contains(text));
     eventually("the leftover is reported", || names("flannel node n0 is unreachable"));
     cluster.store.delete("nodes", "", "n0");
     eventually("it no longer is", || !names("flannel"));
+
+    let mut bare = node(4);
+    bare["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+    cluster.store.set("nodes", &node(2));
+    cluster.store.set("nodes", &bare);
+    eventually("a Node that never had annotations is reported", || names("n4 is unreachable"));
+    works(&own.namespace, ([10, 244, 102, 2], 80).into());
+    cluster.store.delete("nodes", "", "n4");
 
     let annotate = |number, key: &str, value: Value| {
         let mut object = annotated(number, number);
@@ -163,6 +182,10 @@ fn a_migrated_node_works_with_flannel_nodes() {
     annotate(1, "public-ip-overwrite", json!("203.0.113.7"));
     eventually("flannel's public address is kept", || {
         advertised().is_some_and(|it| it == "203.0.113.7")
+    });
+    annotate(1, "public-ip", json!("192.168.77.201"));
+    eventually("an address that the host has lost is not", || {
+        advertised().is_some_and(|it| it == "192.168.77.1")
     });
     run(&n1, "ip address add 192.168.77.101/24 dev eth0");
     let mut labelled = annotated(1, 1);

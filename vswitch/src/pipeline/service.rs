@@ -601,6 +601,7 @@ impl<'t> Stage<'t> {
                 let flow = self.flows.find(&to, self.now);
                 let is_for_host = match flow {
                     Some(hit) => is_for_host(self.tables, &hit),
+                    None if is_datagram_to_flannel_node(self.tables, &to) => true,
                     None => {
                         self.tables.is_foreign_node(to.destination.0)
                             && self.is_from_client(&to.inverse())
@@ -642,7 +643,10 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
 #[inline(always)]
 fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
     match hit.direction {
-        Direction::Original => hit.service == BESIDE_TUNNEL,
+        Direction::Original => {
+            hit.service == BESIDE_TUNNEL
+                || (tables.has_flannel_nodes() && is_datagram_to_flannel_node(tables, &hit.to()))
+        }
         Direction::Reply => {
             let client = hit.packed().destination();
             hit.service == VIA_HOST
@@ -651,6 +655,12 @@ fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
                     && hit.service != APART)
         }
     }
+}
+
+/// Through the tunnel, a server on the wildcard address would answer from that of `flannel.1`.
+#[inline(never)]
+fn is_datagram_to_flannel_node(tables: &Tables, to: &Tuple) -> bool {
+    to.protocol == FlowProtocol::Udp && tables.is_flannel_node(to.destination.0)
 }
 
 /// Whether a pseudo Service ID stands for a flow that keeps both of its addresses.

@@ -166,7 +166,9 @@ fn choose<'t>(
 #[inline]
 pub(crate) fn is_handed_on(tables: &Tables, source: IpAddr, destination: IpAddr) -> bool {
     let is_foreign_source = tables.route(source) == Route::Outside
-        || (tables.is_on_flannel_node(destination) && tables.is_node(source));
+        || (tables.is_on_flannel_node(destination)
+            && !tables.is_unmasqueraded
+            && tables.is_node(source));
     is_foreign_source && tables.is_pod_elsewhere(destination)
 }
 
@@ -226,6 +228,7 @@ pub fn must_masquerade(tables: &Tables, class: Class, source: IpAddr, endpoint: 
         },
         Class::Node => match route {
             Route::Port(_) => false,
+            Route::Node(_) if tables.is_flannel_node(endpoint) => true,
             // Peers accept this node's own addresses, and Weft's pods reply to them through the
             // tunnel. A host replies to another host beside it.
             Route::Node(_) => {
