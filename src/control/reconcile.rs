@@ -9,7 +9,7 @@ use vswitch::port::PortIx;
 use vswitch::verdict::Reason;
 
 use super::cluster::log_denials;
-use super::node_addresses::is_unmasqueraded;
+use super::node_addresses::{self, is_unmasqueraded};
 use super::repairs::Subject;
 use super::startup::Stage;
 use super::{Control, Topic};
@@ -86,7 +86,8 @@ impl Control {
             policies: Arc::clone(self.cluster.policies()),
             established: self.cx.config.policy.established,
         });
-        let tables = tables.with_absent(absent);
+        let further = node_addresses::of_absent(&self.cx, self.node.map(), &absent);
+        let tables = tables.with_absent(absent).with_absent(further);
         let ranges = &self.cx.config.lease.ranges;
         let hosts = withheld.iter().map(IpNetwork::ip).filter(|address| {
             !address.is_unspecified() && !ranges.iter().any(|range| range.contains(*address))

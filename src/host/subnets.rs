@@ -37,7 +37,7 @@ impl Subnets {
                 continue;
             }
             let Some(link) = links.iter().find(|link| link.index == held.index) else { continue };
-            if is_private(link) {
+            if held.is_tentative || is_private(link) {
                 all.private.insert(address.ip());
             } else if link.name == "lo" || link.kind == "dummy" {
                 hidden.extend(address.is_ipv4().then_some(address.ip()));

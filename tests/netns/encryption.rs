@@ -1,5 +1,6 @@
 //! Encrypted tunnels, observed on the underlay.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -410,5 +411,23 @@ fn hosts_keep_a_network_that_lies_in_the_service_range() {
     }
     serve(&lab, "n2", 80);
     within(PATIENCE, || tcp(&lab.namespace("n1").unwrap(), ([10, 100, 0, 2], 80).into()));
+    lab.finish();
+}
+
+#[test]
+fn connections_to_a_further_address_wait_for_its_daemon() {
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster("waiting", Family::V4, "[encryption]\nmode = \"prefer\"\n");
+    run(&lab.namespace("n2").unwrap(), "ip address add 192.168.77.102/24 dev eth0");
+    serve(&lab, "n2", 80);
+    let (client, to) = (pod(&lab, "n1-p1"), ([192, 168, 77, 102], 80).into());
+    eventually("the address is advertised", || {
+        tcp(&client.namespace, to).is_ok_and(|it| it.seen.to_canonical() == client.addresses[0])
+    });
+    let mut connection = Connection::open(&client.namespace, to).unwrap();
+    lab.stop("n2").unwrap();
+    lab.wait_for_map(&["n1"], PATIENCE).unwrap();
+    let kind = connection.again().unwrap_err().kind();
+    assert!(matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut), "{kind}");
     lab.finish();
 }

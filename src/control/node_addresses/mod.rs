@@ -18,7 +18,8 @@ use overlay::node_id::NodeId;
 use overlay::subnet::{Member, SubnetMap};
 
 use self::saved::SavedAddresses;
-use super::attributes::NodeAttributes;
+use super::attributes::{Attributes, NodeAttributes};
+use super::context::Context;
 use super::encryption::{ENCRYPTS, REMOVED};
 use super::{Control, Topic};
 
@@ -53,6 +54,31 @@ fn is_external(config: &Settings, address: IpAddr) -> bool {
     config.encryption.external.iter().any(|range| range.contains(address))
 }
 
+/// Returns the further addresses of the `absent` nodes. Connections to them wait for the tunnel too.
+pub(super) fn of_absent(cx: &Context, map: &SubnetMap, absent: &[IpNetwork]) -> Vec<IpNetwork> {
+    let members = map
+        .members
+        .values()
+        .filter(|it| !it.state.is_active() && absent.contains(&it.underlay.into()));
+    let known = members.filter_map(|member| Some((member, cx.attributes.others.get(&member.id)?)));
+    known
+        .flat_map(|(member, attributes)| tunnelled(&cx.config, member, attributes))
+        .map(IpNetwork::from)
+        .collect()
+}
+
+/// Returns the further addresses of `peer` that pods reach through the tunnel.
+fn tunnelled(
+    config: &Settings,
+    peer: &Member,
+    attributes: &Attributes,
+) -> impl Iterator<Item = IpAddr> {
+    let encrypts =
+        config.encryption.mode != EncryptionMode::Off && peer.software.contains(ENCRYPTS);
+    let all = attributes.addresses.iter().copied().take(ADVERTISED_MAX);
+    all.filter(move |it| (encrypts && !is_external(config, *it)) || is_unmasqueraded(config, *it))
+}
+
 /// What pods must not reach through the host while encryption is required.
 #[derive(Debug, Default)]
 pub(super) struct Withheld {
@@ -61,7 +87,7 @@ pub(super) struct Withheld {
     advertised: BTreeMap<(NodeId, IpNetwork), Instant>,
     /// The former identities of nodes that have been reinstalled at their address.
     superseded: BTreeSet<NodeId>,
-    /// The nodes that are down and have not been removed.
+    /// The nodes that are down or do not encrypt, and have not been removed.
     down: BTreeSet<NodeId>,
 }
 
@@ -99,7 +125,10 @@ impl Withheld {
                 || (nodes.are_listed && nodes.state.node(&member.name).is_none())
         };
         let removed = BTreeSet::from_iter(absent().filter(is_removed).map(|it| it.id));
-        self.down = absent().map(|it| it.id).filter(|id| !removed.contains(id)).collect();
+        let silent = all().filter(|it| {
+            !it.state.is_active() || (it.id != nodes.own && !it.software.contains(ENCRYPTS))
+        });
+        self.down = silent.map(|it| it.id).filter(|id| !removed.contains(id)).collect();
         // An address may have moved to a node that cannot say so.
         if !self.down.is_empty() && self.advertised.len() < KEPT_MAX {
             self.advertised.values_mut().for_each(|end| *end = now + LINGER);
@@ -148,7 +177,8 @@ impl Withheld {
         (!names.is_empty()).then(|| {
             format!(
                 "pods cannot reach {names}: encryption is required, and the node {down}, whose daemon is \
-                 down, may have these addresses. Start or remove that node, or see `external` under [encryption]"
+                 down or does not encrypt, may have these addresses. Repair or remove that node, \
+                 or see `external` under [encryption]"
             )
         })
     }
@@ -255,12 +285,8 @@ impl Control {
         }
         let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
         let claims = peers.flat_map(|(peer, attributes)| {
-            let encrypts = self.node.links().is_some() && peer.software.contains(ENCRYPTS);
-            let addresses = attributes.addresses.difference(self.host.addresses());
-            let addresses = addresses.filter(move |it| {
-                (encrypts && !is_external(config, **it)) || is_unmasqueraded(config, **it)
-            });
-            addresses.take(ADVERTISED_MAX).map(|address| (*address, peer.underlay))
+            let addresses = tunnelled(config, peer, attributes);
+            addresses.filter(|it| !self.host.addresses().contains(it)).map(|it| (it, peer.underlay))
         });
         owners(claims, config.encryption.mode == EncryptionMode::Require)
     }
