@@ -124,7 +124,7 @@ pub(crate) fn endpoint(node: &ApiObject, settings: &Settings) -> Result<Option<E
     let overwrite = annotation("public-ip-overwrite").parse::<Ipv4Addr>().ok();
     Ok(Some(Endpoint {
         weft,
-        chosen: overwrite.or(is_chosen.then_some(address)).map(IpAddr::V4),
+        chosen: overwrite.or_else(|| is_chosen.then_some(address)).map(IpAddr::V4),
         name: node.name().to_owned(),
         address: (address, settings.overlay.vxlan_port).into(),
         mac: mac.context("invalid VtepMAC")?,

@@ -93,7 +93,7 @@ impl Control {
         };
         let blocked_peers = match self.cx.config.fast_path.bypass {
             Bypass::Always => BTreeSet::new(),
-            _ => self.node.peers_with_path_down(self.cx.identity.id),
+            Bypass::Auto | Bypass::Never | _ => self.node.peers_with_path_down(self.cx.identity.id),
         };
         let links = Links {
             veths: self.observers.without_observed(&tables, self.pods.fast_veths()),

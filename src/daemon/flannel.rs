@@ -66,11 +66,8 @@ pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> R
     let removed = tokio::task::spawn_blocking(move || flannel_rules::remove(&ranges)).await?;
     // The rules do what Weft's own do, unless some traffic is exempt.
     let matters = !settings.host.masquerade || !settings.routing.no_masquerade.is_empty();
-    let removed = removed.or_else(|why| match why.kind() {
-        ErrorKind::NotFound if !matters => Ok(()),
-        _ => Err(why),
-    });
-    let problem = removed.err().map(|why| format!("cannot remove flannel's firewall rules (FLANNEL-POSTRTG): {why}. Remove them, and restart weftd"));
+    let error = removed.err().filter(|why| matters || why.kind() != ErrorKind::NotFound);
+    let problem = error.map(|why| format!("cannot remove flannel's firewall rules (FLANNEL-POSTRTG): {why}. Remove them, and restart weftd"));
     control.with(|control| control.set_problem(Topic::Services("flannel rules"), problem)).await?;
     let path = settings.paths.state.join(FILE);
     let saved = match fs::read(&path) {

@@ -29,8 +29,9 @@ pub(crate) fn remove(ranges: &[IpNetwork]) -> io::Result<()> {
     let has_legacy = iptables::legacy_tables(true).iter().any(|table| table == "nat");
     for backend in backends.into_iter().chain(has_legacy.then(|| Backend::legacy(true))) {
         let missing = format!("`{}` is not installed", backend.program());
-        let listing =
-            backend.run("-t nat -S")?.ok_or(io::Error::new(io::ErrorKind::NotFound, missing))?;
+        let listing = backend
+            .run("-t nat -S")?
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?;
         let rules = Vec::from_iter(listing.lines().filter(|it| it.starts_with("-A POSTROUTING ")));
         for (ix, rule) in rules.iter().enumerate().rev() {
             if ranges.iter().any(|range| is_of_old_release(rule, *range)) {

@@ -8,6 +8,9 @@ use ipnetwork::IpNetwork;
 
 use super::nft::family;
 
+/// At this priority, [`super::firewall_drops`] does not blame a host firewall for the drops.
+const BEFORE_COUNTERS: i32 = -351;
+
 /// Returns the chains, as part of a table's body. Other CNI plugins may serve the `own` subnets.
 pub(super) fn rules(
     interface: &str,
@@ -26,7 +29,7 @@ pub(super) fn rules(
     format!(
         "chain plaintext_out {{\ntype filter hook postrouting priority srcnat + 1; policy accept;\n\
          oifname {{ \"lo\", \"{interface}\" }} accept\n{to}}}\n\
-         chain plaintext_forward {{\ntype filter hook forward priority raw; policy accept;\n\
+         chain plaintext_forward {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
          oifname \"{interface}\" accept\nct status dnat accept\nct direction reply accept\n{from}}}\n"
     )
 }

@@ -46,7 +46,9 @@ impl<'a> Serving<'a> {
     ) -> Self {
         let members = || node.map().members.values();
         let leaving = members().filter(|member| {
-            state.node(&member.name).map_or(were_leaving.contains(&member.id), |it| it.leaving)
+            state
+                .node(&member.name)
+                .map_or_else(|| were_leaving.contains(&member.id), |it| it.leaving)
         });
         let is_cut_off = cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay));
         Self {

@@ -269,7 +269,7 @@ impl Control {
         let known = self.foreign.gossip.members.get(&self.cx.identity.id).map(|it| it.underlay);
         let is_alias = |address: &IpAddr| {
             reachable_address(&address.to_string()).is_ok()
-                && Some(*address) != known.or(self.node.underlay_address())
+                && Some(*address) != known.or_else(|| self.node.underlay_address())
                 && !ranges.iter().any(|range| range.contains(*address))
                 && (config.encryption.mode != EncryptionMode::Off
                     || is_unmasqueraded(config, *address))
