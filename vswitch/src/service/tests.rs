@@ -275,7 +275,8 @@ fn snat_is_used_only_when_needed() {
         (Class::Pod, "10.244.1.2", "10.244.1.2", true),
         (Class::Node, "10.244.1.1", "10.244.1.2", false),
         (Class::Node, NODE, "10.244.2.9", false),
-        (Class::Node, NODE, OTHER_NODE, false),
+        // That host would reply beside the tunnel.
+        (Class::Node, NODE, OTHER_NODE, true),
         (Class::Node, "192.168.7.1", "10.244.2.9", true),
         (Class::Node, NODE, NODE, true),
         (Class::Node, NODE, "203.0.113.9", true),
