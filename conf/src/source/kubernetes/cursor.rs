@@ -61,6 +61,10 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// version would then miss changes without an error.
 const RELIST_AFTER: Duration = Duration::from_secs(30);
 
+/// The timeout of the first watch after a shorter outage. A server that has reached the version sends
+/// a bookmark every minute.
+const TRIAL_WATCH_S: u64 = 70;
+
 /// The page size for lists, matching `kubectl`.
 pub const CHUNK_LEN: u32 = 500;
 
@@ -148,6 +152,8 @@ pub(super) struct Cursor {
     trouble: Option<Trouble>,
     /// Whether the current watch has delivered an event.
     had_event: bool,
+    /// Whether the server has sent nothing since it was unreachable.
+    is_unconfirmed: bool,
     /// When the current watch was opened.
     opened: Instant,
 }
@@ -166,6 +172,7 @@ impl Cursor {
             failures: 0,
             trouble: None,
             had_event: false,
+            is_unconfirmed: false,
             opened: now,
         }
     }
@@ -190,6 +197,8 @@ impl Cursor {
             Next::Watch => {
                 let least = self.timing.watch_min.as_secs().max(1);
                 let timeout_s = self.rng.random_range(least..=least * 2);
+                let timeout_s =
+                    if self.is_unconfirmed { timeout_s.min(TRIAL_WATCH_S) } else { timeout_s };
                 Step::Watch { version: self.version.clone(), timeout_s }
             }
         }
@@ -202,7 +211,7 @@ impl Cursor {
         self.next = match next {
             Some(next) => Next::List { from: Some(next) },
             None => {
-                (self.version, self.whole) = (version, false);
+                (self.version, self.whole, self.is_unconfirmed) = (version, false, false);
                 Next::Watch
             }
         };
@@ -217,7 +226,7 @@ impl Cursor {
 
     /// Records a watch event.
     pub(super) fn seen(&mut self, version: &str) {
-        self.had_event = true;
+        (self.had_event, self.is_unconfirmed) = (true, false);
         self.failures = 0;
         // Events may arrive out of order, so keep the highest version.
         let (new, known) = (number(version), number(&self.version));
@@ -230,6 +239,9 @@ impl Cursor {
     pub(super) fn ended(&mut self, now: Instant) {
         // Servers before 1.30 may send nothing for minutes if a kind has no objects.
         let was_open = now.saturating_duration_since(self.opened);
+        if self.is_unconfirmed && was_open >= RELIST_AFTER {
+            self.next = Next::List { from: None };
+        }
         if self.had_event || was_open >= self.timing.retry_max {
             return;
         }
@@ -263,7 +275,7 @@ impl Cursor {
             }
             Failure::NotServed => self.next = Next::List { from: None },
             // Retry the same page. The continue token is valid for several minutes.
-            Failure::Unreachable(_) => {}
+            Failure::Unreachable(_) => self.is_unconfirmed = true,
             Failure::Refused { retry_after, .. } => {
                 wait = wait.max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX));
             }
@@ -303,12 +315,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_long_outage_leads_to_a_new_list() {
+    fn a_long_outage_leads_to_a_new_list() {
         let start = Instant::now();
         let mut cursor = Cursor::new(Timing::default(), 1, start);
         cursor.listed("500".to_owned(), None);
         cursor.failed(Failure::Unreachable("connection refused".to_owned()), start);
         assert!(matches!(cursor.step(start + Duration::from_secs(29)), Step::Watch { .. }));
         assert!(matches!(cursor.step(start + Duration::from_secs(30)), Step::List { .. }));
+    }
+
+    #[test]
+    fn so_does_a_silent_watch_after_a_short_outage() {
+        for is_silent in [false, true] {
+            let start = Instant::now();
+            let (mut cursor, end) =
+                (Cursor::new(Timing::default(), 1, start), start + Duration::from_secs(70));
+            cursor.listed("500".to_owned(), None);
+            cursor.failed(Failure::Unreachable("connection refused".to_owned()), start);
+            cursor.watching(start);
+            if !is_silent {
+                cursor.seen("501");
+            }
+            cursor.ended(end);
+            assert_eq!(matches!(cursor.step(end), Step::List { .. }), is_silent);
+        }
     }
 }
