@@ -10,7 +10,7 @@ use overlay::node_id::NodeId;
 use overlay::subnet::{Member, SubnetMap};
 use serde::{Deserialize, Serialize};
 
-use super::Control;
+use super::{Control, node_addresses};
 
 /// What a node advertises besides its record. Readers ignore unknown fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,9 +100,13 @@ impl Control {
 
     /// Applies gossip's view of the replicated table.
     pub(crate) fn set_replica(&mut self, replica: &Replica) {
-        let before = (self.remote_prefixes(), self.address_owners());
+        let routed = |control: &Self| {
+            let are_known = node_addresses::are_known(&control.cx, control.node.map());
+            (control.remote_prefixes(), control.address_owners(), are_known)
+        };
+        let before = routed(self);
         self.cx.dirty.announcements |= self.cx.attributes.update(&replica.entries);
-        self.cx.dirty.tables |= before != (self.remote_prefixes(), self.address_owners());
+        self.cx.dirty.tables |= before != routed(self);
         self.update_node_addresses();
         self.update_links();
         self.configure_segments();

@@ -86,7 +86,7 @@ impl Control {
             policies: Arc::clone(self.cluster.policies()),
             established: self.cx.config.policy.established,
         });
-        let further = node_addresses::of_absent(&self.cx, self.node.map(), &absent);
+        let further = node_addresses::of_absent(&self.cx, self.node.map(), &absent, awaited);
         let tables = tables.with_absent(absent).with_absent(further);
         let ranges = &self.cx.config.lease.ranges;
         let hosts = withheld.iter().map(IpNetwork::ip).filter(|address| {

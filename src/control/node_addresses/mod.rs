@@ -16,6 +16,7 @@ use conf::{EncryptionMode, ObjectSource, Settings};
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Member, SubnetMap};
+use vswitch::tables::Awaited;
 
 use self::saved::SavedAddresses;
 use super::attributes::{Attributes, NodeAttributes};
@@ -54,8 +55,22 @@ fn is_external(config: &Settings, address: IpAddr) -> bool {
     config.encryption.external.iter().any(|range| range.contains(address))
 }
 
+/// Whether every live peer that encrypts has advertised its addresses. They arrive after the peer.
+pub(super) fn are_known(cx: &Context, map: &SubnetMap) -> bool {
+    let mut encrypting = map.reachable(cx.identity.id).filter(|it| it.software.contains(ENCRYPTS));
+    encrypting.all(|peer| cx.attributes.others.contains_key(&peer.id))
+}
+
 /// Returns the further addresses of the `absent` nodes. Connections to them wait for the tunnel too.
-pub(super) fn of_absent(cx: &Context, map: &SubnetMap, absent: &[IpNetwork]) -> Vec<IpNetwork> {
+pub(super) fn of_absent(
+    cx: &Context,
+    map: &SubnetMap,
+    absent: &[IpNetwork],
+    awaited: Awaited,
+) -> Vec<IpNetwork> {
+    if awaited == Awaited::All && !are_known(cx, map) {
+        return saved::everything();
+    }
     let members = map
         .members
         .values()
@@ -248,9 +263,7 @@ impl Control {
         let addresses =
             withheld.follow(&nodes, |it| self.prefix_fault(it).is_none(), Instant::now());
         // Once a peer has answered, the map also has the nodes that are down.
-        let mut encrypting =
-            nodes.map.reachable(nodes.own).filter(|it| it.software.contains(ENCRYPTS));
-        let has_attributes = encrypting.all(|peer| nodes.attributes.others.contains_key(&peer.id));
+        let has_attributes = are_known(&self.cx, nodes.map);
         let is_complete = (nodes.map.members.len() > 1 && has_attributes)
             || (nodes.are_listed && state.nodes().count() == 1);
         let path = config.paths.state.join(saved::FILE);

@@ -79,11 +79,15 @@ impl SavedAddresses {
     /// Returns what pods must not reach through the host, which has the addresses `own`.
     pub(super) fn withheld(&self, own: &BTreeSet<IpAddr>) -> Vec<IpNetwork> {
         if matches!(self.file, File::Damaged(_)) {
-            let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
-            return any.into_iter().flat_map(|any| IpNetwork::new(any, 0)).collect();
+            return everything();
         }
         self.known.difference(own).map(|ip| IpNetwork::from(*ip)).collect()
     }
+}
+
+pub(super) fn everything() -> Vec<IpNetwork> {
+    let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
+    any.into_iter().flat_map(|any| IpNetwork::new(any, 0)).collect()
 }
 
 fn read(path: &Path) -> Result<BTreeSet<IpAddr>> {
