@@ -390,10 +390,14 @@ fn an_address_that_moves_to_a_node_without_its_daemon_stays_withheld() {
     run(&n2, "ip address del 192.168.77.100/32 dev eth0");
     run(&n3, "ip address add 192.168.77.100/32 dev eth0");
     eventually("the address is named", || reports(&lab, "n1", "cannot reach 192.168.77.100"));
+    // Gossip then knows nothing of n3.
+    NODES.iter().for_each(|node| lab.stop(node).unwrap());
+    NODES.iter().for_each(|node| lab.start(node).unwrap());
     let uptime = || lab.admin("n1").unwrap().status().unwrap().uptime_s;
     let end = uptime() + 17;
     within(PATIENCE, || (uptime() > end).then_some(()).ok_or("the usual 15 s have not passed"));
     assert!(tcp(&client, floating).is_err());
+    assert!(tcp(&client, ([192, 168, 77, 3], 80).into()).is_err());
     lab.start("n3").unwrap();
     within(PATIENCE, || tcp(&client, floating));
     lab.finish();

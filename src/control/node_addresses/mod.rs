@@ -4,10 +4,12 @@
 //! drops pod addresses that arrive beside the tunnel. With `require`, anything else that is known
 //! to be a node's is withheld from pods.
 
+mod ledger;
 mod saved;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use conf::cluster::ClusterState;
@@ -18,6 +20,7 @@ use overlay::node_id::NodeId;
 use overlay::subnet::{Member, SubnetMap};
 use vswitch::tables::Awaited;
 
+use self::ledger::{KnownNode, Ledger};
 use self::saved::SavedAddresses;
 use super::attributes::{Attributes, NodeAttributes};
 use super::context::Context;
@@ -98,6 +101,10 @@ fn tunnelled(
 #[derive(Debug, Default)]
 pub(super) struct Withheld {
     saved: SavedAddresses,
+    /// What the ledger's file has, once it has been read.
+    ledger: Option<Ledger>,
+    /// The nodes that have not been removed, including those that gossip has forgotten.
+    known: BTreeMap<NodeId, KnownNode>,
     /// What each node has advertised, with the end of its [`LINGER`] time.
     advertised: BTreeMap<(NodeId, IpNetwork), Instant>,
     /// The former identities of nodes that have been reinstalled at their address.
@@ -118,6 +125,25 @@ struct Nodes<'a> {
 }
 
 impl Withheld {
+    fn load(&mut self, path: &Path, now: Instant) {
+        let ledger = Ledger::read(path).unwrap_or_else(|error| {
+            tracing::warn!("ignoring {}; {} still applies: {error:#}", path.display(), saved::FILE);
+            Ledger::default()
+        });
+        self.known = ledger.nodes.iter().cloned().collect();
+        self.advertised = ledger.advertised.iter().map(|it| (*it, now + LINGER)).collect();
+        self.ledger = Some(ledger);
+    }
+
+    fn store(&mut self, path: &Path) -> anyhow::Result<()> {
+        let ledger = Ledger::new(&self.known, self.advertised.keys().copied().collect());
+        if self.ledger.as_ref() != Some(&ledger) {
+            ledger.write(path)?;
+            self.ledger = Some(ledger);
+        }
+        Ok(())
+    }
+
     /// Returns the addresses of the nodes that have not been removed, and notes what they advertise.
     /// `is_routable` selects the prefixes that would be routed to them.
     fn follow(
@@ -129,30 +155,37 @@ impl Withheld {
         let all = || nodes.map.members.values();
         let in_use =
             BTreeSet::from_iter(all().filter(|it| it.state.is_active()).map(|it| it.underlay));
-        let absent = || all().filter(|it| !it.state.is_active());
+        self.known.extend(
+            all().map(|it| (it.id, KnownNode { name: it.name.clone(), underlay: it.underlay })),
+        );
+        let live = |id: &NodeId| nodes.map.members.get(id).filter(|it| it.state.is_active());
+        let absent = || self.known.iter().filter(|(id, _)| **id != nodes.own && live(id).is_none());
         self.superseded = absent()
-            .filter(|it| in_use.contains(&it.underlay) || self.superseded.contains(&it.id))
-            .map(|it| it.id)
+            .filter(|(id, node)| in_use.contains(&node.underlay) || self.superseded.contains(id))
+            .map(|(id, _)| *id)
             .collect();
-        let is_removed = |member: &&Member| {
-            member.software.ends_with(REMOVED)
-                || self.superseded.contains(&member.id)
-                || (nodes.are_listed && nodes.state.node(&member.name).is_none())
+        let is_removed = |(id, node): &(&NodeId, &KnownNode)| {
+            nodes.map.members.get(id).is_some_and(|it| it.software.ends_with(REMOVED))
+                || self.superseded.contains(id)
+                || is_external(nodes.config, node.underlay)
+                || (nodes.are_listed && nodes.state.node(&node.name).is_none())
         };
-        let removed = BTreeSet::from_iter(absent().filter(is_removed).map(|it| it.id));
-        let silent = all().filter(|it| {
-            !it.state.is_active() || (it.id != nodes.own && !it.software.contains(ENCRYPTS))
-        });
-        self.down = silent.map(|it| it.id).filter(|id| !removed.contains(id)).collect();
+        let removed = BTreeSet::from_iter(absent().filter(is_removed).map(|(id, _)| *id));
+        self.known.retain(|id, _| !removed.contains(id));
+        let others = self.known.keys().copied().filter(|id| *id != nodes.own);
+        self.down =
+            others.filter(|id| live(id).is_none_or(|it| !it.software.contains(ENCRYPTS))).collect();
         // An address may have moved to a node that cannot say so.
         if !self.down.is_empty() && self.advertised.len() < KEPT_MAX {
             self.advertised.values_mut().for_each(|end| *end = now + LINGER);
         }
-        self.advertised.retain(|(id, _), end| now < *end && !removed.contains(id));
+        self.advertised.retain(|(id, prefix), end| {
+            now < *end && !removed.contains(id) && !is_external(nodes.config, prefix.ip())
+        });
 
-        let (mut addresses, mut complete) = (BTreeSet::new(), BTreeSet::new());
+        let mut addresses = BTreeSet::from_iter(self.known.values().map(|node| node.underlay));
+        let mut complete = BTreeSet::new();
         for member in all().filter(|it| !removed.contains(&it.id)) {
-            addresses.insert(member.underlay);
             if member.id == nodes.own {
                 complete.insert(&*member.name);
                 continue;
@@ -176,26 +209,23 @@ impl Withheld {
         addresses
     }
 
-    /// Describes the further addresses that are withheld because of the nodes that are down. A host
+    /// Describes the addresses that are withheld because of the nodes that are down. A host
     /// outside the cluster may have taken them over.
     fn stranded(&self, nodes: &Nodes<'_>) -> Option<String> {
-        let down = &nodes.map.members.get(self.down.first()?)?.name;
+        let KnownNode { name, underlay } = self.known.get(self.down.first()?)?;
         let live = nodes.attributes.peers(nodes.map, nodes.own).map(|(_, attributes)| attributes);
-        let served =
-            BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|it| &it.addresses));
-        let hosts =
-            self.advertised.keys().map(|(_, it)| it).filter(|it| **it == IpNetwork::from(it.ip()));
-        let stranded =
-            BTreeSet::from_iter(hosts.map(IpNetwork::ip).filter(|it| !served.contains(it)));
-        let names =
-            Vec::from_iter(stranded.iter().take(NODES_NAMED).map(ToString::to_string)).join(", ");
-        (!names.is_empty()).then(|| {
-            format!(
-                "pods cannot reach {names}: encryption is required, and the node {down}, whose daemon is \
-                 down or does not encrypt, may have these addresses. Repair or remove that node, \
-                 or see `external` under [encryption]"
-            )
-        })
+        let served = BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|it| {
+            it.addresses.iter().copied().map(IpNetwork::from).chain(it.prefixes.iter().copied())
+        }));
+        let all = BTreeSet::from_iter(self.advertised.keys().map(|(_, prefix)| *prefix));
+        let further = String::from_iter(
+            all.difference(&served).take(NODES_NAMED).map(|it| format!("{it}, ")),
+        );
+        Some(format!(
+            "pods cannot reach {further}{underlay}: encryption is required, and the node {name}, whose \
+             daemon is down or does not encrypt, may have these addresses. Repair or remove that node, \
+             or see `external` under [encryption]"
+        ))
     }
 
     /// Lists it for a host that has the addresses `own`.
@@ -260,16 +290,25 @@ impl Control {
             are_listed: config.objects.source == ObjectSource::Kubernetes
                 && self.cluster.is_synced(),
         };
+        let ledger = config.paths.state.join(ledger::FILE);
+        if withheld.ledger.is_none() {
+            withheld.load(&ledger, Instant::now());
+        }
+        let former = withheld.known.get(&nodes.own).map(|own| own.underlay);
         let addresses =
             withheld.follow(&nodes, |it| self.prefix_fault(it).is_none(), Instant::now());
+        let former = former.filter(|own| !addresses.contains(own));
         // Once a peer has answered, the map also has the nodes that are down.
         let has_attributes = are_known(&self.cx, nodes.map);
         let is_complete = (nodes.map.members.len() > 1 && has_attributes)
             || (nodes.are_listed && state.nodes().count() == 1);
         let path = config.paths.state.join(saved::FILE);
         let failure = withheld.saved.update(&path, addresses, is_complete, Instant::now()).err();
+        former.into_iter().for_each(|own| withheld.saved.forget(own));
+        let unsaved = withheld.store(&ledger).err().map(|why| format!("{why:#}"));
         failure
             .map(|why| format!("cannot use {}: {why:#}", path.display()))
+            .or(unsaved)
             .or_else(|| nodes.strangers())
             .or_else(|| withheld.stranded(&nodes))
     }
@@ -310,7 +349,8 @@ impl Control {
         if self.cx.config.encryption.mode != EncryptionMode::Require {
             return Vec::new();
         }
-        absent.iter().copied().chain(self.withheld.list(self.host.addresses())).collect()
+        let all = absent.iter().copied().chain(self.withheld.list(self.host.addresses()));
+        all.filter(|it| it.prefix() == 0 || !is_external(&self.cx.config, it.ip())).collect()
     }
 }
 

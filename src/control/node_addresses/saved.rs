@@ -76,6 +76,14 @@ impl SavedAddresses {
         Ok(())
     }
 
+    /// Drops an address that this node itself no longer has.
+    pub(super) fn forget(&mut self, address: IpAddr) {
+        self.unconfirmed.remove(&address);
+        if self.known.remove(&address) {
+            self.file = File::Outdated;
+        }
+    }
+
     /// Returns what pods must not reach through the host, which has the addresses `own`.
     pub(super) fn withheld(&self, own: &BTreeSet<IpAddr>) -> Vec<IpNetwork> {
         if matches!(self.file, File::Damaged(_)) {
