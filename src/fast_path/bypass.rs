@@ -37,7 +37,7 @@ pub(super) struct BypassCheck {
     rules: HostRules,
     /// The families of unencapsulated packets, as whether each is IPv4.
     direct_families: Vec<bool>,
-    /// Whether tunnel packets must come from the daemon's socket to get their route.
+    /// Whether tunnel packets must come from the daemon's socket for the rules to apply.
     pub(super) needs_socket: bool,
 }
 
@@ -72,12 +72,9 @@ impl BypassCheck {
         let name = &underlay.name;
         self.needs_socket = self.setting != Bypass::Always && !underlay.is_bound;
         // An error leaves it set.
-        self.needs_socket =
-            self.needs_socket && self.rules.routes_by_owner(underlay.is_ipv4, now)?;
+        self.needs_socket = self.needs_socket && self.rules.match_owners(underlay.is_ipv4, now)?;
         Ok(if self.needs_socket {
-            Some(
-                "there are routing rules, and the firewall matches an owner or a cgroup".to_owned(),
-            )
+            Some("the firewall matches an owner or a cgroup".to_owned())
         } else if self.setting == Bypass::Never {
             Some("`bypass` under [fast_path] is \"never\"".to_owned())
         } else if underlay.is_bound {

@@ -26,7 +26,10 @@ impl DirectNodes {
         let mut names = Vec::new();
         for (flag, peer) in self.0.iter().zip(tables.peers()) {
             let is_direct = peer.leases.iter().any(|lease| up.contains(lease));
-            flag.store(is_direct, Ordering::Relaxed);
+            // The program sends the other subnets' frames by the vxlan device, which has one port.
+            let is_sendable = peer.underlay.port() == tables.node.vxlan_port
+                || peer.leases.iter().all(|lease| up.contains(lease));
+            flag.store(is_direct && is_sendable, Ordering::Relaxed);
             names.extend(is_direct.then(|| peer.name.clone()));
         }
         names

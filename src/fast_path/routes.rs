@@ -191,7 +191,9 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             peer.underlay.is_ipv6() || paths.need_checksum.contains(&peer.vtep_mac);
         let via_device = if paths.is_bound { flag::VIA_BOUND } else { flag::VIA_DEVICE };
         let has_same_port = peer.underlay.port() == tables.node.vxlan_port;
-        let may_bypass = !paths.is_bound && !links.blocked_peers.contains(&peer.vtep_mac);
+        // A peer with another port cannot answer the probes.
+        let may_bypass =
+            has_same_port && !paths.is_bound && !links.blocked_peers.contains(&peer.vtep_mac);
         let flags = [
             (via_device, has_same_port && !paths.need_socket.contains(&peer.vtep_mac)),
             (flag::OWN_HEADER, may_bypass && is_fast && !needs_checksum),

@@ -128,11 +128,8 @@ impl HostRules {
         Ok(rule)
     }
 
-    /// Whether the host may route a packet by its process, as a split-tunnel VPN does.
-    pub(crate) fn routes_by_owner(&mut self, is_ipv4: bool, now: Instant) -> Result<bool> {
-        if self.routes.first_diverting_rule(is_ipv4)?.is_none() {
-            return Ok(false);
-        }
+    /// Whether the host treats a packet according to its process, as a split-tunnel VPN does.
+    pub(crate) fn match_owners(&mut self, is_ipv4: bool, now: Instant) -> Result<bool> {
         let (generation, legacy) = (self.generation()?, iptables::legacy_tables(is_ipv4));
         if let Some(last) =
             self.owners.as_ref().filter(|last| last.is_current(generation, &legacy, now))

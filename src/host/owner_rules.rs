@@ -29,9 +29,9 @@ pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<
             is_found |= expressions.map_while(Result::ok).any(|it| matches_owner(it.value()));
         })?;
     }
-    // Only this table can change a packet's route.
-    if iptables::legacy_tables(is_ipv4).iter().any(|table| table == "mangle") {
-        let listing = Backend::legacy(is_ipv4).save("mangle")?;
+    // Tunnel packets are not tracked, so no NAT rule applies to them.
+    for table in iptables::legacy_tables(is_ipv4).iter().filter(|table| *table != "nat") {
+        let listing = Backend::legacy(is_ipv4).save(table)?;
         is_found |=
             listing.is_none_or(|it| it.contains(" -m owner ") || it.contains(" -m cgroup "));
     }

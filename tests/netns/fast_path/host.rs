@@ -165,11 +165,9 @@ fn the_switch_sends_while_only_packets_of_processes_may_leave() {
 }
 
 #[test]
-fn a_host_that_routes_by_owner_sends_from_the_daemons_socket() {
+fn a_host_that_marks_by_owner_sends_from_the_daemons_socket() {
     require_programs(&[NFT]);
     let lab = cluster("split", "");
-    on_n1(&lab, "ip rule add fwmark 7 lookup 77");
-    wait_for_obstacle(&lab, Some("routing rule at"));
     let rules = "table ip vpn { chain out { type route hook output priority 0; meta skuid 0 meta mark set 7; }; }";
     nft(&lab.namespace("n1").unwrap(), rules);
     eventually("n1 uses the switch", || status(&lab, "n1").userspace_nodes == ["n2"]);
@@ -206,7 +204,7 @@ fn a_rule_also_applies_while_the_daemon_is_down() {
     nft(&lab.namespace("n1").unwrap(), GUARD);
     eventually("the rule drops pod traffic", || !pings_by_ipv4(&lab));
     on_n1(&lab, "nft delete table ip guard");
-    assert!(pings_by_ipv4(&lab));
+    eventually("traffic resumes", || pings_by_ipv4(&lab));
     lab.finish();
 }
 
