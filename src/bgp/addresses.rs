@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, Result, ensure};
-use cni::link::{Address, Netlink, effective_sysctl};
+use cni::link::{Address, Netlink, Sysctl, effective_sysctl};
 use conf::BgpRouter;
 use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
@@ -72,12 +72,25 @@ fn stable_source(all: &[Address], routed: IpAddr, router: IpAddr) -> Option<IpAd
 /// Returns the next hop of each family for a session from `local`. Those in `current` stay while
 /// they are as good as any other.
 pub(super) fn next_hops(local: SocketAddr, current: &[IpAddr]) -> Result<Vec<IpAddr>> {
-    let expiring = Netlink::open()?.expiring_addresses()?;
-    Ok(choose_next_hops(&usable_addresses()?, &expiring, local, current))
+    let (mut netlink, all) = (Netlink::open()?, usable_addresses()?);
+    let mut doubtful = netlink.expiring_addresses()?;
+    // A link may have IPv6 prefixes that the router lacks. That of a gateway is the best guess.
+    if local.is_ipv4() && current.is_empty() {
+        let gateways = Vec::from_iter(netlink.routes()?.iter().filter_map(|route| route.gateway));
+        let is_routed = |held: &Address| {
+            is_global(held.address.ip()) && gateways.iter().any(|it| held.address.contains(*it))
+        };
+        let ipv6 = || all.iter().filter(|held| held.address.is_ipv6());
+        let is_second = |held: &&Address| {
+            !is_routed(held) && ipv6().any(|it| it.index == held.index && is_routed(it))
+        };
+        doubtful.extend(ipv6().filter(is_second).map(|held| held.address.ip()));
+    }
+    Ok(choose_next_hops(&all, &doubtful, local, current))
 }
 
-/// Returns the interface towards `router`, if its reverse path filter drops the clients behind that.
-pub(super) fn strict_interface(router: &BgpRouter) -> Result<Option<String>> {
+/// Describes a setting of the interface towards `router` that drops the packets of its clients.
+pub(super) fn interface_problem(router: &BgpRouter) -> Result<Option<String>> {
     let mut netlink = Netlink::open()?;
     let index = match router.interface() {
         Some(name) => Some(netlink.link(name)?.index),
@@ -85,16 +98,27 @@ pub(super) fn strict_interface(router: &BgpRouter) -> Result<Option<String>> {
     };
     // This documentation address stands for a remote client. Nothing is sent.
     let replies = netlink.egress_index([192, 0, 2, 255].into())?;
-    if replies.is_none() || replies == index {
+    let link = netlink.links()?.into_iter().find(|it| Some(it.index) == index);
+    let Some(name) = link.map(|it| it.name) else { return Ok(None) };
+    let (why, remedy) = if (Sysctl::Ipv4 { ifname: &name, key: "forwarding" }).get().as_deref()
+        == Some("0")
+    {
+        ("it does not forward", "forwarding=1")
+    } else if replies.is_some() && replies != index && effective_sysctl(&name, "rp_filter") == 1 {
+        ("the default route uses another interface", "rp_filter=2")
+    } else {
         return Ok(None);
-    }
-    let name = netlink.links()?.into_iter().find(|it| Some(it.index) == index).map(|it| it.name);
-    Ok(name.filter(|name| effective_sysctl(name, "rp_filter") == 1))
+    };
+    Ok(Some(format!(
+        "{name} drops the packets of clients behind the BGP router {}, because {why}: run \
+         `sysctl net/ipv4/conf/{name}/{remedy}`",
+        router.address
+    )))
 }
 
 fn choose_next_hops(
     all: &[Address],
-    expiring: &[IpAddr],
+    doubtful: &[IpAddr],
     local: SocketAddr,
     current: &[IpAddr],
 ) -> Vec<IpAddr> {
@@ -110,14 +134,14 @@ fn choose_next_hops(
         let rank = |it: &IpNetwork| {
             (
                 *it == IpNetwork::from(it.ip()),
-                expiring.contains(&it.ip()),
+                doubtful.contains(&it.ip()),
                 !current.contains(&it.ip()),
             )
         };
         let usable = beside.filter(|it| it.is_ipv4() == is_ipv4 && is_global(it.ip()));
         usable.min_by_key(rank).map(|it| it.ip())
     };
-    let same_family = if own.is_ipv4() || (scope == 0 && !expiring.contains(&own)) {
+    let same_family = if own.is_ipv4() || (scope == 0 && !doubtful.contains(&own)) {
         own
     } else {
         best(false).unwrap_or(own)

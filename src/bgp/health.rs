@@ -77,11 +77,8 @@ impl Health {
             (Err(why), _) if now >= self.since + DOWN_MAX => {
                 Some(format!("the BGP session with {router} is down: {why}"))
             }
-            (Ok(Progress { strict_interface: Some(name), .. }), _) => Some(format!(
-                "{name} drops the packets of clients behind the BGP router {router}, because the default \
-                 route uses another interface: run `sysctl net/ipv4/conf/{name}/rp_filter=2`"
-            )),
-            (Ok(_) | Err(_), _) => None,
+            (Ok(progress), _) => progress.interface_problem.clone(),
+            (Err(_), _) => None,
         }
     }
 }

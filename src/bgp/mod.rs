@@ -13,6 +13,7 @@ mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
@@ -79,6 +80,8 @@ struct Attempts {
     local: Local,
     /// The number of failures that may be due to the source address. It selects the next one.
     turn: usize,
+    /// The source address of the last established session.
+    proven: Option<IpAddr>,
 }
 
 impl Speaker {
@@ -102,7 +105,7 @@ impl Speaker {
         let (mut routes, mut backoff, router) =
             (self.routes.subscribe(), RETRY_MIN, config.routers[ix]);
         let local = Local { config, id: fallback_id, next_hops: Vec::new(), has_restarted: true };
-        let mut attempts = Attempts { ix, router, local, turn: 0 };
+        let mut attempts = Attempts { ix, router, local, turn: 0, proven: None };
         loop {
             let ready = routes.wait_for(applies).await;
             let Some(underlay) = ready.ok().and_then(|it| Some(it.as_ref()?.underlay)) else {
@@ -124,8 +127,9 @@ impl Speaker {
             } else {
                 self.report(&attempts, &Err(format!("{error:#}")));
             }
-            // A source that has had a session is right.
-            attempts.turn += usize::from(attempts.local.has_restarted);
+            // A router that does not listen has not judged the source.
+            let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+            attempts.turn += usize::from(kind != Some(io::ErrorKind::ConnectionRefused));
             backoff =
                 if started.elapsed() > RETRY_MAX { RETRY_MIN } else { RETRY_MAX.min(backoff * 2) };
             tokio::time::sleep(backoff).await;
@@ -138,7 +142,8 @@ impl Speaker {
     async fn connect(&self, attempts: &mut Attempts, underlay: IpAddr) -> Result<Infallible> {
         let Attempts { ix, router, .. } = *attempts;
         let sources = addresses::sources(&router, |address| address == underlay)?;
-        let source = sources[attempts.turn / TRIES_PER_SOURCE % sources.len()];
+        let next = sources[attempts.turn / TRIES_PER_SOURCE % sources.len()];
+        let source = attempts.proven.filter(|it| sources.contains(it)).unwrap_or(next);
         let mut stream = socket::connect(&attempts.local.config, &router, source).await?;
         let own = stream.local_addr()?;
         attempts.local.next_hops = addresses::next_hops(own, &attempts.local.next_hops)?;
@@ -146,12 +151,12 @@ impl Speaker {
         let (mut routes, mut buffer, mut result) =
             (self.routes.subscribe(), vec![0; 16 << 10], Ok(()));
         let mut next_check = Instant::now() + ADDRESS_INTERVAL;
-        let mut strict_interface = None;
+        let mut interface_problem = None;
         loop {
             if Instant::now() >= next_check {
                 // Only a warning depends on this, so a failure must not end the session.
-                strict_interface = addresses::strict_interface(&router).unwrap_or_else(|error| {
-                    tracing::debug!("cannot check the reverse path filter: {error:#}");
+                interface_problem = addresses::interface_problem(&router).unwrap_or_else(|error| {
+                    tracing::debug!("cannot check the session's interface: {error:#}");
                     None
                 });
                 next_check = Instant::now() + ADDRESS_INTERVAL;
@@ -182,8 +187,9 @@ impl Speaker {
             written.context("the router does not read")??;
             if let Some(progress) = session.progress() {
                 attempts.local.has_restarted = false;
-                let strict_interface = strict_interface.clone().filter(|_| progress.has_ipv4);
-                self.report(attempts, &Ok(Progress { strict_interface, ..progress }));
+                (attempts.proven, attempts.turn) = (Some(source), 0);
+                let interface_problem = interface_problem.clone().filter(|_| progress.has_ipv4);
+                self.report(attempts, &Ok(Progress { interface_problem, ..progress }));
             }
             result = tokio::select! {
                 len = stream.read(&mut buffer) => {

@@ -44,8 +44,8 @@ pub(super) struct Progress {
     /// The families that both sides support.
     pub(super) has_ipv4: bool,
     pub(super) has_ipv6: bool,
-    /// The session's interface, if it drops the packets of remote clients.
-    pub(super) strict_interface: Option<String>,
+    /// Why the session's interface drops the packets of remote clients.
+    pub(super) interface_problem: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl Session {
             has_graceful_restart: self.has_graceful_restart,
             has_ipv4: self.local.next_hops.iter().any(IpAddr::is_ipv4),
             has_ipv6: self.local.next_hops.iter().any(IpAddr::is_ipv6),
-            strict_interface: None,
+            interface_problem: None,
         })
     }
 

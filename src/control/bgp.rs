@@ -1,6 +1,8 @@
 //! The prefixes to announce over BGP, their export to a kernel table, and the sessions' problems.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use anyhow::Result;
 use cni::link::{Netlink, Route};
@@ -76,9 +78,35 @@ impl Control {
                  announced. Correct their `for`, or set `announce_pods = false`"
                     .to_owned(),
             );
+        } else if has_none && config.kernel_table.is_none() {
+            problems.extend(self.address_without_router().map(|address| {
+                format!("{address} is not announced: no node with an endpoint of its Service has a BGP router")
+            }));
         }
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
         self.cx.diagnostics.set_host_problem(Subject::BgpSessions, problem);
+    }
+
+    /// Returns a routed LoadBalancer IP that this node serves, and none that has a router.
+    fn address_without_router(&self) -> Option<IpAddr> {
+        let (cluster, plan) = (self.cluster(), Arc::clone(&self.plans().borrow()));
+        let state = cluster.read();
+        let peering = self.node.map().members.values().filter(|member| {
+            let labels = state.node(&member.name).map(|node| &node.labels);
+            self.cx
+                .config
+                .bgp
+                .routers
+                .iter()
+                .any(|it| it.is_for(&member.name, member.underlay, labels))
+        });
+        let peering = BTreeSet::from_iter(peering.map(|member| member.id));
+        let found = plan.wanted.addresses.iter().find(|(address, nodes)| {
+            let is_on_link =
+                self.cx.attributes.own.pool_subnets.iter().any(|it| it.contains(**address));
+            !is_on_link && nodes.contains(&self.cx.identity.id) && nodes.is_disjoint(&peering)
+        });
+        found.map(|(address, _)| *address)
     }
 
     fn export_routes(&self) -> Result<()> {

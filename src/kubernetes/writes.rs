@@ -271,6 +271,11 @@ mod tests {
             let granted = set_ingress(&ObjectName::new("default", "a"), &[[192, 0, 2, 5].into()]);
             assert_eq!(writes, Vec::from_iter(is_shared.then_some(granted)), "{key} {ports}");
         }
+        let changed = service("a", 20, "status: {loadBalancer: {ingress: [{ip: 192.0.2.5}]}}\n");
+        let changed =
+            changed.replace("ports: [{", "externalTrafficPolicy: Local, ports: [{protocol: UDP, ");
+        let (writes, _) = ingress(&state(&annotated(changed + &holder, "dns")));
+        assert_eq!(writes, [set_ingress(&ObjectName::new("default", "a"), &[])]);
     }
 
     #[test]

@@ -170,6 +170,8 @@ fn wait_for_hops(lab: &Lab, prefixes: &[impl ToString], nodes: &[u8]) {
 
 /// Two nodes with one server each, behind a LoadBalancer Service.
 fn cluster(name: &str, extra: &str) -> TestLab {
+    require_labs();
+    require_programs(&[IP, NFT]);
     let extra = format!("{SERVICES}{extra}");
     let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, extra, ..LabConfig::new(name) });
     for router in ["203.0.113.1", "2001:db8:113::1"] {
@@ -621,13 +623,16 @@ fn an_unnumbered_link_carries_ipv4_and_its_strict_filter_is_reported() {
     eventually("the filter is reported", || {
         unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("eth1/rp_filter=2"))
     });
+    node.run(|| fs::write("/proc/sys/net/ipv4/conf/eth1/forwarding", "0")).unwrap().unwrap();
+    eventually("so is forwarding", || {
+        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("eth1/forwarding=1"))
+    });
     drop(router);
     lab.finish();
 }
 
 #[test]
 fn with_the_policy_local_a_node_announces_only_the_families_of_its_endpoints() {
-    require_programs(&[IP]);
     let mut lab = cluster("families", "[bgp]\nkernel_table = 100\n");
     add_server(&mut lab, "n2");
     let routes = |node| lab.admin(node).unwrap().bgp().unwrap().routes;
@@ -642,5 +647,19 @@ fn with_the_policy_local_a_node_announces_only_the_families_of_its_endpoints() {
     fs::write(lab.manifests().join("old.yaml"), slice).unwrap();
     eventually("n1 announces IPv4", || announces("n1")[0]);
     assert!(!announces("n1")[1]);
+    lab.finish();
+}
+
+#[test]
+fn a_local_service_on_a_node_without_a_router_is_reported() {
+    let settings =
+        "[bgp]\nasn = 1\nannounce_pods = false\nrouters = ['192.168.77.254 as 2 for node n2']\n";
+    let mut lab = cluster("unrouted", settings);
+    add_server(&mut lab, "n1");
+    eventually("n1 reports it", || {
+        unexpected_problems(&lab, "n1")
+            .iter()
+            .any(|it| it.text.contains("198.51.100.1 is not announced"))
+    });
     lab.finish();
 }

@@ -31,9 +31,9 @@
 {{- with ($values.bgp).routers }}
   {{- $asn := $values.bgp.asn | default nil | required "bgp.routers also needs bgp.asn" }}
   {{- $_ := set $own "bgp" (printf "asn = %d\nrouters = %s" (int64 $asn) (toJson .)) }}
-  {{- if $values.bgp.passwordSecret }}
-    {{- $_ = set $own "bgp" (print $own.bgp "\npassword_file = \"/etc/weft-keys/bgp-password\"") }}
-  {{- end }}
+{{- end }}
+{{- if ($values.bgp).passwordSecret }}
+  {{- $_ := set $own "bgp" (print (get $own "bgp") "\npassword_file = \"/etc/weft-keys/bgp-password\"") }}
 {{- end }}
 {{- $extra := deepCopy $values.extraConfig }}
 {{- range $table, $settings := $own }}

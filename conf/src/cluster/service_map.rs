@@ -9,7 +9,9 @@ use ipnetwork::IpNetwork;
 
 use super::address_request::Sharing;
 use super::endpoints::ServiceEndpoints;
-use super::object::{ClusterIp, FamilyPolicy, IpFamily, ObjectName, Service, ServiceType};
+use super::object::{
+    ClusterIp, FamilyPolicy, IpFamily, ObjectName, Service, ServiceType, TrafficPolicy,
+};
 use super::pool::{Outcome, Pool, Space};
 
 /// The component that fills in fields which the objects leave unset.
@@ -584,6 +586,11 @@ pub fn grant_load_balancers<'a>(
     // The pool alone would decide by name, letting a new Service take an address that is in use.
     let rival = |service: &Service, family| {
         let LoadBalancerWants { given, requested } = lb_wants(service, family);
+        // A Service that has changed to `Local` leaves the address to those that have not.
+        if let Some(given) = given.filter(|_| service.external_policy == TrafficPolicy::Local) {
+            let mut sharing = holders.get(&given)?.iter().filter(|it| it.sharing().is_some());
+            return Some(&sharing.find(|it| it.external_policy == TrafficPolicy::Cluster)?.id);
+        }
         holder_of(requested.filter(|_| given.is_none())?, service)
     };
     let with_request = |view: &'a ServiceView| {
