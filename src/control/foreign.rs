@@ -26,6 +26,8 @@ pub(super) struct ForeignPeers {
     /// The map without them.
     pub(super) gossip: Arc<SubnetMap>,
     flannel: Vec<Endpoint>,
+    /// The address that flannel has used on this node. It outlasts the Node object.
+    own_choice: Option<IpAddr>,
     /// The underlay addresses of those that are in use.
     pub(super) addresses: BTreeSet<IpAddr>,
     /// Those of them that run flannel.
@@ -52,6 +54,9 @@ fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
 impl Control {
     /// Replaces the nodes that have flannel's annotations.
     pub(crate) fn set_flannel_nodes(&mut self, nodes: Vec<Endpoint>) {
+        if let Some(own) = nodes.iter().find(|it| it.name == self.cx.identity.name) {
+            self.foreign.own_choice = own.chosen;
+        }
         self.foreign.flannel = nodes;
         self.set_map(Arc::clone(&self.foreign.gossip));
     }
@@ -67,7 +72,7 @@ impl Control {
         let name = &self.cx.identity.name;
         let labelled = self.cluster().read().node(name).and_then(|node| node.labelled_address());
         labelled.or_else(|| {
-            let chosen = self.foreign.flannel.iter().find(|it| it.name == *name)?.chosen?;
+            let chosen = self.foreign.own_choice?;
             // Another address in one of the host's subnets is its former one, and not a NAT gateway's.
             let subnet = self.host.subnets().iter().find(|it| it.address.contains(chosen));
             let successor = subnet.filter(|_| !self.host.addresses().contains(&chosen));
@@ -95,7 +100,7 @@ impl Control {
     }
 
     /// Returns gossip's map with the foreign peers, and reports those that it has to leave out. An
-    /// absent Weft node is replaced: it may have returned to flannel.
+    /// absent Weft node is replaced if it has returned to flannel.
     pub(super) fn map_with_foreign_peers(&mut self) -> Arc<SubnetMap> {
         let (peers, conflicts) = self.usable_peers();
         let problem = (!conflicts.is_empty()).then(|| conflicts.join("; "));
@@ -125,7 +130,11 @@ impl Control {
         // Weft nodes have flannel's annotations too.
         let names: HashSet<_> =
             live().map(|it| &*it.name).chain([&*self.cx.identity.name]).collect();
-        let flannel = flannel.iter().filter(|peer| !names.contains(&*peer.name)).cloned();
+        // One whose daemon is down has no tunnel, and its host is reached beside that.
+        let members: HashSet<_> = gossip.members.values().map(|it| &*it.name).collect();
+        let is_down = |peer: &Endpoint| peer.weft.is_some() && members.contains(&*peer.name);
+        let flannel =
+            flannel.iter().filter(|peer| !names.contains(&*peer.name) && !is_down(peer)).cloned();
         let all = static_peers(&self.cx.config).map(|peer| (STATIC, peer));
         let mut addresses: HashMap<_, _> =
             live().map(|it| (it.underlay, it.name.clone())).collect();

@@ -233,7 +233,8 @@ impl Nodes {
         let mark = Mark {
             encrypts: settings.encryption.mode != EncryptionMode::Off,
             keeps_address: settings.advertise.address.is_none()
-                && own.is_some_and(|own| own.chosen.is_some() && prescribed.is_some()),
+                && prescribed.is_some()
+                && own.is_none_or(|own| own.chosen.is_some()),
         };
         let wanted = (address, status.vtep_mac, Some(mark));
         if own.is_none_or(|own| (own.address.ip(), own.mac, own.weft) != wanted) {
