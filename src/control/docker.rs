@@ -20,6 +20,9 @@ use super::{Control, now_unix_s};
 const PORT: &str = "weftD";
 const PEER: &str = "weftC";
 
+/// The network in the endpoints' records.
+pub(super) const NETWORK: &str = "docker";
+
 /// The file in the state directory with the path of the Docker Engine's socket.
 const ENGINE_FILE: &str = "docker-socket";
 
@@ -75,7 +78,7 @@ impl Control {
 
     fn docker_record(&self, network: &str, device: String, mac: ipam::Mac) -> Record {
         Record {
-            network: "docker".to_owned(),
+            network: NETWORK.to_owned(),
             pod: None,
             labels: [(UNIDENTIFIED.to_owned(), format!("{network:.12}"))].into(),
             port: PortKind::AfPacket { device, mac, had_ipv6: false },

@@ -13,9 +13,9 @@ use vswitch::verdict::Egress;
 use super::file::SavedPort;
 use crate::api::PodStatus;
 use crate::api::ports::PortSpec;
-use crate::control::Control;
 use crate::control::attach::device_attachment;
 use crate::control::pods::device::Device;
+use crate::control::{Control, docker};
 use crate::dns;
 
 /// Maximum number of routed prefixes per node.
@@ -156,6 +156,10 @@ impl Control {
         for held in self.pods.ipam().iter() {
             let PortKind::AfPacket { device, .. } = &held.record.port else { continue };
             let Some(attached) = self.pods.attached().get(&held.attachment) else { continue };
+            // Docker fails to start a container that already has an advertised default route.
+            if held.record.network == docker::NETWORK {
+                continue;
+            }
             let (namespace, name) =
                 held.record.pod.as_ref().map_or(("default", ""), |it| (&it.namespace, &it.name));
             guests.push((
