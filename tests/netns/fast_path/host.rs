@@ -257,6 +257,7 @@ fn auto_falls_back_if_the_kernel_cannot_have_the_port() {
     let _taken =
         lab.namespace("n1").unwrap().run(|| UdpSocket::bind("127.0.0.1:4789")).unwrap().unwrap();
     let daemon = daemon::start(&lab, "n1", &["--default-fast-path=auto"], |text| text);
+    daemon::wait_until_ready(&lab, "n1");
     eventually("the pods work", || reaches(&lab, "n1-p1", "n2-p1"));
     let status = status(&lab, "n1");
     assert!(!status.active && status.reason.unwrap().contains("port 4789"));
