@@ -26,6 +26,9 @@ pub(crate) struct Endpoint {
     /// The address that flannel was told to use instead of the Node's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) chosen: Option<IpAddr>,
+    /// Whether that comes from `public-ip-overwrite`, and ends with it.
+    #[serde(skip)]
+    pub(crate) is_overwritten: bool,
 }
 
 /// What Weft adds to `backend-data`. flannel ignores it, and removes it when it takes a node back.
@@ -124,6 +127,7 @@ pub(crate) fn endpoint(node: &ApiObject, settings: &Settings) -> Result<Option<E
     let overwrite = annotation("public-ip-overwrite").parse::<Ipv4Addr>().ok();
     Ok(Some(Endpoint {
         weft,
+        is_overwritten: overwrite.is_some(),
         chosen: overwrite.or_else(|| is_chosen.then_some(address)).map(IpAddr::V4),
         name: node.name().to_owned(),
         address: (address, settings.overlay.vxlan_port).into(),

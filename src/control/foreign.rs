@@ -45,6 +45,7 @@ fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
             subnets: Vec::new(),
             weft: None,
             chosen: None,
+            is_overwritten: false,
         };
         peers.entry(peer.address).or_insert_with(new).subnets.push(peer.subnet);
     }

@@ -234,7 +234,7 @@ impl Nodes {
             encrypts: settings.encryption.mode != EncryptionMode::Off,
             keeps_address: settings.advertise.address.is_none()
                 && prescribed.is_some()
-                && own.is_none_or(|own| own.chosen.is_some()),
+                && own.is_none_or(|own| own.chosen.is_some() && !own.is_overwritten),
         };
         let wanted = (address, status.vtep_mac, Some(mark));
         if own.is_none_or(|own| (own.address.ip(), own.mac, own.weft) != wanted) {

@@ -323,7 +323,8 @@ impl Control {
             reachable_address(&address.to_string()).is_ok()
                 && Some(*address) != known.or_else(|| self.node.underlay_address())
                 && !ranges.iter().any(|range| range.contains(*address))
-                && (config.encryption.mode != EncryptionMode::Off
+                && ((config.encryption.mode != EncryptionMode::Off
+                    && !is_external(config, *address))
                     || is_unmasqueraded(config, *address))
         };
         self.host.public_addresses().filter(is_alias).collect()
