@@ -372,6 +372,7 @@ impl FastPath {
             is_bound: self.limits.bound_index != 0,
             direct: self.direct_prober.up(),
             distrusted: self.direct_prober.distrusted(Instant::now()),
+            has_owner_rules: self.bypass.needs_socket,
             need_checksum: self.header_prober.failing(),
             need_socket: by_owner
                 .map(|peer| peer.vtep_mac)

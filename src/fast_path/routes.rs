@@ -50,6 +50,14 @@ pub(super) struct Paths {
     pub(super) need_checksum: BTreeSet<Mac>,
     /// The peers that the packets of the vxlan device do not reach.
     pub(super) need_socket: BTreeSet<Mac>,
+    /// Whether the host's firewall would treat those packets differently from the daemon's.
+    pub(super) has_owner_rules: bool,
+}
+
+impl Paths {
+    fn device_flag(&self) -> u8 {
+        if self.is_bound { flag::VIA_BOUND } else { flag::VIA_DEVICE }
+    }
 }
 
 /// The route map and a copy of its contents.
@@ -108,7 +116,12 @@ impl Routes {
         wanted.extend(self.retained.keys().filter_map(|prefix| {
             // A node without its daemon soon stops accepting unencapsulated packets.
             let route = self.entries.get(prefix)?;
-            Some((*prefix, Route { flags: route.flags & !flag::DIRECT, ..*route }))
+            let mut flags = route.flags & !(flag::DIRECT | paths.device_flag());
+            // Lost probes no longer count: the switch has no route to fall back on.
+            if route.port == tables.node.vxlan_port.to_be_bytes() && !paths.has_owner_rules {
+                flags |= paths.device_flag();
+            }
+            Some((*prefix, Route { flags, ..*route }))
         }));
 
         let mut result = Ok(());
@@ -189,13 +202,12 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
         // IPv6 routers may drop UDP packets without a checksum.
         let needs_checksum =
             peer.underlay.is_ipv6() || paths.need_checksum.contains(&peer.vtep_mac);
-        let via_device = if paths.is_bound { flag::VIA_BOUND } else { flag::VIA_DEVICE };
         let has_same_port = peer.underlay.port() == tables.node.vxlan_port;
         // A peer with another port cannot answer the probes.
         let may_bypass =
             has_same_port && !paths.is_bound && !links.blocked_peers.contains(&peer.vtep_mac);
         let flags = [
-            (via_device, has_same_port && !paths.need_socket.contains(&peer.vtep_mac)),
+            (paths.device_flag(), has_same_port && !paths.need_socket.contains(&peer.vtep_mac)),
             (flag::OWN_HEADER, may_bypass && is_fast && !needs_checksum),
             (flag::DISTRUSTED, paths.distrusted.contains(&peer.vtep_mac)),
             (flag::OUTLIVES, is_fast),
