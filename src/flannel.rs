@@ -23,7 +23,7 @@ pub(crate) struct Endpoint {
     /// Present if a Weft daemon has written the annotations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) weft: Option<Mark>,
-    /// The address that flannel was told to use instead of the Node's.
+    /// The address that flannel was configured to use instead of the Node's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) chosen: Option<IpAddr>,
     /// Whether that comes from `public-ip-overwrite`, and ends with it.

@@ -49,7 +49,7 @@ pub(super) fn send(settings: &Settings) -> Vec<String> {
     failures
 }
 
-/// The kernel would delete the IPv4 routes together with the interface, but tell nobody.
+/// The kernel would delete the IPv4 routes with the interface, but send no notification.
 fn empty_kernel_table(settings: &Settings) -> Result<()> {
     let Some(table) = settings.bgp.kernel_table else { return Ok(()) };
     let mut netlink = Netlink::open()?;
