@@ -119,6 +119,11 @@ fn single_flows_are_in_order(lab: &TestLab, pods: &[End], routes: &[Route<'_>], 
 }
 
 fn flows_survive_a_lossy_link(lab: &TestLab, pods: &[End], routes: &[Route<'_>], content: &[u8]) {
+    // Flows within a node lose nothing, so dozens of them would take all CPU time from the link's
+    // relay. Its queues would then delay packets for so long that TCP's timeouts reach a minute.
+    let node_of = |end: &End| &lab.state().pod(&end.name).unwrap().0.name;
+    let routes =
+        Vec::from_iter(routes.iter().filter(|it| node_of(it.source) != node_of(it.target)));
     let faults = Faults {
         lost_per_mille: 10,
         late_per_mille: 20,
@@ -130,7 +135,7 @@ fn flows_survive_a_lossy_link(lab: &TestLab, pods: &[End], routes: &[Route<'_>],
     let end = Instant::now() + length();
     let done: Vec<Transferred> = std::thread::scope(|scope| {
         let flows = (0..FLOWS).map(|number| {
-            let route = &routes[number % routes.len()];
+            let route = routes[number % routes.len()];
             let flow = Flow { route, number, until: Until::Time(end) };
             scope.spawn(move || flow.run(content))
         });
