@@ -15,7 +15,6 @@ use super::file::SavedPort;
 use crate::api::ports::{PortSpec, SegmentStatus};
 use crate::control::Control;
 use crate::control::attach::device_attachment;
-use crate::control::encryption::is_mismatch;
 use crate::control::repairs::Subject;
 use crate::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
 
@@ -101,10 +100,7 @@ impl Control {
                 wanted.entry(segment).or_default().devices.push(Arc::clone(veth));
             }
         }
-        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        for (node, attributes) in
-            peers.filter(|(node, _)| !is_mismatch(self.cx.config.encryption.mode, node))
-        {
+        for (node, attributes) in self.cx.attributes.peers(self.node.map(), self.cx.identity.id) {
             for (_, members) in
                 wanted.iter_mut().filter(|(name, _)| attributes.segments.contains(*name))
             {
