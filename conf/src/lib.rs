@@ -29,8 +29,8 @@ pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstr
 pub use node::peers::{BgpConfig, BgpRouter, Community, PeersConfig, StaticPeer};
 pub use node::settings::{
     AdvertiseConfig, Bypass, DnsRecursionConfig, EncryptionConfig, EncryptionMode, FastPathConfig,
-    FastPathMode, FirewallConfig, LinkLocalConfig, ReclaimConfig, RoutingConfig, SegmentsConfig,
-    Settings,
+    FastPathMode, FirewallConfig, LinkLocalConfig, NodePortsConfig, ReclaimConfig, RoutingConfig,
+    SegmentsConfig, Settings,
 };
 pub use node::{
     ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,

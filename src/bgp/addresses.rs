@@ -90,11 +90,11 @@ pub(super) fn next_hops(local: SocketAddr, current: &[IpAddr]) -> Result<Vec<IpA
 }
 
 /// Describes a setting of the interface towards `router` that drops the packets of its clients.
-pub(super) fn interface_problem(router: &BgpRouter) -> Result<Option<String>> {
+pub(super) fn interface_problem(router: IpAddr, interface: Option<&str>) -> Result<Option<String>> {
     let mut netlink = Netlink::open()?;
-    let index = match router.interface() {
+    let index = match interface {
         Some(name) => Some(netlink.link(name)?.index),
-        None => netlink.egress_index(router.address.ip())?,
+        None => netlink.egress_index(router)?,
     };
     // This documentation address stands for a remote client. Nothing is sent.
     let replies = netlink.egress_index([192, 0, 2, 255].into())?;
@@ -110,9 +110,8 @@ pub(super) fn interface_problem(router: &BgpRouter) -> Result<Option<String>> {
         return Ok(None);
     };
     Ok(Some(format!(
-        "{name} drops the packets of clients behind the BGP router {}, because {why}: run \
-         `sysctl net/ipv4/conf/{name}/{remedy}`",
-        router.address
+        "{name} drops the packets of clients behind the BGP router {router}, because {why}: run \
+         `sysctl net/ipv4/conf/{name}/{remedy}`"
     )))
 }
 

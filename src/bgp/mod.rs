@@ -5,6 +5,7 @@
 
 mod addresses;
 mod health;
+mod host_sessions;
 mod messages;
 mod notification;
 mod session;
@@ -38,6 +39,9 @@ const TICK: Duration = Duration::from_millis(250);
 /// Interval at which the next hops are compared with the host's addresses.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Interval at which the sessions of the host's routing daemon are checked.
+const HOST_INTERVAL: Duration = Duration::from_secs(10);
+
 /// How long a router may leave its receive window closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -66,6 +70,7 @@ pub(crate) struct Speaker {
     pub(crate) routes: watch::Sender<Option<Routes>>,
     /// By the index of the router.
     sessions: watch::Sender<BTreeMap<usize, Health>>,
+    host_problem: watch::Sender<Option<String>>,
 }
 
 /// The error with which this node ends a session that no longer fits it.
@@ -95,7 +100,19 @@ impl Speaker {
     pub(crate) fn problems(&self) -> Vec<String> {
         let (sessions, routes) = (self.sessions.borrow(), self.routes.borrow());
         let Some(routes) = &*routes else { return Vec::new() };
-        health::problems(&Vec::from_iter(sessions.values()), &routes.prefixes, Instant::now())
+        let mut problems =
+            health::problems(&Vec::from_iter(sessions.values()), &routes.prefixes, Instant::now());
+        problems.extend(self.host_problem.borrow().clone().filter(|it| !problems.contains(it)));
+        problems
+    }
+
+    /// Checks the interfaces on which the host's routing daemon has sessions.
+    pub(crate) async fn watch_host(self) {
+        while let Ok(found) = tokio::task::spawn_blocking(host_sessions::problem).await {
+            let failed = |why| Some(format!("cannot check the host's BGP sessions: {why:#}"));
+            self.host_problem.send_replace(found.unwrap_or_else(failed));
+            tokio::time::sleep(HOST_INTERVAL).await;
+        }
     }
 
     /// Keeps a session with the router number `ix` while it applies to this node. `fallback_id`
@@ -155,10 +172,12 @@ impl Speaker {
         loop {
             if Instant::now() >= next_check {
                 // Only a warning depends on this, so a failure must not end the session.
-                interface_problem = addresses::interface_problem(&router).unwrap_or_else(|error| {
-                    tracing::debug!("cannot check the session's interface: {error:#}");
-                    None
-                });
+                interface_problem =
+                    addresses::interface_problem(router.address.ip(), router.interface())
+                        .unwrap_or_else(|error| {
+                            tracing::debug!("cannot check the session's interface: {error:#}");
+                            None
+                        });
                 next_check = Instant::now() + ADDRESS_INTERVAL;
                 let hops = addresses::next_hops(own, &attempts.local.next_hops)?;
                 // The OPEN names the families, so they need a new session.

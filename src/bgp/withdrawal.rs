@@ -21,11 +21,15 @@ const SOURCES_MAX: usize = 3;
 const ANY_ID: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
 /// Has each router drop this node's routes. Returns a description of each failure.
-pub(crate) async fn withdraw_all(config: &BgpConfig) -> Vec<String> {
+pub(crate) async fn withdraw_all(config: &BgpConfig, node: Option<&str>) -> Vec<String> {
     let mut config = config.clone();
     if std::mem::take(&mut config.restart_time_s) == 0 {
         return Vec::new();
     }
+    // Where the node's name or labels are unknown, any router may have its routes.
+    config
+        .routers
+        .retain(|router| router.node_name().zip(node).is_none_or(|(name, own)| name == own));
     let attempts = config.routers.iter().map(async |router| {
         let error = withdraw(&config, router).await.err()?;
         Some(format!("cannot withdraw the routes from {}: {error:#}", router.address))

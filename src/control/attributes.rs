@@ -30,6 +30,9 @@ pub(super) struct Attributes {
     pub(super) tunnel_key: String,
     /// The host's addresses besides the one in its record: see [`super::node_addresses`].
     pub(super) addresses: BTreeSet<IpAddr>,
+    /// Those of them that serve NodePorts.
+    pub(super) node_port_addresses: BTreeSet<IpAddr>,
+    pub(super) is_behind_nat: bool,
     /// Some of the live nodes to which its data path is down, and whether those are all of them.
     pub(super) unreachable: BTreeSet<NodeId>,
     pub(super) is_isolated: bool,
@@ -102,7 +105,7 @@ impl Control {
     pub(crate) fn set_replica(&mut self, replica: &Replica) {
         let routed = |control: &Self| {
             let are_known = node_addresses::are_known(&control.cx, control.node.map());
-            (control.remote_prefixes(), control.address_owners(), are_known)
+            (control.remote_prefixes(), control.peer_addresses(), are_known)
         };
         let before = routed(self);
         self.cx.dirty.announcements |= self.cx.attributes.update(&replica.entries);

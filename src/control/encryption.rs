@@ -12,12 +12,13 @@ use base64::prelude::BASE64_STANDARD;
 use conf::{EncryptionMode, Settings};
 use overlay::path::probe::PathState;
 use overlay::state_file;
-use overlay::subnet::Member;
+use overlay::subnet::{Member, SubnetMap};
 use overlay::wireguard::{Key, Links, Rejection};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
 use super::Control;
+use super::context::Context;
 use crate::api::encryption::{EncryptionStatus, LinkState, LinkStatus};
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
@@ -50,6 +51,15 @@ pub(super) fn is_mismatch(mode: EncryptionMode, peer: &Member) -> bool {
         EncryptionMode::Prefer => false,
         EncryptionMode::Require | _ => !peer.software.contains(ENCRYPTS),
     }
+}
+
+/// Returns the live peers that require encryption, if this node has none. Nothing is sent to them.
+pub(super) fn refusing_peers<'a>(
+    cx: &Context,
+    map: &'a SubnetMap,
+) -> impl Iterator<Item = &'a Member> + use<'a> {
+    let is_off = cx.config.encryption.mode == EncryptionMode::Off;
+    map.reachable(cx.identity.id).filter(move |peer| is_off && peer.software.contains(REQUIRES))
 }
 
 /// Loads or generates the private key, unless encryption is off.

@@ -25,6 +25,7 @@ use crate::compile::ranges;
 use crate::host::conntrack::{Cleaner, Stale};
 use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
 use crate::host::iptables::AcceptRules;
+use crate::host::nat::Nat;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
 use crate::host::subnets::{Subnet, Subnets};
 use crate::host::sysctl::Sysctls;
@@ -51,6 +52,9 @@ pub(super) struct HostNetwork {
     subnets: Subnets,
     /// Whether the pods of flannel nodes reach the host from their own addresses.
     expects_flannel_pods: bool,
+    /// See [`TableHost::tunnelled`].
+    tunnelled: Vec<IpNetwork>,
+    nat: Option<Nat>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -59,9 +63,9 @@ pub(super) struct HostNetwork {
 }
 
 impl HostNetwork {
-    pub(super) fn new(cx: &Context, now: Instant) -> Self {
+    pub(super) fn new(cx: &mut Context, now: Instant) -> Self {
         let reconciler = Reconciler::new(nft::table_of(&cx.config), now);
-        Self {
+        let mut host = Self {
             device: None,
             needs_port: false,
             desired: DesiredHost::default(),
@@ -73,9 +77,14 @@ impl HostNetwork {
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
             expects_flannel_pods: false,
+            tunnelled: Vec::new(),
+            nat: None,
             kernel_drops: 0,
             past_fallbacks: 0,
-        }
+        };
+        // The first Service table must have all NodePort addresses, or the host would reset their connections.
+        host.read_addresses(cx);
+        host
     }
 
     /// Updates the host's inputs to the switch's tables: opens `weft0` if it is needed and not open,
@@ -153,7 +162,9 @@ impl HostNetwork {
             return;
         }
         let found = host::addresses().and_then(|all| {
-            let subnets = Subnets::read()?;
+            let subnets = Subnets::read(|address| {
+                self.addresses.contains(&address) && !self.subnets.private.contains(&address)
+            })?;
             if subnets.shared != self.subnets.shared {
                 cx.dirty.announcements = true;
                 cx.dirty.host |= cx.config.encryption.mode == EncryptionMode::Require;
@@ -187,6 +198,16 @@ impl HostNetwork {
 
     pub(super) fn expect_flannel_pods(&mut self, cx: &mut Context, expects: bool) {
         cx.dirty.host |= mem::replace(&mut self.expects_flannel_pods, expects) != expects;
+    }
+
+    pub(super) fn set_node_addresses(
+        &mut self,
+        cx: &mut Context,
+        tunnelled: Vec<IpNetwork>,
+        nat: Option<Nat>,
+    ) {
+        cx.dirty.host |= (&tunnelled, nat) != (&self.tunnelled, self.nat);
+        (self.tunnelled, self.nat) = (tunnelled, nat);
     }
 
     pub(super) fn subnets(&self) -> &[Subnet] {
@@ -289,6 +310,8 @@ impl HostNetwork {
                 service_ranges: service_ranges.to_vec(),
                 dns: dns.clone(),
                 gateways: gateways.clone(),
+                tunnelled: self.tunnelled.clone(),
+                nat: self.nat,
                 forwards_link_local: config.link_local.forward,
                 encrypted_beyond: (config.encryption.mode == EncryptionMode::Require)
                     .then(|| [node.leases(), self.networks_in(service_ranges)].concat()),

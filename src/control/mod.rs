@@ -184,12 +184,12 @@ impl Control {
             config.overlay.idle_probes_per_s,
             random()?,
         );
-        let cx = Context::new(config, identity);
+        let mut cx = Context::new(config, identity);
         Ok(Self {
             node: NodeState::new(held, paths, encryption::open_links(&cx.config)?, started),
             cluster: ClusterView::new(&cx, random()?, started),
             pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
-            host: HostNetwork::new(&cx, started),
+            host: HostNetwork::new(&mut cx, started),
             ports: ports::Ports::default(),
             observers: observe::Observers::default(),
             applied: applied::Applied::default(),

@@ -27,6 +27,7 @@ impl Control {
     /// Does the work that the parts recorded as dirty, in this order: DNS, policies, Services, the
     /// switch's tables, the host, announcements.
     pub(super) fn reconcile(&mut self) {
+        self.cluster.select_node_port_addresses(&self.cx, self.host.addresses());
         self.cluster.reconcile(&mut self.cx, self.node.underlay_address());
         if self.stage == Stage::Loading {
             return;
@@ -73,7 +74,8 @@ impl Control {
         let absent = self.node.absent(Instant::now());
         let mut blocked = self.node.cut_off().clone();
         blocked.extend(self.unidentified().flat_map(ipam::Allocation::addresses));
-        let withheld = self.withheld(&absent);
+        let of_peers = self.peer_addresses();
+        let withheld = [self.withheld(&absent), of_peers.refusing].concat();
         let (tables, left_out) = compile::compile(compile::Inputs {
             generation: self.generation,
             node: self.node.table_entry(&self.cx),
@@ -87,8 +89,9 @@ impl Control {
             established: self.cx.config.policy.established,
         });
         let further = node_addresses::of_absent(&self.cx, self.node.map(), &absent, awaited);
-        let tables = tables.with_absent(absent).with_absent(further);
         let ranges = &self.cx.config.lease.ranges;
+        let unknown = self.node.possibly_absent(ranges, Instant::now());
+        let tables = tables.with_absent([absent, further, unknown].concat());
         let hosts = withheld.iter().map(IpNetwork::ip).filter(|address| {
             !address.is_unspecified() && !ranges.iter().any(|range| range.contains(*address))
         });
@@ -105,8 +108,13 @@ impl Control {
         let tables = tables.with_source_validation(self.host.validates_sources());
         let tables = tables.with_host_addresses(self.host.addresses().clone());
         let tables = tables.with_foreign_nodes(self.foreign.addresses.clone());
-        let tables =
-            tables.with_node_aliases(&self.cx.attributes.own.addresses, self.address_owners());
+        let tables = tables.with_node_aliases(&self.cx.attributes.own.addresses, of_peers.owners);
+        let tables = tables.with_node_port_aliases(of_peers.with_node_ports);
+        let nat = self.node.nat(self.cx.identity.id);
+        let tables = tables.with_nat(nat.map(|it| it.public), of_peers.behind_nat);
+        self.cx.attributes.edit(|own| own.is_behind_nat = nat.is_some());
+        let tunnelled = self.withheld(&[]).into_iter().filter(|it| it.prefix() > 0).collect();
+        self.host.set_node_addresses(&mut self.cx, tunnelled, nat);
         let tables = self.with_ports(tables).with_observers(self.observers.running());
         self.pods.adopt_connections(&tables, self.engine.flows());
         let tables = Arc::new(tables);
@@ -130,7 +138,9 @@ impl Control {
         }
         self.check_host();
         self.update_node_addresses();
-        self.report_flannel_senders();
+        let problem = self.foreign.problem(&self.cx, &self.cluster.shared().read(), Instant::now());
+        self.cx.diagnostics.set_problem(Topic::Services("foreign traffic"), problem);
+        self.node.report_other_network(&mut self.cx, self.host.subnets());
         self.reconcile();
         self.apply_deletions();
         self.scan_for_gone_pods();
@@ -194,7 +204,9 @@ impl Control {
         for lost in self.engine.take_lost_sources() {
             self.lose_source(lost.port, &lost.error);
         }
-        log_denials(&mut self.cx.diagnostics, self.engine.flows());
+        log_denials(&mut self.cx.diagnostics, self.engine.flows(), |denial| {
+            self.foreign.note_denial(denial, Instant::now());
+        });
         self.node.collect_kernel_drops();
         self.host.collect_kernel_drops();
         self.pods.collect_kernel_drops();

@@ -1,6 +1,7 @@
 //! Senders that the tunnel or gossip rejected, such as unknown hosts and nodes with another key.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Instant;
 
 use overlay::decap::RejectedDatagram;
 use overlay::gossip::UnauthenticatedPeer;
@@ -14,8 +15,8 @@ const SENDERS_MAX: usize = 64;
 /// The record of rejected traffic.
 #[derive(Debug, Default)]
 pub(super) struct Refused {
-    /// Senders of rejected tunnel packets, most recent first.
-    pub(super) senders: VecDeque<RejectedSender>,
+    /// Senders of rejected tunnel packets with the time of the last, most recent first.
+    pub(super) senders: VecDeque<(RejectedSender, Instant)>,
     /// Rejected gossip messages, by reason.
     pub(super) gossip: BTreeMap<String, u64>,
     /// Gossip senders that use a wrong key or none.
@@ -28,7 +29,8 @@ impl Refused {
     pub(super) fn note(&mut self, datagram: &RejectedDatagram, lines: &mut u32, events: &EventLog) {
         let address = datagram.from.ip();
         let reason = datagram.reason.to_string();
-        let known = self.senders.iter().position(|o| o.address == address && o.reason == reason);
+        let known =
+            self.senders.iter().position(|(o, _)| o.address == address && o.reason == reason);
         let known = known.and_then(|ix| self.senders.remove(ix));
         if known.is_none() && *lines > 0 {
             *lines -= 1;
@@ -36,8 +38,8 @@ impl Refused {
             let about: [(&str, &dyn ToString); 2] = [("address", &address), ("reason", &reason)];
             events.emit(Code::TunnelRefused, text, &about);
         }
-        let reports = known.map_or(1, |sender| sender.reports.saturating_add(1));
-        self.senders.push_front(RejectedSender { address, reason, reports });
+        let reports = known.map_or(1, |(sender, _)| sender.reports.saturating_add(1));
+        self.senders.push_front((RejectedSender { address, reason, reports }, Instant::now()));
         self.senders.truncate(SENDERS_MAX);
     }
 }

@@ -69,13 +69,19 @@ pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> R
     let error = removed.err().filter(|why| matters || why.kind() != ErrorKind::NotFound);
     let problem = error.map(|why| format!("cannot remove flannel's firewall rules (FLANNEL-POSTRTG): {why}. Remove them, and restart weftd"));
     control.with(|control| control.set_problem(Topic::Services("flannel rules"), problem)).await?;
+    let nodes = saved_nodes(settings);
+    control.with(|control| control.set_flannel_nodes(nodes)).await
+}
+
+/// Returns the flannel nodes of the last run with `--flannel`.
+pub(super) fn saved_nodes(settings: &Settings) -> Vec<Endpoint> {
     let path = settings.paths.state.join(FILE);
     let saved = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Saved::default()),
         read => read.map_err(anyhow::Error::from).and_then(|it| Ok(serde_json::from_slice(&it)?)),
     };
     let saved = saved.inspect_err(|error| tracing::warn!("ignoring {}: {error}", path.display()));
-    control.with(|control| control.set_flannel_nodes(saved.unwrap_or_default().nodes)).await
+    saved.unwrap_or_default().nodes
 }
 
 /// Follows the Nodes' annotations, and publishes this node's.

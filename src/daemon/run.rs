@@ -153,6 +153,9 @@ impl Daemon {
         let Loaded { control, watcher, cluster } = loaded;
         if source.flannel.is_some() {
             flannel::take_over(&settings, &control).await?;
+        } else {
+            let former = flannel::saved_nodes(&settings);
+            control.with(|control| control.set_former_flannel_nodes(former)).await?;
         }
         let config = Arc::new(settings.node.clone());
         let placed = match &cluster {

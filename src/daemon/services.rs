@@ -50,6 +50,9 @@ pub(super) async fn start_bgp(
 ) -> Result<()> {
     let (speaker, NodeId([.., a, b, c, d])) =
         control.with(|control| (control.speaker(), control.identity().id)).await?;
+    if config.kernel_table.is_some() {
+        tasks.spawn(endless("BGP interface check", speaker.clone().watch_host()));
+    }
     for ix in 0..config.routers.len() {
         // Some routers reject an identifier that is not a unicast address.
         let id = Ipv4Addr::new(1 + a % 126, b, c, d);

@@ -33,6 +33,8 @@ pub(crate) struct Links {
     pub(crate) answering_peers: BTreeSet<Mac>,
     /// The peers whose path through the host's stack is down. An unknown rule may be the reason.
     pub(crate) blocked_peers: BTreeSet<Mac>,
+    /// The peers that now require encryption. Their routes get no grace period.
+    pub(crate) refusing_peers: BTreeSet<Mac>,
     /// This node's subnets.
     pub(crate) subnets: Vec<IpNetwork>,
 }
@@ -112,7 +114,13 @@ impl Routes {
         self.returned.extend(self.retained.keys().map(|prefix| (*prefix, now + SETTLING)));
         self.returned.retain(|prefix, end| now < *end && has_same_node(prefix));
         self.retained = retain(&self.entries, &self.retained, tables, now);
-        self.retained.retain(|prefix, _| !wanted.contains_key(prefix));
+        self.retained.retain(|prefix, _| {
+            let is_refused = self
+                .entries
+                .get(prefix)
+                .is_some_and(|it| links.refusing_peers.contains(&Mac(it.mac)));
+            !wanted.contains_key(prefix) && !is_refused
+        });
         wanted.extend(self.retained.keys().filter_map(|prefix| {
             // A node without its daemon soon stops accepting unencapsulated packets.
             let route = self.entries.get(prefix)?;

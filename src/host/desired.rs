@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::iptables::AcceptRules;
+use super::nat::Nat;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::sysctl::Sysctls;
@@ -69,6 +70,9 @@ pub(crate) struct TableHost {
     pub(crate) beside_tunnel: Vec<(IpNetwork, IpAddr)>,
     /// The node's subnets, if packets for all others must be encrypted.
     pub(crate) encrypted_beyond: Option<Vec<IpNetwork>>,
+    /// What pods must then reach only through the tunnel, besides the cluster's ranges.
+    pub(crate) tunnelled: Vec<IpNetwork>,
+    pub(crate) nat: Option<Nat>,
 }
 
 /// The parts of the table that an old kernel or `nft` may reject.
@@ -127,8 +131,13 @@ impl Table {
         let sources = sources.unwrap_or_default();
         let plaintext = String::from_iter(self.host.iter().filter_map(|host| {
             let own = host.encrypted_beyond.as_ref()?;
-            Some(plaintext_guard::rules(&host.interface, own, &host.ranges, &host.service_ranges))
+            Some(
+                plaintext_guard::rules(&host.interface, own, &host.ranges, &host.service_ranges)
+                    + &plaintext_guard::detour(&host.interface, &host.tunnelled),
+            )
         }));
+        let nat =
+            String::from_iter(self.host.iter().filter_map(|it| Some(it.nat?.rules(&it.interface))));
         let replies = features.conntrack_labels.then(|| steering::reply_rules(host.interface));
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
         let exempt =
@@ -141,7 +150,7 @@ impl Table {
         }));
         format!(
             "{script}table inet {name} {{\n\
-             {sockets}{counters}{link_local}{sources}{plaintext}{replies}{invalid}}}\n{exempt}"
+             {sockets}{counters}{link_local}{sources}{plaintext}{nat}{replies}{invalid}}}\n{exempt}"
         )
     }
 

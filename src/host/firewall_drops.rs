@@ -34,7 +34,7 @@ struct Path {
     description: &'static str,
 }
 
-const PATHS: [Path; 8] = [
+const PATHS: [Path; 9] = [
     Path {
         name: "egress",
         hook: "forward",
@@ -58,6 +58,12 @@ const PATHS: [Path; 8] = [
         hook: "input",
         matches: &["iifname WEFT udp dport 53"],
         description: "DNS queries from pods",
+    },
+    Path {
+        name: "host",
+        hook: "input",
+        matches: &["iifname WEFT tcp dport != 53 tcp flags == syn"],
+        description: "connections from pod addresses to this host",
     },
     Path {
         name: "local",

@@ -13,6 +13,7 @@ pub(crate) mod ipsec;
 pub(crate) mod iptables;
 pub(crate) mod link_local;
 pub(crate) mod local_sockets;
+pub(crate) mod nat;
 mod netlink;
 pub mod nft;
 mod owner_rules;

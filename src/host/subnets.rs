@@ -28,7 +28,8 @@ pub(crate) struct Subnets {
 }
 
 impl Subnets {
-    pub(crate) fn read() -> Result<Self, LinkError> {
+    /// An address that `was_public` stays so when its link loses the carrier, which may be brief.
+    pub(crate) fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Self, LinkError> {
         let mut netlink = Netlink::open()?;
         let (links, mut all, mut hidden) = (netlink.links()?, Self::default(), Vec::new());
         for held in netlink.addresses(None)? {
@@ -37,10 +38,11 @@ impl Subnets {
                 continue;
             }
             let Some(link) = links.iter().find(|link| link.index == held.index) else { continue };
-            if held.is_tentative || is_private(link) {
+            let is_unplugged = !link.has_carrier && !was_public(address.ip());
+            if held.is_tentative || is_private(link) || is_unplugged {
                 all.private.insert(address.ip());
             } else if link.name == "lo" || link.kind == "dummy" {
-                hidden.extend(address.is_ipv4().then_some(address.ip()));
+                hidden.push(address.ip());
             } else if address != IpNetwork::from(address.ip()) {
                 let is_ethernet = link.mac.is_some_and(|mac| Mac(mac).is_unicast());
                 all.shared.push(Subnet { interface: link.name.clone(), address, is_ethernet });
@@ -49,7 +51,10 @@ impl Subnets {
         // A backend of a load balancer with direct server return has its address, and hides it from ARP.
         all.private.extend(hidden.into_iter().filter(|address| {
             let mut around = all.shared.iter().filter(|subnet| subnet.address.contains(*address));
-            around.any(|subnet| effective_sysctl(&subnet.interface, "arp_ignore") > 0)
+            // Neighbor discovery never answers for an address of another interface.
+            around.any(|subnet| {
+                address.is_ipv6() || effective_sysctl(&subnet.interface, "arp_ignore") > 0
+            })
         }));
         Ok(all)
     }

@@ -35,7 +35,8 @@ pub(super) fn send(settings: &Settings) -> Vec<String> {
         Ok(runtime) => runtime,
         Err(error) => return vec![format!("cannot notify routers and other nodes: {error}")],
     };
-    let mut failures = runtime.block_on(crate::bgp::withdraw_all(&settings.bgp));
+    let name = settings.name.as_ref().map(ToString::to_string);
+    let mut failures = runtime.block_on(crate::bgp::withdraw_all(&settings.bgp, name.as_deref()));
     let emptied = empty_kernel_table(settings).err();
     failures.extend(emptied.map(|error| format!("cannot withdraw the exported routes: {error:#}")));
     // On Kubernetes, the deletion of the Node object says the same.

@@ -222,3 +222,13 @@ pub(crate) fn slice(
 pub(crate) fn address(addresses: &[IpAddr], is_ipv4: bool) -> IpAddr {
     *addresses.iter().find(|address| address.is_ipv4() == is_ipv4).unwrap()
 }
+
+/// Writes a Service that has `node_port` for TCP port 80 of `endpoint`.
+pub(crate) fn expose(lab: &Lab, node_port: u16, endpoint: IpAddr) {
+    let meta = format!("apiVersion: v1, metadata: {{name: s{node_port}}}");
+    let manifest = format!(
+        "{{{meta}, kind: Service, spec: {{type: NodePort, ports: [{{port: 80, nodePort: {node_port}}}]}}}}\n---\n\
+         {{{meta}, kind: Endpoints, subsets: [{{addresses: [{{ip: {endpoint}}}], ports: [{{port: 80}}]}}]}}"
+    );
+    std::fs::write(lab.manifests().join(format!("{node_port}.yaml")), manifest).unwrap();
+}

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
 
 use crate::common::place::{leases, pod};
-use crate::common::service::{serve, tcp};
+use crate::common::service::{Connection, serve, tcp};
 use crate::common::traffic::{ENCAPSULATED, both_ways};
 use crate::common::{
     IP, Missing, NFT, TestLab, counted, daemon, eventually, find, nft, require_fast_path,
@@ -661,5 +661,45 @@ fn a_local_service_on_a_node_without_a_router_is_reported() {
             .iter()
             .any(|it| it.text.contains("198.51.100.1 is not announced"))
     });
+    lab.finish();
+}
+
+#[test]
+fn a_strict_filter_on_the_session_of_the_hosts_daemon_is_reported() {
+    let lab = cluster("host-filter", "[bgp]\nkernel_table = 100\n");
+    let [node, router] = ["n1", UNDERLAY].map(|name| lab.namespace(name).unwrap());
+    run(
+        &node,
+        &format!(
+            "ip link add eth1 up type veth peer name second netns {}",
+            router.path().display()
+        ),
+    );
+    run(&node, "ip address add 172.20.0.1/24 dev eth1");
+    run(&router, "ip address add 172.20.0.254/24 dev second");
+    run(&router, "ip link set second up");
+    for name in ["all", "eth1"] {
+        node.run(|| fs::write(format!("/proc/sys/net/ipv4/conf/{name}/rp_filter"), "1"))
+            .unwrap()
+            .unwrap();
+    }
+    serve(&lab, UNDERLAY, 179);
+    let _session = within(PATIENCE, || Connection::open(&node, ([172, 20, 0, 254], 179).into()));
+    eventually("the filter is reported", || {
+        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("eth1/rp_filter=2"))
+    });
+    lab.finish();
+}
+
+#[test]
+fn the_next_hop_is_in_a_prefix_that_the_router_has() {
+    Software::Bird.require();
+    let mut lab = cluster("prefixes", SPEAKER);
+    run(&lab.namespace("n1").unwrap(), "ip address add fd00:99::9/64 dev eth0 nodad");
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    let router = Software::Bird.route(&lab, None);
+    wait_for_hops(&lab, &leases(&lab, "n1"), &[1]);
+    drop(router);
     lab.finish();
 }

@@ -1,6 +1,7 @@
 //! A kernel vxlan device as a static peer, set up with the commands of `docs/static-peers.md`.
 
 use std::fs;
+use std::net::UdpSocket;
 
 use weft::lab::LabConfig;
 
@@ -61,6 +62,20 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
     run(&peer.namespace, &format!("bridge fdb append {former} dev weft-peer dst 192.168.77.1"));
     run(&peer.namespace, &format!("ip neighbor replace {subnet} lladdr {former} dev weft-peer"));
     both_ways(&pod(&lab, "n1-p1"), &peer, 1 << 20);
+
+    // Hardware VTEPs resolve their next hops.
+    run(&peer.namespace, "bridge fdb append 00:00:00:00:00:00 dev weft-peer dst 192.168.77.1");
+    run(&peer.namespace, &format!("ip neighbor del {subnet} dev weft-peer"));
+    both_ways(&pod(&lab, "n1-p1"), &peer, 1 << 20);
+    assert!(run(&peer.namespace, "ip neighbor show dev weft-peer").contains(&mac));
+
+    let socket = peer.namespace.run(|| UdpSocket::bind("192.168.77.2:0")).unwrap().unwrap();
+    eventually("another VNI is reported", || {
+        socket
+            .send_to(&[&[8, 0, 0, 0, 0, 0, 2, 0][..], &[0; 60]].concat(), "192.168.77.1:4789")
+            .unwrap();
+        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("set its VNI to 1"))
+    });
     lab.finish();
 }
 
@@ -87,5 +102,34 @@ fn a_peer_whose_subnet_a_node_holds_is_reported() {
         unexpected_problems(&lab, "n1").iter().any(|problem| problem.text.contains(&expected))
     });
     daemon::stop(daemon);
+    lab.finish();
+}
+
+#[test]
+fn a_peer_resolves_ipv6_pods_by_neighbor_discovery() {
+    require_labs();
+    require_programs(&[IP]);
+    let mut lab = TestLab::up(LabConfig {
+        nodes: 1,
+        pods_per_node: 1,
+        lease: Some(
+            "ranges = ['10.244.0.0/16', 'fd00:10:244::/56']\nreserved = ['fd00:10:244:9::/64']"
+                .to_owned(),
+        ),
+        extra: "[peers]\nvxlan = ['fd00:10:244:9::/64 via 192.168.77.2 mac 02:00:00:00:00:09']\n"
+            .to_owned(),
+        ..LabConfig::new("discovery")
+    });
+    let name = lab.add_idle_node().unwrap();
+    let peer = lab.namespace(&name).unwrap();
+    run(
+        &peer,
+        "ip link add weft-peer address 02:00:00:00:00:09 up type vxlan id 1 remote 192.168.77.1 dstport 4789",
+    );
+    run(&peer, "ip address add fd00:10:244:9::2/56 dev weft-peer nodad");
+    serve(&lab, "n1-p1", 80);
+    eventually("the pod answers", || {
+        tcp(&peer, (pod(&lab, "n1-p1").addresses[1], 80).into()).is_ok()
+    });
     lab.finish();
 }

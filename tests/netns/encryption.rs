@@ -13,7 +13,7 @@ use weft::lab::probe::Ping;
 use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::{node, pod};
-use crate::common::service::{Connection, serve, tcp, udp_socket};
+use crate::common::service::{Connection, expose, serve, tcp, udp_socket};
 use crate::common::traffic::both_ways;
 use crate::common::{
     IP, NFT, StopOnDrop, TestLab, counted, daemon, eventually, fast_path_obstacle, nft,
@@ -200,6 +200,12 @@ fn a_node_without_encryption_or_without_the_gossip_key_is_cut_off() {
     let target = pod(&lab, "n2-p1").addresses[0];
     let reaches =
         |lab: &Lab| Ping::new(target).run(&lab.namespace("n1-p1").unwrap()).unwrap().received > 0;
+    // Without the segment, `with_secrets` would send to external hosts.
+    for (number, pod) in [(1, "n1-p1"), (2, "n2-p1")] {
+        lab.join_segment(pod, "lan", &[format!("192.168.50.{number}/24").parse().unwrap()])
+            .unwrap();
+    }
+    eventually("the segment works", || segment_works(&lab));
     lab.restart_with("n2", "").unwrap();
     wait_for(&lab, LinkState::Blocked);
     for node in NODES {
@@ -209,6 +215,12 @@ fn a_node_without_encryption_or_without_the_gossip_key_is_cut_off() {
         });
     }
     assert!(!reaches(&lab));
+    with_secrets(&mut lab, |lab, leaks| {
+        let dropped = || lab.admin("n2").unwrap().counters().unwrap().dropped.values().sum::<u64>();
+        let before = dropped();
+        eventually("n2 drops its pod's packets", || dropped() > before + 100);
+        assert_eq!(leaks.load(Ordering::Relaxed), 0);
+    });
 
     lab.restart_with("n2", REQUIRE).unwrap();
     eventually("the pods connect", || reaches(&lab));
@@ -302,18 +314,8 @@ fn hosts_use_node_ports_whatever_the_state_of_their_daemons() {
     let [n1, n2] = NODES.map(|node| lab.namespace(node).unwrap());
     run(&n2, "ip address add 192.168.77.102/24 dev eth0");
     ["n2", "n1-p1"].iter().for_each(|server| serve(&lab, server, 80));
-    let ends = [
-        (30_001, "192.168.77.102".to_owned()),
-        (30_002, pod(&lab, "n1-p1").addresses[0].to_string()),
-    ];
-    for (port, end) in ends {
-        let meta = format!("apiVersion: v1, metadata: {{name: s{port}}}");
-        let manifest = format!(
-            "{{{meta}, kind: Service, spec: {{type: NodePort, ports: [{{port: 80, nodePort: {port}}}]}}}}\n---\n\
-             {{{meta}, kind: Endpoints, subsets: [{{addresses: [{{ip: {end}}}], ports: [{{port: 80}}]}}]}}"
-        );
-        fs::write(lab.manifests().join(format!("{port}.yaml")), manifest).unwrap();
-    }
+    expose(&lab, 30_001, [192, 168, 77, 102].into());
+    expose(&lab, 30_002, pod(&lab, "n1-p1").addresses[0]);
     let file = lab.config_file("n1").with_file_name("state/node-addresses");
     eventually("n1 knows the address", || fs::read_to_string(&file).unwrap().contains(".102"));
     within(PATIENCE, || tcp(&n1, ([192, 168, 77, 1], 30_001).into()));
@@ -332,6 +334,9 @@ fn private_and_external_addresses_are_left_to_the_network() {
     run(&n2, "ip address add 192.168.77.100/32 dev lo");
     run(&n2, "ip link add spare type veth peer name other");
     run(&n2, "ip address add 172.17.1.1/24 dev spare");
+    run(&n2, "ip link set other up");
+    run(&n2, "ip address add 172.17.3.1/24 dev other");
+    run(&n2, "ip address add fd00:77::100/128 dev lo");
     run(&n2, "ip address add 172.17.2.1/24 dev eth0");
     run(&n2, "ip link add docker0 up type bridge");
     run(&n2, "ip address add 172.17.0.1/16 dev docker0");
@@ -339,7 +344,7 @@ fn private_and_external_addresses_are_left_to_the_network() {
     let file = lab.config_file("n1").with_file_name("state/node-addresses");
     let known = || fs::read_to_string(&file).unwrap();
     eventually("n1 knows the other address", || known().contains("192.168.77.102"));
-    assert!(!known().contains("172.17.") && !known().contains(".100"), "{}", known());
+    assert!(!known().contains("172.17.") && !known().contains("100\n"), "{}", known());
     lab.finish();
 }
 
@@ -433,5 +438,60 @@ fn connections_to_a_further_address_wait_for_its_daemon() {
     lab.wait_for_map(&["n1"], PATIENCE).unwrap();
     let kind = connection.again().unwrap_err().kind();
     assert!(matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut), "{kind}");
+    lab.finish();
+}
+
+#[test]
+fn a_connection_that_the_host_redirects_to_a_node_takes_the_tunnel() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster("redirected", Family::V4, REQUIRE);
+    serve(&lab, "n2", 80);
+    nft(
+        &lab.namespace("n1").unwrap(),
+        "table inet proxy { chain in { type nat hook prerouting priority dstnat; \
+         tcp dport 6443 dnat ip to 192.168.77.2:80; tcp dport 6443 dnat ip6 to [fd00:77::2]:80; }; }",
+    );
+    let client = pod(&lab, "n1-p1");
+    for (to, own) in ["192.168.77.1:6443", "[fd00:77::1]:6443"].iter().zip(&client.addresses) {
+        // Beside the tunnel, the server would see n1's address.
+        eventually("n2 sees the pod's address", || {
+            tcp(&client.namespace, to.parse().unwrap())
+                .is_ok_and(|it| it.seen.to_canonical() == *own)
+        });
+    }
+    lab.finish();
+}
+
+#[test]
+fn pods_and_hosts_find_node_ports_at_the_same_further_addresses() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster(
+        "further",
+        Family::V4,
+        &format!("{REQUIRE}[node_ports]\naddresses = ['192.168.77.102/32']\n"),
+    );
+    let (client, n2) = (pod(&lab, "n1-p1"), lab.namespace("n2").unwrap());
+    serve(&lab, "n2", 30_001);
+    serve(&lab, "n2-p1", 80);
+    expose(&lab, 30_001, pod(&lab, "n2-p1").addresses[0]);
+    for (last, server) in [(102, "n2-p1"), (103, "n2")] {
+        run(&n2, &format!("ip address add 192.168.77.{last}/24 dev eth0"));
+        let to = ([192, 168, 77, last], 30_001).into();
+        eventually("the pod gets there through the tunnel", || {
+            tcp(&client.namespace, to).is_ok_and(|it| {
+                it.server == server && it.seen.to_canonical() == client.addresses[0]
+            })
+        });
+        assert_eq!(within(PATIENCE, || tcp(&lab.namespace(UNDERLAY).unwrap(), to)).server, server);
+    }
+
+    nft(
+        &n2,
+        "table ip wall { chain in { type filter hook input priority 0; tcp dport 30001 ip saddr != 192.168.77.0/24 reject; }; }",
+    );
+    eventually("an allowlist without the pod range is reported", || {
+        assert!(tcp(&client.namespace, ([192, 168, 77, 103], 30_001).into()).is_err());
+        reports(&lab, "n2", "from pod addresses to this host")
+    });
     lab.finish();
 }

@@ -4,8 +4,9 @@
 //! batch. A snapshot is never modified in place.
 
 mod guests;
+mod nodes;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Deref;
@@ -67,6 +68,10 @@ pub struct Tables {
     /// Whether their pods reach this node's address without SNAT.
     pub(crate) is_unmasqueraded: bool,
     own_aliases: BTreeSet<IpAddr>,
+    node_port_aliases: BTreeSet<IpAddr>,
+    /// The address that peers know, if this node is behind NAT.
+    pub(crate) public_address: Option<IpAddr>,
+    peers_behind_nat: BTreeSet<IpAddr>,
     withheld_hosts: BTreeSet<IpAddr>,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
@@ -307,102 +312,6 @@ impl Tables {
         self
     }
 
-    /// Marks the peers that do not run Weft, by their underlay addresses.
-    #[must_use]
-    pub fn with_foreign_nodes(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.foreign_nodes = addresses;
-        self
-    }
-
-    /// Whether `address` was marked by [`Tables::with_foreign_nodes`].
-    #[inline]
-    pub fn is_foreign_node(&self, address: IpAddr) -> bool {
-        !self.foreign_nodes.is_empty() && self.foreign_nodes.contains(&address)
-    }
-
-    /// Marks the foreign nodes that run flannel. As under flannel, pods open connections to these
-    /// addresses through the host, and only pod subnets are sources in the tunnel to them.
-    #[must_use]
-    pub fn with_flannel_nodes(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.flannel_nodes = addresses;
-        self
-    }
-
-    /// Sets whether the pods of flannel nodes reach this node's address without SNAT.
-    #[must_use]
-    pub fn with_unmasqueraded_underlay(mut self, is_unmasqueraded: bool) -> Self {
-        self.is_unmasqueraded = is_unmasqueraded;
-        self
-    }
-
-    #[inline]
-    pub(crate) fn has_flannel_nodes(&self) -> bool {
-        !self.flannel_nodes.is_empty()
-    }
-
-    #[inline(never)]
-    pub(crate) fn is_flannel_node(&self, address: IpAddr) -> bool {
-        self.flannel_nodes.contains(&address)
-    }
-
-    /// Whether `address` routes to a flannel node.
-    pub(crate) fn is_on_flannel_node(&self, address: IpAddr) -> bool {
-        self.has_flannel_nodes() && self.node_of(address).is_some_and(|it| self.is_flannel_node(it))
-    }
-
-    /// Whether `address` routes to a peer that does not run Weft.
-    pub(crate) fn is_on_foreign_node(&self, address: IpAddr) -> bool {
-        !self.foreign_nodes.is_empty()
-            && self.node_of(address).is_some_and(|it| self.is_foreign_node(it))
-    }
-
-    /// Returns the underlay address of the peer that `address` routes to.
-    fn node_of(&self, address: IpAddr) -> Option<IpAddr> {
-        let Route::Node(ix) = self.route(address) else { return None };
-        Some(self.peer(ix)?.underlay.ip())
-    }
-
-    /// Names the hosts that are among the builder's ranges only so that pods cannot reach them. They
-    /// still get the replies of Services, like any external client.
-    #[must_use]
-    pub fn with_withheld_hosts(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.withheld_hosts = addresses;
-        self
-    }
-
-    #[inline]
-    pub(crate) fn is_withheld_host(&self, address: IpAddr) -> bool {
-        !self.withheld_hosts.is_empty()
-            && self.route(address) == Route::Nobody
-            && self.withheld_hosts.contains(&address)
-    }
-
-    /// Adds further addresses of this node, and of peers given by their underlay address. Pods reach
-    /// them like underlay addresses, through the tunnel.
-    #[must_use]
-    pub fn with_node_aliases(
-        self,
-        own: &BTreeSet<IpAddr>,
-        of_peers: BTreeMap<IpAddr, IpAddr>,
-    ) -> Self {
-        let mut builder = TablesBuilder { tables: self, exempt: Vec::new() };
-        for address in own {
-            if builder.tables.route(*address) != Route::Host {
-                builder.add_route((*address).into(), Route::Host);
-                builder.tables.own_aliases.insert(*address);
-            }
-        }
-        for (address, underlay) in of_peers {
-            if let (Some(ix), Route::Outside | Route::Nobody) =
-                (builder.tables.peer_by_underlay(underlay), builder.tables.route(address))
-            {
-                builder.add_route(address.into(), Route::Node(ix));
-                builder.tables.by_underlay.insert(address, ix);
-            }
-        }
-        builder.tables
-    }
-
     /// Sets the running captures, of which the first [`OBSERVERS_MAX`] get packets.
     #[must_use]
     pub fn with_observers(mut self, observers: Vec<Arc<Observer>>) -> Self {
@@ -632,6 +541,9 @@ impl TablesBuilder {
             flannel_nodes: BTreeSet::new(),
             is_unmasqueraded: false,
             own_aliases: BTreeSet::new(),
+            node_port_aliases: BTreeSet::new(),
+            public_address: None,
+            peers_behind_nat: BTreeSet::new(),
             withheld_hosts: BTreeSet::new(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),

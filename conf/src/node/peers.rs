@@ -91,6 +91,11 @@ impl BgpRouter {
         self.interface.as_deref()
     }
 
+    /// The name of the one node that it is for.
+    pub fn node_name(&self) -> Option<&str> {
+        self.selector.as_deref().filter(|selector| !selector.contains('='))
+    }
+
     /// Whether it has the address of `other`, and certainly applies to some of the same nodes.
     pub(crate) fn repeats(&self, other: &Self) -> bool {
         let selection = |it: &Self| (it.nodes, it.selector);

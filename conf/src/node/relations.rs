@@ -150,7 +150,7 @@ fn secondary(config: &NodeConfig, findings: &mut Findings) {
             "set a VNI that no other network uses, such as overlay.vni = 2",
         );
     }
-    let of_host = ["host", "firewall", "link_local", "dns", "dns_recursion", "bgp"]
+    let of_host = ["host", "firewall", "link_local", "dns", "dns_recursion", "node_ports", "bgp"]
         .into_iter()
         .filter_map(Section::find);
     let of_host = of_host.flat_map(|section| {

@@ -119,6 +119,7 @@ pub static SECTIONS: &[Section] = &[
     POLICY,
     DNS,
     DNS_RECURSION,
+    NODE_PORTS,
     PATHS,
     METRICS,
     LOG,
@@ -170,7 +171,7 @@ const TOP: Section = Section {
             doc: "Run this network as a secondary, pod-only network; see [several \
                   networks](cni.md#several-networks). A secondary network has its own daemon, \
                   configuration file and `vni`. It has no host interface, so `[host]`, \
-                  `[firewall]`, `[link_local]`, `[dns]`, `[dns_recursion]`, `[bgp]` and `load_balancer_pool` \
+                  `[firewall]`, `[link_local]`, `[dns]`, `[dns_recursion]`, `[node_ports]`, `[bgp]` and `load_balancer_pool` \
                   are rejected. For a network named \
                   NAME, the defaults change: `state` is `/var/lib/weft-NAME`, `run` is \
                   `/run/weft-NAME`, `dir` is `/etc/weft/manifests-NAME`, `vxlan_port` is 20000 + 2 \
@@ -858,6 +859,24 @@ const DNS_RECURSION: Section = Section {
         },
         default: Default::Fixed,
         doc: "Further client ranges, such as a LAN or a container bridge on the node.",
+    }],
+};
+
+const NODE_PORTS: Section = Section {
+    name: "node_ports",
+    doc: "The addresses on which the node serves NodePorts and host ports.",
+    fields: &[Field {
+        name: "addresses",
+        kind: Kind::List {
+            form: "ranges like 192.168.10.0/24",
+            check: check_prefix,
+            count_min: 0,
+            count_max: 64,
+        },
+        default: Default::Fixed,
+        doc: "Up to 256 of the host's addresses in these ranges serve them, besides its \
+              [primary addresses](services.md#nodeports-and-host-routing). Use \
+              `[\"0.0.0.0/0\", \"::/0\"]` for all.",
     }],
 };
 

@@ -31,6 +31,9 @@ pub struct Settings {
     /// The clients that may resolve external names.
     #[serde(default)]
     pub dns_recursion: DnsRecursionConfig,
+    /// The further addresses that serve NodePorts and host ports.
+    #[serde(default)]
+    pub node_ports: NodePortsConfig,
     /// Reassignment of the subnets of absent nodes.
     #[serde(default)]
     pub reclaim: ReclaimConfig,
@@ -63,6 +66,7 @@ impl From<NodeConfig> for Settings {
             advertise: AdvertiseConfig::default(),
             link_local: LinkLocalConfig::default(),
             dns_recursion: DnsRecursionConfig::default(),
+            node_ports: NodePortsConfig::default(),
             reclaim: ReclaimConfig::default(),
             fast_path: FastPathConfig::default(),
             routing: RoutingConfig::default(),
@@ -212,6 +216,15 @@ pub struct LinkLocalConfig {
 pub struct DnsRecursionConfig {
     /// Client ranges that may resolve external names, in addition to pods and nodes.
     pub clients: Vec<IpNetwork>,
+}
+
+/// The `[node_ports]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct NodePortsConfig {
+    /// The host's addresses in these ranges serve them, besides the primary ones.
+    pub addresses: Vec<IpNetwork>,
 }
 
 /// The `[reclaim]` section.

@@ -185,6 +185,10 @@ impl Gossip {
         }
     }
 
+    pub(crate) fn remembered_peers(&self) -> &[std::net::SocketAddr] {
+        &self.peers
+    }
+
     /// Resamples the persisted peers when fewer than half of the possible number are alive. This
     /// rarely causes a write in a stable cluster.
     pub(crate) fn remember_peers(&mut self) {

@@ -182,6 +182,10 @@ impl Balancers {
             return;
         }
         let mut plan = self.make_plan(cx, node, state);
+        cx.diagnostics.set_problem(
+            Topic::Services("foreign endpoints"),
+            self.served_only_by_foreign_nodes(node.map()),
+        );
         pool_link::select_interface(cx, subnets, &mut plan);
         let serving = Serving::new(cx, node, state, tables, &self.leaving);
         self.restrict(cx, node, &serving, &mut plan);
@@ -217,6 +221,21 @@ impl Balancers {
             }
             is_new
         });
+    }
+
+    /// Describes a Service with the policy `Local` whose endpoints are all on nodes that cannot announce.
+    fn served_only_by_foreign_nodes(&self, map: &SubnetMap) -> Option<String> {
+        let foreign = map.members.values().filter(|member| member.software.is_empty());
+        let foreign = BTreeSet::from_iter(foreign.map(|member| &*member.name));
+        self.services.iter().find_map(|(id, balancer)| {
+            let (address, nodes) = (balancer.addresses.first()?, balancer.nodes.as_ref()?);
+            (!nodes.is_empty() && nodes.iter().all(|name| foreign.contains(&**name))).then(|| {
+                format!(
+                    "{address} of the Service {id} is not announced: its externalTrafficPolicy is Local, \
+                     and no node with an endpoint runs Weft"
+                )
+            })
+        })
     }
 
     /// Removes the candidates that cannot serve an address, and records whether this node can.

@@ -18,9 +18,14 @@ const DENIALS_LOGGED: usize = 10;
 const POLICIES_NAMED: usize = 8;
 
 /// Logs the denials since the last call. Similar denials are aggregated.
-pub(in crate::control) fn log_denials(diagnostics: &mut Diagnostics, flows: &FlowTable) {
+pub(in crate::control) fn log_denials(
+    diagnostics: &mut Diagnostics,
+    flows: &FlowTable,
+    mut observe: impl FnMut(&Denial),
+) {
     let mut grouped: BTreeMap<DenialKey, (Denial, u64)> = BTreeMap::new();
     for denial in iter::from_fn(|| flows.denials().take()) {
+        observe(&denial);
         let packets = denial.packets;
         let (_, sum) = grouped.entry(key(&denial)).or_insert((denial, 0));
         *sum += packets;

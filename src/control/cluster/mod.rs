@@ -9,12 +9,13 @@ mod shared;
 mod source;
 mod write_back;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use conf::cluster::names::reachable_address;
 use conf::cluster::{Change, ClusterState, Delta};
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
@@ -40,6 +41,9 @@ use crate::dns::recursion::Clients;
 use crate::dns::resolver::Resolver;
 use crate::dns::{self, names, place as dns_place};
 
+/// Maximum number of addresses that serve NodePorts besides the primary ones.
+const SELECTED_MAX: usize = 256;
+
 /// This node's view of the cluster.
 #[derive(Debug)]
 pub(super) struct ClusterView {
@@ -50,6 +54,8 @@ pub(super) struct ClusterView {
     policy_tables: PolicyTables,
     /// The addresses on which this node serves NodePorts.
     node_addresses: Vec<IpAddr>,
+    /// Those that `[node_ports]` selects.
+    selected_addresses: Vec<IpAddr>,
     services: Arc<ServiceTable>,
     policies: Arc<PolicyTable>,
     /// `None` if cluster DNS is disabled.
@@ -81,6 +87,7 @@ impl ClusterView {
             service_tables,
             policy_tables: PolicyTables::new(Scope::All, policy_mode(&config.policy)),
             node_addresses: Vec::new(),
+            selected_addresses: Vec::new(),
             services: Arc::new(ServiceTable::empty()),
             // Deny all pod traffic until the policies are loaded.
             policies: Arc::new(PolicyTableBuilder::new(Enforcement::On).build(u64::MAX)),
@@ -149,6 +156,18 @@ impl ClusterView {
         }
     }
 
+    /// Applies `[node_ports]` to the host's addresses.
+    pub(super) fn select_node_port_addresses(&mut self, cx: &Context, of_host: &BTreeSet<IpAddr>) {
+        let is_selected = |address: &IpAddr| {
+            let mut of_cluster = cx.config.lease.ranges.iter().chain(self.service_tables.ranges());
+            cx.config.node_ports.addresses.iter().any(|range| range.contains(*address))
+                && !of_cluster.any(|range| range.contains(*address))
+                && reachable_address(&address.to_string()).is_ok()
+        };
+        self.selected_addresses =
+            of_host.iter().copied().filter(is_selected).take(SELECTED_MAX).collect();
+    }
+
     /// Recompiles DNS records, policies and Services, in that order, for the dirty objects.
     pub(super) fn reconcile(&mut self, cx: &mut Context, underlay: Option<IpAddr>) {
         let delta = mem::take(&mut cx.dirty.objects);
@@ -213,7 +232,9 @@ impl ClusterView {
         underlay: Option<IpAddr>,
     ) {
         let name = cx.identity.name.as_str();
-        let addresses = primary_addresses(underlay, state.node_addresses(name));
+        let primary = primary_addresses(underlay, state.node_addresses(name));
+        let further = self.selected_addresses.iter().filter(|it| !primary.contains(it));
+        let addresses = Vec::from_iter(primary.iter().chain(further).copied());
         if delta.services.is_empty()
             && !delta.nodes.contains(name)
             && addresses == self.node_addresses

@@ -6,7 +6,7 @@ mod paths;
 mod restart_grace;
 mod tunnel;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +30,9 @@ pub(super) use self::paths::path_status;
 pub(super) use self::restart_grace::GRACE_PERIOD;
 use self::restart_grace::RestartGrace;
 use super::context::Context;
+use super::encryption::refusing_peers;
 use crate::api::LeasePhase;
+use crate::host::nat::Nat;
 
 /// How long established Service connections wait for a node that died or left. After that they are
 /// reset, so that clients of a node that never returns reconnect to another endpoint.
@@ -132,6 +134,29 @@ impl NodeState {
         prefixes
     }
 
+    /// Returns where the pods of absent nodes may be without this daemon knowing. If all daemons
+    /// were down together, none of them remembers a node that is slow to return.
+    pub(super) fn possibly_absent(&mut self, ranges: &[IpNetwork], now: Instant) -> Vec<IpNetwork> {
+        let end = self.grace.restarted().map(|start| start + ABSENCE_MAX).filter(|end| now < *end);
+        let Some(end) = end else { return Vec::new() };
+        self.absence_ends = Some(self.absence_ends.map_or(end, |other| other.min(end)));
+        let leases = self.leases();
+        ranges
+            .iter()
+            .flat_map(|range| match leases.iter().find(|it| range.contains(it.ip())) {
+                Some(lease) => without(*range, *lease),
+                None => vec![*range],
+            })
+            .collect()
+    }
+
+    /// Returns this node's addresses, if it advertises another than its underlay address.
+    pub(super) fn nat(&self, own: NodeId) -> Option<Nat> {
+        let (public, private) = (self.map.members.get(&own)?.underlay, self.underlay_address()?);
+        (public != private && public.is_ipv4() == private.is_ipv4())
+            .then_some(Nat { public, private })
+    }
+
     /// Whether this daemon has just restarted, or a peer has just disappeared.
     pub(super) fn is_in_grace(&self) -> bool {
         self.grace.awaited(true, Instant::now()) != Awaited::Nobody
@@ -150,7 +175,9 @@ impl NodeState {
             Some(_) if may_reach_peers => self.map.peers(cx.identity.id, own_mtu),
             Some(_) | None => Vec::new(),
         };
-        let peers = self.apply_path_mtus(cx, peers, own_mtu);
+        let mut peers = self.apply_path_mtus(cx, peers, own_mtu);
+        let refusing = BTreeSet::from_iter(refusing_peers(cx, &self.map).map(|it| it.vtep_mac));
+        peers.retain(|peer| !refusing.contains(&peer.vtep_mac));
         self.grace.set_peers(peers.len(), now);
         self.peer_addresses.retain(|_, since| now < *since.get_or_insert(now) + ABSENCE_MAX);
         self.peer_addresses.extend(peers.iter().map(|peer| (peer.underlay.ip(), None)));
@@ -187,5 +214,33 @@ impl NodeState {
 
     pub(super) fn paths(&self) -> &PathMonitor {
         &self.paths
+    }
+}
+
+/// Returns the prefixes that cover `range` except for its `part`.
+fn without(range: IpNetwork, part: IpNetwork) -> Vec<IpNetwork> {
+    let sibling = |length: u8| {
+        let flipped: IpAddr = match part.ip() {
+            IpAddr::V4(v4) => (v4.to_bits() ^ (1 << (32 - length))).to_be_bytes().into(),
+            IpAddr::V6(v6) => (v6.to_bits() ^ (1 << (128 - length))).to_be_bytes().into(),
+        };
+        IpNetwork::new(IpNetwork::new(flipped, length)?.network(), length)
+    };
+    (range.prefix() + 1..=part.prefix()).flat_map(sibling).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_without_a_part_is_the_parts_siblings() {
+        for prefixes in [
+            ["10.0.0.0/22", "10.0.1.0/24", "10.0.2.0/23", "10.0.0.0/24"],
+            ["fd00::/62", "fd00:0:0:2::/64", "fd00::/63", "fd00:0:0:3::/64"],
+        ] {
+            let [range, part, rest @ ..] = prefixes.map(|it| it.parse::<IpNetwork>().unwrap());
+            assert_eq!(without(range, part), rest);
+        }
     }
 }

@@ -11,6 +11,7 @@ use overlay::node_id::NodeId;
 use overlay::path::peers::PathTarget;
 use overlay::path::probe::{PathEvent, PathReport, PathState};
 use overlay::subnet::{Member, Profile, inner_mtu};
+use overlay::underlay::UnderlaySelector;
 use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
@@ -21,6 +22,7 @@ use crate::control::context::Context;
 use crate::control::encryption::is_mismatch;
 use crate::control::problems::Topic;
 use crate::events::Code;
+use crate::host::subnets::Subnet;
 
 /// Maximum number of unreachable nodes that a node advertises by name.
 const UNREACHABLE_MAX: usize = 32;
@@ -65,6 +67,23 @@ impl NodeState {
         let reports = self.paths.reports();
         let is_down = |id| reports.get(id).is_some_and(|it| it.state == PathState::Down);
         self.map.reachable(own).filter(|it| is_down(&it.id)).map(|it| it.vtep_mac).collect()
+    }
+
+    /// Reports an automatically selected underlay if all peers are on another of the host's networks.
+    pub(in crate::control) fn report_other_network(&self, cx: &mut Context, subnets: &[Subnet]) {
+        let peers = || self.map.reachable(cx.identity.id).filter(|it| !it.software.is_empty());
+        let is_open =
+            cx.config.underlay.address == UnderlaySelector::Auto && peers().next().is_some();
+        let problem = self.underlay.as_ref().filter(|_| is_open).and_then(|own| {
+            let mut others = subnets.iter().filter(|it| it.interface != own.interface && !it.address.contains(own.address));
+            let Subnet { interface, address, .. } = others.find(|it| peers().all(|peer| it.address.contains(peer.underlay)))?;
+            Some(format!(
+                "the other nodes tunnel over the network of {interface} ({address}), but this node's \
+                 underlay is on {}: set `address` under [underlay] to the intended interface",
+                own.interface
+            ))
+        });
+        cx.diagnostics.set_problem(Topic::Services("other network"), problem);
     }
 
     /// The bytes that encryption adds to packets for `member`. Path MTUs exclude them.

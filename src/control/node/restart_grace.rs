@@ -14,6 +14,7 @@ pub(in crate::control) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 pub(super) struct RestartGrace {
     /// When this daemon was started.
     started: Instant,
+    is_restart: bool,
     /// The end of the current grace period, if any.
     until: Option<Instant>,
     /// The number of peers in the tables.
@@ -23,7 +24,12 @@ pub(super) struct RestartGrace {
 impl RestartGrace {
     /// Creates the state at daemon startup. A restart begins a grace period.
     pub(super) fn new(is_restart: bool, now: Instant) -> Self {
-        Self { started: now, until: is_restart.then(|| now + GRACE_PERIOD), peers: 0 }
+        Self { started: now, is_restart, until: is_restart.then(|| now + GRACE_PERIOD), peers: 0 }
+    }
+
+    /// Returns when this daemon was started, unless it is the node's first.
+    pub(super) fn restarted(&self) -> Option<Instant> {
+        self.is_restart.then_some(self.started)
     }
 
     /// Records the number of peers. A decrease begins a grace period.

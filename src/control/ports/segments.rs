@@ -15,6 +15,7 @@ use super::file::SavedPort;
 use crate::api::ports::{PortSpec, SegmentStatus};
 use crate::control::Control;
 use crate::control::attach::device_attachment;
+use crate::control::encryption::is_mismatch;
 use crate::control::repairs::Subject;
 use crate::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
 
@@ -100,7 +101,10 @@ impl Control {
                 wanted.entry(segment).or_default().devices.push(Arc::clone(veth));
             }
         }
-        for (node, attributes) in self.cx.attributes.peers(self.node.map(), self.cx.identity.id) {
+        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
+        for (node, attributes) in
+            peers.filter(|(node, _)| !is_mismatch(self.cx.config.encryption.mode, node))
+        {
             for (_, members) in
                 wanted.iter_mut().filter(|(name, _)| attributes.segments.contains(*name))
             {

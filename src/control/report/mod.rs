@@ -234,7 +234,14 @@ impl View<'_> {
             received_bytes: totals.received_bytes,
             delivered_bytes: totals.delivered_bytes,
             dropped: dropped.filter(|(_, count)| *count > 0).collect(),
-            offenders: self.cx.diagnostics.refused.senders.iter().cloned().collect(),
+            offenders: self
+                .cx
+                .diagnostics
+                .refused
+                .senders
+                .iter()
+                .map(|(it, _)| it.clone())
+                .collect(),
             gossip_refused: self.cx.diagnostics.refused.gossip.clone(),
             kernel_dropped: KernelDropped {
                 tunnel: self.node.kernel_drops(),

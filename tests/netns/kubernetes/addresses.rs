@@ -3,7 +3,9 @@
 use serde_json::json;
 
 use super::{Cluster, node};
-use crate::common::{IP, daemon, eventually, require_labs, require_programs, run};
+use crate::common::{
+    IP, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
+};
 
 #[test]
 fn nodes_follow_corrected_node_addresses() {
@@ -45,5 +47,32 @@ fn nodes_follow_corrected_node_addresses() {
     (1..=2).for_each(|number| cluster.store.set("nodes", &node(number)));
     holds("has met the other node", (2, false));
     daemons.into_iter().for_each(daemon::stop);
+    cluster.lab.finish();
+}
+
+#[test]
+fn a_node_that_tunnels_over_another_network_than_its_peers_is_reported() {
+    require_labs();
+    require_programs(&[IP]);
+    let mut cluster = Cluster::new("other-network", 2, "");
+    let lab = &mut cluster.lab;
+    let [n1, n2] = [(); 2].map(|()| {
+        let name = lab.add_node().unwrap();
+        lab.namespace(&name).unwrap()
+    });
+    lab.stop("n2").unwrap();
+    run(&n2, "ip link add eth1 up type veth peer name other");
+    run(&n2, "ip link set other up");
+    run(&n2, "ip address add 172.20.0.2/24 dev eth1");
+    run(&n1, "ip route add 172.20.0.2 via 192.168.77.2");
+    let mut moved = node(2);
+    moved["status"]["addresses"][0]["address"] = json!("172.20.0.2");
+    cluster.store.set("nodes", &moved);
+    let n2 = daemon::start(lab, "n2", &[], |text| text.replace("address = \"192.168.77.2\"\n", ""));
+    daemon::wait_until_ready(lab, "n2");
+    eventually("n2 names the peers' network", || {
+        unexpected_problems(lab, "n2").iter().any(|it| it.text.contains("over the network of eth0"))
+    });
+    daemon::stop(n2);
     cluster.lab.finish();
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::process::Child;
 
 use serde_json::{Value, json};
 use weft::lab::Namespace;
@@ -9,6 +10,7 @@ use weft::lab::Namespace;
 use super::{Cluster, node, service, slice};
 use crate::common::place::pod;
 use crate::common::service::{ask, serve, tcp, udp};
+use crate::common::traffic::End;
 use crate::common::{
     IP, NFT, counted, daemon, eventually, fast_path_obstacle, nft, require_labs, require_programs,
     run, unexpected_problems,
@@ -55,8 +57,8 @@ fn flanneld(host: &Namespace, own: u8, other: u8) {
     nft(host, "table ip flannel-ipv4 {}");
 }
 
-#[test]
-fn a_migrated_node_works_with_flannel_nodes() {
+/// Migrates `n1` and gives it a pod, while `n2` stays with flannel. Returns the daemon and the pod.
+fn half_migrated(name: &str, extra: &str) -> (Cluster, Child, End) {
     require_labs();
     require_programs(&[
         IP,
@@ -65,8 +67,8 @@ fn a_migrated_node_works_with_flannel_nodes() {
         ("sysctl", "procps"),
         ("iptables-nft", "iptables"),
     ]);
-    let mut cluster = Cluster::new("flannel", 0, "");
-    let [n1, n2] = [(1, 2), (2, 1)].map(|(own, other)| {
+    let mut cluster = Cluster::new(name, 0, extra);
+    for (own, other) in [(1, 2), (2, 1)] {
         let name = cluster.lab.add_idle_node().unwrap();
         let host = cluster.lab.namespace(&name).unwrap();
         if own == 1 {
@@ -77,8 +79,7 @@ fn a_migrated_node_works_with_flannel_nodes() {
         }
         flanneld(&host, own, other);
         cluster.store.set("nodes", &annotated(own, own));
-        host
-    });
+    }
     // The Node of a machine that is gone has n2's address, and sorts before it.
     let mut leftover = annotated(0, 2);
     leftover["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);
@@ -99,6 +100,14 @@ fn a_migrated_node_works_with_flannel_nodes() {
     cluster.store.set("pods", &object);
     [&name, "n2"].iter().for_each(|server| serve(lab, server, 80));
     let own = pod(lab, &name);
+    (cluster, daemon, own)
+}
+
+#[test]
+fn a_migrated_node_works_with_flannel_nodes() {
+    let (cluster, daemon, own) = half_migrated("flannel", "");
+    let lab = &cluster.lab;
+    let [n1, n2] = ["n1", "n2"].map(|name| lab.namespace(name).unwrap());
     let works = |from: &Namespace, to: SocketAddr| {
         eventually(&format!("{to} answers"), || tcp(from, to).is_ok());
     };
@@ -183,6 +192,21 @@ fn a_migrated_node_works_with_flannel_nodes() {
     eventually("flannel's public address is kept", || {
         advertised().is_some_and(|it| it == "203.0.113.7")
     });
+    let current = || cluster.store.get("nodes", "", "n1").unwrap();
+    eventually("it is published", || {
+        current()["metadata"]["annotations"][format!("{PREFIX}/public-ip")] == "203.0.113.7"
+    });
+    let mut object = current();
+    object["metadata"]["annotations"]
+        .as_object_mut()
+        .unwrap()
+        .remove(&format!("{PREFIX}/public-ip-overwrite"));
+    cluster.store.set("nodes", &object);
+    eventually("it ends with the annotation", || {
+        advertised().is_some_and(|it| it == "192.168.77.1")
+    });
+    annotate(1, "public-ip-overwrite", json!("203.0.113.8"));
+    eventually("another is used", || advertised().is_some_and(|it| it == "203.0.113.8"));
     annotate(1, "public-ip", json!("192.168.77.201"));
     eventually("an address that the host has lost is not", || {
         advertised().is_some_and(|it| it == "192.168.77.1")
@@ -202,6 +226,73 @@ fn a_migrated_node_works_with_flannel_nodes() {
     moved["metadata"]["annotations"][format!("{PREFIX}/public-ip")] = json!("172.20.0.2");
     cluster.store.set("nodes", &moved);
     eventually("flannel's other interface is reported", || names("172.20.0.1 on other0"));
+    daemon::stop(daemon);
+    cluster.lab.finish();
+}
+
+#[test]
+fn what_cannot_work_beside_flannel_nodes_is_reported() {
+    let (cluster, daemon, own) =
+        half_migrated("flannel-limits", "[services]\nload_balancer_pool = ['192.168.77.240/32']\n");
+    let (lab, store) = (&cluster.lab, &cluster.store);
+    let names = |text: &str| unexpected_problems(lab, "n1").iter().any(|it| it.text.contains(text));
+    store.delete("nodes", "", "n0");
+
+    let (mut web, mut remote) =
+        (service("web", "LoadBalancer", "10.96.0.20"), slice([10, 244, 102, 2].into(), 80));
+    web["spec"]["externalTrafficPolicy"] = json!("Local");
+    web["status"]["loadBalancer"]["ingress"] = json!([{"ip": "192.168.77.240"}]);
+    remote["endpoints"][0]["nodeName"] = json!("n2");
+    store.set("services", &web);
+    store.set("endpointslices", &remote);
+    eventually("the address is named", || {
+        names("192.168.77.240 of the Service default/web is not announced")
+    });
+
+    let admit_all_except = |except: &[&str]| {
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": "most", "namespace": "lab"},
+            "spec": {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": except}}]}]}
+        });
+        store.set("networkpolicies", &policy);
+    };
+    admit_all_except(&["203.0.113.0/24"]);
+    eventually("the policy is named", || names("NetworkPolicy lab/most"));
+    admit_all_except(&["203.0.113.0/24", "10.244.0.0/16"]);
+    let n2 = lab.namespace("n2").unwrap();
+    run(&n2, "iptables-nft -t nat -I POSTROUTING -o flannel.1 -j SNAT --to 10.244.102.0");
+    eventually("the denial is named instead", || {
+        tcp(&n2, (own.addresses[0], 80).into()).is_err()
+            && names("connections from 10.244.102.0")
+            && !names("lab/most")
+    });
+
+    let saved = lab.config_file("n1").with_file_name("state/flannel-nodes.json");
+    eventually("the nodes are saved", || saved.exists());
+    daemon::stop(daemon);
+    let finished = daemon::start(lab, "n1", &[], |text| text);
+    daemon::wait_until_ready(lab, "n1");
+    eventually("the node that is left is named", || names("10.244.102.0/24 via 192.168.77.2 mac"));
+    store.delete("nodes", "", "n2");
+    eventually("it no longer is", || !names("flannel"));
+    daemon::stop(finished);
+    cluster.lab.finish();
+}
+
+#[test]
+fn unmasqueraded_flannel_pods_reach_a_migrated_host() {
+    let (cluster, daemon, _) =
+        half_migrated("flannel-plain", "[routing]\nno_masquerade = ['192.168.77.0/24']\n");
+    let hosts = ["n1", "n2"].map(|name| cluster.lab.namespace(name).unwrap());
+    hosts.iter().for_each(|host| drop(run(host, "sysctl -qw net.ipv4.conf.all.rp_filter=2")));
+    run(&hosts[1], "iptables-nft -t nat -F POSTROUTING");
+    run(&hosts[1], "ip route add 192.168.77.1 dev eth0 src 10.244.102.2");
+    serve(&cluster.lab, "n1", 80);
+    eventually("the host sees the pod's address", || {
+        tcp(&hosts[1], ([192, 168, 77, 1], 80).into())
+            .is_ok_and(|it| it.seen.to_canonical() == IpAddr::from([10, 244, 102, 2]))
+    });
     daemon::stop(daemon);
     cluster.lab.finish();
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use vswitch::verdict::Reason;
+use weft::api::ProblemTopic;
 use weft::lab::Lab;
 use weft::lab::probe::Ping;
 
@@ -58,6 +59,18 @@ fn a_service_connection_survives_a_stopped_daemon() {
 #[test]
 fn a_service_connection_survives_a_killed_daemon() {
     connection_survives("killed", Lab::kill);
+}
+
+#[test]
+fn a_service_connection_survives_if_all_daemons_stop_and_the_servers_is_late() {
+    connection_survives("late", |lab, late| {
+        ["n1", late, "n3"].iter().try_for_each(|node| lab.stop(node))?;
+        lab.start("n1")?;
+        eventually("the seed misses its peers", || {
+            super::reports(lab, "n1", ProblemTopic::Gossip, "so this node is alone")
+        });
+        lab.start("n3")
+    });
 }
 
 #[test]

@@ -5,6 +5,7 @@ use weft::lab::UNDERLAY;
 
 use super::{config, on, reports, state_dir, wait_for_traffic};
 use crate::common::place::pod;
+use crate::common::service::{expose, serve, tcp};
 use crate::common::traffic::both_ways;
 use crate::common::{IP, NFT, TestLab, daemon, eventually, require_labs, require_programs};
 
@@ -52,6 +53,25 @@ fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
     let n2 = start("\n[advertise]\naddress = \"192.168.77.2\"\n");
     wait_for_traffic(&lab);
     both_ways(&pod(&lab, "n1-p1"), &pod(&lab, "n2-p1"), 100_000);
+    ["n2", "n1-p1", "n2-p1"].iter().for_each(|server| serve(&lab, server, 80));
+    expose(&lab, 30_001, pod(&lab, "n1-p1").addresses[0]);
+    expose(&lab, 30_002, pod(&lab, "n2-p1").addresses[0]);
+    expose(&lab, 30_003, [192, 168, 77, 2].into());
+    for (from, to, server) in [
+        ("n1-p1", "192.168.77.2:80", "n2"),
+        ("n2-p1", "192.168.77.2:80", "n2"),
+        ("n1-p1", "192.168.77.1:30003", "n2"),
+        ("n2", "172.20.0.2:30003", "n2"),
+        ("n2", "172.20.0.2:30001", "n1-p1"),
+        ("n2", "192.168.77.1:30001", "n1-p1"),
+        ("n1", "192.168.77.2:30002", "n2-p1"),
+        ("n2-p1", "192.168.77.2:30001", "n1-p1"),
+    ] {
+        eventually(&format!("{from} reaches {to}"), || {
+            tcp(&lab.namespace(from).unwrap(), to.parse().unwrap())
+                .is_ok_and(|it| it.server == server)
+        });
+    }
     eventually("both problems are cleared", || {
         ["n1", "n2"].iter().all(|node| !reports(&lab, node, ProblemTopic::Gossip, ""))
     });

@@ -197,7 +197,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn ingress_has_current_routes(&self) -> anyhow::Result<()> {
+    pub(super) fn ingress_has_current_routes(&self) -> anyhow::Result<()> {
         let mut client = HttpClient::connect(&self.namespace(WORLD), INGRESS.parse()?)?;
         let found = [client.get("web.test")?, client.get("second.test")?];
         let expected = [200, self.second_host.status()];

@@ -51,9 +51,10 @@ balancing = "random"
 const SERVICES: &str = "
 apiVersion: v1
 kind: Service
-metadata: {name: web, namespace: lab}
+metadata: {name: web, namespace: lab, annotations: {metallb.io/allow-shared-ip: soak}}
 spec:
   type: LoadBalancer
+  loadBalancerIP: 192.168.77.240
   ipFamilyPolicy: RequireDualStack
   clusterIPs: [10.96.0.80, 'fd00:10:96::80']
   externalIPs: [192.168.77.2]
@@ -117,7 +118,7 @@ pub(super) struct Cluster {
     pub(super) second_host: SecondHost,
     /// The external peer of the changing pods.
     pub(super) peer: UdpSocket,
-    proxy: Group,
+    proxy: Option<Group>,
     pub(super) lab: TestLab,
 }
 
@@ -154,17 +155,7 @@ impl Cluster {
                 Node { daemon: None, address, mtu: 1500, mode: mode_of(name), pod: None },
             );
         }
-        let mut proxy = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
-        proxy.args([
-            "ingress",
-            "serve",
-            "--attach",
-            "--threads=1",
-            "--drain-timeout=1",
-            "--config",
-        ]);
-        proxy.arg(lab.config_file("n1")).arg("--socket").arg(lab.dir().join("ingress.sock"));
-        let proxy = Group::start(&mut proxy);
+        let proxy = Some(start_proxy(&lab));
         let bind = || UdpSocket::bind(("0.0.0.0", PEER_PORT));
         let mut cluster = Self {
             nodes,
@@ -203,6 +194,14 @@ impl Cluster {
         self.node(name).daemon.replace(command.spawn().unwrap())
     }
 
+    /// Lets the proxy drain, and starts another.
+    pub(super) fn restart_proxy(&mut self) {
+        daemon::wait_until_ready(&self.lab, "n1");
+        assert!(self.proxy.take().unwrap().stop().success());
+        self.proxy = Some(start_proxy(&self.lab));
+        self.disturbed.push(Dependency::Proxy);
+    }
+
     pub(super) fn node(&mut self, name: &'static str) -> &mut Node {
         self.nodes.get_mut(name).unwrap()
     }
@@ -224,7 +223,7 @@ impl Cluster {
 
     /// Returns the long-lived connections that should exist.
     pub(super) fn routes(&self) -> Vec<Route> {
-        use Dependency::{Address, Announcer, Kernel, Membership};
+        use Dependency::{Address, Announcer, Kernel, Membership, Proxy};
         let world = SocketAddr::new(Plan::world(Family::V4).ip(), PORT);
         let world6 = SocketAddr::new(Plan::world(Family::V6).ip(), PORT);
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
@@ -261,7 +260,7 @@ impl Cluster {
             udp.dependencies.extend((to.port() == HOST_PORT).then_some(Address("n3")));
             [tcp, udp]
         });
-        let (from, dependencies) = (WORLD.to_owned(), vec![Kernel("n1")]);
+        let (from, dependencies) = (WORLD.to_owned(), vec![Kernel("n1"), Proxy]);
         routes
             .chain([Route { from, to: at(INGRESS), transport: Transport::Http, dependencies }])
             .collect()
@@ -270,8 +269,15 @@ impl Cluster {
     pub(super) fn finish(self) {
         let Self { nodes, exchanges, proxy, lab, .. } = self;
         drop(exchanges);
-        assert!(proxy.stop().success());
+        assert!(proxy.unwrap().stop().success());
         nodes.into_values().filter_map(|node| node.daemon).for_each(daemon::stop);
         lab.finish();
     }
+}
+
+fn start_proxy(lab: &TestLab) -> Group {
+    let mut proxy = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
+    proxy.args(["ingress", "serve", "--attach", "--threads=1", "--drain-timeout=1", "--config"]);
+    proxy.arg(lab.config_file("n1")).arg("--socket").arg(lab.dir().join("ingress.sock"));
+    Group::start(&mut proxy)
 }

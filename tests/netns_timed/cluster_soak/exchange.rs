@@ -33,6 +33,8 @@ pub(super) enum Dependency {
     Address(&'static str),
     /// A UDP flow to a Service with several endpoints, which moves if its endpoint's daemon leaves.
     Membership,
+    /// The Ingress proxy's process.
+    Proxy,
     /// The connection enters through the node that announces the LoadBalancer IP.
     Announcer,
 }

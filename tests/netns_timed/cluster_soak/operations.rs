@@ -58,6 +58,9 @@ pub(super) enum Operation {
     SetFilters(&'static str, bool),
     /// Blocks a node's BGP session until `weft status` reports it.
     BlockBgp(&'static str),
+    RestartProxy,
+    /// Moves a Service that shares the LoadBalancer IP to this port.
+    ShareAddress(u16),
 }
 
 /// A node's data path.
@@ -143,7 +146,7 @@ impl Operation {
         use Policy::{AllowAll, DenyEgress, DenyIngress, OnlyFromStablePods};
         let node = *NODES.choose(rng).unwrap();
         let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
-        match rng.random_range(0..28) {
+        match rng.random_range(0..30) {
             0..=2 => Self::ReplacePod(node),
             3 => Self::RemovePod(node),
             4 => Self::ChangeService { is_local: rng.random(), is_node_port: rng.random() },
@@ -165,6 +168,8 @@ impl Operation {
             }
             24 => Self::SetRoutingRule(node, rng.random()),
             25 | 26 => Self::SetFilters(node, rng.random()),
+            28 => Self::RestartProxy,
+            29 => Self::ShareAddress(rng.random_range(90..99)),
             27 => Self::BlockBgp(node),
             _ => Self::Damage(node, DAMAGES.choose(rng).unwrap().0),
         }
@@ -237,6 +242,11 @@ impl Cluster {
             }
             Operation::SetFilters(node, exist) => self.set_filters(node, exist),
             Operation::BlockBgp(node) => self.block_bgp(node),
+            Operation::RestartProxy => {
+                within(STALL_MAX, || self.ingress_has_current_routes());
+                self.restart_proxy();
+            }
+            Operation::ShareAddress(port) => self.share_address(port),
         }
     }
 
@@ -279,6 +289,17 @@ impl Cluster {
         });
         nft(&wire, "delete table ip block");
         self.bgp_blocked_at = Some(Instant::now());
+    }
+
+    fn share_address(&self, port: u16) {
+        let service = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: sharing, namespace: lab, \
+             annotations: {{metallb.io/allow-shared-ip: soak}}}}, spec: {{type: LoadBalancer, \
+             loadBalancerIP: 192.168.77.240, selector: {{lab/pod: n2-p1}}, ports: [{{port: {port}, targetPort: 8080}}]}}}}"
+        );
+        self.write("sharing.yaml", &service);
+        let open = || Connection::open(&self.namespace(WORLD), ([192, 168, 77, 240], port).into());
+        assert_eq!(within(STALL_MAX, open).first.server, "n2-p1");
     }
 
     fn remove_pod(&mut self, node: &'static str) {

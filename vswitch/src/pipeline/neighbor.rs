@@ -9,11 +9,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use zerocopy::IntoBytes;
 
 use crate::frame::{Checksum, Frame, Ingress};
+use crate::ix::NodeIx;
 use crate::mac::Mac;
 use crate::tables::{PortEntry, PortKind, Route, Tables};
 use crate::verdict::{Reason, Verdict};
 use crate::wire::{
-    self, ETHERNET_LEN, Fragment, Ip, Transport, arp, checksum, ethernet, icmp, ipv6,
+    self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport, arp, checksum, ethernet, icmp,
+    ipv6,
 };
 
 /// Whether the packet is a neighbor discovery message. These are link-local and are never
@@ -44,7 +46,7 @@ pub fn answer_arp(tables: &Tables, asker: &PortEntry, frame: &mut Frame) -> Verd
     if !is_held_by_another(tables, asker, request.target.into()) {
         return Verdict::Drop(Reason::NeighborIgnored);
     }
-    write_arp_reply(frame, &request);
+    write_arp_reply(frame, Mac::ROUTER, &request);
     Verdict::Answered
 }
 
@@ -78,8 +80,43 @@ pub fn answer_discovery(tables: &Tables, asker: &PortEntry, ip: &Ip, frame: &mut
     if !is_held_by_another(tables, asker, solicitation.target.into()) {
         return Verdict::Drop(Reason::NeighborIgnored);
     }
-    write_advertisement(frame, asker.mac, &solicitation);
+    write_advertisement(frame, Mac::ROUTER, asker.mac, &solicitation);
     Verdict::Answered
+}
+
+/// Answers a request from the tunnel with this node's VTEP address, if the target is on this node.
+/// Only peers that do not run Weft have a reason to ask.
+#[cold]
+#[inline(never)]
+pub(super) fn answer_peer(
+    tables: &Tables,
+    node: NodeIx,
+    headers: &Headers,
+    frame: &mut Frame,
+) -> Verdict {
+    let is_here = |target: IpAddr| {
+        matches!(tables.route(target), Route::Port(_) | Route::Host)
+            || tables.masquerade().for_family_of(target) == Some(target)
+    };
+    let own = tables.node.vtep_mac;
+    let is_foreign = tables.peer(node).is_some_and(|it| tables.is_foreign_node(it.underlay.ip()));
+    let answered = match &headers.network {
+        _ if !is_foreign => None,
+        Network::Arp => {
+            let request =
+                frame.data().get(ETHERNET_LEN..).and_then(|body| arp::read(body).ok()).copied();
+            request
+                .filter(|it| it.operation.get() == arp::REQUEST && is_here(it.target.into()))
+                .map(|request| write_arp_reply(frame, own, &request))
+        }
+        Network::Ip(
+            ip @ Ip { transport: Transport::Icmp { kind: NEIGHBOR_SOLICITATION, .. }, .. },
+        ) => read_solicitation(ip, frame)
+            .filter(|it| is_here(it.target.into()))
+            .map(|request| write_advertisement(frame, own, headers.source, &request)),
+        Network::Ip(_) => None,
+    };
+    answered.map_or(Verdict::Drop(Reason::NeighborIgnored), |()| Verdict::Answered)
 }
 
 /// Whether `target` is assigned, and not to the requester. Duplicate address detection therefore
@@ -108,10 +145,10 @@ fn may_use(tables: &Tables, asker: &PortEntry, source: IpAddr) -> bool {
     }
 }
 
-fn write_arp_reply(frame: &mut Frame, request: &arp::Packet) {
+fn write_arp_reply(frame: &mut Frame, own: Mac, request: &arp::Packet) {
     let reply = arp::Packet {
         operation: arp::REPLY.into(),
-        sender_mac: Mac::ROUTER.0,
+        sender_mac: own.0,
         sender: request.target,
         target_mac: request.sender_mac,
         target: request.sender,
@@ -119,7 +156,7 @@ fn write_arp_reply(frame: &mut Frame, request: &arp::Packet) {
     };
     frame.set_len(ETHERNET_LEN + reply.as_bytes().len());
     let data = frame.data_mut();
-    wire::set_macs(data, Mac(request.sender_mac), Mac::ROUTER);
+    wire::set_macs(data, Mac(request.sender_mac), own);
     data[ETHERNET_LEN..].copy_from_slice(reply.as_bytes());
     made_here(frame);
 }
@@ -187,7 +224,7 @@ fn solicited_node_group(target: Ipv6Addr) -> Ipv6Addr {
 /// Writes the advertisement that answers `request` (RFC 4861 §7.2.4).
 ///
 /// The source is the target address, which is the one address that every stack looks up.
-fn write_advertisement(frame: &mut Frame, asker: Mac, request: &Solicitation) {
+fn write_advertisement(frame: &mut Frame, own: Mac, asker: Mac, request: &Solicitation) {
     let probe = request.source.is_unspecified();
     let (mac, destination, flags) = if probe {
         (ALL_NODES_MAC, ALL_NODES, FLAG_ROUTER | FLAG_OVERRIDE)
@@ -196,7 +233,7 @@ fn write_advertisement(frame: &mut Frame, asker: Mac, request: &Solicitation) {
     };
     frame.set_len(ADVERTISEMENT_FRAME_LEN);
     let data = frame.data_mut();
-    wire::set_macs(data, mac, Mac::ROUTER);
+    wire::set_macs(data, mac, own);
     data[12..14].copy_from_slice(&ethernet::IPV6.to_be_bytes());
     let (header, message) = data[ETHERNET_LEN..].split_at_mut(ipv6::HEADER_LEN);
     // Version 6, no traffic class, no flow label; 32 bytes of ICMPv6; hop limit 255.
@@ -206,7 +243,7 @@ fn write_advertisement(frame: &mut Frame, asker: Mac, request: &Solicitation) {
     message[0..8].copy_from_slice(&[NEIGHBOR_ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0]);
     message[8..24].copy_from_slice(&request.target.octets());
     message[24..26].copy_from_slice(&[TARGET_LINK_ADDRESS, 1]);
-    message[26..32].copy_from_slice(&Mac::ROUTER.0);
+    message[26..32].copy_from_slice(&own.0);
     let sum =
         checksum::transport(request.target.into(), destination.into(), icmp::PROTOCOL_V6, message);
     message[2..4].copy_from_slice(&sum.to_be_bytes());
@@ -385,7 +422,7 @@ mod tests {
     fn ask(bytes: &[u8]) -> (Verdict, Frame) {
         let mut frame = frame(bytes);
         let headers = wire::parse(bytes).unwrap();
-        let wire::Network::Ip(ip) = headers.network else { panic!("{headers:?}") };
+        let Network::Ip(ip) = headers.network else { panic!("{headers:?}") };
         assert!(is_discovery(&ip));
         let verdict = answer_discovery(&tables(), &pod(2), &ip, &mut frame);
         (verdict, frame)

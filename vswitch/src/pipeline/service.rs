@@ -650,7 +650,9 @@ fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
         Direction::Reply => {
             let client = hit.packed().destination();
             hit.service == VIA_HOST
-                || ((tables.is_foreign_node(client) || tables.is_withheld_host(client))
+                || ((tables.is_foreign_node(client)
+                    || tables.is_withheld_host(client)
+                    || tables.is_node_across_nat(client))
                     && !hit.is_plain()
                     && hit.service != APART)
         }

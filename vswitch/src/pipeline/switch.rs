@@ -121,7 +121,7 @@ impl Switch {
     }
 
     /// Runs the pipeline for one frame. On [`Verdict::Answered`], `frame` holds the reply for the
-    /// ingress port. ICMP errors are appended directly to the round's output.
+    /// sender. ICMP errors are appended directly to the round's output.
     #[inline(always)]
     fn decide(&mut self, round: &mut Round<'_, '_>, frame: &mut Frame) -> Verdict {
         let tables = round.context.tables;
@@ -150,10 +150,12 @@ impl Switch {
             (Network::Ip(ip), Sender::Port(asker)) if neighbor::is_discovery(ip) => {
                 return neighbor::answer_discovery(tables, asker, ip, frame);
             }
-            (Network::Ip(ip), Sender::Node(_)) if neighbor::is_discovery(ip) => {
-                return Verdict::Drop(Reason::NeighborIgnored);
+            (Network::Ip(ip), Sender::Node(node)) if neighbor::is_discovery(ip) => {
+                return neighbor::answer_peer(tables, node, headers, frame);
             }
-            (Network::Arp, Sender::Node(_)) => return Verdict::Drop(Reason::NeighborIgnored),
+            (Network::Arp, Sender::Node(node)) => {
+                return neighbor::answer_peer(tables, node, headers, frame);
+            }
             (Network::Ip(ip), Sender::Port(_) | Sender::Node(_)) => ip,
         };
         if headers.destination.is_multicast() || is_group(ip.destination) {
@@ -597,8 +599,12 @@ impl Switch {
                 counters.originated.add(1);
                 round.out.push((Egress::Port(port), frame));
             }
-            // Replies are only sent to ports.
-            (Verdict::Answered, Ingress::Node(_) | Ingress::Switch) => {
+            (Verdict::Answered, Ingress::Node(node)) => {
+                counters.answered.add(packets);
+                counters.originated.add(1);
+                round.out.push((Egress::Node(node), frame));
+            }
+            (Verdict::Answered, Ingress::Switch) => {
                 counters.answered.add(packets);
                 round.context.pool.put(frame);
             }

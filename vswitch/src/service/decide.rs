@@ -95,6 +95,11 @@ pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> 
     }
     let found = target.port.and_then(|(protocol, port)| {
         table.frontend(address, port, protocol).or_else(|| {
+            if tables.public_address == Some(address)
+                && let Some(found) = table.frontend(tables.node.underlay?, port, protocol)
+            {
+                return Some(found);
+            }
             let is_node = is_node_address(tables, class, address);
             let service = is_node.then(|| table.node_port(Family::of(address), port, protocol));
             Some((service??, FrontendKind::NodePort))
@@ -193,12 +198,15 @@ fn is_in_source_ranges(
 /// Whether this node serves the NodePorts of `address`. A pod's own node load balances its packets
 /// to any node, except as described by [`is_left_to_node`].
 fn is_node_address(tables: &Tables, class: Class, address: IpAddr) -> bool {
-    is_own_address(tables, address) || (class == Class::Pod && tables.is_node(address))
+    is_own_address(tables, address)
+        || (class == Class::Pod && tables.is_node_port_address_of_peer(address))
 }
 
 /// Whether `address` is a NodePort address of this node.
 fn is_own_address(tables: &Tables, address: IpAddr) -> bool {
-    tables.node.underlay == Some(address) || tables.services().node_addresses().contains(&address)
+    tables.node.underlay == Some(address)
+        || tables.public_address == Some(address)
+        || tables.services().node_addresses().contains(&address)
 }
 
 /// Whether the destination node load balances the packet even if a remote pod sent it. With
@@ -229,6 +237,8 @@ pub fn must_masquerade(tables: &Tables, class: Class, source: IpAddr, endpoint: 
         Class::Node => match route {
             Route::Port(_) => false,
             Route::Node(_) if tables.is_flannel_node(endpoint) => true,
+            // Peers do not know the private address of a node behind NAT.
+            Route::Node(_) if tables.public_address.is_some() && tables.is_node(source) => true,
             // Peers accept this node's own addresses, and Weft's pods reply to them through the
             // tunnel. A host replies to another host beside it.
             Route::Node(_) => {

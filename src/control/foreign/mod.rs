@@ -1,8 +1,11 @@
 //! Static peers and flannel nodes. They do not gossip, so they are added to gossip's map.
 
+mod problems;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Instant;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::Settings;
@@ -26,6 +29,10 @@ pub(super) struct ForeignPeers {
     /// The map without them.
     pub(super) gossip: Arc<SubnetMap>,
     flannel: Vec<Endpoint>,
+    /// The flannel nodes that were known when the migration ended.
+    former: Vec<Endpoint>,
+    /// The last flannel node whose SNAT address a policy has denied, and when.
+    denied: Option<(String, Instant)>,
     /// The address that flannel has used on this node. It outlasts the Node object.
     own_choice: Option<IpAddr>,
     /// The underlay addresses of those that are in use.
@@ -81,23 +88,9 @@ impl Control {
         })
     }
 
-    /// Reports the flannel nodes that send from another address than they have announced.
-    pub(super) fn report_flannel_senders(&mut self) {
-        let cluster = self.cluster();
-        let state = cluster.read();
-        let mut senders = self.cx.diagnostics.refused.senders.iter().map(|it| it.address);
-        let problem = senders.find_map(|sender| {
-            let has_it = |name| state.node(name).is_some_and(|it| it.addresses.contains(&sender));
-            let mut others = self.foreign.flannel.iter().filter(|it| it.weft.is_none());
-            let node = others.find(|it| it.address.ip() != sender && has_it(&it.name))?;
-            Some(format!(
-                "the flannel node {} sends from {sender} instead of its public-ip {}, so its packets \
-                 are dropped: make that the source address of its route to this node",
-                node.name,
-                node.address.ip()
-            ))
-        });
-        self.cx.diagnostics.set_problem(Topic::Services("flannel senders"), problem);
+    /// Sets the flannel nodes of the last run with `--flannel`, in a run without it.
+    pub(crate) fn set_former_flannel_nodes(&mut self, nodes: Vec<Endpoint>) {
+        self.foreign.former = nodes;
     }
 
     /// Returns gossip's map with the foreign peers, and reports those that it has to leave out. An
