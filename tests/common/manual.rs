@@ -9,22 +9,30 @@ use std::process::Command;
 
 /// Returns the page's commands as a shell script.
 pub(crate) fn script(page: &str) -> String {
+    steps(page).into_iter().map(|(command, _)| command).collect()
+}
+
+/// Returns the page's shell commands, each with the output that the page shows for it.
+pub(crate) fn steps(page: &str) -> Vec<(String, String)> {
     let text =
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page)).unwrap();
     let parts: Vec<_> = text.split("```").collect();
-    let mut script = String::new();
+    let mut steps: Vec<(String, String)> = Vec::new();
     for [before, block] in parts.as_chunks().0 {
         let (before, (language, body)) = (before.trim_end(), block.split_once('\n').unwrap());
         if let Some((_, name)) =
             before.strip_suffix("`:").and_then(|it| it.rsplit_once("this as `"))
         {
-            script += &format!("cat >{name} <<'END'\n{body}END\n");
+            steps.push((format!("cat >{name} <<'END'\n{body}END\n"), String::new()));
         } else if language == "console" && !before.ends_with("<!-- not run -->") {
             for line in body.replace("\\\n", "").lines() {
                 let prompt = line
                     .find(['$', '#'])
                     .filter(|at| line[..*at].bytes().all(|it| it.is_ascii_alphanumeric()));
-                let Some(at) = prompt else { continue };
+                let Some(at) = prompt else {
+if let Some((_, shown)) = steps.last_mut() { shown.extend([line, "\n"]); }
+continue;
+};
                 let (host, command) = (&line[..at], line[at + 1..].trim());
                 let (command, comment) = command.split_once("  # ").unwrap_or((command, ""));
                 let command = if host.is_empty() {
@@ -32,15 +40,16 @@ pub(crate) fn script(page: &str) -> String {
                 } else {
                     format!("on {host} {command}")
                 };
-                script += &match comment.contains("fails") {
+                let command = match comment.contains("fails") {
                     true => format!("if {command}; then exit 1; fi\n"),
                     false => format!("{command}\n"),
                 };
+steps.push((command, String::new()));
             }
         }
     }
-    assert!(!script.is_empty(), "{page} has no examples");
-    script
+    assert!(!steps.is_empty(), "{page} has no examples");
+steps
 }
 
 /// Runs a script in `dir`, with the `weft` of this build in `PATH`, and returns its output.

@@ -64,6 +64,7 @@ mod setup;
 mod source_ranges;
 mod tap;
 mod traffic;
+mod tutorial;
 mod underlay;
 mod veth;
 
