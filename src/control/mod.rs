@@ -1,6 +1,6 @@
 //! The node's control plane.
 //!
-//! [`Control`] consists of four parts, none of which has access to it:
+//! [`Control`] has four main parts, none of which has access to it:
 //!
 //! | part | state |
 //! | --- | --- |
@@ -10,7 +10,8 @@
 //! | `HostNetwork` | `weft0`, routes, sysctls, nftables |
 //!
 //! A method that changes something updates one part, which records the consequences in a `Dirty`
-//! value, and then calls `reconcile`. Only `reconcile` publishes tables and configures the host.
+//! value, and then calls `reconcile`. That publishes tables and applies the change to the host.
+//! Periodic maintenance also repairs the host and updates BGP and the fast path.
 //!
 //! Methods sync files and call the kernel, so they must run on threads that may block.
 

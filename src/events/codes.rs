@@ -213,7 +213,7 @@ codes! {
     PolicyDenied = "policy-denied", Info:
         "A network policy denied traffic from or to a pod." =>
         "To allow it, change the policies named in the message. See `weft policies` for \
-         counters and `weft explain` for a trace.";
+         counters and `weft explain` for the deciding rule.";
     PolicyAudited = "policy-audited", Info:
         "A network policy would have denied traffic from or to a pod, but audit mode allowed it." => "";
     PolicyDenialsUntold = "policy-denials-untold", Info:
@@ -259,8 +259,9 @@ codes! {
     ProblemTables = "problem-tables", Error:
         "More nodes are known than the switch's tables hold." => "Use several clusters.";
     ProblemObjects = "problem-objects", Warn:
-        "Cluster objects were rejected or cannot be read." =>
-        "See `weft objects`.";
+        "Cluster objects were rejected or cannot be read. This code also covers problems with \
+         load balancers, routes, health checks, containers, flannel, static peers and encryption." =>
+        "See the message for the cause, and `weft objects` for rejected objects.";
     ProblemKubernetes = "problem-kubernetes", Warn:
         "The API server is unreachable or rejects requests, so the cluster objects may be stale." =>
         "See the message for the error and `weft status` for its duration. The last known \
