@@ -30,9 +30,11 @@ pub(crate) fn steps(page: &str) -> Vec<(String, String)> {
                     .find(['$', '#'])
                     .filter(|at| line[..*at].bytes().all(|it| it.is_ascii_alphanumeric()));
                 let Some(at) = prompt else {
-if let Some((_, shown)) = steps.last_mut() { shown.extend([line, "\n"]); }
-continue;
-};
+                    if let Some((_, shown)) = steps.last_mut() {
+                        shown.extend([line, "\n"]);
+                    }
+                    continue;
+                };
                 let (host, command) = (&line[..at], line[at + 1..].trim());
                 let (command, comment) = command.split_once("  # ").unwrap_or((command, ""));
                 let command = if host.is_empty() {
@@ -44,12 +46,12 @@ continue;
                     true => format!("if {command}; then exit 1; fi\n"),
                     false => format!("{command}\n"),
                 };
-steps.push((command, String::new()));
+                steps.push((command, String::new()));
             }
         }
     }
     assert!(!steps.is_empty(), "{page} has no examples");
-steps
+    steps
 }
 
 /// Runs a script in `dir`, with the `weft` of this build in `PATH`, and returns its output.

@@ -100,13 +100,13 @@ fn sample_metrics() -> String {
 
 /// Returns the labels of a family that has no series in [`sample_metrics`].
 fn unsampled_labels(name: &str) -> &'static str {
-match name {
-"weft_bgp_announced_prefixes" | "weft_bgp_session_up" => "`router`",
-"weft_dns_upstream_up" => "`server`, `zone`",
-"weft_encryption_dropped" | "weft_gossip_refused" => "`reason`",
-"weft_host_repairs" => "`part`",
-_ => panic!("{name} has no sample: list its labels here"),
-}
+    match name {
+        "weft_bgp_announced_prefixes" | "weft_bgp_session_up" => "`router`",
+        "weft_dns_upstream_up" => "`server`, `zone`",
+        "weft_encryption_dropped" | "weft_gossip_refused" => "`reason`",
+        "weft_host_repairs" => "`part`",
+        _ => panic!("{name} has no sample: list its labels here"),
+    }
 }
 
 #[test]
@@ -119,12 +119,16 @@ fn metrics_page_is_current() {
         let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
         let kind = lines.next().unwrap().rsplit(' ').next().unwrap();
         let is_sampled = lines.clone().any(|line| line.starts_with(name));
-let pairs =
+        let pairs =
             lines.filter_map(|line| line.split_once('{')).flat_map(|(_, rest)| rest.split("\","));
         let labels: BTreeSet<_> =
             pairs.filter_map(|pair| Some(format!("`{}`", pair.split_once('=')?.0))).collect();
-        let labels = if is_sampled { Vec::from_iter(labels).join(", ") } else { unsampled_labels(name).to_owned() };
-let name = if kind == "counter" { format!("{name}_total") } else { name.to_owned() };
+        let labels = if is_sampled {
+            Vec::from_iter(labels).join(", ")
+        } else {
+            unsampled_labels(name).to_owned()
+        };
+        let name = if kind == "counter" { format!("{name}_total") } else { name.to_owned() };
         rows.insert(name, format!("{kind} | {labels} | {help}"));
     }
     let mut page =
@@ -138,5 +142,5 @@ let name = if kind == "counter" { format!("{name}_total") } else { name.to_owned
              `weft_ipam_free_addresses` and `weft_ipam_used_addresses`. Prefer the `weft_ipam_` \
              metrics, which also show the reuse delay.\n\n\
              The Ingress proxy has [its own metrics](ingress.md#operation).\n";
-assert_page("metrics.md", "Metrics", &page);
+    assert_page("metrics.md", "Metrics", &page);
 }

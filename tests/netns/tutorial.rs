@@ -13,14 +13,14 @@ use crate::common::{NFT, require_labs, require_programs, within};
 /// The parts of the output that differ between runs or machines.
 const VARIABLE: [&str; 9] = [
     r"pid [0-9]+",
-    r"10\.244\.[0-9]+",             // pod subnets
-    r":[0-9]{5} >",                 // source ports
-    r"[0-9-]+T[0-9:.]+Z",           // timestamps
-    r"( ?[0-9.]+ ?(us|ms|s|m))+ ",  // durations
-    r"[0-9]+%",                     // probe loss
-    r" [0-9]+\.[0-9]+\.[0-9]+ ",    // the version
-    r"[0-9a-f]{8}$",                // key IDs
-    r"\(28\) .*",                   // curl's wording of a timeout
+    r"10\.244\.[0-9]+",            // pod subnets
+    r":[0-9]{5} >",                // source ports
+    r"[0-9-]+T[0-9:.]+Z",          // timestamps
+    r"( ?[0-9.]+ ?(us|ms|s|m))+ ", // durations
+    r"[0-9]+%",                    // probe loss
+    r" [0-9]+\.[0-9]+\.[0-9]+ ",   // the version
+    r"[0-9a-f]{8}$",               // key IDs
+    r"\(28\) .*",                  // curl's wording of a timeout
 ];
 
 #[test]
