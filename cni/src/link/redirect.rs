@@ -25,6 +25,15 @@ impl Netlink {
     /// Redirects all frames received on `from` to the egress of `to`, replacing any earlier
     /// redirect.
     pub(super) fn redirect(&mut self, from: u32, to: u32) -> Result<(), LinkError> {
+        // Another program's filter may have the fixed handle, or have kept the fast path's clsact qdisc
+        // in place. The interface is Weft's own, so start afresh then.
+        self.add_redirect(from, to).or_else(|error| {
+            self.delete_ingress_qdisc(from).or(Err(error))?;
+            self.add_redirect(from, to)
+        })
+    }
+
+    fn add_redirect(&mut self, from: u32, to: u32) -> Result<(), LinkError> {
         let what = || {
             format!(
                 "redirect interface {from} to {to}, which takes the modules sch_ingress, cls_u32 and act_mirred"

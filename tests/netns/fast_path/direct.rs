@@ -145,6 +145,25 @@ fn a_firewall_applies_to_a_direct_node_without_its_daemon() {
 }
 
 #[test]
+fn turning_the_fast_path_off_works_despite_filters_on_its_devices() {
+    require_programs(&[TC]);
+    let extra_of_node = ["n1", "n2"].map(|node| (node.to_owned(), REQUIRED.to_owned())).into();
+    let mut lab = start(LabConfig {
+        nodes: 2,
+        extra: RANGES.to_owned(),
+        extra_of_node,
+        ..LabConfig::new("filtered-off")
+    });
+    let node = lab.namespace("n1").unwrap();
+    for tap in run(&node, "ip -br link").split_whitespace().filter(|it| it.starts_with("weftT")) {
+        run(&node, &format!("tc filter add dev {tap} ingress prio 7 u32 match u32 0 0 flowid :1"));
+    }
+    lab.restart_with("n1", "[fast_path]\nmode = \"off\"\n").unwrap();
+    eventually("the pod is connected again", || reaches(&lab, "n1-p1", "n2-p1"));
+    lab.finish();
+}
+
+#[test]
 fn a_forced_bypass_runs_before_the_filters_of_the_underlay() {
     require_programs(&[TC]);
     let extra = format!("{REQUIRED}bypass = \"always\"\n{RANGES}{DIRECT}");
