@@ -24,7 +24,10 @@ pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>
 }
 
 async fn load(settings: &Settings) -> Result<Loaded> {
-    ensure!(settings.encryption.mode == EncryptionMode::Off, "it does not support encryption");
+    ensure!(
+        settings.encryption.mode == EncryptionMode::Off,
+        "the fast path does not support encryption"
+    );
     let running = Client::new(settings.paths.socket()).get::<FastPathStatus>(PATH).await;
     ensure!(
         !matches!(running, Err(ClientError::Refused { status: 404, .. })),

@@ -195,7 +195,7 @@ fn describe_blocked(member: &Member) -> String {
 fn describe_down(member: &Member) -> String {
     let Profile { name, underlay, vxlan_port, .. } = &*member.profile;
     format!(
-        "data path to node {name} ({underlay}) is down although gossip works: its pods are \
+        "data path to node {name} ({underlay}) is down although the node is alive: its pods are \
          unreachable. Check that UDP port {vxlan_port} is open between the nodes in both \
          directions. Tunnel packets are untracked, so a rule for conntrack state NEW misses them"
     )

@@ -183,9 +183,11 @@ impl Withheld {
     fn stranded(&self, nodes: &Nodes<'_>) -> Option<String> {
         let KnownNode { name, underlay } = self.known.get(self.down.first()?)?;
         let live = nodes.attributes.peers(nodes.map, nodes.own).map(|(_, attributes)| attributes);
-        let served = BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|it| {
+        let mut served = BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|it| {
             it.addresses.iter().copied().map(IpNetwork::from).chain(it.prefixes.iter().copied())
         }));
+        // A starting node also advertises its underlay address, until it has chosen that.
+        served.extend(nodes.map.reachable(nodes.own).map(|it| IpNetwork::from(it.underlay)));
         let all = BTreeSet::from_iter(self.advertised.keys().map(|(_, prefix)| *prefix));
         let further = String::from_iter(
             all.difference(&served).take(NODES_NAMED).map(|it| format!("{it}, ")),

@@ -79,6 +79,26 @@ fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
 }
 
 #[test]
+fn a_seed_that_has_lost_its_peers_says_so() {
+    require_labs();
+    let mut lab = TestLab::up(config("lone", 2));
+    let file = lab.config_file("n1").with_file_name("state/gossip.json");
+    eventually("n1 remembers n2", || {
+        std::fs::read_to_string(&file).unwrap().contains("192.168.77.2")
+    });
+    lab.kill("n1").unwrap();
+    lab.kill("n2").unwrap();
+    let n1 = daemon::start(&lab, "n1", &[], |text| {
+        let rest = text.lines().filter(|line| !line.starts_with("seeds"));
+        rest.fold("seeds = [\"192.168.77.1\"]".to_owned(), |text, line| text + "\n" + line)
+    });
+    eventually("n1 names its former peer", || {
+        reports(&lab, "n1", ProblemTopic::Gossip, "no former peer answers (192.168.77.2:")
+    });
+    daemon::stop(n1);
+}
+
+#[test]
 fn a_silent_seed_is_reported() {
     require_labs();
     let mut lab = TestLab::up(config("silent", 1));
