@@ -114,13 +114,13 @@ pub(crate) fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Resu
     let mut services = Vec::from_iter(
         all.iter_mut()
             .filter(|it| it.id.kind == "Service")
-            .filter_map(|it| Some((&it.id, it.object.as_mut()?))),
+            .filter_map(|it| Some((&it.id, it.object.as_mut()?, &mut it.warnings))),
     );
     if services.is_empty() {
         return Ok(());
     }
     let (mut trial, mut changes) = (state.clone(), Vec::new());
-    for (id, object) in &mut services {
+    for (id, object, _) in &mut services {
         if let Some(known) = state.service(&id.namespace, &id.name) {
             pin(object, &known.cluster_ips[..known.cluster_ips.len().min(1)]);
         }
@@ -133,11 +133,12 @@ pub(crate) fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Resu
         );
     }
     let mut affected = trial.apply(changes).services;
-    for (id, object) in services {
+    for (id, object, warnings) in services {
         let Some(view) = trial.service(&id.namespace, &id.name) else { continue };
         if let Some(refused) = &view.refused {
             return Err(format!("{id}: {}: {}", refused.field, refused.reason));
         }
+        warnings.extend(view.problems.iter().map(|it| format!("{}: {}", it.field, it.reason)));
         affected.remove(&view.service.id);
         pin(object, &view.cluster_ips);
     }

@@ -25,6 +25,8 @@ pub const BYTES_MAX: usize = 64 << 20;
 /// Number of writers that an entry remembers.
 const HISTORY_MAX: usize = 16;
 const COUNTER_MAX: u64 = 1 << 48;
+/// A smaller counter is a number of writes, as in release 0.1.1, and tells nothing about the time.
+const TIMESTAMP_MIN: u64 = 1 << 40;
 
 /// The name of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,6 +58,25 @@ impl Entry {
         let others = previous.into_iter().flat_map(|it| &it.history).filter(|it| it.1 != writer);
         let history = [(counter, writer)].into_iter().chain(others.copied()).take(HISTORY_MAX);
         Self { key, generation, history: history.collect(), value }
+    }
+
+    /// Raises this version's counter to the time of its write, so that it outranks the concurrent
+    /// writes that were made earlier. It still follows its predecessor if the clock is behind.
+    #[must_use]
+    pub fn at(mut self, unix_ms: u64) -> Self {
+        if let Some((counter, _)) = self.history.first_mut() {
+            *counter = unix_ms.min(COUNTER_MAX / 2).max(*counter);
+        }
+        self
+    }
+
+    /// Returns this version again, as the successor of a concurrent one that has replaced it although it
+    /// was written earlier. That happens to a write that has missed a deletion.
+    pub fn reasserted_over(&self, winner: &Self) -> Option<Self> {
+        let ((own, writer), (theirs, _)) = (self.write(), winner.write());
+        ((TIMESTAMP_MIN..own).contains(&theirs) && !winner.follows(self)).then(|| {
+            Self::after(Some(winner), self.key.clone(), self.value.clone(), writer).at(own)
+        })
     }
 
     /// The key.

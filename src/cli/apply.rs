@@ -1,5 +1,6 @@
 //! `weft apply`, `diff` and `delete`: changes to the objects that all nodes share.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,9 +16,10 @@ use similar::TextDiff;
 
 use super::args::{TargetArgs, ViewArgs};
 use super::get::{named, yaml};
+use super::ingress::{complaints, unsupported};
 use crate::admin::client::Admin;
-use crate::api::applied::{ApplyRequest, BYTES_MAX, DeleteRequest, Outcome, Replication};
-use crate::applied::identify;
+use crate::api::applied::{ApplyRequest, BYTES_MAX, DeleteRequest, ObjectId, Outcome, Replication};
+use crate::applied::{identify, prepare};
 
 #[derive(Debug, Args)]
 struct FileArgs {
@@ -127,7 +129,49 @@ pub(super) fn apply(arguments: &ApplyArgs, out: &mut impl Write) -> Result<()> {
     let (request, admin) =
         (arguments.files.read(arguments.dry_run)?, arguments.view.target.admin()?);
     let suffix = if arguments.dry_run { " (dry run)" } else { "" };
-    report(&admin, (&admin.apply(&request)?, suffix), &arguments.wait, &arguments.view, out)
+    let mut outcomes = admin.apply(&request)?;
+    add_ingress_warnings(&admin, &request, &mut outcomes)?;
+    let replaced = || {
+        let again = admin.apply(&ApplyRequest { dry_run: true, ..request })?.into_iter();
+        Ok(again.filter(|it| it.versions.is_some()).map(|it| it.id).collect())
+    };
+    report(&admin, (&outcomes, suffix), (&arguments.wait, replaced), &arguments.view, out)
+}
+
+/// Checks the request's Ingresses and ConfigMaps together with the objects that are already applied.
+fn add_ingress_warnings(
+    admin: &Admin,
+    request: &ApplyRequest,
+    outcomes: &mut [Outcome],
+) -> Result<()> {
+    if !outcomes.iter().any(|it| ["Ingress", "ConfigMap"].contains(&it.id.kind.as_str())) {
+        return Ok(());
+    }
+    let mut objects =
+        BTreeMap::from_iter(admin.applied(true)?.objects.into_iter().map(|it| (it.id, it.object)));
+    let submitted = prepare(request).map_err(anyhow::Error::msg)?.into_iter();
+    objects.extend(submitted.filter_map(|it| Some((it.id, it.object?))));
+    // The check does not know the node's Service range.
+    for spec in objects.values_mut().filter_map(|it| it.get_mut("spec")?.as_object_mut()) {
+        if spec.get("clusterIP").is_some_and(|it| it != "None") {
+            spec.retain(|key, _| {
+                !["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"].contains(&key.as_str())
+            });
+        }
+    }
+    let checked =
+        crate::ingress::check(objects.iter().map(|(id, object)| (id.key(), object.to_string())));
+    for Outcome { id, warnings, .. } in outcomes {
+        if id.kind == "Ingress" {
+            warnings.extend(complaints(&checked, &format!("{}/{}", id.namespace, id.name)));
+        } else if let Some(object) = objects.get(id).filter(|_| id.kind == "ConfigMap") {
+            let own =
+                checked.configmap.iter().filter(|it| !object["data"][&it.annotation].is_null());
+            warnings
+                .extend(unsupported(&Vec::from_iter(own.cloned()), "all routes for ingress-nginx"));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn delete(arguments: &DeleteArgs, out: &mut impl Write) -> Result<()> {
@@ -155,13 +199,18 @@ pub(super) fn delete(arguments: &DeleteArgs, out: &mut impl Write) -> Result<()>
     let admin = arguments.view.target.admin()?;
     let outcomes =
         admin.delete(&DeleteRequest { objects, ignore_not_found: arguments.ignore_not_found })?;
-    report(&admin, (&outcomes, ""), &arguments.wait, &arguments.view, out)
+    let replaced = || {
+        let present = admin.applied(false)?.objects.into_iter().map(|it| it.id);
+        Ok(present.filter(|id| outcomes.iter().any(|it| it.id == *id)).collect())
+    };
+    report(&admin, (&outcomes, ""), (&arguments.wait, replaced), &arguments.view, out)
 }
 
+/// `replaced` returns the objects that no longer are as the command has left them.
 fn report(
     admin: &Admin,
     (outcomes, suffix): (&[Outcome], &str),
-    wait: &WaitArgs,
+    (wait, replaced): (&WaitArgs, impl FnOnce() -> Result<Vec<ObjectId>>),
     view: &ViewArgs,
     out: &mut impl Write,
 ) -> Result<()> {
@@ -178,6 +227,14 @@ fn report(
         }
         super::cni::pause();
     };
+    let lost = Vec::from_iter(
+        wait.wait.then(replaced).transpose()?.iter().flatten().map(ToString::to_string),
+    );
+    ensure!(
+        lost.is_empty(),
+        "a concurrent change has replaced {}: see `weft get`, and repeat this command to override it",
+        lost.join(", ")
+    );
     let having = |state| {
         Vec::from_iter(nodes.iter().filter(|it| *it.1 == state).map(|it| it.0.as_str())).join(", ")
     };

@@ -114,6 +114,26 @@ fn show_findings(
     line(format!("Ingresses: {}, routes: {}", report.ingresses.len(), report.routes.len()))
 }
 
+/// Returns what `weft ingress check` has against the Ingress `NAMESPACE/NAME`.
+pub(super) fn complaints(report: &Report, name: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for ingress in report.ingresses.iter().filter(|it| it.name == name) {
+        all.extend(unsupported(&ingress.annotations, "its routes"));
+        all.extend(ingress.errors.iter().chain(&ingress.warnings).cloned());
+    }
+    let skipped = report.skipped.iter().filter(|it| it.name == name);
+    all.extend(skipped.map(|it| format!("the class {} is not served", it.class)));
+    all
+}
+
+pub(super) fn unsupported(findings: &[Finding], closed: &str) -> Vec<String> {
+    findings
+        .iter()
+        .filter(|it| it.status != Support::Supported)
+        .map(|it| describe(it, closed))
+        .collect()
+}
+
 /// `closed` names what a blocking finding closes.
 fn describe(finding: &Finding, closed: &str) -> String {
     let Finding { annotation, status, reason, blocks } = finding;

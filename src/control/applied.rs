@@ -67,6 +67,14 @@ impl Applied {
     }
 }
 
+fn check_limit(count: usize, (max, unit): (usize, &str)) -> Result<()> {
+    ensure!(
+        count <= max,
+        "the limit is {max} {unit}; for a larger cluster, store the objects in a Kubernetes API server"
+    );
+    Ok(())
+}
+
 fn as_file(entry: &Entry) -> Option<Found> {
     let Key::Object(key) = entry.key() else { return None };
     let file = format!("{APPLIED}{key}");
@@ -119,7 +127,14 @@ impl Control {
         let before = mem::replace(&mut self.applied.objects, objects.clone());
         self.applied.is_complete |= is_complete;
         let (digest, was_synced) = (objects.objects_digest(), self.applied.is_complete);
-        let files = objects.differing(&before).filter_map(|entry| as_file(entry)).collect();
+        let is_changed = |entry: &&Arc<Entry>| {
+            before.get(entry.key()).is_none_or(|old| old.value() != entry.value())
+        };
+        let files = objects
+            .differing(&before)
+            .filter(is_changed)
+            .filter_map(|entry| as_file(entry))
+            .collect();
         self.cluster.update_applied(&mut self.cx, files, was_synced);
         self.cx.attributes.channels.own.send_modify(|own| {
             (own.objects, own.was_synced) = (objects, was_synced);
@@ -144,6 +159,13 @@ impl Control {
             let Key::Object(key) = new.key() else { continue };
             let Merge::Stored(Some(old)) = objects.merge(Arc::clone(new)) else { continue };
             self.applied.conflicts.remove(new.key());
+            if new.value() != old.value()
+                && let Some(again) = old.reasserted_over(new)
+            {
+                // Every node that holds the later write derives the same version.
+                objects.merge(Arc::new(again));
+                continue;
+            }
             if !new.follows(&old) && new.value() != old.value() {
                 let [loser, winner] = [&old, new].map(|it| self.node_name(it.writer()));
                 let what = if new.value().is_some() { "write" } else { "deletion" };
@@ -204,6 +226,8 @@ impl Control {
         dry_run: bool,
     ) -> Result<Vec<Outcome>> {
         self.check_writable()?;
+        // Assigning addresses takes long, so do not try it for a request that cannot fit.
+        check_limit(all.iter().filter(|it| it.object.is_some()).count(), (OBJECTS_MAX, "objects"))?;
         pin_addresses(&mut all, &self.cluster.shared().read()).map_err(anyhow::Error::msg)?;
         let (mut outcomes, mut writes) = (Vec::new(), Vec::new());
         for Submitted { id, object, warnings } in all {
@@ -214,9 +238,9 @@ impl Control {
                 Some(_) if before.is_null() => Action::Created,
                 Some(_) => Action::Configured,
             };
-            let changed = object.filter(|_| action != Action::Unchanged);
-            writes.extend(changed.as_ref().map(|object| (id.key(), Some(object.to_string()))));
-            let versions = changed.filter(|_| dry_run).map(|after| {
+            // An unchanged object is written too, because this node may have missed a change.
+            writes.extend(object.as_ref().map(|object| (id.key(), Some(object.to_string()))));
+            let versions = object.filter(|_| dry_run && action != Action::Unchanged).map(|after| {
                 let after = redacted(after, Some(&before));
                 [redacted(before, None), after]
             });
@@ -256,10 +280,12 @@ impl Control {
             [all.iter().filter(|it| it.value().is_some()).count(), all.len(), all.bytes()]
         };
         let (mut objects, is_empty) = (self.applied.objects.clone(), writes.is_empty());
+        let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
         for (name, value) in writes {
             let key = Key::Object(name.clone());
             let entry =
-                Entry::after(objects.get(&key).map(|it| &**it), key, value, self.cx.identity.id);
+                Entry::after(objects.get(&key).map(|it| &**it), key, value, self.cx.identity.id)
+                    .at(now_ms);
             ensure!(
                 matches!(objects.merge(Arc::new(entry)), Merge::Stored(_)),
                 "{name} is too large"
@@ -271,13 +297,12 @@ impl Control {
             (BYTES_MAX, "bytes"),
         ];
         // Merged partitions can exceed a limit, and must still be able to shrink.
-        for ((new, old), (max, unit)) in
+        for ((new, old), limit) in
             size(&objects).into_iter().zip(size(&self.applied.objects)).zip(limits)
         {
-            ensure!(
-                new <= max.max(old),
-                "the limit is {max} {unit}; for a larger cluster, store the objects in a Kubernetes API server"
-            );
+            if new > old {
+                check_limit(new, limit)?;
+            }
         }
         if !dry_run && !is_empty {
             self.save_applied(&objects)?;

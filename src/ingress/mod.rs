@@ -35,7 +35,7 @@ pub use self::message::check::check_parsers;
 pub(crate) use self::process::RouteArgs;
 use self::report::Report;
 use self::source::manifests::Manifests;
-use self::translate::{Compiled, Compiler, Options};
+use self::translate::{Compiled, Compiler, NO_ENDPOINT, Options};
 use crate::policy::{Pods, read_manifests};
 
 /// The routes of a manifest directory, without a running proxy.
@@ -70,6 +70,20 @@ impl Offline {
     pub(crate) fn explain(&self, query: &UrlQuery) -> Result<Explanation, String> {
         explain::explain(&self.compiled.table, query)
     }
+}
+
+/// Checks the Ingresses among `objects`, which are JSON texts, as `weft ingress check` does by default.
+pub(crate) fn check(objects: impl Iterator<Item = (String, String)>) -> Report {
+    let mut source = Manifests::new(&NodeConfig::new("", Vec::new()));
+    source.apply(Scan::Found(objects.map(|(file, text)| Found::Text { file, text }).collect()));
+    let options = Options { serves_nginx: true, ..Options::default() };
+    let mut report = Report::new(&Compiler::new(options).compile(&mut source.objects));
+    // The objects say nothing about running containers.
+    report
+        .ingresses
+        .iter_mut()
+        .for_each(|it| it.warnings.retain(|warning| !warning.ends_with(NO_ENDPOINT)));
+    report
 }
 
 /// Returns the path that the backend for `url` gets. This is the entry point for fuzzing.

@@ -14,7 +14,7 @@ use crate::common::{TestLab, eventually, require_labs, require_programs};
 const HELPERS: &str = r#"
 service() { echo "{apiVersion: v1, kind: Service, metadata: {name: $1}, spec: {ports: [{port: $2}]}}"; echo ---; }
 has() { for _ in $(seq 300); do "${@:2}" >out 2>&1 || true; ! grep -q -- "$1" out || return 0; sleep 0.1; done; cat out; return 1; }
-fails() { ! "${@:2}" >out 2>&1 && grep -- "$1" out; }
+fails() { ! "${@:2}" >out 2>&1 && grep -- "$1" out || { cat out; return 1; }; }
 "#;
 
 fn cluster(name: &str, nodes: u8) -> TestLab {
@@ -81,31 +81,74 @@ fn partitions_merge_and_report_the_losing_write() {
     run(
         &lab,
         r"
-        (service both 80; service gone 80) | weft apply -f - --wait --node n1
+        (service both 80; service gone 80; service back 80; service same 80) | weft apply -f - --wait --node n1
     ",
     );
     lab.impair(|all| all.groups = vec![vec!["n3".to_owned()]]).unwrap();
     run(
         &lab,
         r"
-        (service both 81; service left 80) | weft apply -f - --node n1
+        service gone 83 | weft apply -f - --node n3
+        (service both 81; service left 80; service same 81) | weft apply -f - --node n1
         service both 82 | weft apply -f - --node n1
-        weft delete svc gone --node n1
-        (service both 83; service gone 83; service right 80) | weft apply -f - --node n3
+        weft delete svc gone back --node n1
+        (service both 83; service back 83; service same 80; service right 80) | weft apply -f - --node n3
     ",
     );
     lab.impair(|all| all.groups.clear()).unwrap();
     run(
         &lab,
         r#"
-        has 'service/both.*made on n3 lost to a concurrent write on n1' weft get --node n3
+        has 'service/both.*made on n1 lost to a concurrent write on n3' weft get --node n1
         for node in n1 n2 n3; do
-            has right weft get --node $node; has left weft get --node $node; has 82/TCP weft services --node $node
+            has right weft get --node $node; has left weft get --node $node; has 'both .*83/TCP' weft services --node $node
+            has 'back .*83/TCP' weft services --node $node; has 'same .*80/TCP' weft services --node $node
             has 'not found' weft get svc gone --node $node
             weft get -o json --node $node >$node.json
         done
         cmp n1.json n2.json; cmp n1.json n3.json
     "#,
+    );
+    lab.finish();
+}
+
+#[test]
+fn waiting_fails_if_a_later_write_replaces_the_change() {
+    let lab = cluster("replaced", 2);
+    run(
+        &lab,
+        r#"
+        peer="weftd --config $WEFT_LAB_DIR/$WEFT_LAB/nodes/n2/"
+        pkill -STOP -f "$peer"
+        service web 80 | weft apply -f - --wait --node n1 >first 2>&1 &
+        has 80/TCP weft services --node n1
+        service web 81 | weft apply -f - --node n1
+        pkill -CONT -f "$peer"
+        if wait $!; then false; fi
+        grep 'has replaced service/web' first
+    "#,
+    );
+    lab.finish();
+}
+
+#[test]
+fn apply_warns_about_an_ingress_as_the_check_does() {
+    let lab = cluster("warnings", 1);
+    let output = run(
+        &lab,
+        r#"
+        service web 80 | weft apply -f - --node n1
+        echo '{apiVersion: networking.k8s.io/v1, kind: Ingress,
+            metadata: {name: shop, annotations: {nginx.ingress.kubernetes.io/configuration-snippet: "expires 1h;"}},
+            spec: {ingressClassName: weft, defaultBackend: {service: {name: web, port: {number: 80}}}}}' |
+            weft apply -f - --node n1
+    "#,
+    );
+    let warnings =
+        Vec::from_iter(output.lines().filter(|line| line.starts_with("warning: ingress/shop")));
+    assert!(
+        matches!(warnings[..], [only] if only.contains("configuration-snippet: rejected")),
+        "{output}"
     );
     lab.finish();
 }

@@ -37,6 +37,7 @@ pub(crate) use self::options::Options;
 use self::parsed::Parsed;
 pub(crate) use self::reader::Finding;
 use self::reader::Reader;
+pub(super) use self::references::NO_ENDPOINT;
 use self::references::References;
 use self::resources::Lookup;
 use super::routing::policy::Policy;

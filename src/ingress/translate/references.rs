@@ -16,6 +16,9 @@ use crate::ingress::routing::certificates::Identity;
 use crate::ingress::routing::htpasswd::{self, Users};
 use crate::ingress::routing::trust::Trust;
 
+/// The end of the warning about a Service without backends.
+pub(in crate::ingress) const NO_ENDPOINT: &str = "has no ready endpoint";
+
 /// Values derived from objects of type `S`.
 #[derive(Debug)]
 struct Memo<K, S, V>(HashMap<K, (Option<Arc<S>>, Arc<V>)>);
@@ -211,7 +214,7 @@ fn resolve(
                 None => ready_addresses(view, port, service.is_nginx),
             };
             if addresses.is_empty() {
-                Targets::None(format!("Service {name} has no ready endpoint"))
+                Targets::None(format!("Service {name} {NO_ENDPOINT}"))
             } else {
                 Targets::Endpoints(addresses.into_iter().map(endpoint).collect())
             }
