@@ -2,9 +2,6 @@
 
 import json
 import subprocess
-import sys
-
-import pytest
 
 URL = "http://web.lab.svc.cluster.local/"
 
@@ -17,15 +14,6 @@ def lab(*arguments):
 
 def fetches(pod):
     return lab("exec", pod, "--", "curl", "--fail", "--noproxy", "*", "--max-time", "2", URL)["exit_code"] == 0
-
-
-@pytest.fixture(scope="module", autouse=True)
-def server():
-    command = ["weft", "lab", "exec", "web", "--", sys.executable, "-u", "-m", "http.server", "8080"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
-        assert b"Serving" in process.stdout.readline()
-        yield
-        process.terminate()
 
 
 def test_only_the_client_reaches_the_service():

@@ -3,13 +3,14 @@
 //! Each command loads the lab's state from disk, enters the lab's namespaces if it has its own,
 //! performs one operation and exits.
 
+mod exec;
 mod faults;
 mod run;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::Write;
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -23,8 +24,8 @@ use super::signals;
 use super::table::Table;
 use super::text::join;
 use crate::lab::{
-    Family, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState, Labs, Namespace, ProcessId,
-    emulate, hosts, impairments, namespace_in, resolv_conf_of, sandbox,
+    Family, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState, Labs, ProcessId, emulate,
+    impairments, program_files, sandbox,
 };
 
 /// Create local test clusters, inject faults and remove them
@@ -103,6 +104,13 @@ Examples:
         command: Vec<OsString>,
     },
 
+    /// Print the output of the program that the lab file runs in a pod
+    #[command(after_help = "Example:\n  weft lab logs web")]
+    Logs {
+        /// Pod name
+        pod: String,
+    },
+
     #[command(flatten)]
     Change(LabChange),
 
@@ -158,7 +166,7 @@ pub(super) enum LabChange {
         /// Node name [default: end the partition]
         node: Option<String>,
     },
-    /// Add loss, delay and other faults to the links between nodes
+    /// Add loss, delay and other faults to the links between nodes, or between two pods
     ///
     /// Replaces the earlier faults of the selected links, in both directions unless --one-way is
     /// given.
@@ -166,6 +174,7 @@ pub(super) enum LabChange {
 Examples:
   weft lab impair --loss 5% --delay 20ms --seed 7
   weft lab impair n1 n2 --cut --one-way
+  weft lab impair n1-p1 n2-p1 --rate 64kbit
   weft lab impair --clear")]
     Impair(faults::ImpairArgs),
     /// Split the nodes into groups that cannot reach each other
@@ -273,38 +282,9 @@ pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> 
             output.print(&report, out, |out| show(&report, out))?;
         }
         LabCommand::Exec { place, command } => {
-            let state = labs.read(&name)?;
-            enter(&state)?;
-            let (program, arguments) = command.split_first().context("no command")?;
-            let mut command = std::process::Command::new(program);
-            command.args(arguments);
-            let dir = labs.dir(&name);
-            namespace_in(&dir, &state, &place)?.start_inside(&mut command, false)?;
-            if let Ok((_, pod)) = state.pod(&place) {
-                Namespace::show_resolv_conf(&mut command, &resolv_conf_of(&dir, &pod.namespace))?;
-            }
-            if let Err(error) = sandbox::mount_hosts(&hosts(&dir)) {
-                eprintln!("weft: node and pod names will not resolve: {error:#}");
-            }
-            if output.is_json() {
-                let done = command
-                    .stdin(std::process::Stdio::inherit())
-                    .output()
-                    .with_context(|| format!("cannot run {program:?}"))?;
-                let [stdout, stderr] =
-                    [&done.stdout, &done.stderr].map(|it| String::from_utf8_lossy(it));
-                let code = run::code_of(done.status);
-                output.print(
-                    &json!({ "exit_code": code, "stdout": stdout, "stderr": stderr }),
-                    out,
-                    |_| Ok(()),
-                )?;
-                return Ok(code.into());
-            }
-            // `exec` returns only on failure.
-            let error = command.exec();
-            return Err(error).with_context(|| format!("cannot run {}", program.to_string_lossy()));
+            return exec::exec(&labs, &name, (&place, &command), output, out);
         }
+        LabCommand::Logs { pod } => exec::logs(&labs, &name, &pod, output, out)?,
         LabCommand::Hold => sandbox::hold()?,
         LabCommand::Change(change) => apply(&labs, &name, change, output, out)?,
     }
@@ -318,6 +298,8 @@ struct Report {
     state: LabState,
     dir: PathBuf,
     impairments: Impairments,
+    /// Whether the program of each pod that has one is `running` or has `exited`.
+    programs: BTreeMap<String, &'static str>,
     /// The node or pod that the command added.
     #[serde(skip_serializing_if = "Option::is_none")]
     added: Option<String>,
@@ -326,7 +308,14 @@ struct Report {
 impl Report {
     fn of(labs: &Labs, state: LabState) -> Result<Self> {
         let dir = labs.dir(&state.config.name);
-        Ok(Self { impairments: impairments(&dir)?, state, dir, added: None })
+        let mut programs = BTreeMap::new();
+        for (_, pod) in state.pods() {
+            let running = program_files::is_running(&dir, &pod.name)?;
+            programs.extend(
+                running.map(|it| (pod.name.clone(), if it { "running" } else { "exited" })),
+            );
+        }
+        Ok(Self { impairments: impairments(&dir)?, programs, state, dir, added: None })
     }
 }
 
@@ -547,7 +536,7 @@ fn list(labs: &Labs, output: &OutputArgs, out: &mut impl Write) -> Result<()> {
 }
 
 fn show(
-    Report { state, dir, impairments, .. }: &Report,
+    Report { state, dir, impairments, programs, .. }: &Report,
     out: &mut impl Write,
 ) -> std::io::Result<()> {
     let mut table = Table::new(["NODE", "UNDERLAY", "MTU", "LINK", "DAEMON", "PODS"]).right([2]);
@@ -572,6 +561,11 @@ fn show(
         table.row([pod.name.clone(), node.name.clone(), join(&pod.addresses)]);
     }
     writeln!(out, "{table}")?;
+    if !programs.is_empty() {
+        let mut table = Table::new(["POD", "PROGRAM"]);
+        programs.iter().for_each(|(pod, state)| table.row([pod.clone(), (*state).to_owned()]));
+        writeln!(out, "{table}")?;
+    }
     faults::show(impairments, out)?;
     writeln!(out, "Files, logs and sockets: {}/nodes/NODE", dir.display())
 }

@@ -1,6 +1,7 @@
 //! `weft init` and `weft join`: write a host's configuration and key file, and start the daemon.
 
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -117,6 +118,7 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
     };
     common.write_files(&text, &config, &keys, out)?;
     writeln!(out, "This host's address is {seed} on {}.", underlay.interface)?;
+    warn_about_shared_address(underlay.address, &config)?;
     common.start_daemon(out)?;
 
     let ports = (config.overlay.vxlan_port, config.overlay.gossip_port);
@@ -128,7 +130,30 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         list += &format!(" --file {}", quote(&quote(&key_path.to_string_lossy())));
     }
     writeln!(out, "  ssh root@{seed} {list} | sudo weft join {seed}{}", common.shared_flags())?;
-    writeln!(out, "\nWithout SSH access, run `weft key list --secret` here and paste its output.")?;
+    writeln!(
+        out,
+        "\nWithout SSH access, run `weft key list --secret` here and paste its output into `weft join`."
+    )?;
+    Ok(())
+}
+
+/// VirtualBox and QEMU give every guest the same address on its NAT interface, which has the default route.
+fn warn_about_shared_address(chosen: IpAddr, config: &NodeConfig) -> Result<()> {
+    if chosen != IpAddr::from([10, 0, 2, 15]) {
+        return Ok(());
+    }
+    let others = overlay::interfaces::interfaces()?.into_iter().filter(|it| {
+        it.address != chosen
+            && it.interface != config.host.interface
+            && conf::cluster::names::reachable_address(&it.address.to_string()).is_ok()
+    });
+    if let Some(other) = others.min_by_key(|it| it.address.is_ipv6()) {
+        eprintln!(
+            "warning: every Vagrant guest has the address {chosen}, so other hosts may not reach this one; \
+             to use {} instead, repeat this command with `--underlay {} --force`",
+            other.interface, other.address
+        );
+    }
     Ok(())
 }
 

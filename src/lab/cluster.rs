@@ -18,7 +18,7 @@ use super::netlink::{self, End};
 use super::process::{self, ProcessId};
 use super::state::{self, LabState, Labs, NodeState, PodState};
 use super::wait::{Interrupt, Interrupted, Wait};
-use super::{daemon, hosts, plugin};
+use super::{daemon, hosts, plugin, program_files};
 use crate::admin::client::Admin;
 
 /// Name of the namespace with the bridge between the nodes.
@@ -57,8 +57,8 @@ const KILL_LIMIT: Duration = Duration::from_secs(5);
 pub struct Lab {
     state: LabState,
     dir: PathBuf,
-    interrupt: Interrupt,
-    /// Daemons started by this process, which must be reaped.
+    pub(super) interrupt: Interrupt,
+    /// Daemons and programs started by this process, which must be reaped.
     pub(super) children: BTreeMap<String, Child>,
     remove_on_drop: bool,
     /// Held for its lock.
@@ -198,7 +198,7 @@ impl Lab {
         for name in ["weft", "weftd", "weft-cni"] {
             symlink(&program, self.dir.join("bin").join(name))?;
         }
-        hosts::write_resolv_conf(&self.dir, plugin::NAMESPACE)
+        hosts::write_resolv_conf(&self.dir, &self.state.config, plugin::NAMESPACE)
             .context("writing pods' resolv.conf")?;
         namespace::make_private(&self.dir.join("ns"))
             .context("mounting the namespace directory")?;
@@ -220,8 +220,11 @@ impl Lab {
     }
 
     fn make_namespace(&self, name: &str) -> Result<Namespace> {
-        let namespace = Namespace::create(self.dir.join("ns").join(name))
-            .with_context(|| format!("creating namespace {name}"))?;
+        let path = self.dir.join("ns").join(name);
+        // Docker has already created that of a pod with one of its images.
+        let namespace =
+            if path.exists() { Ok(Namespace::at(path)) } else { Namespace::create(path) };
+        let namespace = namespace.with_context(|| format!("creating namespace {name}"))?;
         netlink::prepare(&namespace)?;
         Ok(namespace)
     }
@@ -534,7 +537,7 @@ impl Lab {
     ) -> Result<()> {
         self.interrupt.check()?;
         if !hosts::resolv_conf_of(&self.dir, namespace).exists() {
-            hosts::write_resolv_conf(&self.dir, namespace)
+            hosts::write_resolv_conf(&self.dir, &self.state.config, namespace)
                 .context("writing the pod's resolv.conf")?;
         }
         let container_id = format!("{}-{name}", self.state.config.name);
@@ -810,9 +813,23 @@ impl Lab {
         let names = fs::read_dir(self.dir.join("ns")).into_iter().flatten().flatten();
         let paths: Vec<_> = names.map(|entry| entry.path()).collect();
         let namespaces: Vec<_> = paths.into_iter().map(Namespace::at).collect();
-        errors.note(kill_all_in(&namespaces));
+        // A runtime may still be starting a container, or removing it.
+        errors.note(Interrupt::default().wait_for(READY_LIMIT, || {
+            kill_all_in(&namespaces)?;
+            for (_, pod) in self.state.pods() {
+                if program_files::is_running(&self.dir, &pod.name)? == Some(true) {
+                    return Ok(Wait::NotYet(format!(
+                        "the program of pod {} is still running",
+                        pod.name
+                    )));
+                }
+            }
+            Ok(Wait::Done(()))
+        }));
         for child in self.children.values_mut() {
-            errors.note(child.wait().map(drop).context("reaping a daemon"));
+            errors.note(
+                child.kill().and_then(|()| child.wait()).map(drop).context("reaping a daemon"),
+            );
         }
         for namespace in &namespaces {
             let context = || format!("removing namespace {}", namespace.path().display());

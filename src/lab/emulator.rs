@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -23,6 +24,7 @@ use super::daemon;
 use super::impairments::{Impairments, Links};
 use super::netlink::{self, End};
 use super::process::ProcessId;
+use super::traffic::{Ports, Traffic};
 use super::wait::{Interrupt, Wait};
 
 const SETTINGS: &str = "emulator.json";
@@ -36,6 +38,7 @@ const ROUTER: u8 = 0;
 const RELOAD_INTERVAL: Duration = Duration::from_millis(20);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const BATCH_MAX: usize = 64;
+const PODS_MAX: usize = 250;
 const MACS_MAX: usize = 4096;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -44,6 +47,18 @@ struct Settings {
     process: Option<ProcessId>,
     nodes: BTreeMap<u8, String>,
     impairments: Impairments,
+    /// The pods that faults have named. Their position is their number.
+    #[serde(default)]
+    pods: Vec<Pod>,
+    #[serde(default)]
+    ports: Ports,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Pod {
+    name: String,
+    node: u8,
+    addresses: Vec<IpAddr>,
 }
 
 impl Settings {
@@ -64,12 +79,13 @@ pub fn impairments(dir: &Path) -> Result<Impairments> {
 }
 
 impl Lab {
-    /// Changes the faults between the nodes, and waits until they apply.
+    /// Changes the faults between nodes or pods, and waits until they apply.
     ///
     /// # Errors
-    /// Fails if a fault names an unknown node, or the emulator does not start.
+    /// Fails if a fault names an unknown node or pod, or the emulator does not start.
     pub fn impair(&mut self, change: impl FnOnce(&mut Impairments)) -> Result<()> {
         let mut settings = Settings::read(self.dir())?;
+        let config = || daemon::check_extra(&self.state().config).map_err(anyhow::Error::msg);
         change(&mut settings.impairments);
         let Impairments { rules, groups } = &settings.impairments;
         let named = rules
@@ -78,11 +94,29 @@ impl Lab {
             .flatten()
             .chain(groups.iter().flatten());
         for name in named.filter(|name| !settings.nodes.values().any(|known| known == *name)) {
-            self.state().node(name)?;
+            if settings.pods.iter().any(|known| known.name == *name) {
+                continue;
+            }
+            let Ok((node, pod)) = self.state().pod(name) else {
+                self.state().node(name)?;
+                continue;
+            };
+            ensure!(
+                config()?.encryption.mode == conf::EncryptionMode::Off,
+                "encryption hides the pods' addresses: impair the link between their nodes"
+            );
+            ensure!(settings.pods.len() < PODS_MAX, "faults can name at most {PODS_MAX} pods");
+            settings.pods.push(Pod {
+                name: name.clone(),
+                node: node.number,
+                addresses: pod.addresses.clone(),
+            });
         }
         if settings.process.is_none() && settings.impairments == Impairments::default() {
             return Ok(());
         }
+        let overlay = config()?.node.overlay;
+        settings.ports = Ports { vxlan: overlay.vxlan_port, gossip: overlay.gossip_port };
         let underlay = self.namespace(UNDERLAY)?;
         let mut links = Netlink::open_in(underlay.path())?;
         if links.find_link(ROUTER_PORT)?.is_none() {
@@ -157,24 +191,38 @@ pub(crate) fn emulate(dir: &Path) -> Result<()> {
     let mut ports = BTreeMap::from([(ROUTER, Veth::open(ROUTER_PORT)?)]);
     let (mut links, mut macs, mut buffers) =
         (Links::default(), HashMap::new(), PacketBuffers::default());
-    let (mut version, mut reload_at) = (0, Instant::now());
+    let (mut pod_links, mut pod_at) = (Links::default(), HashMap::new());
+    let (mut settings, mut reload_at) = (Settings::default(), Instant::now());
     loop {
         if Instant::now() >= reload_at {
-            let settings = Settings::read(dir)?;
-            if std::mem::replace(&mut version, settings.version) != version {
+            if std::mem::replace(&mut settings, Settings::read(dir)?).version != settings.version {
                 for (number, name) in &settings.nodes {
                     if !ports.contains_key(number) && Netlink::open()?.find_link(name)?.is_some() {
                         ports.insert(*number, Veth::open(name)?);
                     }
                 }
                 links.configure(&settings.impairments, &settings.nodes);
-                fs::write(dir.join(ACKNOWLEDGED), version.to_string())?;
+                let pods = || (0..).zip(&settings.pods);
+                let names = pods().map(|(number, pod)| (number, pod.name.clone())).collect();
+                pod_links.configure(&settings.impairments.of_pairs(), &names);
+                pod_at = pods()
+                    .flat_map(|(number, pod)| pod.addresses.iter().map(move |it| (*it, number)))
+                    .collect();
+                fs::write(dir.join(ACKNOWLEDGED), settings.version.to_string())?;
             }
             reload_at = Instant::now() + RELOAD_INTERVAL;
         }
         // As on a wire, a link that is down or has a smaller MTU loses the frame.
         let send = |to: u8, frame: &[u8]| drop(ports.get(&to).map(|port| port.write(frame)));
-        let wake = links.release(Instant::now(), send).map_or(reload_at, |due| due.min(reload_at));
+        // The faults between two pods come on top of those between their nodes.
+        let of_pods = pod_links.release(Instant::now(), |(from, to), frame| {
+            let [from, to] = [from, to].map(|pod| settings.pods[usize::from(pod)].node);
+            if !links.hold((from, to), frame, Traffic::Other, Instant::now()) {
+                send(to, frame);
+            }
+        });
+        let of_nodes = links.release(Instant::now(), |(_, to), frame| send(to, frame));
+        let wake = of_pods.into_iter().chain(of_nodes).fold(reload_at, Instant::min);
         let mut fds = Vec::from_iter(ports.values().map(|port| PollFd::new(port, PollFlags::IN)));
         match poll(
             &mut fds,
@@ -189,11 +237,18 @@ pub(crate) fn emulate(dir: &Path) -> Result<()> {
                 if macs.len() < MACS_MAX {
                     macs.extend(Mac::from_slice(&frame[6..]).map(|source| (source, *from)));
                 }
+                let traffic = settings.ports.classify(frame);
+                if let Traffic::Packet(source, destination) = traffic
+                    && let (Some(from), Some(to)) = (pod_at.get(&source), pod_at.get(&destination))
+                    && pod_links.hold((*from, *to), frame, traffic, Instant::now())
+                {
+                    return;
+                }
                 let known = Mac::from_slice(frame).and_then(|mac| macs.get(&mac));
                 for to in
                     ports.keys().filter(|to| *to != from && known.is_none_or(|known| known == *to))
                 {
-                    if !links.hold((*from, *to), frame, Instant::now()) {
+                    if !links.hold((*from, *to), frame, traffic, Instant::now()) {
                         send(*to, frame);
                     }
                 }

@@ -1,9 +1,10 @@
-//! `lab.toml`: a lab's nodes, pods, segments and manifests.
+//! `lab.toml`: a lab's nodes, pods, programs, segments and manifests.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use conf::cluster::names;
@@ -14,11 +15,13 @@ use toml::Spanned;
 
 use super::cluster::{Lab, UNDERLAY, WORLD};
 use super::config::{Family, LabConfig};
+use super::programs::{Check, Program, Runtime, Words};
 use super::{daemon, plugin};
 
 const FILE_LEN_MAX: u64 = 1 << 20;
 const NODES_MAX: u8 = 50;
 const PODS_PER_NODE_MAX: usize = 250;
+const READY_TIMEOUT_S: u16 = 60;
 
 /// A validated lab file.
 #[derive(Debug, Deserialize)]
@@ -40,6 +43,9 @@ pub struct LabFile {
     /// The contents of the manifests.
     #[serde(skip)]
     texts: Vec<String>,
+    /// The directory of the file, in which programs run.
+    #[serde(skip)]
+    dir: PathBuf,
 }
 
 #[derive(Debug, Deserialize)]
@@ -49,6 +55,62 @@ struct Pod {
     namespace: Option<Spanned<String>>,
     #[serde(default)]
     labels: BTreeMap<Spanned<String>, String>,
+    command: Option<Words>,
+    image: Option<String>,
+    runtime: Option<Runtime>,
+    #[serde(default)]
+    run_options: Vec<String>,
+    #[serde(default)]
+    env: BTreeMap<String, String>,
+    ready: Option<Check>,
+    ready_timeout_s: Option<u16>,
+    /// The pods whose programs must be ready first.
+    #[serde(default)]
+    after: Vec<Spanned<String>>,
+}
+
+impl Pod {
+    fn has_program(&self) -> bool {
+        self.command.is_some() || self.image.is_some()
+    }
+
+    fn check_program(&self) -> Result<(), &'static str> {
+        let is_empty = |words: &Words| words.to_vec().is_empty();
+        let has_settings = self.ready.is_some()
+            || self.ready_timeout_s.is_some()
+            || !self.env.is_empty()
+            || !self.after.is_empty();
+        if has_settings && !self.has_program() {
+            Err("`ready`, `env` and `after` need a `command` or an `image`")
+        } else if self.image.is_none() && (self.runtime.is_some() || !self.run_options.is_empty()) {
+            Err("`runtime` and `run_options` need an `image`")
+        } else if self.command.as_ref().is_some_and(is_empty)
+            || matches!(&self.ready, Some(Check::Command(it)) if is_empty(it))
+        {
+            Err("a command needs a program")
+        } else if self.env.keys().any(|key| key.is_empty() || key.contains('=')) {
+            Err("a name in `env` is empty or contains `=`")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn program<'a>(&'a self, name: &'a str, working_dir: &'a Path) -> Result<Program<'a>> {
+        let image = self
+            .image
+            .as_deref()
+            .map(|it| anyhow::Ok((Runtime::with_image(self.runtime, it)?, it)));
+        Ok(Program {
+            pod: name,
+            words: self.command.iter().flat_map(Words::to_vec).collect(),
+            image: image.transpose()?,
+            options: &self.run_options,
+            env: &self.env,
+            check: self.ready.as_ref(),
+            timeout: Duration::from_secs(self.ready_timeout_s.unwrap_or(READY_TIMEOUT_S).into()),
+            working_dir,
+        })
+    }
 }
 
 /// The addresses of each pod in a segment.
@@ -80,6 +142,7 @@ impl LabFile {
         );
         let text = conf::text::decode(&bytes)
             .map_err(|error| anyhow!("{name}:{}: invalid {}", error.line, error.encoding))?;
+        let text = text.replace("\r\n", "\n");
         let mut file = Self::parse(path, &text)?;
         for manifest in file.manifests.clone() {
             let read = read_manifests(&path.with_file_name(manifest.get_ref()), &file);
@@ -93,11 +156,15 @@ impl LabFile {
     /// # Errors
     /// Names the file and line of the first error.
     pub fn parse(path: &Path, text: &str) -> Result<Self> {
+        // A shell would take the carriage returns of a multi-line command for text.
+        let text = &text.replace("\r\n", "\n");
         let parsed = toml::from_str::<Self>(text);
         let parsed = parsed
             .map_err(|error| (error.span().map_or(0, |it| it.start), error.message().to_owned()));
         parsed
-            .and_then(|file| file.validate().map(|()| file))
+            .and_then(|file| {
+                file.validate().map(|()| Self { dir: path.with_file_name("."), ..file })
+            })
             .map_err(|fault| at(path, text, fault))
     }
 
@@ -148,6 +215,11 @@ impl LabFile {
                         .map_err(|why| format!("namespace: {why}")),
                 )?;
             }
+            check(name, pod.check_program())?;
+            for other in &pod.after {
+                let exists = self.pods.get(other).is_some_and(Pod::has_program);
+                require(other, exists, "after: there is no such pod with a program")?;
+            }
             for (key, value) in &pod.labels {
                 check(key, overlay::pods::label_fault(key.get_ref(), value).map_or(Ok(()), Err))?;
             }
@@ -192,19 +264,55 @@ impl LabFile {
                 }
             }
         }
-        Ok(())
+        self.start_order().map(drop)
     }
 
-    /// Adds the manifests, nodes, pods and segments to an empty lab.
+    /// Returns the pods with programs, in groups that start once the earlier groups are ready.
+    fn start_order(&self) -> Result<Vec<Vec<&Spanned<String>>>, Fault> {
+        let mut waiting =
+            BTreeMap::from_iter(self.pods.iter().filter(|(_, pod)| pod.has_program()));
+        let mut groups = Vec::new();
+        while let Some(first) = waiting.keys().next() {
+            let free = waiting
+                .iter()
+                .filter(|(_, pod)| !pod.after.iter().any(|it| waiting.contains_key(it)));
+            let group = Vec::from_iter(free.map(|(name, _)| *name));
+            require(first, !group.is_empty(), "after: the programs wait for each other")?;
+            waiting.retain(|name, _| !group.contains(name));
+            groups.push(group);
+        }
+        Ok(groups)
+    }
+
+    /// Adds the manifests, nodes, pods and segments to an empty lab, and starts the programs.
     ///
     /// # Errors
-    /// Fails if a node or a pod cannot be created.
+    /// Fails if a node or a pod cannot be created, or a program does not become ready.
     pub fn build(&self, lab: &mut Lab) -> Result<()> {
+        let has_images = self.pods.values().any(|pod| pod.image.is_some());
+        ensure!(!has_images || lab.state().holder.is_none(), "a lab with an `image` needs root");
+        let mut groups = Vec::new();
+        for names in self.start_order().map_err(|(_, why)| anyhow!(why))? {
+            let programs =
+                names.into_iter().map(|name| self.pods[name].program(name.get_ref(), &self.dir));
+            groups.push(programs.collect::<Result<Vec<_>>>()?);
+        }
+        groups.iter().flatten().try_for_each(|program| program.prepare_namespace(lab))?;
+        self.build_network(lab)?;
+        for group in &groups {
+            lab.wait_for_pods()?;
+            group.iter().try_for_each(|program| program.start(lab))?;
+            group.iter().try_for_each(|program| program.wait_until_ready(lab))?;
+        }
+        groups.iter().flatten().try_for_each(|program| program.check_status(lab))
+    }
+
+    fn build_network(&self, lab: &mut Lab) -> Result<()> {
         for (number, text) in self.texts.iter().enumerate() {
             fs::write(lab.manifests().join(format!("lab-{number:04}.yaml")), text)?;
         }
         lab.add_nodes(*self.nodes.get_ref())?;
-        for (name, Pod { node, namespace, labels }) in &self.pods {
+        for (name, Pod { node, namespace, labels, .. }) in &self.pods {
             let namespace = namespace.as_ref().map_or(plugin::NAMESPACE, |it| it.get_ref());
             let labels =
                 labels.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
@@ -254,6 +362,17 @@ mod tests {
             ("[pods.n1]\nnode = 'n1'", "lab.toml:2: this name is reserved"),
             ("[pods.'../a']\nnode = 'n1'", "lab.toml:2: pod name"),
             ("[pods.a]\nnode = 'n1'\nlabels = { a = 'b c' }", "lab.toml:4: label a"),
+            ("[pods.a]\nnode = 'n1'\ncommand = 1", "lab.toml:4: expected a shell command"),
+            ("[pods.a]\nnode = 'n1'\ncommand = []", "lab.toml:2: a command needs"),
+            ("[pods.a]\nnode = 'n1'\nready.port = 80", "lab.toml:2: `ready`"),
+            (
+                "[pods.a]\nnode = 'n1'\ncommand = 'x'\nafter = ['b']",
+                "lab.toml:5: after: there is no",
+            ),
+            (
+                "[pods.a]\nnode = 'n1'\ncommand = 'x'\nafter = ['a']",
+                "lab.toml:2: after: the programs wait",
+            ),
             ("[segments.lan]\na = []", "lab.toml:3: there is no such pod"),
             (
                 "[pods.a]\nnode = 'n1'\n[segments.lan]\na = ['10.0.0.1']",
@@ -264,5 +383,13 @@ mod tests {
                 LabFile::parse(Path::new("lab.toml"), &format!("nodes = 2\n{rest}")).unwrap_err();
             assert!(error.to_string().starts_with(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn commands_lose_windows_line_ends() {
+        let text = "nodes = 1\r\n[pods.a]\r\nnode = 'n1'\r\ncommand = '''a\r\nb'''";
+        let file = LabFile::parse(Path::new("lab.toml"), text).unwrap();
+        let command = file.pods.values().next().unwrap().command.as_ref();
+        assert_eq!(command.unwrap().to_vec(), ["sh", "-c", "a\nb"]);
     }
 }

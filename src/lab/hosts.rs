@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use conf::DnsConfig;
 
 use super::cluster::{UNDERLAY, WORLD};
-use super::config::{Family, Plan};
+use super::config::{Family, LabConfig, Plan};
+use super::daemon;
 use super::plugin::NAMESPACE;
 use super::state::LabState;
 
@@ -33,8 +34,9 @@ pub(crate) fn resolv_conf_of(dir: &Path, namespace: &str) -> PathBuf {
 }
 
 /// Writes pods' `resolv.conf` as a kubelet composes it for `dnsPolicy: ClusterFirst`.
-pub(super) fn write_resolv_conf(dir: &Path, namespace: &str) -> io::Result<()> {
-    let dns = DnsConfig::default();
+pub(super) fn write_resolv_conf(dir: &Path, config: &LabConfig, namespace: &str) -> io::Result<()> {
+    // The daemons report invalid settings.
+    let dns = daemon::check_extra(config).map_or_else(|_| DnsConfig::default(), |it| it.node.dns);
     let (domain, mut text) = (dns.domain, String::new());
     for address in &dns.addresses {
         // Writing to a string cannot fail.
@@ -74,7 +76,6 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::lab::config::LabConfig;
     use crate::lab::state::{NodeState, PodState};
 
     #[test]

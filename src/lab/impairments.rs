@@ -8,10 +8,14 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 use vswitch::sim::{Faults, Net};
 
+use super::traffic::Traffic;
+
 /// How much longer a reordered frame takes.
 const REORDER_DELAY: Duration = Duration::from_millis(10);
 /// The longest wait in the queue of a rate limit.
 const QUEUE_MAX: Duration = Duration::from_millis(100);
+/// What that queue holds at any rate, so that TCP can recover from a loss without a timeout.
+const QUEUE_LEN_MIN: usize = 6000;
 /// Maximum number of frames in flight on one link.
 const IN_FLIGHT_MAX: usize = 50_000;
 
@@ -41,9 +45,9 @@ pub struct Impairment {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkRule {
-    /// The sending node.
+    /// The sending node or pod.
     pub from: Option<String>,
-    /// The receiving node.
+    /// The receiving node or pod.
     pub to: Option<String>,
     /// The faults.
     #[serde(flatten)]
@@ -75,6 +79,12 @@ impl Impairments {
         }
     }
 
+    /// Returns the rules that name both ends. The others are not about pods.
+    pub(super) fn of_pairs(&self) -> Self {
+        let rules = self.rules.iter().filter(|rule| rule.from.is_some() && rule.to.is_some());
+        Self { rules: rules.cloned().collect(), groups: Vec::new() }
+    }
+
     fn between(&self, from: &str, to: &str) -> Impairment {
         let applies = |rule: &&LinkRule| {
             covers(rule.from.as_deref(), Some(from)) && covers(rule.to.as_deref(), Some(to))
@@ -91,7 +101,7 @@ fn covers(wide: Option<&str>, narrow: Option<&str>) -> bool {
     wide.is_none() || wide == narrow
 }
 
-/// The frames in flight between the nodes, which are identified by their numbers.
+/// The frames in flight between nodes or between pods, which are identified by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct Links(BTreeMap<(u8, u8), Link>);
 
@@ -140,21 +150,29 @@ impl Links {
     }
 
     /// Takes a frame. Returns `false` if its link has no faults, so that it can be sent at once.
-    pub(super) fn hold(&mut self, ends: (u8, u8), frame: &[u8], now: Instant) -> bool {
+    pub(super) fn hold(
+        &mut self,
+        ends: (u8, u8),
+        frame: &[u8],
+        traffic: Traffic,
+        now: Instant,
+    ) -> bool {
         let Some(link) =
             self.0.get_mut(&ends).filter(|link| link.impairment != Impairment::default())
         else {
             return false;
         };
         let Impairment { reorder, rate_bps, cut, .. } = link.impairment;
-        let start = link.busy_until.map_or(now, |until| until.max(now));
-        if !cut && start <= now + QUEUE_MAX && link.net.on_the_way() < IN_FLIGHT_MAX {
-            let bits = frame.len() as u64 * 8;
-            let end = start
-                + Duration::from_nanos(
-                    rate_bps.map_or(0, |rate| bits * 1_000_000_000 / rate.max(1)),
-                );
-            link.busy_until = Some(end);
+        // A full queue would drop path probes, which the nodes would take for a smaller MTU.
+        let rate = rate_bps.filter(|_| traffic != Traffic::Control);
+        let time_for = |len: usize| {
+            Duration::from_nanos(rate.map_or(0, |rate| len as u64 * 8_000_000_000 / rate.max(1)))
+        };
+        let start = rate.and(link.busy_until).map_or(now, |until| until.max(now));
+        let has_room = start <= now + QUEUE_MAX.max(time_for(QUEUE_LEN_MIN));
+        if !cut && has_room && link.net.on_the_way() < IN_FLIGHT_MAX {
+            let end = start + time_for(frame.len());
+            link.busy_until = link.busy_until.max(Some(end));
             let late = if link.random.random_bool(reorder.clamp(0.0, 1.0)) {
                 REORDER_DELAY
             } else {
@@ -165,18 +183,18 @@ impl Links {
         true
     }
 
-    /// Passes each frame that is due to `deliver`, with its receiver. Returns when the next is due.
+    /// Passes each frame that is due to `deliver`, with its link. Returns when the next is due.
     pub(super) fn release(
         &mut self,
         now: Instant,
-        mut deliver: impl FnMut(u8, &[u8]),
+        mut deliver: impl FnMut((u8, u8), &[u8]),
     ) -> Option<Instant> {
-        let nets = self.0.iter_mut().flat_map(|((_, to), link)| {
-            link.draining.iter_mut().chain([&mut link.net]).map(|net| (*to, net))
+        let nets = self.0.iter_mut().flat_map(|(ends, link)| {
+            link.draining.iter_mut().chain([&mut link.net]).map(|net| (*ends, net))
         });
-        nets.filter_map(|(to, net)| {
+        nets.filter_map(|(ends, net)| {
             while let Some(delivery) = net.receive(now) {
-                deliver(to, &delivery.message);
+                deliver(ends, &delivery.message);
             }
             net.next_at()
         })
@@ -194,11 +212,17 @@ mod tests {
             (Links::default(), Impairments::default(), Instant::now());
         impairments.set(Some("n1"), None, impairment);
         links.configure(&impairments, &[(1, "n1".to_owned()), (2, "n2".to_owned())].into());
-        assert!(!links.hold((2, 1), &[0], start), "the other direction has no faults");
+        assert!(
+            !links.hold((2, 1), &[0], Traffic::Other, start),
+            "the other direction has no faults"
+        );
         let mut arrived = Vec::new();
         for ms in 0..1500_u16 {
             let now = start + Duration::from_millis(ms.into());
-            assert!(ms >= 1000 || links.hold((1, 2), &ms.to_be_bytes().repeat(500), now));
+            assert!(
+                ms >= 1000
+                    || links.hold((1, 2), &ms.to_be_bytes().repeat(500), Traffic::Other, now)
+            );
             links.release(now, |_, frame| {
                 arrived.push((u16::from_be_bytes([frame[0], frame[1]]), ms.into()));
             });

@@ -34,6 +34,7 @@ mod cluster;
 mod config;
 mod daemon;
 mod emulator;
+mod fake_ids;
 mod file;
 mod hosts;
 mod impairments;
@@ -42,8 +43,11 @@ mod netlink;
 mod plugin;
 pub mod probe;
 mod process;
+pub(crate) mod program_files;
+mod programs;
 pub mod sandbox;
 mod state;
+mod traffic;
 mod wait;
 
 #[doc(hidden)]
@@ -53,6 +57,7 @@ pub use config::{Family, LabConfig, NODES_MAX, Plan};
 pub use daemon::{key_file, socket};
 pub(crate) use emulator::emulate;
 pub use emulator::impairments;
+pub(crate) use fake_ids::fake_id_changes;
 pub use file::LabFile;
 pub(crate) use hosts::resolv_conf_of;
 pub use hosts::{hosts, resolv_conf};

@@ -13,10 +13,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail};
-use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, mount, mount_bind, mount_bind_recursive, mount_change,
+    mount_move,
+};
 use rustix::process::{Pid, PidfdFlags, getegid, geteuid, pidfd_open};
 use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces};
 
+use super::namespace::Namespace;
 use super::process::ProcessId;
 
 /// The line that a holder prints once its namespaces exist.
@@ -133,8 +138,10 @@ pub fn join(holder: ProcessId) -> Result<()> {
         bail!(gone());
     }
     let directory = std::env::current_dir();
-    let types =
-        ThreadNameSpaceType::USER | ThreadNameSpaceType::MOUNT | ThreadNameSpaceType::NETWORK;
+    let mut types = ThreadNameSpaceType::MOUNT | ThreadNameSpaceType::NETWORK;
+    // The kernel refuses to enter the user namespace that a process is already in.
+    let theirs = fs::read_link(format!("/proc/{}/ns/user", holder.pid)).with_context(gone)?;
+    types.set(ThreadNameSpaceType::USER, theirs != fs::read_link("/proc/self/ns/user")?);
     move_into_thread_name_spaces(rustix::fd::AsFd::as_fd(&fd), types)
         .with_context(|| format!("entering the namespaces of process {}", holder.pid))?;
     // Entering a mount namespace resets the working directory.
@@ -155,6 +162,24 @@ pub fn mount_hosts(hosts: &Path) -> Result<()> {
     mount_change("/", receive).context("changing mount propagation")?;
     mount_bind(hosts, "/etc/hosts")
         .with_context(|| format!("mounting {} on /etc/hosts", hosts.display()))
+}
+
+/// Makes `/sys` show the interfaces of `namespace`, and keeps the cgroups and other mounts under
+/// `/sys/fs`. Call this after [`mount_hosts`]. `dir` is the lab's directory.
+pub(crate) fn mount_sysfs(namespace: &Namespace, dir: &Path) -> io::Result<()> {
+    let staged = dir.join("sys");
+    fs::create_dir_all(&staged)?;
+    let mut flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    flags.set(MountFlags::RDONLY, statvfs("/sys")?.f_flag.contains(StatVfsMountFlags::RDONLY));
+    namespace.run(|| mount("sysfs", &staged, "sysfs", flags, None))??;
+    mount_bind_recursive("/sys/fs", staged.join("fs"))?;
+    Ok(mount_move(&staged, "/sys")?)
+}
+
+/// Sets the host name for this process and its children only.
+pub(crate) fn set_hostname(name: &str) -> io::Result<()> {
+    unshare(UnshareFlags::NEWUTS)?;
+    Ok(rustix::system::sethostname(name.as_bytes())?)
 }
 
 fn unshare(flags: UnshareFlags) -> io::Result<()> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::{ArgGroup, Args};
 
 use crate::cli::table::Table;
-use crate::lab::{Impairment, Impairments, Lab};
+use crate::lab::{Impairment, Impairments, Lab, LinkRule};
 
 const FAULTS: [&str; 7] = ["loss", "delay", "jitter", "reorder", "duplicate", "rate", "cut"];
 
@@ -17,7 +17,7 @@ const FAULTS: [&str; 7] = ["loss", "delay", "jitter", "reorder", "duplicate", "r
 pub(in crate::cli) struct ImpairArgs {
     /// Only the links of this node [default: all nodes]
     from: Option<String>,
-    /// Only the link to this node
+    /// Only the link to this node. FROM and TO may also be two pods on different nodes
     to: Option<String>,
     /// Share of frames that are lost, such as 5%
     #[arg(long, value_name = "PERCENT", value_parser = share)]
@@ -82,14 +82,29 @@ fn microseconds(text: &str) -> Result<u64, String> {
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range is checked")]
 fn bits_per_second(text: &str) -> Result<u64, String> {
     let units = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)];
-    Ok(quantity(text, &units, (1e3, 1e11), "1kbit to 100gbit, in kbit, mbit or gbit")?.round()
-        as u64)
+    Ok(quantity(
+        &text.to_ascii_lowercase(),
+        &units,
+        (1e3, 1e11),
+        "1kbit to 100gbit, in kbit, mbit or gbit",
+    )?
+    .round() as u64)
 }
 
 pub(super) fn impair(lab: &mut Lab, arguments: &ImpairArgs) -> Result<()> {
     let (from, to) = (arguments.from.as_deref(), arguments.to.as_deref());
-    ensure!(from.is_none() || from != to, "name two different nodes");
-    from.iter().chain(&to).try_for_each(|node| lab.state().node(node).map(drop))?;
+    ensure!(from.is_none() || from != to, "name two different nodes or pods");
+    match [from, to].map(|name| lab.state().pod(name?).ok()) {
+        [None, None] => {
+            from.iter().chain(&to).try_for_each(|node| lab.state().node(node).map(drop))?;
+        }
+        [Some((one, _)), Some((other, _))] => ensure!(
+            one.name != other.name,
+            "both pods are on {}, so their packets cross no link: put them on different nodes",
+            one.name
+        ),
+        [Some(_), None] | [None, Some(_)] => bail!("name either two pods, or nodes only"),
+    }
     let impairment = Impairment {
         loss: arguments.loss.unwrap_or(0.0),
         duplicate: arguments.duplicate.unwrap_or(0.0),
@@ -100,11 +115,20 @@ pub(super) fn impair(lab: &mut Lab, arguments: &ImpairArgs) -> Result<()> {
         cut: arguments.cut,
         seed: arguments.seed,
     };
+    let pods = BTreeSet::from_iter(lab.state().pods().map(|(_, pod)| pod.name.clone()));
     lab.impair(|all| {
+        // New faults for all links leave those between pods in place.
+        let stays = |rule: &mut LinkRule| {
+            from.is_none()
+                && !arguments.clear
+                && rule.from.as_ref().is_some_and(|it| pods.contains(it))
+        };
+        let of_pods = Vec::from_iter(all.rules.extract_if(.., stays));
         all.set(from, to, impairment);
         if !arguments.one_way {
             all.set(to, from, impairment);
         }
+        all.rules.extend(of_pods);
     })
 }
 

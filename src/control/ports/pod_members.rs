@@ -18,6 +18,9 @@ use crate::api::ports::PortSpec;
 use crate::control::Control;
 use crate::control::pods::device;
 
+/// The maximum for a veth. Only the pod's own MTU limits its frames, and the pod may raise that.
+const HOST_END_MTU: u32 = 65_535;
+
 impl Control {
     /// Handles an ADD whose configuration has the key `segment`.
     pub(in crate::control) fn add_to_segment(
@@ -111,6 +114,7 @@ fn create_pair(host_end: &str, attach: &Attach, addresses: &[IpNetwork]) -> Resu
     let (outer, inner) = (host.link(host_end)?.index, pod.link(&attach.ifname)?);
     attach.mac.map_or(Ok(()), |mac| pod.set_mac(inner.index, mac))?;
     pod.set_mtu(inner.index, ETHERNET_MTU.into())?;
+    host.set_mtu(outer, HOST_END_MTU)?;
     host.set_up(outer)?;
     pod.set_up(inner.index)?;
     addresses.iter().try_for_each(|address| pod.add_address(inner.index, *address))?;
