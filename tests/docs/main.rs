@@ -33,17 +33,32 @@ fn pages() -> Vec<(PathBuf, String)> {
     paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
-#[test]
-fn relative_links_resolve() {
+fn broken_links(pages: impl IntoIterator<Item = (PathBuf, String)>) -> Vec<String> {
     let mut broken = Vec::new();
-    for (path, text) in pages() {
+    for (path, text) in pages {
         let targets = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
         let missing =
             |target: &&str| !target.contains(':') && !path.parent().unwrap().join(target).exists();
         broken
             .extend(targets.filter(missing).map(|target| format!("{}: {target}", path.display())));
     }
-    assert_eq!(broken, Vec::<String>::new());
+    broken
+}
+
+#[test]
+fn relative_links_resolve() {
+    assert_eq!(broken_links(pages()), Vec::<String>::new());
+}
+
+#[test]
+fn the_packaged_manual_has_the_examples_and_no_dead_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let copied =
+        std::process::Command::new(root().join("conf/packaging/manual")).arg(dir.path()).status();
+    assert!(copied.unwrap().success());
+    let read = |path: PathBuf| (path.clone(), fs::read_to_string(path).unwrap());
+    assert!(read(dir.path().join("docs/lab.md")).1.contains("](../conf/lab/test_lab.py)"));
+    assert_eq!(broken_links(files(dir.path(), "md").into_iter().map(read)), Vec::<String>::new());
 }
 
 #[test]
