@@ -119,7 +119,8 @@ pub(super) fn run(arguments: &CaptureArgs, out: &mut impl Write) -> Result<()> {
         }
     })?;
     let is_complete = outcome?;
-    eprintln!("{count} packets captured, {missed} missed because the buffer was full");
+    let packets = if count == 1 { "packet" } else { "packets" };
+    eprintln!("{count} {packets} captured, {missed} missed because the buffer was full");
     ensure!(is_complete, "the capture ended early because the daemon stopped");
     Ok(())
 }
