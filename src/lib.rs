@@ -40,6 +40,7 @@ pub mod compile;
 pub mod control;
 pub mod daemon;
 pub mod dns;
+mod docker;
 pub mod events;
 pub mod explain;
 #[doc(hidden)]
@@ -52,6 +53,7 @@ pub mod host;
 pub mod ingress;
 pub mod kubernetes;
 pub mod lab;
+mod membership;
 pub mod networks;
 pub mod policy;
 pub mod reload;

@@ -12,7 +12,7 @@ use ipnetwork::IpNetwork;
 
 use crate::api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
 use crate::api::bgp::BgpStatus;
-use crate::api::containers::{Container, IDENTIFY_PATH};
+use crate::api::containers::{Container, HEALTH_PATH, HealthReport, IDENTIFY_PATH};
 use crate::api::encryption::EncryptionStatus;
 use crate::api::fast_path::{self, FastPathStatus};
 use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
@@ -378,6 +378,11 @@ impl Admin {
     /// Supplies the labels of a container that was attached without them.
     pub(crate) fn identify(&self, container: &Container) -> Result<()> {
         wait(self.client.post(IDENTIFY_PATH, container))
+    }
+
+    /// Reports a container's health. Returns whether it is attached.
+    pub(crate) fn report_health(&self, report: &HealthReport) -> Result<bool> {
+        wait(self.client.post(HEALTH_PATH, report))
     }
 
     /// Detaches a host interface.

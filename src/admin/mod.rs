@@ -2,7 +2,6 @@
 
 mod applied;
 pub mod client;
-pub(crate) mod docker;
 pub mod metrics;
 mod observe;
 mod probes;
@@ -152,13 +151,14 @@ pub async fn serve(
         .route("/v1/ports/{device}", delete(remove_port))
         .route("/v1/cni", post(cni))
         .route(api::containers::IDENTIFY_PATH, post(identify_container))
+        .route(api::containers::HEALTH_PATH, post(report_health))
         .route(api::containers::DRAIN_PATH, post(drain_container))
         .route(
             api::containers::UNREADY_PATH,
             get(async |State(control)| read(control, Control::unready).await),
         )
         .merge(applied::routes())
-        .merge(docker::routes())
+        .merge(crate::docker::driver::routes())
         .with_state(control);
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await
 }
@@ -326,8 +326,15 @@ async fn identify_container(
     State(control): State<SharedControl>,
     Json(container): Json<api::containers::Container>,
 ) -> Result<Json<()>, Response> {
-    let done = blocking(control, move |control| control.identify(&container)).await?;
+    let done = blocking(control, move |control| control.containers().identify(&container)).await?;
     done.map(Json).map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
+}
+
+async fn report_health(
+    State(control): State<SharedControl>,
+    Json(report): Json<api::containers::HealthReport>,
+) -> Result<Json<bool>, Response> {
+    blocking(control, move |control| control.containers().set_health(&[report])).await.map(Json)
 }
 
 async fn drain_container(

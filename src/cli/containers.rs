@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::symlink;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand, ValueEnum};
@@ -15,6 +16,17 @@ use super::args::TargetArgs;
 use super::cni::replace;
 use super::podman::PLUGIN;
 use crate::admin::client::Admin;
+use crate::docker::relay::{self, Plugin};
+use crate::membership::DEFAULT_NETWORK;
+
+/// How long the daemon may take to notice a new Docker plugin.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NETAVARK_PLUGINS: &str = "/usr/local/libexec/netavark";
+
+const OLD_NETAVARK: &str = "netavark plugins need podman 4.6 and netavark 1.6. With older versions, as on Debian 12, \
+    install containernetworking-plugins, stop all containers and set `network_backend = \"cni\"` under [network] in \
+    /etc/containers/containers.conf";
 
 /// Connect podman or Docker to this node
 #[derive(Debug, Args)]
@@ -35,10 +47,13 @@ enum ContainersCommand {
     Setup {
         /// The container runtime, which must run as root
         runtime: Runtime,
-        /// The network's name in the runtime
-        #[arg(long, default_value = "weft")]
+        /// The network's name. Containers reach each other only if they share a network
+        #[arg(long, default_value = DEFAULT_NETWORK)]
         name: String,
     },
+    /// Pass Docker's calls from the socket on standard input to the daemon
+    #[command(hide = true)]
+    Relay,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -48,7 +63,9 @@ enum Runtime {
 }
 
 pub(super) fn run(arguments: &ContainersArgs, out: &mut impl Write) -> Result<()> {
-    let ContainersCommand::Setup { runtime, name } = &arguments.command;
+    let ContainersCommand::Setup { runtime, name } = &arguments.command else {
+        return relay::run(arguments.target.admin()?.socket());
+    };
     ensure!(
         cni::args::is_name(name),
         "invalid --name {name:?}: use letters, digits, `_`, `.` and `-`"
@@ -70,7 +87,7 @@ fn podman(admin: &Admin, name: &str) -> Result<String> {
     let program =
         std::env::split_paths(&search).map(|it| it.join("podman")).find(|it| it.is_file());
     let program = path::absolute(program.context("podman is not installed")?)?;
-    let exists = output(&program, &["network", "exists", name]).is_ok();
+    let exists = driver_of(&program, name).is_some();
     if output(&program, &["info", "--format", "{{.Host.NetworkBackend}}"])? == "cni" {
         let file = PathBuf::from(format!("/etc/cni/net.d/95-{PLUGIN}-{name}.conflist"));
         ensure!(
@@ -78,14 +95,18 @@ fn podman(admin: &Admin, name: &str) -> Result<String> {
             "podman has another network named {name}: remove it, or use --name"
         );
         link_plugin("/usr/local/libexec/cni")?;
-        let capabilities: Value = CAPABILITIES.into_iter().map(|it| (it, true)).collect();
+        let capabilities: Value =
+            CAPABILITIES.into_iter().chain(["aliases"]).map(|it| (it, true)).collect();
         let options = json!({ "podman": program, "socket": socket, "network": network });
         let plugin =
             json!({ "type": PLUGIN, "capabilities": capabilities, "args": { "podman": options } });
         let list = json!({ "cniVersion": "1.0.0", "name": name, "plugins": [plugin] });
         replace(&file, 0o644, format!("{list:#}\n").as_bytes())?;
     } else {
-        link_plugin("/usr/local/libexec/netavark")?;
+        link_plugin(NETAVARK_PLUGINS)?;
+        // Compose files name the driver `weft`. A link of that name would run the command line.
+        let script = format!("#!/bin/sh\nexec {NETAVARK_PLUGINS}/{PLUGIN} \"$@\"\n");
+        replace(&Path::new(NETAVARK_PLUGINS).join(DEFAULT_NETWORK), 0o755, script.as_bytes())?;
         let options = [
             format!("podman={}", program.display()),
             format!("socket={}", socket.display()),
@@ -93,20 +114,28 @@ fn podman(admin: &Admin, name: &str) -> Result<String> {
         ];
         let options = options.iter().flat_map(|it| ["--opt", it]);
         let create = Vec::from_iter(["--disable-dns"].into_iter().chain(options));
-        create_network(&program, (name, PLUGIN), &create)
-            .context("netavark plugins need podman 4.6 and netavark 1.6")?;
+        create_network(&program, (name, PLUGIN), &create).context(OLD_NETAVARK)?;
     }
     Ok(format!("podman run --network {name}"))
 }
 
 fn docker(admin: &Admin, name: &str) -> Result<String> {
-    let (dns, program) = (admin.dns()?, Path::new("docker"));
+    let program = Path::new("docker");
     let host = output(program, &["context", "inspect", "--format", "{{.Endpoints.docker.Host}}"])?;
     let engine = host
         .strip_prefix("unix://")
         .with_context(|| format!("{host} is not a Docker Engine on this host"))?;
-    let address = format!("unix://{}", path::absolute(admin.socket())?.display());
-    replace(Path::new(&format!("/etc/docker/plugins/{name}.spec")), 0o644, address.as_bytes())?;
+    let address = Plugin::address(&path::absolute(admin.socket())?);
+    // Compose files name the driver `weft`, whichever network is set up first.
+    let usual = Some(Plugin::named(DEFAULT_NETWORK)).filter(|it| !it.spec.exists());
+    for plugin in usual.into_iter().chain([Plugin::named(name)]) {
+        replace(&plugin.spec, 0o644, address.as_bytes())?;
+    }
+    // Docker keeps the address that it finds first. Without the relay, it calls the daemon directly.
+    let deadline = Instant::now() + RELAY_TIMEOUT;
+    while !Plugin::named(name).socket.exists() && Instant::now() < deadline {
+        super::cni::pause();
+    }
     let status = admin.status()?;
     ensure!(!status.addresses.is_empty(), "this node has no subnet yet: see `weft status`");
     let mut options = vec![format!("--opt=engine={engine}")];
@@ -117,22 +146,21 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
         None => options.push("--ipam-driver=null".to_owned()),
     }
     create_network(program, (name, name), &Vec::from_iter(options.iter().map(String::as_str)))?;
-    // A driver cannot set the container's resolver.
-    let resolver = dns.and_then(|dns| {
-        let domain = dns.domain.trim_end_matches('.');
-        Some(format!(
-            " --dns {} --dns-search default.svc.{domain} --dns-search default.pod.{domain}",
-            dns.addresses.first()?
-        ))
-    });
-    Ok(format!("docker run --network {name}{}", resolver.unwrap_or_default()))
+    Ok(format!("docker run --network {name}"))
+}
+
+/// Returns the driver of a network, if it exists. The runtimes also take a name for the start of an ID.
+fn driver_of(program: &Path, name: &str) -> Option<String> {
+    let found =
+        output(program, &["network", "inspect", "--format", "{{.Name}} {{.Driver}}", name]).ok()?;
+    Some(found.strip_prefix(name)?.strip_prefix(' ')?.to_owned())
 }
 
 /// Creates a network, unless it exists with this driver.
 fn create_network(program: &Path, (name, driver): (&str, &str), options: &[&str]) -> Result<()> {
-    if let Ok(known) = output(program, &["network", "inspect", "--format", "{{.Driver}}", name]) {
+    if let Some(known) = driver_of(program, name) {
         ensure!(
-            known == driver,
+            known == driver || known == DEFAULT_NETWORK,
             "the network {name} exists with the driver {known}: remove it, or use --name"
         );
         return Ok(());

@@ -2,24 +2,46 @@
 //!
 //! It adds the container's name and labels to a CNI request. podman cannot inspect a container
 //! while it sets up the network, so the labels come from the event log. If the log has lost the
-//! container, a second process inspects it afterwards, and it is blocked until then.
+//! container, a second process inspects it afterwards, and it is blocked until then. That process
+//! also reports the results of the container's health check.
+
+mod watcher;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Read as _};
+use std::net::IpAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use cni::error::Code;
+use cni::link::Netlink;
 use cni::plugin::{self, Outcome};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::admin::client::Admin;
-use crate::api::containers::Container;
+use crate::api::containers::{Container, PODMAN};
+use crate::dns::upstream::ResolvConf;
+use crate::host::{container_dns, nft};
+use crate::membership::Membership;
 
 pub(super) const PLUGIN: &str = "weft-podman";
 
 const INPUT_LEN_MAX: u64 = 4 << 20;
+
+/// How long a starting container waits for the node. podman does not retry a failed start at boot.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Where podman finds the name servers that it adds to those of a CNI result.
+const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+
+/// The servers that it adds if the host has only loopback addresses there.
+const FALLBACK_SERVERS: &str = "nameserver 8.8.8.8\nnameserver 8.8.4.4\n";
 
 /// The settings that `weft containers setup podman` stores with the network.
 #[derive(Debug, Deserialize)]
@@ -67,12 +89,61 @@ fn cni() -> Result<Outcome> {
     if variable("CNI_COMMAND") == "VERSION" {
         return Ok(plugin::run(|name| std::env::var_os(name), io::empty()));
     }
-    let (config, arguments) = (input()?, variable("CNI_ARGS"));
+    let (mut config, arguments) = (input()?, variable("CNI_ARGS"));
     let name = arguments.split(';').find_map(|pair| pair.strip_prefix("K8S_POD_NAME="));
     let id = variable("CNI_CONTAINERID");
-    call(&options(&config["args"]["podman"])?, (&id, name.unwrap_or(&id)), config, |name| {
+    let network = String::deserialize(&config["name"])?;
+    let capabilities = config.get_mut("runtimeConfig").and_then(Value::as_object_mut);
+    let aliases = capabilities.and_then(|it| it.remove("aliases")).unwrap_or_default();
+    let aliases = Option::deserialize(&aliases[&network])?.unwrap_or_default();
+    let container = Container {
+        name: name.unwrap_or(&id).to_owned(),
+        id,
+        labels: None,
+        membership: Some(Membership { network, is_internal: false, aliases }),
+        interface: Some(variable("CNI_IFNAME")),
+    };
+    let outcome = call(&options(&config["args"]["podman"])?, container, config, |name| {
         std::env::var_os(name)
-    })
+    })?;
+    if let Some(servers) = outcome.output.as_ref().and_then(|it| it.pointer("/dns/nameservers")) {
+        redirect_dns(
+            variable("CNI_NETNS").as_ref(),
+            &variable("CNI_IFNAME"),
+            &Vec::deserialize(servers)?,
+        )?;
+    }
+    Ok(outcome)
+}
+
+/// Sends a container's queries for the host's name servers to those of the `cluster`. musl asks all
+/// servers at once, and would accept the host's NXDOMAIN for a cluster name.
+fn redirect_dns(netns: &Path, interface: &str, cluster: &[IpAddr]) -> Result<()> {
+    let servers_in = |text: &str| {
+        let servers = ResolvConf::parse(text).servers.into_iter().map(|it| it.ip());
+        Vec::from_iter(servers.filter(|it| !it.is_loopback()))
+    };
+    let texts = RESOLV_CONFS.into_iter().filter_map(|file| std::fs::read_to_string(file).ok());
+    let servers = texts.map(|text| servers_in(&text)).find(|it| !it.is_empty());
+    let servers = servers.unwrap_or_else(|| servers_in(FALLBACK_SERVERS));
+    let index = Netlink::open_in(netns)?.link(interface)?.index;
+    match cni::netns::run_in(netns, || container_dns::redirect(index, &servers, cluster))? {
+        // `weft status` reports that, and the container cannot reach those servers then.
+        Err(nft::Error::Missing) => Ok(()),
+        redirected => Ok(redirected?),
+    }
+}
+
+/// Completes a network that was created without `weft containers setup`, as by Compose.
+fn create(mut network: Value) -> Result<Value> {
+    if options(&network["options"]).is_err() {
+        let admin = Admin::new(cni::config::DEFAULT_SOCKET);
+        network["options"] = json!({ "podman": "podman", "socket": admin.socket(), "network": admin.status()?.network });
+    }
+    // Weft assigns the addresses and resolves the names.
+    (network["ipam_options"], network["subnets"]) = (Value::Null, Value::Null);
+    network["dns_enabled"] = json!(false);
+    Ok(network)
 }
 
 fn netavark(arguments: &[String]) -> Result<Option<Value>> {
@@ -80,19 +151,15 @@ fn netavark(arguments: &[String]) -> Result<Option<Value>> {
         ["info"] => {
             Ok(Some(json!({ "version": env!("CARGO_PKG_VERSION"), "api_version": "1.0.0" })))
         }
-        ["create"] => {
-            input().and_then(|network| options(&network["options"]).map(|_| Some(network)))
-        }
+        ["create"] => create(input()?).map(Some),
         ["setup", netns] => attach("ADD", netns, &input()?).map(Some),
         ["teardown", netns] => attach("DEL", netns, &input()?).map(|_| None),
-        ["identify", podman, socket, id, name] => {
-            let labels = query(
-                podman,
-                &["container", "inspect", "--format", "{{json .Config.Labels}}", id],
-            )?;
-            let labels = Some(Option::deserialize(labels)?.unwrap_or_default());
-            Admin::new(socket)
-                .identify(&Container { id: id.to_owned(), name: name.to_owned(), labels })
+        ["watch", podman, socket, container] => {
+            watcher::run(podman, &Admin::new(socket), serde_json::from_str(container)?)
+                .map(|()| None)
+        }
+        ["restore-dns", podman, socket, container] => {
+            watcher::restore_dns(podman, &Admin::new(socket), &serde_json::from_str(container)?)
                 .map(|()| None)
         }
         _ => bail!("{PLUGIN} is run by podman; see `weft containers setup --help`"),
@@ -129,10 +196,20 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         ("CNI_PATH", "/"),
     ]);
     let options = options(&request["network"]["options"])?;
+    let container = Container {
+        id: id.to_owned(),
+        name: text("/container_name")?.to_owned(),
+        labels: None,
+        membership: Some(Membership {
+            network: text("/network/name")?.to_owned(),
+            is_internal: request["network"]["internal"] == true,
+            aliases: Option::deserialize(&request["network_options"]["aliases"])?
+                .unwrap_or_default(),
+        }),
+        interface: Some(interface.to_owned()),
+    };
     let Outcome { success, output } =
-        call(&options, (id, text("/container_name")?), config, |name| {
-            variables.get(name).map(OsString::from)
-        })?;
+        call(&options, container, config, |name| variables.get(name).map(OsString::from))?;
     let result = output.unwrap_or_default();
     let [message, details] = ["msg", "details"].map(|key| result[key].as_str().unwrap_or_default());
     ensure!(success, "{}", format!("{message}: {details}").trim_end_matches([':', ' ']));
@@ -150,28 +227,31 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
 
 fn call(
     options: &Options,
-    (id, name): (&str, &str),
+    container: Container,
     mut config: Value,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Outcome> {
-    // A name of its own keeps another runtime's GC from releasing these attachments.
     (config["name"], config["network"], config["socket"]) =
-        (json!("podman"), json!(options.network), json!(options.socket));
+        (json!(PODMAN), json!(options.network), json!(options.socket));
     let is_add = variable("CNI_COMMAND").is_some_and(|it| it == "ADD");
-    let labels = is_add.then(|| logged_labels(&options.podman, id)).flatten();
-    let needs_inspection = is_add && labels.is_none();
-    config["args"] =
-        json!({ "weft": Container { id: id.to_owned(), name: name.to_owned(), labels } });
-    let outcome = plugin::run(variable, config.to_string().as_bytes());
-    if needs_inspection && outcome.success {
+    let labels = is_add.then(|| logged_labels(&options.podman, &container.id)).flatten();
+    config["args"] = json!({ "weft": Container { labels, ..container.clone() } });
+    let deadline = Instant::now() + START_TIMEOUT;
+    let outcome = loop {
+        let outcome = plugin::run(&variable, config.to_string().as_bytes());
+        let is_early =
+            outcome.output.as_ref().is_some_and(|it| it["code"] == Code::TRY_AGAIN_LATER.0);
+        if !is_add || !is_early || Instant::now() >= deadline {
+            break outcome;
+        }
+        #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
+        std::thread::sleep(RETRY_INTERVAL);
+    };
+    if outcome.success && (is_add || variable("CNI_COMMAND").is_some_and(|it| it == "DEL")) {
+        let task = if is_add { "watch" } else { "restore-dns" };
         let mut command = Command::new(std::env::current_exe()?);
-        std::os::unix::process::CommandExt::arg0(&mut command, PLUGIN).args([
-            "identify",
-            &options.podman,
-            &options.socket,
-            id,
-            name,
-        ]);
+        let arguments = [task, &options.podman, &options.socket, &json!(container).to_string()];
+        command.arg0(PLUGIN).args(arguments).process_group(0);
         // podman waits until the plugin's output is closed. `weft status` reports a failure.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     }

@@ -9,6 +9,8 @@ use overlay::node_id::NodeId;
 use overlay::pods::{LocalPod, Pod, PodEntry, PodMap};
 use overlay::subnet::{MemberState, SubnetMap};
 
+use super::pod_parts;
+
 /// Turns snapshots of the map into changes.
 #[derive(Debug)]
 pub struct Facts {
@@ -151,7 +153,8 @@ impl Facts {
             if *node == self.node {
                 continue;
             }
-            let fact = self.fact(&entry.pod, entry.since, node);
+            let Some(pod) = pod_parts::whole(pods, entry) else { continue };
+            let fact = self.fact(&pod, entry.since, node);
             match latest.get(node) {
                 Some(other) if other.since_ms > fact.since_ms => {}
                 Some(_) | None => drop(latest.insert(Arc::clone(node), fact)),

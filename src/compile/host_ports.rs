@@ -3,7 +3,7 @@
 //! Each host port is a single-endpoint entry in the Service table. It takes precedence over a node
 //! port with the same number because it is more specific.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
@@ -106,17 +106,25 @@ pub struct Owner {
 /// A port reserved for the node, with its purpose.
 pub type Reserved = (Protocol, u16, &'static str);
 
+/// The owners whose wildcard ports are also served on further addresses.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Everywhere {
+    pub(crate) owners: BTreeSet<String>,
+    pub(crate) addresses: Vec<IpAddr>,
+}
+
 /// The host ports of all pods of this node.
 #[derive(Debug, Default)]
 pub(super) struct HostPorts {
     /// Owner name and ports, by owner ID.
     by_owner: BTreeMap<String, (String, Vec<HostPort>)>,
     reserved: Vec<Reserved>,
+    pub(super) everywhere: Everywhere,
 }
 
 impl HostPorts {
     pub(super) fn new(reserved: Vec<Reserved>) -> Self {
-        Self { by_owner: BTreeMap::new(), reserved }
+        Self { reserved, ..Self::default() }
     }
 
     /// Validates `ports` and checks them for conflicts with other host ports.
@@ -183,7 +191,10 @@ impl HostPorts {
         let owned = self.by_owner.get(id);
         let (name, ports) =
             owned.map_or(("", &[][..]), |(name, ports)| (name.as_str(), ports.as_slice()));
-        ports.iter().filter_map(move |port| Some((*port, port.spec(name, node)?)))
+        let Everywhere { owners, addresses } = &self.everywhere;
+        let further = addresses.iter().filter(|it| owners.contains(id) && !node.contains(it));
+        let all = Vec::from_iter(node.iter().chain(further).copied());
+        ports.iter().filter_map(move |port| Some((*port, port.spec(name, &all)?)))
     }
 
     /// Returns the IDs of all owners.

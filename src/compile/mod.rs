@@ -4,6 +4,8 @@ pub mod endpoints;
 pub mod exposure;
 pub mod facts;
 pub mod host_ports;
+pub(crate) mod isolation;
+pub(crate) mod pod_parts;
 pub mod policies;
 pub mod ranges;
 pub(crate) mod reserved;
@@ -22,6 +24,8 @@ use vswitch::tables::{
     Awaited, Masquerade, Node, Peer, PortEntry, PortKind, Tables, TablesBuilder,
 };
 
+#[doc(hidden)]
+pub use self::isolation::check_container_labels;
 use self::policies::Mode;
 
 /// The inputs to table compilation.

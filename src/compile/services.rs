@@ -18,7 +18,7 @@ use vswitch::service::{
 
 use super::endpoints::{NodeContext, service_ports};
 use super::exposure::{Exposed, Exposure};
-use super::host_ports::{HostPort, HostPortError, HostPorts, Owner, Reserved};
+use super::host_ports::{Everywhere, HostPort, HostPortError, HostPorts, Owner, Reserved};
 use super::reserved::{self, Dependencies};
 use crate::dns::place;
 
@@ -257,6 +257,22 @@ impl ServiceTables {
             builder.set(spec).map_err(|error| host_port_error(error, protocol, place))?;
         }
         Ok(())
+    }
+
+    /// Replaces the further addresses of host ports. Returns the new table if they changed.
+    pub(crate) fn set_everywhere(
+        &mut self,
+        state: &ClusterState,
+        everywhere: Everywhere,
+    ) -> Option<Arc<ServiceTable>> {
+        if self.host_ports.everywhere == everywhere {
+            return None;
+        }
+        self.host_ports.everywhere = everywhere;
+        let mut builder = self.table.edit();
+        let affected = self.rebuild_host_ports(&mut builder);
+        self.rebuild(state, affected, &mut builder);
+        Some(self.finish(builder))
     }
 
     /// Whether a host port is on an address that serves node ports.

@@ -194,7 +194,7 @@ impl Control {
 
     /// Detaches pods whose namespace is gone, because runtimes sometimes skip DEL. Returns how
     /// many.
-    fn release_gone(&mut self) -> usize {
+    pub(super) fn release_gone(&mut self) -> usize {
         let mut released = 0;
         for attachment in self.pods.gone() {
             match self.detach(&attachment) {

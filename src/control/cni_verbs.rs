@@ -45,7 +45,7 @@ impl Control {
                         CniError::new(Code::INVALID_CONFIG, format!("invalid `args.weft`: {why}"))
                     })?;
                 if let Some(container) = container {
-                    self.complete_attach(&mut attach, &container);
+                    self.containers().complete_attach(&mut attach, &container);
                 }
                 self.add(&attach, !request.config["device"].is_null()).map(Some)
             }
@@ -149,7 +149,11 @@ impl Control {
             Attachment { container_id: detach.container_id.clone(), ifname: detach.ifname.clone() };
         // DEL of an unknown attachment succeeds. Host devices are not managed by the runtime.
         if self.pods.is_container(&attachment) {
+            let held = self.pods.ipam().get(&attachment).cloned();
             self.detach(&attachment).map_err(|error| attach_error(&error))?;
+            if let Some(Err(error)) = held.map(|held| self.containers().replace_interface(held)) {
+                tracing::warn!(%attachment, "the container's next interface cannot take over: {error}");
+            }
             let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
             self.cx.diagnostics.events.emit(EventCode::PodDetached, "pod detached", &about);
         }

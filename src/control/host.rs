@@ -24,7 +24,7 @@ use crate::compile::exposure::Exposed;
 use crate::compile::ranges;
 use crate::host::conntrack::{Cleaner, Stale};
 use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
-use crate::host::iptables::AcceptRules;
+use crate::host::iptables::{self, AcceptRules};
 use crate::host::nat::Nat;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
 use crate::host::subnets::{Subnet, Subnets};
@@ -304,6 +304,7 @@ impl HostNetwork {
                     .filter_map(|subnet| Some((*subnet, node.underlay_address()?)))
                     .collect(),
                 interface: interface.clone(),
+                subnets: node.leases(),
                 masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
                 exempt: config.routing.no_masquerade.clone(),
                 ranges: config.lease.ranges.clone(),
@@ -319,9 +320,10 @@ impl HostNetwork {
             self.desired.table =
                 Some(Table { untracked: vec![overlay.vxlan_port], guard, host: Some(host) });
         }
+        let has_enabled_forwarding = iptables::has_enabled_forwarding(&config.paths.run);
         self.desired.accept_rules =
             cluster.is_synced().then(|| match config.firewall.accept_rules {
-                true => AcceptRules::new(interface, &gateways, &dns),
+                true => AcceptRules::new(interface, &gateways, &dns, has_enabled_forwarding),
                 false => AcceptRules::default(),
             });
         // The programs' route lookups fail without forwarding.

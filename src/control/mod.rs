@@ -24,7 +24,6 @@ mod cni_verbs;
 mod containers;
 mod context;
 mod departures;
-mod docker;
 mod encryption;
 mod fast_path;
 mod foreign;
@@ -72,10 +71,10 @@ use vswitch::tables::{Node, TablesBuilder};
 
 use self::cluster::ClusterView;
 pub use self::cluster::{SharedCluster, WriteBack};
+pub(crate) use self::containers::{DockerEndpoint, HEALTH_FILE, PortRequest, docker_peer};
 use self::context::Context;
 pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;
-pub(crate) use self::docker::{DockerEndpoint, docker_peer};
 pub(crate) use self::encryption::{KEY_FILE as TUNNEL_KEY_FILE, removed_software};
 use self::host::HostNetwork;
 pub use self::node::HeldLease;
@@ -131,6 +130,7 @@ pub struct Control {
     observers: observe::Observers,
     applied: applied::Applied,
     readiness: readiness::Readiness,
+    docker: containers::DockerState,
     speaker: crate::bgp::Speaker,
     foreign: foreign::ForeignPeers,
     departures: departures::Departures,
@@ -195,6 +195,7 @@ impl Control {
             observers: observe::Observers::default(),
             applied: applied::Applied::default(),
             readiness: readiness::Readiness::default(),
+            docker: containers::DockerState::default(),
             speaker: crate::bgp::Speaker::default(),
             foreign: foreign::ForeignPeers::default(),
             departures: departures::Departures::default(),
@@ -447,8 +448,12 @@ impl Control {
     /// Applies the local pods to DNS, policies and Services, and passes them to gossip.
     pub fn advertise_pods(&mut self) {
         self.select_probes();
+        if self.readiness.health.failures().next().is_some() {
+            self.apply_readiness();
+        }
         self.pods.advertise(&mut self.cx, &mut self.cluster);
         self.reconcile();
+        self.docker.update(self.pods.ipam());
     }
 
     #[doc(hidden)]

@@ -7,7 +7,7 @@ use conf::cluster::parse::probe::Probe;
 use conf::cluster::{Labels, ObjectName};
 use tokio::sync::watch;
 
-use super::{Control, now_unix_s};
+use super::{Control, containers, now_unix_s};
 
 /// Number of failing pods that are advertised with their reason, which bounds the attributes' size.
 const REASONS_MAX: usize = 100;
@@ -30,6 +30,7 @@ pub(super) struct Readiness {
     failing: BTreeMap<Target, String>,
     /// The address and creation time of each pod that is about to stop.
     draining: BTreeSet<(IpAddr, u64)>,
+    pub(super) health: containers::HealthStates,
 }
 
 /// Distinguishes a pod from a later one with its address.
@@ -114,7 +115,12 @@ impl Control {
             (target.address, if ix < REASONS_MAX { why.clone() } else { String::new() })
         });
         let draining = self.readiness.draining.iter();
+        let unhealthy = self.readiness.health.failures().flat_map(|(id, why)| {
+            let addresses = containers::interfaces(self.pods.ipam(), id).filter_map(identity);
+            addresses.map(|(address, _)| (address, why.to_owned()))
+        });
         let unready = own
+            .chain(unhealthy)
             .chain(draining.map(|(address, _)| (*address, "it is stopping".to_owned())))
             .collect();
         self.cx.attributes.edit(|own| own.unready = unready);

@@ -9,6 +9,7 @@ use vswitch::port::PortIx;
 use vswitch::verdict::Reason;
 
 use super::cluster::log_denials;
+use super::containers::unidentified;
 use super::node_addresses::{self, is_unmasqueraded};
 use super::repairs::Subject;
 use super::startup::Stage;
@@ -28,6 +29,7 @@ impl Control {
     /// switch's tables, the host, announcements.
     pub(super) fn reconcile(&mut self) {
         self.cluster.select_node_port_addresses(&self.cx, self.host.addresses());
+        self.cluster.publish_everywhere(&mut self.cx, self.pods.ipam(), self.host.addresses());
         self.cluster.reconcile(&mut self.cx, self.node.underlay_address());
         if self.stage == Stage::Loading {
             return;
@@ -73,7 +75,7 @@ impl Control {
         let (peers, awaited) = self.node.peers(&mut self.cx, Instant::now());
         let absent = self.node.absent(Instant::now());
         let mut blocked = self.node.cut_off().clone();
-        blocked.extend(self.unidentified().flat_map(ipam::Allocation::addresses));
+        blocked.extend(unidentified(self.pods.ipam()).flat_map(ipam::Allocation::addresses));
         let of_peers = self.peer_addresses();
         let withheld = [self.withheld(&absent), of_peers.refusing].concat();
         let (tables, left_out) = compile::compile(compile::Inputs {
@@ -147,7 +149,7 @@ impl Control {
         self.maintain_ports();
         self.expire_observers();
         self.maintain_applied();
-        self.maintain_containers();
+        self.containers().maintain();
         self.plug_missing();
         self.configure_due();
         let spoofed = self.engine.counters().sum().dropped(Reason::Spoofed);

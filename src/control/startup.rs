@@ -2,6 +2,7 @@
 //! compiled before it, and the host is compared with its desired state after it.
 
 use std::mem;
+use std::time::Instant;
 
 use conf::Settings;
 use ipam::{Attachment, Ipam};
@@ -65,6 +66,9 @@ impl Control {
         }
         self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);
         self.stage = Stage::Attaching;
+        if let Err(why) = self.readiness.health.load(&self.cx.config.paths.run, Instant::now()) {
+            tracing::warn!("containers count as healthy until their next report: {why:#}");
+        }
         self.load_ports();
         self.advertise_pods();
         Ok(())

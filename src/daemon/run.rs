@@ -36,8 +36,8 @@ use crate::control::{Control, SavedFlows, SharedControl, Topic};
 use crate::daemon::cluster::{Cluster, Place};
 use crate::daemon::writer;
 use crate::events::{Code, EventLog};
-use crate::networks;
 use crate::reload::Reload;
+use crate::{docker, networks};
 
 /// Interval for checking health, collecting reports and feeding the watchdog.
 const TICK: Duration = Duration::from_secs(1);
@@ -205,7 +205,9 @@ impl Daemon {
             });
         }
         tasks.spawn(super::probes::run(control.clone()));
-        tasks.spawn(crate::admin::docker::identify_containers(control.clone()));
+        tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()));
+        tasks.spawn(docker::sandbox::run(control.clone()));
+        tasks.spawn(docker::sync::run(control.clone()));
         services::start(&control, &mut tasks).await?;
         services::start_bgp(&settings.bgp, &control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;

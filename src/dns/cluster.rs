@@ -54,6 +54,10 @@ pub enum Found {
 }
 
 impl ClusterZones {
+    pub(super) fn ttl(&self) -> u32 {
+        self.ttl
+    }
+
     /// Creates the zone `domain` and the reverse zones of `ranges`. `ttl` is in seconds.
     pub fn new(
         domain: Name,

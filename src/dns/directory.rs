@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use conf::cluster::Protocol;
 use hickory_proto::rr::Name;
 
+use super::containers::ContainerNames;
+
 /// Returns the protocol's label in SRV names.
 pub fn protocol_label(protocol: Protocol) -> &'static str {
     match protocol {
@@ -91,6 +93,7 @@ pub struct Directory {
     servers: Vec<IpAddr>,
     /// Whether pods resolve by name, which Kubernetes does not specify.
     pub(super) has_pod_names: bool,
+    pub(super) containers: ContainerNames,
 }
 
 impl Directory {

@@ -17,6 +17,7 @@
 pub mod answer;
 pub mod cache;
 pub mod cluster;
+mod containers;
 pub mod directory;
 mod exchange;
 mod failover;

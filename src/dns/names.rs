@@ -28,6 +28,7 @@ pub fn update(directory: &mut Directory, state: &ClusterState, delta: &Delta) {
     }
     for id in &delta.pods {
         let pod = state.pod(&id.namespace, &id.name).filter(|pod| !pod.is_finished());
+        directory.containers.set(id, pod.map(AsRef::as_ref));
         directory.set_pod(&id.namespace, &id.name, pod.map(|pod| place(pod)));
         directory.set_namespace(&id.namespace, state.has_namespace(&id.namespace));
     }

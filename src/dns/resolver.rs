@@ -1,7 +1,9 @@
 //! Query resolution from static zones, cluster zones, the cache and upstream resolvers.
 
-use std::collections::HashMap;
+mod containers;
+
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
@@ -74,6 +76,8 @@ pub struct Resolver {
     search: ArcSwap<Vec<Name>>,
     /// The clients that may resolve external names. `None` allows all.
     recursion: ArcSwapOption<Clients>,
+    /// The addresses of the pods that are not ready.
+    unready: ArcSwap<BTreeSet<IpAddr>>,
     upstreams: Mutex<Upstreams>,
     cache: Mutex<Cache>,
     /// Upstream queries in flight. Identical queries share one response.
@@ -101,6 +105,7 @@ impl Resolver {
             directory: RwLock::default(),
             search: ArcSwap::default(),
             recursion: ArcSwapOption::empty(),
+            unready: ArcSwap::default(),
             upstreams: Mutex::default(),
             cache: Mutex::new(Cache::new(settings.cache_entries, settings.serve_stale)),
             in_flight: Mutex::default(),
@@ -179,7 +184,12 @@ impl Resolver {
         if self.is_loop_test(&request.name) {
             return Some((Answer::failure(ResponseCode::NXDomain).into(), Part::Forward));
         }
-        if self.recursion.load().as_ref().is_some_and(|clients| !clients.contains(client)) {
+        if let Some(answer) = self.answer_for_network(request, client) {
+            return Some((answer.into(), Part::Cluster));
+        }
+        if self.recursion.load().as_ref().is_some_and(|clients| !clients.contains(client))
+            || self.is_confined(client)
+        {
             let (answer, part) = self.answer_alone(request, client);
             let refused = || Answer::failure(ResponseCode::Refused);
             return Some((if part == Part::Forward { refused() } else { answer }.into(), part));

@@ -39,7 +39,7 @@ pub(super) fn refusal(resolver: &Resolver, why: &Unanswerable, began: Instant) -
 }
 
 /// Rotates address records to spread the load from clients that use the first one.
-fn rotated(mut answer: Answer, by: u16) -> Answer {
+pub(super) fn rotated(mut answer: Answer, by: u16) -> Answer {
     let first = answer.answers.first().map(|record| (record.record_type(), record.name.clone()));
     let alike = |record: &hickory_proto::rr::Record| {
         first.as_ref().is_some_and(|(kind, name)| {

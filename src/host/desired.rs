@@ -57,6 +57,7 @@ pub(crate) struct Table {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TableHost {
     pub(crate) interface: String,
+    pub(crate) subnets: Vec<IpNetwork>,
     pub(crate) masqueraded: Vec<IpNetwork>,
     /// The external destinations that are exempt from masquerading.
     pub(crate) exempt: Vec<IpNetwork>,
@@ -126,7 +127,7 @@ impl Table {
                 &host.interface,
                 host.ranges.iter().chain(&host.service_ranges),
                 &host.beside_tunnel,
-            )
+            ) + &source_validation::keep_sources(&host.interface, &host.subnets, &host.ranges)
         });
         let sources = sources.unwrap_or_default();
         let plaintext = String::from_iter(self.host.iter().filter_map(|host| {

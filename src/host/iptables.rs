@@ -3,10 +3,14 @@
 //! An accept verdict in Weft's own table does not override a drop in another table, so these rules
 //! go into the `filter` table. They are appended, which leaves explicit deny rules effective. Each
 //! rule is identified by a comment that starts with `weft:`.
+//!
+//! Docker before version 28 relies on that policy to close the unpublished ports of its bridges, and
+//! sets it only if it enables forwarding itself. Drop rules keep Weft from opening those ports.
 
 use std::fs;
 use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -19,27 +23,53 @@ pub(super) const COMMENT_PREFIX: &str = "weft:";
 const TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_WAIT_S: &str = "2";
 
+/// The file in the run directory that exists if IPv4 forwarding was off when Weft started.
+pub(crate) const FORWARDING_MARKER: &str = "enabled-forwarding";
+
+/// Returns whether it is Weft that makes the host forward. Call this before enabling that.
+pub(crate) fn has_enabled_forwarding(run: &Path) -> bool {
+    let marker = run.join(FORWARDING_MARKER);
+    let is_off =
+        fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|it| it.trim() == "0");
+    if is_off && let Err(error) = fs::write(&marker, "") {
+        tracing::warn!("cannot write {}: {error}", marker.display());
+    }
+    is_off || marker.exists()
+}
+
 /// The traffic to accept. The default is none, which removes Weft's rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct AcceptRules(Vec<Rule>);
+pub(crate) struct AcceptRules {
+    rules: Vec<Rule>,
+    interface: Option<String>,
+    /// Whether the host would not forward without Weft.
+    has_enabled_forwarding: bool,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
     is_ipv4: bool,
     chain: &'static str,
     matches: String,
+    target: &'static str,
 }
 
 impl AcceptRules {
     /// Accepts forwarding from and to `interface` in the families of `gateways`, and queries from
     /// it to the `dns` addresses.
-    pub(crate) fn new(interface: &str, gateways: &[IpAddr], dns: &[IpAddr]) -> Self {
+    pub(crate) fn new(
+        interface: &str,
+        gateways: &[IpAddr],
+        dns: &[IpAddr],
+        has_enabled_forwarding: bool,
+    ) -> Self {
         let mut rules = Vec::new();
         for is_ipv4 in gateways.iter().map(IpAddr::is_ipv4) {
             let rule = |direction| Rule {
                 is_ipv4,
                 chain: "FORWARD",
                 matches: format!("{direction} {interface}"),
+                target: "ACCEPT",
             };
             rules.extend(["-i", "-o"].map(rule));
         }
@@ -48,19 +78,23 @@ impl AcceptRules {
                 is_ipv4: address.is_ipv4(),
                 chain: "INPUT",
                 matches: format!("-i {interface} -d {address} -p {protocol} --dport 53"),
+                target: "ACCEPT",
             }));
         }
-        Self(rules)
+        Self { rules, interface: Some(interface.to_owned()), has_enabled_forwarding }
     }
 
-    /// Makes the rules of all backends that are in use match. Returns whether any was changed.
+    /// Makes the rules of all backends that are in use match. Returns whether any was repaired.
     pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<bool> {
         let mut changed = false;
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
-                for edit in self.edits(backend.is_ipv4, chain, &listing) {
-                    changed |= backend.run(&edit)?.is_some();
+                let edits = self.edits(backend.is_ipv4, chain, &listing);
+                // Docker's bridges come and go, which is no damage.
+                let is_repair = !edits.iter().any(|edit| edit.ends_with("DROP"));
+                for edit in edits {
+                    changed |= backend.run(&edit)?.is_some() && is_repair;
                 }
             }
         }
@@ -70,29 +104,60 @@ impl AcceptRules {
     /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.
     fn edits(&self, is_ipv4: bool, chain: &str, listing: &str) -> Vec<String> {
         let drops = listing.lines().any(|line| line == format!("-P {chain} DROP"));
-        let rules =
-            self.0.iter().filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
-        let mut missing: Vec<&Rule> = rules.collect();
-        let mut edits = Vec::new();
+        let rules = self
+            .rules
+            .iter()
+            .filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
+        let guards = self.bridge_guards(is_ipv4, drops, listing);
+        let mut missing: Vec<&Rule> = guards.iter().chain(rules).collect();
+        let (mut edits, mut present) = (Vec::new(), Vec::new());
         for line in listing.replace('"', "").lines().filter_map(|line| line.strip_prefix("-A ")) {
             let comment = line.split(' ').skip_while(|word| *word != "--comment").nth(1);
             let Some(comment) = comment.filter(|text| text.starts_with(COMMENT_PREFIX)) else {
                 continue;
             };
             match missing.iter().position(|rule| rule.comment() == comment) {
-                Some(ix) => drop(missing.remove(ix)),
+                Some(ix) => present.push(missing.remove(ix)),
                 None => edits.push(format!("-D {line}")),
             }
         }
-        let append = |rule: &Rule| {
-            format!("-A {chain} {} -m comment --comment {} -j ACCEPT", rule.matches, rule.comment())
-        };
-        edits.extend(missing.into_iter().map(append));
+        edits.extend(missing.iter().map(|rule| rule.edit("-A")));
+        if missing.iter().any(|rule| guards.contains(rule)) {
+            // Move the accept rules behind the new guard. A deletion takes the first of two copies.
+            let accepting = present.iter().filter(|rule| !guards.contains(rule));
+            edits.extend(accepting.flat_map(|rule| [rule.edit("-A"), rule.edit("-D")]));
+        }
         edits
+    }
+
+    /// Returns the rules that drop what Docker has not accepted for the bridges in `listing`.
+    fn bridge_guards(&self, is_ipv4: bool, drops: bool, listing: &str) -> Vec<Rule> {
+        let bridges = listing
+            .lines()
+            .filter_map(|it| it.strip_prefix("-A FORWARD -o ")?.strip_suffix(" -j DOCKER"));
+        let guard = |bridge: &str| {
+            let from = match self.interface.as_ref()? {
+                interface if drops => format!("-i {interface}"),
+                _ if is_ipv4 && self.has_enabled_forwarding => format!("! -i {bridge}"),
+                _ => return None,
+            };
+            Some(Rule {
+                is_ipv4,
+                chain: "FORWARD",
+                matches: format!("{from} -o {bridge}"),
+                target: "DROP",
+            })
+        };
+        bridges.filter(|bridge| !bridge.contains(' ')).filter_map(guard).collect()
     }
 }
 
 impl Rule {
+    fn edit(&self, verb: &str) -> String {
+        let Self { chain, matches, target, .. } = self;
+        format!("{verb} {chain} {matches} -m comment --comment {} -j {target}", self.comment())
+    }
+
     /// Returns a comment that differs between rules. Versions of iptables print matches differently.
     fn comment(&self) -> String {
         let words: Vec<&str> =
@@ -186,7 +251,7 @@ mod tests {
 ";
 
     fn rules() -> AcceptRules {
-        AcceptRules::new("weft0", &["10.244.1.1".parse().unwrap()], &[])
+        AcceptRules::new("weft0", &["10.244.1.1".parse().unwrap()], &[], false)
     }
 
     #[test]
@@ -205,5 +270,30 @@ mod tests {
         );
         let none = AcceptRules::default();
         assert_eq!(none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}")), delete);
+    }
+
+    #[test]
+    fn a_docker_bridge_is_guarded_unless_the_host_forwards_anyway() {
+        let bridge = "-A FORWARD -o docker0 -j DOCKER\n";
+        let edits =
+            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"));
+        let starts = Vec::from_iter(edits.iter().map(|it| it.split(" -m").next().unwrap()));
+        assert_eq!(
+            starts,
+            [
+                "-A FORWARD -i weft0 -o docker0",
+                "-A FORWARD -o weft0",
+                "-A FORWARD -i weft0",
+                "-D FORWARD -i weft0"
+            ]
+        );
+        let open = format!("-P FORWARD ACCEPT\n{bridge}");
+        assert!(rules().edits(true, "FORWARD", &open).is_empty());
+        assert_eq!(
+            AcceptRules { has_enabled_forwarding: true, ..rules() }.edits(true, "FORWARD", &open),
+            [
+                "-A FORWARD ! -i docker0 -o docker0 -m comment --comment weft:!,i,docker0,o,docker0 -j DROP"
+            ]
+        );
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod bypass;
 mod command;
 mod conflicts;
 pub(crate) mod conntrack;
+pub(crate) mod container_dns;
 pub(crate) mod desired;
 mod firewall_drops;
 pub(crate) mod flannel_rules;

@@ -11,7 +11,9 @@ use conf::{NodeConfig, Settings};
 use ipam::Ipam;
 
 pub(crate) use self::farewell::{GOSSIP_STATE, NODE_ID};
-use crate::control::{TUNNEL_KEY_FILE, device, now_unix_s, remove_ports};
+use crate::control::{HEALTH_FILE, TUNNEL_KEY_FILE, device, now_unix_s, remove_ports};
+use crate::docker::relay::Plugin;
+use crate::host::iptables::FORWARDING_MARKER;
 use crate::{fast_path, host};
 
 /// Name of the file with the pods' addresses, in the state directory.
@@ -63,7 +65,11 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
     problems.extend(host::remove(config));
     let socket = config.paths.socket();
     note(&mut problems, &socket, fs::remove_file(&socket));
-    let saved = ["flows", "flows.new", "affinity", "affinity.new"];
+    // The relay exits when its socket is gone.
+    for path in Plugin::all_of(&socket).into_iter().flat_map(|it| [it.spec, it.socket]) {
+        note(&mut problems, &path, fs::remove_file(&path));
+    }
+    let saved = ["flows", "flows.new", "affinity", "affinity.new", HEALTH_FILE, FORWARDING_MARKER];
     for name in [PODS_MARKER, "deletions", FORMER_CONFIG, TUNNEL_KEY_FILE].into_iter().chain(saved)
     {
         let path = socket.with_file_name(name);

@@ -87,6 +87,15 @@ pub(crate) fn add_pod_with_host_port(
     lab: &mut Lab,
     node: &str,
     app: &str,
+    ports: (u16, u16),
+) -> String {
+    add_labelled_pod_with_host_port(lab, node, [("app".to_owned(), app.to_owned())].into(), ports)
+}
+
+pub(crate) fn add_labelled_pod_with_host_port(
+    lab: &mut Lab,
+    node: &str,
+    labels: std::collections::BTreeMap<String, String>,
     (port, target): (u16, u16),
 ) -> String {
     let mappings = ["tcp", "udp"]
@@ -99,7 +108,7 @@ pub(crate) fn add_pod_with_host_port(
     let file = lab.config_file(node).with_file_name("cni/10-weft.conflist");
     let list = json!({"cniVersion": "1.0.0", "name": "weft", "plugins": [plugin]});
     fs::write(&file, list.to_string()).unwrap();
-    let pod = lab.add_pod_as(node, "lab", [("app".to_owned(), app.to_owned())].into());
+    let pod = lab.add_pod_as(node, "lab", labels);
     fs::remove_file(file).unwrap();
     pod.unwrap()
 }

@@ -17,12 +17,13 @@ struct Layers {
 const WEFT: Layers = Layers {
     source: "src",
     modules: &[
-        "share",
+        "membership share",
         "announce api bench dns events flannel health_check kubernetes networks reload",
         "applied bgp compile segments",
         "host policy",
         "explain fast_path",
         "control",
+        "docker",
         "admin sim uninstall",
         "daemon lab",
         "ingress",

@@ -15,6 +15,7 @@ mod bgp;
 mod capture;
 mod chain;
 mod chart;
+mod compose;
 mod containers;
 mod ovs;
 mod runtimes;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use weft::lab::{LabConfig, sandbox};
 
-use crate::common::manual::{script, shell};
+use crate::common::manual::shell;
 use crate::common::{Missing, NFT, TestLab, require_labs, require_programs, skip};
 use crate::containers::{PODMAN, make_rootfs};
 
@@ -12,7 +12,13 @@ use crate::containers::{PODMAN, make_rootfs};
 fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
     require_labs();
     require_programs(&PODMAN);
-    require_programs(&[NFT, ("dockerd", "docker.io"), ("curl", "curl"), ("nsenter", "util-linux")]);
+    require_programs(&[
+        NFT,
+        ("dockerd", "docker.io"),
+        ("curl", "curl"),
+        ("dig", "bind9-dnsutils"),
+        ("nsenter", "util-linux"),
+    ]);
     if !sandbox::is_privileged() {
         skip(Missing::Privilege, "the runtimes need root");
     }
@@ -39,7 +45,7 @@ fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
     let (setup, checks) = (include_str!("tutorial/setup.sh"), include_str!("tutorial/checks.sh"));
     let variables = format!("lab={:?} prefix={prefix:?} backend={backend}", lab.dir());
     let output =
-        shell(&lab, &format!("{variables}\n{setup}\n{}\n{checks}", script("containers.md")));
+        shell(&lab, &format!("{variables}\n{setup}\n{}\n{checks}", crate::compose::examples().1));
     assert!(output.contains("ingress/web created\nstored on n1, n2, n3"), "{output}");
     // The script has replaced this daemon.
     lab.kill("n2").unwrap();

@@ -28,6 +28,11 @@ fn lab_file() {
 }
 
 #[test]
+fn container_labels() {
+    replay("container_labels", targets::container_labels);
+}
+
+#[test]
 fn bgp() {
     replay("bgp", targets::bgp);
 }

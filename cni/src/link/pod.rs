@@ -80,7 +80,7 @@ impl PodInterface {
     }
 
     /// Returns the rules that select the interface's own table, for the family of `gateway`.
-    fn rules(&self, ifname: &str, index: u32, gateway: IpAddr) -> Vec<Rule> {
+    pub(super) fn rules(&self, ifname: &str, index: u32, gateway: IpAddr) -> Vec<Rule> {
         let addresses = self.addresses.iter().copied();
         let addresses = addresses.filter(|address| address.is_ipv4() == gateway.is_ipv4());
         addresses.flat_map(|address| Rule::both(address, ifname, index)).collect()
@@ -228,13 +228,13 @@ fn later_route(gateway: IpAddr, index: u32) -> Route {
     Route { metric, ..Route::on_link(IpNetwork::from(gateway), index) }
 }
 
-fn own_table(index: u32) -> u32 {
+pub(super) fn own_table(index: u32) -> u32 {
     OWN.saturating_add(index)
 }
 
 /// Returns the routes of an interface's own table. Without the gateway route, the kernel would
 /// resolve the gateway in the main table, possibly through another interface.
-fn own_routes(gateway: IpAddr, index: u32) -> [Route; 2] {
+pub(super) fn own_routes(gateway: IpAddr, index: u32) -> [Route; 2] {
     [Route::on_link(IpNetwork::from(gateway), index), default_via(gateway, index)]
 }
 

@@ -10,7 +10,8 @@ use std::path::Path;
 
 use ipnetwork::IpNetwork;
 
-use super::pod::{GSO_SIZE_MAX, gso_max_segments, mac_text, overlaps};
+use super::pod::{GSO_SIZE_MAX, gso_max_segments, mac_text, overlaps, own_routes, own_table};
+use super::rules::{Matched, Rule};
 use super::{Link, LinkError, Netlink, PodInterface, Route};
 
 /// The contents of the alias, for example `weft 0a:58:0a:f4:01:05 1450 10.244.1.1`.
@@ -129,6 +130,37 @@ impl ExistingInterface {
             .gateways
             .iter()
             .try_for_each(|gateway| self.netlink.pin_neighbor(index, *gateway, mac))
+    }
+
+    /// Routes `ranges` and the interface's own traffic through it, in a namespace whose main table
+    /// belongs to Docker. That table only gets a default route of last resort, because Docker refuses
+    /// to add an interface whose address lies in any other route.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn route_beside(
+        &mut self,
+        wanted: &PodInterface,
+        ranges: &[IpNetwork],
+    ) -> Result<(), LinkError> {
+        let Self { netlink, link, .. } = self;
+        let (index, table) = (link.index, own_table(link.index));
+        netlink.set_gso_max(index, GSO_SIZE_MAX, gso_max_segments(link.mtu))?;
+        let present = netlink.addresses(Some(index))?;
+        // A container may have IPv6 disabled.
+        let is_usable =
+            |gateway: &IpAddr| present.iter().any(|it| it.address.is_ipv4() == gateway.is_ipv4());
+        for gateway in wanted.gateways.iter().copied().filter(is_usable) {
+            for route in own_routes(gateway, index) {
+                netlink.set_route(&Route { metric: table, ..route })?;
+                netlink.set_route_in(table, &route)?;
+            }
+            let ranges = ranges.iter().filter(|range| range.is_ipv4() == gateway.is_ipv4());
+            let to_ranges = ranges.map(|range| Rule { matched: Matched::To(*range), table });
+            let mut rules = wanted.rules(&link.name, index, gateway).into_iter().chain(to_ranges);
+            rules.try_for_each(|rule| netlink.set_rule(&rule))?;
+        }
+        Ok(())
     }
 
     /// Applies a change of the node's MTU, unless the pod has set an MTU of its own.

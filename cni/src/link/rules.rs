@@ -37,6 +37,8 @@ const TIDIED_MAX: usize = 64;
 pub(super) enum Matched {
     /// Packets from this source address.
     From(IpAddr),
+    /// New connections to this range. Such a rule follows those of all other kinds.
+    To(IpNetwork),
     /// Packets from sockets bound to an interface.
     Interface {
         /// The interface name.
@@ -61,16 +63,30 @@ impl Rule {
         [Matched::From(address), interface].map(|matched| Self { matched, table })
     }
 
+    fn priority(&self) -> u32 {
+        OWN + u32::from(matches!(self.matched, Matched::To(_)))
+    }
+
     fn message(&self) -> RuleMessage {
         let mut message = RuleMessage::default();
         message.header.action = RuleAction::ToTable;
-        message.attributes.push(RuleAttribute::Priority(OWN));
+        message.attributes.push(RuleAttribute::Priority(self.priority()));
         message.attributes.push(RuleAttribute::Table(self.table));
         match &self.matched {
             Matched::From(address) => {
                 message.header.family = family(address.is_ipv4());
                 message.header.src_len = IpNetwork::from(*address).prefix();
                 message.attributes.push(RuleAttribute::Source(*address));
+            }
+            Matched::To(range) => {
+                message.header.family = family(range.is_ipv4());
+                message.header.dst_len = range.prefix();
+                message.attributes.push(RuleAttribute::Destination(range.ip()));
+                // Replies from another interface's address keep their route. IPv6 cannot express that.
+                if range.is_ipv4() {
+                    message.header.src_len = 32;
+                    message.attributes.push(RuleAttribute::Source([0; 4].into()));
+                }
             }
             Matched::Interface { name, is_ipv4 } => {
                 message.header.family = family(*is_ipv4);
@@ -88,15 +104,21 @@ impl Rule {
             match attribute {
                 RuleAttribute::Priority(number) => priority = *number,
                 RuleAttribute::Table(number) => table = Some(*number),
-                RuleAttribute::Source(address) => matched = Some(Matched::From(*address)),
+                RuleAttribute::Source(address) if !address.is_unspecified() => {
+                    matched = Some(Matched::From(*address));
+                }
+                RuleAttribute::Destination(address) => {
+                    matched =
+                        IpNetwork::new(*address, message.header.dst_len).ok().map(Matched::To);
+                }
                 RuleAttribute::Oifname(name) => {
                     matched = Some(Matched::Interface { name: name.clone(), is_ipv4 });
                 }
                 _ => {}
             }
         }
-        let table = table.filter(|table| priority == OWN && *table > OWN)?;
-        Some(Self { matched: matched?, table })
+        let rule = Self { matched: matched?, table: table.filter(|table| *table > OWN)? };
+        (rule.priority() == priority).then_some(rule)
     }
 }
 
@@ -104,6 +126,7 @@ impl std::fmt::Display for Rule {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.matched {
             Matched::From(address) => write!(f, "from {address}")?,
+            Matched::To(range) => write!(f, "to {range}")?,
             Matched::Interface { name, is_ipv4 } => {
                 write!(f, "{} oif {name}", if *is_ipv4 { "IPv4" } else { "IPv6" })?;
             }

@@ -15,6 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use conf::ObjectSource;
 use conf::cluster::names::reachable_address;
 use conf::cluster::{Change, ClusterState, Delta};
 use overlay::pods::{LocalPod, PodMap};
@@ -33,6 +34,7 @@ use super::problems::Topic;
 use crate::compile::endpoints::NodeContext;
 use crate::compile::exposure::Exposure;
 use crate::compile::facts::Facts;
+use crate::compile::isolation::Isolation;
 use crate::compile::policies::{PolicyTables, Scope};
 use crate::compile::reserved::{self, Dependencies};
 use crate::compile::services::ServiceTables;
@@ -50,6 +52,7 @@ pub(super) struct ClusterView {
     shared: SharedCluster,
     source: SourceState,
     facts: Facts,
+    isolation: Isolation,
     service_tables: ServiceTables,
     policy_tables: PolicyTables,
     /// The addresses on which this node serves NodePorts.
@@ -83,6 +86,7 @@ impl ClusterView {
             shared,
             source: SourceState::default(),
             facts: Facts::new(node, now),
+            isolation: Isolation::default(),
             dns_addresses: watch::Sender::new(service_tables.names().to_vec()),
             service_tables,
             policy_tables: PolicyTables::new(Scope::All, policy_mode(&config.policy)),
@@ -147,10 +151,17 @@ impl ClusterView {
 
     /// Replaces the addresses of the pods that fail their readiness probes.
     pub(super) fn set_unready(&self, cx: &mut Context, unready: BTreeMap<IpAddr, String>) {
+        if let Some(resolver) = &self.resolver {
+            resolver.set_unready(unready.keys().copied().collect());
+        }
         cx.dirty.objects.merge(self.shared.write().set_unready(unready));
     }
 
-    fn apply(&self, cx: &mut Context, changes: Vec<Change>) {
+    fn apply(&mut self, cx: &mut Context, mut changes: Vec<Change>) {
+        // With Kubernetes, a container has no Pod object, so any policy would block it entirely.
+        if cx.config.objects.source == ObjectSource::Manifests {
+            self.isolation.extend(&mut changes);
+        }
         if !changes.is_empty() {
             cx.dirty.objects.merge(self.shared.write().apply(changes));
         }
@@ -159,13 +170,18 @@ impl ClusterView {
     /// Applies `[node_ports]` to the host's addresses.
     pub(super) fn select_node_port_addresses(&mut self, cx: &Context, of_host: &BTreeSet<IpAddr>) {
         let is_selected = |address: &IpAddr| {
-            let mut of_cluster = cx.config.lease.ranges.iter().chain(self.service_tables.ranges());
             cx.config.node_ports.addresses.iter().any(|range| range.contains(*address))
-                && !of_cluster.any(|range| range.contains(*address))
-                && reachable_address(&address.to_string()).is_ok()
+                && self.can_serve(cx, *address)
         };
         self.selected_addresses =
             of_host.iter().copied().filter(is_selected).take(SELECTED_MAX).collect();
+    }
+
+    /// Whether an address of the host can have NodePorts and host ports.
+    fn can_serve(&self, cx: &Context, address: IpAddr) -> bool {
+        let mut of_cluster = cx.config.lease.ranges.iter().chain(self.service_tables.ranges());
+        !of_cluster.any(|range| range.contains(address))
+            && reachable_address(&address.to_string()).is_ok()
     }
 
     /// Recompiles DNS records, policies and Services, in that order, for the dirty objects.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use conf::cluster::Labels;
 use ipam::{Allocation, Attachment, PortKind, Record};
 use overlay::gossip::Ages;
 use overlay::pods::{LocalPod, PODS_PER_NODE_MAX, Pod, PodError, PodMap};
@@ -12,10 +13,12 @@ use tokio::sync::watch;
 
 use super::LocalPods;
 use crate::api::MapPod;
+use crate::compile::pod_parts;
 use crate::control::cluster::ClusterView;
 use crate::control::context::{Context, now_unix_s};
 use crate::control::node::NodeState;
 use crate::control::problems::Topic;
+use crate::membership;
 
 /// The pod state that is exchanged with gossip.
 #[derive(Debug, Default)]
@@ -86,15 +89,15 @@ impl LocalPods {
         cluster.set_own_pods(cx, own.filter(|own| !own.pod.namespace.is_empty()));
         let (mut advertised, mut faults) = (Vec::new(), Vec::new());
         for (attachment, local) in pods {
-            let room = if advertised.len() < PODS_PER_NODE_MAX {
-                Ok(())
-            } else {
-                Err(too_many_pods(&local.pod))
-            };
-            match room.and_then(|()| local.pod.check()) {
-                Ok(()) => {
+            let parts =
+                pod_parts::split(local).and_then(|parts| match advertised.len() + parts.len() {
+                    ..=PODS_PER_NODE_MAX => Ok(parts),
+                    _ => Err(too_many_pods(&parts[0].pod)),
+                });
+            match parts {
+                Ok(parts) => {
                     cx.diagnostics.clear(&Topic::Told(attachment));
-                    advertised.push(local);
+                    advertised.extend(parts);
                 }
                 Err(error) => faults.push((attachment, error)),
             }
@@ -130,23 +133,31 @@ impl LocalPods {
             // The gateways stand in for the future addresses, which have the same encoded size.
             pod.addresses.extend(node.gateways());
         }
-        if others.len() < PODS_PER_NODE_MAX { pod.check() } else { Err(too_many_pods(&pod)) }
+        if others.len() >= PODS_PER_NODE_MAX {
+            return Err(too_many_pods(&pod));
+        }
+        pod_parts::split(LocalPod { pod, age: Duration::ZERO }).map(drop)
     }
 
     /// Returns the local pods. The interfaces of one pod are merged into one entry.
     fn local_pods(&self) -> Vec<(Attachment, LocalPod)> {
         let now = now_unix_s();
-        let mut pods: BTreeMap<_, (Attachment, LocalPod)> = BTreeMap::new();
-        for allocation in self.own_interfaces() {
-            let Allocation { attachment, record, .. } = allocation;
-            let age = Duration::from_secs(now.saturating_sub(record.created_unix_s));
-            let (_, local) = pods.entry(identity(attachment, record)).or_insert_with(|| {
-                (attachment.clone(), LocalPod { pod: to_pod(attachment, record), age })
-            });
-            local.pod.addresses.extend(allocation.addresses());
-            local.age = local.age.max(age);
+        let mut pods: BTreeMap<_, Vec<&Allocation>> = BTreeMap::new();
+        for held in self.own_interfaces() {
+            pods.entry(identity(&held.attachment, &held.record)).or_default().push(held);
         }
-        pods.into_values().collect()
+        let merge = |mut interfaces: Vec<&Allocation>| {
+            let Allocation { attachment, record, .. } = interfaces[0];
+            let mut pod = to_pod(attachment, record);
+            if pod.labels.contains_key(Labels::CONTAINER) {
+                interfaces.sort_by_key(|it| membership::rank(it));
+                pod.labels = membership::merged_labels(&interfaces);
+            }
+            pod.addresses = interfaces.iter().flat_map(|it| it.addresses()).collect();
+            let created = interfaces.iter().map(|it| it.record.created_unix_s).fold(now, u64::min);
+            (attachment.clone(), LocalPod { pod, age: Duration::from_secs(now - created) })
+        };
+        pods.into_values().map(merge).collect()
     }
 }
 
@@ -154,8 +165,12 @@ impl MapPods {
     /// Returns the pods, sorted by namespace and name.
     pub fn list(&self) -> Vec<MapPod> {
         let now = Instant::now();
-        let pods = self.pods.iter().map(|entry| {
-            let Pod { namespace, name, uid, addresses, labels, host_network } = &*entry.pod;
+        let pods = self
+            .pods
+            .iter()
+            .filter_map(|entry| Some((entry, pod_parts::whole(&self.pods, entry)?)));
+        let pods = pods.map(|(entry, pod)| {
+            let Pod { namespace, name, uid, addresses, labels, host_network } = &*pod;
             MapPod {
                 namespace: Some(namespace.clone()).filter(|namespace| !namespace.is_empty()),
                 name: name.clone(),

@@ -23,6 +23,9 @@ use vswitch::runtime::engine::Port;
 use super::connections::Connections;
 use crate::host::tx_drops::{self, TxDrops};
 
+/// The network in the records of Docker's endpoints.
+pub(in crate::control) const DOCKER: &str = "docker";
+
 /// The device at the other end of a port.
 #[derive(Debug)]
 pub(in crate::control) enum Device {
@@ -32,8 +35,8 @@ pub(in crate::control) enum Device {
         tap: Tap,
         /// The device's transmit drop counter, if `/proc` provides it.
         drops: Option<TxDrops>,
-        /// The pod's TCP socket tables, or the error from opening them.
-        connections: io::Result<Connections>,
+        /// The pod's TCP socket tables, or the error from opening them. `None` without a namespace.
+        connections: Option<io::Result<Connections>>,
     },
     /// An interface of the host.
     Veth {
@@ -104,17 +107,16 @@ impl Device {
                 let ifname = existing.as_ref().map_or(&attachment.ifname, |it| &it.link().name);
                 let (tap, drops, connections) = netns::run_in(&netns.path, || {
                     let tap = Tap::open(ifname)?;
-                    Ok((tap, TxDrops::open(ifname), Connections::open()))
+                    Ok((tap, TxDrops::open(ifname), Some(Connections::open())))
                 })?
                 .map_err(|cause| DeviceError::Tap { netns: netns.path.clone(), cause })?;
                 Ok(Self::Tap { tap, drops: tx_drops::found(ifname, drops), connections })
             }
-            PortKind::Pair { netns, id } => {
+            PortKind::Pair { id, .. } => {
                 let pair = Pair::new(*id);
                 let tap = Tap::open(&pair.tap).map_err(DeviceError::HostTap)?;
                 let drops = tx_drops::found(&pair.tap, TxDrops::of_host(&pair.tap));
-                let connections = netns::run_in(&netns.path, Connections::open)?;
-                Ok(Self::Tap { tap, drops, connections })
+                Ok(Self::Tap { tap, drops, connections: open_connections(allocation)? })
             }
             PortKind::AfPacket { device, had_ipv6, .. } => {
                 let veth = Veth::open(device)?;
@@ -174,11 +176,13 @@ impl Device {
         deadline: Instant,
     ) -> Option<io::Result<Vec<Tuple>>> {
         match self {
-            Self::Tap { connections: Ok(connections), .. } => Some(connections.read(deadline)),
-            Self::Tap { connections: Err(error), .. } => {
+            Self::Tap { connections: Some(Ok(connections)), .. } => {
+                Some(connections.read(deadline))
+            }
+            Self::Tap { connections: Some(Err(error)), .. } => {
                 Some(Err(io::Error::new(error.kind(), error.to_string())))
             }
-            Self::Veth { .. } => None,
+            Self::Tap { connections: None, .. } | Self::Veth { .. } => None,
         }
     }
 
@@ -243,8 +247,32 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
             Ok(())
         }
         PortKind::Tap { .. } | PortKind::Pair { .. } | PortKind::Foreign { .. } => Ok(()),
+        PortKind::AfPacket { device, .. } if Netlink::open()?.find_link(device)?.is_none() => {
+            Ok(())
+        }
         PortKind::AfPacket { device, had_ipv6, .. } => Ok(set_ipv6(device, *had_ipv6)?),
     }
+}
+
+/// Whether the allocation is an endpoint of the Docker driver, and not of a CNI network of that name.
+pub(in crate::control) fn is_docker(allocation: &Allocation) -> bool {
+    allocation.record.network == DOCKER && allocation.attachment.ifname.starts_with("weft")
+}
+
+/// Stands for the namespace into which Docker has yet to move an interface.
+pub(in crate::control) fn awaited_netns(path: PathBuf) -> Netns {
+    Netns { path, device: 0, inode: 0 }
+}
+
+/// Returns the namespace that has the allocation's interface, unless it is still awaited.
+pub(in crate::control) fn netns_of(allocation: &Allocation) -> Option<&Netns> {
+    allocation.record.port.netns().filter(|netns| netns.inode != 0)
+}
+
+pub(super) fn open_connections(
+    allocation: &Allocation,
+) -> Result<Option<io::Result<Connections>>, NetnsError> {
+    netns_of(allocation).map(|netns| netns::run_in(&netns.path, Connections::open)).transpose()
 }
 
 /// Returns the host's interfaces for an allocation, if it has a veth pair.
@@ -287,7 +315,7 @@ pub(in crate::control) fn identify(path: &Path) -> Result<Netns, DeviceError> {
 /// Returns whether the allocation's namespace may still exist. A pod keeps its addresses unless the
 /// namespace is known to be gone.
 pub(in crate::control) fn may_be_alive(allocation: &Allocation) -> bool {
-    let Some(netns) = allocation.record.port.netns() else {
+    let Some(netns) = netns_of(allocation) else {
         return true;
     };
     match netns::identity(&netns.path) {

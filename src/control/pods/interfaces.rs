@@ -9,7 +9,8 @@ use ipam::{Allocation, Attachment};
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 
-use super::{AttachError, LocalPods, wiring};
+use super::{AttachError, LocalPods, device, wiring};
+use crate::api::containers::PODMAN;
 use crate::control::cluster::ClusterView;
 use crate::control::context::Context;
 use crate::control::node::NodeState;
@@ -85,7 +86,7 @@ impl LocalPods {
     pub(in crate::control) fn check_overlap(&mut self, cx: &Context, attachment: &Attachment) {
         let held = self.ipam.get(attachment).filter(|_| cx.config.secondary);
         let (Some(held), Some(port)) = (held, self.attached.get_mut(attachment)) else { return };
-        let Some(netns) = held.record.port.netns() else { return };
+        let Some(netns) = device::netns_of(held) else { return };
         let shadowed = ExistingInterface::find(&netns.path, held.mac.0).and_then(|found| {
             found.map_or_else(|| Ok(Vec::new()), |mut it| it.shadowed(&cx.config.lease.ranges))
         });
@@ -122,7 +123,9 @@ impl LocalPods {
         cluster: &ClusterView,
         allocation: &Allocation,
     ) -> Result<(), AttachError> {
-        let Some(netns) = allocation.record.port.netns() else { return Ok(()) };
+        let Some(netns) = device::netns_of(allocation) else {
+            return Ok(wiring::connect_macvlan(cx, allocation)?);
+        };
         let Some(mut existing) = ExistingInterface::find(&netns.path, allocation.mac.0)? else {
             return Self::configure(cx, node, cluster, allocation).map(drop);
         };
@@ -136,6 +139,9 @@ impl LocalPods {
         } else if node.underlay().is_some() && node.mtu_problem().is_none() {
             // An MTU that is too small for IPv6 would remove the pod's IPv6 addresses for good.
             existing.update_mtu(&wanted)?;
+        }
+        if device::is_docker(allocation) && existing.link().is_up {
+            existing.route_beside(&wanted, &cluster_ranges(cx, cluster))?;
         }
         // A pod that has set its interface down cannot have neighbours.
         match is_fast && existing.link().is_up {
@@ -151,11 +157,15 @@ impl LocalPods {
         cluster: &ClusterView,
         allocation: &Allocation,
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
-        let Some(netns) = allocation.record.port.netns() else { return Ok(Vec::new()) };
+        wiring::connect_macvlan(cx, allocation)?;
+        let Some(netns) = device::netns_of(allocation) else { return Ok(Vec::new()) };
         let ifname = &allocation.attachment.ifname;
         prepare_for_ecmp(cx, &netns.path);
-        wiring::connect_macvlan(cx, allocation)?;
-        let wanted = pod_interface(cx, node, allocation);
+        let mut wanted = pod_interface(cx, node, allocation);
+        if allocation.record.network == PODMAN && !cx.config.secondary {
+            // A container's default route may be on a bridge, but its DNS server is here.
+            wanted.ranges = cluster_ranges(cx, cluster);
+        }
         let routes =
             link::configure_pod_with(&netns.path, ifname, &wanted, &cluster_ranges(cx, cluster))?;
         if wiring::is_fast(cx, allocation)

@@ -51,7 +51,7 @@ impl LocalPods {
         let Some(port) = self.attached.get_mut(attachment) else { return Ok(None) };
         port.mac_polled = Instant::now();
         let Some(held) = self.ipam.get(attachment) else { return Ok(None) };
-        let Some(netns) = held.record.port.netns() else { return Ok(None) };
+        let Some(netns) = super::device::netns_of(held) else { return Ok(None) };
         let in_use = match ExistingInterface::find(&netns.path, held.mac.0)? {
             Some(mut interface) => interface.mac_in_use(&port.addresses)?,
             None => None,

@@ -244,6 +244,19 @@ impl LocalPods {
         unlimited.filter_map(|pod| Some((pod.port, pod.wiring?.veth))).collect()
     }
 
+    /// Starts to use the namespace that an interface was moved into.
+    pub(in crate::control) fn enter_netns(
+        &mut self,
+        allocation: &Allocation,
+    ) -> Result<(), DeviceError> {
+        self.schedule(&allocation.attachment);
+        let port = self.attached.get_mut(&allocation.attachment);
+        if let Some(Attached { device: Device::Tap { connections, .. }, .. }) = port {
+            *connections = device::open_connections(allocation)?;
+        }
+        Ok(())
+    }
+
     /// Records that an attached container has received its name.
     pub(in crate::control) fn set_named(&mut self, cx: &mut Context, attachment: &Attachment) {
         if let Some(port) = self.attached.get_mut(attachment) {

@@ -15,7 +15,7 @@ use crate::api::PodStatus;
 use crate::api::ports::PortSpec;
 use crate::control::attach::device_attachment;
 use crate::control::pods::device::Device;
-use crate::control::{Control, docker};
+use crate::control::{Control, device};
 use crate::dns;
 
 /// Maximum number of routed prefixes per node.
@@ -157,7 +157,7 @@ impl Control {
             let PortKind::AfPacket { device, .. } = &held.record.port else { continue };
             let Some(attached) = self.pods.attached().get(&held.attachment) else { continue };
             // Docker fails to start a container that already has an advertised default route.
-            if held.record.network == docker::NETWORK {
+            if device::is_docker(held) {
                 continue;
             }
             let (namespace, name) =

@@ -110,3 +110,8 @@ pub fn flannel(input: &[u8]) {
         assert!(settings.overlay.vni < 1 << 24 && settings.overlay.vxlan_port != 0);
     }
 }
+
+/// The labels in which another node describes a container's networks.
+pub fn container_labels(input: &[u8]) {
+    weft::compile::check_container_labels(&String::from_utf8_lossy(input));
+}

@@ -7,30 +7,80 @@ start_daemon() {
     eventually is_down
     on n2 "$lab/bin/weftd" --config "$lab/nodes/n2/weft.toml" 2>>weftd.log &
 }
-client=(n1 podman run --rm --network weft --label role=client bb sh -c 'timeout 3 wget -qO- "$0" || exit 1')
+client=(n1 podman run --rm --network weft --label role=client busybox sh -c 'timeout 3 wget -qO- "$0" || exit 1')
 
 # Names, Docker's resolver, published ports and a repeated setup.
 answers two "${client[@]}" web2
 answers one n2 docker exec web2 wget -qO- web1.default.pod.cluster.local
 answers two n3 curl -fsS -m 3 192.168.77.2:8081
-on n1 podman run -d --network weft --name Other_1 -p 8082:80 bb httpd -f -h /www
+on n1 podman run -d --network weft --name Other_1 -p 8082:80 busybox httpd -f -h /www
 answers page n3 curl -fsS -m 3 192.168.77.1:8082
 on n1 weft containers setup podman
 on n2 weft containers setup docker
-on n2 docker run -d --restart always --stop-timeout 0 --network weft --name web1 --label app=web bb sh -c 'echo twin >/index.html; httpd -f -h /'
+on n2 docker run -d --restart always --stop-timeout 0 --network weft --name web1 --label app=web busybox sh -c 'echo twin >/index.html; httpd -f -h /'
 eventually answers web1-n2 n3 weft pods
 answers other-1 n3 weft pods
 
+# podman's aliases, networks and health checks count too, and each of its name servers knows the cluster.
+on n1 weft containers setup podman --name back
+on n1 podman run -d --network weft:alias=store --network back --name both -p 8083:80 \
+    --label app=store --health-cmd 'test -e /ok' --health-interval disable busybox httpd -f -h /www
+eventually answers page n2 docker exec web2 wget -qO- store
+answers page "${client[@]}" store
+answers page n1 podman run --rm --network back busybox wget -qO- both
+answers 'bad address' n1 podman run --rm --network back busybox sh -c '! wget -qO- web1 2>&1'
+if [[ $backend == netavark ]]; then
+    on n1 podman network create --driver weft --internal --opt "podman=$prefix/bin/podman" \
+        --opt "socket=$lab/nodes/n1/run/weftd.sock" --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')" closed
+    answers REFUSED n1 podman run --rm --network closed busybox sh -c 'busybox nslookup outside.example. || true'
+fi
+echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml
+on n1 weft apply -f checked.yaml --wait
+eventually answers 'both .*not ready' n3 weft endpoints
+on n1 podman exec both busybox touch /ok
+on n1 podman healthcheck run both
+eventually answers 2/2 n3 weft services
+on n1 weft delete -f checked.yaml --wait
+on n1 podman rm -f -t 0 both
+
+# A container keeps its routes, name server and ports when it leaves its first network.
+on n1 podman run -d --network back --name moving -p 8083:80 busybox httpd -f -h /www
+on n1 podman network connect weft moving
+on n1 podman network disconnect back moving
+eventually answers two n1 podman exec moving sh -c 'timeout 3 wget -qO- web2 || exit 1'
+answers page n3 curl -fsS -m 3 192.168.77.1:8083
+on n1 podman rm -f -t 0 moving
+inside=(n1 nsenter --net="$(on n1 podman inspect -f '{{.NetworkSettings.SandboxKey}}' web1)")
+for server in $(on n1 podman exec web1 grep nameserver /etc/resolv.conf | cut -d' ' -f2); do
+    answers 10.244 "${inside[@]}" dig +short "@$server" web2
+done
+
+# A lab runs the images of both runtimes, and removes their containers.
+cat >lab.toml <<END
+nodes = 1
+pods.one = { node = "n1", image = "busybox", command = "echo \$TEXT; httpd -f -h /www", env.TEXT = "up", ready.port = 80 }
+pods.two = { node = "n1", image = "busybox", runtime = "docker", command = ["sleep", "999"], ready.command = "wget -qO- one" }
+END
+answers up n3 "$lab/bin/weft" lab run -f lab.toml -- weft lab logs one
+has_no_lab() { ! answers weft-run "$@" ps -a; }
+eventually has_no_lab n1 podman
+eventually has_no_lab n2 docker
+
 # A fixed address is exclusive, and can be used again at once.
 fixed=$(on n2 docker network inspect weft -f '{{(index .IPAM.Config 0).Subnet}}' | sed 's,0/24,77,')
-on n2 docker run -d --stop-timeout 0 --network weft --name fixed --ip "$fixed" bb httpd -f -h /www
+on n2 docker run -d --stop-timeout 0 --network weft --name fixed --ip "$fixed" busybox httpd -f -h /www
 eventually answers page "${client[@]}" "$fixed"
-if on n2 docker run --rm --network weft --ip "$fixed" bb true; then false; fi
+if on n2 docker run --rm --network weft --ip "$fixed" busybox true; then false; fi
 on n2 docker rm -f fixed
-answers "$fixed" n2 docker run --rm --network weft --ip "$fixed" bb busybox ip address
+answers "$fixed" n2 docker run --rm --network weft --ip "$fixed" busybox busybox ip address
+
+# A frozen container leaves its Service.
+on n1 weft apply -f web.yaml --wait
+on n2 docker pause web2
+eventually answers 'web2 .*not ready' n3 weft endpoints
+on n2 docker unpause web2
 
 # A removed container leaves its Service. Each has two addresses.
-on n1 weft apply -f web.yaml --wait
 eventually answers 6/6 n3 weft services
 on n2 docker rm -f web2
 eventually answers 4/4 n3 weft services

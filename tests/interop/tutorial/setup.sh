@@ -4,6 +4,8 @@ for directory in /etc /usr/local /var/cache; do
     mkdir -p "/run/upper$directory" "/run/work$directory"
     mount -t overlay overlay -o "lowerdir=$directory,upperdir=/run/upper$directory,workdir=/run/work$directory" "$directory"
 done
+rm -f /etc/resolv.conf
+echo nameserver 192.168.77.254 >/etc/resolv.conf
 mkdir -p /etc/containers /etc/docker /run/bin /run/docker-client
 echo '{}' >/run/docker-client/config.json
 cat >/etc/containers/containers.conf <<END
@@ -61,5 +63,5 @@ trap clean_up EXIT
 echo '{}' >/run/docker.json
 start_docker
 tar -C "$lab/rootfs" -cf image.tar .
-on n1 podman import -q image.tar bb
-on n2 docker import image.tar bb
+on n1 podman import -q image.tar busybox
+on n2 docker import image.tar busybox

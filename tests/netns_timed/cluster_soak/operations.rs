@@ -1,5 +1,6 @@
 //! The operations of the soak. Each records what it is allowed to break.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant, SystemTime};
@@ -15,7 +16,7 @@ use super::cluster::{Cluster, HOST_PORT, NODE_PORTS, NODES, PEER_PORT, PORT, SIN
 use super::exchange::{Dependency, STALL_MAX};
 use crate::common::damage::DAMAGES;
 use crate::common::manual::shell;
-use crate::common::place::add_pod_with_host_port;
+use crate::common::place::add_labelled_pod_with_host_port;
 use crate::common::service::{Connection, ask, ask_at_length, serve, udp_socket, udp_socket_from};
 use crate::common::{daemon, eventually, fast_path_obstacle, nft, run, within};
 
@@ -26,6 +27,8 @@ const FAILOVER_MIN: Duration = Duration::from_millis(400);
 pub(super) enum Operation {
     /// Adds or replaces the node's changing pod, which has a host port.
     ReplacePod(&'static str),
+    /// The same with a container in this network, whose labels need several gossip records.
+    ReplaceWithContainer(&'static str, &'static str),
     RemovePod(&'static str),
     ChangeService {
         is_local: bool,
@@ -147,7 +150,8 @@ impl Operation {
         let node = *NODES.choose(rng).unwrap();
         let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
         match rng.random_range(0..30) {
-            0..=2 => Self::ReplacePod(node),
+            0 => Self::ReplacePod(node),
+            1 | 2 => Self::ReplaceWithContainer(node, ["front", "back"].choose(rng).unwrap()),
             3 => Self::RemovePod(node),
             4 => Self::ChangeService { is_local: rng.random(), is_node_port: rng.random() },
             5..=7 => Self::ChangePolicy(*policies.choose(rng).unwrap()),
@@ -179,7 +183,14 @@ impl Operation {
 impl Cluster {
     pub(super) fn apply(&mut self, operation: Operation) {
         match operation {
-            Operation::ReplacePod(node) => self.replace_pod(node),
+            Operation::ReplacePod(node) => self.replace_pod(node, BTreeMap::new()),
+            Operation::ReplaceWithContainer(node, network) => {
+                let mut labels =
+                    BTreeMap::from_iter((0..20).map(|ix| (format!("label-{ix}"), "x".repeat(60))));
+                labels.insert("weft.io/container".to_owned(), "true".to_owned());
+                labels.insert(format!("network.weft.io/{network}"), "member".to_owned());
+                self.replace_pod(node, labels);
+            }
             Operation::RemovePod(node) => self.remove_pod(node),
             Operation::ChangeService { is_local, is_node_port } => {
                 self.write_service(is_local, is_node_port);
@@ -308,10 +319,12 @@ impl Cluster {
         }
     }
 
-    fn replace_pod(&mut self, node: &'static str) {
+    fn replace_pod(&mut self, node: &'static str, mut labels: BTreeMap<String, String>) {
+        labels.insert("app".to_owned(), "changing".to_owned());
         self.remove_pod(node);
         daemon::wait_until_ready(&self.lab, node);
-        let pod = add_pod_with_host_port(&mut self.lab, node, "changing", (PEER_PORT, PEER_PORT));
+        let pod =
+            add_labelled_pod_with_host_port(&mut self.lab, node, labels, (PEER_PORT, PEER_PORT));
         // The pod speaks first, so that the kernel masquerades its port to the host port.
         let peer = SocketAddr::new(Plan::world(Family::V4).ip(), PEER_PORT);
         udp_socket_from(&self.namespace(&pod), PEER_PORT, peer).send(b"hello").unwrap();

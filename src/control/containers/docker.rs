@@ -1,0 +1,416 @@
+//! The endpoints of Docker containers.
+//!
+//! Docker asks for an interface before the container's namespace exists. An endpoint therefore begins
+//! as a veth pair with both ends on the host. Once Docker has moved one, it is *placed*: its record
+//! identifies the namespace, and it is like any other pod's.
+//!
+//! The endpoints of release 0.1.1 are host devices without a namespace, until their container restarts.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use cni::link::{Netlink, Pair};
+use ipam::{
+    AddressRequest, Allocation, Attachment, Extras, HostPort, Ipam, Netns, PortKind, Record,
+};
+use ipnetwork::IpNetwork;
+use overlay::state_file;
+use tokio::sync::watch;
+
+use super::UNIDENTIFIED;
+use super::published::{PortRequest, Reservations};
+use crate::api::containers::Container;
+use crate::control::pods::device::{self, DOCKER};
+use crate::control::pods::{gateways_of, host_ports};
+use crate::control::{Control, Topic, now_unix_s};
+use crate::membership;
+
+/// The file in the state directory with the path of the Docker Engine's socket.
+const ENGINE_FILE: &str = "docker-socket";
+
+/// How many seconds Docker may take to move the interface into the container.
+const START_MAX_S: u64 = 120;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DockerEndpoint {
+    pub(crate) id: String,
+    pub(crate) mac: ipam::Mac,
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The ID of its network, while its container is unknown.
+    pub(crate) unidentified_in: Option<String>,
+    /// The ID of its container.
+    pub(crate) container: Option<String>,
+    /// The path that the container's namespace has or will have.
+    pub(crate) sandbox: Option<PathBuf>,
+    pub(crate) is_placed: bool,
+}
+
+impl DockerEndpoint {
+    fn of(held: &Allocation) -> Self {
+        let id = held.attachment.container_id.clone();
+        let uid = held.record.pod.as_ref().and_then(|pod| pod.uid.clone());
+        Self {
+            mac: held.mac,
+            addresses: held.addresses().collect(),
+            unidentified_in: held.record.labels.get(UNIDENTIFIED).cloned(),
+            // Release 0.1.1 recorded the endpoint's own ID.
+            container: uid.filter(|uid| *uid != id),
+            sandbox: sandbox_of(held).map(Path::to_owned),
+            is_placed: held.record.port.netns() == device::netns_of(held),
+            id,
+        }
+    }
+
+    pub(crate) fn is_in(&self, sandbox: &Path) -> bool {
+        self.sandbox.as_deref() == Some(sandbox)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::control) struct DockerState {
+    endpoints: watch::Sender<Vec<DockerEndpoint>>,
+    /// The ports to publish when each endpoint joins its container.
+    requested_ports: BTreeMap<String, Vec<PortRequest>>,
+    /// The ports that Docker has taken from each endpoint.
+    revoked_ports: BTreeMap<String, Vec<HostPort>>,
+    reservations: Reservations,
+    /// Why DNS is not intercepted in each of these namespaces.
+    dns_failures: BTreeMap<PathBuf, String>,
+}
+
+impl DockerState {
+    /// Tells the subscribers about changed endpoints, and reserves their ports.
+    pub(in crate::control) fn update(&mut self, ipam: &Ipam) {
+        self.reservations.update(endpoints(ipam).flat_map(|it| &it.record.extras.host_ports));
+        let new = Vec::from_iter(endpoints(ipam).map(DockerEndpoint::of));
+        if *self.endpoints.borrow() != new {
+            self.endpoints.send_replace(new);
+        }
+    }
+}
+
+/// Returns the name of the end that Docker moves into the container.
+pub(crate) fn docker_peer(endpoint: &str) -> String {
+    format!("weftC{endpoint:.10}")
+}
+
+fn attachment(endpoint: &str) -> Attachment {
+    Attachment { container_id: endpoint.to_owned(), ifname: docker_peer(endpoint) }
+}
+
+/// Returns the endpoints, those of each container in the order in which they have joined.
+fn endpoints(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
+    let mut all = Vec::from_iter(ipam.iter().filter(|held| device::is_docker(held)));
+    all.sort_by_key(|held| membership::rank(held));
+    all.into_iter()
+}
+
+fn sandbox_of(held: &Allocation) -> Option<&Path> {
+    Some(&*held.record.port.netns()?.path).filter(|path| !path.as_os_str().is_empty())
+}
+
+/// Requests `addresses` regardless of the reuse delay, or any free ones.
+fn request(addresses: Vec<IpAddr>) -> AddressRequest {
+    AddressRequest { is_delegated: !addresses.is_empty(), addresses, ..AddressRequest::default() }
+}
+
+/// The operations of the Docker driver.
+#[derive(Debug)]
+pub(crate) struct Docker<'c>(pub(super) &'c mut Control);
+
+impl Docker<'_> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<DockerEndpoint>> {
+        self.0.docker.endpoints.subscribe()
+    }
+
+    pub(crate) fn set_engine_socket(&self, path: &str) -> Result<()> {
+        Ok(state_file::write(&self.0.cx.config.paths.state.join(ENGINE_FILE), path.as_bytes())?)
+    }
+
+    pub(crate) fn engine_socket(&self) -> Result<PathBuf> {
+        let path = fs::read_to_string(self.0.cx.config.paths.state.join(ENGINE_FILE));
+        Ok(path.context("Docker's socket is unknown: run `weft containers setup docker`")?.into())
+    }
+
+    pub(crate) fn ipv6_range(&self) -> Result<IpNetwork> {
+        let range = self.0.cx.config.lease.ranges.iter().copied().find(IpNetwork::is_ipv6);
+        range.context(
+            "Weft has no IPv6 pod range: add one under [lease], or disable IPv6 on the network",
+        )
+    }
+
+    pub(crate) fn check_ready(&self) -> Result<()> {
+        self.0.check_ready()?;
+        ensure!(
+            self.0.cluster.is_synced(),
+            "the cluster's Services and policies are not loaded yet"
+        );
+        Ok(())
+    }
+
+    /// Returns a free address for an endpoint that Docker is about to create: `wanted`, if given.
+    ///
+    /// The address is allocated and released again. The reuse delay keeps it from other pods, and
+    /// nothing leaks if the endpoint is never created.
+    pub(crate) fn offer_address(
+        &mut self,
+        wanted: Option<IpAddr>,
+        is_ipv4: bool,
+    ) -> Result<IpAddr> {
+        self.release_stale()?;
+        // The endpoint's creation checks it. Docker also requests a network's auxiliary addresses so.
+        if let Some(wanted) = wanted {
+            return Ok(wanted);
+        }
+        let (offer, now) = (attachment("offer"), now_unix_s());
+        let record = self.record("", &offer);
+        let ipam = self.0.pods.ipam_mut();
+        ipam.release(&offer, now)?;
+        let allocation = ipam.allocate(&offer, record, &AddressRequest::default())?;
+        ipam.release(&offer, now)?;
+        let address = allocation.addresses().find(|it| it.is_ipv4() == is_ipv4);
+        address
+            .with_context(|| format!("this node has no IPv{} subnet", if is_ipv4 { 4 } else { 6 }))
+    }
+
+    fn record(&self, network: &str, attachment: &Attachment) -> Record {
+        Record {
+            network: DOCKER.to_owned(),
+            pod: None,
+            labels: [(UNIDENTIFIED.to_owned(), format!("{network:.12}"))].into(),
+            port: self.port(attachment, device::awaited_netns(PathBuf::new())),
+            extras: Extras::default(),
+            created_unix_s: now_unix_s(),
+            boot_id: self.0.cx.identity.boot_id.clone(),
+        }
+    }
+
+    fn port(&self, attachment: &Attachment, netns: Netns) -> PortKind {
+        PortKind::Pair { netns, id: device::fast_pair_id(&self.0.cx.config.network, attachment) }
+    }
+
+    fn find(&self, endpoint: &str) -> Option<Allocation> {
+        endpoints(self.0.pods.ipam()).find(|held| held.attachment.container_id == endpoint).cloned()
+    }
+
+    /// Returns the endpoints in the namespace of `held`.
+    fn beside(&self, held: &Allocation) -> Vec<Allocation> {
+        let all = endpoints(self.0.pods.ipam());
+        all.filter(|it| sandbox_of(it).is_some() && sandbox_of(it) == sandbox_of(held))
+            .cloned()
+            .collect()
+    }
+
+    fn save(&mut self, held: Allocation) -> Result<Allocation> {
+        Ok(self.0.pods.ipam_mut().allocate(
+            &held.attachment,
+            held.record,
+            &AddressRequest::default(),
+        )?)
+    }
+
+    /// Creates a blocked endpoint on the Docker network `network`.
+    pub(crate) fn create(
+        &mut self,
+        (network, endpoint): (&str, &str),
+        (addresses, mac): (Vec<IpAddr>, Option<ipam::Mac>),
+        ports: Vec<PortRequest>,
+    ) -> Result<DockerEndpoint> {
+        self.delete(endpoint)?;
+        let attachment = attachment(endpoint);
+        let record = self.record(network, &attachment);
+        let control = &mut *self.0;
+        control.pods.check_advertisable(&control.node, &attachment, &record)?;
+        let held = control.pods.ipam_mut().allocate(
+            &attachment,
+            record,
+            &AddressRequest { mac, ..request(addresses) },
+        )?;
+        control.docker.requested_ports.insert(endpoint.to_owned(), ports);
+        let mut plug = || {
+            let mut netlink = Netlink::open()?;
+            let pair = Pair::new(device::fast_pair_id(&control.cx.config.network, &attachment));
+            netlink.create_veth(&pair.veth, &attachment.ifname, None)?;
+            let peer = netlink.link(&attachment.ifname)?.index;
+            netlink.set_mtu(peer, control.node.pod_mtu().into())?;
+            netlink.set_mac(peer, held.mac.0)?;
+            control.plug_or_release(false, &held)?;
+            control.pods.report_free_addresses(&mut control.cx);
+            Ok(DockerEndpoint::of(&held))
+        };
+        plug().or_else(|error| self.delete(endpoint).and(Err(error)))
+    }
+
+    /// Records an endpoint's namespace and container. Returns the gateways for Docker to configure,
+    /// which it can do only once per container.
+    pub(crate) fn join(
+        &mut self,
+        endpoint: &str,
+        sandbox: PathBuf,
+        container: Option<&Container>,
+    ) -> Result<Vec<IpAddr>> {
+        let mut held = self.find(endpoint).context("unknown endpoint")?;
+        held.record.port = self.port(&held.attachment, device::awaited_netns(sandbox));
+        let rank = membership::rank_after(self.beside(&held).iter());
+        held.record.labels.extend(rank);
+        let held = self.save(held)?;
+        container.map_or(Ok(()), |container| self.identify(endpoint, container))?;
+        // Docker asks again later, but only on the network that it takes for the default route.
+        let ports = self.0.docker.requested_ports.remove(endpoint).unwrap_or_default();
+        self.publish(endpoint, &ports)?;
+        self.0.docker.update(self.0.pods.ipam());
+        Ok(if self.beside(&held).len() == 1 {
+            gateways_of(&self.0.node, &held)
+        } else {
+            Vec::new()
+        })
+    }
+
+    /// Applies a container's name, labels and aliases, and releases the endpoints of its earlier runs.
+    pub(crate) fn identify(&mut self, endpoint: &str, container: &Container) -> Result<()> {
+        let Some(held) = self.find(endpoint) else { return Ok(()) };
+        if held.record.pod.is_none() {
+            let all =
+                endpoints(self.0.pods.ipam()).filter(|it| sandbox_of(it) != sandbox_of(&held));
+            let earlier = all
+                .map(DockerEndpoint::of)
+                .filter(|it| it.container.as_ref() == Some(&container.id));
+            Vec::from_iter(earlier).iter().try_for_each(|it| self.delete(&it.id))?;
+        }
+        Ok(self.0.containers().name(held, container)?)
+    }
+
+    /// Publishes a container's ports at its first endpoint, unless that already has them.
+    pub(crate) fn publish(&mut self, endpoint: &str, requests: &[PortRequest]) -> Result<()> {
+        let held = self.find(endpoint).context("unknown endpoint")?;
+        let held = self.beside(&held).into_iter().next().unwrap_or(held);
+        if requests.is_empty() || !held.record.extras.host_ports.is_empty() {
+            return Ok(());
+        }
+        let mut taken = Vec::from_iter(
+            self.0.pods.ipam().iter().flat_map(|it| &it.record.extras.host_ports).copied(),
+        );
+        let of_others = taken.len();
+        // Files often list a port for both families.
+        let is_ipv6 = |it: &PortRequest| it.first.host_ip.is_some_and(|ip| ip.is_ipv6());
+        let is_spare = |it: &PortRequest| {
+            held.v6.is_none()
+                && is_ipv6(it)
+                && requests.iter().any(|other| !is_ipv6(other) && other.last == it.last)
+        };
+        for request in requests.iter().filter(|it| !is_spare(it)) {
+            taken.push(request.choose(&taken)?);
+        }
+        self.set_ports(held, taken.split_off(of_others))
+    }
+
+    /// Withdraws a container's ports, because a bridge takes them over or the endpoint is leaving.
+    pub(crate) fn revoke(&mut self, endpoint: &str) -> Result<()> {
+        let Some(held) = self.find(endpoint).filter(|it| !it.record.extras.host_ports.is_empty())
+        else {
+            return Ok(());
+        };
+        self.0
+            .docker
+            .revoked_ports
+            .insert(endpoint.to_owned(), held.record.extras.host_ports.clone());
+        self.set_ports(held, Vec::new())
+    }
+
+    fn set_ports(&mut self, mut held: Allocation, ports: Vec<HostPort>) -> Result<()> {
+        held.record.extras.host_ports = ports;
+        let Control { pods, cx, node, cluster, .. } = &mut *self.0;
+        pods.check_host_ports(cx, node, cluster, &held.attachment, &held.record)?;
+        let held = self.save(held)?;
+        host_ports::apply(&mut self.0.cx, &mut self.0.cluster, &held)?;
+        self.0.advertise_pods();
+        Ok(())
+    }
+
+    /// Takes over an interface that Docker has moved into its container.
+    pub(crate) fn place(&mut self, endpoint: &str) -> Result<()> {
+        let Some(mut held) = self.find(endpoint) else { return Ok(()) };
+        let netns = device::identify(sandbox_of(&held).context("the endpoint has not joined")?)?;
+        held.record.port = self.port(&held.attachment, netns);
+        let held = self.save(held)?;
+        let entered = self.0.pods.enter_netns(&held);
+        self.0.configure_due();
+        self.0.docker.update(self.0.pods.ipam());
+        Ok(entered?)
+    }
+
+    /// Releases an endpoint, if it exists. Another endpoint of its container inherits its ports.
+    pub(crate) fn delete(&mut self, endpoint: &str) -> Result<()> {
+        self.0.docker.requested_ports.remove(endpoint);
+        let revoked = self.0.docker.revoked_ports.remove(endpoint);
+        let Some(held) = self.find(endpoint) else { return Ok(()) };
+        self.0.detach(&held.attachment)?;
+        if let PortKind::AfPacket { device, .. } = &held.record.port {
+            let mut netlink = Netlink::open()?;
+            netlink.find_link(device)?.map_or(Ok(()), |link| netlink.delete_link(link.index))?;
+        }
+        let Some(heir) = self.beside(&held).into_iter().find(|it| !membership::is_internal(it))
+        else {
+            return Ok(());
+        };
+        let ports = revoked.unwrap_or(held.record.extras.host_ports).into_iter();
+        let requests = ports.map(|first| PortRequest { first, last: first.host_port });
+        // A bridge of the container may be serving them.
+        let free = Vec::from_iter(requests.filter(|it| it.choose(&[]).is_ok()));
+        self.publish(&heir.attachment.container_id, &free)
+    }
+
+    /// Releases the endpoints whose namespace is gone, or whose interface is gone or back on the host.
+    /// Also reports those that stay in a namespace that this daemon cannot see.
+    pub(super) fn release_stale(&mut self) -> Result<()> {
+        let (mut stale, mut hidden) = (Vec::new(), None);
+        let mut all = endpoints(self.0.pods.ipam()).peekable();
+        if all.peek().is_some() {
+            let mut netlink = Netlink::open()?;
+            let mut is_on_host = |name: &str| netlink.find_link(name).map(|link| link.is_some());
+            for held in &mut all {
+                let DockerEndpoint { id, is_placed, sandbox, .. } = DockerEndpoint::of(held);
+                let is_due = is_placed || held.record.created_unix_s + START_MAX_S < now_unix_s();
+                let host_end = device::pair_of(held)
+                    .map_or_else(|| held.attachment.ifname.clone(), |it| it.veth);
+                // In a known namespace, a deleted interface is created again.
+                let is_gone = device::netns_of(held).is_none() && !is_on_host(&host_end)?;
+                if is_gone
+                    || !device::may_be_alive(held)
+                    || (is_due && is_on_host(&docker_peer(&id))?)
+                {
+                    stale.push(id);
+                } else if is_due && !is_placed {
+                    hidden = sandbox;
+                }
+            }
+        }
+        drop(all);
+        let problem = hidden.map(|path| {
+            format!(
+                "a Docker container lacks cluster DNS and aliases because weftd cannot enter {}: \
+                 run dockerd in the host's mount namespace",
+                path.display()
+            )
+        });
+        self.0.set_problem(Topic::Services("docker namespaces"), problem);
+        stale.iter().try_for_each(|endpoint| self.delete(endpoint))
+    }
+
+    pub(crate) fn set_dns_failure(&mut self, sandbox: PathBuf, failure: Option<String>) {
+        let failures = &mut self.0.docker.dns_failures;
+        match failure {
+            Some(why) => failures.insert(sandbox, why),
+            None => failures.remove(&sandbox),
+        };
+        let problem = failures.values().next().map(|why| {
+            format!(
+                "a Docker container cannot resolve Services or containers on other hosts: {why}"
+            )
+        });
+        self.0.set_problem(Topic::Services("docker dns"), problem);
+    }
+}

@@ -1,0 +1,275 @@
+//! The names, labels and health of podman and Docker containers.
+//!
+//! A runtime cannot always be queried while it starts a container. The container is then attached
+//! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
+
+mod docker;
+mod health;
+mod published;
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use cni::handler::{Attach, PodIdentity};
+use cni::result::Dns;
+use conf::cluster::{Labels, names};
+use ipam::{AddressRequest, Allocation, Ipam, Record};
+
+use self::docker::Docker;
+pub(super) use self::docker::DockerState;
+pub(crate) use self::docker::{DockerEndpoint, docker_peer};
+pub(crate) use self::health::FILE as HEALTH_FILE;
+pub(super) use self::health::HealthStates;
+pub(crate) use self::published::PortRequest;
+use super::pods::{AttachError, LocalPods, host_ports};
+use super::{Control, Topic, now_unix_s};
+use crate::api::containers::{Container, Health, HealthReport, PODMAN};
+use crate::compile::pod_parts::{self, PART};
+use crate::dns::search_domains;
+use crate::membership::{self, ISOLATION, RANK};
+
+/// The marker label. Its value is for the runtime's driver.
+const UNIDENTIFIED: &str = "weft.io/unidentified";
+
+/// The label that selects a container's namespace.
+const NAMESPACE: &str = "weft.io/namespace";
+
+/// How many seconds a container may be blocked before that is a problem.
+const BLOCKED_MAX_S: u64 = 10;
+
+type Identity = (ipam::Pod, BTreeMap<String, String>);
+
+pub(super) fn unidentified(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
+    ipam.iter().filter(|held| held.record.labels.contains_key(UNIDENTIFIED))
+}
+
+/// Returns the interfaces of the identified container with this ID.
+pub(super) fn interfaces<'a>(ipam: &'a Ipam, id: &'a str) -> impl Iterator<Item = &'a Allocation> {
+    ipam.iter().filter(move |held| {
+        held.record.pod.as_ref().is_some_and(|pod| pod.uid.as_deref() == Some(id))
+    })
+}
+
+impl Control {
+    pub(crate) fn containers(&mut self) -> Containers<'_> {
+        Containers(self)
+    }
+
+    pub(crate) fn docker(&mut self) -> Docker<'_> {
+        Docker(self)
+    }
+}
+
+/// The operations that both runtimes need.
+#[derive(Debug)]
+pub(crate) struct Containers<'c>(&'c mut Control);
+
+impl Containers<'_> {
+    /// Returns the pod that represents a container, with the labels that are valid in Kubernetes.
+    /// A new one is not ready before its runtime has reported its health.
+    fn identity_of(&mut self, container: &Container) -> Option<Identity> {
+        let mut labels = container.labels.clone()?;
+        let namespace =
+            labels.get(NAMESPACE).map_or_else(|| "default".to_owned(), |it| dns_label(it));
+        labels.retain(|key, value| {
+            ![UNIDENTIFIED, PART].contains(&key.as_str())
+                && !membership::is_reserved(key)
+                && names::qualified_name(key).and_then(|()| names::label_value(value)).is_ok()
+        });
+        labels.insert(Labels::CONTAINER.to_owned(), "true".to_owned());
+        labels.extend(container.membership.iter().flat_map(|it| it.labels(&container.name)));
+        let known =
+            interfaces(self.0.pods.ipam(), &container.id).find_map(|it| it.record.pod.clone());
+        if known.is_none() && container.membership.is_some() {
+            self.0.readiness.health.set(&container.id, Health::Starting, Instant::now());
+        }
+        let pod = ipam::Pod {
+            namespace,
+            name: dns_label(&container.name),
+            uid: Some(container.id.clone()),
+        };
+        Some((known.unwrap_or_else(|| self.with_free_name(pod)), labels))
+    }
+
+    /// Runtimes keep names unique only on one host, and only before they are normalized.
+    fn with_free_name(&self, pod: ipam::Pod) -> ipam::Pod {
+        let (pods, node) = (&self.0.pods, &self.0.cx.identity);
+        let is_free = |name: &String| {
+            let mut own = pods.ipam().iter().filter_map(|held| held.record.pod.as_ref());
+            pods.pod_map().by_name(&pod.namespace, name).all(|it| it.node == node.id)
+                && own.all(|it| (&it.namespace, &it.name) != (&pod.namespace, name))
+        };
+        let with = |suffix: &str| dns_label(&format!("{:.40}-{suffix}", pod.name));
+        let name = [pod.name.clone(), with(&node.name)]
+            .into_iter()
+            .find(is_free)
+            .unwrap_or_else(|| with(&format!("{:.12}", pod.uid.as_deref().unwrap_or_default())));
+        ipam::Pod { name, ..pod }
+    }
+
+    /// Completes a request of the podman plugin with the container's identity and the cluster DNS.
+    pub(super) fn complete_attach(&mut self, attach: &mut Attach, container: &Container) {
+        // A container that vanished without a DEL must not keep its name from its successor.
+        self.0.release_gone();
+        let (pod, labels) = self.identity_of(container).unzip();
+        let Control { cx, cluster, pods, .. } = &*self.0;
+        let namespace = pod.as_ref().map_or("default", |pod| &pod.namespace);
+        if cx.config.dns.enabled && attach.conf.dns.nameservers.is_empty() {
+            attach.conf.dns = Dns {
+                nameservers: cluster
+                    .service_tables()
+                    .names()
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                search: search_domains(&cx.config, namespace),
+                ..Dns::default()
+            };
+        }
+        // podman passes the ports to each of the container's networks.
+        let has_them = |held: &Allocation| {
+            held.attachment.container_id == attach.container_id
+                && held.attachment.ifname != attach.ifname
+                && !held.record.extras.host_ports.is_empty()
+        };
+        if pods.ipam().iter().any(has_them)
+            || container.membership.as_ref().is_some_and(|it| it.is_internal)
+        {
+            attach.conf.port_mappings.clear();
+        }
+        attach.conf.labels =
+            labels.unwrap_or_else(|| [(UNIDENTIFIED.to_owned(), String::new())].into());
+        let earlier =
+            pods.ipam().iter().filter(|held| held.attachment.container_id == attach.container_id);
+        attach.conf.labels.extend(membership::rank_after(earlier));
+        attach.pod =
+            pod.map(|ipam::Pod { namespace, name, uid }| PodIdentity { namespace, name, uid });
+    }
+
+    /// Moves the routes and published ports of an interface that is `gone` to the next one of its
+    /// podman container.
+    pub(super) fn replace_interface(&mut self, gone: Allocation) -> Result<(), AttachError> {
+        let others = self.0.pods.ipam().iter().filter(|held| {
+            held.record.network == PODMAN
+                && held.attachment.container_id == gone.attachment.container_id
+        });
+        let Some(mut heir) = others.min_by_key(|it| membership::rank(it)).cloned() else {
+            return Ok(());
+        };
+        LocalPods::configure(&self.0.cx, &self.0.node, &self.0.cluster, &heir)?;
+        if gone.record.extras.host_ports.is_empty() || membership::is_internal(&heir) {
+            return Ok(());
+        }
+        heir.record.extras.host_ports = gone.record.extras.host_ports;
+        let saved = self.save(heir);
+        self.0.advertise_pods();
+        saved
+    }
+
+    /// Names and unblocks a podman container. Does nothing if it is gone or already identified.
+    pub(crate) fn identify(&mut self, container: &Container) -> Result<(), AttachError> {
+        let held = unidentified(self.0.pods.ipam()).find(|held| {
+            held.attachment.container_id == container.id
+                && container.interface.as_ref().is_none_or(|it| *it == held.attachment.ifname)
+        });
+        held.cloned().map_or(Ok(()), |held| self.name(held, container))
+    }
+
+    fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {
+        let Some((pod, mut labels)) = self.identity_of(container) else { return Ok(()) };
+        labels.extend(held.record.labels.get(RANK).map(|rank| (RANK.to_owned(), rank.clone())));
+        let record = Record { pod: Some(pod), labels, ..held.record.clone() };
+        if record == held.record {
+            return Ok(());
+        }
+        let saved = self.save(Allocation { record, ..held });
+        self.0.advertise_pods();
+        saved
+    }
+
+    fn save(&mut self, held: Allocation) -> Result<(), AttachError> {
+        let Control { cx, cluster, pods, node, .. } = &mut *self.0;
+        pods.check_advertisable(node, &held.attachment, &held.record)?;
+        let held =
+            pods.ipam_mut().allocate(&held.attachment, held.record, &AddressRequest::default())?;
+        pods.set_named(cx, &held.attachment);
+        Ok(host_ports::apply(cx, cluster, &held)?)
+    }
+
+    /// Applies the results of health checks. Returns whether any of the containers is attached.
+    pub(crate) fn set_health(&mut self, reports: &[HealthReport]) -> bool {
+        let (mut is_attached, mut has_changed) = (false, false);
+        let known = &mut self.0.readiness.health;
+        for HealthReport { id, health } in reports {
+            if interfaces(self.0.pods.ipam(), id).next().is_some() {
+                has_changed |= known.set(id, *health, Instant::now());
+                is_attached = true;
+            }
+        }
+        if has_changed {
+            self.0.apply_readiness();
+            self.0.reconcile();
+        }
+        is_attached
+    }
+
+    /// Renames a container whose name another node has taken at the same time, or in a partition.
+    /// Of two such containers, the one on the node with the lower ID keeps it.
+    fn yield_name(&mut self) -> Result<(), AttachError> {
+        let (ipam, map, own) = (self.0.pods.ipam(), self.0.pods.pod_map(), self.0.cx.identity.id);
+        let has_lost = |pod: &&ipam::Pod| {
+            map.by_name(&pod.namespace, &pod.name).filter(|it| it.node != own).any(|other| {
+                other.node < own
+                    || pod_parts::whole(map, other)
+                        .is_some_and(|it| !it.labels.contains_key(ISOLATION))
+            })
+        };
+        let containers =
+            ipam.iter().filter(|held| held.record.labels.contains_key(Labels::CONTAINER));
+        let Some(old) = containers.filter_map(|held| held.record.pod.as_ref()).find(has_lost)
+        else {
+            return Ok(());
+        };
+        let new = self.with_free_name(old.clone());
+        let all = Vec::from_iter(
+            ipam.iter().filter(|held| held.record.pod.as_ref() == Some(old)).cloned(),
+        );
+        let saved = all.into_iter().try_for_each(|mut held| {
+            held.record.pod = Some(new.clone());
+            self.save(held)
+        });
+        self.0.advertise_pods();
+        saved
+    }
+
+    /// Releases the Docker endpoints that are gone, and reports blocked containers.
+    pub(super) fn maintain(&mut self) {
+        let failure = self.0.docker().release_stale().and_then(|()| Ok(self.yield_name()?)).err();
+        let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
+        self.0.set_problem(Topic::Services("docker"), problem);
+        self.0.docker.update(self.0.pods.ipam());
+        if let Err(why) = self.0.readiness.health.save(&self.0.cx.config.paths.run) {
+            tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
+        }
+        if self.0.readiness.health.expire(Instant::now()) {
+            self.0.apply_readiness();
+        }
+        let blocked = unidentified(self.0.pods.ipam())
+            .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
+        let problem = blocked.map(|held| {
+            format!(
+                "container {} is blocked because its runtime does not return its labels: see the \
+                 daemon's log, and restart the container",
+                held.attachment
+            )
+        });
+        self.0.set_problem(Topic::Services("containers"), problem);
+    }
+}
+
+/// Converts a name to a DNS label.
+fn dns_label(name: &str) -> String {
+    let name = name.to_ascii_lowercase().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+    let name = format!("{:.63}", name.trim_matches('-'));
+    if name.is_empty() { "unnamed".to_owned() } else { name.trim_end_matches('-').to_owned() }
+}

@@ -1,0 +1,95 @@
+//! The choice and reservation of host ports for `docker run -p`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use anyhow::{Result, bail};
+use ipam::HostPort;
+use socket2::{Domain, Socket, Type};
+use vswitch::service::Protocol;
+
+/// How many of the kernel's choices are tried for a port that was left open.
+const ATTEMPTS: usize = 100;
+
+/// Maximum number of reserved ports, each of which takes a file descriptor.
+const RESERVED_MAX: usize = 512;
+
+/// A port to publish: on any free one from `first` to `last`, or on an ephemeral one if those are 0.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PortRequest {
+    pub(crate) first: HostPort,
+    pub(crate) last: u16,
+}
+
+impl PortRequest {
+    /// Returns a port that no process of the host holds. If there is a choice, it also avoids `taken`.
+    pub(super) fn choose(self, taken: &[HostPort]) -> Result<HostPort> {
+        let Self { first, last } = self;
+        let address = address_of(&first);
+        let candidates =
+            if last == 0 { vec![0; ATTEMPTS] } else { Vec::from_iter(first.host_port..=last) };
+        let is_taken =
+            |port| taken.iter().any(|it| (it.protocol, it.host_port) == (first.protocol, port));
+        for candidate in &candidates {
+            let bound = bind(first.protocol, (address, *candidate).into());
+            let local = bound.and_then(|socket| socket.map(|it| it.local_addr()).transpose());
+            match local
+                .map(|it| it.and_then(|it| it.as_socket()).map_or(*candidate, |it| it.port()))
+            {
+                Ok(port) if candidates.len() > 1 && is_taken(port) => {}
+                Ok(host_port) => return Ok(HostPort { host_port, ..first }),
+                Err(error) if candidates.len() > 1 && error.kind() == io::ErrorKind::AddrInUse => {}
+                Err(error) => {
+                    bail!("cannot publish {}: {error}", SocketAddr::new(address, *candidate))
+                }
+            }
+        }
+        bail!("no host port is free for the container's port {}", first.container_port)
+    }
+}
+
+/// The sockets that keep other programs from binding published ports. They receive nothing.
+#[derive(Debug, Default)]
+pub(super) struct Reservations(BTreeMap<(u8, SocketAddr), Socket>);
+
+impl Reservations {
+    pub(super) fn update<'a>(&mut self, ports: impl Iterator<Item = &'a HostPort>) {
+        let wanted = ports
+            .take(RESERVED_MAX)
+            .map(|it| (it.protocol, SocketAddr::new(address_of(it), it.host_port)));
+        let mut wanted = BTreeSet::from_iter(wanted);
+        self.0.retain(|port, _| wanted.remove(port));
+        for (protocol, address) in wanted {
+            match bind(protocol, address) {
+                Ok(socket) => self.0.extend(socket.map(|it| ((protocol, address), it))),
+                // The previous daemon may still have it. The next update retries.
+                Err(error) => tracing::debug!("cannot reserve {address}: {error}"),
+            }
+        }
+    }
+}
+
+fn address_of(port: &HostPort) -> IpAddr {
+    port.host_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
+}
+
+fn bind(protocol: u8, address: SocketAddr) -> io::Result<Option<Socket>> {
+    let kind = match Protocol::from_number(protocol) {
+        Some(Protocol::Udp) => Type::DGRAM,
+        // An SCTP socket would load the kernel's module.
+        Some(Protocol::Sctp) | None if address.port() != 0 => return Ok(None),
+        Some(Protocol::Tcp | Protocol::Sctp) | None => Type::STREAM,
+    };
+    let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    if socket.bind(&address.into()).is_err() {
+        // Connections in TIME-WAIT do not hold a port.
+        socket.set_reuse_address(kind == Type::STREAM)?;
+        socket.bind(&address.into())?;
+        socket.set_reuse_address(false)?;
+    }
+    Ok(Some(socket))
+}

@@ -1,0 +1,180 @@
+//! The names that containers have within their networks. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use conf::cluster::{ObjectName, PodView};
+
+use crate::membership::Membership;
+
+/// The label in which Compose records a container's project.
+const PROJECT: &str = "com.docker.compose.project";
+
+#[derive(Debug, Clone)]
+struct Container {
+    project: Option<Arc<str>>,
+    address: IpAddr,
+    networks: Vec<Membership>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct ContainerNames {
+    containers: HashMap<ObjectName, Container>,
+    /// The containers with each network and name.
+    named: HashMap<(String, String), BTreeMap<ObjectName, IpAddr>>,
+}
+
+impl Container {
+    fn of(pod: &PodView) -> Option<Self> {
+        let (networks, address) = (Membership::all(&pod.labels), *pod.addresses.first()?);
+        (!networks.is_empty()).then(|| Self {
+            project: pod.labels.get(PROJECT).cloned(),
+            address,
+            networks,
+        })
+    }
+
+    fn names(&self) -> impl Iterator<Item = ((String, String), IpAddr)> {
+        self.networks.iter().flat_map(|it| {
+            it.aliases.iter().map(|alias| ((it.network.clone(), alias.clone()), self.address))
+        })
+    }
+}
+
+impl ContainerNames {
+    /// Replaces or removes a pod.
+    pub(super) fn set(&mut self, id: &ObjectName, pod: Option<&PodView>) {
+        for (name, _) in self.containers.remove(id).iter().flat_map(Container::names) {
+            let holders = self.named.entry(name.clone()).or_default();
+            holders.remove(id);
+            if holders.is_empty() {
+                self.named.remove(&name);
+            }
+        }
+        let Some(container) = pod.and_then(Container::of) else { return };
+        for (name, address) in container.names() {
+            self.named.entry(name).or_default().insert(id.clone(), address);
+        }
+        self.containers.insert(id.clone(), container);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.containers.is_empty()
+    }
+
+    pub(super) fn contains(&self, id: &ObjectName) -> bool {
+        self.containers.contains_key(id)
+    }
+
+    /// Whether the pod is a container whose networks are all internal.
+    pub(super) fn is_confined(&self, id: &ObjectName) -> bool {
+        self.containers.get(id).is_some_and(|it| it.networks.iter().all(|it| it.is_internal))
+    }
+
+    /// Whether both pods are containers, and share no network.
+    pub(super) fn are_apart(&self, one: &ObjectName, other: &ObjectName) -> bool {
+        let (Some(one), Some(other)) = (self.containers.get(one), self.containers.get(other))
+        else {
+            return false;
+        };
+        !one.networks.iter().any(|own| other.networks.iter().any(|it| it.network == own.network))
+    }
+
+    /// Returns one address of each container that `client` knows as `NAME` or `NAME.NETWORK`.
+    ///
+    /// Containers of the client's own project hide those of others, and ready containers hide unready
+    /// ones. Without any ready one the name still resolves, because a health check may depend on it.
+    pub(super) fn resolve(
+        &self,
+        client: &ObjectName,
+        name: &str,
+        unready: &BTreeSet<IpAddr>,
+    ) -> Vec<IpAddr> {
+        let Some(client) = self.containers.get(client) else { return Vec::new() };
+        let mut found = BTreeMap::new();
+        for Membership { network, .. } in &client.networks {
+            let short = name.strip_suffix(&format!(".{}", network.to_ascii_lowercase()));
+            for name in short.into_iter().chain([name]) {
+                found.extend(
+                    self.named.get(&(network.clone(), name.to_owned())).into_iter().flatten(),
+                );
+            }
+        }
+        let ranked = Vec::from_iter(found.into_iter().filter_map(|(id, address)| {
+            let is_own =
+                client.project.is_some() && self.containers.get(id)?.project == client.project;
+            Some(((is_own, !unready.contains(address)), *address))
+        }));
+        let best = ranked.iter().map(|(rank, _)| *rank).max();
+        ranked
+            .into_iter()
+            .filter(|(rank, _)| Some(*rank) == best)
+            .map(|(_, address)| address)
+            .collect()
+    }
+
+    /// Returns `NAME.NETWORK` for a container that shares a network with `client`.
+    pub(super) fn name_of(&self, client: &ObjectName, id: &ObjectName) -> Option<String> {
+        let own = &self.containers.get(client)?.networks;
+        let mut theirs = self.containers.get(id)?.networks.iter();
+        let shared = theirs.find(|it| own.iter().any(|own| own.network == it.network))?;
+        Some(format!("{}.{}", shared.aliases.first()?, shared.network))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(host: u8) -> ObjectName {
+        ObjectName::new("default", format!("c{host}"))
+    }
+
+    #[test]
+    fn names_follow_networks_projects_and_readiness() {
+        let address = |host| IpAddr::from([10, 244, 1, host]);
+        let mut names = ContainerNames::default();
+        for (host, project, network, alias) in [
+            (1, "shop", "shared", "web"),
+            (2, "shop", "shared", "db"),
+            (3, "shop", "shared", "db"),
+            (4, "blog", "shared", "db"),
+            (5, "shop", "other", "db"),
+            (6, "proxy", "shared", "proxy"),
+        ] {
+            let aliases = vec![alias.to_owned()];
+            let membership =
+                Membership { network: network.to_owned(), is_internal: false, aliases };
+            let mut labels = membership.labels(&id(host).name);
+            labels.insert(PROJECT.to_owned(), project.to_owned());
+            let pod = PodView {
+                id: id(host),
+                labels: labels.into_iter().collect(),
+                node: None,
+                zone: None,
+                addresses: [address(host)].into(),
+                host_network: false,
+                manifest: None,
+                attached: true,
+            };
+            names.set(&id(host), Some(&pod));
+        }
+        for (client, name, unready, expected) in [
+            (1, "db", &[][..], &[2, 3][..]),
+            (1, "db.shared", &[2], &[3]),
+            (1, "db", &[2, 3], &[2, 3]),
+            (1, "c4", &[], &[4]),
+            (1, "c5", &[], &[]),
+            (6, "db", &[], &[2, 3, 4]),
+        ] {
+            let found =
+                names.resolve(&id(client), name, &unready.iter().copied().map(address).collect());
+            assert_eq!(found, Vec::from_iter(expected.iter().copied().map(address)), "{name}");
+        }
+        assert_eq!(names.name_of(&id(1), &id(2)).as_deref(), Some("c2.shared"));
+        assert_eq!(names.name_of(&id(1), &id(5)), None);
+        (1..=6).for_each(|host| names.set(&id(host), None));
+        assert!(names.named.is_empty());
+    }
+}

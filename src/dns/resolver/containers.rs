@@ -1,0 +1,127 @@
+//! The answers that depend on which container asks.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use conf::cluster::ObjectName;
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::rdata::PTR;
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+
+use super::{Resolver, with_domain};
+use crate::dns::answer::{Answer, soa};
+use crate::dns::cluster::Found;
+use crate::dns::message::Request;
+use crate::dns::respond::rotated;
+
+impl Resolver {
+    /// Replaces the addresses of the pods that are not ready.
+    pub(crate) fn set_unready(&self, addresses: BTreeSet<IpAddr>) {
+        self.unready.store(Arc::new(addresses));
+    }
+
+    /// Whether `client` is a container without external access.
+    pub(super) fn is_confined(&self, client: IpAddr) -> bool {
+        let directory = self.directory();
+        let Some(directory) = directory.as_ref().filter(|it| !it.containers.is_empty()) else {
+            return false;
+        };
+        directory.client(client).is_some_and(|(namespace, name)| {
+            directory.containers.is_confined(&ObjectName::new(namespace.as_str(), name.as_str()))
+        })
+    }
+
+    /// Answers a query for a container that shares a network with `client`.
+    pub(super) fn answer_for_network(&self, request: &Request, client: IpAddr) -> Option<Answer> {
+        let directory = self.directory();
+        let directory = directory.as_ref().filter(|it| !it.containers.is_empty())?;
+        let pod_at = |address| {
+            let (namespace, name) = directory.client(address)?;
+            Some(ObjectName::new(namespace.as_str(), name.as_str()))
+        };
+        let (client, cluster) = (pod_at(client)?, &self.settings.cluster);
+        let record = |data| Record::from_rdata(request.name.clone(), cluster.ttl(), data);
+        if request.kind == RecordType::PTR {
+            let owner = pod_at(request.name.parse_arpa_name().ok()?.addr())?;
+            let name = directory.containers.name_of(&client, &owner)?;
+            let name = Name::from_labels(name.split('.').map(str::as_bytes)).ok()?;
+            return Some(Answer::records(vec![record(RData::PTR(PTR(name)))]));
+        }
+        // podman's containers try their search domains before the bare name.
+        let searched = format!(".{}.pod.{}", client.namespace, cluster.domain());
+        let name = request.name.to_lowercase().to_ascii();
+        let name = name.strip_suffix(&searched).unwrap_or_else(|| name.trim_end_matches('.'));
+        let addresses = directory.containers.resolve(&client, name, &self.unready.load());
+        let pod = ObjectName::new(Arc::clone(&client.namespace), name);
+        if addresses.is_empty()
+            && cluster.domain().zone_of(&request.name)
+            && directory.containers.are_apart(&client, &pod)
+        {
+            return Some(Answer::negative(
+                ResponseCode::NXDomain,
+                soa(cluster.domain(), cluster.ttl()),
+            ));
+        }
+        // Under its pod's own name, a container also has its other addresses.
+        let is_pod_name = cluster.domain().zone_of(&request.name)
+            && matches!(addresses[..], [only] if pod_at(only).is_some_and(|it| *it.name == *name));
+        if addresses.is_empty() || is_pod_name {
+            return None;
+        }
+        let data =
+            addresses.into_iter().map(RData::from).filter(|it| it.record_type() == request.kind);
+        Some(Answer::records(data.map(record).collect()))
+    }
+
+    /// Answers a Docker container, which has no search domains of the cluster. Returns `None` for a
+    /// name that is Docker's to resolve.
+    pub(crate) async fn answer_for_docker(
+        self: &Arc<Self>,
+        request: &Request,
+        client: IpAddr,
+    ) -> Option<Answer> {
+        let began = Instant::now();
+        let is_known = self.answer_for_network(request, client).is_some()
+            || !matches!(self.look_up(&request.name, request.kind).0, Found::Foreign)
+            || self.settings.stubs.iter().any(|zone| zone.zone_of(&request.name));
+        let name = if is_known { request.name.clone() } else { self.complete(request, client)? };
+        let (mut answer, part) =
+            self.answer(&Request { name: name.clone(), ..request.clone() }, client).await;
+        for record in answer.answers.iter_mut().filter(|record| record.name == name) {
+            record.name = request.name.clone();
+        }
+        self.finish(request, client, &answer, part, began.elapsed());
+        Some(rotated(answer, request.id))
+    }
+
+    /// Returns the full name of the Service or pod that a short name stands for.
+    fn complete(&self, request: &Request, client: IpAddr) -> Option<Name> {
+        let mut zones = Vec::new();
+        {
+            let directory = self.directory();
+            let directory = directory.as_ref()?;
+            let (namespace, _) = directory.client(client)?;
+            zones.extend([format!("{namespace}.svc."), "svc.".to_owned(), String::new()]);
+            // The containers of other networks have no short names.
+            let name = request.name.to_lowercase().to_ascii();
+            let pod = ObjectName::new(namespace.as_str(), name.trim_end_matches('.'));
+            zones.extend(
+                (!directory.containers.contains(&pod)).then(|| format!("{namespace}.pod.")),
+            );
+        }
+        let domain = self.settings.cluster.domain();
+        let zones =
+            zones.iter().filter_map(|zone| Name::from_ascii(format!("{zone}{domain}")).ok());
+        zones.filter_map(|zone| with_domain(&request.name, &zone)).find(|name| {
+            [RecordType::A, RecordType::AAAA, RecordType::SRV].into_iter().any(|kind| {
+                match self.look_up(name, kind).0 {
+                    Found::Answer(answer) => !answer.answers.is_empty(),
+                    Found::Alias(..) => true,
+                    Found::Foreign => false,
+                }
+            })
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! The DNS server inside a Docker container.
+//!
+//! Docker's embedded resolver knows only the containers of its host, healthy or not. This server
+//! takes its queries, answers those for Weft's names and passes the rest back to it. The container's
+//! `resolv.conf`, its `dns` settings and the names on its other networks are thus unaffected.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cni::netns;
+use socket2::{Domain, Socket, Type};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::watch;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use crate::control::DockerEndpoint;
+use crate::dns::answer::Answer;
+use crate::dns::message::{self, Request};
+use crate::dns::resolver::Resolver;
+use crate::dns::{PORT, stats};
+use crate::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
+
+/// Maximum number of queries and connections in progress per container.
+const TASKS_MAX: usize = 256;
+
+/// Deadline of a query, and of an idle connection.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+const DATAGRAM_LEN_MAX: usize = 4096;
+
+/// The destination port of the datagrams that keep the interception active (RFC 863).
+const DISCARD: u16 = 9;
+
+/// Number of lost heartbeats after which the interception is set up again.
+const MISSES_MAX: u8 = 2;
+
+pub(super) struct Server {
+    udp: UdpSocket,
+    tcp: TcpListener,
+    sandbox: PathBuf,
+    resolver: Arc<Resolver>,
+    endpoints: watch::Receiver<Vec<DockerEndpoint>>,
+}
+
+impl Server {
+    pub(super) async fn start(
+        sandbox: &Path,
+        resolver: Arc<Resolver>,
+        endpoints: watch::Receiver<Vec<DockerEndpoint>>,
+    ) -> Result<Arc<Self>> {
+        let (udp, tcp) = inside(sandbox, || {
+            let (udp, tcp) = (bound(Type::DGRAM, EMBEDDED)?, bound(Type::STREAM, EMBEDDED)?);
+            tcp.listen(128)?;
+            let (udp, tcp) = (std::net::UdpSocket::from(udp), std::net::TcpListener::from(tcp));
+            container_dns::intercept(udp.local_addr()?.port(), tcp.local_addr()?.port())?;
+            Ok((udp, tcp))
+        })
+        .await?;
+        let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
+        Ok(Arc::new(Self { udp, tcp, sandbox: sandbox.to_owned(), resolver, endpoints }))
+    }
+
+    pub(super) async fn run(self: Arc<Self>) -> Result<Infallible> {
+        let (mut tasks, mut buffer) = (JoinSet::<Result<()>>::new(), vec![0; DATAGRAM_LEN_MAX]);
+        let (mut heartbeat, mut missed) = (interval(INTERCEPTION_TIMEOUT / 4), 0);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        heartbeat.reset();
+        loop {
+            let (server, has_room) = (Arc::clone(&self), tasks.len() < TASKS_MAX);
+            tokio::select! {
+                _ = heartbeat.tick() => {
+                    ensure!(missed < MISSES_MAX, "its nftables table was removed, or its firewall blocks DNS");
+                    missed += 1;
+                    self.udp.send_to(&[], (EMBEDDED, DISCARD)).await?;
+                    // This one returns here as long as queries are intercepted.
+                    self.udp.send_to(&[], (EMBEDDED, PORT)).await?;
+                }
+                received = self.udp.recv_from(&mut buffer) => {
+                    let (len, client) = received?;
+                    if len == 0 {
+                        missed = 0;
+                    } else if has_room {
+                        let query = buffer[..len].to_vec();
+                        tasks.spawn(async move { timeout(QUERY_TIMEOUT, server.serve_udp(&query, client)).await? });
+                    } else {
+                        stats::count(&self.resolver.stats().overload);
+                    }
+                }
+                accepted = self.tcp.accept(), if has_room => {
+                    let (mut stream, _) = accepted?;
+                    tasks.spawn(async move {
+                        loop {
+                            timeout(QUERY_TIMEOUT, server.serve_tcp(&mut stream)).await??;
+                        }
+                    });
+                }
+                Some(ended) = tasks.join_next() => if let Err(why) = ended? {
+                    tracing::debug!("a container's DNS exchange has ended: {why:#}");
+                },
+            }
+        }
+    }
+
+    async fn serve_udp(&self, query: &[u8], client: SocketAddr) -> Result<()> {
+        let response = match self.answer(query).await? {
+            Some((request, answer)) => message::respond_udp(&request, &answer),
+            None => {
+                let docker = inside(&self.sandbox, || bound(Type::DGRAM, FORWARDER)).await?;
+                let docker = UdpSocket::from_std(docker.into())?;
+                docker.connect((EMBEDDED, PORT)).await?;
+                docker.send(query).await?;
+                let mut response = Vec::with_capacity(DATAGRAM_LEN_MAX);
+                docker.recv_buf(&mut response).await?;
+                response
+            }
+        };
+        self.udp.send_to(&response, client).await?;
+        Ok(())
+    }
+
+    async fn serve_tcp(&self, client: &mut TcpStream) -> Result<()> {
+        let query = read_message(client).await?;
+        let response = match self.answer(&query).await? {
+            Some((request, answer)) => message::respond_tcp(&request, &answer),
+            None => {
+                let docker = inside(&self.sandbox, || bound(Type::STREAM, FORWARDER)).await?;
+                let mut docker = TcpSocket::from_std_stream(docker.into())
+                    .connect((EMBEDDED, PORT).into())
+                    .await?;
+                write_message(&mut docker, &query).await?;
+                read_message(&mut docker).await?
+            }
+        };
+        write_message(client, &response).await
+    }
+
+    /// Returns `None` for a query that is Docker's to answer.
+    async fn answer(&self, query: &[u8]) -> Result<Option<(Request, Answer)>> {
+        let (Ok(request), Some(client)) = (message::parse(query), self.client().await?) else {
+            return Ok(None);
+        };
+        let answer = self.resolver.answer_for_docker(&request, client).await;
+        Ok(answer.map(|answer| (request, answer)))
+    }
+
+    /// Waits until the container's names and routes work, and returns one of its addresses.
+    async fn client(&self) -> Result<Option<IpAddr>> {
+        let is_own = |it: &&DockerEndpoint| it.is_in(&self.sandbox);
+        let works = |it: &DockerEndpoint| it.is_placed && it.unidentified_in.is_none();
+        let mut endpoints = self.endpoints.clone();
+        let all = endpoints.wait_for(|all| all.iter().filter(is_own).all(works)).await?;
+        Ok(all.iter().find(is_own).and_then(|it| it.addresses.first().copied()))
+    }
+}
+
+/// Returns the queries to Docker's resolver.
+pub(super) async fn stop(sandbox: &Path) -> Result<()> {
+    inside(sandbox, || Ok(container_dns::stop_intercepting()?)).await
+}
+
+async fn inside<T: Send + 'static>(
+    sandbox: &Path,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let sandbox = sandbox.to_owned();
+    spawn_blocking(move || netns::run_in(&sandbox, work)).await??
+}
+
+/// Binds any free port, even while the loopback interface is still down.
+fn bound(kind: Type, address: Ipv4Addr) -> Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
+    rustix::net::sockopt::set_ip_freebind(&socket, true)?;
+    socket.bind(&SocketAddr::from((address, 0)).into())?;
+    Ok(socket)
+}
+
+async fn read_message(stream: &mut TcpStream) -> Result<Vec<u8>> {
+    let mut message = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+async fn write_message(stream: &mut TcpStream, message: &[u8]) -> Result<()> {
+    let len = u16::try_from(message.len())?.to_be_bytes();
+    Ok(stream.write_all(&[&len, message].concat()).await?)
+}

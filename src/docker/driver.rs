@@ -1,0 +1,267 @@
+//! Docker's remote network and IPAM driver protocols.
+//!
+//! Docker requests each family's address separately and without naming the endpoint. The network
+//! driver adds the address of a family that Docker has not requested.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::routing::post;
+use axum::{Json, Router};
+use ipnetwork::IpNetwork;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use vswitch::mac::Mac;
+
+use super::engine::Engine;
+use crate::control::{DockerEndpoint, PortRequest, SharedControl, docker_peer};
+
+/// How long a starting container waits for the node. Docker gives up on a call after 30 s.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The pool of a network without a subnet. Docker would request any other pool again forever if it
+/// overlapped a route of the host, as the node's subnet does.
+const ANY_POOL: &str = "0.0.0.0/0";
+
+/// The name of this IPAM driver's address space.
+const SPACE: &str = "weft";
+
+const GATEWAY: &str = "com.docker.network.gateway";
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Call {
+    Activate,
+    Capabilities,
+    CreateNetwork,
+    CreateEndpoint,
+    Join,
+    Publish,
+    Revoke,
+    DeleteEndpoint,
+    AddressSpaces,
+    RequestPool,
+    RequestAddress,
+    Ignored,
+}
+
+pub(super) const CALLS: [(&str, Call); 17] = [
+    ("/Plugin.Activate", Call::Activate),
+    ("/NetworkDriver.GetCapabilities", Call::Capabilities),
+    ("/NetworkDriver.CreateNetwork", Call::CreateNetwork),
+    ("/NetworkDriver.CreateEndpoint", Call::CreateEndpoint),
+    ("/NetworkDriver.Join", Call::Join),
+    ("/NetworkDriver.ProgramExternalConnectivity", Call::Publish),
+    ("/NetworkDriver.RevokeExternalConnectivity", Call::Revoke),
+    ("/NetworkDriver.DeleteEndpoint", Call::DeleteEndpoint),
+    ("/NetworkDriver.Leave", Call::Ignored),
+    ("/NetworkDriver.DeleteNetwork", Call::Ignored),
+    ("/NetworkDriver.EndpointOperInfo", Call::Ignored),
+    ("/IpamDriver.GetCapabilities", Call::Ignored),
+    ("/IpamDriver.GetDefaultAddressSpaces", Call::AddressSpaces),
+    ("/IpamDriver.RequestPool", Call::RequestPool),
+    ("/IpamDriver.RequestAddress", Call::RequestAddress),
+    // An address is released with its endpoint.
+    ("/IpamDriver.ReleaseAddress", Call::Ignored),
+    ("/IpamDriver.ReleasePool", Call::Ignored),
+];
+
+impl Call {
+    /// Returns the response, if it is constant and the daemon may miss the call.
+    pub(super) fn response_without_daemon(self) -> Option<Value> {
+        match self {
+            Self::Activate => Some(json!({ "Implements": ["NetworkDriver", "IpamDriver"] })),
+            Self::Capabilities => Some(json!({ "Scope": "local", "ConnectivityScope": "global" })),
+            Self::AddressSpaces => Some(
+                json!({ "LocalDefaultAddressSpace": SPACE, "GlobalDefaultAddressSpace": SPACE }),
+            ),
+            Self::Revoke | Self::DeleteEndpoint | Self::Ignored => Some(json!({})),
+            Self::CreateNetwork
+            | Self::CreateEndpoint
+            | Self::Join
+            | Self::Publish
+            | Self::RequestPool
+            | Self::RequestAddress => None,
+        }
+    }
+}
+
+pub(crate) fn routes() -> Router<SharedControl> {
+    CALLS.into_iter().fold(Router::new(), |router, (path, call)| {
+        let handler = move |State(control), body: Bytes| async move {
+            let response = respond(&control, call, &body).await;
+            Json(response.unwrap_or_else(|why| json!({ error_field(path): format!("{why:#}") })))
+        };
+        router.route(path, post(handler))
+    })
+}
+
+pub(super) fn error_field(path: &str) -> &'static str {
+    if path.starts_with("/Ipam") { "Error" } else { "Err" }
+}
+
+pub(super) fn parse(body: &[u8]) -> serde_json::Result<Value> {
+    if body.is_empty() { Ok(Value::Null) } else { serde_json::from_slice(body) }
+}
+
+async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Value> {
+    let request = &parse(body)?;
+    match call {
+        Call::CreateEndpoint => return create_endpoint(control, request).await,
+        Call::Join => return join(control, request).await,
+        Call::RequestPool => return request_pool(control, request).await,
+        Call::RequestAddress => return request_address(control, request).await,
+        Call::CreateNetwork => create_network(control, request).await?,
+        Call::Publish => {
+            let (endpoint, ports) = (id(request, "EndpointID")?, ports(request)?);
+            control.with(move |control| control.docker().publish(&endpoint, &ports)).await??;
+        }
+        Call::Revoke => {
+            let endpoint = id(request, "EndpointID")?;
+            control.with(move |control| control.docker().revoke(&endpoint)).await??;
+        }
+        Call::DeleteEndpoint => {
+            let endpoint = id(request, "EndpointID")?;
+            control.with(move |control| control.docker().delete(&endpoint)).await??;
+        }
+        Call::Activate | Call::Capabilities | Call::AddressSpaces | Call::Ignored => {}
+    }
+    Ok(call.response_without_daemon().unwrap_or_else(|| json!({})))
+}
+
+async fn create_network(control: &SharedControl, request: &Value) -> Result<()> {
+    ensure!(
+        text(&request["IPv4Data"][0]["AddressSpace"])
+            .is_none_or(|it| [SPACE, "null"].contains(&it)),
+        "Weft must also assign the addresses: add `ipam: {{driver: weft}}` to the network, or pass `--ipam-driver weft`"
+    );
+    let socket =
+        text(&request["Options"]["com.docker.network.generic"]["engine"]).map(str::to_owned);
+    let known = control.with(move |control| match socket {
+        Some(socket) => control.docker().set_engine_socket(&socket),
+        None => control.docker().engine_socket().map(drop),
+    });
+    known.await?
+}
+
+async fn request_pool(control: &SharedControl, request: &Value) -> Result<Value> {
+    let pool: IpNetwork = match text(&request["Pool"]) {
+        Some(given) => given.parse()?,
+        None if request["V6"] == true => {
+            control.with(|control| control.docker().ipv6_range()).await??
+        }
+        None => ANY_POOL.parse()?,
+    };
+    // Docker would request an address for the gateway otherwise. `Join` names the real one.
+    Ok(json!({ "PoolID": pool, "Pool": pool, "Data": { GATEWAY: pool } }))
+}
+
+async fn request_address(control: &SharedControl, request: &Value) -> Result<Value> {
+    let wanted: Option<IpAddr> = text(&request["Address"]).map(str::parse).transpose()?;
+    let is_ipv4 = text(&request["PoolID"]).is_none_or(|pool| !pool.contains(':'));
+    await_node(control).await?;
+    let offered =
+        control.with(move |control| control.docker().offer_address(wanted, is_ipv4)).await??;
+    Ok(json!({ "Address": IpNetwork::from(offered) }))
+}
+
+async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Value> {
+    let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
+    let (interface, ports) = (&request["Interface"], ports(request)?);
+    let given = ["Address", "AddressIPv6"].into_iter().filter_map(|key| text(&interface[key]));
+    let given = given.map(|it| Ok(it.parse::<IpNetwork>()?.ip())).collect::<Result<Vec<_>>>()?;
+    let mac = text(&interface["MacAddress"])
+        .map(|it| {
+            it.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).context("invalid MAC address")
+        })
+        .transpose()?;
+    await_node(control).await?;
+    let wanted = (given.clone(), mac.map(|it| ipam::Mac(it.0)));
+    let created =
+        control.with(move |control| control.docker().create((&network, &endpoint), wanted, ports));
+    let DockerEndpoint { mac: own, mut addresses, .. } = created.await??;
+    // Docker rejects a value that it has supplied itself.
+    addresses.retain(|address| !given.contains(address));
+    let [v4, v6] = by_family(&addresses).map(|it| it.map(IpNetwork::from));
+    let mac = mac.is_none().then(|| Mac(own.0).to_string());
+    Ok(json!({ "Interface": { "Address": v4, "AddressIPv6": v6, "MacAddress": mac } }))
+}
+
+async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
+    let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
+    let sandbox = PathBuf::from(text(&request["SandboxKey"]).context("SandboxKey is missing")?);
+    let container = Engine::of(control).await?.identify(&network, &endpoint).await;
+    let container = container.inspect_err(|why| {
+        tracing::info!(
+            endpoint,
+            "a Docker container is blocked until its labels are known: {why:#}"
+        );
+    });
+    let name = json!({ "SrcName": docker_peer(&endpoint), "DstPrefix": "eth" });
+    let joined = control
+        .with(move |control| control.docker().join(&endpoint, sandbox, container.ok().as_ref()));
+    let gateways = joined.await??;
+    let routes =
+        gateways.iter().map(|it| json!({ "Destination": IpNetwork::from(*it), "RouteType": 1 }));
+    let [v4, v6] = by_family(&gateways);
+    Ok(json!({
+        "InterfaceName": name,
+        "Gateway": v4,
+        "GatewayIPv6": v6,
+        "StaticRoutes": Vec::from_iter(routes),
+        "DisableGatewayService": gateways.is_empty(),
+    }))
+}
+
+/// Waits until the node takes containers. Docker does not retry a container whose start fails at boot.
+async fn await_node(control: &SharedControl) -> Result<()> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match control.with(|control| control.docker().check_ready()).await? {
+            Err(_) if Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            ready => return ready,
+        }
+    }
+}
+
+fn text(value: &Value) -> Option<&str> {
+    value.as_str().filter(|it| !it.is_empty())
+}
+
+fn id(request: &Value, name: &str) -> Result<String> {
+    let id = text(&request[name])
+        .filter(|id| id.len() == 64 && id.bytes().all(|it| it.is_ascii_hexdigit()));
+    id.map(str::to_owned).with_context(|| format!("invalid {name}"))
+}
+
+fn by_family(addresses: &[IpAddr]) -> [Option<IpAddr>; 2] {
+    [true, false].map(|is_v4| addresses.iter().copied().find(|it| it.is_ipv4() == is_v4))
+}
+
+/// Reads the ports of `docker run -p`.
+fn ports(request: &Value) -> Result<Vec<PortRequest>> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Binding {
+        proto: u8,
+        port: u16,
+        #[serde(rename = "HostIP", default)]
+        host_ip: String,
+        host_port: u16,
+        #[serde(default)]
+        host_port_end: u16,
+    }
+    let port = |Binding { proto, port, host_ip, host_port, host_port_end }| {
+        let host_ip = (!host_ip.is_empty()).then(|| host_ip.parse()).transpose()?;
+        let first = ipam::HostPort { protocol: proto, host_port, container_port: port, host_ip };
+        Ok(PortRequest { first, last: host_port_end.max(host_port) })
+    };
+    let bindings =
+        Option::<Vec<Binding>>::deserialize(&request["Options"]["com.docker.network.portmap"])?;
+    bindings.into_iter().flatten().map(port).collect()
+}

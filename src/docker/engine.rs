@@ -1,0 +1,115 @@
+//! Queries to the Docker Engine's API.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use cni::rpc::{Client, ClientError};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::api::containers::{Container, Health};
+use crate::control::SharedControl;
+use crate::membership::Membership;
+
+/// Timeout of a query. A starting Engine does not respond while it restarts containers.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct Engine(Client);
+
+/// A container in the Engine's list.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Listed {
+    pub(super) id: String,
+    pub(super) names: Vec<String>,
+    labels: Option<BTreeMap<String, String>>,
+    status: String,
+    network_settings: Value,
+}
+
+impl Listed {
+    pub(super) fn health(&self) -> Health {
+        match self.status.rsplit_once(" (").map(|(_, detail)| detail) {
+            Some("unhealthy)") => Health::Unhealthy,
+            Some("health: starting)") => Health::Starting,
+            Some("Paused)") => Health::Paused,
+            Some(_) | None => Health::Healthy,
+        }
+    }
+
+    pub(super) fn has_endpoint(&self, endpoint: &str) -> bool {
+        find_endpoint(&self.network_settings["Networks"], endpoint).is_some()
+    }
+}
+
+impl Engine {
+    pub(super) async fn of(control: &SharedControl) -> Result<Self> {
+        let socket = control.with(|control| control.docker().engine_socket()).await??;
+        Ok(Self(Client::new(socket).with_answer_timeout(TIMEOUT)))
+    }
+
+    /// Returns null for an object that does not exist.
+    async fn get(&self, path: &str) -> Result<Value> {
+        match self.0.get(path).await {
+            Ok(value) => Ok(value),
+            Err(ClientError::Refused { status: 404, .. }) => Ok(Value::Null),
+            // The client's own message is about weftd.
+            Err(_) => bail!("Docker does not answer {path} on {}", self.0.socket().display()),
+        }
+    }
+
+    pub(super) async fn running(&self) -> Result<Vec<Listed>> {
+        Ok(Vec::deserialize(self.get("/containers/json").await?)?)
+    }
+
+    /// Finds an endpoint's container, without its aliases. This works during `Join`, when
+    /// [`Engine::inspect`] would deadlock.
+    pub(super) async fn identify(&self, network: &str, endpoint: &str) -> Result<Container> {
+        let network = self.get(&format!("/networks/{network}")).await?;
+        let name =
+            find_endpoint(&network["Containers"], endpoint).and_then(|it| it["Name"].as_str());
+        let name = name.context("the network does not list the endpoint")?;
+        let all = Vec::<Listed>::deserialize(self.get("/containers/json?all=1").await?)?;
+        let found = all.into_iter().find(|it| it.names.contains(&format!("/{name}")));
+        let Listed { id, labels, .. } = found.context("the container is not listed")?;
+        Ok(Container {
+            id,
+            name: name.to_owned(),
+            labels: Some(labels.unwrap_or_default()),
+            membership: Some(membership(&network, Vec::new())?),
+            interface: None,
+        })
+    }
+
+    /// Returns a container with its aliases, or `None` if it no longer has the endpoint.
+    pub(super) async fn inspect(&self, id: &str, endpoint: &str) -> Result<Option<Container>> {
+        let container = self.get(&format!("/containers/{id}/json")).await?;
+        let Some(settings) = find_endpoint(&container["NetworkSettings"]["Networks"], endpoint)
+        else {
+            return Ok(None);
+        };
+        let network = self
+            .get(&format!("/networks/{}", String::deserialize(&settings["NetworkID"])?))
+            .await?;
+        // Docker 25 moved the generated names to the second list.
+        let lists = ["Aliases", "DNSNames"].into_iter().filter_map(|key| settings[key].as_array());
+        let aliases = lists.flatten().filter_map(Value::as_str).map(str::to_owned).collect();
+        Ok(Some(Container {
+            id: id.to_owned(),
+            name: String::deserialize(&container["Name"])?.trim_start_matches('/').to_owned(),
+            labels: Some(Option::deserialize(&container["Config"]["Labels"])?.unwrap_or_default()),
+            membership: Some(membership(&network, aliases)?),
+            interface: None,
+        }))
+    }
+}
+
+fn find_endpoint<'a>(map: &'a Value, endpoint: &str) -> Option<&'a Value> {
+    map.as_object()?.values().find(|it| it["EndpointID"] == endpoint)
+}
+
+fn membership(network: &Value, aliases: Vec<String>) -> Result<Membership> {
+    let name = network["Name"].as_str().context("the network is gone")?;
+    Ok(Membership { network: name.to_owned(), is_internal: network["Internal"] == true, aliases })
+}

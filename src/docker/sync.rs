@@ -1,0 +1,85 @@
+//! The task that compares the endpoints with the Engine's containers.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use tokio::time::timeout;
+
+use super::engine::Engine;
+use crate::api::containers::HealthReport;
+use crate::control::{DockerEndpoint, SharedControl, Topic};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long comparisons may fail before that is a problem.
+const FAILING_MAX: Duration = Duration::from_secs(10);
+
+/// The container's names when each endpoint was last inspected.
+type Inspected = BTreeMap<String, Option<Vec<String>>>;
+
+pub(crate) async fn run(control: SharedControl) -> Result<()> {
+    let mut endpoints = control.with(|control| control.docker().subscribe()).await?;
+    let (mut inspected, mut failing_since) = (Inspected::new(), None);
+    loop {
+        let all = endpoints.borrow_and_update().clone();
+        inspected.retain(|id, _| all.iter().any(|it| it.id == *id));
+        let failure =
+            if all.is_empty() { None } else { compare(&control, &all, &mut inspected).await.err() };
+        failing_since = failure.as_ref().map(|_| failing_since.unwrap_or_else(Instant::now));
+        let problem =
+            failure.filter(|_| failing_since.is_some_and(|it| it.elapsed() > FAILING_MAX)).map(
+                |why| format!("the names and health of Docker containers are not updated: {why:#}"),
+            );
+        control
+            .with(|control| control.set_problem(Topic::Services("docker engine"), problem))
+            .await?;
+        if all.is_empty() {
+            endpoints.changed().await?;
+        } else if let Ok(changed) = timeout(INTERVAL, endpoints.changed()).await {
+            changed?;
+        }
+    }
+}
+
+/// Returns the last error, after it has tried all endpoints.
+async fn compare(
+    control: &SharedControl,
+    all: &[DockerEndpoint],
+    inspected: &mut Inspected,
+) -> Result<()> {
+    let engine = Engine::of(control).await?;
+    let (running, mut result) = (engine.running().await?, Ok(()));
+    let reports = running.iter().map(|it| HealthReport { id: it.id.clone(), health: it.health() });
+    let reports = Vec::from_iter(reports);
+    control.with(move |control| control.containers().set_health(&reports)).await?;
+    for endpoint in all.iter().filter(|it| it.is_placed) {
+        let names =
+            running.iter().find(|it| it.has_endpoint(&endpoint.id)).map(|it| it.names.clone());
+        if names.is_some() && inspected.get(&endpoint.id) == Some(&names) {
+            continue;
+        }
+        match update(control, &engine, endpoint).await {
+            Ok(()) if endpoint.container.is_some() => {
+                drop(inspected.insert(endpoint.id.clone(), names));
+            }
+            Ok(()) => {}
+            Err(error) => result = Err(error),
+        }
+    }
+    result
+}
+
+async fn update(control: &SharedControl, engine: &Engine, endpoint: &DockerEndpoint) -> Result<()> {
+    let id = endpoint.id.clone();
+    let container = match (&endpoint.unidentified_in, &endpoint.container) {
+        (Some(network), _) => Some(engine.identify(network, &id).await?),
+        (None, Some(container)) => engine.inspect(container, &id).await?,
+        (None, None) => return Ok(()),
+    };
+    let updated = control.with(move |control| match container {
+        Some(container) => control.docker().identify(&id, &container),
+        None => control.docker().delete(&id),
+    });
+    updated.await?
+}

@@ -1,0 +1,60 @@
+//! Docker and Compose on two hosts that are set up as the manual says.
+
+use std::path::Path;
+
+use weft::lab::{LabConfig, sandbox};
+
+use crate::common::manual::{script, shell};
+use crate::common::{IP, Missing, NFT, TestLab, require_labs, require_programs, skip};
+use crate::containers::make_rootfs;
+
+const DUAL_STACK: &str = "--pod-range 10.244.0.0/16 --pod-range fd00:10:244::/56";
+
+/// Returns the commands of `docs/containers.md`: the Compose example, and the rest.
+pub(crate) fn examples() -> (String, String) {
+    let mut first = script("containers.md");
+    let rest = first.split_off(first.find("on n1 weft containers setup podman").unwrap());
+    (first, rest)
+}
+
+/// Runs a script after `compose/hosts.sh`. `ranges` are flags of `weft init`.
+fn on_hosts(name: &str, ranges: &str, script: &str) {
+    require_labs();
+    require_programs(&[
+        IP,
+        NFT,
+        ("busybox", "busybox-static"),
+        ("curl", "curl"),
+        ("dig", "bind9-dnsutils"),
+        ("dnsmasq", "dnsmasq-base"),
+        ("dockerd", "docker.io"),
+        ("musl-gcc", "musl-tools"),
+        ("nsenter", "util-linux"),
+        ("pgrep", "procps"),
+    ]);
+    if !sandbox::is_privileged() {
+        skip(Missing::Privilege, "Docker needs root");
+    }
+    let compose =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("target/tools/compose/bin/docker-compose");
+    if script.contains("docker compose") && !compose.exists() {
+        skip(Missing::Program, &format!("no {}; `.ci/run interop` installs it", compose.display()));
+    }
+    let mut lab = TestLab::up(LabConfig { nodes: 0, ..LabConfig::new(name) });
+    for _ in 0..2 {
+        lab.add_idle_node().unwrap();
+    }
+    make_rootfs(&lab.dir().join("rootfs"), "page");
+    let variables = format!("lab={:?} compose={compose:?} ranges={ranges:?}", lab.dir());
+    shell(&lab, &format!("{variables}\n{}\n{script}", include_str!("compose/hosts.sh")));
+}
+
+#[test]
+fn a_stack_spans_two_hosts_through_crashes_and_a_reboot() {
+    on_hosts("compose", "", &(examples().0 + include_str!("compose/stack.sh")));
+}
+
+#[test]
+fn docker_containers_work_beside_bridges_and_policies() {
+    on_hosts("docker", DUAL_STACK, include_str!("compose/docker.sh"));
+}

@@ -1,0 +1,101 @@
+# Docker containers beside bridges, policies and the host's own programs.
+
+for host in n1 n2; do on $host weft containers setup docker; done
+like_an_id=$(on n1 docker network inspect -f '{{.Id}}' weft | cut -c-4)
+on n1 weft containers setup docker --name "$like_an_id"
+answers " $like_an_id " n1 docker network ls
+refuses 'ipam: {driver: weft}' n1 docker network create --driver weft incomplete
+on n1 docker network create -d weft --ipam-driver weft --subnet 172.28.0.0/16 --gateway 172.28.0.1 --aux-address a=172.28.1.5 unused
+refuses 172.28.0.9 n1 docker run --rm --network unused --ip 172.28.0.9 busybox true
+
+# A selector finds the last of many labels from another host, and a label cannot join a network.
+for number in $(seq 60); do echo "traefik.http.routers.route-$number.entrypoints=websecure"; done >labels
+serve n2 far --network weft --network-alias my_db.example --label-file labels --label network.weft.io/other=member
+far=$(address n2 far weft)
+on n1 weft apply --wait -f - <<END
+apiVersion: v1
+kind: Service
+metadata: {name: api}
+spec: {selector: {traefik.http.routers.route-60.entrypoints: websecure}, ports: [{port: 80}]}
+END
+serve n1 near --network weft --label app=near -p 8081:80
+near=$(address n1 near weft)
+eventually gets n1 near api
+eventually resolves n1 near my_db.example "$far"
+on n1 docker exec near resolve api.default
+not answers weft.io/other n1 weft pods -o json
+on n1 weft trace --from default/near --to default/far --port 80
+
+# A container's first query is already answered, and TCP reaches both resolvers.
+answers "$far" n1 docker run --rm --network weft busybox resolve far
+inside=(n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' near)")
+answers "$far" "${inside[@]}" dig +short +tcp @127.0.0.11 far
+answers 192.0.2.7 "${inside[@]}" dig +short +tcp @127.0.0.11 outside.example
+answers far.weft "${inside[@]}" dig +short @127.0.0.11 -x "$far"
+on "${inside[@]}" nft delete table inet weft-dns
+eventually resolves n1 near far "$far"
+
+# Ports are published on every address, unless a program of the host has them.
+on n1 ip address add 192.168.77.101/24 dev eth0
+eventually is_published 192.168.77.101:8081
+for host in 127.0.0.1 172.17.0.1; do on n1 curl -fsS -m 5 $host:8081; done
+refuses 'in use' n1 docker run --rm --network weft -p 53:53/udp busybox true
+refuses 'in use' n1 docker run --rm -p 8081:80 busybox true
+
+# A container is on a bridge too, and changes its Weft networks while it runs.
+on n1 docker network create bridged
+serve n1 neighbor --network bridged
+serve n1 both --network bridged -p 8082:80
+on n1 docker network connect weft both
+eventually gets n1 both far
+eventually gets n2 far both
+gets n1 both neighbor
+is_published 192.168.77.1:8082
+on n1 weft containers setup docker --name other
+on n1 docker network connect other near
+on n1 docker network disconnect weft near
+eventually is_published 192.168.77.1:8081
+eventually not gets n1 near "$far"
+on n1 docker network connect weft near
+eventually gets n1 near far
+
+# Unpublished ports on a bridge are closed to pods and other hosts, with either policy of the firewall.
+private=$(address n1 neighbor bridged)
+nsenter --net="$lab/ns/underlay" ip route add "$private" via 192.168.77.1
+for policy in ACCEPT DROP; do
+    on n1 iptables -P FORWARD $policy
+    eventually on n1 docker exec near busybox ping -c1 -w2 203.0.113.10
+    eventually not gets n1 near "$private"
+    not is_published "$private"
+    eventually is_published 192.168.77.1:8082
+done
+
+# What the host forwards from a bridge is subject to policies.
+near=$(address n1 near weft)
+for target in "$near" "$far" "$(on n1 docker exec near resolve api)"; do eventually gets n1 neighbor "$target"; done
+on n1 weft apply --wait -f - <<END
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: near}
+spec: {podSelector: {matchLabels: {app: near}}}
+END
+not gets n1 neighbor "$near"
+not gets n1 neighbor 172.17.0.1:8081
+on n1 curl -fsS -m 5 "$near"
+
+# Without the daemon, the fast path forwards, Docker's resolver takes over, and Docker never has to retry.
+on n1 weft delete networkpolicy near --wait
+on n1 docker network disconnect other near
+serve n1 last --network weft
+eventually gets n1 near last
+crash n1 weftd
+eventually gets n1 near last
+on n1 docker rm -f near both last
+not grep 'Unable to connect to plugin' n1/dockerd.log
+start_weftd n1
+eventually answers '^\[\]' n1 weft pods --local -o json
+eventually is_healthy n1
+
+crash n1 weftd
+on n1 weft uninstall
+eventually not on n1 pgrep -f 'containers relay'
