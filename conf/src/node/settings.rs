@@ -122,6 +122,7 @@ pub enum FastPathMode {
     /// The fast path is used where it is available.
     Auto,
     /// The daemon does not start without it.
+    #[serde(alias = "require")]
     Required,
 }
 
@@ -162,6 +163,7 @@ pub enum EncryptionMode {
     /// Traffic to nodes that support it is encrypted. Plaintext is accepted.
     Prefer,
     /// Plaintext is neither sent nor accepted.
+    #[serde(alias = "required")]
     Require,
 }
 
@@ -255,5 +257,23 @@ pub struct FirewallConfig {
 impl Default for FirewallConfig {
     fn default() -> Self {
         Self { accept_rules: true }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_modes_take_both_spellings() {
+        for word in ["require", "required"] {
+            let parse = |section: &str| {
+                let text =
+                    format!("network = 'a'\nseeds = ['192.0.2.1']\n{section}.mode = '{word}'");
+                crate::parse_settings("weft.toml".as_ref(), &text).unwrap()
+            };
+            assert_eq!(parse("fast_path").fast_path.mode, FastPathMode::Required);
+            assert_eq!(parse("encryption").encryption.mode, EncryptionMode::Require);
+        }
     }
 }

@@ -2,7 +2,6 @@
 
 use super::check::check_prefix;
 use super::{Default, Field, Kind, Section};
-use crate::node::settings::FastPathMode;
 
 pub(super) const FAST_PATH: Section = Section {
     name: "fast_path",
@@ -10,10 +9,10 @@ pub(super) const FAST_PATH: Section = Section {
     fields: &[
         Field {
             name: "mode",
-            kind: Kind::Choice(&FastPathMode::NAMES),
+            kind: Kind::Choice(&["off", "auto", "required", "require"]),
             default: Default::Fixed,
             doc: "With `auto`, the switch forwards every packet where eBPF is unavailable, and `weft \
-              status` gives the reason. With `required`, the daemon does not start there. The flag \
+              status` gives the reason. With `required` or `require`, the daemon does not start there. The flag \
               `weftd --fast-path` overrides this field, and `weftd --default-fast-path` replaces its \
               default.",
         },
@@ -74,10 +73,10 @@ pub(super) const ENCRYPTION: Section = Section {
     fields: &[
         Field {
             name: "mode",
-            kind: Kind::Choice(&["off", "prefer", "require"]),
+            kind: Kind::Choice(&["off", "prefer", "require", "required"]),
             default: Default::Fixed,
             doc: "`prefer` encrypts traffic to the nodes that support it and also accepts plaintext. \
-              `require` neither sends nor accepts plaintext. Both lower the pod MTU by 32 bytes and \
+              `require` or `required` neither sends nor accepts plaintext. Both lower the pod MTU by 32 bytes and \
               disable the fast path. In a running cluster, set `prefer` on all nodes before \
               `require` on any.",
         },
