@@ -188,6 +188,7 @@ impl Withheld {
         }));
         // A starting node also advertises its underlay address, until it has chosen that.
         served.extend(nodes.map.reachable(nodes.own).map(|it| IpNetwork::from(it.underlay)));
+        served.insert((*underlay).into());
         let all = BTreeSet::from_iter(self.advertised.keys().map(|(_, prefix)| *prefix));
         let further = String::from_iter(
             all.difference(&served).take(NODES_NAMED).map(|it| format!("{it}, ")),
