@@ -2,6 +2,7 @@
 //!
 //! ```console
 //! # cargo bench --bench handover
+//! # cargo bench --bench handover -- --fast-path
 //! ```
 //!
 //! A pod on another node sends a datagram every millisecond to the node's first and last pod. The
@@ -60,7 +61,9 @@ struct Site {
 
 impl Site {
     fn new(labs: &Labs, (pods, services): (usize, usize)) -> Self {
+        let mode = if std::env::args().any(|it| it == "--fast-path") { "required" } else { "off" };
         let config = LabConfig {
+            extra: format!("[fast_path]\nmode = \"{mode}\"\n"),
             nodes: 2,
             pods_per_node: 0,
             program: Some(PathBuf::from(env!("CARGO_BIN_EXE_weft"))),
