@@ -590,6 +590,7 @@ impl Lab {
         let mut errors = Errors::default();
         errors.note(self.detach(&node, &pod));
         errors.note(self.drop_pod(&node, name));
+        errors.note(self.clear_faults_of(name));
         errors.into_result()
     }
 

@@ -146,6 +146,19 @@ impl Lab {
         Ok(())
     }
 
+    /// Removes the faults that name a pod, so that they do not affect a later one with its address.
+    pub(super) fn clear_faults_of(&self, pod: &str) -> Result<()> {
+        let mut settings = Settings::read(self.dir())?;
+        let Some(known) = settings.pods.iter_mut().find(|known| known.name == pod) else {
+            return Ok(());
+        };
+        // Frames in flight refer to the entry by its position.
+        *known = Pod { name: String::new(), node: known.node, addresses: Vec::new() };
+        let rules = &mut settings.impairments.rules;
+        rules.retain(|rule| ![rule.from.as_deref(), rule.to.as_deref()].contains(&Some(pod)));
+        self.apply_settings(settings)
+    }
+
     fn start_emulator(&mut self) -> Result<ProcessId> {
         let mut command = Command::new(self.dir().join("bin/weft"));
         command.args(["lab", "emulate"]).arg(self.dir()).process_group(0);

@@ -113,6 +113,9 @@ fn faults_between_two_pods_spare_the_others_and_a_low_rate_keeps_the_mtu() {
         weft lab exec n1-p1 -- ping -c1 -w30 n2-p2
         for family in -4 -6; do if weft lab exec n1-p1 -- ping $family -c1 -w1 n2-p1; then false; fi; done
         if weft lab impair n1-p1 n1-p2 --cut; then false; fi
+        weft lab impair n1-p2 n2-p2 --cut
+        weft lab remove-pod n2-p2
+        if weft lab status | grep n2-p2; then false; fi
         weft lab impair --clear
         weft lab impair --rate 64Kbit
         weft lab exec n1-p1 -- ping -4 -q -w6 -i0.02 -Mdo -s 1400 n2-p1
