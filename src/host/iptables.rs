@@ -7,6 +7,9 @@
 //! Docker before version 28 relies on that policy to close the unpublished ports of its bridges, and
 //! sets it only if it enables forwarding itself. Drop rules keep Weft from opening those ports.
 
+mod direct_access;
+mod rule;
+
 use std::fs;
 use std::io;
 use std::net::IpAddr;
@@ -14,10 +17,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+pub(super) use self::rule::COMMENT_PREFIX;
+use self::rule::{Comparison, Rule};
 use super::command;
 use super::netlink::{Family, NftMonitor};
-
-pub(super) const COMMENT_PREFIX: &str = "weft:";
 
 /// Deadline of one `iptables` run, and the part of it that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,14 +47,6 @@ pub(crate) struct AcceptRules {
     interface: Option<String>,
     /// Whether the host would not forward without Weft.
     has_enabled_forwarding: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Rule {
-    is_ipv4: bool,
-    chain: &'static str,
-    matches: String,
-    target: &'static str,
 }
 
 impl AcceptRules {
@@ -86,16 +81,28 @@ impl AcceptRules {
 
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired.
     pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<bool> {
-        let mut changed = false;
+        let (mut changed, mut of_docker) = (false, Vec::new());
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
+                if direct_access::may_be_filtered(&listing) {
+                    of_docker.push(backend);
+                }
                 let edits = self.edits(backend.is_ipv4, chain, &listing);
                 // Docker's bridges come and go, which is no damage.
                 let is_repair = !edits.iter().any(|edit| edit.ends_with("DROP"));
                 for edit in edits {
                     changed |= backend.run(&edit)?.is_some() && is_repair;
                 }
+            }
+        }
+        for backend in of_docker {
+            let raw = backend.run("-t raw -S PREROUTING")?.unwrap_or_default();
+            let mangle = backend.run("-t mangle -S FORWARD")?.unwrap_or_default();
+            for edit in
+                direct_access::edits(self.interface.as_deref(), backend.is_ipv4, &raw, &mangle)
+            {
+                backend.run(&edit)?;
             }
         }
         Ok(changed)
@@ -109,18 +116,8 @@ impl AcceptRules {
             .iter()
             .filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
         let guards = self.bridge_guards(is_ipv4, drops, listing);
-        let mut missing: Vec<&Rule> = guards.iter().chain(rules).collect();
-        let (mut edits, mut present) = (Vec::new(), Vec::new());
-        for line in listing.replace('"', "").lines().filter_map(|line| line.strip_prefix("-A ")) {
-            let comment = line.split(' ').skip_while(|word| *word != "--comment").nth(1);
-            let Some(comment) = comment.filter(|text| text.starts_with(COMMENT_PREFIX)) else {
-                continue;
-            };
-            match missing.iter().position(|rule| rule.comment() == comment) {
-                Some(ix) => present.push(missing.remove(ix)),
-                None => edits.push(format!("-D {line}")),
-            }
-        }
+        let Comparison { deletions: mut edits, present, missing } =
+            Comparison::new(guards.iter().chain(rules).collect(), listing);
         edits.extend(missing.iter().map(|rule| rule.edit("-A")));
         if missing.iter().any(|rule| guards.contains(rule)) {
             // Move the accept rules behind the new guard. A deletion takes the first of two copies.
@@ -149,20 +146,6 @@ impl AcceptRules {
             })
         };
         bridges.filter(|bridge| !bridge.contains(' ')).filter_map(guard).collect()
-    }
-}
-
-impl Rule {
-    fn edit(&self, verb: &str) -> String {
-        let Self { chain, matches, target, .. } = self;
-        format!("{verb} {chain} {matches} -m comment --comment {} -j {target}", self.comment())
-    }
-
-    /// Returns a comment that differs between rules. Versions of iptables print matches differently.
-    fn comment(&self) -> String {
-        let words: Vec<&str> =
-            self.matches.split(' ').map(|word| word.trim_start_matches('-')).collect();
-        format!("{COMMENT_PREFIX}{}", words.join(","))
     }
 }
 
