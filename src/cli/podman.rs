@@ -136,6 +136,7 @@ fn redirect_dns(netns: &Path, interface: &str, cluster: &[IpAddr]) -> Result<()>
 
 /// Completes a network that was created without `weft containers setup`, as by Compose.
 fn create(mut network: Value) -> Result<Value> {
+    crate::docker::options::check(&network["options"])?;
     if options(&network["options"]).is_err() {
         let admin = Admin::new(cni::config::DEFAULT_SOCKET);
         network["options"] = json!({ "podman": "podman", "socket": admin.socket(), "network": admin.status()?.network });

@@ -223,6 +223,10 @@ impl HostNetwork {
         inside.flat_map(|it| IpNetwork::new(it.network(), it.prefix())).collect()
     }
 
+    pub(super) fn docker_user_rules(&self) -> &iptables::UserRules {
+        &self.reconciler.user_rules
+    }
+
     pub(super) fn link_local(&self) -> &LinkLocal {
         &self.link_local
     }

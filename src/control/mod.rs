@@ -71,7 +71,9 @@ use vswitch::tables::{Node, TablesBuilder};
 
 use self::cluster::ClusterView;
 pub use self::cluster::{SharedCluster, WriteBack};
-pub(crate) use self::containers::{DockerEndpoint, HEALTH_FILE, PortRequest, docker_peer};
+pub(crate) use self::containers::{
+    Candidates, DockerEndpoint, HEALTH_FILE, PortRequest, docker_peer,
+};
 use self::context::Context;
 pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;

@@ -12,14 +12,16 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cni::netns;
+use hickory_proto::op::{Message, ResponseCode};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::control::DockerEndpoint;
+use super::engine::Engine;
+use crate::control::{DockerEndpoint, SharedControl};
 use crate::dns::answer::Answer;
 use crate::dns::message::{self, Request};
 use crate::dns::resolver::Resolver;
@@ -41,6 +43,8 @@ const DISCARD: u16 = 9;
 const MISSES_MAX: u8 = 2;
 
 pub(super) struct Server {
+    control: SharedControl,
+    has_own_dns: OnceCell<bool>,
     udp: UdpSocket,
     tcp: TcpListener,
     sandbox: PathBuf,
@@ -50,6 +54,7 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) async fn start(
+        control: SharedControl,
         sandbox: &Path,
         resolver: Arc<Resolver>,
         endpoints: watch::Receiver<Vec<DockerEndpoint>>,
@@ -63,7 +68,15 @@ impl Server {
         })
         .await?;
         let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
-        Ok(Arc::new(Self { udp, tcp, sandbox: sandbox.to_owned(), resolver, endpoints }))
+        Ok(Arc::new(Self {
+            control,
+            has_own_dns: OnceCell::new(),
+            udp,
+            tcp,
+            sandbox: sandbox.to_owned(),
+            resolver,
+            endpoints,
+        }))
     }
 
     pub(super) async fn run(self: Arc<Self>) -> Result<Infallible> {
@@ -117,7 +130,9 @@ impl Server {
                 docker.send(query).await?;
                 let mut response = Vec::with_capacity(DATAGRAM_LEN_MAX);
                 docker.recv_buf(&mut response).await?;
-                response
+                let instead = self.answer_instead(query, &response).await?;
+                instead
+                    .map_or(response, |(request, answer)| message::respond_udp(&request, &answer))
             }
         };
         self.udp.send_to(&response, client).await?;
@@ -134,7 +149,10 @@ impl Server {
                     .connect((EMBEDDED, PORT).into())
                     .await?;
                 write_message(&mut docker, &query).await?;
-                read_message(&mut docker).await?
+                let response = read_message(&mut docker).await?;
+                let instead = self.answer_instead(&query, &response).await?;
+                instead
+                    .map_or(response, |(request, answer)| message::respond_tcp(&request, &answer))
             }
         };
         write_message(client, &response).await
@@ -147,6 +165,36 @@ impl Server {
         };
         let answer = self.resolver.answer_for_docker(&request, client).await;
         Ok(answer.map(|answer| (request, answer)))
+    }
+
+    /// Answers a query that Docker has failed because it takes the container for an internal one.
+    /// Since version 26 it does so unless an ordinary network has the gateway, which is the first to join.
+    async fn answer_instead(
+        &self,
+        query: &[u8],
+        response: &[u8],
+    ) -> Result<Option<(Request, Answer)>> {
+        let is_ordinary =
+            |endpoint: &&DockerEndpoint| endpoint.is_in(&self.sandbox) && !endpoint.is_internal;
+        let first = self.endpoints.borrow().iter().find(is_ordinary).cloned();
+        let Some(DockerEndpoint { has_gateway: false, container: Some(id), addresses, .. }) = first
+        else {
+            return Ok(None);
+        };
+        let has_failed = Message::from_vec(response)
+            .is_ok_and(|response| response.metadata.response_code == ResponseCode::ServFail);
+        let (true, Ok(request), Some(client)) =
+            (has_failed, message::parse(query), addresses.first())
+        else {
+            return Ok(None);
+        };
+        // Docker still asks a container's own servers, and the host's must not see those queries.
+        let inspect = || async { Engine::of(&self.control).await?.has_own_dns(&id).await };
+        if *self.has_own_dns.get_or_try_init(inspect).await? {
+            return Ok(None);
+        }
+        let (answer, _) = self.resolver.answer(&request, *client).await;
+        Ok(Some((request, answer)))
     }
 
     /// Waits until the container's names and routes work, and returns one of its addresses.

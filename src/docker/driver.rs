@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use vswitch::mac::Mac;
 
 use super::engine::Engine;
-use crate::control::{DockerEndpoint, PortRequest, SharedControl, docker_peer};
+use super::options;
+use crate::control::{Candidates, DockerEndpoint, PortRequest, SharedControl, docker_peer};
 
 /// How long a starting container waits for the node. Docker gives up on a call after 30 s.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -138,8 +139,9 @@ async fn create_network(control: &SharedControl, request: &Value) -> Result<()> 
             .is_none_or(|it| [SPACE, "null"].contains(&it)),
         "Weft must also assign the addresses: add `ipam: {{driver: weft}}` to the network, or pass `--ipam-driver weft`"
     );
-    let socket =
-        text(&request["Options"]["com.docker.network.generic"]["engine"]).map(str::to_owned);
+    let given = &request["Options"]["com.docker.network.generic"];
+    options::check(given)?;
+    let socket = text(&given["engine"]).map(str::to_owned);
     let known = control.with(move |control| match socket {
         Some(socket) => control.docker().set_engine_socket(&socket),
         None => control.docker().engine_socket().map(drop),
@@ -163,8 +165,16 @@ async fn request_address(control: &SharedControl, request: &Value) -> Result<Val
     let wanted: Option<IpAddr> = text(&request["Address"]).map(str::parse).transpose()?;
     let is_ipv4 = text(&request["PoolID"]).is_none_or(|pool| !pool.contains(':'));
     await_node(control).await?;
-    let offered =
-        control.with(move |control| control.docker().offer_address(wanted, is_ipv4)).await??;
+    let mut candidates = Candidates::default();
+    if control.with(|control| control.docker().expects_restart()).await? {
+        match Engine::of(control).await?.candidates().await {
+            Ok(listed) => candidates = listed,
+            Err(why) => tracing::debug!("a restarting container gets a new address: {why:#}"),
+        }
+    }
+    let offered = control
+        .with(move |control| control.docker().offer_address(wanted, is_ipv4, &candidates))
+        .await??;
     Ok(json!({ "Address": IpNetwork::from(offered) }))
 }
 
@@ -200,6 +210,9 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
             "a Docker container is blocked until its labels are known: {why:#}"
         );
     });
+    let (id, owner) = (endpoint.clone(), container.as_ref().ok().map(|found| found.name.clone()));
+    let delay = control.with(move |control| control.docker().join_delay(&id, owner.as_deref()));
+    tokio::time::sleep(delay.await?).await;
     let name = json!({ "SrcName": docker_peer(&endpoint), "DstPrefix": "eth" });
     let joined = control
         .with(move |control| control.docker().join(&endpoint, sandbox, container.ok().as_ref()));

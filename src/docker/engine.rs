@@ -9,11 +9,14 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::api::containers::{Container, Health};
-use crate::control::SharedControl;
+use crate::control::{Candidates, SharedControl, now_unix_s};
 use crate::membership::Membership;
 
 /// Timeout of a query. A starting Engine does not respond while it restarts containers.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For how many seconds a created container is expected to start.
+const NEW_S: u64 = 60;
 
 pub(super) struct Engine(Client);
 
@@ -24,6 +27,8 @@ pub(super) struct Listed {
     pub(super) id: String,
     pub(super) names: Vec<String>,
     labels: Option<BTreeMap<String, String>>,
+    created: u64,
+    state: String,
     status: String,
     network_settings: Value,
 }
@@ -63,6 +68,30 @@ impl Engine {
         Ok(Vec::deserialize(self.get("/containers/json").await?)?)
     }
 
+    async fn all(&self) -> Result<Vec<Listed>> {
+        Ok(Vec::deserialize(self.get("/containers/json?all=1").await?)?)
+    }
+
+    pub(super) async fn candidates(&self) -> Result<Candidates> {
+        let mut candidates = Candidates::default();
+        for Listed { names, state, created, .. } in self.all().await? {
+            let names = names.iter().map(|name| name.trim_start_matches('/').to_ascii_lowercase());
+            if state == "created" && now_unix_s() < created + NEW_S {
+                candidates.new.extend(names.clone());
+            }
+            if ["created", "exited", "restarting"].contains(&state.as_str()) {
+                candidates.stopped.extend(names);
+            }
+        }
+        Ok(candidates)
+    }
+
+    /// Whether a container was started with `--dns`.
+    pub(super) async fn has_own_dns(&self, id: &str) -> Result<bool> {
+        let container = self.get(&format!("/containers/{id}/json")).await?;
+        Ok(container["HostConfig"]["Dns"].as_array().is_some_and(|servers| !servers.is_empty()))
+    }
+
     /// Finds an endpoint's container, without its aliases. This works during `Join`, when
     /// [`Engine::inspect`] would deadlock.
     pub(super) async fn identify(&self, network: &str, endpoint: &str) -> Result<Container> {
@@ -70,7 +99,7 @@ impl Engine {
         let name =
             find_endpoint(&network["Containers"], endpoint).and_then(|it| it["Name"].as_str());
         let name = name.context("the network does not list the endpoint")?;
-        let all = Vec::<Listed>::deserialize(self.get("/containers/json?all=1").await?)?;
+        let all = self.all().await?;
         let found = all.into_iter().find(|it| it.names.contains(&format!("/{name}")));
         let Listed { id, labels, .. } = found.context("the container is not listed")?;
         Ok(Container {

@@ -12,6 +12,7 @@
 mod dns;
 pub(crate) mod driver;
 mod engine;
+pub(crate) mod options;
 pub(crate) mod relay;
 pub(crate) mod sandbox;
 pub(crate) mod sync;

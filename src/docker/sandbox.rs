@@ -81,9 +81,13 @@ impl Sandbox {
         let Some(resolver) = resolver else { return Ok(()) };
         loop {
             let Err(why) = async {
-                let server =
-                    dns::Server::start(&self.path, Arc::clone(&resolver), self.endpoints.clone())
-                        .await?;
+                let server = dns::Server::start(
+                    self.control.clone(),
+                    &self.path,
+                    Arc::clone(&resolver),
+                    self.endpoints.clone(),
+                )
+                .await?;
                 self.report(None).await?;
                 server.run().await
             }

@@ -9,6 +9,7 @@
 
 mod direct_access;
 mod rule;
+mod user_rules;
 
 use std::fs;
 use std::io;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
+pub(crate) use self::user_rules::UserRules;
 use super::command;
 use super::netlink::{Family, NftMonitor};
 
@@ -79,12 +81,17 @@ impl AcceptRules {
         Self { rules, interface: Some(interface.to_owned()), has_enabled_forwarding }
     }
 
-    /// Makes the rules of all backends that are in use match. Returns whether any was repaired.
-    pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<bool> {
+    /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
+    /// rules in `DOCKER-USER`.
+    pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<(bool, UserRules)> {
+        let mut user_rules = UserRules::default();
         let (mut changed, mut of_docker) = (false, Vec::new());
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
+                if listing.contains("-A FORWARD -j DOCKER-USER") {
+                    user_rules.0.extend(backend.run("-S DOCKER-USER")?);
+                }
                 if direct_access::may_be_filtered(&listing) {
                     of_docker.push(backend);
                 }
@@ -105,7 +112,7 @@ impl AcceptRules {
                 backend.run(&edit)?;
             }
         }
-        Ok(changed)
+        Ok((changed, user_rules))
     }
 
     /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.

@@ -208,9 +208,11 @@ pub fn remove(config: &NodeConfig) -> Vec<String> {
     };
     // A secondary network has no accept rules, and a kernel without nftables has no monitor.
     let rules = match config.secondary {
-        true => Ok(false),
-        false => iptables::AcceptRules::default().apply(netlink::NftMonitor::open().ok().as_mut()),
+        true => Ok(()),
+        false => iptables::AcceptRules::default()
+            .apply(netlink::NftMonitor::open().ok().as_mut())
+            .map(drop),
     };
-    let rules = rules.map(drop).map_err(|error| error.to_string());
+    let rules = rules.map_err(|error| error.to_string());
     [link, table, rules].into_iter().filter_map(Result::err).collect()
 }

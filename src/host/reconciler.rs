@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 
 use super::desired::DesiredHost;
 use super::firewall_drops::FirewallDrops;
-use super::iptables::{self, AcceptRules};
+use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::RouteMonitor;
 use super::steering::SteeringRules;
 use super::table::TableState;
@@ -101,6 +101,7 @@ pub(crate) struct Reconciler {
     table_failed: bool,
     accept_rules: Option<AcceptRules>,
     accept_pacing: Pacing,
+    pub(crate) user_rules: UserRules,
     firewall: FirewallDrops,
     /// The subnets in which other CNI plugins may have routes.
     shared_subnets: Vec<IpNetwork>,
@@ -122,6 +123,7 @@ impl Reconciler {
             table_pacing: Pacing::new(now),
             table_failed: false,
             accept_rules: None,
+            user_rules: UserRules::default(),
             accept_pacing: Pacing::new(now),
             firewall: FirewallDrops::default(),
             shared_subnets: Vec::new(),
@@ -335,7 +337,10 @@ impl Reconciler {
         let started = Instant::now();
         let was_failing = self.accept_pacing.failed;
         let is_drift = self.accept_rules == desired.accept_rules && !was_failing;
-        let result = rules.apply(self.table.monitor());
+        let result = rules.apply(self.table.monitor()).map(|(is_repaired, user_rules)| {
+            self.user_rules = user_rules;
+            is_repaired
+        });
         self.accept_rules.clone_from(&desired.accept_rules);
         let interval = if result.is_err() { WAIT_MAX } else { RETRY };
         self.accept_pacing.finish(started, interval, result.is_err());

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use cni::link::{Netlink, Pair};
@@ -22,11 +23,13 @@ use tokio::sync::watch;
 
 use super::UNIDENTIFIED;
 use super::published::{PortRequest, Reservations};
+use super::restarts::{Candidates, Restarts};
 use crate::api::containers::Container;
 use crate::control::pods::device::{self, DOCKER};
 use crate::control::pods::{gateways_of, host_ports};
 use crate::control::{Control, Topic, now_unix_s};
-use crate::membership;
+use crate::host::iptables::UserRules;
+use crate::membership::{self, Membership};
 
 /// The file in the state directory with the path of the Docker Engine's socket.
 const ENGINE_FILE: &str = "docker-socket";
@@ -46,6 +49,9 @@ pub(crate) struct DockerEndpoint {
     /// The path that the container's namespace has or will have.
     pub(crate) sandbox: Option<PathBuf>,
     pub(crate) is_placed: bool,
+    pub(crate) is_internal: bool,
+    /// Whether Docker has configured its gateway.
+    pub(crate) has_gateway: bool,
 }
 
 impl DockerEndpoint {
@@ -60,6 +66,8 @@ impl DockerEndpoint {
             container: uid.filter(|uid| *uid != id),
             sandbox: sandbox_of(held).map(Path::to_owned),
             is_placed: held.record.port.netns() == device::netns_of(held),
+            is_internal: membership::is_internal(held),
+            has_gateway: membership::rank(held) == 0,
             id,
         }
     }
@@ -77,6 +85,7 @@ pub(in crate::control) struct DockerState {
     /// The ports that Docker has taken from each endpoint.
     revoked_ports: BTreeMap<String, Vec<HostPort>>,
     reservations: Reservations,
+    restarts: Restarts,
     /// Why DNS is not intercepted in each of these namespaces.
     dns_failures: BTreeMap<PathBuf, String>,
 }
@@ -90,6 +99,18 @@ impl DockerState {
             self.endpoints.send_replace(new);
         }
     }
+}
+
+/// Reports that published ports are open although the operator's rules are meant to close them.
+pub(super) fn firewall_problem(ipam: &Ipam, rules: &UserRules, interface: &str) -> Option<String> {
+    let rule = rules.ineffective(interface)?;
+    let mut ports = endpoints(ipam).flat_map(|held| &held.record.extras.host_ports);
+    let port = ports.find(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host_port;
+    Some(format!(
+        "the firewall rule `{rule}` does not protect the published port {port}, because the host does not \
+         see the container's address and port. Add a rule with `-o {interface}` and the host port to \
+         DOCKER-USER, or `-o {interface} -j RETURN` to leave such ports open"
+    ))
 }
 
 /// Returns the name of the end that Docker moves into the container.
@@ -151,6 +172,17 @@ impl Docker<'_> {
         Ok(())
     }
 
+    /// Whether a container has stopped recently, so that [`Docker::offer_address`] needs candidates.
+    pub(crate) fn expects_restart(&self) -> bool {
+        self.0.docker.restarts.has_any(Instant::now())
+    }
+
+    /// Returns how long `container` must wait because its endpoint has another's former address.
+    pub(crate) fn join_delay(&self, endpoint: &str, container: Option<&str>) -> Duration {
+        let addresses = Vec::from_iter(self.find(endpoint).iter().flat_map(Allocation::addresses));
+        self.0.docker.restarts.delay(container, &addresses, Instant::now())
+    }
+
     /// Returns a free address for an endpoint that Docker is about to create: `wanted`, if given.
     ///
     /// The address is allocated and released again. The reuse delay keeps it from other pods, and
@@ -159,6 +191,7 @@ impl Docker<'_> {
         &mut self,
         wanted: Option<IpAddr>,
         is_ipv4: bool,
+        candidates: &Candidates,
     ) -> Result<IpAddr> {
         self.release_stale()?;
         // The endpoint's creation checks it. Docker also requests a network's auxiliary addresses so.
@@ -169,7 +202,11 @@ impl Docker<'_> {
         let record = self.record("", &offer);
         let ipam = self.0.pods.ipam_mut();
         ipam.release(&offer, now)?;
-        let allocation = ipam.allocate(&offer, record, &AddressRequest::default())?;
+        let former = self.0.docker.restarts.offer(candidates, is_ipv4, Instant::now());
+        // Another pod may have taken the former address.
+        let allocation = ipam
+            .allocate(&offer, record.clone(), &request(Vec::from_iter(former)))
+            .or_else(|_taken| ipam.allocate(&offer, record, &AddressRequest::default()))?;
         ipam.release(&offer, now)?;
         let address = allocation.addresses().find(|it| it.is_ipv4() == is_ipv4);
         address
@@ -348,6 +385,17 @@ impl Docker<'_> {
         let revoked = self.0.docker.revoked_ports.remove(endpoint);
         let Some(held) = self.find(endpoint) else { return Ok(()) };
         self.0.detach(&held.attachment)?;
+        let memberships = Membership::all(&held.record.labels.clone().into_iter().collect());
+        if let Some(name) = memberships.first().and_then(|own| own.aliases.first()) {
+            for address in held.addresses() {
+                self.0.docker.restarts.release(
+                    name,
+                    membership::rank(&held),
+                    address,
+                    Instant::now(),
+                );
+            }
+        }
         if let PortKind::AfPacket { device, .. } = &held.record.port {
             let mut netlink = Netlink::open()?;
             netlink.find_link(device)?.map_or(Ok(()), |link| netlink.delete_link(link.index))?;

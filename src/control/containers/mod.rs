@@ -6,6 +6,7 @@
 mod docker;
 mod health;
 mod published;
+mod restarts;
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -21,6 +22,7 @@ pub(crate) use self::docker::{DockerEndpoint, docker_peer};
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::HealthStates;
 pub(crate) use self::published::PortRequest;
+pub(crate) use self::restarts::Candidates;
 use super::pods::{AttachError, LocalPods, host_ports};
 use super::{Control, Topic, now_unix_s};
 use crate::api::containers::{Container, Health, HealthReport, PODMAN};
@@ -248,6 +250,12 @@ impl Containers<'_> {
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
         self.0.set_problem(Topic::Services("docker"), problem);
         self.0.docker.update(self.0.pods.ipam());
+        let problem = docker::firewall_problem(
+            self.0.pods.ipam(),
+            self.0.host.docker_user_rules(),
+            &self.0.cx.config.host.interface,
+        );
+        self.0.set_problem(Topic::Services("docker firewall"), problem);
         if let Err(why) = self.0.readiness.health.save(&self.0.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
         }

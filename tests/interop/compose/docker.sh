@@ -5,6 +5,7 @@ like_an_id=$(on n1 docker network inspect -f '{{.Id}}' weft | cut -c-4)
 on n1 weft containers setup docker --name "$like_an_id"
 answers " $like_an_id " n1 docker network ls
 refuses 'ipam: {driver: weft}' n1 docker network create --driver weft incomplete
+refuses NetworkPolicy n1 docker network create -d weft --ipam-driver weft -o com.docker.network.bridge.enable_icc=false apart
 on n1 docker network create -d weft --ipam-driver weft --subnet 172.28.0.0/16 --gateway 172.28.0.1 --aux-address a=172.28.1.5 unused
 refuses 172.28.0.9 n1 docker run --rm --network unused --ip 172.28.0.9 busybox true
 
@@ -26,6 +27,18 @@ on n1 docker exec near resolve api.default
 not answers weft.io/other n1 weft pods -o json
 on n1 weft trace --from default/near --to default/far --port 80
 
+# A restarted container keeps its address.
+on n2 docker restart far
+[[ $(address n2 far weft) == "$far" ]]
+eventually gets n1 near far
+
+# External names resolve even if an internal network has joined first.
+on n2 docker network create -d weft --ipam-driver weft --internal inner
+serve n2 mixed --network inner
+on n2 docker network connect weft mixed
+eventually resolves n2 mixed outside.example 192.0.2.7
+on n2 docker rm -f mixed
+
 # A container's first query is already answered, and TCP reaches both resolvers.
 answers "$far" n1 docker run --rm --network weft busybox resolve far
 inside=(n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' near)")
@@ -41,6 +54,14 @@ eventually is_published 192.168.77.101:8081
 for host in 127.0.0.1 172.17.0.1; do on n1 curl -fsS -m 5 $host:8081; done
 refuses 'in use' n1 docker run --rm --network weft -p 53:53/udp busybox true
 refuses 'in use' n1 docker run --rm -p 8081:80 busybox true
+
+# A firewall rule that was written for a bridge is reported, and the documented one works.
+on n1 iptables -I DOCKER-USER -i eth0 -p tcp --dport 80 -j DROP
+eventually answers 'not protect the published port 8081' n1 weft status -o json
+on n1 iptables -I DOCKER-USER -i eth0 -o weft0 -p tcp --dport 8081 ! -s 192.0.2.0/24 -j DROP
+not is_published 192.168.77.1:8081
+eventually is_healthy n1
+on n1 iptables -F DOCKER-USER
 
 # A container is on a bridge too, and changes its Weft networks while it runs.
 on n1 docker network create bridged

@@ -1,0 +1,142 @@
+//! The addresses that stopped Docker containers get back when they start again. No I/O.
+//!
+//! Proxies such as nginx resolve a name only once, and rely on a bridge to reuse the address. Docker
+//! does not say which container an address is for, so this guesses the one that stopped last. If
+//! another gets the address, it waits until other nodes no longer apply the old one's policies to it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+/// How long an address is remembered, and how many are.
+const MEMORY: Duration = Duration::from_secs(600);
+const ADDRESSES_MAX: usize = 512;
+
+/// The time that gossip gets to spread a release.
+const PROPAGATION: Duration = Duration::from_secs(3);
+
+/// The containers that Docker may be starting, by their names in lower case.
+#[derive(Debug, Default)]
+pub(crate) struct Candidates {
+    /// All that are not running.
+    pub(crate) stopped: BTreeSet<String>,
+    /// Those of them that have just been created.
+    pub(crate) new: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Released {
+    container: String,
+    /// The order in which the container had got its addresses. Its names resolve to the first.
+    rank: u32,
+    address: IpAddr,
+    at: Instant,
+    is_offered: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Restarts(VecDeque<Released>);
+
+impl Restarts {
+    pub(super) fn release(&mut self, container: &str, rank: u32, address: IpAddr, now: Instant) {
+        self.0.retain(|old| {
+            let is_replaced = (&*old.container, old.rank, old.address.is_ipv4())
+                == (container, rank, address.is_ipv4());
+            old.address != address && !is_replaced
+        });
+        self.0.truncate(ADDRESSES_MAX - 1);
+        self.0.push_front(Released {
+            container: container.to_owned(),
+            rank,
+            address,
+            at: now,
+            is_offered: false,
+        });
+    }
+
+    pub(super) fn has_any(&self, now: Instant) -> bool {
+        self.0.front().is_some_and(|latest| now < latest.at + MEMORY)
+    }
+
+    /// Returns the next address of the container that is probably starting.
+    pub(super) fn offer(
+        &mut self,
+        candidates: &Candidates,
+        is_ipv4: bool,
+        now: Instant,
+    ) -> Option<IpAddr> {
+        let is_open = |old: &Released| {
+            !old.is_offered && old.address.is_ipv4() == is_ipv4 && now < old.at + MEMORY
+        };
+        // Compose replaces a container with a new one of the same name.
+        let names = if candidates.new.is_empty() { &candidates.stopped } else { &candidates.new };
+        let container = self
+            .0
+            .iter()
+            .find(|old| is_open(old) && names.contains(&old.container))?
+            .container
+            .clone();
+        let own = self.0.iter_mut().filter(|old| is_open(old) && old.container == container);
+        let first = own.min_by_key(|old| old.rank)?;
+        first.is_offered = true;
+        Some(first.address)
+    }
+
+    /// Returns how long `container` must wait before it uses `addresses`.
+    pub(super) fn delay(
+        &self,
+        container: Option<&str>,
+        addresses: &[IpAddr],
+        now: Instant,
+    ) -> Duration {
+        let of_others = self.0.iter().filter(|old| {
+            addresses.contains(&old.address)
+                && !container.is_some_and(|name| name.eq_ignore_ascii_case(&old.container))
+        });
+        of_others
+            .map(|old| (old.at + PROPAGATION).saturating_duration_since(now))
+            .max()
+            .unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(last: u8) -> IpAddr {
+        [10, 244, 1, last].into()
+    }
+
+    fn after_stops(now: Instant) -> Restarts {
+        let mut restarts = Restarts::default();
+        for (container, rank, last) in
+            [("db", 0, 2), ("api", 0, 3), ("api", 1, 4), ("removed", 0, 5)]
+        {
+            restarts.release(container, rank, address(last), now);
+        }
+        restarts
+    }
+
+    #[test]
+    fn the_last_stopped_container_gets_its_addresses_in_order() {
+        let now = Instant::now();
+        let mut restarts = after_stops(now);
+        let mut candidates =
+            Candidates { stopped: ["db", "api"].map(str::to_owned).into(), new: BTreeSet::new() };
+        assert_eq!(restarts.offer(&candidates, false, now), None);
+        assert_eq!(restarts.offer(&candidates, true, now + MEMORY), None);
+        assert_eq!(restarts.offer(&candidates, true, now), Some(address(3)));
+        assert_eq!(restarts.offer(&candidates, true, now), Some(address(4)));
+        candidates.new.insert("other".to_owned());
+        assert_eq!(restarts.offer(&candidates, true, now), None);
+    }
+
+    #[test]
+    fn only_another_container_waits_for_a_released_address() {
+        let now = Instant::now();
+        let delay = |name, at| after_stops(now).delay(name, &[address(2)], at).as_secs();
+        assert_eq!([Some("DB"), Some("api"), None].map(|name| delay(name, now)), [0, 3, 3]);
+        assert_eq!(delay(Some("api"), now + PROPAGATION), 0);
+    }
+}
