@@ -119,19 +119,24 @@ fn cni() -> Result<Outcome> {
 /// Sends a container's queries for the host's name servers to those of the `cluster`. musl asks all
 /// servers at once, and would accept the host's NXDOMAIN for a cluster name.
 fn redirect_dns(netns: &Path, interface: &str, cluster: &[IpAddr]) -> Result<()> {
-    let servers_in = |text: &str| {
-        let servers = ResolvConf::parse(text).servers.into_iter().map(|it| it.ip());
-        Vec::from_iter(servers.filter(|it| !it.is_loopback()))
-    };
-    let texts = RESOLV_CONFS.into_iter().filter_map(|file| std::fs::read_to_string(file).ok());
-    let servers = texts.map(|text| servers_in(&text)).find(|it| !it.is_empty());
-    let servers = servers.unwrap_or_else(|| servers_in(FALLBACK_SERVERS));
+    let servers = host_servers();
     let index = Netlink::open_in(netns)?.link(interface)?.index;
     match cni::netns::run_in(netns, || container_dns::redirect(index, &servers, cluster))? {
         // `weft status` reports that, and the container cannot reach those servers then.
         Err(nft::Error::Missing) => Ok(()),
         redirected => Ok(redirected?),
     }
+}
+
+/// Returns the name servers that podman takes from the host.
+fn host_servers() -> Vec<IpAddr> {
+    let servers_in = |text: &str| {
+        let servers = ResolvConf::parse(text).servers.into_iter().map(|server| server.ip());
+        Vec::from_iter(servers.filter(|server| !server.is_loopback()))
+    };
+    let texts = RESOLV_CONFS.into_iter().filter_map(|file| std::fs::read_to_string(file).ok());
+    let servers = texts.map(|text| servers_in(&text)).find(|servers| !servers.is_empty());
+    servers.unwrap_or_else(|| servers_in(FALLBACK_SERVERS))
 }
 
 /// Completes a network that was created without `weft containers setup`, as by Compose.

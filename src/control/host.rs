@@ -55,6 +55,7 @@ pub(super) struct HostNetwork {
     /// See [`TableHost::tunnelled`].
     tunnelled: Vec<IpNetwork>,
     nat: Option<Nat>,
+    routable: Option<Vec<IpAddr>>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -79,6 +80,7 @@ impl HostNetwork {
             expects_flannel_pods: false,
             tunnelled: Vec::new(),
             nat: None,
+            routable: None,
             kernel_drops: 0,
             past_fallbacks: 0,
         };
@@ -223,6 +225,12 @@ impl HostNetwork {
         inside.flat_map(|it| IpNetwork::new(it.network(), it.prefix())).collect()
     }
 
+    /// Limits the pods that other machines may connect to directly.
+    pub(super) fn set_routable(&mut self, cx: &mut Context, addresses: Option<Vec<IpAddr>>) {
+        cx.dirty.host |= self.routable != addresses;
+        self.routable = addresses;
+    }
+
     pub(super) fn docker_user_rules(&self) -> &iptables::UserRules {
         &self.reconciler.user_rules
     }
@@ -317,6 +325,7 @@ impl HostNetwork {
                 gateways: gateways.clone(),
                 tunnelled: self.tunnelled.clone(),
                 nat: self.nat,
+                routable: self.routable.clone(),
                 forwards_link_local: config.link_local.forward,
                 encrypted_beyond: (config.encryption.mode == EncryptionMode::Require)
                     .then(|| [node.leases(), self.networks_in(service_ranges)].concat()),

@@ -454,6 +454,8 @@ impl Control {
             self.apply_readiness();
         }
         self.pods.advertise(&mut self.cx, &mut self.cluster);
+        let routable = containers::routable(&self.cx.config, self.pods.ipam());
+        self.host.set_routable(&mut self.cx, routable);
         self.reconcile();
         self.docker.update(self.pods.ipam());
     }

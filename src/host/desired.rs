@@ -74,6 +74,8 @@ pub(crate) struct TableHost {
     /// What pods must then reach only through the tunnel, besides the cluster's ranges.
     pub(crate) tunnelled: Vec<IpNetwork>,
     pub(crate) nat: Option<Nat>,
+    /// The pods that other machines may connect to directly, unless that is all of them.
+    pub(crate) routable: Option<Vec<IpAddr>>,
 }
 
 /// The parts of the table that an old kernel or `nft` may reject.
@@ -139,6 +141,14 @@ impl Table {
         }));
         let nat =
             String::from_iter(self.host.iter().filter_map(|it| Some(it.nat?.rules(&it.interface))));
+        let unpublished = String::from_iter(self.host.iter().filter_map(|host| {
+            Some(super::unpublished::rules(
+                &host.interface,
+                &host.subnets,
+                &host.ranges,
+                host.routable.as_ref()?,
+            ))
+        }));
         let replies = features.conntrack_labels.then(|| steering::reply_rules(host.interface));
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
         let exempt =
@@ -151,7 +161,7 @@ impl Table {
         }));
         format!(
             "{script}table inet {name} {{\n\
-             {sockets}{counters}{link_local}{sources}{plaintext}{nat}{replies}{invalid}}}\n{exempt}"
+             {sockets}{counters}{link_local}{sources}{plaintext}{nat}{unpublished}{replies}{invalid}}}\n{exempt}"
         )
     }
 

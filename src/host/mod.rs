@@ -27,6 +27,7 @@ pub mod sysctl;
 mod table;
 pub(crate) mod tunnel_guard;
 pub(crate) mod tx_drops;
+mod unpublished;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

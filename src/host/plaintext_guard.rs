@@ -10,7 +10,7 @@ use super::nft::family;
 use super::steering;
 
 /// At this priority, [`super::firewall_drops`] does not blame a host firewall for the drops.
-const BEFORE_COUNTERS: i32 = -351;
+pub(super) const BEFORE_COUNTERS: i32 = -351;
 
 /// Returns the chains, as part of a table's body. Other CNI plugins may serve the `own` subnets.
 pub(super) fn rules(

@@ -133,8 +133,8 @@ impl ExistingInterface {
     }
 
     /// Routes `ranges` and the interface's own traffic through it, in a namespace whose main table
-    /// belongs to Docker. That table only gets a default route of last resort, because Docker refuses
-    /// to add an interface whose address lies in any other route.
+    /// belongs to Docker. That table gets at most a default route of last resort, if the interface
+    /// `is_fallback`, because Docker refuses to add an interface whose address lies in any other route.
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
@@ -142,6 +142,7 @@ impl ExistingInterface {
         &mut self,
         wanted: &PodInterface,
         ranges: &[IpNetwork],
+        is_fallback: bool,
     ) -> Result<(), LinkError> {
         let Self { netlink, link, .. } = self;
         let (index, table) = (link.index, own_table(link.index));
@@ -152,7 +153,9 @@ impl ExistingInterface {
             |gateway: &IpAddr| present.iter().any(|it| it.address.is_ipv4() == gateway.is_ipv4());
         for gateway in wanted.gateways.iter().copied().filter(is_usable) {
             for route in own_routes(gateway, index) {
-                netlink.set_route(&Route { metric: table, ..route })?;
+                if is_fallback || route.gateway.is_none() {
+                    netlink.set_route(&Route { metric: table, ..route })?;
+                }
                 netlink.set_route_in(table, &route)?;
             }
             let ranges = ranges.iter().filter(|range| range.is_ipv4() == gateway.is_ipv4());

@@ -4,12 +4,16 @@
 //! unless the container has a health check, and otherwise with the container.
 
 use std::fs;
+use std::io::Write as _;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
+use cni::link::Netlink;
 use serde::Deserialize as _;
+use serde_json::Value;
 
-use super::query;
+use super::{host_servers, query};
 use crate::admin::client::Admin;
 use crate::api::containers::{Container, Health, HealthReport};
 
@@ -19,6 +23,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Result<()> {
     let (mut is_identified, mut first_namespace) = (false, None);
+    let mut has_dns = false;
     loop {
         let inspected = &query(podman, &["container", "inspect", &container.id])?[0];
         let (config, state) = (&inspected["Config"], &inspected["State"]);
@@ -42,6 +47,12 @@ pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Resu
         // Both requests are repeated while the daemon is down. It reports a container that stays blocked.
         is_identified = is_identified || admin.identify(&container).is_ok();
         let reported = admin.report_health(&HealthReport { id: container.id.clone(), health });
+        let is_mixed =
+            inspected["NetworkSettings"]["Networks"].as_object().is_some_and(|all| all.len() > 1);
+        if is_mixed && !has_dns {
+            // A failure is retried, because it must not end the health reports.
+            has_dns = arrange_dns(admin, &container, inspected).is_ok();
+        }
         if is_identified && reported.is_ok_and(|is_attached| !is_attached || !has_check) {
             return Ok(());
         }
@@ -50,6 +61,49 @@ pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Resu
         #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
         std::thread::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
     }
+}
+
+/// Arranges the name servers of a container that may also be on a bridge. The cluster DNS comes first,
+/// and refuses the names that the later ones have to resolve: those on the bridge, and external ones if
+/// it knows only the container's internal network.
+fn arrange_dns(admin: &Admin, container: &Container, inspected: &Value) -> Result<()> {
+    let Some(dns) = admin.dns()? else { return Ok(()) };
+    let path = String::deserialize(&inspected["ResolvConfPath"])?;
+    let before = fs::read_to_string(&path)?;
+    let mut text = with_first(&before, &dns.addresses);
+    if container.membership.as_ref().is_some_and(|own| own.is_internal)
+        && leaves_by_bridge(inspected)?
+    {
+        text += &missing_lines(&text, &host_servers());
+    }
+    if text != before {
+        // The text is not shorter, so a reader never finds the file empty.
+        fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Moves the lines of `servers` before those of other name servers.
+fn with_first(resolv_conf: &str, servers: &[IpAddr]) -> String {
+    let mut lines = Vec::from_iter(resolv_conf.lines());
+    lines.sort_by_key(|line| {
+        let server = line.strip_prefix("nameserver ")?.parse().ok()?;
+        Some(!servers.contains(&server))
+    });
+    lines.join("\n") + "\n"
+}
+
+fn leaves_by_bridge(inspected: &Value) -> Result<bool> {
+    let netns = String::deserialize(&inspected["NetworkSettings"]["SandboxKey"])?;
+    let routes = Netlink::open_in(netns.as_ref())?.routes()?;
+    let defaults = routes.iter().filter(|route| route.destination.prefix() == 0);
+    // Weft's own default route has the metric 0, and netavark's has 100.
+    Ok(defaults.map(|route| route.metric).min().is_some_and(|metric| metric > 0))
+}
+
+fn missing_lines(resolv_conf: &str, servers: &[IpAddr]) -> String {
+    let lines = servers.iter().map(|server| format!("nameserver {server}\n"));
+    lines.filter(|line| !resolv_conf.contains(line)).collect()
 }
 
 /// podman removes a network's name servers from a container that leaves it, even if the container's
@@ -65,6 +119,15 @@ pub(super) fn restore_dns(podman: &str, admin: &Admin, container: &Container) ->
     };
     let path = String::deserialize(&inspected["ResolvConfPath"])?;
     let text = fs::read_to_string(&path)?;
-    let lines = dns.addresses.iter().map(|it| format!("nameserver {it}\n"));
-    Ok(fs::write(path, String::from_iter(lines.filter(|line| !text.contains(line))) + &text)?)
+    Ok(fs::write(path, missing_lines(&text, &dns.addresses) + &text)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_cluster_dns_precedes_that_of_a_bridge() {
+        let given = "search dns.podman\nnameserver 10.89.0.1\nnameserver 10.96.0.10\n";
+        let arranged = super::with_first(given, &[[10, 96, 0, 10].into()]);
+        assert_eq!(arranged, "search dns.podman\nnameserver 10.96.0.10\nnameserver 10.89.0.1\n");
+    }
 }

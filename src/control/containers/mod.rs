@@ -9,10 +9,12 @@ mod published;
 mod restarts;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Instant;
 
 use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
+use conf::Settings;
 use conf::cluster::{Labels, names};
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 
@@ -28,7 +30,7 @@ use super::{Control, Topic, now_unix_s};
 use crate::api::containers::{Container, Health, HealthReport, PODMAN};
 use crate::compile::pod_parts::{self, PART};
 use crate::dns::search_domains;
-use crate::membership::{self, ISOLATION, RANK};
+use crate::membership::{self, DEFAULT_NETWORK, ISOLATION, NETWORK, RANK};
 
 /// The marker label. Its value is for the runtime's driver.
 const UNIDENTIFIED: &str = "weft.io/unidentified";
@@ -50,6 +52,24 @@ pub(super) fn interfaces<'a>(ipam: &'a Ipam, id: &'a str) -> impl Iterator<Item 
     ipam.iter().filter(move |held| {
         held.record.pod.as_ref().is_some_and(|pod| pod.uid.as_deref() == Some(id))
     })
+}
+
+/// Returns the addresses that other machines may connect to, unless that is all of them. Named networks
+/// are closed, as Docker's bridges are, except where the operator has chosen to route to pods.
+pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
+    let is_routed =
+        !config.host.masquerade || (config.bgp.is_enabled() && config.bgp.announce_pods);
+    let is_closed = |held: &&Allocation| {
+        let network = held.record.labels.keys().find_map(|key| key.strip_prefix(NETWORK));
+        membership::is_internal(held)
+            || (!is_routed && network.is_some_and(|name| name != DEFAULT_NETWORK))
+    };
+    ipam.iter().find(is_closed)?;
+    // Each change reloads the host's table, so a starting container must not cause any.
+    let open = ipam
+        .iter()
+        .filter(|held| !is_closed(held) && !held.record.labels.contains_key(UNIDENTIFIED));
+    Some(open.flat_map(Allocation::addresses).collect())
 }
 
 impl Control {

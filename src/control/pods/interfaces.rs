@@ -16,6 +16,7 @@ use crate::control::context::Context;
 use crate::control::node::NodeState;
 use crate::control::problems::Topic;
 use crate::control::repairs::Subject;
+use crate::membership;
 
 /// Bounds of the backoff after configuring an interface fails. An attempt can take a second.
 const BACKOFF_MIN: Duration = Duration::from_secs(10);
@@ -141,7 +142,9 @@ impl LocalPods {
             existing.update_mtu(&wanted)?;
         }
         if device::is_docker(allocation) && existing.link().is_up {
-            existing.route_beside(&wanted, &cluster_ranges(cx, cluster))?;
+            // Docker maintains the default route of the first interface, and a VPN client may delete it.
+            let is_fallback = membership::rank(allocation) > 0;
+            existing.route_beside(&wanted, &cluster_ranges(cx, cluster), is_fallback)?;
         }
         // A pod that has set its interface down cannot have neighbours.
         match is_fast && existing.link().is_up {
@@ -217,7 +220,9 @@ fn pod_interface(cx: &Context, node: &NodeState, allocation: &Allocation) -> Pod
         addresses: allocation.addresses().collect(),
         gateways: gateways_of(node, allocation),
         ranges: cx.config.lease.ranges.clone(),
-        is_secondary: cx.config.secondary,
+        // An internal network leaves the default route to a container's other networks.
+        is_secondary: cx.config.secondary
+            || (allocation.record.network == PODMAN && membership::is_internal(allocation)),
     }
 }
 

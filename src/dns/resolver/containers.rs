@@ -52,6 +52,10 @@ impl Resolver {
         // podman's containers try their search domains before the bare name.
         let searched = format!(".{}.pod.{}", client.namespace, cluster.domain());
         let name = request.name.to_lowercase().to_ascii();
+        if name.ends_with(".dns.podman.") {
+            // The client then asks its next server, which is that of podman's bridge.
+            return Some(Answer::failure(ResponseCode::Refused));
+        }
         let name = name.strip_suffix(&searched).unwrap_or_else(|| name.trim_end_matches('.'));
         let addresses = directory.containers.resolve(&client, name, &self.unready.load());
         let pod = ObjectName::new(Arc::clone(&client.namespace), name);

@@ -37,6 +37,11 @@ on n2 docker network create -d weft --ipam-driver weft --internal inner
 serve n2 mixed --network inner
 on n2 docker network connect weft mixed
 eventually resolves n2 mixed outside.example 192.0.2.7
+
+# A machine with a route reaches only the default network.
+for network in weft inner; do nsenter --net="$lab/ns/underlay" ip route add "$(address n2 mixed $network)" via 192.168.77.2; done
+eventually is_published "$(address n2 mixed weft)"
+not is_published "$(address n2 mixed inner)"
 on n2 docker rm -f mixed
 
 # A container's first query is already answered, and TCP reaches both resolvers.
@@ -44,6 +49,8 @@ answers "$far" n1 docker run --rm --network weft busybox resolve far
 inside=(n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' near)")
 answers "$far" "${inside[@]}" dig +short +tcp @127.0.0.11 far
 answers 192.0.2.7 "${inside[@]}" dig +short +tcp @127.0.0.11 outside.example
+# A VPN client that deletes the default route finds no second one.
+for family in -4 -6; do [[ $(on "${inside[@]}" ip $family route show default | wc -l) == 1 ]]; done
 answers far.weft "${inside[@]}" dig +short @127.0.0.11 -x "$far"
 on "${inside[@]}" nft delete table inet weft-dns
 eventually resolves n1 near far "$far"

@@ -29,10 +29,18 @@ eventually answers page n2 docker exec web2 wget -qO- store
 answers page "${client[@]}" store
 answers page n1 podman run --rm --network back busybox wget -qO- both
 answers 'bad address' n1 podman run --rm --network back busybox sh -c '! wget -qO- web1 2>&1'
+answers REFUSED n1 podman exec both sh -c 'busybox nslookup db.dns.podman. || true'
 if [[ $backend == netavark ]]; then
     on n1 podman network create --driver weft --internal --opt "podman=$prefix/bin/podman" \
         --opt "socket=$lab/nodes/n1/run/weftd.sock" --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')" closed
     answers REFUSED n1 podman run --rm --network closed busybox sh -c 'busybox nslookup outside.example. || true'
+    # A bridge beside an internal network has the default route and resolves external names.
+    on n1 podman run -d --network podman --name mixed busybox sleep 999
+    on n1 podman network connect closed mixed
+    on n1 podman restart -t 0 mixed
+    answers 'via 10.88' n1 podman exec mixed busybox ip route get 192.0.2.1
+    eventually on n1 podman exec mixed sh -c 'grep nameserver /etc/resolv.conf | grep -v 10.96.0.10'
+    on n1 podman rm -f -t 0 mixed
 fi
 echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml
 on n1 weft apply -f checked.yaml --wait

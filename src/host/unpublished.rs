@@ -1,0 +1,30 @@
+//! The nftables chain that closes the unpublished ports of containers to other machines.
+//!
+//! Such a machine needs only a route to reach a pod's own address. Published ports and Services have
+//! other destinations at this point.
+
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use super::nft::family;
+use super::plaintext_guard::BEFORE_COUNTERS;
+
+/// Returns the chain, as part of a table's body. In the node's `subnets`, only the `routable`
+/// addresses accept forwarded connections from outside the pod `ranges`.
+pub(super) fn rules(
+    interface: &str,
+    subnets: &[IpNetwork],
+    ranges: &[IpNetwork],
+    routable: &[IpAddr],
+) -> String {
+    let of_pods = ranges.iter().map(|range| format!("{} saddr {range} return\n", family(range)));
+    let open = routable.iter().map(|ip| format!("{} daddr {ip} return\n", family(&(*ip).into())));
+    let closed =
+        subnets.iter().map(|subnet| format!("{} daddr {subnet} counter drop\n", family(subnet)));
+    format!(
+        "chain unpublished {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
+         oifname != \"{interface}\" return\nct state established,related return\nct status dnat return\n{}}}\n",
+        String::from_iter(of_pods.chain(open).chain(closed))
+    )
+}
