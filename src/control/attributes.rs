@@ -32,7 +32,6 @@ pub(super) struct Attributes {
     pub(super) addresses: BTreeSet<IpAddr>,
     /// Those of them that serve NodePorts.
     pub(super) node_port_addresses: BTreeSet<IpAddr>,
-    pub(super) is_behind_nat: bool,
     /// Some of the live nodes to which its data path is down, and whether those are all of them.
     pub(super) unreachable: BTreeSet<NodeId>,
     pub(super) is_isolated: bool,

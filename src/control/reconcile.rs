@@ -113,8 +113,7 @@ impl Control {
         let tables = tables.with_node_aliases(&self.cx.attributes.own.addresses, of_peers.owners);
         let tables = tables.with_node_port_aliases(of_peers.with_node_ports);
         let nat = self.node.nat(self.cx.identity.id);
-        let tables = tables.with_nat(nat.map(|it| it.public), of_peers.behind_nat);
-        self.cx.attributes.edit(|own| own.is_behind_nat = nat.is_some());
+        let tables = tables.with_nat(nat.map(|it| it.public));
         let tunnelled = self.withheld(&[]).into_iter().filter(|it| it.prefix() > 0).collect();
         self.host.set_node_addresses(&mut self.cx, tunnelled, nat);
         let tables = self.with_ports(tables).with_observers(self.observers.running());

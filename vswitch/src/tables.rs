@@ -71,7 +71,6 @@ pub struct Tables {
     node_port_aliases: BTreeSet<IpAddr>,
     /// The address that peers know, if this node is behind NAT.
     pub(crate) public_address: Option<IpAddr>,
-    peers_behind_nat: BTreeSet<IpAddr>,
     withheld_hosts: BTreeSet<IpAddr>,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
@@ -543,7 +542,6 @@ impl TablesBuilder {
             own_aliases: BTreeSet::new(),
             node_port_aliases: BTreeSet::new(),
             public_address: None,
-            peers_behind_nat: BTreeSet::new(),
             withheld_hosts: BTreeSet::new(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),

@@ -31,7 +31,6 @@ pub(super) struct PeerAddresses {
     /// The underlay address of the peer to which each further address is tunnelled.
     pub(super) owners: BTreeMap<IpAddr, IpAddr>,
     pub(super) with_node_ports: BTreeSet<IpAddr>,
-    pub(super) behind_nat: BTreeSet<IpAddr>,
     /// All addresses of the peers that refuse this node's plaintext.
     pub(super) refusing: Vec<IpNetwork>,
 }
@@ -165,10 +164,6 @@ impl Control {
         PeerAddresses {
             owners: owners(claims, config.encryption.mode == EncryptionMode::Require),
             with_node_ports: with_node_ports.copied().collect(),
-            behind_nat: peers()
-                .filter(|(_, it)| it.is_behind_nat)
-                .map(|(peer, _)| peer.underlay)
-                .collect(),
             refusing: refusing.filter(is_foreign).map(IpNetwork::from).collect(),
         }
     }

@@ -63,6 +63,19 @@ fn drop_policies_of_iptables_legacy_get_accept_rules() {
     accept_rules_are_kept_and_removed("legacy");
 }
 
+/// podman, ufw and kube-proxy all add such a rule.
+#[test]
+fn other_nodes_reach_node_ports_where_invalid_packets_are_dropped() {
+    let lab = cluster("invalid", "");
+    require_programs(&[IPTABLES]);
+    on_node(&lab, "iptables -w -A FORWARD -m conntrack --ctstate INVALID -j DROP");
+    let (client, node_port) = (lab.namespace("n2").unwrap(), "192.168.77.1:30080".parse().unwrap());
+    eventually("the NodePort answers", || {
+        super::Connection::open_within(&client, node_port, super::PATIENCE).is_ok()
+    });
+    lab.finish();
+}
+
 /// Sends traffic until the status contains all of `words`.
 #[track_caller]
 fn assert_reported(lab: &TestLab, words: &[&str]) {

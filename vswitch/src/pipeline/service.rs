@@ -603,7 +603,7 @@ impl<'t> Stage<'t> {
                     Some(hit) => is_for_host(self.tables, &hit),
                     None if is_datagram_to_flannel_node(self.tables, &to) => true,
                     None => {
-                        self.tables.is_foreign_node(to.destination.0)
+                        self.tables.is_other_host(to.destination.0)
                             && self.is_from_client(&to.inverse())
                     }
                 };
@@ -638,8 +638,8 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
     is_tcp && is_asked && !answers && !is_masqueraded
 }
 
-/// A node that does not run Weft reaches Services beside the tunnel, and its reverse path filter
-/// would drop replies from inside it. A node whose daemon is down has no tunnel.
+/// Another node's host reaches NodePorts beside the tunnel, so the replies take that path too.
+/// Conntrack, reverse path filters and NAT gateways all need to see both directions.
 #[inline(always)]
 fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
     match hit.direction {
@@ -650,11 +650,7 @@ fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
         Direction::Reply => {
             let client = hit.packed().destination();
             hit.service == VIA_HOST
-                || ((tables.is_foreign_node(client)
-                    || tables.is_withheld_host(client)
-                    || tables.is_node_across_nat(client))
-                    && !hit.is_plain()
-                    && hit.service != APART)
+                || (!hit.is_plain() && hit.service != APART && tables.is_other_host(client))
         }
     }
 }

@@ -69,11 +69,14 @@ impl Tables {
         self
     }
 
+    /// Whether `address` belongs to another node's host, even if its daemon is down.
     #[inline]
-    pub(crate) fn is_withheld_host(&self, address: IpAddr) -> bool {
-        !self.withheld_hosts.is_empty()
-            && self.route(address) == Route::Nobody
-            && self.withheld_hosts.contains(&address)
+    pub(crate) fn is_other_host(&self, address: IpAddr) -> bool {
+        match self.route(address) {
+            Route::Node(_) => self.by_underlay.contains_key(&address),
+            Route::Nobody => self.withheld_hosts.contains(&address),
+            Route::Port(_) | Route::Host | Route::Router | Route::Outside => false,
+        }
     }
 
     /// Adds further addresses of this node, and of peers given by their underlay address. Pods reach
@@ -120,22 +123,12 @@ impl Tables {
         })
     }
 
-    /// Sets the public addresses of the nodes behind 1:1 NAT. Packets for this node's `own` go to
-    /// the host, which must translate them to the underlay address.
+    /// Sets this node's public address if it is behind 1:1 NAT. Packets for it go to the host, which
+    /// must translate them to the underlay address.
     #[must_use]
-    pub fn with_nat(mut self, own: Option<IpAddr>, of_peers: BTreeSet<IpAddr>) -> Self {
-        (self.public_address, self.peers_behind_nat) = (own, of_peers);
+    pub fn with_nat(mut self, own: Option<IpAddr>) -> Self {
+        self.public_address = own;
         own.into_iter().for_each(|address| self.service_filter.insert(address));
         self.with_node_aliases(&own.into_iter().collect(), BTreeMap::new())
-    }
-
-    /// Whether `address` is a peer's, and NAT lies between the two hosts. Replies to such a host
-    /// must pass the gateway, like its requests.
-    #[inline]
-    pub(crate) fn is_node_across_nat(&self, address: IpAddr) -> bool {
-        match self.public_address {
-            Some(_) => self.peer_by_underlay(address).is_some(),
-            None => !self.peers_behind_nat.is_empty() && self.peers_behind_nat.contains(&address),
-        }
     }
 }
