@@ -183,9 +183,20 @@ fn state_files_are_written_compatibly() {
     assert_covers_list("0.1.1/response-fields.txt", &node.populate());
     let written = |name: &str| fs::read_to_string(node.path("state").join(name)).unwrap();
     let written_json = |name: &str| serde_json::from_str::<Value>(&written(name)).unwrap();
-    for name in ["applied.json", "ports.json"] {
-        assert_covers_json(name, &support::json(&format!("0.1.1/{name}")), &written_json(name));
+    assert_covers_json(
+        "ports.json",
+        &support::json("0.1.1/ports.json"),
+        &written_json("ports.json"),
+    );
+    let (released, mut applied) =
+        (support::json("0.1.1/applied.json"), written_json("applied.json"));
+    for (ix, object) in released["objects"].as_array().unwrap().iter().enumerate() {
+        // A write's counter is now its time. Release 0.1.1 accepts any counter below 2^48.
+        let (old, new) = (&object["history"][0][0], &mut applied["objects"][ix]["history"][0][0]);
+        assert!((old.as_u64().unwrap()..1 << 48).contains(&new.as_u64().unwrap()));
+        *new = old.clone();
     }
+    assert_covers_json("applied.json", &released, &applied);
     assert_eq!(written("docker-socket"), support::text("0.1.1/docker-socket"));
 
     // The other values describe the machine.
