@@ -43,6 +43,12 @@ impl Listed {
         }
     }
 
+    /// Whether the container is in a network of another driver. Weft's addresses have no subnet.
+    pub(super) fn is_bridged(&self) -> bool {
+        let mut networks = self.network_settings["Networks"].as_object().into_iter().flatten();
+        networks.any(|(_, network)| matches!(network["IPPrefixLen"].as_u64(), Some(1..32)))
+    }
+
     pub(super) fn has_endpoint(&self, endpoint: &str) -> bool {
         find_endpoint(&self.network_settings["Networks"], endpoint).is_some()
     }

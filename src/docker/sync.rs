@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use tokio::time::timeout;
 
-use super::engine::Engine;
+use super::engine::{Engine, Listed};
 use crate::api::containers::HealthReport;
 use crate::control::{DockerEndpoint, SharedControl, Topic};
 
@@ -15,8 +15,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long comparisons may fail before that is a problem.
 const FAILING_MAX: Duration = Duration::from_secs(10);
 
-/// The container's names when each endpoint was last inspected.
-type Inspected = BTreeMap<String, Option<Vec<String>>>;
+/// The container's names and whether it was on a bridge, when each endpoint was last inspected.
+type Inspected = BTreeMap<String, Option<(Vec<String>, bool)>>;
 
 pub(crate) async fn run(control: SharedControl) -> Result<()> {
     let mut endpoints = control.with(|control| control.docker().subscribe()).await?;
@@ -54,14 +54,15 @@ async fn compare(
     let reports = Vec::from_iter(reports);
     control.with(move |control| control.containers().set_health(&reports)).await?;
     for endpoint in all.iter().filter(|it| it.is_placed) {
-        let names =
-            running.iter().find(|it| it.has_endpoint(&endpoint.id)).map(|it| it.names.clone());
-        if names.is_some() && inspected.get(&endpoint.id) == Some(&names) {
+        let listed = running.iter().find(|listed| listed.has_endpoint(&endpoint.id));
+        let is_bridged = listed.is_some_and(Listed::is_bridged);
+        let seen = listed.map(|listed| (listed.names.clone(), is_bridged));
+        if seen.is_some() && inspected.get(&endpoint.id) == Some(&seen) {
             continue;
         }
-        match update(control, &engine, endpoint).await {
+        match update(control, &engine, endpoint, is_bridged).await {
             Ok(()) if endpoint.container.is_some() => {
-                drop(inspected.insert(endpoint.id.clone(), names));
+                drop(inspected.insert(endpoint.id.clone(), seen));
             }
             Ok(()) => {}
             Err(error) => result = Err(error),
@@ -70,7 +71,12 @@ async fn compare(
     result
 }
 
-async fn update(control: &SharedControl, engine: &Engine, endpoint: &DockerEndpoint) -> Result<()> {
+async fn update(
+    control: &SharedControl,
+    engine: &Engine,
+    endpoint: &DockerEndpoint,
+    is_bridged: bool,
+) -> Result<()> {
     let id = endpoint.id.clone();
     let container = match (&endpoint.unidentified_in, &endpoint.container) {
         (Some(network), _) => Some(engine.identify(network, &id).await?),
@@ -78,7 +84,10 @@ async fn update(control: &SharedControl, engine: &Engine, endpoint: &DockerEndpo
         (None, None) => return Ok(()),
     };
     let updated = control.with(move |control| match container {
-        Some(container) => control.docker().identify(&id, &container),
+        Some(container) => {
+            control.docker().identify(&id, &container)?;
+            if is_bridged { control.docker().route_beside_bridge(&id) } else { Ok(()) }
+        }
         None => control.docker().delete(&id),
     });
     updated.await?

@@ -132,9 +132,11 @@ impl ExistingInterface {
             .try_for_each(|gateway| self.netlink.pin_neighbor(index, *gateway, mac))
     }
 
-    /// Routes `ranges` and the interface's own traffic through it, in a namespace whose main table
-    /// belongs to Docker. That table gets at most a default route of last resort, if the interface
-    /// `is_fallback`, because Docker refuses to add an interface whose address lies in any other route.
+    /// Routes `ranges` through the interface, in a namespace whose main table belongs to Docker. Docker
+    /// refuses to add an interface whose address lies in a route of that table, so this uses rules.
+    ///
+    /// If the interface `is_fallback`, it also gets a default route of last resort, and all packets from
+    /// its addresses. Otherwise those follow the container's own routes, such as a VPN's.
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
@@ -158,12 +160,27 @@ impl ExistingInterface {
                 }
                 netlink.set_route_in(table, &route)?;
             }
-            let ranges = ranges.iter().filter(|range| range.is_ipv4() == gateway.is_ipv4());
-            let to_ranges = ranges.map(|range| Rule { matched: Matched::To(*range), table });
-            let mut rules = wanted.rules(&link.name, index, gateway).into_iter().chain(to_ranges);
-            rules.try_for_each(|rule| netlink.set_rule(&rule))?;
+            let mut rules =
+                if is_fallback { wanted.rules(&link.name, index, gateway) } else { Vec::new() };
+            for range in ranges.iter().copied().filter(|range| range.is_ipv4() == gateway.is_ipv4())
+            {
+                let own = wanted.addresses.iter().filter(|own| own.is_ipv4() == range.is_ipv4());
+                let selectors =
+                    own.map(|own| Matched::Between(*own, range)).chain([Matched::To(range)]);
+                rules.extend(selectors.map(|matched| Rule { matched, table }));
+            }
+            rules.iter().try_for_each(|rule| netlink.set_rule(rule))?;
         }
         Ok(())
+    }
+
+    /// Selects the table of [`ExistingInterface::route_beside`] for all packets from `address`.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn route_from(&mut self, address: IpAddr) -> Result<(), LinkError> {
+        let rules = Rule::both(address, &self.link.name, self.link.index);
+        rules.iter().try_for_each(|rule| self.netlink.set_rule(rule))
     }
 
     /// Applies a change of the node's MTU, unless the pod has set an MTU of its own.

@@ -37,8 +37,10 @@ const TIDIED_MAX: usize = 64;
 pub(super) enum Matched {
     /// Packets from this source address.
     From(IpAddr),
-    /// New connections to this range. Such a rule follows those of all other kinds.
+    /// New connections to this range. Such a rule follows those that have no range.
     To(IpNetwork),
+    /// Packets from this address to this range.
+    Between(IpAddr, IpNetwork),
     /// Packets from sockets bound to an interface.
     Interface {
         /// The interface name.
@@ -64,7 +66,12 @@ impl Rule {
     }
 
     fn priority(&self) -> u32 {
-        OWN + u32::from(matches!(self.matched, Matched::To(_)))
+        // The kernel takes a rule for a duplicate of a more specific one with the same priority.
+        match self.matched {
+            Matched::From(_) | Matched::Interface { .. } => OWN,
+            Matched::To(_) => OWN + 1,
+            Matched::Between(..) => OWN + 2,
+        }
     }
 
     fn message(&self) -> RuleMessage {
@@ -88,6 +95,13 @@ impl Rule {
                     message.attributes.push(RuleAttribute::Source([0; 4].into()));
                 }
             }
+            Matched::Between(address, range) => {
+                message.header.family = family(address.is_ipv4());
+                message.header.src_len = IpNetwork::from(*address).prefix();
+                message.header.dst_len = range.prefix();
+                message.attributes.push(RuleAttribute::Source(*address));
+                message.attributes.push(RuleAttribute::Destination(range.ip()));
+            }
             Matched::Interface { name, is_ipv4 } => {
                 message.header.family = family(*is_ipv4);
                 message.attributes.push(RuleAttribute::Oifname(name.clone()));
@@ -99,7 +113,7 @@ impl Rule {
     /// Parses a rule, or returns `None` if Weft does not own it.
     fn read(message: &RuleMessage) -> Option<Self> {
         let is_ipv4 = message.header.family == AddressFamily::Inet;
-        let (mut priority, mut table, mut matched) = (0, None, None);
+        let (mut priority, mut table, mut matched, mut range) = (0, None, None, None);
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Priority(number) => priority = *number,
@@ -108,8 +122,7 @@ impl Rule {
                     matched = Some(Matched::From(*address));
                 }
                 RuleAttribute::Destination(address) => {
-                    matched =
-                        IpNetwork::new(*address, message.header.dst_len).ok().map(Matched::To);
+                    range = IpNetwork::new(*address, message.header.dst_len).ok();
                 }
                 RuleAttribute::Oifname(name) => {
                     matched = Some(Matched::Interface { name: name.clone(), is_ipv4 });
@@ -117,7 +130,12 @@ impl Rule {
                 _ => {}
             }
         }
-        let rule = Self { matched: matched?, table: table.filter(|table| *table > OWN)? };
+        let matched = match (matched, range) {
+            (Some(Matched::From(address)), Some(range)) => Matched::Between(address, range),
+            (_, Some(range)) => Matched::To(range),
+            (matched, None) => matched?,
+        };
+        let rule = Self { matched, table: table.filter(|table| *table > OWN)? };
         (rule.priority() == priority).then_some(rule)
     }
 }
@@ -127,6 +145,7 @@ impl std::fmt::Display for Rule {
         match &self.matched {
             Matched::From(address) => write!(f, "from {address}")?,
             Matched::To(range) => write!(f, "to {range}")?,
+            Matched::Between(address, range) => write!(f, "from {address} to {range}")?,
             Matched::Interface { name, is_ipv4 } => {
                 write!(f, "{} oif {name}", if *is_ipv4 { "IPv4" } else { "IPv6" })?;
             }
@@ -214,7 +233,11 @@ mod tests {
     #[test]
     fn rules_round_trip_and_foreign_rules_are_ignored() {
         for address in ["10.244.1.7", "fd00::7"] {
-            for rule in Rule::both(address.parse().unwrap(), "net1", 3) {
+            let address: IpAddr = address.parse().unwrap();
+            let with_range =
+                [Matched::To(address.into()), Matched::Between(address, address.into())];
+            let with_range = with_range.map(|matched| Rule { matched, table: OWN + 3 });
+            for rule in [Rule::both(address, "net1", 3), with_range].concat() {
                 let mut message = rule.message();
                 assert_eq!(Rule::read(&message), Some(rule));
                 message.attributes[0] = RuleAttribute::Priority(100);

@@ -26,7 +26,7 @@ use super::published::{PortRequest, Reservations};
 use super::restarts::{Candidates, Restarts};
 use crate::api::containers::Container;
 use crate::control::pods::device::{self, DOCKER};
-use crate::control::pods::{gateways_of, host_ports};
+use crate::control::pods::{LocalPods, gateways_of, host_ports};
 use crate::control::{Control, Topic, now_unix_s};
 use crate::host::iptables::UserRules;
 use crate::membership::{self, Membership};
@@ -379,6 +379,12 @@ impl Docker<'_> {
         Ok(entered?)
     }
 
+    /// Keeps an endpoint's replies off the bridge that its container is also on.
+    pub(crate) fn route_beside_bridge(&self, endpoint: &str) -> Result<()> {
+        let Some(held) = self.find(endpoint) else { return Ok(()) };
+        Ok(LocalPods::route_replies(&held)?)
+    }
+
     /// Releases an endpoint, if it exists. Another endpoint of its container inherits its ports.
     pub(crate) fn delete(&mut self, endpoint: &str) -> Result<()> {
         self.0.docker.requested_ports.remove(endpoint);
@@ -400,9 +406,12 @@ impl Docker<'_> {
             let mut netlink = Netlink::open()?;
             netlink.find_link(device)?.map_or(Ok(()), |link| netlink.delete_link(link.index))?;
         }
-        let Some(heir) = self.beside(&held).into_iter().find(|it| !membership::is_internal(it))
-        else {
-            return Ok(());
+        let others = self.beside(&held);
+        let Some(heir) = others.iter().find(|other| !membership::is_internal(other)) else {
+            // The first endpoint has the ports, even if it is internal.
+            let publisher =
+                others.into_iter().find(|other| !other.record.extras.host_ports.is_empty());
+            return publisher.map_or(Ok(()), |first| self.set_ports(first, Vec::new()));
         };
         let ports = revoked.unwrap_or(held.record.extras.host_ports).into_iter();
         let requests = ports.map(|first| PortRequest { first, last: first.host_port });

@@ -159,6 +159,9 @@ impl Containers<'_> {
         {
             attach.conf.port_mappings.clear();
         }
+        if pods.ipam().lease().1.is_none() {
+            published::drop_spare_ipv6(&mut attach.conf.port_mappings);
+        }
         attach.conf.labels =
             labels.unwrap_or_else(|| [(UNIDENTIFIED.to_owned(), String::new())].into());
         let earlier =

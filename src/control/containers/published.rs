@@ -5,6 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Result, bail};
+use cni::runtime_config::PortMapping;
 use ipam::HostPort;
 use socket2::{Domain, Socket, Type};
 use vswitch::service::Protocol;
@@ -70,6 +71,14 @@ impl Reservations {
     }
 }
 
+/// Removes the IPv6 copy of a port that is listed for both families, for a cluster without IPv6.
+pub(super) fn drop_spare_ipv6(ports: &mut Vec<PortMapping>) {
+    let is_ipv4 = |port: &PortMapping| port.host_ip.is_none_or(|ip| ip.is_ipv4());
+    let key = |port: &PortMapping| (port.protocol, port.host_port);
+    let of_ipv4 = BTreeSet::from_iter(ports.iter().filter(|port| is_ipv4(port)).map(key));
+    ports.retain(|port| is_ipv4(port) || !of_ipv4.contains(&key(port)));
+}
+
 fn address_of(port: &HostPort) -> IpAddr {
     port.host_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
 }
@@ -92,4 +101,22 @@ fn bind(protocol: u8, address: SocketAddr) -> io::Result<Option<Socket>> {
         socket.set_reuse_address(false)?;
     }
     Ok(Some(socket))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ipv6_port_is_dropped_only_beside_its_ipv4_copy() {
+        let port = |ip: &str, host_port| PortMapping {
+            protocol: cni::runtime_config::Protocol::Tcp,
+            host_port,
+            container_port: 80,
+            host_ip: ip.parse().ok(),
+        };
+        let mut ports = vec![port("::", 81), port("0.0.0.0", 81), port("::", 82)];
+        drop_spare_ipv6(&mut ports);
+        assert_eq!(ports, [port("0.0.0.0", 81), port("::", 82)]);
+    }
 }

@@ -153,6 +153,16 @@ impl LocalPods {
         }
     }
 
+    /// Sends all packets from an interface's addresses through it, whatever the default route.
+    pub(in crate::control) fn route_replies(allocation: &Allocation) -> Result<(), AttachError> {
+        if let Some(netns) = device::netns_of(allocation)
+            && let Some(mut interface) = ExistingInterface::find(&netns.path, allocation.mac.0)?
+        {
+            allocation.addresses().try_for_each(|address| interface.route_from(address))?;
+        }
+        Ok(())
+    }
+
     /// Sets the addresses, routes and MTU of a pod's interface. Returns the routes.
     pub(in crate::control) fn configure(
         cx: &Context,

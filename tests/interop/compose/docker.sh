@@ -34,7 +34,7 @@ eventually gets n1 near far
 
 # External names resolve even if an internal network has joined first.
 on n2 docker network create -d weft --ipam-driver weft --internal inner
-serve n2 mixed --network inner
+serve n2 mixed --network inner -p 8083:80
 on n2 docker network connect weft mixed
 eventually resolves n2 mixed outside.example 192.0.2.7
 
@@ -42,6 +42,11 @@ eventually resolves n2 mixed outside.example 192.0.2.7
 for network in weft inner; do nsenter --net="$lab/ns/underlay" ip route add "$(address n2 mixed $network)" via 192.168.77.2; done
 eventually is_published "$(address n2 mixed weft)"
 not is_published "$(address n2 mixed inner)"
+
+# Its port closes when only the internal network is left.
+is_published 192.168.77.2:8083
+on n2 docker network disconnect weft mixed
+not is_published 192.168.77.2:8083
 on n2 docker rm -f mixed
 
 # A container's first query is already answered, and TCP reaches both resolvers.
@@ -51,6 +56,11 @@ answers "$far" "${inside[@]}" dig +short +tcp @127.0.0.11 far
 answers 192.0.2.7 "${inside[@]}" dig +short +tcp @127.0.0.11 outside.example
 # A VPN client that deletes the default route finds no second one.
 for family in -4 -6; do [[ $(on "${inside[@]}" ip $family route show default | wc -l) == 1 ]]; done
+# Its routes also apply to the container's own address, but not to the cluster.
+on "${inside[@]}" sh -ec 'ip link add vpn up type bridge; ip route add 0.0.0.0/1 dev vpn'
+answers 'dev vpn' "${inside[@]}" ip route get 10.8.0.2 from "$near"
+gets n1 near far
+on "${inside[@]}" ip link delete vpn
 answers far.weft "${inside[@]}" dig +short @127.0.0.11 -x "$far"
 on "${inside[@]}" nft delete table inet weft-dns
 eventually resolves n1 near far "$far"
@@ -78,6 +88,8 @@ on n1 docker network connect weft both
 eventually gets n1 both far
 eventually gets n2 far both
 gets n1 both neighbor
+nsenter --net="$lab/ns/underlay" ip route add "$(address n1 both weft)" via 192.168.77.1
+eventually is_published "$(address n1 both weft)"
 is_published 192.168.77.1:8082
 on n1 weft containers setup docker --name other
 on n1 docker network connect other near
