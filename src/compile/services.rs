@@ -351,6 +351,11 @@ impl ServiceTables {
         made.flat_map(|entry| self.exposure.of(entry)).copied().collect()
     }
 
+    /// Returns the frontends of all pods' host ports.
+    pub(crate) fn all_exposed_host_ports(&self) -> impl Iterator<Item = Exposed> {
+        self.made_host_ports.keys().flat_map(|id| self.exposed_host_ports(id))
+    }
+
     fn missing_host_ports(&self, id: &str) -> impl Iterator<Item = (HostPort, ServicePort)> {
         let made = self.made_host_ports.get(id).map_or(&[][..], Vec::as_slice);
         let all = self.host_ports.specs_of(id, &self.node_addresses);

@@ -11,6 +11,8 @@ use overlay::subnet::{Member, SubnetMap};
 use serde::{Deserialize, Serialize};
 
 use super::{Control, node_addresses};
+use crate::host::detour::HostPortRange;
+use crate::host::private_link::PrivateLink;
 
 /// What a node advertises besides its record. Readers ignore unknown fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +34,10 @@ pub(super) struct Attributes {
     pub(super) addresses: BTreeSet<IpAddr>,
     /// Those of them that serve NodePorts.
     pub(super) node_port_addresses: BTreeSet<IpAddr>,
+    /// The host ports on all its addresses, if it encrypts.
+    pub(super) host_ports: Vec<HostPortRange>,
+    /// Its place on its own network, if it is behind NAT.
+    pub(super) private_link: Option<PrivateLink>,
     /// Some of the live nodes to which its data path is down, and whether those are all of them.
     pub(super) unreachable: BTreeSet<NodeId>,
     pub(super) is_isolated: bool,

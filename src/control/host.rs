@@ -24,6 +24,7 @@ use crate::compile::exposure::Exposed;
 use crate::compile::ranges;
 use crate::host::conntrack::{Cleaner, Stale};
 use crate::host::desired::{DesiredHost, Interface, Table, TableHost};
+use crate::host::detour::Detour;
 use crate::host::iptables::{self, AcceptRules};
 use crate::host::nat::Nat;
 use crate::host::reconciler::{Outcome, Part, Reconciler};
@@ -52,8 +53,7 @@ pub(super) struct HostNetwork {
     subnets: Subnets,
     /// Whether the pods of flannel nodes reach the host from their own addresses.
     expects_flannel_pods: bool,
-    /// See [`TableHost::tunnelled`].
-    tunnelled: Vec<IpNetwork>,
+    detour: Detour,
     nat: Option<Nat>,
     routable: Option<Vec<IpAddr>>,
     /// Whether the nftables table drops spoofed cluster addresses.
@@ -78,7 +78,7 @@ impl HostNetwork {
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
             expects_flannel_pods: false,
-            tunnelled: Vec::new(),
+            detour: Detour::default(),
             nat: None,
             routable: None,
             kernel_drops: 0,
@@ -205,11 +205,11 @@ impl HostNetwork {
     pub(super) fn set_node_addresses(
         &mut self,
         cx: &mut Context,
-        tunnelled: Vec<IpNetwork>,
+        detour: Detour,
         nat: Option<Nat>,
     ) {
-        cx.dirty.host |= (&tunnelled, nat) != (&self.tunnelled, self.nat);
-        (self.tunnelled, self.nat) = (tunnelled, nat);
+        cx.dirty.host |= (&detour, nat) != (&self.detour, self.nat);
+        (self.detour, self.nat) = (detour, nat);
     }
 
     pub(super) fn subnets(&self) -> &[Subnet] {
@@ -323,7 +323,7 @@ impl HostNetwork {
                 service_ranges: service_ranges.to_vec(),
                 dns: dns.clone(),
                 gateways: gateways.clone(),
-                tunnelled: self.tunnelled.clone(),
+                detour: self.detour.clone(),
                 nat: self.nat,
                 routable: self.routable.clone(),
                 forwards_link_local: config.link_local.forward,

@@ -114,8 +114,8 @@ impl Control {
         let tables = tables.with_node_port_aliases(of_peers.with_node_ports);
         let nat = self.node.nat(self.cx.identity.id);
         let tables = tables.with_nat(nat.map(|it| it.public));
-        let tunnelled = self.withheld(&[]).into_iter().filter(|it| it.prefix() > 0).collect();
-        self.host.set_node_addresses(&mut self.cx, tunnelled, nat);
+        let detour = self.detour();
+        self.host.set_node_addresses(&mut self.cx, detour, nat);
         let tables = self.with_ports(tables).with_observers(self.observers.running());
         self.pods.adopt_connections(&tables, self.engine.flows());
         let tables = Arc::new(tables);
@@ -139,6 +139,7 @@ impl Control {
         }
         self.check_host();
         self.update_node_addresses();
+        self.check_private_addresses();
         let problem = self.foreign.problem(&self.cx, &self.cluster.shared().read(), Instant::now());
         self.cx.diagnostics.set_problem(Topic::Services("foreign traffic"), problem);
         self.node.report_other_network(&mut self.cx, self.host.subnets());

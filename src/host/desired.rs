@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+use super::detour::Detour;
 use super::iptables::AcceptRules;
 use super::nat::Nat;
 use super::nft::{HostRules, Ruleset, family};
@@ -71,8 +72,7 @@ pub(crate) struct TableHost {
     pub(crate) beside_tunnel: Vec<(IpNetwork, IpAddr)>,
     /// The node's subnets, if packets for all others must be encrypted.
     pub(crate) encrypted_beyond: Option<Vec<IpNetwork>>,
-    /// What pods must then reach only through the tunnel, besides the cluster's ranges.
-    pub(crate) tunnelled: Vec<IpNetwork>,
+    pub(crate) detour: Detour,
     pub(crate) nat: Option<Nat>,
     /// The pods that other machines may connect to directly, unless that is all of them.
     pub(crate) routable: Option<Vec<IpAddr>>,
@@ -136,7 +136,7 @@ impl Table {
             let own = host.encrypted_beyond.as_ref()?;
             Some(
                 plaintext_guard::rules(&host.interface, own, &host.ranges, &host.service_ranges)
-                    + &plaintext_guard::detour(&host.interface, &host.tunnelled),
+                    + &host.detour.rules(&host.interface, &host.gateways),
             )
         }));
         let nat =

@@ -6,14 +6,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
+use serde_json::json;
 use vswitch::device::veth::{PacketBuffers, Veth};
 use vswitch::verdict::Reason;
 use weft::api::encryption::LinkState;
 use weft::lab::probe::Ping;
 use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
+use crate::common::container::{Container, addresses};
 use crate::common::place::{node, pod};
-use crate::common::service::{Connection, expose, serve, tcp, udp_socket};
+use crate::common::service::{Connection, ask_at_length, expose, serve, serve_in, tcp, udp_socket};
 use crate::common::traffic::both_ways;
 use crate::common::{
     IP, NFT, StopOnDrop, TestLab, counted, daemon, eventually, fast_path_obstacle, nft,
@@ -307,7 +309,7 @@ fn the_host_routes_no_pod_traffic_beside_the_tunnel() {
 }
 
 #[test]
-fn hosts_use_node_ports_whatever_the_state_of_their_daemons() {
+fn a_host_that_has_booted_uses_node_ports_before_its_daemon_runs() {
     require_programs(&[IP, NFT]);
     let services = "[services]\nranges = ['10.96.0.0/12']\n";
     let mut lab = cluster("host-clients", Family::V4, &format!("{REQUIRE}{services}"));
@@ -321,7 +323,60 @@ fn hosts_use_node_ports_whatever_the_state_of_their_daemons() {
     within(PATIENCE, || tcp(&n1, ([192, 168, 77, 1], 30_001).into()));
     lab.stop("n2").unwrap();
     lab.wait_for_map(&["n1"], PATIENCE).unwrap();
+    nft(&n2, "delete table inet weft");
     within(PATIENCE, || tcp(&n2, ([192, 168, 77, 1], 30_002).into()));
+    lab.finish();
+}
+
+/// Counts what the nodes send without encapsulation from or to the ports 81, 82 and 30001.
+fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
+    let underlay = lab.namespace(UNDERLAY).unwrap();
+    let rules = ["sport", "dport"]
+        .map(|end| format!("meta l4proto {{ tcp, udp }} th {end} {{ 81, 82, 30001 }} counter;"))
+        .concat();
+    let hook = "type filter hook ingress devices = { n1, n2 } priority 0;";
+    nft(&underlay, &format!("table netdev bare {{ chain ports {{ {hook} {rules} }}; }}"));
+    move || counted(&underlay, "netdev bare ports")
+}
+
+#[test]
+fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel() {
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster("host-detour", Family::V4, REQUIRE);
+    let (client, server) = (lab.namespace("n1").unwrap(), Container::new(&lab, "n2", "server"));
+    serve_in(&server.namespace, "server", 80);
+    let ports = [(81, "tcp"), (82, "tcp"), (81, "udp")].map(
+        |(port, protocol)| json!({ "hostPort": port, "containerPort": 80, "protocol": protocol }),
+    );
+    let mut config = server.config();
+    config["runtimeConfig"] = json!({ "portMappings": ports });
+    expose(&lab, 30_001, addresses(&server.call("ADD", &config).unwrap())[0]);
+    let strict = "table inet strict { chain all { type filter hook prerouting priority 0; ct state invalid drop; }; }";
+    NODES.iter().for_each(|node| nft(&lab.namespace(node).unwrap(), strict));
+    let bare = count_bare_ports(&lab);
+    let targets = ["192.168.77.2:81", "[fd00:77::2]:82", "192.168.77.2:30001"]
+        .map(|to| to.parse::<SocketAddr>().unwrap());
+    for (to, own) in targets.into_iter().zip(["192.168.77.1", "fd00:77::1", "192.168.77.1"]) {
+        eventually(&format!("{to} is encrypted and sees the host's address"), || {
+            let before = bare();
+            tcp(&client, to).is_ok_and(|answer| answer.seen.to_canonical().to_string() == own)
+                && bare() == before
+        });
+    }
+
+    let before = bare();
+    let datagrams = udp_socket(&client, targets[0]).unwrap();
+    within(PATIENCE, || ask_at_length(&datagrams, 3000));
+    let mut connections = targets.map(|to| Connection::open(&client, to).unwrap());
+    for node in NODES {
+        lab.stop(node).unwrap();
+        assert!(tcp(&client, targets[0]).is_err());
+        lab.start(node).unwrap();
+        within(PATIENCE, || tcp(&client, targets[0]));
+        connections.iter_mut().for_each(|connection| connection.many(5000).unwrap());
+    }
+    assert_eq!(bare(), before);
+    server.del();
     lab.finish();
 }
 

@@ -1,5 +1,6 @@
 //! The kernel's neighbour (ARP and NDP) cache.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use netlink_packet_route::neighbour::{
@@ -12,6 +13,15 @@ use super::error::unless;
 use super::{LinkError, Netlink};
 
 impl Netlink {
+    /// Returns the MAC address of each resolved neighbour.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    pub fn neighbors(&mut self) -> Result<BTreeMap<IpAddr, [u8; 6]>, LinkError> {
+        let request = RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default());
+        Ok(self.dump(&request, "list the neighbours")?.into_iter().filter_map(resolved).collect())
+    }
+
     /// Deletes a neighbour entry, so that the kernel resolves it again on next use. Succeeds if
     /// there is no entry.
     ///
@@ -43,6 +53,21 @@ impl Netlink {
             || format!("add neighbour {neighbor} to interface {index}"),
         )
     }
+}
+
+fn resolved(reply: RouteNetlinkMessage) -> Option<(IpAddr, [u8; 6])> {
+    let RouteNetlinkMessage::NewNeighbour(message) = reply else { return None };
+    let (mut address, mut mac) = (None, None);
+    for attribute in message.attributes {
+        if let NeighbourAttribute::Destination(NeighbourAddress::Inet(v4)) = attribute {
+            address = Some(v4.into());
+        } else if let NeighbourAttribute::Destination(NeighbourAddress::Inet6(v6)) = attribute {
+            address = Some(v6.into());
+        } else if let NeighbourAttribute::LinkLayerAddress(bytes) = attribute {
+            mac = bytes.try_into().ok();
+        }
+    }
+    address.zip(mac)
 }
 
 fn neighbor_message(index: u32, neighbor: IpAddr) -> NeighbourMessage {

@@ -13,6 +13,8 @@ use overlay::node_id::NodeId;
 use overlay::state_file;
 use serde::{Deserialize, Serialize};
 
+use crate::host::detour::HostPortRange;
+
 /// Its name in the state directory.
 pub(super) const FILE: &str = "withheld.json";
 
@@ -28,14 +30,16 @@ pub(super) struct Ledger {
     version: u32,
     pub(super) nodes: Vec<(NodeId, KnownNode)>,
     pub(super) advertised: BTreeSet<(NodeId, IpNetwork)>,
+    pub(super) host_ports: BTreeSet<(NodeId, HostPortRange)>,
 }
 
 impl Ledger {
     pub(super) fn new(
         nodes: &BTreeMap<NodeId, KnownNode>,
         advertised: BTreeSet<(NodeId, IpNetwork)>,
+        host_ports: BTreeSet<(NodeId, HostPortRange)>,
     ) -> Self {
-        Self { version: 1, nodes: nodes.clone().into_iter().collect(), advertised }
+        Self { version: 1, nodes: nodes.clone().into_iter().collect(), advertised, host_ports }
     }
 
     pub(super) fn read(path: &Path) -> Result<Self> {

@@ -19,11 +19,14 @@ use overlay::subnet::{Member, SubnetMap};
 use vswitch::tables::Awaited;
 
 pub(super) use self::withheld::Withheld;
-use self::withheld::{ADVERTISED_MAX, Nodes, is_external};
+use self::withheld::{ADVERTISED_MAX, Nodes, PORT_RANGES_MAX, is_external};
 use super::attributes::Attributes;
 use super::context::Context;
 use super::encryption::{ENCRYPTS, refusing_peers};
 use super::{Control, Topic};
+use crate::compile::exposure::Exposed;
+use crate::host::detour::{Detour, HostPortRange};
+use crate::host::private_link::{self, PrivateLink};
 
 /// What the live peers say about their addresses.
 #[derive(Debug, PartialEq, Eq)]
@@ -98,19 +101,91 @@ impl Control {
         own.truncate(ADVERTISED_MAX);
         let own = BTreeSet::from_iter(own);
         self.cx.dirty.tables |= own != self.cx.attributes.own.addresses;
+        let mut host_ports = self.own_host_ports(&own);
+        if host_ports.len() > PORT_RANGES_MAX {
+            host_ports.truncate(PORT_RANGES_MAX);
+            problem = Some(format!(
+                "this node has more than {PORT_RANGES_MAX} ranges of host ports; other hosts reach the rest unencrypted"
+            ));
+        }
         let serving = self.cluster.service_tables().node_addresses().iter().copied();
         self.cx.attributes.edit(|attributes| {
             attributes.node_port_addresses = serving.filter(|it| own.contains(it)).collect();
             attributes.addresses = own;
+            attributes.host_ports = host_ports;
         });
         if self.cx.config.encryption.mode == EncryptionMode::Require {
             let mut withheld = std::mem::take(&mut self.withheld);
-            let before = withheld.list(self.host.addresses());
+            let before = (withheld.list(self.host.addresses()), withheld.host_ports());
             problem = self.update_withheld(&mut withheld).or(problem);
-            self.cx.dirty.tables |= withheld.list(self.host.addresses()) != before;
+            self.cx.dirty.tables |=
+                (withheld.list(self.host.addresses()), withheld.host_ports()) != before;
             self.withheld = withheld;
         }
         self.cx.diagnostics.set_problem(Topic::Services("encrypted nodes"), problem);
+    }
+
+    /// Returns the host ports that other hosts may reach through the tunnel.
+    fn own_host_ports(&self, aliases: &BTreeSet<IpAddr>) -> Vec<HostPortRange> {
+        if self.cx.config.encryption.mode == EncryptionMode::Off {
+            return Vec::new();
+        }
+        let (nat, mut ports) = (self.node.nat(self.cx.identity.id), BTreeSet::new());
+        for exposed in self.cluster.service_tables().all_exposed_host_ports() {
+            let Exposed::Port(address, protocol, port) = exposed else { continue };
+            if aliases.contains(&address) {
+                ports.insert((address, protocol.number(), port));
+            }
+            if self.node.underlay_address() == Some(address) {
+                ports.insert((nat.map_or(address, |nat| nat.public), protocol.number(), port));
+            }
+        }
+        HostPortRange::merge(ports)
+    }
+
+    /// Returns what the host must send through the tunnel.
+    pub(super) fn detour(&self) -> Detour {
+        let mut tunnelled = self.withheld(&[]);
+        tunnelled.retain(|prefix| prefix.prefix() > 0);
+        let mut sources = BTreeSet::new();
+        // Several nodes behind NAT may have the same private address.
+        if !tunnelled.is_empty() && self.node.nat(self.cx.identity.id).is_none() {
+            sources.extend(&self.cx.attributes.own.addresses);
+            sources.extend(self.node.underlay_address());
+        }
+        Detour { tunnelled, host_ports: self.withheld.host_ports(), sources }
+    }
+
+    /// Reports a local machine that pods miss because a node behind NAT has its address too.
+    pub(super) fn check_private_addresses(&mut self) {
+        if !are_advertised(&self.cx.config) {
+            return;
+        }
+        let problem = match self.find_private_conflict() {
+            Ok(conflict) => conflict.map(|address| {
+                format!(
+                    "pods cannot reach the machine {address} on this host's network, because a node \
+                     behind NAT has the same address. List it in `external` under [encryption]"
+                )
+            }),
+            Err(why) => Some(format!("cannot check the private addresses of nodes: {why:#}")),
+        };
+        self.cx.diagnostics.set_problem(Topic::Services("private addresses"), problem);
+    }
+
+    fn find_private_conflict(&mut self) -> anyhow::Result<Option<IpAddr>> {
+        let (own, subnets) = (self.cx.identity.id, self.host.subnets());
+        let link =
+            self.node.nat(own).map(|nat| PrivateLink::read(nat.private, subnets)).transpose()?;
+        self.cx.attributes.edit(|attributes| attributes.private_link = link);
+        let peers =
+            self.cx.attributes.peers(self.node.map(), own).filter_map(|(peer, attributes)| {
+                let link = attributes.private_link.as_ref()?;
+                let is_tunnelled = tunnelled(&self.cx.config, peer, attributes)
+                    .any(|address| address == link.address);
+                (is_tunnelled && !self.host.addresses().contains(&link.address)).then_some(link)
+            });
+        private_link::find_conflict(peers, subnets)
     }
 
     /// Returns a problem, if there is any.

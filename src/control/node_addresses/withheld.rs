@@ -15,9 +15,13 @@ use super::ledger::{self, KnownNode, Ledger};
 use super::saved::{self, SavedAddresses};
 use crate::control::attributes::NodeAttributes;
 use crate::control::encryption::{ENCRYPTS, REMOVED};
+use crate::host::detour::HostPortRange;
 
 /// Maximum number of addresses that a node advertises besides its underlay address.
 pub(super) const ADVERTISED_MAX: usize = 256;
+
+/// Maximum number of ranges of host ports that a node advertises.
+pub(super) const PORT_RANGES_MAX: usize = 512;
 
 /// How long an address or a prefix stays withheld after its node has stopped advertising it. It may
 /// be moving to another node, or the node's daemon may be restarting.
@@ -46,6 +50,7 @@ pub(in crate::control) struct Withheld {
     known: BTreeMap<NodeId, KnownNode>,
     /// What each node has advertised, with the end of its [`LINGER`] time.
     advertised: BTreeMap<(NodeId, IpNetwork), Instant>,
+    host_ports: BTreeMap<(NodeId, HostPortRange), Instant>,
     /// The former identities of nodes that have been reinstalled at their address.
     superseded: BTreeSet<NodeId>,
     /// The nodes that are down or do not encrypt, and have not been removed.
@@ -79,6 +84,7 @@ impl Withheld {
         }
         let former = self.known.get(&nodes.own).map(|own| own.underlay);
         let addresses = self.follow(nodes, is_routable, now);
+        self.follow_host_ports(nodes, now);
         let former = former.filter(|own| !addresses.contains(own));
         // Once a peer has answered, the map also has the nodes that are down.
         let is_complete = (nodes.map.members.len() > 1 && nodes.have_attributes)
@@ -101,11 +107,16 @@ impl Withheld {
         });
         self.known = ledger.nodes.iter().cloned().collect();
         self.advertised = ledger.advertised.iter().map(|it| (*it, now + LINGER)).collect();
+        self.host_ports = ledger.host_ports.iter().map(|range| (*range, now + LINGER)).collect();
         self.ledger = Some(ledger);
     }
 
     fn store(&mut self, path: &Path) -> anyhow::Result<()> {
-        let ledger = Ledger::new(&self.known, self.advertised.keys().copied().collect());
+        let ledger = Ledger::new(
+            &self.known,
+            self.advertised.keys().copied().collect(),
+            self.host_ports.keys().copied().collect(),
+        );
         if self.ledger.as_ref() != Some(&ledger) {
             ledger.write(path)?;
             self.ledger = Some(ledger);
@@ -176,6 +187,24 @@ impl Withheld {
         let others = nodes.state.nodes().filter(|node| !complete.contains(&*node.name));
         addresses.extend(others.flat_map(|node| node.addresses.iter().copied()));
         addresses
+    }
+
+    /// Notes the host ports of the other nodes. A node that is down keeps those that it had.
+    fn follow_host_ports(&mut self, nodes: &Nodes<'_>, now: Instant) {
+        self.host_ports.retain(|(id, _), end| {
+            if self.down.contains(id) {
+                *end = now + LINGER;
+            }
+            now < *end
+        });
+        for (peer, attributes) in nodes.attributes.peers(nodes.map, nodes.own) {
+            let ranges = attributes.host_ports.iter().take(PORT_RANGES_MAX);
+            self.host_ports.extend(ranges.map(|range| ((peer.id, *range), now + LINGER)));
+        }
+    }
+
+    pub(super) fn host_ports(&self) -> BTreeSet<HostPortRange> {
+        self.host_ports.keys().map(|(_, range)| *range).collect()
     }
 
     /// Describes the addresses that are withheld because of the nodes that are down. A host

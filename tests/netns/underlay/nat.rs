@@ -1,5 +1,7 @@
 //! A node behind 1:1 NAT.
 
+use std::process::Child;
+
 use weft::api::ProblemTopic;
 use weft::lab::UNDERLAY;
 
@@ -9,11 +11,11 @@ use crate::common::service::{expose, serve, tcp};
 use crate::common::traffic::both_ways;
 use crate::common::{IP, NFT, TestLab, daemon, eventually, require_labs, require_programs};
 
-#[test]
-fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
+/// Returns a lab whose node n2 is stopped and behind NAT.
+fn behind_nat(name: &str) -> TestLab {
     require_labs();
     require_programs(&[IP, NFT]);
-    let mut lab = TestLab::up(config("nat", 2));
+    let mut lab = TestLab::up(config(name, 2));
     lab.stop("n2").unwrap();
     // n2 moves to a private network, and the router takes over its former address.
     let router = [
@@ -34,12 +36,43 @@ fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
     ];
     on(&lab, "n2", &private);
     on(&lab, "n1", &["ip neighbor flush dev eth0"]);
+    lab
+}
+
+fn start_n2(lab: &TestLab, extra: &str) -> Child {
+    daemon::start(lab, "n2", &[], |text| {
+        text.replace("address = \"192.168.77.2\"", "address = \"auto\"") + extra
+    })
+}
+
+#[test]
+fn encryption_covers_a_host_behind_nat_and_reports_a_machine_with_its_private_address() {
+    const REQUIRE: &str = "[encryption]\nmode = 'require'\n";
+    let mut lab = behind_nat("private");
+    lab.restart_with("n1", REQUIRE).unwrap();
+    let n2 = start_n2(&lab, &format!("\n{REQUIRE}[advertise]\naddress = '192.168.77.2'\n"));
+    wait_for_traffic(&lab);
+    serve(&lab, "n1-p1", 80);
+    expose(&lab, 30_001, pod(&lab, "n1-p1").addresses[0]);
+    eventually("the host reaches a NodePort through the tunnel", || {
+        tcp(&lab.namespace("n2").unwrap(), ([192, 168, 77, 1], 30_001).into())
+            .is_ok_and(|answer| answer.seen.to_canonical().to_string().starts_with("10.244."))
+    });
+
+    // The router answers for the address on n1's network.
+    on(&lab, UNDERLAY, &["ip neighbor add proxy 172.20.0.2 dev br0"]);
+    on(&lab, "n1", &["ip address add 172.20.0.9/24 dev eth0"]);
+    eventually("n1 reports it", || {
+        reports(&lab, "n1", ProblemTopic::Objects, "the machine 172.20.0.2")
+    });
+    daemon::stop(n2);
+}
+
+#[test]
+fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
+    let lab = behind_nat("nat");
     assert!(state_dir(&lab, "n2").join("underlay.json").exists());
-    let start = |extra: &str| {
-        daemon::start(&lab, "n2", &[], |text| {
-            text.replace("address = \"192.168.77.2\"", "address = \"auto\"") + extra
-        })
-    };
+    let start = |extra: &str| start_n2(&lab, extra);
 
     let n2 = start("");
     // The problem differs depending on whether a datagram from n1 has reached n2.

@@ -241,6 +241,12 @@ impl Hit {
         self.seen.is_requesting()
     }
 
+    /// Whether [`FlowTable::set_tunnelled`] has marked the flow.
+    #[inline(always)]
+    pub(crate) fn is_tunnelled(&self) -> bool {
+        self.seen.has(Seen::TUNNELLED)
+    }
+
     /// Whether one side has begun to close.
     pub fn is_closing(&self) -> bool {
         self.seen.is_closing()
@@ -544,6 +550,18 @@ impl FlowTable {
     pub fn set_checked(&self, hit: &Hit, generation: u64) {
         if let Some(slot) = self.slots.get(ix_of(hit.ix)) {
             slot.checked.store(join(hit.epoch, lower_32(generation)), Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the client of a new flow is another node's host that sends through the tunnel.
+    #[cold]
+    pub(crate) fn set_tunnelled(&self, hit: &mut Hit) {
+        let Some(slot) = self.slots.get(ix_of(hit.ix)) else { return };
+        let seen = hit.seen.with(Seen::TUNNELLED);
+        let (old, new) = (join(hit.epoch, hit.seen.0), join(hit.epoch, seen.0));
+        // After a lost race, the client's next packet replaces the flow.
+        if slot.state.compare_exchange(old, new, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
+            hit.seen = seen;
         }
     }
 

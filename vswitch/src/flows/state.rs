@@ -33,6 +33,8 @@ impl Seen {
     pub(super) const COUNTED: Self = Self(1 << 7);
     /// The flow began with a connection request.
     pub(super) const REQUESTED: Self = Self(1 << 8);
+    /// The client is another node's host, and sends through the tunnel.
+    pub(super) const TUNNELLED: Self = Self(1 << 9);
 
     pub(super) fn has(self, all: Self) -> bool {
         self.0 & all.0 == all.0
@@ -48,9 +50,9 @@ impl Seen {
         Self(self.0 & !less.0)
     }
 
-    /// The connection's progress flags, without the table's bookkeeping flags.
+    /// The flags that describe the connection, without the table's bookkeeping flags.
     pub(super) fn progress(self) -> Self {
-        let all = Self::REPLIED.with(Self::CONFIRMED);
+        let all = Self::REPLIED.with(Self::CONFIRMED).with(Self::TUNNELLED);
         Self(self.0 & all.with(Self::FINISHED_ORIGINAL).with(Self::FINISHED_REPLY).0)
     }
 

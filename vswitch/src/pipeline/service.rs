@@ -237,15 +237,22 @@ impl<'t> Stage<'t> {
     }
 
     /// Whether a client's packet took another path than the flow that has its tuple. The client has
-    /// then reused a source port, once directly and once through the host.
+    /// then reused a source port, once directly and once through the host, or has begun to encrypt.
     #[inline]
     fn has_changed_path(&self, hit: &Hit, ip: &Ip) -> bool {
         hit.direction == Direction::Original
             && match hit.service {
                 VIA_HOST => self.client != Some(PortKind::Host),
                 PLAIN => self.is_via_host(ip.source, ip.destination),
-                _ => false,
+                APART => false,
+                _ => self.is_tunnelled_host(ip.source) && !hit.is_tunnelled(),
             }
+    }
+
+    /// Whether the packet came through the tunnel from another node's host.
+    #[inline]
+    fn is_tunnelled_host(&self, source: IpAddr) -> bool {
+        self.client.is_none() && self.tables.is_other_host(source)
     }
 
     /// A quick check that the packet can use its flow without revalidation.
@@ -496,11 +503,14 @@ impl<'t> Stage<'t> {
             generation: self.tables.services().generation(),
             admitted: None,
         };
-        let entered = self.flows.insert(&new, self.now).map_err(|refused| match refused {
+        let mut hit = self.flows.insert(&new, self.now).map_err(|refused| match refused {
             Refused::Full => drop(Reason::FlowsFull),
             Refused::NoPort => drop(Reason::NatPorts),
-        });
-        entered.map(Some)
+        })?;
+        if self.is_tunnelled_host(client) {
+            self.flows.set_tunnelled(&mut hit);
+        }
+        Ok(Some(hit))
     }
 
     /// Replaces the flow in `hit` with the direct connection that the reply `tuple` belongs to.
@@ -588,8 +598,10 @@ impl<'t> Stage<'t> {
         }
     }
 
-    fn is_from_client(&self, tuple: &Tuple) -> bool {
-        self.flows.find(tuple, self.now).is_some_and(|hit| hit.direction == Direction::Original)
+    fn is_request_beside_tunnel(&self, tuple: &Tuple) -> bool {
+        self.flows
+            .find(tuple, self.now)
+            .is_some_and(|hit| hit.direction == Direction::Original && !hit.is_tunnelled())
     }
 
     fn serve_later_fragment(&self, frame: &Frame, ip: &Ip) -> Served {
@@ -604,7 +616,7 @@ impl<'t> Stage<'t> {
                     None if is_datagram_to_flannel_node(self.tables, &to) => true,
                     None => {
                         self.tables.is_other_host(to.destination.0)
-                            && self.is_from_client(&to.inverse())
+                            && self.is_request_beside_tunnel(&to.inverse())
                     }
                 };
                 Served::Translated(Translated::Fragment { to: to.packed(), is_for_host })
@@ -638,8 +650,8 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
     is_tcp && is_asked && !answers && !is_masqueraded
 }
 
-/// Another node's host reaches NodePorts beside the tunnel, so the replies take that path too.
-/// Conntrack, reverse path filters and NAT gateways all need to see both directions.
+/// Unless it encrypts, another node's host reaches NodePorts beside the tunnel. Replies take the path
+/// of the requests, because conntrack, reverse path filters and NAT gateways need both.
 #[inline(always)]
 fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
     match hit.direction {
@@ -650,7 +662,10 @@ fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
         Direction::Reply => {
             let client = hit.packed().destination();
             hit.service == VIA_HOST
-                || (!hit.is_plain() && hit.service != APART && tables.is_other_host(client))
+                || (!hit.is_plain()
+                    && hit.service != APART
+                    && tables.is_other_host(client)
+                    && !hit.is_tunnelled())
         }
     }
 }

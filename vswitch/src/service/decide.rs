@@ -196,10 +196,13 @@ fn is_in_source_ranges(
 }
 
 /// Whether this node serves the NodePorts of `address`. A pod's own node load balances its packets
-/// to any node, except as described by [`is_left_to_node`].
+/// to any node, except as described by [`is_left_to_node`]. So it does for its host's packets if
+/// they must be encrypted.
 fn is_node_address(tables: &Tables, class: Class, address: IpAddr) -> bool {
+    let takes_tunnel =
+        || class == Class::Pod || (class == Class::Node && tables.is_withheld_host(address));
     is_own_address(tables, address)
-        || (class == Class::Pod && tables.is_node_port_address_of_peer(address))
+        || (takes_tunnel() && tables.is_node_port_address_of_peer(address))
 }
 
 /// Whether `address` is a NodePort address of this node.

@@ -69,12 +69,17 @@ impl Tables {
         self
     }
 
+    /// Whether `address` is another node's, and must not be reached beside the tunnel.
+    pub(crate) fn is_withheld_host(&self, address: IpAddr) -> bool {
+        self.withheld_hosts.contains(&address)
+    }
+
     /// Whether `address` belongs to another node's host, even if its daemon is down.
     #[inline]
     pub(crate) fn is_other_host(&self, address: IpAddr) -> bool {
         match self.route(address) {
             Route::Node(_) => self.by_underlay.contains_key(&address),
-            Route::Nobody => self.withheld_hosts.contains(&address),
+            Route::Nobody => self.is_withheld_host(address),
             Route::Port(_) | Route::Host | Route::Router | Route::Outside => false,
         }
     }
