@@ -6,15 +6,20 @@
 //! | --- | --- |
 //! | `network.weft.io/NETWORK` | `member`, or `internal` for a network without external access |
 //! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
+//! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
+//! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for |
+//! | `N.subnet.weft.io/NETWORK` | a subnet outside the pod ranges that the network declares |
 //! | `port.weft.io/PROTOCOL-FIRST-LAST` | empty; these container ports are published |
 //! | `weft.io/isolation` | a digest of the networks and ports |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::cluster::{Labels, names};
 use ipam::Allocation;
+use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 /// The network that `weft containers setup` creates by default.
@@ -23,6 +28,11 @@ pub(crate) const DEFAULT_NETWORK: &str = "weft";
 pub(crate) const NETWORK: &str = "network.weft.io/";
 pub(crate) const ISOLATION: &str = "weft.io/isolation";
 const ALIAS: &str = ".alias.weft.io/";
+const ADDRESS: &str = ".address.weft.io/";
+const FIXED: &str = ".fixed.weft.io/";
+const SUBNET: &str = ".subnet.weft.io/";
+/// Only for policies: the network of the address that a connection goes to.
+pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
 const PORT: &str = "port.weft.io/";
 /// Only in the node's own records: the order in which a container got its interfaces.
 pub(crate) const RANK: &str = "weft.io/interface";
@@ -30,10 +40,15 @@ const INTERNAL: &str = "internal";
 
 /// A container's place in one network of its runtime.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Membership {
     pub(crate) network: String,
     pub(crate) is_internal: bool,
     pub(crate) aliases: Vec<String>,
+    /// Empty if all of the container's addresses are in this network.
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) fixed: Vec<IpAddr>,
+    pub(crate) subnets: Vec<IpNetwork>,
 }
 
 impl Membership {
@@ -47,17 +62,35 @@ impl Membership {
         });
         let aliases = valid.enumerate().map(|(ix, alias)| (format!("{ix}{ALIAS}{network}"), alias));
         let kind = if self.is_internal { INTERNAL } else { "member" };
-        aliases.chain([(format!("{NETWORK}{network}"), kind.to_owned())]).collect()
+        let mut labels = BTreeMap::from_iter(aliases);
+        labels.insert(format!("{NETWORK}{network}"), kind.to_owned());
+        labels.extend(prefix_labels(ADDRESS, &network, self.addresses.iter().copied()));
+        labels.extend(prefix_labels(FIXED, &network, self.fixed.iter().copied()));
+        labels.extend(prefix_labels(SUBNET, &network, self.subnets.iter().copied()));
+        labels
+    }
+
+    /// Returns the addresses in this network of a container that has `all`.
+    pub(crate) fn addresses_among<'a>(&'a self, all: &'a [IpAddr]) -> impl Iterator<Item = IpAddr> {
+        all.iter()
+            .copied()
+            .filter(|address| self.addresses.is_empty() || self.addresses.contains(address))
     }
 
     /// Returns all memberships in a pod's labels.
     pub(crate) fn all(labels: &Labels) -> Vec<Self> {
         let read = |network: &str, kind: &str| {
-            let aliases = (0..).map_while(|ix| labels.get(&format!("{ix}{ALIAS}{network}")));
+            let values = |list: &'static str| {
+                (0..).map_while(move |ix| labels.get(&format!("{ix}{list}{network}")))
+            };
+            let prefixes = |list| values(list).filter_map(|value| parse_prefix(value));
             Self {
                 network: network.to_owned(),
                 is_internal: kind == INTERNAL,
-                aliases: aliases.map(ToString::to_string).collect(),
+                aliases: values(ALIAS).map(ToString::to_string).collect(),
+                addresses: prefixes(ADDRESS).map(|prefix| prefix.ip()).collect(),
+                fixed: prefixes(FIXED).map(|prefix| prefix.ip()).collect(),
+                subnets: prefixes(SUBNET).collect(),
             }
         };
         labels
@@ -67,10 +100,41 @@ impl Membership {
     }
 }
 
+/// Returns numbered labels. A value cannot contain `/` or `:`, so `fd00::/64` is `ip-fd00--_64`.
+fn prefix_labels(
+    list: &str,
+    network: &str,
+    prefixes: impl Iterator<Item: Into<IpNetwork>>,
+) -> Vec<(String, String)> {
+    let values =
+        prefixes.map(|prefix| format!("ip-{}", prefix.into()).replace(':', "-").replace('/', "_"));
+    values.enumerate().map(|(ix, value)| (format!("{ix}{list}{network}"), value)).collect()
+}
+
+fn parse_prefix(value: &str) -> Option<IpNetwork> {
+    value.strip_prefix("ip-")?.replace('-', ":").replace('_', "/").parse().ok()
+}
+
+/// Returns the labels that policies see at each address of a container with several networks.
+pub(crate) fn labels_by_address(labels: &Labels) -> Vec<(IpAddr, Labels)> {
+    let mut all = Vec::new();
+    for Membership { network, addresses, .. } in Membership::all(labels) {
+        let pairs =
+            || labels.pairs().iter().cloned().chain([(ADDRESS_IN.into(), network.as_str().into())]);
+        all.extend(addresses.into_iter().map(|address| (address, pairs().collect())));
+    }
+    all
+}
+
+/// Returns the name of an interface's network, as it is used in labels.
+pub(crate) fn network_of(interface: &Allocation) -> Option<&str> {
+    interface.record.labels.keys().find_map(|key| key.strip_prefix(NETWORK))
+}
+
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub(crate) fn is_reserved(key: &str) -> bool {
-    [ISOLATION, RANK].contains(&key)
-        || key.contains(ALIAS)
+    [ADDRESS_IN, ISOLATION, RANK].contains(&key)
+        || [ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
         || [NETWORK, PORT].iter().any(|it| key.starts_with(it))
 }
 
@@ -79,8 +143,7 @@ pub(crate) fn is_internal(interface: &Allocation) -> bool {
     interface.record.labels.iter().any(|(key, kind)| key.starts_with(NETWORK) && kind == INTERNAL)
 }
 
-/// Returns an interface's [`RANK`]. A container sends from the address of its first interface, so its
-/// names, Services and published ports must use that too: UDP clients would discard its replies.
+/// Returns an interface's [`RANK`]. The first has a container's Services and published ports.
 pub(crate) fn rank(interface: &Allocation) -> u32 {
     interface.record.labels.get(RANK).and_then(|it| it.parse().ok()).unwrap_or(0)
 }
@@ -98,6 +161,12 @@ pub(crate) fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, Stri
     labels.remove(RANK);
     if !labels.keys().any(|key| key.starts_with(NETWORK)) {
         return labels;
+    }
+    if interfaces.len() > 1 {
+        for interface in interfaces {
+            let Some(network) = network_of(interface) else { continue };
+            labels.extend(prefix_labels(ADDRESS, network, interface.addresses()));
+        }
     }
     let ports = interfaces.iter().flat_map(|it| &it.record.extras.host_ports);
     let public = ports.filter(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()));
@@ -145,9 +214,18 @@ mod tests {
     #[test]
     fn names_round_trip_without_duplicates_and_invalid_ones() {
         let aliases = ["DB", "db", "my_db.example.org", "*", ""].map(str::to_owned).into();
-        let given = Membership { network: "shop_back".to_owned(), is_internal: true, aliases };
+        let given = Membership {
+            network: "shop_back".to_owned(),
+            is_internal: true,
+            aliases,
+            addresses: vec![[10, 244, 1, 2].into(), "fd00::".parse().unwrap()],
+            fixed: vec![[172, 22, 1, 9].into()],
+            subnets: vec!["fd01::/64".parse().unwrap()],
+        };
         let labels = given.labels("shop-db-1");
-        assert!(labels.keys().all(|key| is_reserved(key)));
+        assert!(
+            labels.iter().all(|(key, value)| is_reserved(key) && names::label_value(value).is_ok())
+        );
         let aliases = ["shop-db-1", "db", "my_db.example.org"].map(str::to_owned).into();
         assert_eq!(
             Membership::all(&labels.into_iter().collect()),

@@ -38,6 +38,8 @@ pub(crate) struct Container {
 pub(crate) struct HealthReport {
     pub(crate) id: String,
     pub(crate) health: Health,
+    /// Why the name servers of a podman container cannot be arranged.
+    pub(crate) dns_failure: Option<String>,
 }
 
 /// The result of a container's own health check. A container without one is healthy.

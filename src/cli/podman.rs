@@ -100,7 +100,7 @@ fn cni() -> Result<Outcome> {
         name: name.unwrap_or(&id).to_owned(),
         id,
         labels: None,
-        membership: Some(Membership { network, is_internal: false, aliases }),
+        membership: Some(Membership { network, aliases, ..Membership::default() }),
         interface: Some(variable("CNI_IFNAME")),
     };
     let outcome = call(&options(&config["args"]["podman"])?, container, config, |name| {
@@ -211,6 +211,9 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
             is_internal: request["network"]["internal"] == true,
             aliases: Option::deserialize(&request["network_options"]["aliases"])?
                 .unwrap_or_default(),
+            fixed: Option::deserialize(&request["network_options"]["static_ips"])?
+                .unwrap_or_default(),
+            ..Membership::default()
         }),
         interface: Some(interface.to_owned()),
     };

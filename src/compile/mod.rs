@@ -1,5 +1,6 @@
 //! Compilation of the cluster state into the switch's tables. No I/O: the same inputs give the same tables.
 
+pub(crate) mod container_view;
 pub mod endpoints;
 pub mod exposure;
 pub mod facts;

@@ -133,6 +133,8 @@ pub struct Control {
     applied: applied::Applied,
     readiness: readiness::Readiness,
     docker: containers::DockerState,
+    /// Signals that a pod on any node has changed.
+    pod_changes: watch::Sender<()>,
     speaker: crate::bgp::Speaker,
     foreign: foreign::ForeignPeers,
     departures: departures::Departures,
@@ -198,6 +200,7 @@ impl Control {
             applied: applied::Applied::default(),
             readiness: readiness::Readiness::default(),
             docker: containers::DockerState::default(),
+            pod_changes: watch::Sender::default(),
             speaker: crate::bgp::Speaker::default(),
             foreign: foreign::ForeignPeers::default(),
             departures: departures::Departures::default(),

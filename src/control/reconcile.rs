@@ -28,6 +28,9 @@ impl Control {
     /// Does the work that the parts recorded as dirty, in this order: DNS, policies, Services, the
     /// switch's tables, the host, announcements.
     pub(super) fn reconcile(&mut self) {
+        if !self.cx.dirty.objects.pods.is_empty() {
+            self.pod_changes.send_replace(());
+        }
         self.cluster.select_node_port_addresses(&self.cx, self.host.addresses());
         self.cluster.publish_everywhere(&mut self.cx, self.pods.ipam(), self.host.addresses());
         self.cluster.reconcile(&mut self.cx, self.node.underlay_address());

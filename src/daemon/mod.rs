@@ -1,6 +1,7 @@
 //! The `weftd` program: arguments, logging and exit codes. The main loop is in [`run`].
 
 pub mod cluster;
+mod container_networks;
 mod fast_path;
 mod flannel;
 mod gossip;

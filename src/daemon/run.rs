@@ -207,6 +207,7 @@ impl Daemon {
         tasks.spawn(super::probes::run(control.clone()));
         tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()));
         tasks.spawn(docker::sandbox::run(control.clone()));
+        tasks.spawn(super::container_networks::run(control.clone()));
         tasks.spawn(docker::sync::run(control.clone()));
         services::start(&control, &mut tasks).await?;
         services::start_bgp(&settings.bgp, &control, &mut tasks).await?;

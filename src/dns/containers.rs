@@ -36,8 +36,9 @@ impl Container {
     }
 
     fn names(&self) -> impl Iterator<Item = ((String, String), IpAddr)> {
-        self.networks.iter().flat_map(|it| {
-            it.aliases.iter().map(|alias| ((it.network.clone(), alias.clone()), self.address))
+        self.networks.iter().flat_map(|own| {
+            let address = own.addresses.first().copied().unwrap_or(self.address);
+            own.aliases.iter().map(move |alias| ((own.network.clone(), alias.clone()), address))
         })
     }
 }
@@ -65,6 +66,10 @@ impl ContainerNames {
 
     pub(super) fn contains(&self, id: &ObjectName) -> bool {
         self.containers.contains_key(id)
+    }
+
+    pub(super) fn has_several_networks(&self, id: &ObjectName) -> bool {
+        self.containers.get(id).is_some_and(|container| container.networks.len() > 1)
     }
 
     /// Whether the pod is a container whose networks are all internal.
@@ -145,7 +150,7 @@ mod tests {
         ] {
             let aliases = vec![alias.to_owned()];
             let membership =
-                Membership { network: network.to_owned(), is_internal: false, aliases };
+                Membership { network: network.to_owned(), aliases, ..Membership::default() };
             let mut labels = membership.labels(&id(host).name);
             labels.insert(PROJECT.to_owned(), project.to_owned());
             let pod = PodView {

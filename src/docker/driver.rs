@@ -3,7 +3,7 @@
 //! Docker requests each family's address separately and without naming the endpoint. The network
 //! driver adds the address of a family that Docker has not requested.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
-use ipnetwork::IpNetwork;
+use ipnetwork::{IpNetwork, Ipv6Network};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
@@ -27,6 +27,14 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pool of a network without a subnet. Docker would request any other pool again forever if it
 /// overlapped a route of the host, as the node's subnet does.
 const ANY_POOL: &str = "0.0.0.0/0";
+
+/// Docker insists on an IPv6 address with `enable_ipv6`. In a cluster without IPv6, containers get one
+/// in the discard prefix (RFC 6666) and no route for it.
+const PLACEHOLDER: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 2);
+const PLACEHOLDERS: IpNetwork = IpNetwork::V6(
+    Ipv6Network::new_checked(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0), 64)
+        .expect("64 is a prefix length"),
+);
 
 /// The name of this IPAM driver's address space.
 const SPACE: &str = "weft";
@@ -152,19 +160,34 @@ async fn create_network(control: &SharedControl, request: &Value) -> Result<()> 
 async fn request_pool(control: &SharedControl, request: &Value) -> Result<Value> {
     let pool: IpNetwork = match text(&request["Pool"]) {
         Some(given) => given.parse()?,
-        None if request["V6"] == true => {
-            control.with(|control| control.docker().ipv6_range()).await??
-        }
+        None if request["V6"] == true => ipv6_range(control).await?.unwrap_or(PLACEHOLDERS),
         None => ANY_POOL.parse()?,
     };
     // Docker would request an address for the gateway otherwise. `Join` names the real one.
     Ok(json!({ "PoolID": pool, "Pool": pool, "Data": { GATEWAY: pool } }))
 }
 
+async fn ipv6_range(control: &SharedControl) -> Result<Option<IpNetwork>> {
+    control.with(|control| control.docker().ipv6_range()).await
+}
+
 async fn request_address(control: &SharedControl, request: &Value) -> Result<Value> {
     let wanted: Option<IpAddr> = text(&request["Address"]).map(str::parse).transpose()?;
     let is_ipv4 = text(&request["PoolID"]).is_none_or(|pool| !pool.contains(':'));
     await_node(control).await?;
+    // The gateway is never used, so it may have any address.
+    if let Some(gateway) = wanted
+        && request["Options"]["RequestAddressType"] == GATEWAY
+    {
+        return Ok(json!({ "Address": IpNetwork::from(gateway) }));
+    }
+    if !is_ipv4 && ipv6_range(control).await?.is_none() {
+        ensure!(
+            wanted.is_none(),
+            "a fixed IPv6 address needs an IPv6 pod range: add one under [lease], or remove the address"
+        );
+        return Ok(json!({ "Address": IpNetwork::from(IpAddr::V6(PLACEHOLDER)) }));
+    }
     let mut candidates = Candidates::default();
     if control.with(|control| control.docker().expects_restart()).await? {
         match Engine::of(control).await?.candidates().await {
@@ -182,7 +205,9 @@ async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Val
     let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
     let (interface, ports) = (&request["Interface"], ports(request)?);
     let given = ["Address", "AddressIPv6"].into_iter().filter_map(|key| text(&interface[key]));
-    let given = given.map(|it| Ok(it.parse::<IpNetwork>()?.ip())).collect::<Result<Vec<_>>>()?;
+    let mut given =
+        given.map(|it| Ok(it.parse::<IpNetwork>()?.ip())).collect::<Result<Vec<_>>>()?;
+    given.retain(|address| *address != PLACEHOLDER);
     let mac = text(&interface["MacAddress"])
         .map(|it| {
             it.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).context("invalid MAC address")

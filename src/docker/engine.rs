@@ -107,12 +107,14 @@ impl Engine {
         let name = name.context("the network does not list the endpoint")?;
         let all = self.all().await?;
         let found = all.into_iter().find(|it| it.names.contains(&format!("/{name}")));
-        let Listed { id, labels, .. } = found.context("the container is not listed")?;
+        let Listed { id, labels, network_settings, .. } =
+            found.context("the container is not listed")?;
+        let settings = &network_settings["Networks"][network["Name"].as_str().unwrap_or_default()];
         Ok(Container {
             id,
             name: name.to_owned(),
             labels: Some(labels.unwrap_or_default()),
-            membership: Some(membership(&network, Vec::new())?),
+            membership: Some(membership(&network, settings, Vec::new())?),
             interface: None,
         })
     }
@@ -134,7 +136,7 @@ impl Engine {
             id: id.to_owned(),
             name: String::deserialize(&container["Name"])?.trim_start_matches('/').to_owned(),
             labels: Some(Option::deserialize(&container["Config"]["Labels"])?.unwrap_or_default()),
-            membership: Some(membership(&network, aliases)?),
+            membership: Some(membership(&network, settings, aliases)?),
             interface: None,
         }))
     }
@@ -144,7 +146,20 @@ fn find_endpoint<'a>(map: &'a Value, endpoint: &str) -> Option<&'a Value> {
     map.as_object()?.values().find(|it| it["EndpointID"] == endpoint)
 }
 
-fn membership(network: &Value, aliases: Vec<String>) -> Result<Membership> {
+/// `settings` are those of the container's endpoint in the network.
+fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result<Membership> {
     let name = network["Name"].as_str().context("the network is gone")?;
-    Ok(Membership { network: name.to_owned(), is_internal: network["Internal"] == true, aliases })
+    let fixed = ["IPv4Address", "IPv6Address"]
+        .into_iter()
+        .filter_map(|key| settings["IPAMConfig"][key].as_str()?.parse().ok());
+    let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
+    let subnets = pools.filter_map(|pool| pool["Subnet"].as_str()?.parse().ok());
+    Ok(Membership {
+        network: name.to_owned(),
+        is_internal: network["Internal"] == true,
+        aliases,
+        addresses: Vec::new(),
+        fixed: fixed.collect(),
+        subnets: subnets.collect(),
+    })
 }

@@ -50,7 +50,11 @@ async fn compare(
 ) -> Result<()> {
     let engine = Engine::of(control).await?;
     let (running, mut result) = (engine.running().await?, Ok(()));
-    let reports = running.iter().map(|it| HealthReport { id: it.id.clone(), health: it.health() });
+    let reports = running.iter().map(|it| HealthReport {
+        id: it.id.clone(),
+        health: it.health(),
+        dns_failure: None,
+    });
     let reports = Vec::from_iter(reports);
     control.with(move |control| control.containers().set_health(&reports)).await?;
     for endpoint in all.iter().filter(|it| it.is_placed) {

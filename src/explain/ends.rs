@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use conf::cluster::{PodView, Protocol, ServiceView};
+use conf::cluster::{ClusterState, PodView, Protocol, ServiceView};
 
 use super::evaluate::Known;
 use super::world::pod_at;
+use crate::membership::Membership;
 
 /// The source of a packet.
 #[derive(Debug, Clone)]
@@ -138,7 +139,11 @@ fn node_addresses(known: &Known<'_>, node: &str) -> Vec<IpAddr> {
 }
 
 /// Resolves the destination argument.
-pub(super) fn destination(known: &Known<'_>, text: &str) -> Result<Destination, String> {
+pub(super) fn destination(
+    known: &Known<'_>,
+    caller: &Caller,
+    text: &str,
+) -> Result<Destination, String> {
     let state = known.state;
     match Name::parse(text)? {
         Name::Address(address) => {
@@ -174,25 +179,35 @@ pub(super) fn destination(known: &Known<'_>, text: &str) -> Result<Destination, 
             .ok_or_else(|| format!("Service {namespace}/{name} not found")),
         Name::Pod(namespace, name) => state
             .pod(namespace, name)
-            .map(to_pod)
+            .map(|pod| to_pod(state, caller, pod))
             .unwrap_or_else(|| Err(format!("pod {namespace}/{name} not found"))),
         Name::PodOrService(namespace, name) => {
             match (state.service(namespace, name), state.pod(namespace, name)) {
                 (Some(view), _) => Ok(Destination::Service(Arc::clone(view))),
-                (None, Some(pod)) => to_pod(pod),
+                (None, Some(pod)) => to_pod(state, caller, pod),
                 (None, None) => Err(format!("Service or pod {namespace}/{name} not found")),
             }
         }
     }
 }
 
-fn to_pod(pod: &Arc<PodView>) -> Result<Destination, String> {
+fn to_pod(
+    state: &ClusterState,
+    caller: &Caller,
+    pod: &Arc<PodView>,
+) -> Result<Destination, String> {
     if pod.addresses.is_empty() {
         return Err(format!("the pod {} has no address yet", pod.id));
     }
+    // A container finds another at its address in their common network.
+    let client = caller.addresses.first().and_then(|address| pod_at(state, *address));
+    let of_client = client.map(|client| Membership::all(&client.labels)).unwrap_or_default();
+    let common = Membership::all(&pod.labels)
+        .into_iter()
+        .rfind(|own| of_client.iter().any(|other| other.network == own.network));
     Ok(Destination::Addresses {
         title: pod_title(pod),
-        addresses: pod.addresses.to_vec(),
+        addresses: common.unwrap_or_default().addresses_among(&pod.addresses).collect(),
         pod: Some(Arc::clone(pod)),
         service: None,
     })

@@ -52,7 +52,7 @@ struct Packet {
 pub fn explain(known: &Known<'_>, query: &Query) -> Result<Explained, String> {
     let caller = ends::caller(known, &query.from)?;
     let protocol = query.protocol.as_deref().map(ends::protocol).transpose()?;
-    match ends::destination(known, &query.to)? {
+    match ends::destination(known, &caller, &query.to)? {
         Destination::Addresses { title, addresses, pod, service } => {
             let named = match (&service, &pod) {
                 (Some(view), _) => ends::service_ports(view),
@@ -76,7 +76,7 @@ pub(crate) fn resolve(
     query: &Query,
 ) -> Result<(Protocol, [SocketAddr; 2]), String> {
     let caller = ends::caller(known, &query.from)?;
-    let destination = ends::destination(known, &query.to)?;
+    let destination = ends::destination(known, &caller, &query.to)?;
     let (addresses, named) = match &destination {
         Destination::Addresses { addresses, service: Some(view), .. } => {
             (&addresses[..], ends::service_ports(view))

@@ -63,3 +63,60 @@ pub(crate) fn redirect(index: u32, servers: &[IpAddr], cluster: &[IpAddr]) -> Re
         format!("chain output {{\ntype nat hook output priority -100; policy accept;\n{rules}}}\n");
     nft::run(TABLE, &format!("table inet {TABLE} {{\n{chain}}}\n"))
 }
+
+/// The names that only the cluster DNS may declare missing.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Names<'a> {
+    Within(&'a str),
+    Outside(&'a str),
+}
+
+/// Drops the NXDOMAIN responses of `servers` for `names`. musl asks all its servers at once, and takes
+/// the first response. Each of Weft's interfaces has its own table.
+pub(crate) fn hide_nxdomain(
+    interface: &str,
+    servers: &[IpAddr],
+    names: Names<'_>,
+) -> Result<(), Error> {
+    /// Matches the response code, after the UDP header (RFC 1035 §4.1.1).
+    const NXDOMAIN: &str = "udp sport 53 @th,92,4 3";
+    /// The bytes from the question's name to the last that nftables can address.
+    const OFFSETS: std::ops::Range<usize> = 20..240;
+    /// The most that one expression compares.
+    const PATTERN_LEN_MAX: usize = 16;
+
+    let (domain, inside, outside) = match names {
+        Names::Within(domain) => (domain, "counter drop", "accept"),
+        Names::Outside(domain) => (domain, "accept", "counter drop"),
+    };
+    let labels = domain.split_terminator('.').chain([""]);
+    let encoded = Vec::from_iter(
+        labels.flat_map(|label| [label.len()].into_iter().chain(label.bytes().map(usize::from))),
+    );
+    let end = &encoded[encoded.len().saturating_sub(PATTERN_LEN_MAX)..];
+    let pattern = String::from_iter(end.iter().map(|byte| format!("{byte:02x}")));
+    // nftables cannot search, so each position has a rule.
+    let search = String::from_iter(
+        OFFSETS
+            .map(|offset| format!("@th,{},{} 0x{pattern} {inside}\n", offset * 8, end.len() * 8)),
+    );
+    let responses = String::from_iter(servers.iter().map(|server| {
+        format!("{} saddr {server} {NXDOMAIN} goto search\n", family(&(*server).into()))
+    }));
+    let table = table_of(interface);
+    let script = format!(
+        "table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n\
+         chain search {{\n{search}{outside}\n}}\n\
+         chain responses {{\ntype filter hook prerouting priority 0; policy accept;\n{responses}}}\n}}\n"
+    );
+    nft::run(&table, &script)
+}
+
+/// Undoes [`hide_nxdomain`].
+pub(crate) fn show_nxdomain(interface: &str) -> Result<(), Error> {
+    nft::remove(&table_of(interface))
+}
+
+fn table_of(interface: &str) -> String {
+    format!("{TABLE}-{}", interface.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"))
+}

@@ -6,6 +6,7 @@ mod command;
 mod conflicts;
 pub(crate) mod conntrack;
 pub(crate) mod container_dns;
+pub(crate) mod container_networks;
 pub(crate) mod desired;
 pub(crate) mod detour;
 mod firewall_drops;

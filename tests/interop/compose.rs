@@ -6,7 +6,7 @@ use weft::lab::{LabConfig, sandbox};
 
 use crate::common::manual::{script, shell};
 use crate::common::{IP, Missing, NFT, TestLab, require_labs, require_programs, skip};
-use crate::containers::make_rootfs;
+use crate::containers::{add_musl_resolver, make_rootfs};
 
 const DUAL_STACK: &str = "--pod-range 10.244.0.0/16 --pod-range fd00:10:244::/56";
 
@@ -28,9 +28,9 @@ fn on_hosts(name: &str, ranges: &str, script: &str) {
         ("dig", "bind9-dnsutils"),
         ("dnsmasq", "dnsmasq-base"),
         ("dockerd", "docker.io"),
-        ("musl-gcc", "musl-tools"),
         ("nsenter", "util-linux"),
         ("pgrep", "procps"),
+        ("socat", "socat"),
     ]);
     if !sandbox::is_privileged() {
         skip(Missing::Privilege, "Docker needs root");
@@ -45,6 +45,7 @@ fn on_hosts(name: &str, ranges: &str, script: &str) {
         lab.add_idle_node().unwrap();
     }
     make_rootfs(&lab.dir().join("rootfs"), "page");
+    add_musl_resolver(&lab.dir().join("rootfs"));
     let variables = format!("lab={:?} compose={compose:?} ranges={ranges:?}", lab.dir());
     shell(&lab, &format!("{variables}\n{}\n{script}", include_str!("compose/hosts.sh")));
 }
@@ -57,4 +58,22 @@ fn a_stack_spans_two_hosts_through_crashes_and_a_reboot() {
 #[test]
 fn docker_containers_work_beside_bridges_and_policies() {
     on_hosts("docker", DUAL_STACK, include_str!("compose/docker.sh"));
+}
+
+#[test]
+fn each_network_has_its_own_addresses() {
+    on_hosts("addresses", "", include_str!("compose/addresses.sh"));
+}
+
+#[test]
+fn containers_keep_running_through_a_rollback() {
+    let Some(released) = std::env::var_os("WEFT_RELEASED") else {
+        skip(Missing::Program, "no binary of release 0.1.1; `.ci/run upgrade` builds it");
+    };
+    let released = std::fs::canonicalize(released).unwrap();
+    on_hosts(
+        "rollback",
+        "",
+        &format!("released={released:?}\n{}", include_str!("compose/rollback.sh")),
+    );
 }

@@ -487,6 +487,17 @@ pub(crate) fn make_rootfs(root: &Path, page: &str) {
     writeln!(file, "{page}").unwrap();
 }
 
+/// Adds the program `resolve`, which looks up a name as musl does, the C library of Alpine.
+pub(crate) fn add_musl_resolver(root: &Path) {
+    require_programs(&[("musl-gcc", "musl-tools")]);
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/resolve.c");
+    let built = Command::new("musl-gcc")
+        .args(["-static", source, "-o"])
+        .arg(root.join("bin/resolve"))
+        .status();
+    assert!(built.unwrap().success());
+}
+
 /// Creates a directory with the Weft and reference plugins.
 fn link_plugins(directory: &Path, lab: &Lab) {
     fs::create_dir_all(directory).unwrap();

@@ -6,7 +6,7 @@ use weft::lab::{LabConfig, sandbox};
 
 use crate::common::manual::shell;
 use crate::common::{Missing, NFT, TestLab, require_labs, require_programs, skip};
-use crate::containers::{PODMAN, make_rootfs};
+use crate::containers::{PODMAN, add_musl_resolver, make_rootfs};
 
 /// Follows the tutorial and then `tutorial/checks.sh`. podman is installed under `prefix`.
 fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
@@ -42,6 +42,7 @@ fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
         ..LabConfig::new(name)
     });
     make_rootfs(&lab.dir().join("rootfs"), "page");
+    add_musl_resolver(&lab.dir().join("rootfs"));
     let (setup, checks) = (include_str!("tutorial/setup.sh"), include_str!("tutorial/checks.sh"));
     let variables = format!("lab={:?} prefix={prefix:?} backend={backend}", lab.dir());
     let output =

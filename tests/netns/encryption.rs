@@ -351,7 +351,7 @@ fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel()
     let mut config = server.config();
     config["runtimeConfig"] = json!({ "portMappings": ports });
     expose(&lab, 30_001, addresses(&server.call("ADD", &config).unwrap())[0]);
-    let strict = "table inet strict { chain all { type filter hook prerouting priority 0; ct state invalid drop; }; }";
+    let strict = "table inet strict { chain in { type filter hook prerouting priority 0; ct state invalid drop; }; }";
     NODES.iter().for_each(|node| nft(&lab.namespace(node).unwrap(), strict));
     let bare = count_bare_ports(&lab);
     let targets = ["192.168.77.2:81", "[fd00:77::2]:82", "192.168.77.2:30001"]

@@ -4,6 +4,7 @@
 //! it. The interface's alias records what Weft assigned. That identifies the interface under any
 //! name, and distinguishes a change by the pod from a change of the node's MTU or gateways.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
@@ -172,6 +173,49 @@ impl ExistingInterface {
             rules.iter().try_for_each(|rule| netlink.set_rule(rule))?;
         }
         Ok(())
+    }
+
+    /// Makes this the interface for new IPv4 connections to `peers` and for all packets to `prefixes`,
+    /// in place of earlier such lists. It also gets the addresses `aliases`.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn route_network(
+        &mut self,
+        gateways: &[IpAddr],
+        aliases: &[IpAddr],
+        peers: &BTreeSet<IpAddr>,
+        prefixes: &[IpNetwork],
+    ) -> Result<(), LinkError> {
+        let (netlink, index) = (&mut self.netlink, self.link.index);
+        let (table, present) = (own_table(index), netlink.addresses(Some(index))?);
+        // A container may have IPv6 disabled.
+        let is_usable =
+            |address: &IpAddr| present.iter().any(|own| own.address.is_ipv4() == address.is_ipv4());
+        for gateway in gateways.iter().copied().filter(is_usable) {
+            own_routes(gateway, index)
+                .iter()
+                .try_for_each(|route| netlink.set_route_in(table, route))?;
+        }
+        let mut wanted = BTreeSet::new();
+        for alias in aliases.iter().copied().filter(is_usable) {
+            netlink.add_address(index, alias.into())?;
+            wanted.insert(Matched::From(alias));
+        }
+        wanted.extend(
+            peers.iter().filter(|peer| peer.is_ipv4()).map(|peer| Matched::Peer((*peer).into())),
+        );
+        wanted.extend(
+            prefixes.iter().copied().filter(|prefix| is_usable(&prefix.ip())).map(Matched::Prefix),
+        );
+        for rule in netlink.rules()?.iter().filter(|rule| rule.table == table) {
+            if !wanted.remove(&rule.matched)
+                && matches!(rule.matched, Matched::Peer(_) | Matched::Prefix(_))
+            {
+                netlink.delete_rule(rule)?;
+            }
+        }
+        wanted.into_iter().try_for_each(|matched| netlink.set_rule(&Rule { matched, table }))
     }
 
     /// Selects the table of [`ExistingInterface::route_beside`] for all packets from `address`.

@@ -28,6 +28,10 @@ use super::{LinkError, Netlink};
 /// metric, above those that the kernel and common tools choose.
 pub(super) const OWN: u32 = 4096;
 
+/// The priorities of [`Matched::Peer`] and [`Matched::Prefix`].
+const PEER: u32 = OWN - 1;
+const PREFIX: u32 = OWN + 3;
+
 /// Maximum number of rules deleted per call. A privileged pod can create very many, which would
 /// delay other requests.
 const TIDIED_MAX: usize = 64;
@@ -41,6 +45,10 @@ pub(super) enum Matched {
     To(IpNetwork),
     /// Packets from this address to this range.
     Between(IpAddr, IpNetwork),
+    /// Like `To`, for one IPv4 neighbor in a container's network. Such a rule precedes all others.
+    Peer(IpNetwork),
+    /// All packets to a prefix that belongs to a container's network.
+    Prefix(IpNetwork),
     /// Packets from sockets bound to an interface.
     Interface {
         /// The interface name.
@@ -71,6 +79,8 @@ impl Rule {
             Matched::From(_) | Matched::Interface { .. } => OWN,
             Matched::To(_) => OWN + 1,
             Matched::Between(..) => OWN + 2,
+            Matched::Peer(_) => PEER,
+            Matched::Prefix(_) => PREFIX,
         }
     }
 
@@ -85,12 +95,12 @@ impl Rule {
                 message.header.src_len = IpNetwork::from(*address).prefix();
                 message.attributes.push(RuleAttribute::Source(*address));
             }
-            Matched::To(range) => {
+            Matched::To(range) | Matched::Peer(range) | Matched::Prefix(range) => {
                 message.header.family = family(range.is_ipv4());
                 message.header.dst_len = range.prefix();
                 message.attributes.push(RuleAttribute::Destination(range.ip()));
                 // Replies from another interface's address keep their route. IPv6 cannot express that.
-                if range.is_ipv4() {
+                if range.is_ipv4() && self.priority() != PREFIX {
                     message.header.src_len = 32;
                     message.attributes.push(RuleAttribute::Source([0; 4].into()));
                 }
@@ -132,6 +142,8 @@ impl Rule {
         }
         let matched = match (matched, range) {
             (Some(Matched::From(address)), Some(range)) => Matched::Between(address, range),
+            (_, Some(range)) if priority == PEER => Matched::Peer(range),
+            (_, Some(range)) if priority == PREFIX => Matched::Prefix(range),
             (_, Some(range)) => Matched::To(range),
             (matched, None) => matched?,
         };
@@ -144,7 +156,9 @@ impl std::fmt::Display for Rule {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.matched {
             Matched::From(address) => write!(f, "from {address}")?,
-            Matched::To(range) => write!(f, "to {range}")?,
+            Matched::To(range) | Matched::Peer(range) | Matched::Prefix(range) => {
+                write!(f, "to {range}")?
+            }
             Matched::Between(address, range) => write!(f, "from {address} to {range}")?,
             Matched::Interface { name, is_ipv4 } => {
                 write!(f, "{} oif {name}", if *is_ipv4 { "IPv4" } else { "IPv6" })?;
@@ -217,12 +231,13 @@ impl Netlink {
         let tables: BTreeSet<u32> =
             self.links()?.iter().map(|link| OWN.saturating_add(link.index)).collect();
         let outdated = rules.iter().filter(|rule| !tables.contains(&rule.table));
-        for rule in outdated.take(TIDIED_MAX) {
-            let message = RouteNetlinkMessage::DelRule(rule.message());
-            let what = || format!("delete the rule `{rule}`");
-            unless(self.execute(message, 0, what), libc::ENOENT)?;
-        }
-        Ok(())
+        outdated.take(TIDIED_MAX).try_for_each(|rule| self.delete_rule(rule))
+    }
+
+    pub(super) fn delete_rule(&mut self, rule: &Rule) -> Result<(), LinkError> {
+        let message = RouteNetlinkMessage::DelRule(rule.message());
+        let what = || format!("delete the rule `{rule}`");
+        unless(self.execute(message, 0, what), libc::ENOENT)
     }
 }
 
@@ -237,7 +252,9 @@ mod tests {
             let with_range =
                 [Matched::To(address.into()), Matched::Between(address, address.into())];
             let with_range = with_range.map(|matched| Rule { matched, table: OWN + 3 });
-            for rule in [Rule::both(address, "net1", 3), with_range].concat() {
+            let of_network = [Matched::Peer(address.into()), Matched::Prefix(address.into())];
+            let of_network = of_network.map(|matched| Rule { matched, table: OWN + 3 });
+            for rule in [Rule::both(address, "net1", 3), with_range, of_network].concat() {
                 let mut message = rule.message();
                 assert_eq!(Rule::read(&message), Some(rule));
                 message.attributes[0] = RuleAttribute::Priority(100);

@@ -16,6 +16,12 @@ use serde_json::Value;
 use super::{host_servers, query};
 use crate::admin::client::Admin;
 use crate::api::containers::{Container, Health, HealthReport};
+use crate::dns::upstream::ResolvConf;
+use crate::host::container_dns::{self, Names};
+use crate::host::nft;
+
+/// The domain of the containers on podman's bridges.
+const BRIDGE_DOMAIN: &str = "dns.podman";
 
 /// The bounds of the interval between inspections, which follows that of the health check.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -46,14 +52,16 @@ pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Resu
         container.labels = Some(Option::deserialize(&config["Labels"])?.unwrap_or_default());
         // Both requests are repeated while the daemon is down. It reports a container that stays blocked.
         is_identified = is_identified || admin.identify(&container).is_ok();
-        let reported = admin.report_health(&HealthReport { id: container.id.clone(), health });
         let is_mixed =
             inspected["NetworkSettings"]["Networks"].as_object().is_some_and(|all| all.len() > 1);
-        if is_mixed && !has_dns {
-            // A failure is retried, because it must not end the health reports.
-            has_dns = arrange_dns(admin, &container, inspected).is_ok();
-        }
-        if is_identified && reported.is_ok_and(|is_attached| !is_attached || !has_check) {
+        let arranged =
+            if is_mixed && !has_dns { arrange_dns(admin, &container, inspected) } else { Ok(()) };
+        has_dns = is_mixed && arranged.is_ok();
+        let is_done = !has_check && arranged.is_ok();
+        let dns_failure = arranged.err().map(|why| format!("{why:#}"));
+        let reported =
+            admin.report_health(&HealthReport { id: container.id.clone(), health, dns_failure });
+        if is_identified && reported.is_ok_and(|is_attached| !is_attached || is_done) {
             return Ok(());
         }
         let interval =
@@ -71,16 +79,35 @@ fn arrange_dns(admin: &Admin, container: &Container, inspected: &Value) -> Resul
     let path = String::deserialize(&inspected["ResolvConfPath"])?;
     let before = fs::read_to_string(&path)?;
     let mut text = with_first(&before, &dns.addresses);
-    if container.membership.as_ref().is_some_and(|own| own.is_internal)
-        && leaves_by_bridge(inspected)?
-    {
+    let is_internal = container.membership.as_ref().is_some_and(|own| own.is_internal);
+    if is_internal && leaves_by_bridge(inspected)? {
         text += &missing_lines(&text, &host_servers());
     }
     if text != before {
         // The text is not shorter, so a reader never finds the file empty.
         fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())?;
     }
-    Ok(())
+    let servers = ResolvConf::parse(&text).servers.into_iter().map(|server| server.ip());
+    let others = Vec::from_iter(servers.filter(|server| !dns.addresses.contains(server)));
+    if others.is_empty() {
+        return Ok(());
+    }
+    let names =
+        if is_internal { Names::Within(&dns.domain) } else { Names::Outside(BRIDGE_DOMAIN) };
+    inside(container, inspected, |interface| {
+        container_dns::hide_nxdomain(interface, &others, names)
+    })
+}
+
+/// Runs `change` in a container's network namespace, with the name of its interface.
+fn inside(
+    container: &Container,
+    inspected: &Value,
+    change: impl FnOnce(&str) -> Result<(), nft::Error> + Send,
+) -> Result<()> {
+    let netns = String::deserialize(&inspected["NetworkSettings"]["SandboxKey"])?;
+    let interface = container.interface.as_deref().unwrap_or_default();
+    Ok(cni::netns::run_in(netns.as_ref(), || change(interface))??)
 }
 
 /// Moves the lines of `servers` before those of other name servers.
@@ -109,17 +136,24 @@ fn missing_lines(resolv_conf: &str, servers: &[IpAddr]) -> String {
 /// podman removes a network's name servers from a container that leaves it, even if the container's
 /// other networks have the same ones.
 pub(super) fn restore_dns(podman: &str, admin: &Admin, container: &Container) -> Result<()> {
-    if !admin.pods()?.iter().any(|it| it.container_id == container.id) {
-        return Ok(());
-    }
     // This waits until podman has finished with the container.
     let inspected = &query(podman, &["container", "inspect", &container.id])?[0];
-    let Some(dns) = admin.dns()?.filter(|_| inspected["State"]["Running"] == true) else {
+    let network = container.membership.as_ref().map_or("", |own| &own.network);
+    // After a restart, it is in the network again.
+    if inspected["State"]["Running"] != true
+        || inspected["NetworkSettings"]["Networks"].get(network).is_some()
+    {
         return Ok(());
-    };
-    let path = String::deserialize(&inspected["ResolvConfPath"])?;
-    let text = fs::read_to_string(&path)?;
-    Ok(fs::write(path, missing_lines(&text, &dns.addresses) + &text)?)
+    }
+    let shown = inside(container, inspected, container_dns::show_nxdomain);
+    if admin.pods()?.iter().any(|pod| pod.container_id == container.id)
+        && let Some(dns) = admin.dns()?
+    {
+        let path = String::deserialize(&inspected["ResolvConfPath"])?;
+        let text = fs::read_to_string(&path)?;
+        fs::write(path, missing_lines(&text, &dns.addresses) + &text)?;
+    }
+    shown
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use conf::cluster::policy::{NamespaceSelection, PodSelection};
-use conf::cluster::{ClusterState, Delta, ObjectKey, ObjectKind, ObjectName};
+use conf::cluster::{ClusterState, Delta, Labels, ObjectKey, ObjectKind, ObjectName};
 use vswitch::policy::{
     Direction, Enforcement, Isolation, PolicyTable, PolicyTableBuilder, RuleSet, RuleSetSpec,
     Subject, Tier,
@@ -256,7 +256,7 @@ impl PolicyTables {
             let has_port =
                 |pod: &Pod| port.is_none_or(|port| pod.ports.binary_search(port).is_ok());
             let is_selected =
-                |pod: &Pod| pods.is_none_or(|pods| pods.pods.selects(&pod.labels)) && has_port(pod);
+                |pod: &Pod| pods.is_none_or(|pods| pod.is_selected_by(&pods.pods)) && has_port(pod);
             let mut take = |namespace: &Arc<str>| {
                 let pods = self.pods.of_namespace(namespace).filter(|(_, pod)| is_selected(pod));
                 found.extend(
@@ -307,38 +307,46 @@ impl PolicyTables {
         let mut is_new = false;
         for id in ids {
             let Some(pod) = self.pods.get_mut(id) else { continue };
-            let selecting = policies.iter().copied();
-            let selecting: Vec<&Compiled> =
-                selecting.filter(|compiled| compiled.subject.pods.selects(&pod.labels)).collect();
-            let mut rules = |direction| {
-                let rules = self.scope.has(id).then(|| rule_set(direction, &selecting, &pod.ports));
-                rules.flatten().map(|(key, make)| {
-                    let known = self.rule_sets.get(&key).and_then(Weak::upgrade);
-                    known.unwrap_or_else(|| {
-                        let made = Arc::new(RuleSet::new(make()));
-                        self.rule_sets.insert(key, Arc::downgrade(&made));
-                        made
+            let mut make = |labels: &Labels, before: Option<&Arc<Subject>>| {
+                let selecting = policies.iter().copied();
+                let selecting: Vec<&Compiled> =
+                    selecting.filter(|compiled| compiled.subject.pods.selects(labels)).collect();
+                let mut rules = |direction| {
+                    let rules =
+                        self.scope.has(id).then(|| rule_set(direction, &selecting, &pod.ports));
+                    rules.flatten().map(|(key, make)| {
+                        let known = self.rule_sets.get(&key).and_then(Weak::upgrade);
+                        known.unwrap_or_else(|| {
+                            let made = Arc::new(RuleSet::new(make()));
+                            self.rule_sets.insert(key, Arc::downgrade(&made));
+                            made
+                        })
                     })
-                })
+                };
+                let (egress, ingress) = (rules(Direction::Egress), rules(Direction::Ingress));
+                let selectors = candidates.matched(labels, &pod.ports);
+                if let Some(before) = before
+                    && *before.selectors == selectors
+                    && is_same(before.egress.as_ref(), egress.as_ref())
+                    && is_same(before.ingress.as_ref(), ingress.as_ref())
+                    && before.audit == audit
+                {
+                    return Arc::clone(before);
+                }
+                let name = match before {
+                    Some(before) => Arc::clone(&before.name),
+                    None => id.to_string().into(),
+                };
+                addresses.extend(&pod.addresses);
+                is_new = true;
+                Arc::new(Subject { name, selectors: Arc::new(selectors), egress, ingress, audit })
             };
-            let (egress, ingress) = (rules(Direction::Egress), rules(Direction::Ingress));
-            let selectors = candidates.matched(&pod.labels, &pod.ports);
-            if let Some(before) = &pod.subject
-                && *before.selectors == selectors
-                && is_same(before.egress.as_ref(), egress.as_ref())
-                && is_same(before.ingress.as_ref(), ingress.as_ref())
-                && before.audit == audit
-            {
-                continue;
-            }
-            let name = match &pod.subject {
-                Some(before) => Arc::clone(&before.name),
-                None => id.to_string().into(),
-            };
-            let selectors = Arc::new(selectors);
-            pod.subject = Some(Arc::new(Subject { name, selectors, egress, ingress, audit }));
-            addresses.extend(&pod.addresses);
-            is_new = true;
+            pod.subject = Some(make(&pod.labels, pod.subject.as_ref()));
+            let by_address = pod
+                .address_labels
+                .iter()
+                .map(|(address, labels)| (*address, make(labels, pod.by_address.get(address))));
+            pod.by_address = by_address.collect();
         }
         is_new
     }
@@ -353,7 +361,7 @@ impl PolicyTables {
         let mut is_new = false;
         for address in addresses {
             let id = owner(state, *address).map(|view| &view.id);
-            let subject = id.and_then(|id| self.pods.get(id)?.subject.as_ref());
+            let subject = id.and_then(|id| self.pods.get(id)?.subject_at(*address));
             if is_same(self.table.subject(*address), subject) {
                 continue;
             }

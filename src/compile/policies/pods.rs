@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use conf::cluster::{Authority, ClusterState, Labels, ObjectName, PodView};
+use conf::cluster::{Authority, ClusterState, LabelSelector, Labels, ObjectName, PodView};
 use vswitch::policy::Subject;
 use vswitch::service::Protocol;
 
 use super::rules::protocol_of;
 use super::selectors::NamedPort;
+use crate::membership::labels_by_address;
 
 /// Pods indexed by name and by named port.
 #[derive(Debug, Default)]
@@ -25,11 +26,15 @@ pub(super) struct Pods {
 #[derive(Debug)]
 pub(super) struct Pod {
     pub(super) labels: Labels,
+    /// See [`labels_by_address`].
+    pub(super) address_labels: Vec<(IpAddr, Labels)>,
     pub(super) addresses: Box<[IpAddr]>,
     /// Sorted and deduplicated.
     pub(super) ports: Box<[NamedPort]>,
     /// The pod's table entry; `None` until it is built.
     pub(super) subject: Option<Arc<Subject>>,
+    /// The entries that replace it at the addresses of a container with several networks.
+    pub(super) by_address: BTreeMap<IpAddr, Arc<Subject>>,
 }
 
 /// Whether policies can apply to the pod and its labels are known.
@@ -58,6 +63,16 @@ pub(super) fn owner(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodVie
 }
 
 impl Pod {
+    /// Whether `selector` applies at any of the pod's addresses.
+    pub(super) fn is_selected_by(&self, selector: &LabelSelector) -> bool {
+        selector.selects(&self.labels)
+            || self.address_labels.iter().any(|(_, labels)| selector.selects(labels))
+    }
+
+    pub(super) fn subject_at(&self, address: IpAddr) -> Option<&Arc<Subject>> {
+        self.by_address.get(&address).or(self.subject.as_ref())
+    }
+
     pub(super) fn of(view: &PodView) -> Self {
         let named = view.ports().iter().filter(|port| !port.name.is_empty());
         let named = named.map(|port| NamedPort {
@@ -67,9 +82,11 @@ impl Pod {
         });
         Self {
             labels: view.labels.clone(),
+            address_labels: labels_by_address(&view.labels),
             addresses: view.addresses.clone(),
             ports: named.collect::<BTreeSet<_>>().into_iter().collect(),
             subject: None,
+            by_address: BTreeMap::new(),
         }
     }
 }

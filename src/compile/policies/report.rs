@@ -66,7 +66,7 @@ impl PolicyTables {
             let labels = state.namespace_labels(namespace);
             if selects_namespace(&subject.namespaces, namespace, &labels) {
                 let pods = self.pods.of_namespace(namespace);
-                let pods = pods.filter(|(_, pod)| subject.pods.selects(&pod.labels));
+                let pods = pods.filter(|(_, pod)| pod.is_selected_by(&subject.pods));
                 found.extend(pods.map(|(name, _)| format!("{namespace}/{name}")));
             }
         }

@@ -22,7 +22,7 @@ use overlay::state_file;
 use tokio::sync::watch;
 
 use super::UNIDENTIFIED;
-use super::published::{PortRequest, Reservations};
+use super::published::{PortRequest, Reservations, drop_spare_ipv6};
 use super::restarts::{Candidates, Restarts};
 use crate::api::containers::Container;
 use crate::control::pods::device::{self, DOCKER};
@@ -156,11 +156,8 @@ impl Docker<'_> {
         Ok(path.context("Docker's socket is unknown: run `weft containers setup docker`")?.into())
     }
 
-    pub(crate) fn ipv6_range(&self) -> Result<IpNetwork> {
-        let range = self.0.cx.config.lease.ranges.iter().copied().find(IpNetwork::is_ipv6);
-        range.context(
-            "Weft has no IPv6 pod range: add one under [lease], or disable IPv6 on the network",
-        )
+    pub(crate) fn ipv6_range(&self) -> Option<IpNetwork> {
+        self.0.cx.config.lease.ranges.iter().copied().find(IpNetwork::is_ipv6)
     }
 
     pub(crate) fn check_ready(&self) -> Result<()> {
@@ -183,7 +180,8 @@ impl Docker<'_> {
         self.0.docker.restarts.delay(container, &addresses, Instant::now())
     }
 
-    /// Returns a free address for an endpoint that Docker is about to create: `wanted`, if given.
+    /// Returns a free address for an endpoint that Docker is about to create: `wanted`, if given
+    /// and not translated.
     ///
     /// The address is allocated and released again. The reuse delay keeps it from other pods, and
     /// nothing leaks if the endpoint is never created.
@@ -195,7 +193,9 @@ impl Docker<'_> {
     ) -> Result<IpAddr> {
         self.release_stale()?;
         // The endpoint's creation checks it. Docker also requests a network's auxiliary addresses so.
-        if let Some(wanted) = wanted {
+        if let Some(wanted) = wanted
+            && !self.0.containers().is_translated(wanted.into())
+        {
             return Ok(wanted);
         }
         let (offer, now) = (attachment("offer"), now_unix_s());
@@ -331,14 +331,13 @@ impl Docker<'_> {
             self.0.pods.ipam().iter().flat_map(|it| &it.record.extras.host_ports).copied(),
         );
         let of_others = taken.len();
-        // Files often list a port for both families.
-        let is_ipv6 = |it: &PortRequest| it.first.host_ip.is_some_and(|ip| ip.is_ipv6());
-        let is_spare = |it: &PortRequest| {
-            held.v6.is_none()
-                && is_ipv6(it)
-                && requests.iter().any(|other| !is_ipv6(other) && other.last == it.last)
-        };
-        for request in requests.iter().filter(|it| !is_spare(it)) {
+        let mut requests = requests.to_vec();
+        if held.v6.is_none() {
+            drop_spare_ipv6(&mut requests, |port| {
+                (port.first.host_ip, (port.first.protocol, port.last))
+            });
+        }
+        for request in requests {
             taken.push(request.choose(&taken)?);
         }
         self.set_ports(held, taken.split_off(of_others))

@@ -28,6 +28,8 @@ struct Document {
 pub(in crate::control) struct HealthStates {
     /// By container ID, with the time of the report.
     states: BTreeMap<String, (Health, Instant)>,
+    /// Why podman's watcher cannot arrange a container's name servers, with the time of the report.
+    dns_failures: BTreeMap<String, (String, Instant)>,
     is_unsaved: bool,
 }
 
@@ -43,8 +45,21 @@ impl HealthStates {
         has_changed
     }
 
+    pub(super) fn set_dns_failure(&mut self, id: &str, failure: Option<String>, now: Instant) {
+        match failure {
+            Some(why) => self.dns_failures.insert(id.to_owned(), (why, now)),
+            None => self.dns_failures.remove(id),
+        };
+    }
+
+    pub(super) fn dns_problem(&self) -> Option<String> {
+        let (id, (why, _)) = self.dns_failures.first_key_value()?;
+        Some(format!("the podman container {id:.12} may miss names: {why}"))
+    }
+
     /// Forgets old reports. Returns whether there were any.
     pub(super) fn expire(&mut self, now: Instant) -> bool {
+        self.dns_failures.retain(|_, (_, at)| now <= *at + TIMEOUT);
         let has_any = self.states.extract_if(.., |_, (_, at)| *at + TIMEOUT < now).count() > 0;
         self.is_unsaved |= has_any;
         has_any
@@ -92,5 +107,14 @@ mod tests {
         assert!(
             !new.expire(now + Duration::from_secs(29)) && new.expire(now + Duration::from_secs(31))
         );
+    }
+
+    #[test]
+    fn a_dns_failure_is_reported_while_its_reporter_runs() {
+        let (mut states, now) = (HealthStates::default(), Instant::now());
+        states.set_dns_failure("c1", Some("read-only".to_owned()), now);
+        assert!(states.dns_problem().unwrap().contains("c1 may miss names: read-only"));
+        states.expire(now + 2 * TIMEOUT);
+        assert_eq!(states.dns_problem(), None);
     }
 }

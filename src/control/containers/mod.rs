@@ -10,6 +10,7 @@ mod restarts;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Instant;
 
 use cni::handler::{Attach, PodIdentity};
@@ -17,6 +18,8 @@ use cni::result::Dns;
 use conf::Settings;
 use conf::cluster::{Labels, names};
 use ipam::{AddressRequest, Allocation, Ipam, Record};
+use ipnetwork::IpNetwork;
+use tokio::sync::watch;
 
 use self::docker::Docker;
 pub(super) use self::docker::DockerState;
@@ -28,9 +31,10 @@ pub(crate) use self::restarts::Candidates;
 use super::pods::{AttachError, LocalPods, host_ports};
 use super::{Control, Topic, now_unix_s};
 use crate::api::containers::{Container, Health, HealthReport, PODMAN};
+use crate::compile::container_view::{self, InterfaceView};
 use crate::compile::pod_parts::{self, PART};
 use crate::dns::search_domains;
-use crate::membership::{self, DEFAULT_NETWORK, ISOLATION, NETWORK, RANK};
+use crate::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
 
 /// The marker label. Its value is for the runtime's driver.
 const UNIDENTIFIED: &str = "weft.io/unidentified";
@@ -57,12 +61,9 @@ pub(super) fn interfaces<'a>(ipam: &'a Ipam, id: &'a str) -> impl Iterator<Item 
 /// Returns the addresses that other machines may connect to, unless that is all of them. Named networks
 /// are closed, as Docker's bridges are, except where the operator has chosen to route to pods.
 pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
-    let is_routed =
-        !config.host.masquerade || (config.bgp.is_enabled() && config.bgp.announce_pods);
     let is_closed = |held: &&Allocation| {
-        let network = held.record.labels.keys().find_map(|key| key.strip_prefix(NETWORK));
         membership::is_internal(held)
-            || (!is_routed && network.is_some_and(|name| name != DEFAULT_NETWORK))
+            || membership::network_of(held).is_some_and(|name| !is_routed(config, name))
     };
     ipam.iter().find(is_closed)?;
     // Each change reloads the host's table, so a starting container must not cause any.
@@ -70,6 +71,12 @@ pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
         .iter()
         .filter(|held| !is_closed(held) && !held.record.labels.contains_key(UNIDENTIFIED));
     Some(open.flat_map(Allocation::addresses).collect())
+}
+
+fn is_routed(config: &Settings, network: &str) -> bool {
+    network == DEFAULT_NETWORK
+        || !config.host.masquerade
+        || (config.bgp.is_enabled() && config.bgp.announce_pods)
 }
 
 impl Control {
@@ -87,6 +94,28 @@ impl Control {
 pub(crate) struct Containers<'c>(&'c mut Control);
 
 impl Containers<'_> {
+    /// Subscribes to the changes that may affect [`Containers::views`].
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.pod_changes.subscribe()
+    }
+
+    pub(crate) fn views(&self) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
+        container_view::compile(
+            self.0.pods.ipam(),
+            &self.0.cluster.shared().read(),
+            &self.0.node.gateways(),
+        )
+    }
+
+    /// Whether a network can have `prefix` for its fixed addresses. IPAM decides on all others.
+    fn is_translated(&self, prefix: IpNetwork) -> bool {
+        let of_pods = &self.0.cx.config.lease.ranges;
+        let mut ranges = of_pods.iter().chain(self.0.cluster.service_tables().ranges());
+        of_pods.iter().any(|range| range.is_ipv4() == prefix.is_ipv4())
+            && !ranges
+                .any(|range| range.contains(prefix.network()) || prefix.contains(range.network()))
+    }
+
     /// Returns the pod that represents a container, with the labels that are valid in Kubernetes.
     /// A new one is not ready before its runtime has reported its health.
     fn identity_of(&mut self, container: &Container) -> Option<Identity> {
@@ -99,7 +128,11 @@ impl Containers<'_> {
                 && names::qualified_name(key).and_then(|()| names::label_value(value)).is_ok()
         });
         labels.insert(Labels::CONTAINER.to_owned(), "true".to_owned());
-        labels.extend(container.membership.iter().flat_map(|it| it.labels(&container.name)));
+        if let Some(mut own) = container.membership.clone() {
+            own.fixed.retain(|address| self.is_translated((*address).into()));
+            own.subnets.retain(|subnet| self.is_translated(*subnet));
+            labels.extend(own.labels(&container.name));
+        }
         let known =
             interfaces(self.0.pods.ipam(), &container.id).find_map(|it| it.record.pod.clone());
         if known.is_none() && container.membership.is_some() {
@@ -134,6 +167,10 @@ impl Containers<'_> {
         // A container that vanished without a DEL must not keep its name from its successor.
         self.0.release_gone();
         let (pod, labels) = self.identity_of(container).unzip();
+        let fixed = container.membership.as_ref().map_or(&[][..], |own| &own.fixed);
+        attach
+            .ips
+            .retain(|address| !fixed.contains(address) || !self.is_translated((*address).into()));
         let Control { cx, cluster, pods, .. } = &*self.0;
         let namespace = pod.as_ref().map_or("default", |pod| &pod.namespace);
         if cx.config.dns.enabled && attach.conf.dns.nameservers.is_empty() {
@@ -160,7 +197,9 @@ impl Containers<'_> {
             attach.conf.port_mappings.clear();
         }
         if pods.ipam().lease().1.is_none() {
-            published::drop_spare_ipv6(&mut attach.conf.port_mappings);
+            published::drop_spare_ipv6(&mut attach.conf.port_mappings, |port| {
+                (port.host_ip, (port.protocol, port.host_port))
+            });
         }
         attach.conf.labels =
             labels.unwrap_or_else(|| [(UNIDENTIFIED.to_owned(), String::new())].into());
@@ -225,9 +264,10 @@ impl Containers<'_> {
     pub(crate) fn set_health(&mut self, reports: &[HealthReport]) -> bool {
         let (mut is_attached, mut has_changed) = (false, false);
         let known = &mut self.0.readiness.health;
-        for HealthReport { id, health } in reports {
+        for HealthReport { id, health, dns_failure } in reports {
             if interfaces(self.0.pods.ipam(), id).next().is_some() {
                 has_changed |= known.set(id, *health, Instant::now());
+                known.set_dns_failure(id, dns_failure.clone(), Instant::now());
                 is_attached = true;
             }
         }
@@ -285,6 +325,8 @@ impl Containers<'_> {
         if self.0.readiness.health.expire(Instant::now()) {
             self.0.apply_readiness();
         }
+        let problem = self.0.readiness.health.dns_problem();
+        self.0.set_problem(Topic::Services("podman dns"), problem);
         let blocked = unidentified(self.0.pods.ipam())
             .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
         let problem = blocked.map(|held| {
@@ -303,4 +345,30 @@ fn dns_label(name: &str) -> String {
     let name = name.to_ascii_lowercase().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     let name = format!("{:.63}", name.trim_matches('-'));
     if name.is_empty() { "unnamed".to_owned() } else { name.trim_end_matches('-').to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_networks_are_routed_only_if_pods_are() {
+        let routed = |change: fn(&mut Settings)| {
+            let mut config = conf::NodeConfig::new("test", Vec::new()).into();
+            change(&mut config);
+            [DEFAULT_NETWORK, "back"].map(|network| is_routed(&config, network))
+        };
+        assert_eq!(routed(|_| {}), [true, false]);
+        assert_eq!(routed(|config| config.node.host.masquerade = false), [true, true]);
+        assert_eq!(
+            routed(|config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), true)),
+            [true, true]
+        );
+        assert_eq!(
+            routed(
+                |config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), false)
+            ),
+            [true, false]
+        );
+    }
 }

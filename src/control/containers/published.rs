@@ -5,7 +5,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Result, bail};
-use cni::runtime_config::PortMapping;
 use ipam::HostPort;
 use socket2::{Domain, Socket, Type};
 use vswitch::service::Protocol;
@@ -72,11 +71,15 @@ impl Reservations {
 }
 
 /// Removes the IPv6 copy of a port that is listed for both families, for a cluster without IPv6.
-pub(super) fn drop_spare_ipv6(ports: &mut Vec<PortMapping>) {
-    let is_ipv4 = |port: &PortMapping| port.host_ip.is_none_or(|ip| ip.is_ipv4());
-    let key = |port: &PortMapping| (port.protocol, port.host_port);
-    let of_ipv4 = BTreeSet::from_iter(ports.iter().filter(|port| is_ipv4(port)).map(key));
-    ports.retain(|port| is_ipv4(port) || !of_ipv4.contains(&key(port)));
+/// `split` returns a port's address, and what its copies have in common.
+pub(super) fn drop_spare_ipv6<P, K: Ord>(
+    ports: &mut Vec<P>,
+    split: impl Fn(&P) -> (Option<IpAddr>, K),
+) {
+    let is_ipv4 = |port: &P| split(port).0.is_none_or(|ip| ip.is_ipv4());
+    let of_ipv4 =
+        BTreeSet::from_iter(ports.iter().filter(|port| is_ipv4(port)).map(|port| split(port).1));
+    ports.retain(|port| is_ipv4(port) || !of_ipv4.contains(&split(port).1));
 }
 
 fn address_of(port: &HostPort) -> IpAddr {
@@ -109,14 +112,9 @@ mod tests {
 
     #[test]
     fn an_ipv6_port_is_dropped_only_beside_its_ipv4_copy() {
-        let port = |ip: &str, host_port| PortMapping {
-            protocol: cni::runtime_config::Protocol::Tcp,
-            host_port,
-            container_port: 80,
-            host_ip: ip.parse().ok(),
-        };
+        let port = |ip: &str, number| (ip.parse().ok(), number);
         let mut ports = vec![port("::", 81), port("0.0.0.0", 81), port("::", 82)];
-        drop_spare_ipv6(&mut ports);
+        drop_spare_ipv6(&mut ports, |port| *port);
         assert_eq!(ports, [port("0.0.0.0", 81), port("::", 82)]);
     }
 }

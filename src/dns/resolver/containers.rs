@@ -68,8 +68,9 @@ impl Resolver {
                 soa(cluster.domain(), cluster.ttl()),
             ));
         }
-        // Under its pod's own name, a container also has its other addresses.
+        // Under its pod's own name, a container also has its other addresses, unless some are closed.
         let is_pod_name = cluster.domain().zone_of(&request.name)
+            && !directory.containers.has_several_networks(&pod)
             && matches!(addresses[..], [only] if pod_at(only).is_some_and(|it| *it.name == *name));
         if addresses.is_empty() || is_pod_name {
             return None;

@@ -7,7 +7,6 @@ answers " $like_an_id " n1 docker network ls
 refuses 'ipam: {driver: weft}' n1 docker network create --driver weft incomplete
 refuses NetworkPolicy n1 docker network create -d weft --ipam-driver weft -o com.docker.network.bridge.enable_icc=false apart
 on n1 docker network create -d weft --ipam-driver weft --subnet 172.28.0.0/16 --gateway 172.28.0.1 --aux-address a=172.28.1.5 unused
-refuses 172.28.0.9 n1 docker run --rm --network unused --ip 172.28.0.9 busybox true
 
 # A selector finds the last of many labels from another host, and a label cannot join a network.
 for number in $(seq 60); do echo "traefik.http.routers.route-$number.entrypoints=websecure"; done >labels
@@ -37,6 +36,19 @@ on n2 docker network create -d weft --ipam-driver weft --internal inner
 serve n2 mixed --network inner -p 8083:80
 on n2 docker network connect weft mixed
 eventually resolves n2 mixed outside.example 192.0.2.7
+
+# The host's name servers never see the queries of a container that has its own.
+serve n2 secretive --network inner --dns 127.0.0.1
+on n2 docker network connect weft secretive
+eventually resolves n2 secretive far "$far"
+not resolves n2 secretive outside.example 192.0.2.7
+on n2 docker rm -f secretive
+
+# A fixed IPv6 address works on another host.
+for host in n1 n2; do on $host docker network create -d weft --ipam-driver weft --ipv6 --subnet fd01::/64 six; done
+serve n2 six --network six --ip6 fd01::9
+eventually on n1 docker run --rm --network six busybox sh -c 'timeout 3 wget -qO- http://[fd01::9]/ || exit 1'
+on n2 docker rm -f six
 
 # A machine with a route reaches only the default network.
 for network in weft inner; do nsenter --net="$lab/ns/underlay" ip route add "$(address n2 mixed $network)" via 192.168.77.2; done

@@ -80,18 +80,6 @@ ln -s "$(command -v weft)" bin/weft
 ln -s weft bin/weftd
 ln -s "$compose" .docker/cli-plugins/docker-compose
 
-# Prints a name's addresses as musl, the C library of Alpine, resolves them.
-musl-gcc -static -xc -o "$lab/rootfs/bin/resolve" - <<'END'
-#include <netdb.h>
-#include <stdio.h>
-int main(int count, char **words) {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found;
-    char text[64];
-    if (getaddrinfo(words[1], 0, &hints, &found)) return 1;
-    for (; found; found = found->ai_next)
-        if (!getnameinfo(found->ai_addr, found->ai_addrlen, text, sizeof text, 0, 0, NI_NUMERICHOST)) puts(text);
-}
-END
 tar -C "$lab/rootfs" -cf image.tar .
 
 for host in n1 n2; do

@@ -26,9 +26,6 @@ on n2 docker compose up -d --wait db
 near=$(address n2 shop-db-1 shop_back) far=$(address n1 shop-db-1 shop_back)
 eventually resolves n2 shop-api-1 db "$near" "$far"
 resolves n2 blog-db-1 db "$(address n2 blog-db-1 blog_back)"
-# UDP clients in both networks need the address from which the container replies.
-sender=$(on n2 docker exec shop-api-1 ip route get "$far" | grep -Po 'src \K\S+')
-for client in shop-db-1 shop-web-1; do resolves n1 $client api "$sender"; done
 resolves n1 shop-web-1 outside.example 192.0.2.7
 
 # A replica whose health check fails leaves the name.

@@ -41,6 +41,13 @@ if [[ $backend == netavark ]]; then
     answers 'via 10.88' n1 podman exec mixed busybox ip route get 192.0.2.1
     eventually on n1 podman exec mixed sh -c 'grep nameserver /etc/resolv.conf | grep -v 10.96.0.10'
     on n1 podman rm -f -t 0 mixed
+    # musl asks the name servers of a bridge and of the cluster at once.
+    on n1 podman network create --internal named
+    on n1 podman run -d --network named --name bridged busybox sleep 999
+    on n1 podman run -d --network named --network weft:ip=172.22.1.9 --name alpine busybox httpd -f -h /www
+    eventually on n1 podman exec alpine sh -ec 'for try in $(busybox seq 20); do resolve web2; resolve bridged; done'
+    eventually answers page n2 docker exec web2 sh -c 'timeout 3 wget -qO- 172.22.1.9 || exit 1'
+    on n1 podman rm -f -t 0 alpine bridged
 fi
 echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml
 on n1 weft apply -f checked.yaml --wait

@@ -17,7 +17,7 @@ network_backend = "$backend"
 cgroup_manager = "cgroupfs"
 events_logger = "file"
 runtime = "runc"
-helper_binaries_dir = ["$prefix/lib/podman"]
+helper_binaries_dir = ["$prefix/lib/podman", "$prefix/bin"]
 END
 printf '[storage]\ndriver = "vfs"\nrunroot = "/run/storage"\ngraphroot = "/var/lib/storage"\n' >/etc/containers/storage.conf
 echo '{"default": [{"type": "insecureAcceptAnything"}]}' >/etc/containers/policy.json

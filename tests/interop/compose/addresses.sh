@@ -1,0 +1,71 @@
+# The addresses of containers with several networks, and fixed addresses. The cluster has no IPv6.
+
+# `inside HOST CONTAINER COMMAND...` runs a program of the host in a container's network namespace.
+inside() { on "$1" nsenter --net="$(on "$1" docker inspect -f '{{.NetworkSettings.SandboxKey}}' "$2")" "${@:3}"; }
+# `echo_source HOST CONTAINER` starts a UDP server on the wildcard address that tells clients their address.
+echo_source() { inside "$1" "$2" socat UDP4-RECVFROM:7,fork SYSTEM:'read line; echo $SOCAT_PEERADDR' & }
+# `is_seen_as HOST CONTAINER SERVER ADDRESS [SOCAT_OPTIONS]`
+is_seen_as() { [[ $(inside "$1" "$2" socat -t 1 - "UDP4:$3:7${5:-}" <<<hello) == "$4" ]]; }
+
+for host in n1 n2; do
+    on $host weft containers setup docker
+    create=(on $host docker network create -d weft --ipam-driver weft)
+    "${create[@]}" --ipv6 --subnet 172.22.1.0/24 --subnet fd01::/64 front
+    "${create[@]}" --internal --subnet 172.22.2.0/24 back
+done
+serve n1 web --network front
+serve n1 db --network back
+serve n2 api --network front --label app=api
+on n2 docker network connect back api
+front=$(address n2 api front) back=$(address n2 api back)
+
+# Each network sees only the container's address in it, in both directions.
+on n2 docker exec api httpd -h /www -p "$back:81"
+eventually resolves n1 web api "$front"
+eventually resolves n1 db api "$back"
+eventually gets n1 db api:81
+eventually gets n1 web api
+not gets n1 web "$back:81"
+not gets n1 db "$front"
+answers "$back" n1 weft explain --from default/db --to default/api --port 81
+for server in "n1 web" "n1 db" "n2 api"; do echo_source $server; done
+eventually is_seen_as n2 api "$(address n1 db back)" "$back"
+eventually is_seen_as n2 api "$(address n1 web front)" "$front"
+eventually is_seen_as n1 db "$back" "$(address n1 db back)"
+
+# A Service serves both networks.
+on n1 weft apply --wait -f - <<END
+apiVersion: v1
+kind: Service
+metadata: {name: echo}
+spec: {selector: {app: api}, clusterIP: 10.96.0.7, ports: [{port: 7, protocol: UDP}]}
+END
+eventually is_seen_as n1 db 10.96.0.7 "$(address n1 db back)"
+eventually is_seen_as n1 web 10.96.0.7 "$(address n1 web front)"
+not gets n1 db "$front"
+
+# A fixed address is a destination and a source on all hosts, but only in its network.
+serve n2 fixed --network front --ip 172.22.1.254 -p 8082:82
+serve n2 hidden --network back --ip 172.22.2.254
+eventually on n2 docker exec fixed httpd -h /www -p 172.22.1.254:82
+for target in 172.22.1.254 172.22.1.254:82 fixed:82; do eventually gets n1 web $target; done
+eventually is_published 192.168.77.2:8082
+for options in '' ,bind=172.22.1.254; do eventually is_seen_as n2 fixed "$(address n1 web front)" 172.22.1.254 $options; done
+eventually is_seen_as n2 hidden "$back" 172.22.2.254
+eventually gets n1 db 172.22.2.254
+not gets n1 web 172.22.2.254
+inside n2 fixed dnsmasq -C /dev/null --pid-file --no-resolv --local=/#/ --host-record=own.example,192.0.2.9
+answers 192.0.2.9 n1 docker run --rm --network front --dns 172.22.1.254 busybox resolve own.example
+refuses 'IPv6 pod range' n1 docker run --rm --network front --ip6 fd01::9 busybox true
+
+# The subnet's first address is the host.
+answers 192.0.2.7 n1 docker run --rm --network front --dns 172.22.1.1 busybox resolve outside.example
+
+# The address follows its container to another host, and outlasts the daemon.
+on n2 docker rm -f hidden
+serve n1 moved --network back --ip 172.22.2.254
+eventually gets n2 api 172.22.2.254
+crash n2 weftd
+start_weftd n2
+eventually gets n2 api 172.22.2.254
+for host in n1 n2; do eventually is_healthy $host; done
