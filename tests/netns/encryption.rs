@@ -342,7 +342,11 @@ fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
 #[test]
 fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel() {
     require_programs(&[IP, NFT]);
-    let mut lab = cluster("host-detour", Family::V4, REQUIRE);
+    let mut lab = cluster(
+        "host-detour",
+        Family::V4,
+        &format!("{REQUIRE}[node_ports]\naddresses = ['fd00:77::/64']\n"),
+    );
     let (client, server) = (lab.namespace("n1").unwrap(), Container::new(&lab, "n2", "server"));
     serve_in(&server.namespace, "server", 80);
     let ports = [(81, "tcp"), (82, "tcp"), (81, "udp")].map(
