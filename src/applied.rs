@@ -33,7 +33,7 @@ pub(crate) fn is_namespaced(kind: &str) -> bool {
 
 /// Returns the identity of an object. `namespace` is the default, which it must not contradict.
 pub(crate) fn identify(object: &Value, namespace: Option<&str>) -> Result<ObjectId, String> {
-    let text = |path| object.pointer(path).and_then(Value::as_str).filter(|it| !it.is_empty());
+    let text = |path| object.pointer(path).and_then(Value::as_str).filter(|text| !text.is_empty());
     let (Some(kind), Some(name)) = (text("/kind"), text("/metadata/name")) else {
         return Err("kind and metadata.name are required".to_owned());
     };
@@ -52,7 +52,7 @@ pub(crate) fn prepare(request: &ApplyRequest) -> Result<Vec<Submitted>, String> 
     let (mut all, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (file, text) in &request.files {
         let refused = parse_for_proxy(text).0.refused;
-        let problems = refused.iter().flat_map(|it| &it.problems);
+        let problems = refused.iter().flat_map(|refusal| &refusal.problems);
         errors.extend(problems.map(|problem| format!("{file}:{}: {problem}", problem.line)));
         for document in if refused.is_empty() { documents(text) } else { Vec::new() } {
             match submit(json!(document), request.namespace.as_deref()) {
@@ -83,11 +83,13 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
     }
     let text = object.to_string();
     let (manifests, http, config_maps) = parse_for_proxy(&text);
-    if let Some(problem) = manifests.refused.iter().flat_map(|it| &it.problems).next() {
+    if let Some(problem) = manifests.refused.iter().flat_map(|refusal| &refusal.problems).next() {
         return Err(problem.to_string());
     }
     let is_proxied = !http.is_empty() || !config_maps.is_empty();
-    if let Some(unused) = manifests.ignored.iter().find(|it| it.pod.is_none() && !is_proxied) {
+    if let Some(unused) =
+        manifests.ignored.iter().find(|ignored| ignored.pod.is_none() && !is_proxied)
+    {
         return Ok(Submitted { id, object: None, warnings: vec![unused.reason.clone()] });
     }
     if text.len() > VALUE_LEN_MAX {
@@ -99,12 +101,14 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
         };
     }
     if secret_values(&mut object)
-        .any(|(_, value)| value.as_str().is_some_and(|it| it.starts_with(REDACTED)))
+        .any(|(_, value)| value.as_str().is_some_and(|text| text.starts_with(REDACTED)))
     {
         return Err(format!("{id} has redacted values; export it with --show-secrets"));
     }
-    let notes = manifests.accepted.iter().flat_map(|it| &it.notes).map(ToString::to_string);
-    let warnings = notes.chain(probes(&text).into_iter().filter_map(|it| it.probe.err())).collect();
+    let notes =
+        manifests.accepted.iter().flat_map(|accepted| &accepted.notes).map(ToString::to_string);
+    let warnings =
+        notes.chain(probes(&text).into_iter().filter_map(|rule| rule.probe.err())).collect();
     Ok(Submitted { id, object: Some(object), warnings })
 }
 
@@ -112,9 +116,9 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
 /// Fails if a Service would be rejected, or would take something from another one.
 pub(crate) fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Result<(), String> {
     let mut services = Vec::from_iter(
-        all.iter_mut()
-            .filter(|it| it.id.kind == "Service")
-            .filter_map(|it| Some((&it.id, it.object.as_mut()?, &mut it.warnings))),
+        all.iter_mut().filter(|submitted| submitted.id.kind == "Service").filter_map(|submitted| {
+            Some((&submitted.id, submitted.object.as_mut()?, &mut submitted.warnings))
+        }),
     );
     if services.is_empty() {
         return Ok(());
@@ -127,8 +131,8 @@ pub(crate) fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Resu
         let accepted = parse(&object.to_string()).accepted.into_iter();
         changes.extend(
             accepted
-                .map(|it| it.object)
-                .filter(|it| matches!(it, Object::Service(_)))
+                .map(|accepted| accepted.object)
+                .filter(|object| matches!(object, Object::Service(_)))
                 .map(Change::Set),
         );
     }
@@ -138,7 +142,9 @@ pub(crate) fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Resu
         if let Some(refused) = &view.refused {
             return Err(format!("{id}: {}: {}", refused.field, refused.reason));
         }
-        warnings.extend(view.problems.iter().map(|it| format!("{}: {}", it.field, it.reason)));
+        warnings.extend(
+            view.problems.iter().map(|problem| format!("{}: {}", problem.field, problem.reason)),
+        );
         affected.remove(&view.service.id);
         pin(object, &view.cluster_ips);
     }
@@ -146,7 +152,9 @@ pub(crate) fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Resu
         let view = state.service(&id.namespace, &id.name)?;
         view.refused.is_none().then(|| (view.cluster_ips.clone(), view.node_ports.clone()))
     };
-    match affected.iter().find(|id| held(state, id).is_some_and(|it| Some(it) != held(&trial, id)))
+    match affected
+        .iter()
+        .find(|id| held(state, id).is_some_and(|addresses| Some(addresses) != held(&trial, id)))
     {
         Some(other) => Err(format!(
             "Service {other} would lose its address or node port; set another clusterIP or nodePort"
@@ -184,7 +192,8 @@ fn secret_values(object: &mut Value) -> impl Iterator<Item = ([&str; 2], &mut Va
 /// Hides the values of a Secret, and marks those that differ in `before`.
 pub(crate) fn redacted(mut object: Value, before: Option<&Value>) -> Value {
     for ([field, key], value) in secret_values(&mut object) {
-        let is_changed = before.is_some_and(|it| !it.is_null() && it[field][key] != *value);
+        let is_changed =
+            before.is_some_and(|before| !before.is_null() && before[field][key] != *value);
         *value =
             json!(if is_changed { format!("{REDACTED} (changed)") } else { REDACTED.to_owned() });
     }

@@ -51,7 +51,7 @@ pub fn apply_net_conf(settings: &mut Settings, net_conf: &[u8]) -> Result<()> {
         let mut fields = object.as_object().into_iter().flatten();
         fields
             .find(|(name, _)| name.eq_ignore_ascii_case(key))
-            .map_or(Value::Null, |it| it.1.clone())
+            .map_or(Value::Null, |entry| entry.1.clone())
     };
     let backend = get(&conf, "Backend");
     let kind = get(&backend, "Type");
@@ -67,11 +67,12 @@ pub fn apply_net_conf(settings: &mut Settings, net_conf: &[u8]) -> Result<()> {
     let number = |key: &str, max: u32| {
         let value = get(&backend, key);
         let number = if value.is_null() { Some(0) } else { value.as_u64() };
-        let number = number.and_then(|it| u32::try_from(it).ok()).filter(|it| *it <= max);
+        let number =
+            number.and_then(|number| u32::try_from(number).ok()).filter(|number| *number <= max);
         let number = number.with_context(|| format!("{key} must be a number from 0 to {max}"))?;
-        anyhow::Ok(Some(number).filter(|it| *it != 0))
+        anyhow::Ok(Some(number).filter(|number| *number != 0))
     };
-    let network = get(&conf, "Network").as_str().and_then(|it| it.parse::<Ipv4Network>().ok());
+    let network = get(&conf, "Network").as_str().and_then(|text| text.parse::<Ipv4Network>().ok());
     let network = network.context("Network must be an IPv4 range")?;
     ensure!(
         settings.objects.source == ObjectSource::Kubernetes,
@@ -112,13 +113,17 @@ pub(crate) fn endpoint(node: &ApiObject, settings: &Settings) -> Result<Option<E
     let vni = settings.overlay.vni;
     // Old releases omit the VNI.
     ensure!(data["VNI"].is_null() || data["VNI"] == vni, "its VNI is not {vni}");
-    let mac =
-        data["VtepMAC"].as_str().and_then(|it| it.parse::<Mac>().ok()).filter(|it| it.is_unicast());
+    let mac = data["VtepMAC"]
+        .as_str()
+        .and_then(|text| text.parse::<Mac>().ok())
+        .filter(|mac| mac.is_unicast());
     let address: Ipv4Addr = annotation("public-ip").parse().context("invalid public-ip")?;
-    let Ok(Object::Node(object)) = parse_api(ObjectKind::Node, node).map(|it| it.object) else {
+    let Ok(Object::Node(object)) =
+        parse_api(ObjectKind::Node, node).map(|accepted| accepted.object)
+    else {
         bail!("the Node object is invalid");
     };
-    let subnet = object.pod_cidrs.iter().find(|it| settings.lease.is_lease(**it));
+    let subnet = object.pod_cidrs.iter().find(|subnet| settings.lease.is_lease(**subnet));
     let weft = Mark::deserialize(&data["Weft"]).ok();
     let is_chosen = weft.map_or_else(
         || object.addresses.first().is_some_and(|first| *first != address),
@@ -174,8 +179,11 @@ mod tests {
 
     #[test]
     fn net_conf_sets_the_tunnel_or_names_what_is_unsupported() {
-        let tunnel =
-            |backend| apply(backend).map(|it| (it.overlay.vni, it.overlay.vxlan_port)).unwrap();
+        let tunnel = |backend| {
+            apply(backend)
+                .map(|settings| (settings.overlay.vni, settings.overlay.vxlan_port))
+                .unwrap()
+        };
         assert_eq!(tunnel(r#""Type": "vxlan""#), (1, 8472));
         assert_eq!(tunnel(r#""type": "vxlan", "vni": 4096, "Port": 4789"#), (4096, 4789));
         for (backend, name) in [

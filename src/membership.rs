@@ -135,7 +135,7 @@ pub(crate) fn network_of(interface: &Allocation) -> Option<&str> {
 pub(crate) fn is_reserved(key: &str) -> bool {
     [ADDRESS_IN, ISOLATION, RANK].contains(&key)
         || [ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
-        || [NETWORK, PORT].iter().any(|it| key.starts_with(it))
+        || [NETWORK, PORT].iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Whether the network of this interface has no external access.
@@ -145,7 +145,7 @@ pub(crate) fn is_internal(interface: &Allocation) -> bool {
 
 /// Returns an interface's [`RANK`]. The first has a container's Services and published ports.
 pub(crate) fn rank(interface: &Allocation) -> u32 {
-    interface.record.labels.get(RANK).and_then(|it| it.parse().ok()).unwrap_or(0)
+    interface.record.labels.get(RANK).and_then(|rank| rank.parse().ok()).unwrap_or(0)
 }
 
 /// Returns the label of an interface that follows the `earlier` ones, if there are any.
@@ -157,7 +157,8 @@ pub(crate) fn rank_after<'a>(
 
 /// Returns the labels of a container with these interfaces.
 pub(crate) fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
-    let mut labels = BTreeMap::from_iter(interfaces.iter().flat_map(|it| it.record.labels.clone()));
+    let mut labels =
+        BTreeMap::from_iter(interfaces.iter().flat_map(|held| held.record.labels.clone()));
     labels.remove(RANK);
     if !labels.keys().any(|key| key.starts_with(NETWORK)) {
         return labels;
@@ -168,10 +169,11 @@ pub(crate) fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, Stri
             labels.extend(prefix_labels(ADDRESS, network, interface.addresses()));
         }
     }
-    let ports = interfaces.iter().flat_map(|it| &it.record.extras.host_ports);
+    let ports = interfaces.iter().flat_map(|held| &held.record.extras.host_ports);
     let public = ports.filter(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()));
-    let public =
-        Vec::from_iter(BTreeSet::from_iter(public.map(|it| (it.protocol, it.container_port))));
+    let public = Vec::from_iter(BTreeSet::from_iter(
+        public.map(|port| (port.protocol, port.container_port)),
+    ));
     for run in public.chunk_by(|one, next| one.0 == next.0 && next.1 - one.1 == 1) {
         let ((protocol, first), (_, last)) = (run[0], run[run.len() - 1]);
         labels.insert(format!("{PORT}{protocol}-{first}-{last}"), String::new());
@@ -237,8 +239,9 @@ mod tests {
     fn any_network_name_gives_valid_and_distinct_labels() {
         let long = "x".repeat(70);
         let networks = ["a b", "a/b", "ab", "ab_", "", &long, &long[1..]];
-        let all = networks
-            .map(|it| Membership { network: it.to_owned(), ..Membership::default() }.labels("c"));
+        let all = networks.map(|network| {
+            Membership { network: network.to_owned(), ..Membership::default() }.labels("c")
+        });
         for (key, value) in all.iter().flatten() {
             assert_eq!(overlay::pods::label_fault(key, value), None);
         }

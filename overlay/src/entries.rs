@@ -53,9 +53,11 @@ pub struct Entry {
 impl Entry {
     /// Creates the version that follows `previous`. A `value` of `None` is a deletion.
     pub fn after(previous: Option<&Self>, key: Key, value: Option<String>, writer: NodeId) -> Self {
-        let generation = previous.map_or(0, |it| it.generation + u64::from(it.value.is_none()));
-        let counter = previous.map_or(0, |it| it.write().0) + 1;
-        let others = previous.into_iter().flat_map(|it| &it.history).filter(|it| it.1 != writer);
+        let generation =
+            previous.map_or(0, |entry| entry.generation + u64::from(entry.value.is_none()));
+        let counter = previous.map_or(0, |entry| entry.write().0) + 1;
+        let others =
+            previous.into_iter().flat_map(|entry| &entry.history).filter(|write| write.1 != writer);
         let history = [(counter, writer)].into_iter().chain(others.copied()).take(HISTORY_MAX);
         Self { key, generation, history: history.collect(), value }
     }
@@ -97,7 +99,7 @@ impl Entry {
     /// Whether this version's writer had seen `other`. If not, the writes were concurrent.
     pub fn follows(&self, other: &Self) -> bool {
         let (counter, writer) = other.write();
-        match self.history.iter().find(|it| it.1 == writer) {
+        match self.history.iter().find(|write| write.1 == writer) {
             Some((seen, _)) => *seen >= counter && self.write() != other.write(),
             None => self.history.get(HISTORY_MAX - 1).is_some_and(|oldest| oldest.0 > counter),
         }
@@ -186,7 +188,7 @@ impl Entries {
     pub fn differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Arc<Entry>> {
         let all = self.map.iter();
         let differing =
-            all.filter(|(id, it)| other.by_id(**id).is_none_or(|known| known.0 != it.0));
+            all.filter(|(id, entry)| other.by_id(**id).is_none_or(|known| known.0 != entry.0));
         differing.map(|(_, (_, entry))| entry)
     }
 

@@ -425,7 +425,8 @@ impl SubnetMap {
     ) -> impl Iterator<Item = (IpNetwork, Instant)> {
         let inactive = self.members.values().filter(|member| !member.state.is_active());
         inactive.filter(move |member| now < member.since + grace).flat_map(move |member| {
-            let held = member.leases.iter().filter(|it| it.claim == Claim::Held && !it.contested);
+            let held =
+                member.leases.iter().filter(|lease| lease.claim == Claim::Held && !lease.contested);
             let single = member.asked.iter().copied().chain([member.underlay]).map(IpNetwork::from);
             held.map(|lease| lease.prefix).chain(single).map(move |net| (net, member.since + grace))
         })

@@ -322,9 +322,9 @@ impl Admin {
         let CaptureQuery { pod, address, port, dropped, snaplen } = query;
         let given = [
             ("pod", pod.clone()),
-            ("address", address.map(|it| it.to_string())),
-            ("port", port.map(|it| it.to_string())),
-            ("snaplen", snaplen.map(|it| it.to_string())),
+            ("address", address.map(|address| address.to_string())),
+            ("port", port.map(|port| port.to_string())),
+            ("snaplen", snaplen.map(|len| len.to_string())),
         ];
         let given: String = given
             .into_iter()

@@ -77,17 +77,19 @@ impl Collector for Extras {
             dropped.into_iter().map(|(reason, count)| ([("reason", reason.to_owned())], count)),
         )?;
         let by_router = |value: fn(&BgpSession) -> usize| {
-            self.bgp.iter().map(move |it| ([("router", it.router.to_string())], value(it) as f64))
+            self.bgp.iter().map(move |session| {
+                ([("router", session.router.to_string())], value(session) as f64)
+            })
         };
         out.gauges(
             "weft_bgp_session_up",
             "1 if the BGP session is established",
-            by_router(|it| it.established.into()),
+            by_router(|session| session.established.into()),
         )?;
         out.gauges(
             "weft_bgp_announced_prefixes",
             "Prefixes announced to the router",
-            by_router(|it| it.announced),
+            by_router(|session| session.announced),
         )?;
         let EncryptionStatus { links, dropped, .. } = &self.encryption;
         out.gauges(

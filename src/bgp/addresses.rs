@@ -39,10 +39,10 @@ pub(super) fn sources(
     let all = usable_addresses()?;
     if let Some(range) = router.source {
         let mut found = Vec::from_iter(
-            all.iter().map(|held| held.address).filter(|it| range.contains(it.ip())),
+            all.iter().map(|held| held.address).filter(|address| range.contains(address.ip())),
         );
         ensure!(!found.is_empty(), "this node has no address in {range}");
-        found.sort_by_key(|it| *it == IpNetwork::from(it.ip()));
+        found.sort_by_key(|address| *address == IpNetwork::from(address.ip()));
         return Ok(found.iter().map(IpNetwork::ip).collect());
     }
     let routed = source_towards(destination(router)?).context("cannot reach it")?;
@@ -78,11 +78,12 @@ pub(super) fn next_hops(local: SocketAddr, current: &[IpAddr]) -> Result<Vec<IpA
     if local.is_ipv4() && current.is_empty() {
         let gateways = Vec::from_iter(netlink.routes()?.iter().filter_map(|route| route.gateway));
         let is_routed = |held: &Address| {
-            is_global(held.address.ip()) && gateways.iter().any(|it| held.address.contains(*it))
+            is_global(held.address.ip())
+                && gateways.iter().any(|gateway| held.address.contains(*gateway))
         };
         let ipv6 = || all.iter().filter(|held| held.address.is_ipv6());
         let is_second = |held: &&Address| {
-            !is_routed(held) && ipv6().any(|it| it.index == held.index && is_routed(it))
+            !is_routed(held) && ipv6().any(|other| other.index == held.index && is_routed(other))
         };
         doubtful.extend(ipv6().filter(is_second).map(|held| held.address.ip()));
     }
@@ -98,8 +99,8 @@ pub(super) fn interface_problem(router: IpAddr, interface: Option<&str>) -> Resu
     };
     // This documentation address stands for a remote client. Nothing is sent.
     let replies = netlink.egress_index([192, 0, 2, 255].into())?;
-    let link = netlink.links()?.into_iter().find(|it| Some(it.index) == index);
-    let Some(name) = link.map(|it| it.name) else { return Ok(None) };
+    let link = netlink.links()?.into_iter().find(|link| Some(link.index) == index);
+    let Some(name) = link.map(|link| link.name) else { return Ok(None) };
     let (why, remedy) = if (Sysctl::Ipv4 { ifname: &name, key: "forwarding" }).get().as_deref()
         == Some("0")
     {
@@ -130,15 +131,16 @@ fn choose_next_hops(
     let best = |is_ipv4: bool| {
         let beside = all.iter().filter(|held| Some(held.index) == index).map(|held| held.address);
         // An address without a subnet is often a virtual one that moves between hosts.
-        let rank = |it: &IpNetwork| {
+        let rank = |address: &IpNetwork| {
             (
-                *it == IpNetwork::from(it.ip()),
-                doubtful.contains(&it.ip()),
-                !current.contains(&it.ip()),
+                *address == IpNetwork::from(address.ip()),
+                doubtful.contains(&address.ip()),
+                !current.contains(&address.ip()),
             )
         };
-        let usable = beside.filter(|it| it.is_ipv4() == is_ipv4 && is_global(it.ip()));
-        usable.min_by_key(rank).map(|it| it.ip())
+        let usable =
+            beside.filter(|address| address.is_ipv4() == is_ipv4 && is_global(address.ip()));
+        usable.min_by_key(rank).map(|address| address.ip())
     };
     let same_family = if own.is_ipv4() || (scope == 0 && !doubtful.contains(&own)) {
         own
@@ -160,7 +162,7 @@ mod tests {
     fn choose(addresses: &[&str], local: &str, current: &[&str]) -> Vec<String> {
         let held =
             |text: &&str| Address { index: 2, address: text.parse().unwrap(), is_tentative: false };
-        let current = Vec::from_iter(current.iter().map(|it| it.parse().unwrap()));
+        let current = Vec::from_iter(current.iter().map(|text| text.parse().unwrap()));
         let all = Vec::from_iter(addresses.iter().map(held));
         choose_next_hops(&all, &[], local.parse().unwrap(), &current)
             .iter()

@@ -91,13 +91,15 @@ pub(super) fn problems(
 ) -> Vec<String> {
     let mut problems = Vec::from_iter(all.iter().filter_map(|health| health.problem(now)));
     // A session that is down may be the one for that family.
-    let Ok(established) = Result::<Vec<_>, _>::from_iter(all.iter().map(|it| it.state.as_ref()))
+    let Ok(established) =
+        Result::<Vec<_>, _>::from_iter(all.iter().map(|progress| progress.state.as_ref()))
     else {
         return problems;
     };
     for (is_ipv4, family) in [(true, "IPv4"), (false, "IPv6")] {
-        let carries = |it: &&Progress| if is_ipv4 { it.has_ipv4 } else { it.has_ipv6 };
-        if prefixes.iter().any(|it| it.is_ipv4() == is_ipv4)
+        let carries =
+            |progress: &&Progress| if is_ipv4 { progress.has_ipv4 } else { progress.has_ipv6 };
+        if prefixes.iter().any(|prefix| prefix.is_ipv4() == is_ipv4)
             && !established.is_empty()
             && !established.iter().any(carries)
         {

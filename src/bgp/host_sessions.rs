@@ -17,8 +17,11 @@ const SESSIONS_MAX: usize = 16;
 /// Describes an interface of an IPv4 session that drops the packets of clients.
 pub(super) fn problem() -> Result<Option<String>> {
     let sockets = fs::read_to_string("/proc/thread-self/net/tcp")?;
-    let mut routers =
-        sockets.lines().filter_map(router).filter(|it| !it.is_loopback()).take(SESSIONS_MAX);
+    let mut routers = sockets
+        .lines()
+        .filter_map(router)
+        .filter(|address| !address.is_loopback())
+        .take(SESSIONS_MAX);
     routers.find_map(|router| interface_problem(router.into(), None).transpose()).transpose()
 }
 

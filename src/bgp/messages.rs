@@ -67,8 +67,9 @@ impl Local {
             capabilities.push(BgpCapability::ExtendedNextHopEncoding(extended));
         }
         if let time @ 1.. = self.config.restart_time_s {
-            let kept =
-                Vec::from_iter(families().map(|it| GracefulRestartAddressFamily::new(true, it)));
+            let kept = Vec::from_iter(
+                families().map(|family| GracefulRestartAddressFamily::new(true, family)),
+            );
             let restart = GracefulRestartCapability::new(self.has_restarted, false, time, kept);
             capabilities.push(BgpCapability::GracefulRestartCapability(restart));
         }

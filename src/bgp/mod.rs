@@ -102,7 +102,9 @@ impl Speaker {
         let Some(routes) = &*routes else { return Vec::new() };
         let mut problems =
             health::problems(&Vec::from_iter(sessions.values()), &routes.prefixes, Instant::now());
-        problems.extend(self.host_problem.borrow().clone().filter(|it| !problems.contains(it)));
+        problems.extend(
+            self.host_problem.borrow().clone().filter(|problem| !problems.contains(problem)),
+        );
         problems
     }
 
@@ -118,14 +120,17 @@ impl Speaker {
     /// Keeps a session with the router number `ix` while it applies to this node. `fallback_id`
     /// identifies a node without an IPv4 underlay.
     pub(crate) async fn run(self, config: BgpConfig, ix: usize, fallback_id: Ipv4Addr) {
-        let applies = |it: &Option<Routes>| it.as_ref().is_some_and(|it| it.routers.contains(&ix));
+        let applies = |routes: &Option<Routes>| {
+            routes.as_ref().is_some_and(|routes| routes.routers.contains(&ix))
+        };
         let (mut routes, mut backoff, router) =
             (self.routes.subscribe(), RETRY_MIN, config.routers[ix]);
         let local = Local { config, id: fallback_id, next_hops: Vec::new(), has_restarted: true };
         let mut attempts = Attempts { ix, router, local, turn: 0, proven: None };
         loop {
             let ready = routes.wait_for(applies).await;
-            let Some(underlay) = ready.ok().and_then(|it| Some(it.as_ref()?.underlay)) else {
+            let Some(underlay) = ready.ok().and_then(|routes| Some(routes.as_ref()?.underlay))
+            else {
                 return;
             };
             attempts.local.id = if let IpAddr::V4(v4) = underlay { v4 } else { fallback_id };
@@ -160,7 +165,7 @@ impl Speaker {
         let Attempts { ix, router, .. } = *attempts;
         let sources = addresses::sources(&router, |address| address == underlay)?;
         let next = sources[attempts.turn / TRIES_PER_SOURCE % sources.len()];
-        let source = attempts.proven.filter(|it| sources.contains(it)).unwrap_or(next);
+        let source = attempts.proven.filter(|source| sources.contains(source)).unwrap_or(next);
         let mut stream = socket::connect(&attempts.local.config, &router, source).await?;
         let own = stream.local_addr()?;
         attempts.local.next_hops = addresses::next_hops(own, &attempts.local.next_hops)?;
@@ -193,7 +198,7 @@ impl Speaker {
             }
             result = result.and_then(|()| {
                 let routes = routes.borrow_and_update();
-                let routes = routes.as_ref().filter(|it| it.underlay == underlay);
+                let routes = routes.as_ref().filter(|routes| routes.underlay == underlay);
                 let routes = routes.ok_or(Outdated("the node's address changed"))?;
                 if !routes.routers.contains(&ix) {
                     session.cease()?;
@@ -225,7 +230,9 @@ impl Speaker {
     fn report(&self, attempts: &Attempts, state: &Result<Progress, String>) {
         let router = attempts.router.address;
         self.sessions.send_modify(|all| {
-            if all.get_mut(&attempts.ix).is_some_and(|it| it.update(state.clone(), Instant::now()))
+            if all
+                .get_mut(&attempts.ix)
+                .is_some_and(|progress| progress.update(state.clone(), Instant::now()))
             {
                 match state {
                     Ok(_) => tracing::info!(%router, "BGP session established"),

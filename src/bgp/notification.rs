@@ -30,8 +30,8 @@ const NAMES: [(u8, u8, &str); 23] = [
 /// Describes the body of a NOTIFICATION.
 pub(super) fn describe(body: &[u8]) -> String {
     let [code, subcode, data @ ..] = body else { return "an empty NOTIFICATION".to_owned() };
-    let find = |subcode| NAMES.iter().find(|it| (it.0, it.1) == (*code, subcode));
-    let name = find(*subcode).or_else(|| find(0)).map_or("unknown error", |it| it.2);
+    let find = |subcode| NAMES.iter().find(|entry| (entry.0, entry.1) == (*code, subcode));
+    let name = find(*subcode).or_else(|| find(0)).map_or("unknown error", |entry| entry.2);
     // RFC 9003: the operator's message follows its length.
     let message = match (code, subcode, data) {
         (6, 2 | 4, [_, text @ ..]) if !text.is_empty() => {

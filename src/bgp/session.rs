@@ -121,7 +121,11 @@ impl Session {
     /// Replaces the next hops of the session's families, and announces all routes again.
     pub(super) fn set_next_hops(&mut self, new: &[IpAddr]) {
         for hop in &mut self.local.next_hops {
-            *hop = new.iter().copied().find(|it| it.is_ipv4() == hop.is_ipv4()).unwrap_or(*hop);
+            *hop = new
+                .iter()
+                .copied()
+                .find(|address| address.is_ipv4() == hop.is_ipv4())
+                .unwrap_or(*hop);
         }
         self.ipv6_hop = new.iter().copied().find(IpAddr::is_ipv6);
         self.needs_refresh = true;
@@ -219,7 +223,10 @@ impl Session {
         let (error, why) = if open.my_asn4() != self.peer_asn {
             let why = format!("the router is in AS {}, not {}", open.my_asn4(), self.peer_asn);
             (OpenMessageError::BadPeerAs { value }, why)
-        } else if !capabilities.iter().any(|it| matches!(it, BgpCapability::FourOctetAs(_))) {
+        } else if !capabilities
+            .iter()
+            .any(|capability| matches!(capability, BgpCapability::FourOctetAs(_)))
+        {
             let why = "the router does not support 4-byte AS numbers";
             (OpenMessageError::UnsupportedCapability { value }, why.to_owned())
         } else if self.local.next_hops.is_empty() {
@@ -232,9 +239,9 @@ impl Session {
             let BgpConfig { hold_time_s, restart_time_s, .. } = self.local.config;
             self.hold_time = Duration::from_secs(open.hold_time().min(hold_time_s).into());
             self.has_graceful_restart = restart_time_s > 0
-                && capabilities
-                    .iter()
-                    .any(|it| matches!(it, BgpCapability::GracefulRestartCapability(_)));
+                && capabilities.iter().any(|capability| {
+                    matches!(capability, BgpCapability::GracefulRestartCapability(_))
+                });
             self.state = State::OpenConfirm;
             return self.send(BgpMessage::KeepAlive);
         };
@@ -269,8 +276,10 @@ impl Session {
         for hop in self.local.next_hops.clone() {
             let of_family = |prefix: &&IpNetwork| prefix.is_ipv4() == hop.is_ipv4();
             let gone = Vec::from_iter(announced.difference(wanted).filter(of_family).copied());
-            let new =
-                wanted.iter().filter(of_family).filter(|it| announced.insert(**it) || needs_all);
+            let new = wanted
+                .iter()
+                .filter(of_family)
+                .filter(|prefix| announced.insert(**prefix) || needs_all);
             let new = Vec::from_iter(new.copied());
             for prefixes in gone.chunks(PREFIXES_MAX) {
                 self.send(messages::withdraw(hop, prefixes)?)?;

@@ -39,7 +39,10 @@ pub(crate) async fn withdraw_all(config: &BgpConfig, node: Option<&str>) -> Vec<
 
 async fn withdraw(config: &BgpConfig, router: &BgpRouter) -> Result<()> {
     let own = overlay::interfaces::interfaces()?;
-    if router.nodes.is_some_and(|nodes| !own.iter().any(|it| nodes.contains(it.address))) {
+    if router
+        .nodes
+        .is_some_and(|nodes| !own.iter().any(|interface| nodes.contains(interface.address)))
+    {
         return Ok(());
     }
     let mut result = Ok(());

@@ -48,7 +48,7 @@ struct WaitArgs {
 #[command(
     after_help = "Examples:\n  sudo weft apply -f web.yaml --wait\n  sudo weft apply -f manifests/ --dry-run"
 )]
-#[command(mut_arg("filename", |it| it.required(true)))]
+#[command(mut_arg("filename", |argument| argument.required(true)))]
 pub(super) struct ApplyArgs {
     #[command(flatten)]
     files: FileArgs,
@@ -66,7 +66,7 @@ pub(super) struct ApplyArgs {
 #[command(
     after_help = "Example:\n  sudo weft diff -f web.yaml\n\nExit codes: 0 no differences, 1 differences, 2 error."
 )]
-#[command(mut_arg("filename", |it| it.required(true)))]
+#[command(mut_arg("filename", |argument| argument.required(true)))]
 pub(super) struct DiffArgs {
     #[command(flatten)]
     files: FileArgs,
@@ -102,7 +102,7 @@ impl FileArgs {
                 let mut bytes = Vec::new();
                 io::stdin().take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
                 let text = decode(&bytes)
-                    .map_err(|it| anyhow!("stdin:{}: invalid {}", it.line, it.encoding))?;
+                    .map_err(|error| anyhow!("stdin:{}: invalid {}", error.line, error.encoding))?;
                 files.push(("stdin".to_owned(), text));
                 continue;
             }
@@ -133,7 +133,7 @@ pub(super) fn apply(arguments: &ApplyArgs, out: &mut impl Write) -> Result<()> {
     add_ingress_warnings(&admin, &request, &mut outcomes)?;
     let replaced = || {
         let again = admin.apply(&ApplyRequest { dry_run: true, ..request })?.into_iter();
-        Ok(again.filter(|it| it.versions.is_some()).map(|it| it.id).collect())
+        Ok(again.filter(|outcome| outcome.versions.is_some()).map(|outcome| outcome.id).collect())
     };
     report(&admin, (&outcomes, suffix), (&arguments.wait, replaced), &arguments.view, out)
 }
@@ -144,16 +144,18 @@ fn add_ingress_warnings(
     request: &ApplyRequest,
     outcomes: &mut [Outcome],
 ) -> Result<()> {
-    if !outcomes.iter().any(|it| ["Ingress", "ConfigMap"].contains(&it.id.kind.as_str())) {
+    if !outcomes.iter().any(|outcome| ["Ingress", "ConfigMap"].contains(&outcome.id.kind.as_str()))
+    {
         return Ok(());
     }
-    let mut objects =
-        BTreeMap::from_iter(admin.applied(true)?.objects.into_iter().map(|it| (it.id, it.object)));
+    let mut objects = BTreeMap::from_iter(
+        admin.applied(true)?.objects.into_iter().map(|applied| (applied.id, applied.object)),
+    );
     let submitted = prepare(request).map_err(anyhow::Error::msg)?.into_iter();
-    objects.extend(submitted.filter_map(|it| Some((it.id, it.object?))));
+    objects.extend(submitted.filter_map(|submitted| Some((submitted.id, submitted.object?))));
     // The check does not know the node's Service range.
-    for spec in objects.values_mut().filter_map(|it| it.get_mut("spec")?.as_object_mut()) {
-        if spec.get("clusterIP").is_some_and(|it| it != "None") {
+    for spec in objects.values_mut().filter_map(|object| object.get_mut("spec")?.as_object_mut()) {
+        if spec.get("clusterIP").is_some_and(|address| address != "None") {
             spec.retain(|key, _| {
                 !["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"].contains(&key.as_str())
             });
@@ -165,8 +167,10 @@ fn add_ingress_warnings(
         if id.kind == "Ingress" {
             warnings.extend(complaints(&checked, &format!("{}/{}", id.namespace, id.name)));
         } else if let Some(object) = objects.get(id).filter(|_| id.kind == "ConfigMap") {
-            let own =
-                checked.configmap.iter().filter(|it| !object["data"][&it.annotation].is_null());
+            let own = checked
+                .configmap
+                .iter()
+                .filter(|finding| !object["data"][&finding.annotation].is_null());
             warnings
                 .extend(unsupported(&Vec::from_iter(own.cloned()), "all routes for ingress-nginx"));
         }
@@ -182,8 +186,8 @@ pub(super) fn delete(arguments: &DeleteArgs, out: &mut impl Write) -> Result<()>
         if let Some(problem) = manifests
             .refused
             .iter()
-            .filter(|it| it.title.kind.is_empty())
-            .flat_map(|it| &it.problems)
+            .filter(|refusal| refusal.title.kind.is_empty())
+            .flat_map(|refusal| &refusal.problems)
             .next()
         {
             bail!("{file}:{}: {problem}", problem.line);
@@ -200,8 +204,8 @@ pub(super) fn delete(arguments: &DeleteArgs, out: &mut impl Write) -> Result<()>
     let outcomes =
         admin.delete(&DeleteRequest { objects, ignore_not_found: arguments.ignore_not_found })?;
     let replaced = || {
-        let present = admin.applied(false)?.objects.into_iter().map(|it| it.id);
-        Ok(present.filter(|id| outcomes.iter().any(|it| it.id == *id)).collect())
+        let present = admin.applied(false)?.objects.into_iter().map(|applied| applied.id);
+        Ok(present.filter(|id| outcomes.iter().any(|outcome| outcome.id == *id)).collect())
     };
     report(&admin, (&outcomes, ""), (&arguments.wait, replaced), &arguments.view, out)
 }
@@ -215,14 +219,15 @@ fn report(
     out: &mut impl Write,
 ) -> Result<()> {
     for Outcome { id, warnings, .. } in outcomes {
-        warnings
-            .iter()
-            .for_each(|it| eprintln!("{}", escape_lines(&format!("warning: {id}: {it}"))));
+        warnings.iter().for_each(|warning| {
+            eprintln!("{}", escape_lines(&format!("warning: {id}: {warning}")))
+        });
     }
     let deadline = Instant::now() + Duration::from_secs(wait.timeout.into());
     let nodes = loop {
         let nodes = if wait.wait { admin.replication()? } else { [].into() };
-        if Instant::now() >= deadline || nodes.values().all(|it| *it != Replication::Differs) {
+        if Instant::now() >= deadline || nodes.values().all(|state| *state != Replication::Differs)
+        {
             break nodes;
         }
         super::cni::pause();
@@ -236,7 +241,8 @@ fn report(
         lost.join(", ")
     );
     let having = |state| {
-        Vec::from_iter(nodes.iter().filter(|it| *it.1 == state).map(|it| it.0.as_str())).join(", ")
+        Vec::from_iter(nodes.iter().filter(|node| *node.1 == state).map(|node| node.0.as_str()))
+            .join(", ")
     };
     view.output.print(&json!({ "objects": outcomes, "nodes": nodes }), out, |out| {
         for Outcome { id, action, .. } in outcomes {
@@ -249,7 +255,7 @@ fn report(
         let mut lines = lines
             .into_iter()
             .map(|(state, text)| (text, having(state)))
-            .filter(|it| !it.1.is_empty());
+            .filter(|group| !group.1.is_empty());
         lines.try_for_each(|(text, names)| writeln!(out, "{text} {names}"))
     })?;
     for (state, text) in [

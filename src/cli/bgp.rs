@@ -20,15 +20,16 @@ pub(super) struct BgpArgs {
 pub(super) fn run(arguments: &BgpArgs, out: &mut impl Write) -> Result<()> {
     let status = arguments.view.target.admin()?.bgp()?;
     let mut sessions = Table::new(["ROUTER", "AS", "STATE", "SINCE", "ROUTES", "NOTE"]).right([4]);
-    for it in &status.sessions {
-        let restart = if it.graceful_restart { "graceful restart" } else { "no graceful restart" };
+    for session in &status.sessions {
+        let restart =
+            if session.graceful_restart { "graceful restart" } else { "no graceful restart" };
         sessions.row([
-            it.router.to_string(),
-            it.asn.to_string(),
-            if it.established { "established" } else { "down" }.to_owned(),
-            short_duration(it.since_s),
-            it.announced.to_string(),
-            it.error.as_deref().unwrap_or(restart).to_owned(),
+            session.router.to_string(),
+            session.asn.to_string(),
+            if session.established { "established" } else { "down" }.to_owned(),
+            short_duration(session.since_s),
+            session.announced.to_string(),
+            session.error.as_deref().unwrap_or(restart).to_owned(),
         ]);
     }
     let mut routes = Table::new(["PREFIX"]);

@@ -106,7 +106,7 @@ pub(super) fn run(arguments: &CaptureArgs, out: &mut impl Write) -> Result<()> {
         }
         let is_late = arguments
             .duration
-            .is_some_and(|it| started.elapsed() >= Duration::from_secs(it.into()));
+            .is_some_and(|seconds| started.elapsed() >= Duration::from_secs(seconds.into()));
         anyhow::Ok(count >= arguments.count || is_late || interrupt.is_set())
     };
     let mut outcome = Ok(false);
@@ -134,7 +134,7 @@ fn open(path: &Path, snaplen: u32) -> Result<Box<dyn Write>> {
         );
         Box::new(io::stdout())
     } else {
-        let is_pipe = path.metadata().is_ok_and(|it| !it.is_file());
+        let is_pipe = path.metadata().is_ok_and(|metadata| !metadata.is_file());
         let opened = File::options().write(true).create_new(!is_pipe).mode(0o600).open(path);
         Box::new(opened.with_context(|| format!("cannot create {}", path.display()))?)
     };

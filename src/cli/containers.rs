@@ -84,8 +84,9 @@ pub(super) fn run(arguments: &ContainersArgs, out: &mut impl Write) -> Result<()
 fn podman(admin: &Admin, name: &str) -> Result<String> {
     let (network, socket) = (admin.status()?.network, path::absolute(admin.socket())?);
     let search = std::env::var_os("PATH").unwrap_or_default();
-    let program =
-        std::env::split_paths(&search).map(|it| it.join("podman")).find(|it| it.is_file());
+    let program = std::env::split_paths(&search)
+        .map(|directory| directory.join("podman"))
+        .find(|path| path.is_file());
     let program = path::absolute(program.context("podman is not installed")?)?;
     let exists = driver_of(&program, name).is_some();
     if output(&program, &["info", "--format", "{{.Host.NetworkBackend}}"])? == "cni" {
@@ -95,8 +96,11 @@ fn podman(admin: &Admin, name: &str) -> Result<String> {
             "podman has another network named {name}: remove it, or use --name"
         );
         link_plugin("/usr/local/libexec/cni")?;
-        let capabilities: Value =
-            CAPABILITIES.into_iter().chain(["aliases"]).map(|it| (it, true)).collect();
+        let capabilities: Value = CAPABILITIES
+            .into_iter()
+            .chain(["aliases"])
+            .map(|capability| (capability, true))
+            .collect();
         let options = json!({ "podman": program, "socket": socket, "network": network });
         let plugin =
             json!({ "type": PLUGIN, "capabilities": capabilities, "args": { "podman": options } });
@@ -112,7 +116,7 @@ fn podman(admin: &Admin, name: &str) -> Result<String> {
             format!("socket={}", socket.display()),
             format!("network={network}"),
         ];
-        let options = options.iter().flat_map(|it| ["--opt", it]);
+        let options = options.iter().flat_map(|option| ["--opt", option]);
         let create = Vec::from_iter(["--disable-dns"].into_iter().chain(options));
         create_network(&program, (name, PLUGIN), &create).context(OLD_NETAVARK)?;
     }
@@ -127,7 +131,7 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
         .with_context(|| format!("{host} is not a Docker Engine on this host"))?;
     let address = Plugin::address(&path::absolute(admin.socket())?);
     // Compose files name the driver `weft`, whichever network is set up first.
-    let usual = Some(Plugin::named(DEFAULT_NETWORK)).filter(|it| !it.spec.exists());
+    let usual = Some(Plugin::named(DEFAULT_NETWORK)).filter(|plugin| !plugin.spec.exists());
     for plugin in usual.into_iter().chain([Plugin::named(name)]) {
         replace(&plugin.spec, 0o644, address.as_bytes())?;
     }

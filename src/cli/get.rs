@@ -112,33 +112,37 @@ pub(super) fn run(arguments: &GetArgs, out: &mut impl Write) -> Result<()> {
     let kinds: Option<Vec<_>> =
         kinds.map(|word| word.split(',').map(kind_of).collect()).transpose()?;
     let mut all = arguments.target.admin()?.applied(arguments.show_secrets)?.objects;
-    all.retain(|it| {
+    all.retain(|applied| {
         (*all_namespaces
-            || ["", namespace.as_deref().unwrap_or("default")].contains(&it.id.namespace.as_str()))
-            && kinds.as_ref().is_none_or(|kinds| kinds.contains(&it.id.kind.as_str()))
-            && (wanted.is_empty() || wanted.contains(&it.id))
+            || ["", namespace.as_deref().unwrap_or("default")]
+                .contains(&applied.id.namespace.as_str()))
+            && kinds.as_ref().is_none_or(|kinds| kinds.contains(&applied.id.kind.as_str()))
+            && (wanted.is_empty() || wanted.contains(&applied.id))
     });
     for id in &wanted {
-        ensure!(all.iter().any(|it| it.id == *id), "{id} not found among the applied objects");
+        ensure!(
+            all.iter().any(|applied| applied.id == *id),
+            "{id} not found among the applied objects"
+        );
     }
     let document = match &all[..] {
         [one] if wanted.len() == 1 => one.object.clone(),
         all => {
-            json!({ "apiVersion": "v1", "kind": "List", "items": Vec::from_iter(all.iter().map(|it| &it.object)) })
+            json!({ "apiVersion": "v1", "kind": "List", "items": Vec::from_iter(all.iter().map(|applied| &applied.object)) })
         }
     };
     match arguments.output {
         Format::Json => writeln!(out, "{document:#}")?,
         Format::Yaml => write!(out, "{}", yaml(&document)?)?,
-        Format::Name => all.iter().try_for_each(|it| writeln!(out, "{}", it.id))?,
+        Format::Name => all.iter().try_for_each(|applied| writeln!(out, "{}", applied.id))?,
         Format::Table => {
             let mut table = Table::new(["NAMESPACE", "NAME", "APPLIED ON", "CONFLICT"]);
-            for it in all {
+            for applied in all {
                 table.row([
-                    it.id.namespace.clone(),
-                    it.id.to_string(),
-                    it.writer,
-                    it.conflict.unwrap_or_default(),
+                    applied.id.namespace.clone(),
+                    applied.id.to_string(),
+                    applied.writer,
+                    applied.conflict.unwrap_or_default(),
                 ]);
             }
             write!(out, "{table}")?;

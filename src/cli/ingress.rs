@@ -106,8 +106,8 @@ fn show_findings(
             .iter()
             .try_for_each(|warning| line(format!("{name}: warning: {warning}")))?;
     }
-    report.skipped.iter().try_for_each(|it| {
-        line(format!("{}: skipped: the class {} is not served", it.name, it.class))
+    report.skipped.iter().try_for_each(|skipped| {
+        line(format!("{}: skipped: the class {} is not served", skipped.name, skipped.class))
     })?;
     report.errors.iter().try_for_each(|error| line(format!("error: {error}")))?;
     report.warnings.iter().try_for_each(|warning| line(format!("warning: {warning}")))?;
@@ -117,20 +117,20 @@ fn show_findings(
 /// Returns what `weft ingress check` has against the Ingress `NAMESPACE/NAME`.
 pub(super) fn complaints(report: &Report, name: &str) -> Vec<String> {
     let mut all = Vec::new();
-    for ingress in report.ingresses.iter().filter(|it| it.name == name) {
+    for ingress in report.ingresses.iter().filter(|ingress| ingress.name == name) {
         all.extend(unsupported(&ingress.annotations, "its routes"));
         all.extend(ingress.errors.iter().chain(&ingress.warnings).cloned());
     }
-    let skipped = report.skipped.iter().filter(|it| it.name == name);
-    all.extend(skipped.map(|it| format!("the class {} is not served", it.class)));
+    let skipped = report.skipped.iter().filter(|skipped| skipped.name == name);
+    all.extend(skipped.map(|skipped| format!("the class {} is not served", skipped.class)));
     all
 }
 
 pub(super) fn unsupported(findings: &[Finding], closed: &str) -> Vec<String> {
     findings
         .iter()
-        .filter(|it| it.status != Support::Supported)
-        .map(|it| describe(it, closed))
+        .filter(|finding| finding.status != Support::Supported)
+        .map(|finding| describe(finding, closed))
         .collect()
 }
 

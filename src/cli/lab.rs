@@ -311,9 +311,9 @@ impl Report {
         let mut programs = BTreeMap::new();
         for (_, pod) in state.pods() {
             let running = program_files::is_running(&dir, &pod.name)?;
-            programs.extend(
-                running.map(|it| (pod.name.clone(), if it { "running" } else { "exited" })),
-            );
+            programs.extend(running.map(|is_running| {
+                (pod.name.clone(), if is_running { "running" } else { "exited" })
+            }));
         }
         Ok(Self { impairments: impairments(&dir)?, programs, state, dir, added: None })
     }

@@ -52,8 +52,9 @@ struct Options {
 }
 
 pub(super) fn main() -> ExitCode {
-    let arguments =
-        Vec::from_iter(std::env::args_os().skip(1).map(|it| it.to_string_lossy().into_owned()));
+    let arguments = Vec::from_iter(
+        std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()),
+    );
     let is_cni = arguments.is_empty() && std::env::var_os("CNI_COMMAND").is_some();
     let outcome = if is_cni {
         cni()
@@ -94,7 +95,8 @@ fn cni() -> Result<Outcome> {
     let id = variable("CNI_CONTAINERID");
     let network = String::deserialize(&config["name"])?;
     let capabilities = config.get_mut("runtimeConfig").and_then(Value::as_object_mut);
-    let aliases = capabilities.and_then(|it| it.remove("aliases")).unwrap_or_default();
+    let aliases =
+        capabilities.and_then(|capabilities| capabilities.remove("aliases")).unwrap_or_default();
     let aliases = Option::deserialize(&aliases[&network])?.unwrap_or_default();
     let container = Container {
         name: name.unwrap_or(&id).to_owned(),
@@ -106,7 +108,9 @@ fn cni() -> Result<Outcome> {
     let outcome = call(&options(&config["args"]["podman"])?, container, config, |name| {
         std::env::var_os(name)
     })?;
-    if let Some(servers) = outcome.output.as_ref().and_then(|it| it.pointer("/dns/nameservers")) {
+    if let Some(servers) =
+        outcome.output.as_ref().and_then(|output| output.pointer("/dns/nameservers"))
+    {
         redirect_dns(
             variable("CNI_NETNS").as_ref(),
             &variable("CNI_IFNAME"),
@@ -242,21 +246,23 @@ fn call(
 ) -> Result<Outcome> {
     (config["name"], config["network"], config["socket"]) =
         (json!(PODMAN), json!(options.network), json!(options.socket));
-    let is_add = variable("CNI_COMMAND").is_some_and(|it| it == "ADD");
+    let is_add = variable("CNI_COMMAND").is_some_and(|command| command == "ADD");
     let labels = is_add.then(|| logged_labels(&options.podman, &container.id)).flatten();
     config["args"] = json!({ "weft": Container { labels, ..container.clone() } });
     let deadline = Instant::now() + START_TIMEOUT;
     let outcome = loop {
         let outcome = plugin::run(&variable, config.to_string().as_bytes());
         let is_early =
-            outcome.output.as_ref().is_some_and(|it| it["code"] == Code::TRY_AGAIN_LATER.0);
+            outcome.output.as_ref().is_some_and(|output| output["code"] == Code::TRY_AGAIN_LATER.0);
         if !is_add || !is_early || Instant::now() >= deadline {
             break outcome;
         }
         #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
         std::thread::sleep(RETRY_INTERVAL);
     };
-    if outcome.success && (is_add || variable("CNI_COMMAND").is_some_and(|it| it == "DEL")) {
+    if outcome.success
+        && (is_add || variable("CNI_COMMAND").is_some_and(|command| command == "DEL"))
+    {
         let task = if is_add { "watch" } else { "restore-dns" };
         let mut command = Command::new(std::env::current_exe()?);
         let arguments = [task, &options.podman, &options.socket, &json!(container).to_string()];

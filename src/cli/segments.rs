@@ -26,22 +26,23 @@ pub(super) fn run(arguments: &SegmentsArgs, out: &mut impl Write) -> Result<()> 
         Table::new(["SEGMENT", "VNI", "MEMBERS", "NODES", "MACS", "FRAMES", "DROPPED"])
             .right([4, 5]);
     let mut macs = Table::new(["SEGMENT", "MAC", "VLAN", "AT", "IDLE"]);
-    for it in &segments {
-        let dropped =
-            Vec::from_iter(it.dropped.iter().map(|(reason, count)| format!("{reason} {count}")));
-        let (count, frames) = (it.macs.len().to_string(), it.forwarded.to_string());
+    for segment in &segments {
+        let dropped = Vec::from_iter(
+            segment.dropped.iter().map(|(reason, count)| format!("{reason} {count}")),
+        );
+        let (count, frames) = (segment.macs.len().to_string(), segment.forwarded.to_string());
         summary.row([
-            it.name.clone(),
-            it.vni.to_string(),
-            join(&it.members),
-            join(&it.nodes),
+            segment.name.clone(),
+            segment.vni.to_string(),
+            join(&segment.members),
+            join(&segment.nodes),
             count,
             frames,
             join(&dropped),
         ]);
-        for mac in &it.macs {
+        for mac in &segment.macs {
             macs.row([
-                it.name.clone(),
+                segment.name.clone(),
                 mac.mac.to_string(),
                 mac.vlan.to_string(),
                 mac.at.clone(),

@@ -142,12 +142,12 @@ fn warn_about_shared_address(chosen: IpAddr, config: &NodeConfig) -> Result<()> 
     if chosen != IpAddr::from([10, 0, 2, 15]) {
         return Ok(());
     }
-    let others = overlay::interfaces::interfaces()?.into_iter().filter(|it| {
-        it.address != chosen
-            && it.interface != config.host.interface
-            && conf::cluster::names::reachable_address(&it.address.to_string()).is_ok()
+    let others = overlay::interfaces::interfaces()?.into_iter().filter(|other| {
+        other.address != chosen
+            && other.interface != config.host.interface
+            && conf::cluster::names::reachable_address(&other.address.to_string()).is_ok()
     });
-    if let Some(other) = others.min_by_key(|it| it.address.is_ipv6()) {
+    if let Some(other) = others.min_by_key(|other| other.address.is_ipv6()) {
         eprintln!(
             "warning: every Vagrant guest has the address {chosen}, so other hosts may not reach this one; \
              to use {} instead, repeat this command with `--underlay {} --force`",

@@ -81,7 +81,7 @@ fn show(trace: &Trace, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "No report from: {}", join(&trace.silent_nodes))?;
     }
     if trace.request.iter().any(|(_, hop)| {
-        hop.has_policy || hop.dropped.as_ref().is_some_and(|it| it.starts_with("policy"))
+        hop.has_policy || hop.dropped.as_ref().is_some_and(|reason| reason.starts_with("policy"))
     }) {
         trace
             .policies

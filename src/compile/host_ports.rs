@@ -192,7 +192,8 @@ impl HostPorts {
         let (name, ports) =
             owned.map_or(("", &[][..]), |(name, ports)| (name.as_str(), ports.as_slice()));
         let Everywhere { owners, addresses } = &self.everywhere;
-        let further = addresses.iter().filter(|it| owners.contains(id) && !node.contains(it));
+        let further =
+            addresses.iter().filter(|address| owners.contains(id) && !node.contains(address));
         let all = Vec::from_iter(node.iter().chain(further).copied());
         ports.iter().filter_map(move |port| Some((*port, port.spec(name, &all)?)))
     }

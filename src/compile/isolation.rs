@@ -199,7 +199,7 @@ fn published(labels: &Labels) -> impl Iterator<Item = PolicyPort> {
     membership::published_ports(labels).filter_map(|(number, ports)| {
         let wanted = vswitch::service::Protocol::from_number(number)?;
         let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
-        let protocol = all.into_iter().find(|it| protocol_of(*it) == wanted)?;
+        let protocol = all.into_iter().find(|protocol| protocol_of(*protocol) == wanted)?;
         Some(PolicyPort::Numbers {
             protocol,
             ports: PortRange { first: *ports.start(), last: *ports.end() },

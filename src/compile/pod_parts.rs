@@ -74,8 +74,8 @@ pub(crate) fn whole<'a>(map: &PodMap, entry: &'a PodEntry) -> Option<Cow<'a, Pod
     if !first.labels.contains_key(PART) {
         return Some(Cow::Borrowed(first));
     }
-    let named = map.by_name(&first.namespace, &first.name).filter(|it| it.node == entry.node);
-    join(first, named.map(|it| &*it.pod)).map(Cow::Owned)
+    let named = map.by_name(&first.namespace, &first.name).filter(|part| part.node == entry.node);
+    join(first, named.map(|part| &*part.pod)).map(Cow::Owned)
 }
 
 fn join<'a>(first: &Pod, others: impl Iterator<Item = &'a Pod>) -> Option<Pod> {
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(split(container(5, 2)).unwrap(), [container(5, 2)]);
         for large in [container(40, 1), container(1, 20), container(300, 9)] {
             let parts = split(large.clone()).unwrap();
-            let pods = || parts.iter().map(|it| &it.pod);
+            let pods = || parts.iter().map(|part| &part.pod);
             assert!(pods().all(|pod| pod.check().is_ok()));
             assert_eq!(join(&parts[0].pod, pods().rev()), Some(large.pod));
             assert_eq!(join(&parts[0].pod, pods().take(parts.len() - 1)), None);

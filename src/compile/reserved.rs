@@ -28,7 +28,9 @@ pub(crate) fn own_ports(config: &NodeConfig) -> Vec<Reserved> {
 
 /// Returns what the daemon uses a port for, if it is one of `own`.
 pub(crate) fn purpose(own: &[Reserved], protocol: Protocol, port: u16) -> Option<&'static str> {
-    own.iter().find(|it| (it.0, it.1) == (protocol, port)).map(|(.., purpose)| *purpose)
+    own.iter()
+        .find(|reserved| (reserved.0, reserved.1) == (protocol, port))
+        .map(|(.., purpose)| *purpose)
 }
 
 /// The remote endpoints that the daemon depends on.

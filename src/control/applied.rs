@@ -167,7 +167,7 @@ impl Control {
                 continue;
             }
             if !new.follows(&old) && new.value() != old.value() {
-                let [loser, winner] = [&old, new].map(|it| self.node_name(it.writer()));
+                let [loser, winner] = [&old, new].map(|entry| self.node_name(entry.writer()));
                 let what = if new.value().is_some() { "write" } else { "deletion" };
                 let text =
                     format!("the change made on {loser} lost to a concurrent {what} on {winner}");
@@ -202,12 +202,16 @@ impl Control {
         let error = error.filter(|_| !self.applied.objects.is_empty());
         self.set_problem(
             Topic::Services("applied-file"),
-            error.map(|it| format!("cannot store the applied objects: {it}. Retrying")),
+            error.map(|error| format!("cannot store the applied objects: {error}. Retrying")),
         );
     }
 
     fn node_name(&self, id: NodeId) -> String {
-        self.node.map().members.get(&id).map_or_else(|| id.to_string(), |it| it.name.clone())
+        self.node
+            .map()
+            .members
+            .get(&id)
+            .map_or_else(|| id.to_string(), |member| member.name.clone())
     }
 
     fn check_writable(&self) -> Result<()> {
@@ -227,7 +231,10 @@ impl Control {
     ) -> Result<Vec<Outcome>> {
         self.check_writable()?;
         // Assigning addresses takes long, so do not try it for a request that cannot fit.
-        check_limit(all.iter().filter(|it| it.object.is_some()).count(), (OBJECTS_MAX, "objects"))?;
+        check_limit(
+            all.iter().filter(|submitted| submitted.object.is_some()).count(),
+            (OBJECTS_MAX, "objects"),
+        )?;
         pin_addresses(&mut all, &self.cluster.shared().read()).map_err(anyhow::Error::msg)?;
         let (mut outcomes, mut writes) = (Vec::new(), Vec::new());
         for Submitted { id, object, warnings } in all {
@@ -267,7 +274,7 @@ impl Control {
                 );
             }
         }
-        self.write_objects(outcomes.iter().map(|it| (it.id.key(), None)).collect(), false)
+        self.write_objects(outcomes.iter().map(|outcome| (outcome.id.key(), None)).collect(), false)
             .map(|()| outcomes)
     }
 
@@ -277,15 +284,19 @@ impl Control {
         dry_run: bool,
     ) -> Result<()> {
         let size = |all: &Entries| {
-            [all.iter().filter(|it| it.value().is_some()).count(), all.len(), all.bytes()]
+            [all.iter().filter(|entry| entry.value().is_some()).count(), all.len(), all.bytes()]
         };
         let (mut objects, is_empty) = (self.applied.objects.clone(), writes.is_empty());
         let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
         for (name, value) in writes {
             let key = Key::Object(name.clone());
-            let entry =
-                Entry::after(objects.get(&key).map(|it| &**it), key, value, self.cx.identity.id)
-                    .at(now_ms);
+            let entry = Entry::after(
+                objects.get(&key).map(|entry| &**entry),
+                key,
+                value,
+                self.cx.identity.id,
+            )
+            .at(now_ms);
             ensure!(
                 matches!(objects.merge(Arc::new(entry)), Merge::Stored(_)),
                 "{name} is too large"
@@ -346,16 +357,17 @@ impl Control {
             } else {
                 attributes.others.get(&member.id)
             };
-            let state =
-                if theirs.map_or(0, |it| it.objects) == self.applied.objects.objects_digest() {
-                    Replication::Current
-                } else if !member.state.is_active() {
-                    Replication::Unreachable
-                } else if replicates_entries(&member.software) {
-                    Replication::Differs
-                } else {
-                    Replication::TooOld
-                };
+            let state = if theirs.map_or(0, |theirs| theirs.objects)
+                == self.applied.objects.objects_digest()
+            {
+                Replication::Current
+            } else if !member.state.is_active() {
+                Replication::Unreachable
+            } else if replicates_entries(&member.software) {
+                Replication::Differs
+            } else {
+                Replication::TooOld
+            };
             (member.name.clone(), state)
         });
         states.collect()
@@ -379,17 +391,18 @@ impl Control {
             .node
             .map()
             .reachable(self.cx.identity.id)
-            .filter(|it| replicates_entries(&it.software))
+            .filter(|member| replicates_entries(&member.software))
         {
-            if attributes.others.get(&member.id).map_or(0, |it| it.manifests)
+            if attributes.others.get(&member.id).map_or(0, |theirs| theirs.manifests)
                 != attributes.own.manifests
             {
                 found.push((member.name.clone(), "has other files in its manifests directory"));
             }
         }
         let known = mem::take(&mut self.applied.differences);
-        let since = |it| known.get(&it).map_or_else(Instant::now, |since| *since);
-        self.applied.differences = found.into_iter().map(|it| (it.clone(), since(it))).collect();
+        let since = |difference| known.get(&difference).map_or_else(Instant::now, |since| *since);
+        self.applied.differences =
+            found.into_iter().map(|difference| (difference.clone(), since(difference))).collect();
         let lasting =
             self.applied.differences.iter().filter(|(_, since)| since.elapsed() > DIFFERENCE_MAX);
         let lasting =

@@ -50,7 +50,8 @@ impl Control {
         let labels = node.as_ref().map(|node| &node.labels);
         let mut routers = BTreeSet::<usize>::new();
         for (ix, router) in config.routers.iter().enumerate() {
-            let is_repeated = routers.iter().any(|it| config.routers[*it].is_same_peer(router));
+            let is_repeated =
+                routers.iter().any(|earlier| config.routers[*earlier].is_same_peer(router));
             routers.extend((router.is_for(name, underlay, labels) && !is_repeated).then_some(ix));
         }
         let routes = Some(Routes { underlay, prefixes, routers });
@@ -71,7 +72,7 @@ impl Control {
         let mut problems = self.speaker.problems();
         let config = &self.cx.config.bgp;
         let has_none =
-            self.speaker.routes.borrow().as_ref().is_some_and(|it| it.routers.is_empty());
+            self.speaker.routes.borrow().as_ref().is_some_and(|routes| routes.routers.is_empty());
         if has_none && config.announce_pods && config.kernel_table.is_none() {
             problems.push(
                 "no entry of `routers` under [bgp] is for this node, so its pod subnets are not \
@@ -98,12 +99,12 @@ impl Control {
                 .bgp
                 .routers
                 .iter()
-                .any(|it| it.is_for(&member.name, member.underlay, labels))
+                .any(|router| router.is_for(&member.name, member.underlay, labels))
         });
         let peering = BTreeSet::from_iter(peering.map(|member| member.id));
         let found = plan.wanted.addresses.iter().find(|(address, nodes)| {
             let is_on_link =
-                self.cx.attributes.own.pool_subnets.iter().any(|it| it.contains(**address));
+                self.cx.attributes.own.pool_subnets.iter().any(|subnet| subnet.contains(**address));
             !is_on_link && nodes.contains(&self.cx.identity.id) && nodes.is_disjoint(&peering)
         });
         found.map(|(address, _)| *address)
@@ -116,7 +117,7 @@ impl Control {
         };
         let mut netlink = Netlink::open()?;
         // The interface is created with the first lease.
-        let Some(index) = netlink.find_link(&config.host.interface)?.map(|it| it.index) else {
+        let Some(index) = netlink.find_link(&config.host.interface)?.map(|link| link.index) else {
             return Ok(());
         };
         let route = |prefix: &IpNetwork| {
@@ -130,7 +131,7 @@ impl Control {
         let routes = self.speaker.routes.borrow();
         BgpStatus {
             sessions: self.speaker.sessions(),
-            routes: routes.iter().flat_map(|it| &it.prefixes).copied().collect(),
+            routes: routes.iter().flat_map(|routes| &routes.prefixes).copied().collect(),
             kernel_table: self.cx.config.bgp.kernel_table,
         }
     }

@@ -174,8 +174,10 @@ impl Control {
         });
         let gone: Vec<_> = gone.map(|held| held.attachment.clone()).collect();
         let mut faults = Vec::new();
-        for attachment in
-            self.segment_attachments(&collect.network).iter().filter(|it| !valid.contains(it))
+        for attachment in self
+            .segment_attachments(&collect.network)
+            .iter()
+            .filter(|attachment| !valid.contains(attachment))
         {
             faults.extend(
                 self.leave_segment(attachment)

@@ -33,7 +33,7 @@ struct Departed {
 impl Departures {
     /// Records the nodes that left between two node maps. Call this before their pods disappear.
     pub(super) fn set_nodes(&mut self, before: &SubnetMap, after: &SubnetMap, now: Instant) {
-        let was_active = |id| before.members.get(id).is_some_and(|it| it.state.is_active());
+        let was_active = |id| before.members.get(id).is_some_and(|member| member.state.is_active());
         for (id, member) in &after.members {
             if member.state == MemberState::Left && was_active(id) {
                 let pods = Arc::clone(&self.live);
@@ -45,7 +45,7 @@ impl Departures {
     /// Replaces gossip's map. A node that advertises pods again has returned.
     pub(super) fn set_pods(&mut self, live: Arc<PodMap>, nodes: &SubnetMap) {
         self.departed.retain(|id, _| {
-            let is_active = nodes.members.get(id).is_some_and(|it| it.state.is_active());
+            let is_active = nodes.members.get(id).is_some_and(|member| member.state.is_active());
             !is_active || live.of_node(*id).next().is_none()
         });
         self.live = live;

@@ -119,7 +119,7 @@ impl Control {
             (peer.id.to_string(), LinkStatus { state, session_age_s: age.map(|age| age.as_secs()) })
         };
         let dropped = |reason: Rejection| {
-            (reason.name().to_owned(), links.map_or(0, |it| it.dropped(reason)))
+            (reason.name().to_owned(), links.map_or(0, |links| links.dropped(reason)))
         };
         EncryptionStatus {
             mode,

@@ -85,7 +85,7 @@ impl Control {
     /// Passes tables on to the kernel. The previous daemon's routes stay until its pods are back.
     pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
         let refusing_peers = super::encryption::refusing_peers(&self.cx, self.node.map())
-            .map(|it| it.vtep_mac)
+            .map(|peer| peer.vtep_mac)
             .collect();
         let Some(fast_path) = self.cx.fast_path.as_mut().filter(|_| self.is_reattached) else {
             return;

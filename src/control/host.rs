@@ -218,11 +218,13 @@ impl HostNetwork {
 
     /// Returns the host's own networks that lie in `ranges` by mistake. It must keep them.
     fn networks_in(&self, ranges: &[IpNetwork]) -> Vec<IpNetwork> {
-        let is_inside = |it: &IpNetwork| {
-            ranges.iter().any(|range| range.contains(it.ip()) && range.prefix() < it.prefix())
+        let is_inside = |address: &IpNetwork| {
+            ranges
+                .iter()
+                .any(|range| range.contains(address.ip()) && range.prefix() < address.prefix())
         };
         let inside = self.subnets().iter().map(|subnet| subnet.address).filter(is_inside);
-        inside.flat_map(|it| IpNetwork::new(it.network(), it.prefix())).collect()
+        inside.flat_map(|address| IpNetwork::new(address.network(), address.prefix())).collect()
     }
 
     /// Limits the pods that other machines may connect to directly.

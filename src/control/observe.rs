@@ -119,7 +119,7 @@ impl Observers {
         mut veths: BTreeMap<PortIx, u32>,
     ) -> BTreeMap<PortIx, u32> {
         // The kernel passes every packet that would be dropped to the switch anyway.
-        for observer in self.running().iter().filter(|it| !it.filter().is_dropped) {
+        for observer in self.running().iter().filter(|observer| !observer.filter().is_dropped) {
             let routes = Vec::from_iter(observer.filter().pod.iter().map(|ip| tables.route(*ip)));
             let is_local = routes.iter().any(|route| matches!(route, Route::Port(_)));
             veths.retain(|port, _| is_local && !routes.contains(&Route::Port(*port)));
@@ -192,12 +192,15 @@ impl Control {
                 attached.port,
                 pod.map_or_else(
                     || attachment.to_string(),
-                    |it| format!("{}/{}", it.namespace, it.name),
+                    |pod| format!("{}/{}", pod.namespace, pod.name),
                 ),
             )
         });
-        let nodes =
-            self.node.map().reachable(self.cx.identity.id).map(|it| (it.underlay, it.name.clone()));
+        let nodes = self
+            .node
+            .map()
+            .reachable(self.cx.identity.id)
+            .map(|peer| (peer.underlay, peer.name.clone()));
         Names { ports: ports.collect(), nodes: nodes.collect() }
     }
 
@@ -218,14 +221,14 @@ impl Control {
             .port
             .netns()
             .ok_or("Weft cannot send from a virtual machine: use `weft capture`")?;
-        let candidates = explained.details.candidates.iter().map(|it| &it.endpoint);
+        let candidates = explained.details.candidates.iter().map(|candidate| &candidate.endpoint);
         let candidates = candidates.filter_map(|text| text.parse::<SocketAddr>().ok());
-        let endpoints = Vec::from_iter(candidates.chain([ends[1]]).map(|it| it.ip()));
+        let endpoints = Vec::from_iter(candidates.chain([ends[1]]).map(|endpoint| endpoint.ip()));
         let peers = self.node.map().reachable(self.cx.identity.id).filter(|node| {
             !node.software.is_empty()
-                && endpoints
-                    .iter()
-                    .any(|ip| *ip == node.underlay || node.prefixes().any(|it| it.contains(*ip)))
+                && endpoints.iter().any(|ip| {
+                    *ip == node.underlay || node.prefixes().any(|prefix| prefix.contains(*ip))
+                })
         });
         let sides = [("egress", explained.answer.egress), ("ingress", explained.answer.ingress)];
         Ok(Probe {

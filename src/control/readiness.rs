@@ -77,15 +77,17 @@ impl Control {
             let (Some(pod), Some(address)) = (&held.record.pod, held.addresses().next()) else {
                 continue;
             };
-            let declared = state.pod(&pod.namespace, &pod.name).and_then(|it| it.manifest.as_ref());
+            let declared =
+                state.pod(&pod.namespace, &pod.name).and_then(|view| view.manifest.as_ref());
             let own = held.record.labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
             let own: Labels = own.collect();
-            let labels = declared.map_or_else(|| own.clone(), |it| it.labels.over(&own));
+            let labels =
+                declared.map_or_else(|| own.clone(), |manifest| manifest.labels.over(&own));
             let id = ObjectName::new(pod.namespace.as_str(), pod.name.as_str());
             let probes = rules
                 .iter()
-                .filter(|it| it.selects(&id, &labels))
-                .filter_map(|it| it.probe.clone().ok());
+                .filter(|rule| rule.selects(&id, &labels))
+                .filter_map(|rule| rule.probe.clone().ok());
             targets.extend(probes.map(|probe| Target {
                 address,
                 created_unix_s: held.record.created_unix_s,
@@ -100,7 +102,7 @@ impl Control {
         failing.retain(|target, _| targets.contains(target));
         for new in targets
             .difference(&running.borrow())
-            .filter(|it| it.created_unix_s + STARTING_S >= now_unix_s())
+            .filter(|target| target.created_unix_s + STARTING_S >= now_unix_s())
         {
             failing.insert(new.clone(), "it has not passed yet".to_owned());
         }
@@ -133,7 +135,8 @@ impl Control {
         let mut all = self.cx.attributes.own.unready.clone();
         for (id, attributes) in &self.cx.attributes.others {
             let member = self.node.map().members.get(id);
-            let is_known = member.is_some_and(|it| it.state.is_active() && !it.shadowed)
+            let is_known = member
+                .is_some_and(|member| member.state.is_active() && !member.shadowed)
                 || self.departures.contains(*id);
             if *id != self.cx.identity.id && is_known {
                 all.extend(attributes.unready.clone());

@@ -116,7 +116,7 @@ impl Control {
         let tables = tables.with_node_aliases(&self.cx.attributes.own.addresses, of_peers.owners);
         let tables = tables.with_node_port_aliases(of_peers.with_node_ports);
         let nat = self.node.nat(self.cx.identity.id);
-        let tables = tables.with_nat(nat.map(|it| it.public));
+        let tables = tables.with_nat(nat.map(|nat| nat.public));
         let detour = self.detour();
         self.host.set_node_addresses(&mut self.cx, detour, nat);
         let tables = self.with_ports(tables).with_observers(self.observers.running());

@@ -78,7 +78,9 @@ pub(super) fn saved_nodes(settings: &Settings) -> Vec<Endpoint> {
     let path = settings.paths.state.join(FILE);
     let saved = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Saved::default()),
-        read => read.map_err(anyhow::Error::from).and_then(|it| Ok(serde_json::from_slice(&it)?)),
+        read => {
+            read.map_err(anyhow::Error::from).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+        }
     };
     let saved = saved.inspect_err(|error| tracing::warn!("ignoring {}: {error}", path.display()));
     saved.unwrap_or_default().nodes
@@ -147,7 +149,8 @@ impl Nodes {
                     self.ready.extend(is_ready.then(|| id.name.to_string()));
                     let found = flannel::endpoint(&node, &self.settings).transpose();
                     // flannel keeps its routes to a Node that loses its annotations. Weft restores its own.
-                    let found = found.or_else(|| before.filter(|it| it.weft.is_none()).map(Ok));
+                    let found =
+                        found.or_else(|| before.filter(|known| known.weft.is_none()).map(Ok));
                     let missing = || {
                         Err(anyhow::anyhow!(
                             "it has no flannel annotations; restart flanneld there"
@@ -195,12 +198,17 @@ impl Nodes {
     /// flannel and the kubelet may have chosen different interfaces, and Weft follows the kubelet.
     fn interface_problem(&self) -> Option<String> {
         let (underlay, nodes) = (self.underlay?, self.applied.as_ref()?);
-        let own =
-            |node: &&Endpoint| source_towards(node.address).is_ok_and(|it| it == node.address.ip());
+        let own = |node: &&Endpoint| {
+            source_towards(node.address).is_ok_and(|source| source == node.address.ip())
+        };
         let peer = nodes.iter().find(|node| !own(node))?;
         let source = source_towards(peer.address).ok()?;
         let all = overlay::interfaces::interfaces().ok()?;
-        let interface_of = |ip| all.iter().find(|it| it.address == ip).map(|it| &it.interface);
+        let interface_of = |ip| {
+            all.iter()
+                .find(|interface| interface.address == ip)
+                .map(|interface| &interface.interface)
+        };
         let (used, routed) = (interface_of(underlay)?, interface_of(source)?);
         (used != routed).then(|| {
             format!(
@@ -231,7 +239,7 @@ impl Nodes {
         let local = overlay::interfaces::interfaces()?;
         let prescribed = prescribed.filter(|address| {
             settings.underlay.address == UnderlaySelector::Auto
-                || !local.iter().any(|it| it.address == *address)
+                || !local.iter().any(|interface| interface.address == *address)
         });
         let address = settings.advertise.address.or(prescribed).unwrap_or(underlay);
         anyhow::ensure!(address.is_ipv4(), "flannel nodes need an IPv4 underlay, not {address}");

@@ -36,7 +36,8 @@ pub(super) fn distinguish(
     own: NodeId,
 ) -> (Arc<SubnetMap>, Option<String>) {
     let others = map.members.values().filter(|member| member.id != own);
-    let live = map.members.get(&own).into_iter().chain(others).filter(|it| it.state.is_active());
+    let live =
+        map.members.get(&own).into_iter().chain(others).filter(|member| member.state.is_active());
     let (mut holders, mut duplicates, mut problem) = (BTreeMap::new(), Vec::new(), None);
     for member in live {
         let holder = *holders.entry(&member.name).or_insert(member);

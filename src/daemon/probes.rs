@@ -36,7 +36,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
         }
         tokio::select! {
             changed = targets.changed() => changed?,
-            Some(ended) = tasks.join_next() => if !ended.as_ref().is_err_and(|it| it.is_cancelled()) {
+            Some(ended) = tasks.join_next() => if !ended.as_ref().is_err_and(|error| error.is_cancelled()) {
                 ended??;
             },
         }
@@ -77,13 +77,14 @@ async fn check(Target { address, probe, .. }: &Target) -> Result<()> {
         let response = get(address, &path, probe).await?;
         let status = response.status();
         ensure!(status.is_success() || status.is_redirection(), "HTTP status {}", status.as_u16());
-        let location = response.headers().get(header::LOCATION).and_then(|it| it.to_str().ok());
         let location =
-            location.map(|it| it.strip_prefix(&format!("http://{address}")).unwrap_or(it));
+            response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+        let location =
+            location.map(|url| url.strip_prefix(&format!("http://{address}")).unwrap_or(url));
         // As in Kubernetes, a redirect to another host counts as a success.
-        match location
-            .filter(|it| status.is_redirection() && it.starts_with('/') && !it.starts_with("//"))
-        {
+        match location.filter(|path| {
+            status.is_redirection() && path.starts_with('/') && !path.starts_with("//")
+        }) {
             Some(next) => next.clone_into(&mut path),
             None => return Ok(()),
         }
@@ -93,8 +94,10 @@ async fn check(Target { address, probe, .. }: &Target) -> Result<()> {
 
 async fn get(address: SocketAddr, path: &str, probe: &Probe) -> Result<Response<Incoming>> {
     let stream = TcpStream::connect(address).await?;
-    let request =
-        probe.headers.iter().fold(Request::get(path), |it, (name, value)| it.header(name, value));
+    let request = probe
+        .headers
+        .iter()
+        .fold(Request::get(path), |request, (name, value)| request.header(name, value));
     let mut request = request.header(header::CONNECTION, "close").body(String::new())?;
     request.headers_mut().entry(header::HOST).or_insert(address.to_string().try_into()?);
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;

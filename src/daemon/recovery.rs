@@ -77,7 +77,7 @@ pub(super) fn boot_id() -> Result<String> {
 /// Whether a daemon has run since the boot, so that pods may be using their addresses.
 fn may_have_pods(config: &NodeConfig) -> Result<bool> {
     let boot_id = boot_id()?;
-    let has_run = Machine::saved(&config.paths.state).is_some_and(|it| it.boot_id == boot_id);
+    let has_run = Machine::saved(&config.paths.state).is_some_and(|saved| saved.boot_id == boot_id);
     Ok(has_run
         || (!config.secondary && Netlink::open()?.find_link(&config.host.interface)?.is_some()))
 }
@@ -103,7 +103,7 @@ pub(super) fn open_allocations(config: &NodeConfig) -> Result<Result<Ipam, ipam:
 pub(super) fn repair(config: &NodeConfig) -> Result<()> {
     let state = &config.paths.state;
     let (saved, current) = (Machine::saved(state), Machine::current()?);
-    if saved.as_ref().is_some_and(|it| it.differs_from(&current)) && !may_have_pods(config)? {
+    if saved.as_ref().is_some_and(|saved| saved.differs_from(&current)) && !may_have_pods(config)? {
         tracing::warn!(
             "{} was copied from another machine, so this node joins with a new ID",
             state.display()

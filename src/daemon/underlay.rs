@@ -155,7 +155,7 @@ impl UnderlayAddress {
     pub(super) async fn follow_node(&mut self, control: &SharedControl) -> Result<()> {
         self.prescribed = match control.with(|control| control.prescribed_address()).await? {
             None => None,
-            Some(address) if interfaces()?.iter().any(|it| it.address == address) => {
+            Some(address) if interfaces()?.iter().any(|interface| interface.address == address) => {
                 Some(Prescribed::Local(address))
             }
             Some(address) => Some(Prescribed::Translated(address)),
@@ -257,7 +257,8 @@ impl UnderlayAddress {
             (self.checks_without_address, self.routed_through) = (0, None);
         }
         let own = self.known.iter().flat_map(|known| [known.underlay.address, known.advertised]);
-        let is_seed = own.into_iter().any(|own| seeds.addresses.iter().any(|it| it.ip() == own));
+        let is_seed =
+            own.into_iter().any(|own| seeds.addresses.iter().any(|seed| seed.ip() == own));
         self.seeds = seeds;
         if loaded.is_some() {
             (self.is_pinned, self.file.saved) = (true, loaded);

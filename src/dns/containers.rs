@@ -74,7 +74,9 @@ impl ContainerNames {
 
     /// Whether the pod is a container whose networks are all internal.
     pub(super) fn is_confined(&self, id: &ObjectName) -> bool {
-        self.containers.get(id).is_some_and(|it| it.networks.iter().all(|it| it.is_internal))
+        self.containers
+            .get(id)
+            .is_some_and(|container| container.networks.iter().all(|network| network.is_internal))
     }
 
     /// Whether both pods are containers, and share no network.
@@ -83,7 +85,9 @@ impl ContainerNames {
         else {
             return false;
         };
-        !one.networks.iter().any(|own| other.networks.iter().any(|it| it.network == own.network))
+        !one.networks
+            .iter()
+            .any(|own| other.networks.iter().any(|theirs| theirs.network == own.network))
     }
 
     /// Returns one address of each container that `client` knows as `NAME` or `NAME.NETWORK`.
@@ -123,7 +127,7 @@ impl ContainerNames {
     pub(super) fn name_of(&self, client: &ObjectName, id: &ObjectName) -> Option<String> {
         let own = &self.containers.get(client)?.networks;
         let mut theirs = self.containers.get(id)?.networks.iter();
-        let shared = theirs.find(|it| own.iter().any(|own| own.network == it.network))?;
+        let shared = theirs.find(|theirs| own.iter().any(|own| own.network == theirs.network))?;
         Some(format!("{}.{}", shared.aliases.first()?, shared.network))
     }
 }

@@ -199,11 +199,12 @@ impl Server {
 
     /// Waits until the container's names and routes work, and returns one of its addresses.
     async fn client(&self) -> Result<Option<IpAddr>> {
-        let is_own = |it: &&DockerEndpoint| it.is_in(&self.sandbox);
-        let works = |it: &DockerEndpoint| it.is_placed && it.unidentified_in.is_none();
+        let is_own = |endpoint: &&DockerEndpoint| endpoint.is_in(&self.sandbox);
+        let works =
+            |endpoint: &DockerEndpoint| endpoint.is_placed && endpoint.unidentified_in.is_none();
         let mut endpoints = self.endpoints.clone();
         let all = endpoints.wait_for(|all| all.iter().filter(is_own).all(works)).await?;
-        Ok(all.iter().find(is_own).and_then(|it| it.addresses.first().copied()))
+        Ok(all.iter().find(is_own).and_then(|endpoint| endpoint.addresses.first().copied()))
     }
 }
 

@@ -144,7 +144,7 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
 async fn create_network(control: &SharedControl, request: &Value) -> Result<()> {
     ensure!(
         text(&request["IPv4Data"][0]["AddressSpace"])
-            .is_none_or(|it| [SPACE, "null"].contains(&it)),
+            .is_none_or(|space| [SPACE, "null"].contains(&space)),
         "Weft must also assign the addresses: add `ipam: {{driver: weft}}` to the network, or pass `--ipam-driver weft`"
     );
     let given = &request["Options"]["com.docker.network.generic"];
@@ -206,21 +206,21 @@ async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Val
     let (interface, ports) = (&request["Interface"], ports(request)?);
     let given = ["Address", "AddressIPv6"].into_iter().filter_map(|key| text(&interface[key]));
     let mut given =
-        given.map(|it| Ok(it.parse::<IpNetwork>()?.ip())).collect::<Result<Vec<_>>>()?;
+        given.map(|address| Ok(address.parse::<IpNetwork>()?.ip())).collect::<Result<Vec<_>>>()?;
     given.retain(|address| *address != PLACEHOLDER);
     let mac = text(&interface["MacAddress"])
-        .map(|it| {
-            it.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).context("invalid MAC address")
+        .map(|text| {
+            text.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).context("invalid MAC address")
         })
         .transpose()?;
     await_node(control).await?;
-    let wanted = (given.clone(), mac.map(|it| ipam::Mac(it.0)));
+    let wanted = (given.clone(), mac.map(|mac| ipam::Mac(mac.0)));
     let created =
         control.with(move |control| control.docker().create((&network, &endpoint), wanted, ports));
     let DockerEndpoint { mac: own, mut addresses, .. } = created.await??;
     // Docker rejects a value that it has supplied itself.
     addresses.retain(|address| !given.contains(address));
-    let [v4, v6] = by_family(&addresses).map(|it| it.map(IpNetwork::from));
+    let [v4, v6] = by_family(&addresses).map(|address| address.map(IpNetwork::from));
     let mac = mac.is_none().then(|| Mac(own.0).to_string());
     Ok(json!({ "Interface": { "Address": v4, "AddressIPv6": v6, "MacAddress": mac } }))
 }
@@ -242,8 +242,9 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
     let joined = control
         .with(move |control| control.docker().join(&endpoint, sandbox, container.ok().as_ref()));
     let gateways = joined.await??;
-    let routes =
-        gateways.iter().map(|it| json!({ "Destination": IpNetwork::from(*it), "RouteType": 1 }));
+    let routes = gateways
+        .iter()
+        .map(|gateway| json!({ "Destination": IpNetwork::from(*gateway), "RouteType": 1 }));
     let [v4, v6] = by_family(&gateways);
     Ok(json!({
         "InterfaceName": name,
@@ -268,17 +269,17 @@ async fn await_node(control: &SharedControl) -> Result<()> {
 }
 
 fn text(value: &Value) -> Option<&str> {
-    value.as_str().filter(|it| !it.is_empty())
+    value.as_str().filter(|text| !text.is_empty())
 }
 
 fn id(request: &Value, name: &str) -> Result<String> {
     let id = text(&request[name])
-        .filter(|id| id.len() == 64 && id.bytes().all(|it| it.is_ascii_hexdigit()));
+        .filter(|id| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
     id.map(str::to_owned).with_context(|| format!("invalid {name}"))
 }
 
 fn by_family(addresses: &[IpAddr]) -> [Option<IpAddr>; 2] {
-    [true, false].map(|is_v4| addresses.iter().copied().find(|it| it.is_ipv4() == is_v4))
+    [true, false].map(|is_v4| addresses.iter().copied().find(|address| address.is_ipv4() == is_v4))
 }
 
 /// Reads the ports of `docker run -p`.

@@ -102,11 +102,11 @@ impl Engine {
     /// [`Engine::inspect`] would deadlock.
     pub(super) async fn identify(&self, network: &str, endpoint: &str) -> Result<Container> {
         let network = self.get(&format!("/networks/{network}")).await?;
-        let name =
-            find_endpoint(&network["Containers"], endpoint).and_then(|it| it["Name"].as_str());
+        let name = find_endpoint(&network["Containers"], endpoint)
+            .and_then(|entry| entry["Name"].as_str());
         let name = name.context("the network does not list the endpoint")?;
         let all = self.all().await?;
-        let found = all.into_iter().find(|it| it.names.contains(&format!("/{name}")));
+        let found = all.into_iter().find(|listed| listed.names.contains(&format!("/{name}")));
         let Listed { id, labels, network_settings, .. } =
             found.context("the container is not listed")?;
         let settings = &network_settings["Networks"][network["Name"].as_str().unwrap_or_default()];
@@ -143,7 +143,7 @@ impl Engine {
 }
 
 fn find_endpoint<'a>(map: &'a Value, endpoint: &str) -> Option<&'a Value> {
-    map.as_object()?.values().find(|it| it["EndpointID"] == endpoint)
+    map.as_object()?.values().find(|entry| entry["EndpointID"] == endpoint)
 }
 
 /// `settings` are those of the container's endpoint in the network.

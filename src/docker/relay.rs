@@ -58,8 +58,10 @@ impl Plugin {
         let all = files.filter_map(|file| {
             Some(Self::named(file.file_name().to_str()?.strip_suffix(".spec")?))
         });
-        all.filter(|it| fs::read_to_string(&it.spec).is_ok_and(|text| text == Self::address(admin)))
-            .collect()
+        all.filter(|plugin| {
+            fs::read_to_string(&plugin.spec).is_ok_and(|text| text == Self::address(admin))
+        })
+        .collect()
     }
 
     fn start_relay(&self, admin: &Path) -> io::Result<()> {
@@ -125,7 +127,10 @@ pub(crate) fn run(admin: &Path) -> Result<()> {
 }
 
 async fn forward(admin: &Client, path: &str, body: &[u8]) -> Result<Value, StatusCode> {
-    if !["/Plugin.", "/NetworkDriver.", "/IpamDriver."].iter().any(|it| path.starts_with(it)) {
+    if !["/Plugin.", "/NetworkDriver.", "/IpamDriver."]
+        .iter()
+        .any(|prefix| path.starts_with(prefix))
+    {
         return Err(StatusCode::NOT_FOUND);
     }
     let request = driver::parse(body).or(Err(StatusCode::BAD_REQUEST))?;

@@ -27,11 +27,11 @@ type Endpoints = watch::Receiver<Vec<DockerEndpoint>>;
 
 pub(crate) async fn run(control: SharedControl) -> Result<()> {
     let (mut endpoints, resolver) =
-        control.with(|it| (it.docker().subscribe(), it.dns().cloned())).await?;
+        control.with(|control| (control.docker().subscribe(), control.dns().cloned())).await?;
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
     loop {
         let paths = BTreeSet::from_iter(
-            endpoints.borrow_and_update().iter().filter_map(|it| it.sandbox.clone()),
+            endpoints.borrow_and_update().iter().filter_map(|endpoint| endpoint.sandbox.clone()),
         );
         for path in paths {
             running.entry(path.clone()).or_insert_with(|| {
@@ -64,7 +64,8 @@ impl Sandbox {
             tokio::try_join!(self.serve_dns(resolver), self.place_interfaces())
         };
         let mut endpoints = self.endpoints.clone();
-        let is_unused = |all: &Vec<DockerEndpoint>| !all.iter().any(|it| it.is_in(&self.path));
+        let is_unused =
+            |all: &Vec<DockerEndpoint>| !all.iter().any(|endpoint| endpoint.is_in(&self.path));
         tokio::select! {
             served = serve => served.map(drop)?,
             unused = async { endpoints.wait_for(is_unused).await.map(drop) } => unused?,
@@ -106,7 +107,8 @@ impl Sandbox {
     async fn place_interfaces(&self) -> Result<()> {
         let (mut endpoints, mut since) = (self.endpoints.clone(), Instant::now());
         loop {
-            let is_awaited = |it: &&DockerEndpoint| it.is_in(&self.path) && !it.is_placed;
+            let is_awaited =
+                |endpoint: &&DockerEndpoint| endpoint.is_in(&self.path) && !endpoint.is_placed;
             let awaited =
                 Vec::from_iter(endpoints.borrow_and_update().iter().filter(is_awaited).cloned());
             if awaited.is_empty() {

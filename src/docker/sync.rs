@@ -23,14 +23,15 @@ pub(crate) async fn run(control: SharedControl) -> Result<()> {
     let (mut inspected, mut failing_since) = (Inspected::new(), None);
     loop {
         let all = endpoints.borrow_and_update().clone();
-        inspected.retain(|id, _| all.iter().any(|it| it.id == *id));
+        inspected.retain(|id, _| all.iter().any(|endpoint| endpoint.id == *id));
         let failure =
             if all.is_empty() { None } else { compare(&control, &all, &mut inspected).await.err() };
         failing_since = failure.as_ref().map(|_| failing_since.unwrap_or_else(Instant::now));
-        let problem =
-            failure.filter(|_| failing_since.is_some_and(|it| it.elapsed() > FAILING_MAX)).map(
-                |why| format!("the names and health of Docker containers are not updated: {why:#}"),
-            );
+        let problem = failure
+            .filter(|_| failing_since.is_some_and(|since| since.elapsed() > FAILING_MAX))
+            .map(|why| {
+                format!("the names and health of Docker containers are not updated: {why:#}")
+            });
         control
             .with(|control| control.set_problem(Topic::Services("docker engine"), problem))
             .await?;
@@ -50,14 +51,14 @@ async fn compare(
 ) -> Result<()> {
     let engine = Engine::of(control).await?;
     let (running, mut result) = (engine.running().await?, Ok(()));
-    let reports = running.iter().map(|it| HealthReport {
-        id: it.id.clone(),
-        health: it.health(),
+    let reports = running.iter().map(|listed| HealthReport {
+        id: listed.id.clone(),
+        health: listed.health(),
         dns_failure: None,
     });
     let reports = Vec::from_iter(reports);
     control.with(move |control| control.containers().set_health(&reports)).await?;
-    for endpoint in all.iter().filter(|it| it.is_placed) {
+    for endpoint in all.iter().filter(|endpoint| endpoint.is_placed) {
         let listed = running.iter().find(|listed| listed.has_endpoint(&endpoint.id));
         let is_bridged = listed.is_some_and(Listed::is_bridged);
         let seen = listed.map(|listed| (listed.names.clone(), is_bridged));

@@ -13,7 +13,7 @@ pub(crate) fn why_no_endpoints(state: &ClusterState, view: &ServiceView) -> Opti
     {
         return None;
     }
-    if endpoints.endpoints.iter().any(|it| it.ready) {
+    if endpoints.endpoints.iter().any(|endpoint| endpoint.ready) {
         return service.ports.iter().find_map(|port| {
             let TargetPort::Name(name) = &port.target else { return None };
             endpoints.port(&port.name, port.protocol).is_none().then(|| {

@@ -212,9 +212,9 @@ impl Devices {
             return Ok(None);
         };
         let is_attached = match self.underlay_link {
-            Some(_) => {
-                tcx::attached(&link.name)?.iter().any(|it| it.id == programs.id(Hook::Underlay))
-            }
+            Some(_) => tcx::attached(&link.name)?
+                .iter()
+                .any(|program| program.id == programs.id(Hook::Underlay)),
             None => self.has_program(programs, link.index, Hook::Underlay)?,
         };
         Ok((!is_attached).then(|| format!("the eBPF filter of {} was removed", link.name)))
@@ -282,7 +282,7 @@ impl Devices {
     /// Describes a tc filter or tcx program of another program on the ingress of a device.
     pub(super) fn foreign_program(&mut self, name: &str) -> Result<Option<String>> {
         let Some(link) = self.netlink.find_link(name)? else { return Ok(None) };
-        if let Some(found) = tcx::attached(name)?.iter().find(|it| !it.is_wefts()) {
+        if let Some(found) = tcx::attached(name)?.iter().find(|program| !program.is_wefts()) {
             return Ok(Some(format!("the tcx program {}", found.name)));
         }
         let priority = self.netlink.first_foreign_filter(link.index)?;
@@ -345,7 +345,8 @@ impl OwnDevice {
         // The programs of other networks on the same underlay leave this network's packets alone.
         let is_shared = self.hook == Hook::Underlay;
         let attached = tcx::attached(name)?;
-        let first = attached.iter().find(|it| it.id == own || !(is_shared && it.is_wefts()));
+        let first =
+            attached.iter().find(|program| program.id == own || !(is_shared && program.is_wefts()));
         let is_behind = match first {
             Some(first) => first.id != own,
             None => reads_filters && netlink.first_foreign_filter(index)?.is_some(),

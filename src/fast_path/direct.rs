@@ -48,10 +48,11 @@ impl Uplink for DirectUplink {
     fn send(&mut self, context: &mut Context<'_>, node: NodeIx, frame: Frame) {
         let is_direct =
             self.nodes.0.get(node.ix()).is_some_and(|flag| flag.load(Ordering::Relaxed));
-        let may_go_direct = |tables: &Tables| match wire::parse(frame.data()).map(|it| it.network) {
-            Ok(Network::Ip(ip)) => is_like_probes(tables, &ip),
-            Ok(Network::Arp) | Err(_) => false,
-        };
+        let may_go_direct =
+            |tables: &Tables| match wire::parse(frame.data()).map(|headers| headers.network) {
+                Ok(Network::Ip(ip)) => is_like_probes(tables, &ip),
+                Ok(Network::Arp) | Err(_) => false,
+            };
         if is_direct && may_go_direct(context.tables) {
             self.tap.send(context, frame);
         } else {

@@ -219,7 +219,7 @@ impl FlowCache {
         self.entries.retain(|_, Entry { flow, halves }| {
             halves.iter_mut().flatten().for_each(|half| self.kernel.account(half, &checker));
             let was_active = |half: &Option<Half>, age| {
-                half.as_ref().is_some_and(|it| now < it.last_packet + age)
+                half.as_ref().is_some_and(|half| now < half.last_packet + age)
             };
             let is_valid = checker.is_valid(flow)
                 || (view.has_unknown_end(flow)

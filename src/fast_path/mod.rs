@@ -304,7 +304,7 @@ impl FastPath {
         self.is_stale = updated.is_err();
         self.direct_names = self.direct_nodes.set(&tables, &self.paths.direct);
         let names = |of: &BTreeSet<Mac>| {
-            let peers = tables.peers().iter().filter(|it| of.contains(&it.vtep_mac));
+            let peers = tables.peers().iter().filter(|peer| of.contains(&peer.vtep_mac));
             peers.map(|peer| peer.name.clone()).collect()
         };
         self.checksum_names = names(&(&self.paths.need_checksum - &self.paths.need_socket));
@@ -394,7 +394,7 @@ impl FastPath {
         let names = |is_named: &dyn Fn(&Peer) -> bool| {
             let peers = tables.peers().iter().filter(|peer| is_named(peer)).take(NODES_NAMED);
             Some(Vec::from_iter(peers.map(|peer| &*peer.name)).join(", "))
-                .filter(|it| !it.is_empty())
+                .filter(|names| !names.is_empty())
         };
         if let Some(names) = names(&|peer| self.paths.distrusted.contains(&peer.vtep_mac)) {
             return Some(format!(
@@ -425,8 +425,9 @@ impl FastPath {
     /// Takes the senders of rejected tunnel packets. Their ports are not recorded.
     pub(crate) fn take_rejected(&mut self) -> Result<Vec<RejectedDatagram>> {
         let rejected = drain(&mut self.maps.rejected)?.into_iter().filter_map(|notice| {
-            let (_, reason) =
-                counters::DROPS.iter().find(|(it, _)| *it as u32 == notice.statistic)?;
+            let (_, reason) = counters::DROPS
+                .iter()
+                .find(|(statistic, _)| *statistic as u32 == notice.statistic)?;
             Some(RejectedDatagram {
                 from: SocketAddr::new(abi::ip(notice.address), 0),
                 reason: *reason,

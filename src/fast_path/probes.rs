@@ -89,9 +89,12 @@ impl DirectProber {
                 path.is_up &= path.misses < MISSES_MAX;
             }
         }
-        let peers = || tables.peers().iter().filter(|it| links.direct_peers.contains(&it.vtep_mac));
+        let peers =
+            || tables.peers().iter().filter(|peer| links.direct_peers.contains(&peer.vtep_mac));
         self.distrusted.retain(|_, (end, _)| now < *end + DISTRUST_MAX);
-        for peer in peers().filter(|it| findings.contains(&(it.underlay.ip(), Finding::Rejected))) {
+        for peer in
+            peers().filter(|peer| findings.contains(&(peer.underlay.ip(), Finding::Rejected)))
+        {
             self.distrust(peer.vtep_mac, now);
         }
         let distrusted = self.distrusted(now);

@@ -118,7 +118,7 @@ impl Routes {
             let is_refused = self
                 .entries
                 .get(prefix)
-                .is_some_and(|it| links.refusing_peers.contains(&Mac(it.mac)));
+                .is_some_and(|entry| links.refusing_peers.contains(&Mac(entry.mac)));
             !wanted.contains_key(prefix) && !is_refused
         });
         wanted.extend(self.retained.keys().filter_map(|prefix| {
@@ -134,7 +134,7 @@ impl Routes {
 
         let mut result = Ok(());
         let mut stale: Vec<_> =
-            self.entries.keys().filter(|it| !wanted.contains_key(it)).copied().collect();
+            self.entries.keys().filter(|prefix| !wanted.contains_key(prefix)).copied().collect();
         for (prefix, route) in wanted {
             if self.entries.get(&prefix) == Some(&route) {
                 continue;

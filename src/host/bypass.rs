@@ -157,7 +157,7 @@ fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<Str
     for BaseChain { family, table, name, drops } in &chains {
         let is_wefts = *family == Family::Inet as u8
             && table.split('-').next() == Some(nft::TABLE)
-            && chains.iter().any(|it| it.table == *table && it.name == WEFTS_CHAIN);
+            && chains.iter().any(|chain| chain.table == *table && chain.name == WEFTS_CHAIN);
         if is_wefts || HARMLESS_TABLES.contains(&table.as_str()) {
             continue;
         }
@@ -227,7 +227,7 @@ fn find_in_legacy_table(is_ipv4: bool, table: &str) -> io::Result<Option<String>
 fn is_harmless(line: &str) -> bool {
     let is_docker = |device: &str| {
         let id = device.strip_prefix("br-").unwrap_or_default();
-        device == "docker0" || (id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit()))
+        device == "docker0" || (id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
     match Vec::from_iter(line.split_whitespace())[..] {
         ["-A" | "-P", chain, ..] if !IPTABLES_CHAINS.contains(&chain) => true,

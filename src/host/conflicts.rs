@@ -51,15 +51,17 @@ pub(super) fn describe(
     let sources = sources_with_rules(netlink)?;
     for range in ranges {
         // The last address of a range is never one of this node's own.
-        let local_pods =
-            gateways.iter().map(|gateway| next(*gateway)).filter(|it| range.contains(*it));
+        let local_pods = gateways
+            .iter()
+            .map(|gateway| next(*gateway))
+            .filter(|address| range.contains(*address));
         let mut is_diverted = false;
         for probe in local_pods.chain([range.broadcast()]) {
             is_diverted |= !shared.iter().any(|subnet| subnet.contains(probe))
                 && netlink.egress_index(probe)? != Some(index);
         }
         // A rule for a source address diverts the replies of servers on it.
-        for source in sources.iter().filter(|it| it.is_ipv4() == range.is_ipv4()) {
+        for source in sources.iter().filter(|source| source.is_ipv4() == range.is_ipv4()) {
             is_diverted |= !shared.iter().any(|subnet| subnet.contains(range.broadcast()))
                 && netlink.egress_index_from(Some(*source), range.broadcast())? != Some(index);
         }
@@ -82,9 +84,11 @@ fn sources_with_rules(netlink: &mut Netlink) -> Result<Vec<IpAddr>, LinkError> {
     let mut sources = Vec::new();
     for is_ipv4 in [true, false] {
         if netlink.first_diverting_rule(is_ipv4)?.is_some() {
-            let held = netlink.addresses(None)?.into_iter().filter(|it| !it.is_tentative);
-            let addresses = held.map(|it| it.address.ip()).filter(|it| it.is_ipv4() == is_ipv4);
-            let routable = addresses.filter(|it| reachable_address(&it.to_string()).is_ok());
+            let held = netlink.addresses(None)?.into_iter().filter(|held| !held.is_tentative);
+            let addresses =
+                held.map(|held| held.address.ip()).filter(|address| address.is_ipv4() == is_ipv4);
+            let routable =
+                addresses.filter(|address| reachable_address(&address.to_string()).is_ok());
             sources.extend(routable.take(SOURCES_MAX));
         }
     }

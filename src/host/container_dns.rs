@@ -52,9 +52,9 @@ pub(crate) fn stop_intercepting() -> Result<(), Error> {
 pub(crate) fn redirect(index: u32, servers: &[IpAddr], cluster: &[IpAddr]) -> Result<(), Error> {
     let rules = String::from_iter(servers.iter().map(|server| {
         let ip = family(&(*server).into());
-        let target = cluster.iter().find(|it| it.is_ipv4() == server.is_ipv4());
-        let action =
-            target.map_or_else(|| "counter drop".to_owned(), |it| format!("dnat {ip} to {it}"));
+        let target = cluster.iter().find(|address| address.is_ipv4() == server.is_ipv4());
+        let action = target
+            .map_or_else(|| "counter drop".to_owned(), |target| format!("dnat {ip} to {target}"));
         format!(
             "oif {index} {ip} daddr {server} meta l4proto {{ tcp, udp }} th dport 53 {action}\n"
         )

@@ -139,8 +139,9 @@ impl Table {
                     + &host.detour.rules(&host.interface, &host.gateways),
             )
         }));
-        let nat =
-            String::from_iter(self.host.iter().filter_map(|it| Some(it.nat?.rules(&it.interface))));
+        let nat = String::from_iter(
+            self.host.iter().filter_map(|host| Some(host.nat?.rules(&host.interface))),
+        );
         let unpublished = String::from_iter(self.host.iter().filter_map(|host| {
             Some(super::unpublished::rules(
                 &host.interface,
@@ -151,8 +152,11 @@ impl Table {
         }));
         let replies = features.conntrack_labels.then(|| steering::reply_rules(host.interface));
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
-        let exempt =
-            self.host.iter().filter(|it| !it.masqueraded.is_empty()).flat_map(|it| &it.exempt);
+        let exempt = self
+            .host
+            .iter()
+            .filter(|host| !host.masqueraded.is_empty())
+            .flat_map(|host| &host.exempt);
         // Without SNAT, replies may take another path, which makes packets invalid for conntrack.
         let exempt = String::from_iter(exempt.flat_map(|range| {
             ["postrouting", "unmasqueraded"].map(|chain| {

@@ -32,7 +32,8 @@ pub(crate) fn remove(ranges: &[IpNetwork]) -> io::Result<()> {
         let listing = backend
             .run("-t nat -S")?
             .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, missing))?;
-        let rules = Vec::from_iter(listing.lines().filter(|it| it.starts_with("-A POSTROUTING ")));
+        let rules =
+            Vec::from_iter(listing.lines().filter(|line| line.starts_with("-A POSTROUTING ")));
         for (ix, rule) in rules.iter().enumerate().rev() {
             if ranges.iter().any(|range| is_of_old_release(rule, *range)) {
                 backend.run(&format!("-t nat -D POSTROUTING {}", ix + 1))?;
@@ -51,5 +52,5 @@ pub(crate) fn remove(ranges: &[IpNetwork]) -> io::Result<()> {
 fn is_of_old_release(rule: &str, range: IpNetwork) -> bool {
     let matches = [format!("-s {range} ! -d 224.0.0.0/4"), format!("! -s {range} -d {range}")];
     rule.contains(" -j MASQUERADE")
-        && matches.iter().any(|it| rule.starts_with(&format!("-A POSTROUTING {it} ")))
+        && matches.iter().any(|matched| rule.starts_with(&format!("-A POSTROUTING {matched} ")))
 }

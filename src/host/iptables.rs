@@ -35,7 +35,7 @@ pub(crate) const FORWARDING_MARKER: &str = "enabled-forwarding";
 pub(crate) fn has_enabled_forwarding(run: &Path) -> bool {
     let marker = run.join(FORWARDING_MARKER);
     let is_off =
-        fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|it| it.trim() == "0");
+        fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.trim() == "0");
     if is_off && let Err(error) = fs::write(&marker, "") {
         tracing::warn!("cannot write {}: {error}", marker.display());
     }
@@ -138,7 +138,7 @@ impl AcceptRules {
     fn bridge_guards(&self, is_ipv4: bool, drops: bool, listing: &str) -> Vec<Rule> {
         let bridges = listing
             .lines()
-            .filter_map(|it| it.strip_prefix("-A FORWARD -o ")?.strip_suffix(" -j DOCKER"));
+            .filter_map(|line| line.strip_prefix("-A FORWARD -o ")?.strip_suffix(" -j DOCKER"));
         let guard = |bridge: &str| {
             let from = match self.interface.as_ref()? {
                 interface if drops => format!("-i {interface}"),
@@ -267,7 +267,7 @@ mod tests {
         let bridge = "-A FORWARD -o docker0 -j DOCKER\n";
         let edits =
             rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"));
-        let starts = Vec::from_iter(edits.iter().map(|it| it.split(" -m").next().unwrap()));
+        let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
         assert_eq!(
             starts,
             [

@@ -26,14 +26,17 @@ pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<
         socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, 0, &[], |_, rule| {
             let expressions =
                 NlasIterator::new(attribute(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default());
-            is_found |= expressions.map_while(Result::ok).any(|it| matches_owner(it.value()));
+            is_found |= expressions
+                .map_while(Result::ok)
+                .any(|expression| matches_owner(expression.value()));
         })?;
     }
     // Tunnel packets are not tracked, so no NAT rule applies to them.
     for table in iptables::legacy_tables(is_ipv4).iter().filter(|table| *table != "nat") {
         let listing = Backend::legacy(is_ipv4).save(table)?;
-        is_found |=
-            listing.is_none_or(|it| it.contains(" -m owner ") || it.contains(" -m cgroup "));
+        is_found |= listing.is_none_or(|listing| {
+            listing.contains(" -m owner ") || listing.contains(" -m cgroup ")
+        });
     }
     Ok(is_found)
 }

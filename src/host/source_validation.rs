@@ -45,13 +45,15 @@ pub(super) fn rules<'a>(
 /// Services. Another program's masquerading, such as Docker's, would give it the node's address, which
 /// all policies admit. Only the pods of other nodes need that address for their replies.
 pub(super) fn keep_sources(interface: &str, own: &[IpNetwork], ranges: &[IpNetwork]) -> String {
-    let of_pods =
-        String::from_iter(ranges.iter().map(|it| format!("{} saddr {it} return\n", family(it))));
-    let to_own = String::from_iter(
-        own.iter().map(|it| format!("{} daddr {it} goto keep_source\n", family(it))),
+    let of_pods = String::from_iter(
+        ranges.iter().map(|range| format!("{} saddr {range} return\n", family(range))),
     );
-    let to_others =
-        String::from_iter(ranges.iter().map(|it| format!("{} daddr {it} return\n", family(it))));
+    let to_own = String::from_iter(
+        own.iter().map(|subnet| format!("{} daddr {subnet} goto keep_source\n", family(subnet))),
+    );
+    let to_others = String::from_iter(
+        ranges.iter().map(|range| format!("{} daddr {range} return\n", family(range))),
+    );
     format!(
         "chain keep_source {{\nmeta nfproto ipv4 snat ip to ip saddr\nmeta nfproto ipv6 snat ip6 to ip6 saddr\n}}\n\
          chain forwarded {{\ntype nat hook postrouting priority srcnat - 10; policy accept;\n\

@@ -62,7 +62,8 @@ impl Subnets {
 
 fn is_private(link: &Link) -> bool {
     let id = link.name.strip_prefix("br-").unwrap_or_default();
-    let is_dockers = id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit());
-    let is_of_runtime = is_dockers || PRIVATE_BRIDGES.iter().any(|it| link.name.starts_with(it));
+    let is_dockers = id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_of_runtime =
+        is_dockers || PRIVATE_BRIDGES.iter().any(|prefix| link.name.starts_with(prefix));
     !link.is_up || (link.kind == "bridge" && (is_of_runtime || !link.has_carrier))
 }

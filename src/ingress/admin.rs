@@ -126,7 +126,7 @@ impl Collector for Metrics {
             unrouted.chain(routed),
         )?;
         let failures = FAILURES.iter().enumerate().map(|(ix, reason)| {
-            ([("reason", (*reason).to_owned())], self.sum(|it| &it.failures[ix]))
+            ([("reason", (*reason).to_owned())], self.sum(|stats| &stats.failures[ix]))
         });
         out.counters(
             "weft_ingress_failures",

@@ -82,7 +82,7 @@ pub(crate) fn check(objects: impl Iterator<Item = (String, String)>) -> Report {
     report
         .ingresses
         .iter_mut()
-        .for_each(|it| it.warnings.retain(|warning| !warning.ends_with(NO_ENDPOINT)));
+        .for_each(|ingress| ingress.warnings.retain(|warning| !warning.ends_with(NO_ENDPOINT)));
     report
 }
 

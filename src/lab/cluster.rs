@@ -352,11 +352,19 @@ impl Lab {
                 }
                 segments.extend(admin.segments()?);
             }
-            let nodes_of = |name: &str| segments.iter().filter(|it| it.name == name).count();
-            Ok(match segments.iter().find(|it| it.nodes.len() + 1 < nodes_of(&it.name)) {
-                Some(segment) => Wait::NotYet(format!("the segment {} lacks nodes", segment.name)),
-                None => Wait::Done(()),
-            })
+            let nodes_of =
+                |name: &str| segments.iter().filter(|segment| segment.name == name).count();
+            Ok(
+                match segments
+                    .iter()
+                    .find(|segment| segment.nodes.len() + 1 < nodes_of(&segment.name))
+                {
+                    Some(segment) => {
+                        Wait::NotYet(format!("the segment {} lacks nodes", segment.name))
+                    }
+                    None => Wait::Done(()),
+                },
+            )
         })
     }
 

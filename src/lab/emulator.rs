@@ -219,7 +219,9 @@ pub(crate) fn emulate(dir: &Path) -> Result<()> {
                 let names = pods().map(|(number, pod)| (number, pod.name.clone())).collect();
                 pod_links.configure(&settings.impairments.of_pairs(), &names);
                 pod_at = pods()
-                    .flat_map(|(number, pod)| pod.addresses.iter().map(move |it| (*it, number)))
+                    .flat_map(|(number, pod)| {
+                        pod.addresses.iter().map(move |address| (*address, number))
+                    })
                     .collect();
                 fs::write(dir.join(ACKNOWLEDGED), settings.version.to_string())?;
             }

@@ -46,7 +46,7 @@ pub(crate) fn fake_id_changes() -> io::Result<()> {
         |value, if_equal, if_not| step(BPF_JMP | BPF_JEQ | BPF_K, value, if_equal, if_not);
     // The error number 0 is success.
     let [allow, fake] = [libc::SECCOMP_RET_ALLOW, libc::SECCOMP_RET_ERRNO]
-        .map(|it| step(BPF_RET | BPF_K, it, 0, 0));
+        .map(|action| step(BPF_RET | BPF_K, action, 0, 0));
     let mut steps = vec![load(ARCHITECTURE), compare(NATIVE, 1, 0), allow, load(NUMBER)];
     steps.extend(CALLS.iter().flat_map(|call| [compare(*call as u32, 0, 1), fake]));
     steps.push(allow);

@@ -99,7 +99,7 @@ impl Pod {
         let image = self
             .image
             .as_deref()
-            .map(|it| anyhow::Ok((Runtime::with_image(self.runtime, it)?, it)));
+            .map(|image| anyhow::Ok((Runtime::with_image(self.runtime, image)?, image)));
         Ok(Program {
             pod: name,
             words: self.command.iter().flat_map(Words::to_vec).collect(),
@@ -159,8 +159,9 @@ impl LabFile {
         // A shell would take the carriage returns of a multi-line command for text.
         let text = &text.replace("\r\n", "\n");
         let parsed = toml::from_str::<Self>(text);
-        let parsed = parsed
-            .map_err(|error| (error.span().map_or(0, |it| it.start), error.message().to_owned()));
+        let parsed = parsed.map_err(|error| {
+            (error.span().map_or(0, |span| span.start), error.message().to_owned())
+        });
         parsed
             .and_then(|file| {
                 file.validate().map(|()| Self { dir: path.with_file_name("."), ..file })
@@ -177,7 +178,7 @@ impl LabFile {
             ipv6: self.ipv6.unwrap_or(default.ipv6),
             underlay_mtu: self.mtu.as_ref().map_or(default.underlay_mtu, |mtu| *mtu.get_ref()),
             underlay: self.underlay,
-            extra: self.config.as_ref().map(|it| it.get_ref().clone()).unwrap_or_default(),
+            extra: self.config.as_ref().map(|table| table.get_ref().clone()).unwrap_or_default(),
             ..default
         }
     }
@@ -199,7 +200,7 @@ impl LabFile {
             let is_numbered = name
                 .get_ref()
                 .strip_prefix('n')
-                .is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()));
+                .is_some_and(|rest| rest.starts_with(|letter: char| letter.is_ascii_digit()));
             let is_reserved =
                 is_numbered || [UNDERLAY, WORLD, "localhost"].contains(&name.get_ref().as_str());
             require(name, !is_reserved, "this name is reserved for the lab's own hosts and pods")?;
@@ -251,14 +252,14 @@ impl LabFile {
                         address.is_some(),
                         "expected an address with a prefix length, such as 192.168.50.2/24",
                     )?;
-                    let family = address.map(|it| it.is_ipv4());
+                    let family = address.map(|address| address.is_ipv4());
                     require(
                         text,
                         !families.contains(&family),
                         "a pod has at most one address per family",
                     )?;
                     families.push(family);
-                    let ip = address.map(|it| it.ip());
+                    let ip = address.map(|address| address.ip());
                     require(text, !used.contains(&ip), "another member has this address")?;
                     used.push(ip);
                 }
@@ -275,7 +276,7 @@ impl LabFile {
         while let Some(first) = waiting.keys().next() {
             let free = waiting
                 .iter()
-                .filter(|(_, pod)| !pod.after.iter().any(|it| waiting.contains_key(it)));
+                .filter(|(_, pod)| !pod.after.iter().any(|name| waiting.contains_key(name)));
             let group = Vec::from_iter(free.map(|(name, _)| *name));
             require(first, !group.is_empty(), "after: the programs wait for each other")?;
             waiting.retain(|name, _| !group.contains(name));
@@ -313,7 +314,8 @@ impl LabFile {
         }
         lab.add_nodes(*self.nodes.get_ref())?;
         for (name, Pod { node, namespace, labels, .. }) in &self.pods {
-            let namespace = namespace.as_ref().map_or(plugin::NAMESPACE, |it| it.get_ref());
+            let namespace =
+                namespace.as_ref().map_or(plugin::NAMESPACE, |namespace| namespace.get_ref());
             let labels =
                 labels.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
             lab.add_named_pod(node.get_ref(), name.get_ref(), namespace, labels)?;
@@ -321,7 +323,7 @@ impl LabFile {
         for (segment, members) in &self.segments {
             for (pod, addresses) in members {
                 let addresses: Result<Vec<_>, _> =
-                    addresses.iter().map(|it| it.get_ref().parse()).collect();
+                    addresses.iter().map(|address| address.get_ref().parse()).collect();
                 lab.join_segment(pod.get_ref(), segment.get_ref(), &addresses?)?;
             }
         }

@@ -91,7 +91,8 @@ impl Impairments {
         };
         let mut impairment =
             self.rules.iter().rfind(applies).map(|rule| rule.impairment).unwrap_or_default();
-        let group = |node| self.groups.iter().position(|group| group.iter().any(|it| it == node));
+        let group =
+            |node| self.groups.iter().position(|group| group.iter().any(|member| member == node));
         impairment.cut |= group(from) != group(to);
         impairment
     }

@@ -71,7 +71,9 @@ impl Runtime {
     /// Returns the `wanted` runtime or the first one, if it has `image`.
     pub(super) fn with_image(wanted: Option<Self>, image: &str) -> Result<Self> {
         let mut errors = Vec::new();
-        for runtime in wanted.map_or_else(|| vec![Self::Podman, Self::Docker], |it| vec![it]) {
+        for runtime in
+            wanted.map_or_else(|| vec![Self::Podman, Self::Docker], |runtime| vec![runtime])
+        {
             match runtime.output(&["image", "inspect", "--", image], &[]) {
                 Ok(_) => return Ok(runtime),
                 Err(why) => errors.push(format!("{why:#}")),
@@ -130,9 +132,12 @@ impl Program<'_> {
             // Two zero blocks are an empty tar archive.
             docker.output(&["import", "-", PAUSE_IMAGE], &[0; 1024])?;
         }
-        let directories =
-            ["/bin", "/lib", "/lib64", "/usr"].into_iter().filter(|it| Path::new(it).exists());
-        let volumes = Vec::from_iter(directories.map(|it| format!("--volume={it}:{it}:ro")));
+        let directories = ["/bin", "/lib", "/lib64", "/usr"]
+            .into_iter()
+            .filter(|directory| Path::new(directory).exists());
+        let volumes = Vec::from_iter(
+            directories.map(|directory| format!("--volume={directory}:{directory}:ro")),
+        );
         let mut run =
             vec!["run", "--detach", "--rm", "--network=none", "--security-opt=label=disable"];
         run.extend(volumes.iter().map(String::as_str));
@@ -239,7 +244,7 @@ impl Program<'_> {
 
     fn failure(&self, lab: &Lab, why: &anyhow::Error) -> anyhow::Error {
         let mut logs = daemon::log_tail(&program_files::log(lab.dir(), self.pod));
-        if self.check_log(lab).metadata().is_ok_and(|it| it.len() > 0) {
+        if self.check_log(lab).metadata().is_ok_and(|metadata| metadata.len() > 0) {
             logs += &format!(
                 "\nand that of its readiness check with\n{}",
                 daemon::log_tail(&self.check_log(lab))

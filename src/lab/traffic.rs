@@ -42,7 +42,7 @@ impl Ports {
                     return Traffic::Control;
                 }
                 packet(inner)
-                    .map_or(Traffic::Other, |it| Traffic::Packet(it.source, it.destination))
+                    .map_or(Traffic::Other, |ip| Traffic::Packet(ip.source, ip.destination))
             }
             Some(_) | None => Traffic::Packet(outer.source, outer.destination),
         }

@@ -133,8 +133,9 @@ impl Segments {
     }
 
     pub(crate) fn status(&self, now: Instant) -> Vec<SegmentStatus> {
-        let mut all =
-            Vec::from_iter(lock(&self.state).segments.iter().map(|(vni, it)| it.status(*vni, now)));
+        let mut all = Vec::from_iter(
+            lock(&self.state).segments.iter().map(|(vni, segment)| segment.status(*vni, now)),
+        );
         all.sort_by(|one, other| one.name.cmp(&other.name));
         all
     }
@@ -219,8 +220,9 @@ impl State {
             socket.as_ref().is_some_and(|socket| socket.send_to(datagram, to).is_ok())
         };
         let mut forward = |packet: Result<&[u8], _>| {
-            let Some((packet, datagram)) =
-                packet.ok().and_then(|it| Some((it, datagram.get_mut(..HEADER_LEN + it.len())?)))
+            let Some((packet, datagram)) = packet
+                .ok()
+                .and_then(|packet| Some((packet, datagram.get_mut(..HEADER_LEN + packet.len())?)))
             else {
                 return segment.count(Drop::Malformed);
             };
@@ -284,11 +286,12 @@ impl Segment {
                 place != from && (to_nodes || matches!(place, Place::Member(_)))
             }
         };
-        let devices = self.members.devices.iter().filter(|it| is_target(Place::Member(it.index())));
+        let devices =
+            self.members.devices.iter().filter(|device| is_target(Place::Member(device.index())));
         let nodes = self.members.nodes.iter().filter(|(ip, _)| is_target(Place::Node(**ip)));
         let sent = nodes.map(|(ip, (port, _))| send((*ip, *port).into(), datagram));
         let failures = devices
-            .map(|it| it.write(frame).is_ok())
+            .map(|device| device.write(frame).is_ok())
             .chain(sent)
             .filter(|is_sent| !is_sent)
             .count();
@@ -308,11 +311,11 @@ impl Segment {
             idle_s: now.saturating_duration_since(*seen).as_secs(),
         });
         let mut macs = Vec::from_iter(macs);
-        macs.sort_by_key(|it| (it.vlan, it.mac));
+        macs.sort_by_key(|learned| (learned.vlan, learned.mac));
         SegmentStatus {
             name: self.name.clone(),
             vni,
-            members: self.members.devices.iter().map(|it| it.name().to_owned()).collect(),
+            members: self.members.devices.iter().map(|device| device.name().to_owned()).collect(),
             nodes: self.members.nodes.values().map(|(_, name)| name.clone()).collect(),
             macs,
             forwarded: self.forwarded,
@@ -328,9 +331,11 @@ impl Segment {
 impl Members {
     fn name_of(&self, place: Place) -> Option<&str> {
         match place {
-            Place::Member(index) => {
-                self.devices.iter().find(|it| it.index() == index).map(|it| it.name())
-            }
+            Place::Member(index) => self
+                .devices
+                .iter()
+                .find(|device| device.index() == index)
+                .map(|device| device.name()),
             Place::Node(address) => self.nodes.get(&address).map(|(_, name)| name.as_str()),
         }
     }

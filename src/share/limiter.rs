@@ -124,8 +124,9 @@ mod tests {
     fn busy_clients_lose_permits_to_a_quiet_one() {
         let limiter = Limiter::new(Limits { all: 16, each: 8 });
         let client = |last: u8| IpAddr::from([10, 244, 1, last]);
-        let held =
-            |permits: &Vec<Permit>| permits.iter().filter(|it| !*it.revocation.0.borrow()).count();
+        let held = |permits: &Vec<Permit>| {
+            permits.iter().filter(|permit| !*permit.revocation.0.borrow()).count()
+        };
         let quiet = vec![limiter.take(client(9)).unwrap()];
         let take_all = |n: u8| std::iter::from_fn(|| limiter.take(client(n))).collect::<Vec<_>>();
         let first = take_all(1);

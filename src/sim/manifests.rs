@@ -38,8 +38,8 @@ impl Cluster {
             return Err(ManifestError(errors.join("\n")));
         }
         let old = self.manifests.replace(new.clone()).into_iter().flatten();
-        let removed = old.filter_map(|it| {
-            if let Change::Set(object) = it { Some(Change::Remove(object.key())) } else { None }
+        let removed = old.filter_map(|change| {
+            if let Change::Set(object) = change { Some(Change::Remove(object.key())) } else { None }
         });
         let changes = Vec::from_iter(removed.chain(new));
         for machine in &mut self.machines {
@@ -91,8 +91,9 @@ impl Cluster {
         self.host(from).udp_send(socket, server, &query.to_vec().expect("a query can be encoded"));
         let response = self.poll(|cluster| cluster.host(from).udp_receive(socket));
         self.host(from).udp_close(socket);
-        let answers =
-            response.and_then(|(_, bytes)| Message::from_vec(&bytes).ok()).map(|it| it.answers);
+        let answers = response
+            .and_then(|(_, bytes)| Message::from_vec(&bytes).ok())
+            .map(|message| message.answers);
         answers.into_iter().flatten().filter_map(|record| record.data.ip_addr()).collect()
     }
 

@@ -66,7 +66,8 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
     let socket = config.paths.socket();
     note(&mut problems, &socket, fs::remove_file(&socket));
     // The relay exits when its socket is gone.
-    for path in Plugin::all_of(&socket).into_iter().flat_map(|it| [it.spec, it.socket]) {
+    for path in Plugin::all_of(&socket).into_iter().flat_map(|plugin| [plugin.spec, plugin.socket])
+    {
         note(&mut problems, &path, fs::remove_file(&path));
     }
     let saved = ["flows", "flows.new", "affinity", "affinity.new", HEALTH_FILE, FORWARDING_MARKER];

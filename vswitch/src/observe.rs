@@ -129,7 +129,7 @@ impl Observer {
         let Filter { pod, range, port, is_dropped } = &self.filter;
         let ends = || record.before.iter().chain(&record.after).flatten();
         let is_sender = matches!(record.from, Place::Port(ix, _)
-            if tables.port(ix).is_some_and(|it| it.addresses.iter().any(|own| pod.contains(own))));
+            if tables.port(ix).is_some_and(|port| port.addresses.iter().any(|own| pod.contains(own))));
         (pod.is_empty() || is_sender || ends().any(|end| pod.contains(&end.ip())))
             && range.is_none_or(|range| ends().any(|end| range.contains(end.ip())))
             && port.is_none_or(|port| ends().any(|end| end.port() == port))
@@ -164,7 +164,7 @@ fn place(tables: &Tables, egress: Egress) -> Place {
     match egress {
         Egress::Port(port) => Place::Port(port, tables.is_gated(port)),
         Egress::Node(node) => {
-            tables.peer(node).map_or(Place::Switch, |it| Place::Node(it.underlay.ip()))
+            tables.peer(node).map_or(Place::Switch, |peer| Place::Node(peer.underlay.ip()))
         }
     }
 }

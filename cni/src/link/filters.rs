@@ -63,12 +63,14 @@ impl Netlink {
     pub fn attached_program(&mut self, index: u32, id: u16) -> Result<Option<u32>, LinkError> {
         let wanted = filter(index, id).header;
         let filters = self.filters(index, INGRESS)?.into_iter();
-        let own =
-            filters.filter(|it| (it.header.handle, it.header.info) == (wanted.handle, wanted.info));
-        let options = own.flat_map(|it| it.attributes).flat_map(|attribute| match attribute {
-            TcAttribute::Options(options) => options,
-            _ => Vec::new(),
+        let own = filters.filter(|filter| {
+            (filter.header.handle, filter.header.info) == (wanted.handle, wanted.info)
         });
+        let options =
+            own.flat_map(|filter| filter.attributes).flat_map(|attribute| match attribute {
+                TcAttribute::Options(options) => options,
+                _ => Vec::new(),
+            });
         Ok(options.into_iter().find_map(|option| match option {
             TcOption::Bpf(TcFilterBpfOption::ProgId(program)) => Some(program),
             _ => None,

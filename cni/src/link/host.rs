@@ -261,7 +261,9 @@ pub fn set_single_routes_as(
 /// Returns whether [`set_single_routes`] created this route.
 fn is_single(route: &Route, index: u32) -> bool {
     let destination = route.destination;
-    let is_own = [Precedence::First, Precedence::Last].iter().any(|it| *it as u32 == route.metric);
+    let is_own = [Precedence::First, Precedence::Last]
+        .iter()
+        .any(|precedence| *precedence as u32 == route.metric);
     is_own
         && route.index == index
         && route.onlink

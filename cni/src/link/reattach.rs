@@ -101,7 +101,8 @@ impl ExistingInterface {
         let is_shadowed = |range: &IpNetwork| {
             let is_own =
                 |route: &Route| (route.destination, route.index) == (*range, self.link.index);
-            !routes.iter().any(is_own) && routes.iter().any(|it| overlaps(it.destination, *range))
+            !routes.iter().any(is_own)
+                && routes.iter().any(|route| overlaps(route.destination, *range))
         };
         Ok(ranges.iter().copied().filter(is_shadowed).collect())
     }
@@ -152,8 +153,9 @@ impl ExistingInterface {
         netlink.set_gso_max(index, GSO_SIZE_MAX, gso_max_segments(link.mtu))?;
         let present = netlink.addresses(Some(index))?;
         // A container may have IPv6 disabled.
-        let is_usable =
-            |gateway: &IpAddr| present.iter().any(|it| it.address.is_ipv4() == gateway.is_ipv4());
+        let is_usable = |gateway: &IpAddr| {
+            present.iter().any(|held| held.address.is_ipv4() == gateway.is_ipv4())
+        };
         for gateway in wanted.gateways.iter().copied().filter(is_usable) {
             for route in own_routes(gateway, index) {
                 if is_fallback || route.gateway.is_none() {

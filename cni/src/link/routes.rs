@@ -231,8 +231,9 @@ impl Netlink {
         index: u32,
         wanted: &BTreeSet<Route>,
     ) -> Result<(), LinkError> {
-        let found =
-            BTreeSet::from_iter(self.routes_in(table)?.into_iter().filter(|it| it.index == index));
+        let found = BTreeSet::from_iter(
+            self.routes_in(table)?.into_iter().filter(|route| route.index == index),
+        );
         for route in found.difference(wanted) {
             let message = RouteNetlinkMessage::DelRoute(route_message_in(table, route));
             unless(self.execute(message, 0, || describe("delete", route)), libc::ESRCH)?;

@@ -37,7 +37,7 @@ impl Service {
     /// Returns the requested addresses, starting with `spec.loadBalancerIP`.
     pub(super) fn requested_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let listed = self.labels.get(ADDRESSES).into_iter().flat_map(|list| list.split(','));
-        self.load_balancer.requested.into_iter().chain(listed.flat_map(|it| it.trim().parse()))
+        self.load_balancer.requested.into_iter().chain(listed.flat_map(|text| text.trim().parse()))
     }
 
     pub(super) fn sharing(&self) -> Option<Sharing> {

@@ -588,8 +588,11 @@ pub fn grant_load_balancers<'a>(
         let LoadBalancerWants { given, requested } = lb_wants(service, family);
         // A Service that has changed to `Local` leaves the address to those that have not.
         if let Some(given) = given.filter(|_| service.external_policy == TrafficPolicy::Local) {
-            let mut sharing = holders.get(&given)?.iter().filter(|it| it.sharing().is_some());
-            return Some(&sharing.find(|it| it.external_policy == TrafficPolicy::Cluster)?.id);
+            let mut sharing =
+                holders.get(&given)?.iter().filter(|holder| holder.sharing().is_some());
+            return Some(
+                &sharing.find(|holder| holder.external_policy == TrafficPolicy::Cluster)?.id,
+            );
         }
         holder_of(requested.filter(|_| given.is_none())?, service)
     };

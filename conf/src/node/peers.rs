@@ -98,8 +98,8 @@ impl BgpRouter {
 
     /// Whether it has the address of `other`, and certainly applies to some of the same nodes.
     pub(crate) fn repeats(&self, other: &Self) -> bool {
-        let selection = |it: &Self| (it.nodes, it.selector);
-        let is_for_all = |it: &Self| selection(it) == (None, None);
+        let selection = |router: &Self| (router.nodes, router.selector);
+        let is_for_all = |router: &Self| selection(router) == (None, None);
         self.is_same_peer(other)
             && (is_for_all(self) || is_for_all(other) || selection(self) == selection(other))
     }
@@ -113,7 +113,7 @@ impl BgpRouter {
     pub fn is_for(&self, name: &str, underlay: IpAddr, labels: Option<&Labels>) -> bool {
         let selects = |selector: &str| match selector.split_once('=') {
             Some((key, value)) => {
-                labels.and_then(|it| it.get(key)).is_some_and(|it| **it == *value)
+                labels.and_then(|labels| labels.get(key)).is_some_and(|own| **own == *value)
             }
             None => selector == name,
         };
@@ -176,7 +176,7 @@ impl FromStr for BgpRouter {
             [address, "as", asn, "for", nodes] => (address, asn, Some(subnet(nodes)?), None),
             _ => return Err("it does not have the expected words".into()),
         };
-        if let Some((key, value)) = selector.and_then(|it| it.split_once('=')) {
+        if let Some((key, value)) = selector.and_then(|selector| selector.split_once('=')) {
             let checked = qualified_name(key).and_then(|()| label_value(value));
             checked.map_err(|why| format!("`for` takes one LABEL=VALUE, which {why}"))?;
         }
@@ -296,8 +296,10 @@ impl fmt::Display for StaticPeer {
 }
 
 fn subnet(text: &str) -> Result<IpNetwork, String> {
-    let subnet =
-        text.parse().ok().filter(|it: &IpNetwork| text.contains('/') && it.ip() == it.network());
+    let subnet = text
+        .parse()
+        .ok()
+        .filter(|subnet: &IpNetwork| text.contains('/') && subnet.ip() == subnet.network());
     subnet.ok_or_else(|| "expected a subnet without host bits, like 10.0.1.0/24".into())
 }
 

@@ -158,8 +158,8 @@ impl ScanLoop {
         let notice = self.notice.clone();
         let on_event = move |event: notify::Result<notify::Event>| {
             // An error means that events were lost.
-            if let (Some(quiet), paths) =
-                event.map_or((Some(QUIET), Vec::new()), |it| (quiet_after(it.kind), it.paths))
+            if let (Some(quiet), paths) = event
+                .map_or((Some(QUIET), Vec::new()), |event| (quiet_after(event.kind), event.paths))
             {
                 // Sending fails only if the thread has exited.
                 let _ = notice.send(Notice::Scan(quiet, paths));

@@ -77,7 +77,7 @@ impl Link {
         }
         let Some(replica) = gossip.replica() else { return };
         self.channels.replica.send_if_modified(|published| {
-            let state = |it: &Replica| (it.entries.digest(), it.is_synced);
+            let state = |replica: &Replica| (replica.entries.digest(), replica.is_synced);
             let is_new = state(published) != state(replica);
             if is_new {
                 *published = replica.clone();

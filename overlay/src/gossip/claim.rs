@@ -507,7 +507,7 @@ impl Claims {
                 if !lease.prefix().is_some_and(|prefix| overlaps(prefix, own.prefix)) {
                     continue;
                 }
-                let of_dead = |it: Standing| (it.fixed, it.epoch);
+                let of_dead = |standing: Standing| (standing.fixed, standing.epoch);
                 match stored.dead_since {
                     None => is_challenged |= rank(standing, own.standing) == Ordering::Greater,
                     Some(_) if lease.held && of_dead(standing) > of_dead(own.standing) => {

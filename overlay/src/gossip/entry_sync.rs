@@ -147,11 +147,11 @@ impl EntrySync {
         self.queued
             .range((peer, Work::Describe(Range::ALL))..)
             .next()
-            .is_some_and(|it| it.0 == peer)
+            .is_some_and(|request| request.0 == peer)
     }
 
     fn sum(&self, range: Range) -> u64 {
-        self.replica.entries.fingerprints(range.ids()).fold(0, |sum, it| sum ^ it.1)
+        self.replica.entries.fingerprints(range.ids()).fold(0, |sum, print| sum ^ print.1)
     }
 
     fn root(&self, wants_reply: bool) -> Note {
@@ -245,7 +245,8 @@ impl Gossip {
     /// Sends a message of at most [`MESSAGE_LEN_MAX`] bytes to a node, once and unreliably.
     pub fn send_direct(&mut self, to: NodeId, text: String) {
         let record = self.store.get(to).map(|stored| &stored.record);
-        match record.filter(|it| replicates_entries(&it.software) && text.len() <= MESSAGE_LEN_MAX)
+        match record
+            .filter(|record| replicates_entries(&record.software) && text.len() <= MESSAGE_LEN_MAX)
         {
             Some(record) => self.send_notes(record.address(), vec![Note::Direct(text)]),
             None => self.counters.overflowed += 1,
@@ -439,9 +440,14 @@ impl Gossip {
     }
 
     fn replicating_peers(&self) -> Vec<SocketAddr> {
-        let live = self.store.iter().filter(|it| it.dead_since.is_none()).map(|it| &it.record);
-        let peers = live
-            .filter(|it| it.id != self.local.id && !it.left && replicates_entries(&it.software));
+        let live = self
+            .store
+            .iter()
+            .filter(|stored| stored.dead_since.is_none())
+            .map(|stored| &stored.record);
+        let peers = live.filter(|record| {
+            record.id != self.local.id && !record.left && replicates_entries(&record.software)
+        });
         peers.map(|record| record.address()).collect()
     }
 

@@ -31,9 +31,11 @@ pub(super) struct Translation {
 impl Gossip {
     /// The senders currently rejected for address translation, as (advertised, source) addresses.
     pub(crate) fn translated(&self) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
-        let present =
-            self.translated.iter().filter(|(_, it)| self.now < it.heard + TRANSLATED_PRESENT);
-        present.map(|(seen, it)| (it.advertised, *seen))
+        let present = self
+            .translated
+            .iter()
+            .filter(|(_, translation)| self.now < translation.heard + TRANSLATED_PRESENT);
+        present.map(|(seen, translation)| (translation.advertised, *seen))
     }
 
     /// Decodes and handles a message received from `from`.
@@ -66,7 +68,7 @@ impl Gossip {
 
     fn report_translation(&mut self, claimed: SocketAddr, seen: SocketAddr) {
         let now = self.now;
-        self.translated.retain(|_, it| now < it.heard + TRANSLATED_PAUSE);
+        self.translated.retain(|_, translation| now < translation.heard + TRANSLATED_PAUSE);
         let reported = match self.translated.get(&seen) {
             Some(known) if now < known.reported + TRANSLATED_PAUSE => known.reported,
             None if self.translated.len() >= TRANSLATED_MAX => return,

@@ -93,7 +93,9 @@ impl Suspects {
     /// Returns the suspects to probe now.
     pub(super) fn due(&mut self, timing: &Timing, now: Instant) -> Vec<Member<Identity>> {
         let mut due = Vec::new();
-        for (suspect, suspicion) in self.all.iter_mut().filter(|(_, it)| it.ask_at <= now) {
+        for (suspect, suspicion) in
+            self.all.iter_mut().filter(|(_, suspicion)| suspicion.ask_at <= now)
+        {
             suspicion.ask_at = now + pause(suspicion.is_own, timing);
             if suspicion.is_own || self.indirect_limiter.take(1, now) {
                 suspicion.asked = suspicion.asked.saturating_add(1);

@@ -132,7 +132,8 @@ impl PodMap {
     /// Gives `node` the pods that it has in `earlier`, except those whose addresses another node's
     /// pod has taken since.
     pub fn restore_node(&mut self, node: NodeId, earlier: &Self) {
-        let is_free = |address: &IpAddr| self.by_address(*address).is_none_or(|it| it.node == node);
+        let is_free =
+            |address: &IpAddr| self.by_address(*address).is_none_or(|entry| entry.node == node);
         let pods = earlier.of_node(node).filter(|entry| entry.pod.addresses.iter().all(is_free));
         let pods: Vec<_> = pods.map(|entry| PodEntry::clone(entry)).collect();
         self.set_node(node, &pods);

@@ -215,7 +215,7 @@ impl Links {
             let opened = match (datagram[0], &mut session) {
                 (1..=4, Some((to, session))) => session
                     .open(&self.identity, from, datagram, &mut scratch.input)
-                    .map(|it| (*to, it)),
+                    .map(|sealed| (*to, sealed)),
                 (1..=4, None) => Err(Rejection::NoSession),
                 _ if self.is_required => Err(Rejection::Plaintext),
                 _ => {

@@ -32,8 +32,9 @@ impl Node {
 
     fn open(&self, from: &Self, message: &[u8]) -> Option<Vec<u8>> {
         let (mut opened, run) = (None, (message.len(), &mut message.to_vec()[..]));
-        self.links
-            .open(from.address, run, &mut Scratch::default(), |it| opened = Some(it.to_vec()));
+        self.links.open(from.address, run, &mut Scratch::default(), |plaintext| {
+            opened = Some(plaintext.to_vec())
+        });
         opened
     }
 
@@ -66,14 +67,16 @@ fn connected() -> (Node, Node) {
 
 #[test]
 fn a_run_keeps_its_stride() {
-    let ((a, b), run) = (connected(), Vec::from_iter((0..250).map(|it: u8| it | 8)));
+    let ((a, b), run) = (connected(), Vec::from_iter((0..250).map(|number: u8| number | 8)));
     let mut scratch = Scratch::default();
     let Sealed::Encrypted(sealed) = a.links.seal(b.address.ip(), (100, &run), &mut scratch) else {
         panic!("not encrypted")
     };
     let (mut sealed, mut opened) = (sealed.to_vec(), Vec::new());
     assert_eq!(sealed.len(), 250 + 3 * usize::from(OVERHEAD));
-    b.links.open(a.address, (132, &mut sealed), &mut scratch, |it| opened.extend_from_slice(it));
+    b.links.open(a.address, (132, &mut sealed), &mut scratch, |plaintext| {
+        opened.extend_from_slice(plaintext)
+    });
     assert_eq!(opened, run);
 }
 

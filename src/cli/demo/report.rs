@@ -118,7 +118,9 @@ impl Report {
         }
         if !self.ingress.is_empty() {
             let mut table = Table::new(["INGRESS", "ANSWERED BY"]);
-            self.ingress.iter().for_each(|it| table.row([it.url.clone(), it.pod.clone()]));
+            self.ingress
+                .iter()
+                .for_each(|request| table.row([request.url.clone(), request.pod.clone()]));
             writeln!(out, "{table}")?;
         }
         if let Some(denied) = &self.denied {

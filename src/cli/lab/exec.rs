@@ -45,7 +45,7 @@ pub(super) fn exec(
         return Err(command.exec()).with_context(failed);
     }
     let done = command.stdin(Stdio::inherit()).output().with_context(failed)?;
-    let [stdout, stderr] = [&done.stdout, &done.stderr].map(|it| String::from_utf8_lossy(it));
+    let [stdout, stderr] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     let code = run::code_of(done.status);
     output.print(&json!({ "exit_code": code, "stdout": stdout, "stderr": stderr }), out, |_| {
         Ok(())

@@ -121,7 +121,7 @@ pub(super) fn impair(lab: &mut Lab, arguments: &ImpairArgs) -> Result<()> {
         let stays = |rule: &mut LinkRule| {
             from.is_none()
                 && !arguments.clear
-                && rule.from.as_ref().is_some_and(|it| pods.contains(it))
+                && rule.from.as_ref().is_some_and(|name| pods.contains(name))
         };
         let of_pods = Vec::from_iter(all.rules.extract_if(.., stays));
         all.set(from, to, impairment);

@@ -43,7 +43,7 @@ fn run_guarded(labs: &Labs, name: &str, arguments: &RunArgs) -> Result<u8> {
     guard.arg(&arguments.file).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
     let mut guard = guard.spawn().context("cannot start the lab")?;
     let mut line = String::new();
-    guard.stdout.take().map(|it| BufReader::new(it).read_line(&mut line)).transpose()?;
+    guard.stdout.take().map(|output| BufReader::new(output).read_line(&mut line)).transpose()?;
     let code = (!line.is_empty()).then(|| run_command(labs, name, &arguments.command));
     // Waiting closes the guard's standard input.
     let is_clean = guard.wait()?.success();

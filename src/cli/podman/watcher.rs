@@ -41,7 +41,7 @@ pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Resu
         }
         let has_check = config["Healthcheck"]["Test"][0]
             .as_str()
-            .is_some_and(|it| !it.eq_ignore_ascii_case("none"));
+            .is_some_and(|test| !test.eq_ignore_ascii_case("none"));
         let health = match state["Health"]["Status"].as_str() {
             _ if !has_check => Health::Healthy,
             _ if state["Paused"] == true => Health::Paused,

@@ -119,7 +119,7 @@ fn kubernetes_pod_has_no_subject_without_its_object() {
         let subject = |node: &Node| node.tables.table().subject([10, 0, 0, 1].into()).cloned();
         assert_eq!(subject(&node).is_some(), has_subject, "{authority:?}");
         node.set("pods", &pod("a", "10.0.0.1", ""));
-        assert!(subject(&node).is_some_and(|it| it.ingress.is_some()), "{authority:?}");
+        assert!(subject(&node).is_some_and(|subject| subject.ingress.is_some()), "{authority:?}");
     }
 }
 

@@ -242,14 +242,17 @@ impl Balancers {
     fn restrict(&mut self, cx: &Context, node: &NodeState, serving: &Serving<'_>, plan: &mut Plan) {
         let own = cx.identity.id;
         let is_older = |software: &str| {
-            WITHOUT_SERVING.iter().any(|it| software.split('+').next() == Some(it))
+            WITHOUT_SERVING.iter().any(|release| software.split('+').next() == Some(release))
         };
         let is_agreed = !node.map().reachable(own).any(|member| is_older(&member.software));
         self.candidacies.clear();
         for balancer in self.services.values() {
             for address in &balancer.addresses {
                 let endpoints = || {
-                    balancer.endpoints.iter().filter(|(it, _)| it.is_ipv4() == address.is_ipv4())
+                    balancer
+                        .endpoints
+                        .iter()
+                        .filter(|(endpoint, _)| endpoint.is_ipv4() == address.is_ipv4())
                 };
                 let places = serving.places(endpoints().map(|(endpoint, _)| endpoint));
                 let hosts =
@@ -333,7 +336,9 @@ impl Balancers {
                 Some(Some(holder)) => {
                     format!("{address} is announced by {}", holder_name(cx, map, Some(*holder)))
                 }
-                Some(None) if self.services.get(id).is_some_and(|it| it.nodes.is_none()) => {
+                Some(None)
+                    if self.services.get(id).is_some_and(|balancer| balancer.nodes.is_none()) =>
+                {
                     format!("{address} is not announced: every node has the label {EXCLUDED}")
                 }
                 Some(None) => format!(

@@ -23,10 +23,10 @@ impl ClusterView {
                 && held.record.labels.contains_key(Labels::CONTAINER)
         });
         let owners = BTreeSet::from_iter(owners.map(|held| held.attachment.to_string()));
-        let addresses = of_host.iter().copied().filter(|it| {
+        let addresses = of_host.iter().copied().filter(|address| {
             !owners.is_empty()
-                && self.can_serve(cx, *it)
-                && !self.service_tables.names().contains(it)
+                && self.can_serve(cx, *address)
+                && !self.service_tables.names().contains(address)
         });
         let everywhere = Everywhere { addresses: addresses.take(SELECTED_MAX).collect(), owners };
         let table = self.service_tables.set_everywhere(&self.shared.read(), everywhere);

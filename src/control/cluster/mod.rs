@@ -112,7 +112,10 @@ impl ClusterView {
     pub(super) fn set_nodes(&mut self, cx: &mut Context, map: &SubnetMap) {
         let changes = self.facts.set_nodes(map);
         self.apply(cx, changes);
-        let nodes = map.members.values().map(|it| (it.underlay, [it.vxlan_port, it.gossip_port]));
+        let nodes = map
+            .members
+            .values()
+            .map(|member| (member.underlay, [member.vxlan_port, member.gossip_port]));
         let api_servers = self.service_tables.dependencies().api_servers.clone();
         self.set_dependencies(cx, Dependencies { nodes: nodes.collect(), api_servers });
     }
@@ -249,7 +252,7 @@ impl ClusterView {
     ) {
         let name = cx.identity.name.as_str();
         let primary = primary_addresses(underlay, state.node_addresses(name));
-        let further = self.selected_addresses.iter().filter(|it| !primary.contains(it));
+        let further = self.selected_addresses.iter().filter(|address| !primary.contains(address));
         let addresses = Vec::from_iter(primary.iter().chain(further).copied());
         if delta.services.is_empty()
             && !delta.nodes.contains(name)

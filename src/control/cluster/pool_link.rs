@@ -20,7 +20,9 @@ pub(super) fn select_interface(cx: &mut Context, subnets: &[Subnet], plan: &mut 
     let pool = &cx.config.services.load_balancer_pool;
     let has =
         |subnet: &Subnet, range: &IpNetwork| subnet.is_ethernet && overlaps(subnet.address, *range);
-    let is_on = |name: &str, range| subnets.iter().any(|it| it.interface == name && has(it, range));
+    let is_on = |name: &str, range| {
+        subnets.iter().any(|subnet| subnet.interface == name && has(subnet, range))
+    };
     let with_pool = || subnets.iter().filter(|subnet| pool.iter().any(|range| has(subnet, range)));
     if !pool.iter().any(|range| is_on(interface, range))
         && let Some(other) = with_pool().next()
@@ -44,12 +46,14 @@ pub(super) fn select_interface(cx: &mut Context, subnets: &[Subnet], plan: &mut 
 pub(super) fn prefer_attached(cx: &Context, plan: &mut Plan) {
     let subnets_of = |id: &NodeId| match *id == cx.identity.id {
         true => &cx.attributes.own.pool_subnets[..],
-        false => cx.attributes.others.get(id).map_or(&[][..], |it| &it.pool_subnets),
+        false => {
+            cx.attributes.others.get(id).map_or(&[][..], |attributes| &attributes.pool_subnets)
+        }
     };
     // A restarting node may not have advertised its subnets yet.
     let is_attached = |id: &NodeId, underlay: Option<&IpAddr>, address: IpAddr| {
         let shared = subnets_of(&cx.identity.id).iter();
-        let shared = shared.filter(|subnet| underlay.is_some_and(|it| subnet.contains(*it)));
+        let shared = shared.filter(|subnet| underlay.is_some_and(|own| subnet.contains(*own)));
         subnets_of(id).iter().chain(shared).any(|subnet| subnet.contains(address))
     };
     for (address, candidates) in &mut plan.wanted.addresses {
@@ -61,7 +65,7 @@ pub(super) fn prefer_attached(cx: &Context, plan: &mut Plan) {
     for (id, address) in &mut plan.wanted.nodes {
         let subnets = subnets_of(id);
         if let Some(first) =
-            subnets.first().filter(|_| subnets.iter().all(|it| it.ip() != *address))
+            subnets.first().filter(|_| subnets.iter().all(|own| own.ip() != *address))
         {
             *address = first.ip();
         }

@@ -48,11 +48,11 @@ impl<'a> Serving<'a> {
         let leaving = members().filter(|member| {
             state
                 .node(&member.name)
-                .map_or_else(|| were_leaving.contains(&member.id), |it| it.leaving)
+                .map_or_else(|| were_leaving.contains(&member.id), |node| node.leaving)
         });
         let is_cut_off = cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay));
         Self {
-            cut_off: members().filter(|_| is_cut_off).map(|it| it.underlay).collect(),
+            cut_off: members().filter(|_| is_cut_off).map(|member| member.underlay).collect(),
             cx,
             tables,
             own_subnets: node.leases(),
@@ -91,7 +91,9 @@ impl<'a> Serving<'a> {
         };
         let reaches = |other: &NodeId| {
             *other == id
-                || of_node.is_none_or(|it| !it.is_isolated && !it.unreachable.contains(other))
+                || of_node.is_none_or(|attributes| {
+                    !attributes.is_isolated && !attributes.unreachable.contains(other)
+                })
         };
         !self.leaving.contains(&id) && (places.is_outside || places.nodes.iter().any(reaches))
     }

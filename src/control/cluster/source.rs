@@ -339,15 +339,19 @@ fn note_unsupported_probes(directory: &source::Directory, listing: &mut Listing)
             let namespace = if namespace.is_empty() { "default" } else { namespace };
             [kind, namespace, name] == [&source.kind, &source.namespace, &source.name]
         };
-        for it in
-            listing.accepted.iter_mut().filter(|it| is_source(&it.kind, &it.namespace, &it.name))
+        for object in listing
+            .accepted
+            .iter_mut()
+            .filter(|object| is_source(&object.kind, &object.namespace, &object.name))
         {
-            it.notes.push(why.clone());
+            object.notes.push(why.clone());
         }
-        for it in
-            listing.ignored.iter_mut().filter(|it| is_source(&it.kind, &it.namespace, &it.name))
+        for object in listing
+            .ignored
+            .iter_mut()
+            .filter(|object| is_source(&object.kind, &object.namespace, &object.name))
         {
-            it.reason = format!("{}; {why}", it.reason);
+            object.reason = format!("{}; {why}", object.reason);
         }
     }
 }

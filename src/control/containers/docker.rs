@@ -93,7 +93,7 @@ pub(in crate::control) struct DockerState {
 impl DockerState {
     /// Tells the subscribers about changed endpoints, and reserves their ports.
     pub(in crate::control) fn update(&mut self, ipam: &Ipam) {
-        self.reservations.update(endpoints(ipam).flat_map(|it| &it.record.extras.host_ports));
+        self.reservations.update(endpoints(ipam).flat_map(|held| &held.record.extras.host_ports));
         let new = Vec::from_iter(endpoints(ipam).map(DockerEndpoint::of));
         if *self.endpoints.borrow() != new {
             self.endpoints.send_replace(new);
@@ -208,7 +208,7 @@ impl Docker<'_> {
             .allocate(&offer, record.clone(), &request(Vec::from_iter(former)))
             .or_else(|_taken| ipam.allocate(&offer, record, &AddressRequest::default()))?;
         ipam.release(&offer, now)?;
-        let address = allocation.addresses().find(|it| it.is_ipv4() == is_ipv4);
+        let address = allocation.addresses().find(|address| address.is_ipv4() == is_ipv4);
         address
             .with_context(|| format!("this node has no IPv{} subnet", if is_ipv4 { 4 } else { 6 }))
     }
@@ -236,7 +236,7 @@ impl Docker<'_> {
     /// Returns the endpoints in the namespace of `held`.
     fn beside(&self, held: &Allocation) -> Vec<Allocation> {
         let all = endpoints(self.0.pods.ipam());
-        all.filter(|it| sandbox_of(it).is_some() && sandbox_of(it) == sandbox_of(held))
+        all.filter(|other| sandbox_of(other).is_some() && sandbox_of(other) == sandbox_of(held))
             .cloned()
             .collect()
     }
@@ -310,12 +310,12 @@ impl Docker<'_> {
     pub(crate) fn identify(&mut self, endpoint: &str, container: &Container) -> Result<()> {
         let Some(held) = self.find(endpoint) else { return Ok(()) };
         if held.record.pod.is_none() {
-            let all =
-                endpoints(self.0.pods.ipam()).filter(|it| sandbox_of(it) != sandbox_of(&held));
+            let all = endpoints(self.0.pods.ipam())
+                .filter(|other| sandbox_of(other) != sandbox_of(&held));
             let earlier = all
                 .map(DockerEndpoint::of)
-                .filter(|it| it.container.as_ref() == Some(&container.id));
-            Vec::from_iter(earlier).iter().try_for_each(|it| self.delete(&it.id))?;
+                .filter(|other| other.container.as_ref() == Some(&container.id));
+            Vec::from_iter(earlier).iter().try_for_each(|other| self.delete(&other.id))?;
         }
         Ok(self.0.containers().name(held, container)?)
     }
@@ -328,7 +328,7 @@ impl Docker<'_> {
             return Ok(());
         }
         let mut taken = Vec::from_iter(
-            self.0.pods.ipam().iter().flat_map(|it| &it.record.extras.host_ports).copied(),
+            self.0.pods.ipam().iter().flat_map(|held| &held.record.extras.host_ports).copied(),
         );
         let of_others = taken.len();
         let mut requests = requests.to_vec();
@@ -345,7 +345,8 @@ impl Docker<'_> {
 
     /// Withdraws a container's ports, because a bridge takes them over or the endpoint is leaving.
     pub(crate) fn revoke(&mut self, endpoint: &str) -> Result<()> {
-        let Some(held) = self.find(endpoint).filter(|it| !it.record.extras.host_ports.is_empty())
+        let Some(held) =
+            self.find(endpoint).filter(|held| !held.record.extras.host_ports.is_empty())
         else {
             return Ok(());
         };
@@ -415,7 +416,7 @@ impl Docker<'_> {
         let ports = revoked.unwrap_or(held.record.extras.host_ports).into_iter();
         let requests = ports.map(|first| PortRequest { first, last: first.host_port });
         // A bridge of the container may be serving them.
-        let free = Vec::from_iter(requests.filter(|it| it.choose(&[]).is_ok()));
+        let free = Vec::from_iter(requests.filter(|request| request.choose(&[]).is_ok()));
         self.publish(&heir.attachment.container_id, &free)
     }
 
@@ -431,7 +432,7 @@ impl Docker<'_> {
                 let DockerEndpoint { id, is_placed, sandbox, .. } = DockerEndpoint::of(held);
                 let is_due = is_placed || held.record.created_unix_s + START_MAX_S < now_unix_s();
                 let host_end = device::pair_of(held)
-                    .map_or_else(|| held.attachment.ifname.clone(), |it| it.veth);
+                    .map_or_else(|| held.attachment.ifname.clone(), |pair| pair.veth);
                 // In a known namespace, a deleted interface is created again.
                 let is_gone = device::netns_of(held).is_none() && !is_on_host(&host_end)?;
                 if is_gone

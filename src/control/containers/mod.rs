@@ -120,8 +120,9 @@ impl Containers<'_> {
     /// A new one is not ready before its runtime has reported its health.
     fn identity_of(&mut self, container: &Container) -> Option<Identity> {
         let mut labels = container.labels.clone()?;
-        let namespace =
-            labels.get(NAMESPACE).map_or_else(|| "default".to_owned(), |it| dns_label(it));
+        let namespace = labels
+            .get(NAMESPACE)
+            .map_or_else(|| "default".to_owned(), |namespace| dns_label(namespace));
         labels.retain(|key, value| {
             ![UNIDENTIFIED, PART].contains(&key.as_str())
                 && !membership::is_reserved(key)
@@ -134,7 +135,7 @@ impl Containers<'_> {
             labels.extend(own.labels(&container.name));
         }
         let known =
-            interfaces(self.0.pods.ipam(), &container.id).find_map(|it| it.record.pod.clone());
+            interfaces(self.0.pods.ipam(), &container.id).find_map(|held| held.record.pod.clone());
         if known.is_none() && container.membership.is_some() {
             self.0.readiness.health.set(&container.id, Health::Starting, Instant::now());
         }
@@ -151,8 +152,8 @@ impl Containers<'_> {
         let (pods, node) = (&self.0.pods, &self.0.cx.identity);
         let is_free = |name: &String| {
             let mut own = pods.ipam().iter().filter_map(|held| held.record.pod.as_ref());
-            pods.pod_map().by_name(&pod.namespace, name).all(|it| it.node == node.id)
-                && own.all(|it| (&it.namespace, &it.name) != (&pod.namespace, name))
+            pods.pod_map().by_name(&pod.namespace, name).all(|entry| entry.node == node.id)
+                && own.all(|other| (&other.namespace, &other.name) != (&pod.namespace, name))
         };
         let with = |suffix: &str| dns_label(&format!("{:.40}-{suffix}", pod.name));
         let name = [pod.name.clone(), with(&node.name)]
@@ -192,7 +193,7 @@ impl Containers<'_> {
                 && !held.record.extras.host_ports.is_empty()
         };
         if pods.ipam().iter().any(has_them)
-            || container.membership.as_ref().is_some_and(|it| it.is_internal)
+            || container.membership.as_ref().is_some_and(|own| own.is_internal)
         {
             attach.conf.port_mappings.clear();
         }
@@ -217,7 +218,7 @@ impl Containers<'_> {
             held.record.network == PODMAN
                 && held.attachment.container_id == gone.attachment.container_id
         });
-        let Some(mut heir) = others.min_by_key(|it| membership::rank(it)).cloned() else {
+        let Some(mut heir) = others.min_by_key(|held| membership::rank(held)).cloned() else {
             return Ok(());
         };
         LocalPods::configure(&self.0.cx, &self.0.node, &self.0.cluster, &heir)?;
@@ -234,7 +235,7 @@ impl Containers<'_> {
     pub(crate) fn identify(&mut self, container: &Container) -> Result<(), AttachError> {
         let held = unidentified(self.0.pods.ipam()).find(|held| {
             held.attachment.container_id == container.id
-                && container.interface.as_ref().is_none_or(|it| *it == held.attachment.ifname)
+                && container.interface.as_ref().is_none_or(|name| *name == held.attachment.ifname)
         });
         held.cloned().map_or(Ok(()), |held| self.name(held, container))
     }
@@ -283,10 +284,10 @@ impl Containers<'_> {
     fn yield_name(&mut self) -> Result<(), AttachError> {
         let (ipam, map, own) = (self.0.pods.ipam(), self.0.pods.pod_map(), self.0.cx.identity.id);
         let has_lost = |pod: &&ipam::Pod| {
-            map.by_name(&pod.namespace, &pod.name).filter(|it| it.node != own).any(|other| {
+            map.by_name(&pod.namespace, &pod.name).filter(|entry| entry.node != own).any(|other| {
                 other.node < own
                     || pod_parts::whole(map, other)
-                        .is_some_and(|it| !it.labels.contains_key(ISOLATION))
+                        .is_some_and(|pod| !pod.labels.contains_key(ISOLATION))
             })
         };
         let containers =
@@ -342,7 +343,8 @@ impl Containers<'_> {
 
 /// Converts a name to a DNS label.
 fn dns_label(name: &str) -> String {
-    let name = name.to_ascii_lowercase().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+    let name =
+        name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
     let name = format!("{:.63}", name.trim_matches('-'));
     if name.is_empty() { "unnamed".to_owned() } else { name.trim_end_matches('-').to_owned() }
 }

@@ -29,14 +29,16 @@ impl PortRequest {
         let address = address_of(&first);
         let candidates =
             if last == 0 { vec![0; ATTEMPTS] } else { Vec::from_iter(first.host_port..=last) };
-        let is_taken =
-            |port| taken.iter().any(|it| (it.protocol, it.host_port) == (first.protocol, port));
+        let is_taken = |port| {
+            taken.iter().any(|other| (other.protocol, other.host_port) == (first.protocol, port))
+        };
         for candidate in &candidates {
             let bound = bind(first.protocol, (address, *candidate).into());
-            let local = bound.and_then(|socket| socket.map(|it| it.local_addr()).transpose());
-            match local
-                .map(|it| it.and_then(|it| it.as_socket()).map_or(*candidate, |it| it.port()))
-            {
+            let local =
+                bound.and_then(|socket| socket.map(|socket| socket.local_addr()).transpose());
+            match local.map(|bound| {
+                bound.and_then(|bound| bound.as_socket()).map_or(*candidate, |bound| bound.port())
+            }) {
                 Ok(port) if candidates.len() > 1 && is_taken(port) => {}
                 Ok(host_port) => return Ok(HostPort { host_port, ..first }),
                 Err(error) if candidates.len() > 1 && error.kind() == io::ErrorKind::AddrInUse => {}
@@ -57,12 +59,12 @@ impl Reservations {
     pub(super) fn update<'a>(&mut self, ports: impl Iterator<Item = &'a HostPort>) {
         let wanted = ports
             .take(RESERVED_MAX)
-            .map(|it| (it.protocol, SocketAddr::new(address_of(it), it.host_port)));
+            .map(|port| (port.protocol, SocketAddr::new(address_of(port), port.host_port)));
         let mut wanted = BTreeSet::from_iter(wanted);
         self.0.retain(|port, _| wanted.remove(port));
         for (protocol, address) in wanted {
             match bind(protocol, address) {
-                Ok(socket) => self.0.extend(socket.map(|it| ((protocol, address), it))),
+                Ok(socket) => self.0.extend(socket.map(|socket| ((protocol, address), socket))),
                 // The previous daemon may still have it. The next update retries.
                 Err(error) => tracing::debug!("cannot reserve {address}: {error}"),
             }

@@ -62,7 +62,7 @@ fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
 impl Control {
     /// Replaces the nodes that have flannel's annotations.
     pub(crate) fn set_flannel_nodes(&mut self, nodes: Vec<Endpoint>) {
-        if let Some(own) = nodes.iter().find(|it| it.name == self.cx.identity.name) {
+        if let Some(own) = nodes.iter().find(|node| node.name == self.cx.identity.name) {
             self.foreign.own_choice = own.chosen;
         }
         self.foreign.flannel = nodes;
@@ -71,8 +71,12 @@ impl Control {
 
     /// Returns the other nodes that have moved from flannel. The usual seeds may all still run it.
     pub(crate) fn migrated_nodes(&self) -> Vec<IpAddr> {
-        let others = self.foreign.flannel.iter().filter(|it| it.name != self.cx.identity.name);
-        others.filter(|it| it.weft.is_some()).take(SEEDS_MAX).map(|it| it.address.ip()).collect()
+        let others = self.foreign.flannel.iter().filter(|node| node.name != self.cx.identity.name);
+        others
+            .filter(|node| node.weft.is_some())
+            .take(SEEDS_MAX)
+            .map(|node| node.address.ip())
+            .collect()
     }
 
     /// Returns the address that this node's Node object prescribes, by its label or through flannel.
@@ -82,9 +86,9 @@ impl Control {
         labelled.or_else(|| {
             let chosen = self.foreign.own_choice?;
             // Another address in one of the host's subnets is its former one, and not a NAT gateway's.
-            let subnet = self.host.subnets().iter().find(|it| it.address.contains(chosen));
+            let subnet = self.host.subnets().iter().find(|subnet| subnet.address.contains(chosen));
             let successor = subnet.filter(|_| !self.host.addresses().contains(&chosen));
-            Some(successor.map_or(chosen, |it| it.address.ip()))
+            Some(successor.map_or(chosen, |subnet| subnet.address.ip()))
         })
     }
 
@@ -100,8 +104,8 @@ impl Control {
         let problem = (!conflicts.is_empty()).then(|| conflicts.join("; "));
         self.cx.diagnostics.set_problem(Topic::Services("foreign peers"), problem);
         self.foreign.addresses = peers.iter().map(|peer| peer.address.ip()).collect();
-        let of_flannel = self.foreign.flannel.iter().filter(|it| it.weft.is_none());
-        let of_flannel = BTreeSet::from_iter(of_flannel.map(|it| it.address.ip()));
+        let of_flannel = self.foreign.flannel.iter().filter(|node| node.weft.is_none());
+        let of_flannel = BTreeSet::from_iter(of_flannel.map(|node| node.address.ip()));
         self.foreign.flannel_addresses = &of_flannel & &self.foreign.addresses;
         let gossip = &self.foreign.gossip;
         if peers.is_empty() {
@@ -109,7 +113,9 @@ impl Control {
         }
         let mut map = SubnetMap::clone(gossip);
         map.members.retain(|_, member| !self.foreign.addresses.contains(&member.underlay));
-        map.members.extend(peers.into_iter().map(|peer| self.member(peer)).map(|it| (it.id, it)));
+        map.members.extend(
+            peers.into_iter().map(|peer| self.member(peer)).map(|member| (member.id, member)),
+        );
         Arc::new(map)
     }
 
@@ -123,18 +129,19 @@ impl Control {
         let live = || gossip.members.values().filter(|member| member.state.is_active());
         // Weft nodes have flannel's annotations too.
         let names: HashSet<_> =
-            live().map(|it| &*it.name).chain([&*self.cx.identity.name]).collect();
+            live().map(|member| &*member.name).chain([&*self.cx.identity.name]).collect();
         // One whose daemon is down has no tunnel, and its host is reached beside that.
-        let members: HashSet<_> = gossip.members.values().map(|it| &*it.name).collect();
+        let members: HashSet<_> = gossip.members.values().map(|member| &*member.name).collect();
         let is_down = |peer: &Endpoint| peer.weft.is_some() && members.contains(&*peer.name);
         let flannel =
             flannel.iter().filter(|peer| !names.contains(&*peer.name) && !is_down(peer)).cloned();
         let all = static_peers(&self.cx.config).map(|peer| (STATIC, peer));
         let mut addresses: HashMap<_, _> =
-            live().map(|it| (it.underlay, it.name.clone())).collect();
+            live().map(|member| (member.underlay, member.name.clone())).collect();
         let subnets: HashMap<_, _> =
-            live().flat_map(|it| it.routes().map(|net| (net, &it.name))).collect();
-        let mut macs: HashMap<_, _> = live().map(|it| (it.vtep_mac, it.name.clone())).collect();
+            live().flat_map(|member| member.routes().map(|net| (net, &member.name))).collect();
+        let mut macs: HashMap<_, _> =
+            live().map(|member| (member.vtep_mac, member.name.clone())).collect();
         let encrypts = self.node.links().is_some();
         let (mut peers, mut conflicts) = (Vec::new(), Vec::new());
         for (kind, peer) in all.chain(flannel.map(|peer| ("flannel node", peer))) {
@@ -155,7 +162,7 @@ impl Control {
             } else if self
                 .node
                 .underlay_address()
-                .is_some_and(|it| it.is_ipv4() != address.is_ipv4())
+                .is_some_and(|own| own.is_ipv4() != address.is_ipv4())
             {
                 "the underlay has another address family".to_owned()
             } else if encrypts && peer.weft.is_some_and(|mark| mark.encrypts) {

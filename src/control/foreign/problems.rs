@@ -18,7 +18,7 @@ const EXPIRY: Duration = Duration::from_secs(60);
 impl ForeignPeers {
     pub(in crate::control) fn note_denial(&mut self, denial: &Denial, now: Instant) {
         let is_source =
-            |node: &&Endpoint| node.subnets.iter().any(|it| it.network() == denial.from);
+            |node: &&Endpoint| node.subnets.iter().any(|subnet| subnet.network() == denial.from);
         let name = self.unmigrated().find(is_source).map(|node| node.name.clone());
         if let Some(name) = name.filter(|_| !denial.is_audited) {
             self.denied = Some((name, now));
@@ -58,8 +58,9 @@ impl ForeignPeers {
                 "the packets of the peer {address} are dropped: set its VNI to {vni}"
             ));
         }
-        let has_it = |name| state.node(name).is_some_and(|it| it.addresses.contains(&address));
-        let node = self.unmigrated().find(|it| it.address.ip() != address && has_it(&it.name))?;
+        let has_it = |name| state.node(name).is_some_and(|node| node.addresses.contains(&address));
+        let node =
+            self.unmigrated().find(|node| node.address.ip() != address && has_it(&node.name))?;
         Some(format!(
             "the flannel node {} sends from {address} instead of its public-ip {}, so its packets \
              are dropped: make that the source address of its route to this node",
@@ -76,7 +77,7 @@ impl ForeignPeers {
         let is_blind = |peer: &PolicyPeer| {
             matches!(peer, PolicyPeer::Block(block) if block.cidr.contains(source)
                 && !block.except.is_empty()
-                && !block.except.iter().any(|it| it.contains(source)))
+                && !block.except.iter().any(|range| range.contains(source)))
         };
         let policy = state.network_policies().find(|policy| {
             policy
@@ -95,7 +96,7 @@ impl ForeignPeers {
 
     fn recent_denial(&self, now: Instant) -> Option<String> {
         let (name, _) = self.denied.as_ref().filter(|(_, at)| now < *at + EXPIRY)?;
-        let source = self.unmigrated().find(|it| it.name == *name)?.subnets.first()?.network();
+        let source = self.unmigrated().find(|node| node.name == *name)?.subnets.first()?.network();
         Some(format!(
             "a policy denies connections from {source}, the address behind which the flannel node {name} \
              masquerades NodePort clients, and its pods if it runs without --ip-masq. If they should pass, \

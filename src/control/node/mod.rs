@@ -143,7 +143,7 @@ impl NodeState {
         let leases = self.leases();
         ranges
             .iter()
-            .flat_map(|range| match leases.iter().find(|it| range.contains(it.ip())) {
+            .flat_map(|range| match leases.iter().find(|lease| range.contains(lease.ip())) {
                 Some(lease) => without(*range, *lease),
                 None => vec![*range],
             })
@@ -176,7 +176,7 @@ impl NodeState {
             Some(_) | None => Vec::new(),
         };
         let mut peers = self.apply_path_mtus(cx, peers, own_mtu);
-        let refusing = BTreeSet::from_iter(refusing_peers(cx, &self.map).map(|it| it.vtep_mac));
+        let refusing = BTreeSet::from_iter(refusing_peers(cx, &self.map).map(|peer| peer.vtep_mac));
         peers.retain(|peer| !refusing.contains(&peer.vtep_mac));
         self.grace.set_peers(peers.len(), now);
         self.peer_addresses.retain(|_, since| now < *since.get_or_insert(now) + ABSENCE_MAX);
@@ -239,7 +239,7 @@ mod tests {
             ["10.0.0.0/22", "10.0.1.0/24", "10.0.2.0/23", "10.0.0.0/24"],
             ["fd00::/62", "fd00:0:0:2::/64", "fd00::/63", "fd00:0:0:3::/64"],
         ] {
-            let [range, part, rest @ ..] = prefixes.map(|it| it.parse::<IpNetwork>().unwrap());
+            let [range, part, rest @ ..] = prefixes.map(|text| text.parse::<IpNetwork>().unwrap());
             assert_eq!(without(range, part), rest);
         }
     }

@@ -65,18 +65,18 @@ impl NodeState {
     /// Returns the VTEP addresses of the live peers whose probes get no answer.
     pub(in crate::control) fn peers_with_path_down(&self, own: NodeId) -> BTreeSet<Mac> {
         let reports = self.paths.reports();
-        let is_down = |id| reports.get(id).is_some_and(|it| it.state == PathState::Down);
-        self.map.reachable(own).filter(|it| is_down(&it.id)).map(|it| it.vtep_mac).collect()
+        let is_down = |id| reports.get(id).is_some_and(|path| path.state == PathState::Down);
+        self.map.reachable(own).filter(|peer| is_down(&peer.id)).map(|peer| peer.vtep_mac).collect()
     }
 
     /// Reports an automatically selected underlay if all peers are on another of the host's networks.
     pub(in crate::control) fn report_other_network(&self, cx: &mut Context, subnets: &[Subnet]) {
-        let peers = || self.map.reachable(cx.identity.id).filter(|it| !it.software.is_empty());
+        let peers = || self.map.reachable(cx.identity.id).filter(|peer| !peer.software.is_empty());
         let is_open =
             cx.config.underlay.address == UnderlaySelector::Auto && peers().next().is_some();
         let problem = self.underlay.as_ref().filter(|_| is_open).and_then(|own| {
-            let mut others = subnets.iter().filter(|it| it.interface != own.interface && !it.address.contains(own.address));
-            let Subnet { interface, address, .. } = others.find(|it| peers().all(|peer| it.address.contains(peer.underlay)))?;
+            let mut others = subnets.iter().filter(|subnet| subnet.interface != own.interface && !subnet.address.contains(own.address));
+            let Subnet { interface, address, .. } = others.find(|subnet| peers().all(|peer| subnet.address.contains(peer.underlay)))?;
             Some(format!(
                 "the other nodes tunnel over the network of {interface} ({address}), but this node's \
                  underlay is on {}: set `address` under [underlay] to the intended interface",
@@ -112,7 +112,7 @@ impl NodeState {
                 let describe = if is_blocked { describe_blocked } else { describe_down };
                 cx.diagnostics.raise(Topic::Data(to), describe(member));
             }
-            let [mtu, max] = [mtu, max].map(|it| it + self.overhead(member));
+            let [mtu, max] = [mtu, max].map(|size| size + self.overhead(member));
             let reduced = (mtu < max).then(|| describe_reduced_mtu(&member.name, to, mtu, max));
             cx.diagnostics.set_problem(Topic::Path(to), reduced);
         }

@@ -46,12 +46,14 @@ pub(super) fn are_advertised(config: &Settings) -> bool {
 }
 
 pub(super) fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
-    !config.host.masquerade || config.routing.no_masquerade.iter().any(|it| it.contains(address))
+    !config.host.masquerade
+        || config.routing.no_masquerade.iter().any(|range| range.contains(address))
 }
 
 /// Whether every live peer that encrypts has advertised its addresses. They arrive after the peer.
 pub(super) fn are_known(cx: &Context, map: &SubnetMap) -> bool {
-    let mut encrypting = map.reachable(cx.identity.id).filter(|it| it.software.contains(ENCRYPTS));
+    let mut encrypting =
+        map.reachable(cx.identity.id).filter(|peer| peer.software.contains(ENCRYPTS));
     encrypting.all(|peer| cx.attributes.others.contains_key(&peer.id))
 }
 
@@ -68,7 +70,7 @@ pub(super) fn of_absent(
     let members = map
         .members
         .values()
-        .filter(|it| !it.state.is_active() && absent.contains(&it.underlay.into()));
+        .filter(|member| !member.state.is_active() && absent.contains(&member.underlay.into()));
     let known = members.filter_map(|member| Some((member, cx.attributes.others.get(&member.id)?)));
     known
         .flat_map(|(member, attributes)| tunnelled(&cx.config, member, attributes))
@@ -85,7 +87,9 @@ fn tunnelled(
     let encrypts =
         config.encryption.mode != EncryptionMode::Off && peer.software.contains(ENCRYPTS);
     let all = attributes.addresses.iter().copied().take(ADVERTISED_MAX);
-    all.filter(move |it| (encrypts && !is_external(config, *it)) || is_unmasqueraded(config, *it))
+    all.filter(move |address| {
+        (encrypts && !is_external(config, *address)) || is_unmasqueraded(config, *address)
+    })
 }
 
 impl Control {
@@ -110,7 +114,8 @@ impl Control {
         }
         let serving = self.cluster.service_tables().node_addresses().iter().copied();
         self.cx.attributes.edit(|attributes| {
-            attributes.node_port_addresses = serving.filter(|it| own.contains(it)).collect();
+            attributes.node_port_addresses =
+                serving.filter(|address| own.contains(address)).collect();
             attributes.addresses = own;
             attributes.host_ports = host_ports;
         });
@@ -202,7 +207,7 @@ impl Control {
                 && self.cluster.is_synced(),
             have_attributes: are_known(&self.cx, &self.foreign.gossip),
         };
-        withheld.update(&nodes, |it| self.prefix_fault(it).is_none(), Instant::now())
+        withheld.update(&nodes, |prefix| self.prefix_fault(prefix).is_none(), Instant::now())
     }
 
     /// Returns the host's addresses that other nodes' pods must not reach beside the tunnel.
@@ -210,7 +215,8 @@ impl Control {
         let config = &self.cx.config;
         let ranges = [&config.lease.ranges, self.cluster.service_tables().ranges()].concat();
         // Behind NAT, the record in gossip does not have the underlay address.
-        let known = self.foreign.gossip.members.get(&self.cx.identity.id).map(|it| it.underlay);
+        let known =
+            self.foreign.gossip.members.get(&self.cx.identity.id).map(|member| member.underlay);
         let is_alias = |address: &IpAddr| {
             reachable_address(&address.to_string()).is_ok()
                 && Some(*address) != known.or_else(|| self.node.underlay_address())
@@ -227,13 +233,20 @@ impl Control {
         let peers = || self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
         let is_foreign = |address: &IpAddr| !self.host.addresses().contains(address);
         let claims = peers().flat_map(|(peer, attributes)| {
-            tunnelled(config, peer, attributes).filter(is_foreign).map(|it| (it, peer.underlay))
+            tunnelled(config, peer, attributes)
+                .filter(is_foreign)
+                .map(|address| (address, peer.underlay))
         });
-        let with_node_ports =
-            peers().flat_map(|(_, it)| it.node_port_addresses.iter().take(ADVERTISED_MAX));
+        let with_node_ports = peers()
+            .flat_map(|(_, attributes)| attributes.node_port_addresses.iter().take(ADVERTISED_MAX));
         let refusing = refusing_peers(&self.cx, self.node.map()).flat_map(|peer| {
-            let further =
-                self.cx.attributes.others.get(&peer.id).into_iter().flat_map(|it| &it.addresses);
+            let further = self
+                .cx
+                .attributes
+                .others
+                .get(&peer.id)
+                .into_iter()
+                .flat_map(|attributes| &attributes.addresses);
             further.copied().take(ADVERTISED_MAX).chain([peer.underlay])
         });
         PeerAddresses {
@@ -250,7 +263,8 @@ impl Control {
             return Vec::new();
         }
         let all = absent.iter().copied().chain(self.withheld.list(self.host.addresses()));
-        all.filter(|it| it.prefix() == 0 || !is_external(&self.cx.config, it.ip())).collect()
+        all.filter(|prefix| prefix.prefix() == 0 || !is_external(&self.cx.config, prefix.ip()))
+            .collect()
     }
 }
 

@@ -106,7 +106,7 @@ impl Withheld {
             Ledger::default()
         });
         self.known = ledger.nodes.iter().cloned().collect();
-        self.advertised = ledger.advertised.iter().map(|it| (*it, now + LINGER)).collect();
+        self.advertised = ledger.advertised.iter().map(|key| (*key, now + LINGER)).collect();
         self.host_ports = ledger.host_ports.iter().map(|range| (*range, now + LINGER)).collect();
         self.ledger = Some(ledger);
     }
@@ -133,19 +133,21 @@ impl Withheld {
         now: Instant,
     ) -> BTreeSet<IpAddr> {
         let all = || nodes.map.members.values();
-        let in_use =
-            BTreeSet::from_iter(all().filter(|it| it.state.is_active()).map(|it| it.underlay));
-        self.known.extend(
-            all().map(|it| (it.id, KnownNode { name: it.name.clone(), underlay: it.underlay })),
+        let in_use = BTreeSet::from_iter(
+            all().filter(|member| member.state.is_active()).map(|member| member.underlay),
         );
-        let live = |id: &NodeId| nodes.map.members.get(id).filter(|it| it.state.is_active());
+        self.known.extend(all().map(|member| {
+            (member.id, KnownNode { name: member.name.clone(), underlay: member.underlay })
+        }));
+        let live =
+            |id: &NodeId| nodes.map.members.get(id).filter(|member| member.state.is_active());
         let absent = || self.known.iter().filter(|(id, _)| **id != nodes.own && live(id).is_none());
         self.superseded = absent()
             .filter(|(id, node)| in_use.contains(&node.underlay) || self.superseded.contains(id))
             .map(|(id, _)| *id)
             .collect();
         let is_removed = |(id, node): &(&NodeId, &KnownNode)| {
-            nodes.map.members.get(id).is_some_and(|it| it.software.ends_with(REMOVED))
+            nodes.map.members.get(id).is_some_and(|member| member.software.ends_with(REMOVED))
                 || self.superseded.contains(id)
                 || is_external(nodes.config, node.underlay)
                 || (nodes.are_listed && nodes.state.node(&node.name).is_none())
@@ -153,8 +155,9 @@ impl Withheld {
         let removed = BTreeSet::from_iter(absent().filter(is_removed).map(|(id, _)| *id));
         self.known.retain(|id, _| !removed.contains(id));
         let others = self.known.keys().copied().filter(|id| *id != nodes.own);
-        self.down =
-            others.filter(|id| live(id).is_none_or(|it| !it.software.contains(ENCRYPTS))).collect();
+        self.down = others
+            .filter(|id| live(id).is_none_or(|member| !member.software.contains(ENCRYPTS)))
+            .collect();
         // An address may have moved to a node that cannot say so.
         if !self.down.is_empty() && self.advertised.len() < KEPT_MAX {
             self.advertised.values_mut().for_each(|end| *end = now + LINGER);
@@ -165,18 +168,19 @@ impl Withheld {
 
         let mut addresses = BTreeSet::from_iter(self.known.values().map(|node| node.underlay));
         let mut complete = BTreeSet::new();
-        for member in all().filter(|it| !removed.contains(&it.id)) {
+        for member in all().filter(|member| !removed.contains(&member.id)) {
             if member.id == nodes.own {
                 complete.insert(&*member.name);
                 continue;
             }
             let Some(attributes) = nodes.attributes.others.get(&member.id) else { continue };
             let own = attributes.addresses.iter().take(ADVERTISED_MAX);
-            let own = own.filter(|it| !is_external(nodes.config, **it));
+            let own = own.filter(|address| !is_external(nodes.config, **address));
             addresses.extend(own.clone());
             let prefixes = attributes.prefixes.iter().take(ADVERTISED_MAX).copied();
-            let all =
-                own.map(|it| IpNetwork::from(*it)).chain(prefixes.filter(|it| is_routable(*it)));
+            let all = own
+                .map(|address| IpNetwork::from(*address))
+                .chain(prefixes.filter(|prefix| is_routable(*prefix)));
             self.advertised.extend(all.map(|prefix| ((member.id, prefix), now + LINGER)));
             if !attributes.tunnel_key.is_empty() && !member.software.starts_with(WITHOUT_ADDRESSES)
             {
@@ -212,15 +216,21 @@ impl Withheld {
     fn stranded(&self, nodes: &Nodes<'_>) -> Option<String> {
         let KnownNode { name, underlay } = self.known.get(self.down.first()?)?;
         let live = nodes.attributes.peers(nodes.map, nodes.own).map(|(_, attributes)| attributes);
-        let mut served = BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|it| {
-            it.addresses.iter().copied().map(IpNetwork::from).chain(it.prefixes.iter().copied())
-        }));
+        let mut served =
+            BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|attributes| {
+                attributes
+                    .addresses
+                    .iter()
+                    .copied()
+                    .map(IpNetwork::from)
+                    .chain(attributes.prefixes.iter().copied())
+            }));
         // A starting node also advertises its underlay address, until it has chosen that.
-        served.extend(nodes.map.reachable(nodes.own).map(|it| IpNetwork::from(it.underlay)));
+        served.extend(nodes.map.reachable(nodes.own).map(|peer| IpNetwork::from(peer.underlay)));
         served.insert((*underlay).into());
         let all = BTreeSet::from_iter(self.advertised.keys().map(|(_, prefix)| *prefix));
         let further = String::from_iter(
-            all.difference(&served).take(NODES_NAMED).map(|it| format!("{it}, ")),
+            all.difference(&served).take(NODES_NAMED).map(|prefix| format!("{prefix}, ")),
         );
         Some(format!(
             "pods cannot reach {further}{underlay}: encryption is required, and the node {name}, whose \
@@ -232,18 +242,20 @@ impl Withheld {
     /// Lists it for a host that has the addresses `own`.
     pub(super) fn list(&self, own: &BTreeSet<IpAddr>) -> BTreeSet<IpNetwork> {
         let advertised = self.advertised.keys().map(|(_, prefix)| *prefix);
-        let is_own = |it: &IpNetwork| *it == IpNetwork::from(it.ip()) && own.contains(&it.ip());
-        advertised.filter(|it| !is_own(it)).chain(self.saved.withheld(own)).collect()
+        let is_own = |prefix: &IpNetwork| {
+            *prefix == IpNetwork::from(prefix.ip()) && own.contains(&prefix.ip())
+        };
+        advertised.filter(|prefix| !is_own(prefix)).chain(self.saved.withheld(own)).collect()
     }
 }
 
 impl Nodes<'_> {
     /// Describes the Nodes that have never run Weft.
     fn strangers(&self) -> Option<String> {
-        let members = BTreeSet::from_iter(self.map.members.values().map(|it| &*it.name));
+        let members = BTreeSet::from_iter(self.map.members.values().map(|member| &*member.name));
         let strangers = self.state.nodes().filter(|node| !members.contains(&*node.name));
-        let names =
-            strangers.filter_map(|it| Some(format!("{} ({})", it.name, it.addresses.first()?)));
+        let names = strangers
+            .filter_map(|node| Some(format!("{} ({})", node.name, node.addresses.first()?)));
         let names = Vec::from_iter(names.take(NODES_NAMED)).join(", ");
         (!names.is_empty() && !members.is_empty()).then(|| {
             format!(

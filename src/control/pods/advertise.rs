@@ -150,11 +150,12 @@ impl LocalPods {
             let Allocation { attachment, record, .. } = interfaces[0];
             let mut pod = to_pod(attachment, record);
             if pod.labels.contains_key(Labels::CONTAINER) {
-                interfaces.sort_by_key(|it| membership::rank(it));
+                interfaces.sort_by_key(|held| membership::rank(held));
                 pod.labels = membership::merged_labels(&interfaces);
             }
-            pod.addresses = interfaces.iter().flat_map(|it| it.addresses()).collect();
-            let created = interfaces.iter().map(|it| it.record.created_unix_s).fold(now, u64::min);
+            pod.addresses = interfaces.iter().flat_map(|held| held.addresses()).collect();
+            let created =
+                interfaces.iter().map(|held| held.record.created_unix_s).fold(now, u64::min);
             (attachment.clone(), LocalPod { pod, age: Duration::from_secs(now - created) })
         };
         pods.into_values().map(merge).collect()

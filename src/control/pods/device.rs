@@ -104,7 +104,9 @@ impl Device {
             PortKind::Tap { netns } => {
                 // The pod may have renamed its interface.
                 let existing = ExistingInterface::find(&netns.path, allocation.mac.0)?;
-                let ifname = existing.as_ref().map_or(&attachment.ifname, |it| &it.link().name);
+                let ifname = existing
+                    .as_ref()
+                    .map_or(&attachment.ifname, |interface| &interface.link().name);
                 let (tap, drops, connections) = netns::run_in(&netns.path, || {
                     let tap = Tap::open(ifname)?;
                     Ok((tap, TxDrops::open(ifname), Some(Connections::open())))
@@ -322,7 +324,7 @@ pub(in crate::control) fn may_be_alive(allocation: &Allocation) -> bool {
         Ok(found) => (found.device, found.inode) == (netns.device, netns.inode),
         // The file disappears when a process's main thread exits, although other threads may still
         // use the namespace.
-        Err(error) => !error.is_missing() || process(&netns.path).is_some_and(|it| it.exists()),
+        Err(error) => !error.is_missing() || process(&netns.path).is_some_and(|path| path.exists()),
     }
 }
 

@@ -89,7 +89,10 @@ impl LocalPods {
         let (Some(held), Some(port)) = (held, self.attached.get_mut(attachment)) else { return };
         let Some(netns) = device::netns_of(held) else { return };
         let shadowed = ExistingInterface::find(&netns.path, held.mac.0).and_then(|found| {
-            found.map_or_else(|| Ok(Vec::new()), |mut it| it.shadowed(&cx.config.lease.ranges))
+            found.map_or_else(
+                || Ok(Vec::new()),
+                |mut interface| interface.shadowed(&cx.config.lease.ranges),
+            )
         });
         match shadowed {
             Ok(shadowed) => port.shadowed = shadowed,

@@ -274,7 +274,7 @@ impl LocalPods {
     pub(in crate::control) fn ports_without_pair(&self, cx: &mut Context) -> Vec<PortIx> {
         let lost = self.ipam.iter().filter_map(|held| {
             let port =
-                self.attached.get(&held.attachment).filter(|it| it.configure_at.is_none())?;
+                self.attached.get(&held.attachment).filter(|port| port.configure_at.is_none())?;
             // If the query fails, the next call retries.
             wiring::is_gone(cx, held).ok()?.then_some(port.port)
         });

@@ -77,7 +77,7 @@ impl Control {
             .map()
             .members
             .values()
-            .map(|it| it.underlay)
+            .map(|member| member.underlay)
             .chain(self.node.underlay_address());
         let is_special = match prefix {
             IpNetwork::V4(v4) => matches!(v4.ip().octets(), [0 | 127 | 224.., ..] | [169, 254, ..]),
@@ -144,8 +144,8 @@ impl Control {
     /// Returns the valid prefixes of other nodes, each with its node's underlay address.
     pub(in crate::control) fn remote_prefixes(&self) -> Vec<(IpNetwork, std::net::IpAddr)> {
         let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        let all = peers.flat_map(|(node, it)| {
-            it.prefixes.iter().take(PREFIXES_MAX).map(|prefix| (*prefix, node.underlay))
+        let all = peers.flat_map(|(node, attributes)| {
+            attributes.prefixes.iter().take(PREFIXES_MAX).map(|prefix| (*prefix, node.underlay))
         });
         all.filter(|(prefix, _)| self.prefix_fault(*prefix).is_none()).collect()
     }
@@ -161,7 +161,7 @@ impl Control {
                 continue;
             }
             let (namespace, name) =
-                held.record.pod.as_ref().map_or(("default", ""), |it| (&it.namespace, &it.name));
+                held.record.pod.as_ref().map_or(("default", ""), |pod| (&pod.namespace, &pod.name));
             guests.push((
                 attached.port,
                 Guest::new(name, &dns::search_domains(&self.cx.config, namespace)),

@@ -131,7 +131,7 @@ impl Control {
         self.create_tap(&port.spec)?;
         if let Some(segment) = port.spec.segment.clone() {
             self.open_member(port)?;
-            let joined = self.segments().into_iter().find(|it| it.name == segment);
+            let joined = self.segments().into_iter().find(|status| status.name == segment);
             return Ok(AddedPort::Member(joined.unwrap_or_default()));
         }
         let request =

@@ -99,7 +99,7 @@ fn addresses_of(attach: &Attach, config: &Value) -> Result<Vec<IpNetwork>, Strin
         texts.filter(|text| text.contains('/')).filter_map(|text| text.parse::<IpNetwork>().ok()),
     );
     let with_length = |ip| {
-        let found = given.iter().copied().find(|it| it.ip() == ip);
+        let found = given.iter().copied().find(|address| address.ip() == ip);
         found.ok_or_else(|| format!("the address {ip} needs a prefix length in `ips`"))
     };
     attach.ips.iter().copied().map(with_length).collect()

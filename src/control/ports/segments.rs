@@ -22,7 +22,11 @@ use crate::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
 impl Control {
     /// Lists the segments that have members on this node.
     pub(crate) fn segments(&self) -> Vec<SegmentStatus> {
-        self.ports.segments.as_ref().map(|it| it.status(Instant::now())).unwrap_or_default()
+        self.ports
+            .segments
+            .as_ref()
+            .map(|segments| segments.status(Instant::now()))
+            .unwrap_or_default()
     }
 
     /// Number of received datagrams that belong to no local segment.

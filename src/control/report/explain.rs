@@ -47,10 +47,11 @@ impl View<'_> {
     /// and is down.
     fn dead_tunnel(&self, from: &str, to: SocketAddr) -> Option<&str> {
         let (own, map) = (self.cx.identity.id, self.node.map());
-        let mut members = map.members.values().filter(|it| it.state.is_active());
-        let source = members.clone().find(|it| it.name == from)?;
-        let target = members
-            .find(|it| it.underlay == to.ip() || it.prefixes().any(|net| net.contains(to.ip())))?;
+        let mut members = map.members.values().filter(|member| member.state.is_active());
+        let source = members.clone().find(|member| member.name == from)?;
+        let target = members.find(|member| {
+            member.underlay == to.ip() || member.prefixes().any(|net| net.contains(to.ip()))
+        })?;
         let other =
             [(source, target), (target, source)].into_iter().find(|(one, _)| one.id == own)?.1;
         self.cx

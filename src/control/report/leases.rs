@@ -28,7 +28,7 @@ impl View<'_> {
                 .map()
                 .conflicts
                 .iter()
-                .map(|it| self.conflict_status(it))
+                .map(|conflict| self.conflict_status(conflict))
                 .collect(),
         }
     }

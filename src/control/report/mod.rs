@@ -240,7 +240,7 @@ impl View<'_> {
                 .refused
                 .senders
                 .iter()
-                .map(|(it, _)| it.clone())
+                .map(|(sender, _)| sender.clone())
                 .collect(),
             gossip_refused: self.cx.diagnostics.refused.gossip.clone(),
             kernel_dropped: KernelDropped {

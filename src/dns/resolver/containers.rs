@@ -25,7 +25,9 @@ impl Resolver {
     /// Whether `client` is a container without external access.
     pub(super) fn is_confined(&self, client: IpAddr) -> bool {
         let directory = self.directory();
-        let Some(directory) = directory.as_ref().filter(|it| !it.containers.is_empty()) else {
+        let Some(directory) =
+            directory.as_ref().filter(|directory| !directory.containers.is_empty())
+        else {
             return false;
         };
         directory.client(client).is_some_and(|(namespace, name)| {
@@ -36,7 +38,7 @@ impl Resolver {
     /// Answers a query for a container that shares a network with `client`.
     pub(super) fn answer_for_network(&self, request: &Request, client: IpAddr) -> Option<Answer> {
         let directory = self.directory();
-        let directory = directory.as_ref().filter(|it| !it.containers.is_empty())?;
+        let directory = directory.as_ref().filter(|directory| !directory.containers.is_empty())?;
         let pod_at = |address| {
             let (namespace, name) = directory.client(address)?;
             Some(ObjectName::new(namespace.as_str(), name.as_str()))
@@ -71,12 +73,14 @@ impl Resolver {
         // Under its pod's own name, a container also has its other addresses, unless some are closed.
         let is_pod_name = cluster.domain().zone_of(&request.name)
             && !directory.containers.has_several_networks(&pod)
-            && matches!(addresses[..], [only] if pod_at(only).is_some_and(|it| *it.name == *name));
+            && matches!(addresses[..], [only] if pod_at(only).is_some_and(|owner| *owner.name == *name));
         if addresses.is_empty() || is_pod_name {
             return None;
         }
-        let data =
-            addresses.into_iter().map(RData::from).filter(|it| it.record_type() == request.kind);
+        let data = addresses
+            .into_iter()
+            .map(RData::from)
+            .filter(|data| data.record_type() == request.kind);
         Some(Answer::records(data.map(record).collect()))
     }
 

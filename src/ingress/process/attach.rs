@@ -118,16 +118,16 @@ impl Attachment {
         let (known, applied) = network
             .borrow()
             .as_ref()
-            .map(|it| (it.digest.clone(), Arc::clone(&it.applied)))
+            .map(|known| (known.digest.clone(), Arc::clone(&known.applied)))
             .unwrap_or_default();
         let path = format!("{}?secrets=true&unless={known}", applied::PATH);
         let AppliedList { digest, objects } = self.get_optional(&path).await?;
         let unready = self.get_optional(UNREADY_PATH).await?;
-        let is_same = network.borrow().as_ref().is_some_and(|it| it.unready == unready);
+        let is_same = network.borrow().as_ref().is_some_and(|known| known.unready == unready);
         if generations != previous || digest != known || !is_same {
-            let files = objects
-                .iter()
-                .map(|it| (format!("{APPLIED}{}", it.id.key()), it.object.to_string()));
+            let files = objects.iter().map(|applied| {
+                (format!("{APPLIED}{}", applied.id.key()), applied.object.to_string())
+            });
             let applied = if digest == known { applied } else { Arc::new(files.collect()) };
             let pods: Arc<[MapPod]> = self.daemon.get("/v1/map/pods").await?;
             let is_own = |pod: &MapPod| {

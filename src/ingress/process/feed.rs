@@ -163,7 +163,7 @@ fn pod_changes(known: &mut Vec<PodFact>, pods: &[MapPod]) -> Vec<Change> {
     facts.dedup_by(|(later, _), (first, _)| later.id == first.id);
     let old = std::mem::replace(known, facts.into_iter().map(|(fact, _)| fact).collect());
     let is_in = |all: &[PodFact], fact: &PodFact| {
-        all.binary_search_by(|it| it.id.cmp(&fact.id)).is_ok_and(|ix| all[ix] == *fact)
+        all.binary_search_by(|known| known.id.cmp(&fact.id)).is_ok_and(|ix| all[ix] == *fact)
     };
     let gone = old
         .iter()

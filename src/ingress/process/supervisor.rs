@@ -127,8 +127,12 @@ impl Supervisor<'_> {
             .process_group(0);
         let mut process =
             command.spawn().with_context(|| format!("cannot run {}", self.program.display()))?;
-        let resolver =
-            self.network.borrow().as_ref().map(|it| it.resolver.clone()).unwrap_or_default();
+        let resolver = self
+            .network
+            .borrow()
+            .as_ref()
+            .map(|network| network.resolver.clone())
+            .unwrap_or_default();
         let hello =
             Hello { roles: self.listeners.iter().map(|(role, _)| *role).collect(), resolver };
         let (scans, network) = (ScanLoop::new(self.directory), self.network.clone());

@@ -86,7 +86,7 @@ async fn addresses(host: &str, resolver: &Resolver) -> Result<Vec<IpAddr>, Strin
         Err(_) if resolver.name_servers.is_empty() => tokio::net::lookup_host((host, 0))
             .await
             .map_err(|error| error.to_string())?
-            .map(|it| it.ip())
+            .map(|address| address.ip())
             .collect(),
         Err(_) => resolver.addresses(host).await,
     };

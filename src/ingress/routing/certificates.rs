@@ -194,11 +194,14 @@ impl Identity {
         if key.public_key().is_some_and(|public| public != leaf.public_key()) {
             return Err("tls.key does not belong to the first certificate in tls.crt".into());
         }
-        let end = |it: &Certificate| it.signed().validity().not_after.to_system_time();
+        let end =
+            |certificate: &Certificate| certificate.signed().validity().not_after.to_system_time();
         // Clients ignore a root, and report what they cannot parse themselves.
         let others = chain[1..].iter().flat_map(|der| Certificate::parse(der));
-        let intermediates = others.filter(|it| it.signed().issuer() != it.signed().subject());
-        let expires_at = intermediates.map(|it| end(&it)).fold(end(&leaf), Ord::min);
+        let intermediates = others
+            .filter(|certificate| certificate.signed().issuer() != certificate.signed().subject());
+        let expires_at =
+            intermediates.map(|certificate| end(&certificate)).fold(end(&leaf), Ord::min);
         let expires_at = Timestamp::try_from(expires_at).unwrap_or(Timestamp::MAX);
         Ok(Self { key: Arc::new(CertifiedKey::new(chain, key)), names: leaf.names(), expires_at })
     }

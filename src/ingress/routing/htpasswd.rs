@@ -145,7 +145,7 @@ mod tests {
         let header = |text: String| format!("Basic {}", STANDARD.encode(text)).into_bytes();
         for name in ["apr", "md5", "sha", "bf", "plain"] {
             let [right, wrong, empty] =
-                ["secret", "Secret", ""].map(|it| header(format!("{name}:{it}")));
+                ["secret", "Secret", ""].map(|password| header(format!("{name}:{password}")));
             assert!(
                 !users.remembers(&right) && users.verify(&right) && users.remembers(&right),
                 "{name}"
@@ -158,7 +158,7 @@ mod tests {
         assert!(
             ["des:secret", "other:secret", "apr"]
                 .iter()
-                .all(|it| !users.verify(&header((*it).into())))
+                .all(|credentials| !users.verify(&header((*credentials).into())))
         );
     }
 }

@@ -91,7 +91,8 @@ pub(crate) fn owner(address: IpAddr) -> IpAddr {
 /// Forgets the half of the idle clients that have used the least of their budget.
 fn forget_lightest(clients: &mut HashMap<IpAddr, Client>) {
     let due = |client: &Client| client.due[0].max(client.due[1]);
-    let mut idle: Vec<Instant> = clients.values().filter(|it| it.active == 0).map(due).collect();
+    let mut idle: Vec<Instant> =
+        clients.values().filter(|client| client.active == 0).map(due).collect();
     idle.sort_unstable();
     let median = idle.get(idle.len() / 2).copied();
     clients.retain(|_, client| client.active > 0 || Some(due(client)) > median);

@@ -148,8 +148,9 @@ impl Trust {
         }
         // webpki takes only its own errors, so the reason for rejecting a path is kept aside.
         let rejection = Cell::new(Invalid::UnknownIssuer);
-        let accepts =
-            |checked: Result<(), Invalid>| checked.map_err(|it| rejection.set(it)).is_ok();
+        let accepts = |checked: Result<(), Invalid>| {
+            checked.map_err(|invalid| rejection.set(invalid)).is_ok()
+        };
         let check_path = |path: &VerifiedPath<'_>| {
             let is_accepted = accepts(self.check_path(path, usage, depth, now));
             if is_accepted { Ok(()) } else { Err(webpki::Error::UnknownIssuer) }
@@ -179,8 +180,9 @@ impl Trust {
 
     /// Returns when all certificates become invalid, in seconds since 1970, and what expires then.
     pub(crate) fn expiry(&self) -> Option<(u64, &'static str)> {
-        let all = self.authorities.iter().map(|it| &it.certificate).chain(&self.pinned);
-        let last = all.map(|it| seconds(it.signed().validity().not_after)).max();
+        let all =
+            self.authorities.iter().map(|authority| &authority.certificate).chain(&self.pinned);
+        let last = all.map(|certificate| seconds(certificate.signed().validity().not_after)).max();
         let list = self.lists_expire_s.map(|at| (at, "the revocation list"));
         last.map(|at| (at, "the certificate authority")).into_iter().chain(list).min()
     }
@@ -381,7 +383,7 @@ zMGVWFvxnRclcrMgoAlbVt1XC7tMRpJF4g==
         let with_issuer = |name: &[u8; 4]| {
             let mut der =
                 CertificateRevocationListDer::from_pem_slice(LIST.as_bytes()).unwrap().to_vec();
-            let at = der.windows(4).position(|it| it == b"\x0c\x02CA").unwrap();
+            let at = der.windows(4).position(|bytes| bytes == b"\x0c\x02CA").unwrap();
             der[at..at + 4].copy_from_slice(name);
             let text = BASE64_STANDARD.encode(der);
             let list = format!("-----BEGIN X509 CRL-----\n{text}\n-----END X509 CRL-----");

@@ -236,7 +236,7 @@ impl Mirror {
             Kind::Other(kind) => {
                 if kind == ObjectKind::Service && self.publish.service.as_ref() == Some(&id) {
                     self.own_uid =
-                        object.as_ref().map(|it| it.uid().to_owned()).unwrap_or_default();
+                        object.as_ref().map(|object| object.uid().to_owned()).unwrap_or_default();
                     self.publish.balancer =
                         object.as_ref().map(load_balancer_addresses).unwrap_or_default();
                 }

@@ -25,7 +25,7 @@ pub(super) fn stand_in(
     let is_readable = |host: &str, path: &str| {
         let mut rules = readable.iter().flat_map(|(_, ingress)| &ingress.rules);
         rules.any(|rule| {
-            *rule.host == *host && rule.paths.iter().any(|it| literal_start(&it.path) == path)
+            *rule.host == *host && rule.paths.iter().any(|entry| literal_start(&entry.path) == path)
         })
     };
     let lost = paths(text).into_iter().filter(|(host, path)| !is_readable(host, path));
@@ -52,7 +52,7 @@ pub(super) fn stand_in(
 /// Returns each `path` after `kind: Ingress`, with the `host` before it.
 fn paths(text: &str) -> Vec<(&str, &str)> {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let is_separator = |it: char| it.is_whitespace() || "\"':,{}".contains(it);
+    let is_separator = |letter: char| letter.is_whitespace() || "\"':,{}".contains(letter);
     let words = lines.flat_map(|line| line.split(is_separator)).filter(|word| !word.is_empty());
     let (mut found, mut is_ingress, mut host) = (Vec::new(), false, "");
     for (key, value) in words.clone().zip(words.skip(1)) {

@@ -54,8 +54,8 @@ impl Publish {
                 .endpoints
                 .endpoints
                 .iter()
-                .filter(|it| it.ready)
-                .filter_map(|it| it.node.as_ref());
+                .filter(|endpoint| endpoint.ready)
+                .filter_map(|endpoint| endpoint.node.as_ref());
             match self.uses_nodes {
                 true => found.extend(
                     nodes.flat_map(|node| state.node_addresses(node)).map(IpAddr::to_string),

@@ -300,7 +300,7 @@ impl<'a> Build<'a, '_> {
                     settings.is_passthrough = true;
                     doubt_about_tls(parsed, server)
                         .into_iter()
-                        .for_each(|it| self.lookup.warn(parsed, it));
+                        .for_each(|warning| self.lookup.warn(parsed, warning));
                 }
                 None => {}
             }

@@ -67,7 +67,7 @@ impl<'e> Verdicts<'e> {
         let peer = |view: &&'e PodView| {
             let (name, next) = (view.id.to_string(), port_lists.len());
             let ports: Vec<_> =
-                view.ports().iter().map(|it| (&*it.name, it.protocol, it.port)).collect();
+                view.ports().iter().map(|port| (&*port.name, port.protocol, port.port)).collect();
             let owns = |address: &IpAddr| {
                 !of_nodes.contains(address)
                     && table.subject(*address).is_some_and(|subject| *subject.name == name)

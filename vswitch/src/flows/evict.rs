@@ -62,10 +62,11 @@ impl<T> Sample<T> {
     /// if that client should be rejected instead.
     pub(super) fn victim(self, own: u32, live: u32) -> Option<T> {
         let crowd = u64::from(live) * u64::from(self.unassured_len) / u64::from(self.len.max(1));
-        let assured = self.assured.filter(|(it, _)| it.flows > own.saturating_mul(2).max(FEW));
-        let unassured = self
-            .unassured
-            .filter(|(it, _)| own <= FEW || u64::from(own) <= 2 * crowd.max(u64::from(it.flows)));
+        let assured =
+            self.assured.filter(|(victim, _)| victim.flows > own.saturating_mul(2).max(FEW));
+        let unassured = self.unassured.filter(|(victim, _)| {
+            own <= FEW || u64::from(own) <= 2 * crowd.max(u64::from(victim.flows))
+        });
         match (assured, unassured) {
             (Some((heavy, flow)), Some((other, _)))
                 if heavy.class() > other.class() && u64::from(heavy.flows) > crowd =>

@@ -151,8 +151,11 @@ impl Checker<'_> {
 
 fn has_same_rules(one: Option<&Subject>, other: Option<&Subject>) -> bool {
     let rules = |subject: Option<&Subject>| {
-        subject.map(|it| {
-            ([&it.egress, &it.ingress].map(|rules| rules.as_ref().map(Arc::as_ptr)), it.audit)
+        subject.map(|subject| {
+            (
+                [&subject.egress, &subject.ingress].map(|rules| rules.as_ref().map(Arc::as_ptr)),
+                subject.audit,
+            )
         })
     };
     rules(one) == rules(other)

@@ -99,20 +99,23 @@ pub(super) fn answer_peer(
             || tables.masquerade().for_family_of(target) == Some(target)
     };
     let own = tables.node.vtep_mac;
-    let is_foreign = tables.peer(node).is_some_and(|it| tables.is_foreign_node(it.underlay.ip()));
+    let is_foreign =
+        tables.peer(node).is_some_and(|peer| tables.is_foreign_node(peer.underlay.ip()));
     let answered = match &headers.network {
         _ if !is_foreign => None,
         Network::Arp => {
             let request =
                 frame.data().get(ETHERNET_LEN..).and_then(|body| arp::read(body).ok()).copied();
             request
-                .filter(|it| it.operation.get() == arp::REQUEST && is_here(it.target.into()))
+                .filter(|request| {
+                    request.operation.get() == arp::REQUEST && is_here(request.target.into())
+                })
                 .map(|request| write_arp_reply(frame, own, &request))
         }
         Network::Ip(
             ip @ Ip { transport: Transport::Icmp { kind: NEIGHBOR_SOLICITATION, .. }, .. },
         ) => read_solicitation(ip, frame)
-            .filter(|it| is_here(it.target.into()))
+            .filter(|solicitation| is_here(solicitation.target.into()))
             .map(|request| write_advertisement(frame, own, headers.source, &request)),
         Network::Ip(_) => None,
     };

@@ -730,7 +730,8 @@ fn check_link(tables: &Tables, sender: Sender<'_>, headers: &Headers) -> Result<
 #[cold]
 #[inline(never)]
 fn check_other_vtep(tables: &Tables, node: NodeIx) -> Result<(), Reason> {
-    let is_foreign = tables.peer(node).is_some_and(|it| tables.is_foreign_node(it.underlay.ip()));
+    let is_foreign =
+        tables.peer(node).is_some_and(|peer| tables.is_foreign_node(peer.underlay.ip()));
     if is_foreign { Ok(()) } else { Err(Reason::VxlanVtep) }
 }
 

@@ -29,7 +29,7 @@ impl Guest {
         for domain in search {
             let labels = domain.split_terminator('.');
             let encoded =
-                labels.flat_map(|it| u8::try_from(it.len()).into_iter().chain(it.bytes()));
+                labels.flat_map(|label| u8::try_from(label.len()).into_iter().chain(label.bytes()));
             let encoded = Vec::from_iter(encoded.chain([0]));
             if guest.search.try_extend_from_slice(&encoded).is_ok() && guest.domain.is_empty() {
                 guest.domain.extend(domain.trim_end_matches('.').bytes());

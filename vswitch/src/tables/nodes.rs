@@ -46,13 +46,14 @@ impl Tables {
 
     /// Whether `address` routes to a flannel node.
     pub(crate) fn is_on_flannel_node(&self, address: IpAddr) -> bool {
-        self.has_flannel_nodes() && self.node_of(address).is_some_and(|it| self.is_flannel_node(it))
+        self.has_flannel_nodes()
+            && self.node_of(address).is_some_and(|node| self.is_flannel_node(node))
     }
 
     /// Whether `address` routes to a peer that does not run Weft.
     pub(crate) fn is_on_foreign_node(&self, address: IpAddr) -> bool {
         !self.foreign_nodes.is_empty()
-            && self.node_of(address).is_some_and(|it| self.is_foreign_node(it))
+            && self.node_of(address).is_some_and(|node| self.is_foreign_node(node))
     }
 
     /// Returns the underlay address of the peer that `address` routes to.
@@ -123,8 +124,8 @@ impl Tables {
     /// Whether a live peer serves NodePorts at `address`.
     pub(crate) fn is_node_port_address_of_peer(&self, address: IpAddr) -> bool {
         let peer = self.peer_by_underlay(address).and_then(|ix| self.peer(ix));
-        peer.is_some_and(|it| {
-            it.underlay.ip() == address || self.node_port_aliases.contains(&address)
+        peer.is_some_and(|peer| {
+            peer.underlay.ip() == address || self.node_port_aliases.contains(&address)
         })
     }
 

@@ -60,7 +60,9 @@ impl Serialize for Node {
             Value::Float(value) => value.serialize(serializer),
             Value::Text(value) => value.serialize(serializer),
             Value::List(items) => items.serialize(serializer),
-            Value::Map(all) => serializer.collect_map(all.iter().map(|it| (&it.key, &it.value))),
+            Value::Map(all) => {
+                serializer.collect_map(all.iter().map(|entry| (&entry.key, &entry.value)))
+            }
         }
     }
 }

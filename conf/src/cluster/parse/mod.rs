@@ -504,8 +504,8 @@ impl ApiObject {
         let found = all
             .into_iter()
             .flatten()
-            .find(|it| it.field("type").and_then(Node::as_text) == Some(kind));
-        found.and_then(|it| it.field("status")?.as_text()).unwrap_or_default()
+            .find(|condition| condition.field("type").and_then(Node::as_text) == Some(kind));
+        found.and_then(|condition| condition.field("status")?.as_text()).unwrap_or_default()
     }
 
     /// Returns a top-level string field, or an empty string if it is missing.

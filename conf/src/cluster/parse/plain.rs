@@ -88,12 +88,14 @@ pub(super) fn node(object: &mut Fields<'_>) -> Option<Arc<Node>> {
         }
         for item in status.list("conditions", CONDITIONS_MAX) {
             let Some(mut condition) = item.fields() else { continue };
-            let mut is = |name, text| condition.get(name).is_some_and(|it| it.text() == Some(text));
+            let mut is =
+                |name, text| condition.get(name).is_some_and(|value| value.text() == Some(text));
             has_network |= is("type", "NetworkUnavailable") && is("status", "False");
             if is("type", "Ready") && is("status", "False") {
                 // The kubelet has no other sign of a graceful node shutdown.
                 let message = condition.get("message").and_then(|item| item.text());
-                is_shutting_down = message.is_some_and(|it| it.contains("node is shutting down"));
+                is_shutting_down =
+                    message.is_some_and(|message| message.contains("node is shutting down"));
             }
         }
     }

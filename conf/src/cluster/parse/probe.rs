@@ -81,7 +81,9 @@ pub fn probes(text: &str) -> Vec<ProbeRule> {
 }
 
 fn at<'n>(node: &'n Node, path: &[&str]) -> Option<&'n Node> {
-    path.iter().try_fold(node, |node, name| node.field(name)).filter(|it| it.value != Value::Null)
+    path.iter()
+        .try_fold(node, |node, name| node.field(name))
+        .filter(|node| node.value != Value::Null)
 }
 
 fn text<'n>(node: &'n Node, path: &[&str]) -> Option<&'n str> {
@@ -89,12 +91,18 @@ fn text<'n>(node: &'n Node, path: &[&str]) -> Option<&'n str> {
 }
 
 fn list<'n>(node: &'n Node, name: &str) -> &'n [Node] {
-    if let Some(Value::List(items)) = node.field(name).map(|it| &it.value) { items } else { &[] }
+    if let Some(Value::List(items)) = node.field(name).map(|node| &node.value) {
+        items
+    } else {
+        &[]
+    }
 }
 
 fn labelled(node: Option<&Node>) -> Pods {
-    let entries = if let Some(Value::Map(all)) = node.map(|it| &it.value) { &all[..] } else { &[] };
-    let pairs = entries.iter().map(|it| (it.key.as_str(), it.value.as_text().unwrap_or_default()));
+    let entries =
+        if let Some(Value::Map(all)) = node.map(|node| &node.value) { &all[..] } else { &[] };
+    let pairs =
+        entries.iter().map(|entry| (entry.key.as_str(), entry.value.as_text().unwrap_or_default()));
     Pods::Labelled(pairs.collect())
 }
 
@@ -104,8 +112,9 @@ fn rules(object: &Node) -> Option<Vec<ProbeRule>> {
     let name = text(object, &["metadata", "name"])?;
     let of_containers = |pod: &Node| {
         let containers = list(at(pod, &["spec"])?, "containers").iter();
-        let probes =
-            containers.filter_map(|it| Some(read(at(it, &["readinessProbe"])?, list(it, "ports"))));
+        let probes = containers.filter_map(|container| {
+            Some(read(at(container, &["readinessProbe"])?, list(container, "ports")))
+        });
         Some(Vec::from_iter(probes))
     };
     let (pods, probes) = match (group, kind) {
@@ -146,7 +155,7 @@ fn number(node: &Node, name: &str, default: u16) -> Result<u16, String> {
 fn read(probe: &Node, ports: &[Node]) -> Result<Probe, String> {
     const KINDS: &str = "use either tcpSocket or httpGet";
     let Value::Map(fields) = &probe.value else { return Err(KINDS.to_owned()) };
-    if let Some(other) = fields.iter().find(|it| !FIELDS.contains(&it.key.as_str())) {
+    if let Some(other) = fields.iter().find(|field| !FIELDS.contains(&field.key.as_str())) {
         return Err(format!("{} is not supported; {KINDS}", shorten(&other.key)));
     }
     let (action, path) = match (at(probe, &["tcpSocket"]), at(probe, &["httpGet"])) {
@@ -154,7 +163,8 @@ fn read(probe: &Node, ports: &[Node]) -> Result<Probe, String> {
         (None, Some(http)) => (http, Some(text(http, &["path"]).unwrap_or_default())),
         (None, None) | (Some(_), Some(_)) => return Err(KINDS.to_owned()),
     };
-    if text(action, &["host"]).is_some() || text(action, &["scheme"]).is_some_and(|it| it != "HTTP")
+    if text(action, &["host"]).is_some()
+        || text(action, &["scheme"]).is_some_and(|scheme| scheme != "HTTP")
     {
         return Err("host and HTTPS are not supported; use tcpSocket without host".to_owned());
     }
@@ -168,10 +178,12 @@ fn read(probe: &Node, ports: &[Node]) -> Result<Probe, String> {
     if port == 0 {
         return Err("port must be a number, or the name of one of the container's ports".to_owned());
     }
-    let header =
-        |it| ["name", "value"].map(|key| text(it, &[key]).unwrap_or_default().to_owned()).into();
-    let seconds =
-        |name, default| number(probe, name, default).map(|it| Duration::from_secs(it.into()));
+    let header = |header| {
+        ["name", "value"].map(|key| text(header, &[key]).unwrap_or_default().to_owned()).into()
+    };
+    let seconds = |name, default| {
+        number(probe, name, default).map(|seconds| Duration::from_secs(seconds.into()))
+    };
     Ok(Probe {
         port,
         path: path.map(|path| format!("/{}", path.strip_prefix('/').unwrap_or(path))),

@@ -93,7 +93,7 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
             && kind == ServiceType::LoadBalancer
         {
             let ranges = |text: &str| {
-                text.split(',').filter(|it| !it.trim().is_empty()).map(parse_range).collect()
+                text.split(',').filter(|part| !part.trim().is_empty()).map(parse_range).collect()
             };
             load_balancer.source_ranges = item.checked(ranges).unwrap_or_default();
         }
@@ -135,8 +135,10 @@ pub(super) fn service(object: &mut Fields<'_>) -> Option<Arc<Service>> {
 fn address_request(annotation: &str, item: &Item<'_>) -> Option<(Arc<str>, Arc<str>)> {
     let (_, key) = ANNOTATIONS.into_iter().find(|(name, _)| *name == annotation)?;
     let text =
-        item.lenient(|item| item.text().map(Arc::<str>::from)).filter(|it| !it.is_empty())?;
-    if key == ADDRESSES && text.split(',').any(|it| names::reachable_address(it.trim()).is_err()) {
+        item.lenient(|item| item.text().map(Arc::<str>::from)).filter(|text| !text.is_empty())?;
+    if key == ADDRESSES
+        && text.split(',').any(|part| names::reachable_address(part.trim()).is_err())
+    {
         item.note("is ignored: expected IP addresses, separated by commas");
         return None;
     }

@@ -182,7 +182,8 @@ impl Cursor {
         if now < self.not_before {
             return Step::Wait(self.not_before);
         }
-        let is_long = self.trouble.as_ref().is_some_and(|it| now >= it.since + RELIST_AFTER);
+        let is_long =
+            self.trouble.as_ref().is_some_and(|trouble| now >= trouble.since + RELIST_AFTER);
         if self.next == Next::Watch && self.is_unreachable() && is_long {
             self.next = Next::List { from: None };
         }

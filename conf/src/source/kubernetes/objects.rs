@@ -157,7 +157,9 @@ impl SharedObjects {
             }
             let is_refused = |id: &ObjectName, fate: &Fate| {
                 matches!(fate, Fate::Refused { .. })
-                    || state.service(&id.namespace, &id.name).is_some_and(|it| it.refused.is_some())
+                    || state
+                        .service(&id.namespace, &id.name)
+                        .is_some_and(|view| view.refused.is_some())
             };
             for (id, fate) in store.iter().filter(|(id, fate)| is_refused(id, fate)) {
                 let key = ObjectKey { kind: store.kind(), id: id.clone() };

@@ -60,7 +60,7 @@ pub fn event(kind: ObjectKind, line: &[u8]) -> Result<Option<Seen>, Failure> {
     let (what, object) = raw_event(line)?;
     let version = object.version().to_owned();
     Ok(match what.as_str() {
-        "ADDED" | "MODIFIED" => Judged::new(kind, &object).map(|it| Seen::Set(it, version)),
+        "ADDED" | "MODIFIED" => Judged::new(kind, &object).map(|judged| Seen::Set(judged, version)),
         "DELETED" => name_of(&object).map(|name| Seen::Deleted(name, version)),
         "BOOKMARK" => Some(Seen::Bookmark(version)),
         _ => None,
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn builds_request_paths() {
-        let pods = WATCHED.iter().find(|it| it.kind == ObjectKind::Pod).unwrap();
+        let pods = WATCHED.iter().find(|resource| resource.kind == ObjectKind::Pod).unwrap();
         let list = |from: Option<&str>| Step::List { limit: Some(2), from: from.map(Into::into) };
         assert_eq!(request(pods, &list(None)).unwrap(), "/api/v1/pods?limit=2");
         let next = request(pods, &list(Some("a=&b"))).unwrap();

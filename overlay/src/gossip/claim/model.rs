@@ -481,7 +481,8 @@ impl World {
                 self.happen(Transition::GoesOnAlone(ix), size, now)?;
             }
             for ix in 0..self.nodes.len() {
-                let step = self.nodes[ix].process.as_ref().map(|it| it.claims.families[0].step);
+                let step =
+                    self.nodes[ix].process.as_ref().map(|process| process.claims.families[0].step);
                 let waits = matches!(step, Some(Step::Claiming { .. } | Step::Proving { .. }));
                 if waits && self.is_quiet(ix) {
                     self.happen(Transition::Confirms(ix), size, now)?;

@@ -136,7 +136,7 @@ impl Translator<'_> {
             {
                 continue;
             } else if name == "ssl_protocols"
-                && directive.arguments.iter().any(|it| it == "TLSv1.2")
+                && directive.arguments.iter().any(|argument| argument == "TLSv1.2")
             {
                 self.notes
                     .push(format!("line {line}: the host accepts the TLS versions of its class"));

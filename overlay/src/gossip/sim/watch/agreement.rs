@@ -140,7 +140,8 @@ fn difference(one: &SubnetMap, other: &SubnetMap) -> Option<String> {
         };
         let (here, there) = (summarize(one), summarize(other));
         // Dead nodes expire at different times on different nodes.
-        let is_dead = |it: &Option<(u64, bool, _)>| it.as_ref().is_none_or(|(_, lives, _)| !lives);
+        let is_dead =
+            |view: &Option<(u64, bool, _)>| view.as_ref().is_none_or(|(_, lives, _)| !lives);
         let forgotten = (here.is_none() || there.is_none()) && is_dead(&here) && is_dead(&there);
         (here != there && !forgotten).then(|| format!("{}: {here:?} and {there:?}", id.short()))
     })
